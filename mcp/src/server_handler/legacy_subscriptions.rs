@@ -83,11 +83,18 @@ async fn notify(mut listener: Listener, peer: Peer<RoleServer>) {
             return;
         };
         let params = ResourceUpdatedNotificationParam::new(uri.as_str());
-        if peer.notify_resource_updated(params).await.is_err() {
-            return;
+        // The session outlasts a failed update, so its listener must, too. Otherwise the
+        // client's next subscription would go to the client that has got its number since.
+        while peer.notify_resource_updated(params.clone()).await.is_err() {
+            if peer.is_transport_closed() {
+                return;
+            }
+            sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
+/// How long to wait before a failed update is sent again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check whether a session has ended if its resources do not change.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(10);

@@ -3,15 +3,19 @@
 
 #![allow(deprecated, reason = "these clients still do it")]
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use rmcp::model::{
-    ResourceUpdatedNotificationParam, SubscribeRequestParams, UnsubscribeRequestParams,
+    ClientJsonRpcMessage, JsonRpcMessage, ResourceUpdatedNotificationParam, ServerJsonRpcMessage,
+    SubscribeRequestParams, UnsubscribeRequestParams,
 };
-use rmcp::service::{NotificationContext, RoleClient, RunningService};
-use rmcp::transport::StreamableHttpClientTransport;
+use rmcp::service::{NotificationContext, RoleClient, RoleServer, RunningService};
+use rmcp::transport::async_rw::AsyncRwTransport;
+use rmcp::transport::{StreamableHttpClientTransport, Transport};
 use rmcp::{ClientHandler, ServiceExt};
-use tidings::{Count, LocalCluster};
+use tidings::{Config, Count, LocalCluster, Node};
 use tidings_mcp::{Notifier, NotifierOptions};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -32,6 +36,42 @@ impl ClientHandler for Client {
     }
 }
 
+/// The server's end of a connection on which updates fail while `is_failing` is set. Everything
+/// else, and the connection itself, goes on.
+struct FailingTransport<T> {
+    inner: T,
+    is_failing: Arc<AtomicBool>,
+}
+
+impl<T: Transport<RoleServer, Error = std::io::Error>> Transport<RoleServer>
+    for FailingTransport<T>
+{
+    type Error = std::io::Error;
+
+    fn send(
+        &mut self,
+        message: ServerJsonRpcMessage,
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send + 'static {
+        let is_update = matches!(message, JsonRpcMessage::Notification(_));
+        let fails = is_update && self.is_failing.swap(false, Relaxed);
+        let sent = (!fails).then(|| self.inner.send(message));
+        async move {
+            match sent {
+                Some(sent) => sent.await,
+                None => Err(std::io::ErrorKind::TimedOut.into()),
+            }
+        }
+    }
+
+    async fn receive(&mut self) -> Option<ClientJsonRpcMessage> {
+        self.inner.receive().await
+    }
+
+    async fn close(&mut self) -> Result<(), Self::Error> {
+        self.inner.close().await
+    }
+}
+
 struct LegacyClient {
     service: RunningService<RoleClient, Client>,
     updates: mpsc::UnboundedReceiver<String>,
@@ -43,6 +83,25 @@ impl LegacyClient {
         let transport = StreamableHttpClientTransport::from_uri(url.to_owned());
         let service = Client(sender).serve(transport).await.unwrap();
         Self { service, updates }
+    }
+
+    /// Connects to a server that runs in this process until the node stops. Its next update fails when
+    /// the flag is set.
+    async fn beside(node: &Node, server: Weather) -> (Self, Arc<AtomicBool>) {
+        let is_failing = Arc::<AtomicBool>::default();
+        let (near, far) = tokio::io::duplex(64 << 10);
+        let (read, write) = tokio::io::split(far);
+        let transport = FailingTransport {
+            inner: AsyncRwTransport::new_server(read, write),
+            is_failing: Arc::clone(&is_failing),
+        };
+        node.spawn(async move {
+            let serving = server.serve(transport).await.unwrap();
+            serving.waiting().await.unwrap();
+        });
+        let (sender, updates) = mpsc::unbounded_channel();
+        let service = Client(sender).serve(near).await.unwrap();
+        (Self { service, updates }, is_failing)
     }
 
     async fn subscribe(&self, uri: &str) -> bool {
@@ -107,4 +166,35 @@ async fn a_session_hears_of_changes_to_its_resources_at_every_replica() {
     };
     timeout(DEADLINE, gone).await.unwrap();
     cluster.leave().await;
+}
+
+#[tokio::test]
+async fn failed_update_is_sent_again_and_does_not_mix_up_clients() {
+    let node = Node::start(Config::default(), None).await.unwrap();
+    let server = "weather".parse().unwrap();
+    let notifier = Notifier::start(&node, server).await.unwrap();
+    let weather = Weather {
+        notifier: notifier.clone(),
+    };
+    let (mut first, is_failing) = LegacyClient::beside(&node, weather.clone()).await;
+    assert!(first.subscribe("weather://sf").await);
+    is_failing.store(true, Relaxed);
+    notifier.resource_updated("weather://sf").unwrap();
+    let failed = async {
+        while is_failing.load(Relaxed) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(DEADLINE, failed).await.unwrap();
+
+    let (mut second, _) = LegacyClient::beside(&node, weather).await;
+    assert!(second.subscribe("weather://ny").await);
+    assert!(first.subscribe("weather://la").await);
+    for uri in ["weather://la", "weather://ny"] {
+        notifier.resource_updated(uri).unwrap();
+    }
+    assert_eq!(second.next_update().await, "weather://ny");
+    let updates = [first.next_update().await, first.next_update().await];
+    assert_eq!(updates, ["weather://sf", "weather://la"]);
+    node.leave().await;
 }
