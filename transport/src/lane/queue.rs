@@ -62,6 +62,8 @@ struct PublisherQueue {
     /// The bytes that the publisher may still send in this turn. A chunk that is longer than that
     /// makes it negative, and the next turns make up for it.
     allowance: isize,
+    /// The turns so far, including those that it missed while it had nothing to send.
+    turns: u64,
 }
 
 /// How much room a publisher has left for frames to a peer, after a frame was queued.
@@ -148,10 +150,13 @@ impl LaneQueue {
         self.bytes += bytes;
         self.budget.set(self.bytes);
         self.frames += 1;
-        let queue = self.publishers.entry(publisher).or_default();
-        if queue.bytes == 0 {
+        if own == 0 {
+            let last = self.ready.back().and_then(|last| self.publishers.get(last));
+            let turns = last.map_or(0, |last| last.turns);
+            self.publishers.entry(publisher).or_default().rejoin(turns);
             self.ready.push_back(publisher);
         }
+        let queue = self.publishers.entry(publisher).or_default();
         queue.push(frame, bytes);
         if own + bytes > (free - bytes) / 2 || self.bytes > share / 2 {
             return Ok(Headroom::Scarce);
@@ -194,6 +199,7 @@ impl LaneQueue {
                 continue;
             };
             queue.allowance += QUANTUM_BYTES;
+            queue.turns += 1;
             while queue.allowance > 0
                 && let Some(chunk) = queue.pop()
             {
@@ -280,6 +286,15 @@ impl LaneQueue {
 }
 
 impl PublisherQueue {
+    /// Takes part again, now that others have had this many `turns`. Each turn that the publisher
+    /// missed makes up for a part of a long frame.
+    fn rejoin(&mut self, turns: u64) {
+        let missed = isize::try_from(turns.saturating_sub(self.turns)).unwrap_or(isize::MAX);
+        let earned = QUANTUM_BYTES.saturating_mul(missed);
+        self.allowance = self.allowance.saturating_add(earned).min(0);
+        self.turns = turns;
+    }
+
     fn push(&mut self, frame: &Frame, bytes: usize) {
         self.bytes += bytes;
         if frame.payload().len() >= SHARED_BYTES_MIN {
@@ -500,6 +515,29 @@ mod tests {
         queue.attach(number(1), 0);
         assert_eq!(drain(&mut queue, number(1)).0, 3);
         assert_eq!(queue.push(1, &frame(6)), Ok(Headroom::Plenty));
+    }
+
+    #[test]
+    fn a_publisher_makes_up_for_a_long_frame_while_it_is_quiet() {
+        let turn = QUANTUM_BYTES as usize;
+        for (pause, expected) in [(0, 8..=10), (5, 0..=1)] {
+            let mut queue = queue(usize::MAX);
+            queue.attach(number(1), 0);
+            queue.push(1, &frame(10 * turn)).unwrap();
+            for _ in 0..100 {
+                queue.push(2, &frame(turn)).unwrap();
+            }
+            for _ in 0..=pause {
+                queue.take(number(1), &mut Vec::new());
+            }
+            queue.push(1, &frame(1)).unwrap();
+            let (_, batch) = drain(&mut queue, number(1));
+            let before = decoded(batch)
+                .iter()
+                .take_while(|frame| frame.len() > 1)
+                .count();
+            assert!(expected.contains(&before), "{before} after {pause}");
+        }
     }
 
     #[test]
