@@ -137,11 +137,25 @@ fn check(validator: &Validator, cost: &SchemaCost, payload: &[u8]) -> Result<(),
         return Err(refuse("", problem));
     }
     let value: Value = serde_json::from_slice(payload)
-        .map_err(|error| refuse("", format!("it is not JSON: {error}")))?;
+        .map_err(|error| refuse("", format!("it is not JSON: {}", cause(payload, &error))))?;
     validator.validate(&value).map_err(|error| {
         let problem = shorten(error.masked().to_string());
         refuse(error.instance_path().as_str(), problem)
     })
+}
+
+/// Returns why a text is not JSON. Editors save some texts in encodings that JSON does not allow, and
+/// the parser only says that it expected something else.
+fn cause(text: &[u8], error: &serde_json::Error) -> String {
+    let encoding = match text {
+        [0xef, 0xbb, 0xbf, ..] => "it begins with a byte-order mark",
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => "it is UTF-16",
+        // The first character of JSON is ASCII.
+        [0, ascii, ..] | [ascii, 0, ..] if (1..0x80).contains(ascii) => "it looks like UTF-16",
+        _ if str::from_utf8(text).is_err() => "it is not UTF-8",
+        _ => return error.to_string(),
+    };
+    format!("{encoding}; JSON is UTF-8 without a byte-order mark")
 }
 
 /// Shortens an error message, which may quote the schema.

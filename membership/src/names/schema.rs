@@ -13,8 +13,8 @@ pub const SCHEMA_BYTES_MAX: usize = 16_384;
 /// The text of a JSON Schema for payloads. Only its outer form is checked
 /// here; its users check the rest.
 ///
-/// It is a JSON object, `true` or `false`, of at most 16,384 bytes. The text is kept unchanged, so
-/// that its [digest](Self::digest) is the same everywhere. Cheap to clone.
+/// It is a JSON object, `true` or `false`, of at most 16,384 bytes. The text is kept unchanged, except
+/// for a byte-order mark, so that its [digest](Self::digest) is the same everywhere. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Schema(Arc<str>);
@@ -47,6 +47,8 @@ impl Schema {
     /// # Errors
     /// When the text is too long or not a schema.
     pub fn parse(text: &str) -> Result<Self, SchemaError> {
+        // Some editors save it in front of a text. It is no part of JSON.
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         if text.len() > SCHEMA_BYTES_MAX {
             return Err(SchemaError::Length(text.len()));
         }
@@ -120,6 +122,7 @@ mod tests {
         assert_eq!(digest.to_string(), written);
         assert_eq!(written.parse::<SchemaDigest>().unwrap(), digest);
         assert_ne!(Schema::parse("{ }").unwrap().digest(), digest);
+        assert_eq!(Schema::parse("\u{feff}{}").unwrap().digest(), digest);
         for wrong in [
             "",
             "sha256:",

@@ -1,5 +1,6 @@
 use std::collections::HashMap;
 
+use jsonschema::Draft;
 use serde_json::Value;
 
 /// The cost of checking a payload against a schema. Each reference counts as much as
@@ -25,7 +26,7 @@ impl SchemaCost {
             root: schema,
             referred: HashMap::new(),
         };
-        measure.value(schema)
+        measure.value(schema, Content::Schema(Draft::default()))
     }
 
     /// The longest payload that is checked against this schema.
@@ -50,42 +51,100 @@ impl SchemaCost {
     }
 }
 
+/// What a value in a schema holds.
+#[derive(Debug, Clone, Copy)]
+enum Content {
+    /// A schema of this draft, or a list of them.
+    Schema(Draft),
+    /// Schemas by name, as in `properties`.
+    Named(Draft),
+    /// Anything else, such as an example. It is counted but not interpreted.
+    Data,
+}
+
+impl Content {
+    /// Returns what the value of this keyword holds in any draft that knows it.
+    fn of(keyword: &str, draft: Draft) -> Self {
+        match keyword {
+            "additionalItems"
+            | "additionalProperties"
+            | "allOf"
+            | "anyOf"
+            | "contains"
+            | "contentSchema"
+            | "else"
+            | "if"
+            | "items"
+            | "not"
+            | "oneOf"
+            | "prefixItems"
+            | "propertyNames"
+            | "then"
+            | "unevaluatedItems"
+            | "unevaluatedProperties" => Self::Schema(draft),
+            "$defs" | "definitions" | "dependencies" | "dependentSchemas" | "patternProperties"
+            | "properties" => Self::Named(draft),
+            _ => Self::Data,
+        }
+    }
+}
+
 impl<'a> Measure<'a> {
-    fn value(&mut self, value: &'a Value) -> Result<SchemaCost, String> {
+    fn value(&mut self, value: &'a Value, content: Content) -> Result<SchemaCost, String> {
         let mut size = SchemaCost { parts: 1, depth: 1 };
         for item in value.as_array().into_iter().flatten() {
-            size = size.and(self.value(item)?)?;
+            size = size.and(self.value(item, content)?)?;
         }
         for (name, member) in value.as_object().into_iter().flatten() {
-            match (name.as_str(), member) {
-                ("$ref", Value::String(pointer)) => size = size.and(self.referred(pointer)?)?,
-                (
-                    "$dynamicRef" | "$recursiveRef" | "$anchor" | "$dynamicAnchor",
-                    Value::String(_),
-                ) => {
-                    return Err(format!(
-                        "it has {name}; the only supported reference is $ref"
-                    ));
-                }
-                // It would change what references mean.
-                ("$id" | "id", Value::String(_)) if !std::ptr::eq(value, self.root) => {
-                    return Err("only its root may have an $id".into());
-                }
-                ("pattern", Value::String(_)) => size = size.and(PATTERN)?,
-                ("patternProperties", Value::Object(patterns)) => {
-                    for _ in patterns {
-                        size = size.and(PATTERN)?;
+            let inner = match content {
+                Content::Schema(draft) => {
+                    let draft = draft.detect(value);
+                    if let Some(own) = self.keyword(name, member, draft, value)? {
+                        size = size.and(own)?;
                     }
+                    Content::of(name, draft)
                 }
-                _ => {}
-            }
-            size = size.and(self.value(member)?)?;
+                Content::Named(draft) => Content::Schema(draft),
+                Content::Data => Content::Data,
+            };
+            size = size.and(self.value(member, inner)?)?;
         }
         Ok(size)
     }
 
+    /// Returns the cost of a keyword besides that of its value.
+    fn keyword(
+        &mut self,
+        name: &str,
+        value: &'a Value,
+        draft: Draft,
+        schema: &Value,
+    ) -> Result<Option<SchemaCost>, String> {
+        let cost = match (name, value) {
+            ("$ref", Value::String(pointer)) => self.referred(pointer, draft)?,
+            ("$dynamicRef" | "$recursiveRef" | "$anchor" | "$dynamicAnchor", Value::String(_)) => {
+                return Err(format!(
+                    "it has {name}; the only supported reference is $ref"
+                ));
+            }
+            // It would change what references mean.
+            (_, Value::String(_))
+                if name == draft.id_keyword() && !std::ptr::eq(schema, self.root) =>
+            {
+                return Err(format!("only its root may have an {name}"));
+            }
+            ("pattern", Value::String(_)) => PATTERN,
+            ("patternProperties", Value::Object(patterns)) => SchemaCost {
+                parts: PATTERN.parts.saturating_mul(patterns.len()),
+                ..PATTERN
+            },
+            _ => return Ok(None),
+        };
+        Ok(Some(cost))
+    }
+
     /// The size of the part that a reference points to.
-    fn referred(&mut self, pointer: &'a str) -> Result<SchemaCost, String> {
+    fn referred(&mut self, pointer: &'a str, draft: Draft) -> Result<SchemaCost, String> {
         match self.referred.get(pointer) {
             Some(Some(size)) => return Ok(*size),
             Some(None) => return Err(format!("{pointer:?} in it refers to itself")),
@@ -98,7 +157,7 @@ impl<'a> Measure<'a> {
             format!("it refers to {pointer:?}; a reference must point into the schema itself, as \"#/$defs/name\"")
         })?;
         self.referred.insert(pointer, None);
-        let size = self.value(target)?;
+        let size = self.value(target, Content::Schema(draft))?;
         self.referred.insert(pointer, Some(size));
         Ok(size)
     }
@@ -172,6 +231,37 @@ mod tests {
             assert!(refused.contains(problem), "{refused}: {schema}");
         }
         assert!(SchemaCost::of(&doubling(5)).is_ok());
+    }
+
+    #[test]
+    fn data_in_a_schema_is_not_interpreted() {
+        let data = json!({ "id": "7", "$id": "7", "$ref": "README.md", "pattern": "(" });
+        for keyword in ["examples", "enum"] {
+            let schema = json!({ "properties": { "a": { keyword: [data] } } });
+            assert!(SchemaCost::of(&schema).is_ok(), "{keyword}");
+        }
+        for keyword in ["default", "const", "example", "x-internal"] {
+            let schema = json!({ "properties": { "a": { keyword: data } } });
+            assert!(SchemaCost::of(&schema).is_ok(), "{keyword}");
+            let named = json!({ "properties": { keyword: { "$ref": "README.md" } } });
+            assert!(SchemaCost::of(&named).is_err(), "a property {keyword}");
+        }
+        // A reference makes a schema of whatever it points to.
+        let referred = json!({ "$ref": "#/default", "default": { "$ref": "README.md" } });
+        assert!(SchemaCost::of(&referred).is_err());
+    }
+
+    #[test]
+    fn id_is_a_keyword_in_draft_4_only() {
+        let with_id = |draft: &str| {
+            let inner = json!({ "id": "https://example.com/a" });
+            let schema = json!({ "$schema": draft, "properties": { "a": inner } });
+            SchemaCost::of(&schema)
+        };
+        assert!(with_id("http://json-schema.org/draft-04/schema#").is_err());
+        assert!(with_id("http://json-schema.org/draft-07/schema#").is_ok());
+        let inner = json!({ "$schema": "http://json-schema.org/draft-04/schema", "id": "a" });
+        assert!(SchemaCost::of(&json!({ "not": inner })).is_err());
     }
 
     #[test]

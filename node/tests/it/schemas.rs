@@ -74,6 +74,26 @@ async fn a_payload_that_violates_its_schema_is_refused_with_the_place_of_the_err
 }
 
 #[tokio::test]
+async fn refusal_names_the_encoding_of_a_payload_that_an_editor_has_saved() {
+    let node = Node::start(Config::default(), None).await.unwrap();
+    let (session, _inbox) = open_session(&node);
+    describe(&node, "a", carrying(&json!({ "type": "object" }))).unwrap();
+    publish(&session, "a", "{\r\n}\r\n").unwrap();
+    let utf_16: Vec<u8> = "{}".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let marked_utf_16 = [&[0xff, 0xfe][..], &utf_16].concat();
+    for (payload, problem) in [
+        ("\u{feff}{}".into(), "byte-order mark"),
+        (utf_16, "UTF-16"),
+        (marked_utf_16, "UTF-16"),
+        (b"{\"a\": \"\xe4\"}".to_vec(), "not UTF-8"),
+    ] {
+        let message = Message::new("a".parse().unwrap(), payload);
+        let refused = session.broadcast(message).unwrap_err().to_string();
+        assert!(refused.contains(problem), "{refused}");
+    }
+}
+
+#[tokio::test]
 async fn a_schema_is_named_by_its_digest() {
     let node = Node::start(Config::default(), None).await.unwrap();
     let (session, _inbox) = open_session(&node);
