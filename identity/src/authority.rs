@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::pem_file::normalized;
 use crate::subject::{self, SubjectError};
 use crate::{AuthorityKey, ClusterName, NodeId, RevocationList, Validity};
 use rcgen::{
@@ -97,16 +98,17 @@ impl Authority {
     /// When a text cannot be read, does not belong to a cluster's authority, or the key does not
     /// fit the certificate.
     pub fn from_pem(certificate_pem: &str, key_pem: &str) -> Result<Self, AuthorityError> {
+        let certificate_pem = normalized(certificate_pem);
         let certificate = CertificateDer::from_pem_slice(certificate_pem.as_bytes())
             .map_err(AuthorityError::Pem)?;
-        let key = KeyPair::from_pem(key_pem).map_err(AuthorityError::Key)?;
+        let key = KeyPair::from_pem(&normalized(key_pem)).map_err(AuthorityError::Key)?;
         let cluster = subject::authority_cluster(&certificate, key.public_key_raw())
             .map_err(AuthorityError::Subject)?
             .ok_or(AuthorityError::KeyMismatch)?;
         let issuer = Issuer::from_ca_cert_der(&certificate, key)?;
         Ok(Self {
             cluster,
-            certificate_pem: certificate_pem.to_owned(),
+            certificate_pem,
             issuer,
         })
     }
@@ -126,7 +128,7 @@ impl Authority {
         self.issuer.key().serialize_pem()
     }
 
-    /// Certifies `node` with a new key.
+    /// Certifies `node` with a new Ed25519 key.
     ///
     /// Earlier certificates of the same name stay valid.
     ///
@@ -137,7 +139,30 @@ impl Authority {
         node: &NodeId,
         validity: Validity,
     ) -> Result<NodeCertificate, AuthorityError> {
-        let key = KeyPair::generate_for(&PKCS_ED25519)?;
+        self.certify(node, &KeyPair::generate_for(&PKCS_ED25519)?, validity)
+    }
+
+    /// Certifies `node` with a key that exists already, as PEM.
+    ///
+    /// It may also be an ECDSA key with P-256 or P-384, or an RSA key from 2,048 bits on.
+    ///
+    /// # Errors
+    /// [`AuthorityError::Create`] when the key cannot be read.
+    pub fn issue_for_key(
+        &self,
+        node: &NodeId,
+        key_pem: &str,
+        validity: Validity,
+    ) -> Result<NodeCertificate, AuthorityError> {
+        self.certify(node, &KeyPair::from_pem(&normalized(key_pem))?, validity)
+    }
+
+    fn certify(
+        &self,
+        node: &NodeId,
+        key: &KeyPair,
+        validity: Validity,
+    ) -> Result<NodeCertificate, AuthorityError> {
         let mut params = params(&self.cluster.node(node), validity);
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -151,7 +176,7 @@ impl Authority {
             SanType::DnsName(self.cluster.node(node).try_into()?),
             SanType::URI(subject::node_uri(&self.cluster, node).try_into()?),
         ];
-        let certificate = params.signed_by(&key, &self.issuer)?;
+        let certificate = params.signed_by(key, &self.issuer)?;
         Ok(NodeCertificate {
             certificate_pem: certificate.pem(),
             key_pem: key.serialize_pem(),
@@ -258,7 +283,9 @@ mod tests {
     #[test]
     fn an_authority_read_back_issues_as_before() {
         let authority = Authority::create(&"c".parse().unwrap(), year()).unwrap();
-        let again = Authority::from_pem(authority.certificate_pem(), &authority.key_pem()).unwrap();
+        let saved = |pem: &str| format!("\u{feff}{pem}").replace('\n', "\r\n");
+        let [ca, key] = [authority.certificate_pem(), &authority.key_pem()].map(saved);
+        let again = Authority::from_pem(&ca, &key).unwrap();
         assert_eq!(again.cluster(), authority.cluster());
         let node = again.issue(&"n2".parse().unwrap(), year()).unwrap();
         let identity = Identity::from_pem(
@@ -267,6 +294,33 @@ mod tests {
             &node.key_pem,
         );
         assert_eq!(identity.unwrap().name().as_str(), "n2");
+    }
+
+    #[test]
+    fn nodes_may_have_keys_of_other_kinds() {
+        let authority = Authority::create(&"c".parse().unwrap(), year()).unwrap();
+        for (key, is_slow) in [
+            (include_str!("../tests/files/rsa2048-key.pem"), true),
+            (include_str!("../tests/files/p384-key.pem"), true),
+            (
+                &authority
+                    .issue(&"n1".parse().unwrap(), year())
+                    .unwrap()
+                    .key_pem,
+                false,
+            ),
+        ] {
+            let node = authority.issue_for_key(&"n1".parse().unwrap(), key, year());
+            let node = node.unwrap();
+            let ca = authority.certificate_pem();
+            let identity = Identity::from_pem(ca, &node.certificate_pem, &node.key_pem).unwrap();
+            let signer = identity.signer();
+            assert_eq!(signer.is_slow(), is_slow);
+            let trust = identity.trust().unwrap();
+            let certified = trust.check(signer.chain(), Duration::from_secs(1_800_000_000));
+            let signature = signer.sign(b"text").unwrap();
+            assert!(certified.unwrap().has_signed(b"text", &signature));
+        }
     }
 
     #[test]

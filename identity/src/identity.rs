@@ -6,8 +6,10 @@ use rustls::RootCertStore;
 use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
-use rustls_pki_types::pem::{self, PemObject};
+use rustls_pki_types::pem;
 
+use crate::certificate_facts::{is_self_signed, unsupported_key};
+use crate::pem_file::{self, ReadError, UnusableFile};
 use crate::subject::{Subject, SubjectError};
 use crate::{
     AuthoritiesError, AuthorityKey, ClusterName, ForeignListError, NodeId, RevocationList,
@@ -104,21 +106,35 @@ pub enum IdentityError {
         #[source]
         source: ForeignListError,
     },
+    /// The content of a text or file is readable, but nodes cannot use it.
+    #[error("{what} {problem}")]
+    Unusable {
+        /// The name of the text or file.
+        what: String,
+        /// The reason.
+        problem: UnusableFile,
+    },
 }
 
 impl Identity {
+    /// The most bytes of a node's certificate and its intermediates, with two more for each. Nodes
+    /// send them in their gossip.
+    pub const CHAIN_BYTES_MAX: usize = 6_144;
+
     /// Reads an identity from PEM.
     ///
     /// `ca` holds the certificates of the trusted authorities: one, or two while the authority is
-    /// being replaced. `certificate` holds the node's certificate and its intermediates, if any.
-    /// `key` holds its private key.
+    /// being replaced. `certificate` holds the node's certificate and its intermediates, if any, in
+    /// any order. `key` holds its private key. Other text around the PEM blocks has no effect.
     ///
     /// # Errors
     /// When a text cannot be read or the three do not belong together.
     pub fn from_pem(ca: &str, certificate: &str, key: &str) -> Result<Self, IdentityError> {
-        let ca = (ca, "the authority's certificate");
-        let certificate = (certificate, "the node's certificate");
-        Self::read(ca, certificate, (key, "the node's private key"))
+        Self::read([
+            PemFile("the authority's certificate", ca.as_bytes()),
+            PemFile("the node's certificate", certificate.as_bytes()),
+            PemFile("the node's private key", key.as_bytes()),
+        ])
     }
 
     /// Reads an identity from `ca.pem`, `node.pem` and `node-key.pem` in `directory`.
@@ -129,17 +145,17 @@ impl Identity {
     /// As [`Identity::from_pem`], and when `revoked.list` contains anything but revocation lists of
     /// this cluster. Every error names its file.
     pub fn load(directory: &Path) -> Result<Self, IdentityError> {
-        let text = |file: &str| {
+        let read = |file: &str| {
             let path = directory.join(file);
             let name = path.display().to_string();
-            match std::fs::read_to_string(&path) {
-                Ok(text) => Ok((text, name)),
+            match std::fs::read(&path) {
+                Ok(bytes) => Ok((name, bytes)),
                 Err(source) => Err(IdentityError::File { path, source }),
             }
         };
-        let texts = [text("ca.pem")?, text("node.pem")?, text("node-key.pem")?];
-        let [ca, certificate, key] = texts.each_ref().map(|(text, name)| (&**text, &**name));
-        let identity = Self::read(ca, certificate, key)?;
+        let files = [read("ca.pem")?, read("node.pem")?, read("node-key.pem")?];
+        let files = files.each_ref();
+        let identity = Self::read(files.map(|(name, bytes)| PemFile(name, bytes)))?;
         let path = directory.join("revoked.list");
         let lists = match std::fs::read(&path) {
             Ok(bytes) => RevocationList::parse_all(&bytes),
@@ -221,21 +237,25 @@ impl Identity {
         Trust::new(self.cluster().clone(), self.roots())
     }
 
-    fn read(ca: Text<'_>, certificate: Text<'_>, key: Text<'_>) -> Result<Self, IdentityError> {
+    fn read([ca, certificate, key]: [PemFile<'_>; 3]) -> Result<Self, IdentityError> {
+        let trusted = ca.certificates()?;
+        // Others in the file may be those that count, as while an authority is being replaced.
+        let unsupported: Option<Vec<_>> = trusted.iter().map(|der| unsupported_key(der)).collect();
+        if let Some(kind) = unsupported.and_then(|mut kinds| kinds.pop()) {
+            return Err(ca.unusable(UnusableFile::Key(kind)));
+        }
         let (mut roots, mut authorities) = (RootCertStore::empty(), Vec::new());
-        for root in certificates(ca)? {
+        for root in trusted {
             authorities.extend(AuthorityKey::of_certificate(&root));
-            let (what, added) = (ca.1.to_owned(), roots.add(root));
+            let (what, added) = (ca.0.to_owned(), roots.add(root));
             added.map_err(|source| IdentityError::Authority { what, source })?;
         }
-        let chain = certificates(certificate)?;
-        let what = certificate.1.to_owned();
+        let chain = chain(certificate)?;
+        let what = certificate.0.to_owned();
         let (subject, validity) = Subject::with_validity(&chain[0])
             .map_err(|source| IdentityError::Subject { what, source })?;
-        let what = key.1.to_owned();
-        let der = PrivateKeyDer::from_pem_slice(key.0.as_bytes())
-            .map_err(|source| IdentityError::Pem { what, source })?;
-        let (what, provider) = (key.1.to_owned(), ring::default_provider());
+        let der = key.private_key()?;
+        let (what, provider) = (key.0.to_owned(), ring::default_provider());
         let certified = CertifiedKey::from_der(chain.clone(), der.clone_key(), &provider)
             .map_err(|source| IdentityError::Key { what, source })?;
         Ok(Self {
@@ -251,16 +271,49 @@ impl Identity {
     }
 }
 
-/// A text and its name for error messages.
-type Text<'a> = (&'a str, &'a str);
+/// The content of a text or file, behind its name for error messages.
+#[derive(Clone, Copy)]
+struct PemFile<'a>(&'a str, &'a [u8]);
 
-/// Parses one or more certificates, and fails if there are none.
-fn certificates((text, what): Text<'_>) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
-    let what = what.to_owned();
-    match CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>() {
-        Ok(certificates) if certificates.is_empty() => Err(IdentityError::Empty { what }),
-        Ok(certificates) => Ok(certificates),
-        Err(source) => Err(IdentityError::Pem { what, source }),
+impl PemFile<'_> {
+    fn certificates(self) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
+        pem_file::certificates(self.1).map_err(|error| self.error(error))
+    }
+
+    fn private_key(self) -> Result<PrivateKeyDer<'static>, IdentityError> {
+        pem_file::private_key(self.1).map_err(|error| self.error(error))
+    }
+
+    fn unusable(self, problem: UnusableFile) -> IdentityError {
+        self.error(ReadError::Unusable(problem))
+    }
+
+    fn error(self, error: ReadError) -> IdentityError {
+        let what = self.0.to_owned();
+        match error {
+            ReadError::Empty => IdentityError::Empty { what },
+            ReadError::Malformed(source) => IdentityError::Pem { what, source },
+            ReadError::Unusable(problem) => IdentityError::Unusable { what, problem },
+        }
+    }
+}
+
+/// Returns the node's certificate, and then those that its peers need to check it.
+fn chain(file: PemFile<'_>) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
+    let mut chain = file.certificates()?;
+    let names_node = |der: &CertificateDer<'_>| Subject::from_der(der).is_ok();
+    let own = chain.iter().position(names_node).unwrap_or(0);
+    let own = chain.remove(own);
+    if let Some(kind) = unsupported_key(&own) {
+        return Err(file.unusable(UnusableFile::Key(kind)));
+    }
+    chain.retain(|der| *der != own && !is_self_signed(der));
+    chain.insert(0, own);
+    let bytes = chain.iter().map(|der| der.len() + 2).sum();
+    let bytes_max = Identity::CHAIN_BYTES_MAX;
+    match bytes > bytes_max {
+        true => Err(file.unusable(UnusableFile::TooLong { bytes, bytes_max })),
+        false => Ok(chain),
     }
 }
 
@@ -308,6 +361,159 @@ mod tests {
         let identity = Identity::load(directory.path()).unwrap();
         assert_eq!(identity.revoked(), [list]);
     }
+
+    /// Two authorities, a node's certificate and its key, as PEM.
+    fn files() -> [String; 3] {
+        let (authority, node) = issued("n1");
+        let (other, _) = issued("n2");
+        let ca = [&authority, &other].map(|authority| authority.certificate_pem());
+        [ca.concat(), node.certificate_pem, node.key_pem]
+    }
+
+    fn load(files: &[Vec<u8>; 3]) -> Result<Identity, IdentityError> {
+        let directory = tempfile::tempdir().unwrap();
+        for (name, bytes) in ["ca.pem", "node.pem", "node-key.pem"].iter().zip(files) {
+            std::fs::write(directory.path().join(name), bytes).unwrap();
+        }
+        Identity::load(directory.path())
+    }
+
+    #[test]
+    fn files_as_people_save_them_give_the_same_identity() {
+        type Saved = fn(&str) -> Vec<u8>;
+        let saved: [(&str, Saved); 8] = [
+            ("with a byte-order mark", |text| {
+                format!("\u{feff}{text}").into()
+            }),
+            ("with CRLF", |text| text.replace('\n', "\r\n").into()),
+            ("as UTF-16", |text| {
+                let text = format!("\u{feff}{text}");
+                text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+            }),
+            ("as UTF-16, high byte first", |text| {
+                let text = format!("\u{feff}{text}");
+                text.encode_utf16().flat_map(u16::to_be_bytes).collect()
+            }),
+            ("with text around", |text| {
+                format!("Größe: 1\n{text}\n# end").into()
+            }),
+            ("indented", |text| text.replace('\n', "\n    ").into()),
+            ("joined without line breaks", |text| {
+                text.replace("-----\n-----", "----------").trim_end().into()
+            }),
+            ("each with a byte-order mark", |text| {
+                text.replace("-----BEGIN", "\u{feff}-----BEGIN").into()
+            }),
+        ];
+        let files = files();
+        for (how, save) in saved {
+            let identity = load(&files.each_ref().map(|text| save(text)))
+                .unwrap_or_else(|error| panic!("{how}: {error}"));
+            assert_eq!(identity.name().as_str(), "n1", "{how}");
+            assert_eq!(identity.authorities().len(), 2, "{how}");
+        }
+    }
+
+    #[test]
+    fn certificates_and_key_may_share_a_file_in_any_order() {
+        let [ca, node, key] = files();
+        let all = [&*key, &ca, &node].concat();
+        let identity = Identity::from_pem(&ca, &all, &all).unwrap();
+        assert_eq!(identity.name().as_str(), "n1");
+        // Peers know the authorities, so these are not sent.
+        assert_eq!(identity.chain().len(), 1);
+    }
+
+    #[test]
+    fn error_names_what_is_wrong_with_a_file() {
+        let [ca, node, key] = files();
+        let der = |pem: &str| pem_file::certificates(pem.as_bytes()).ok().unwrap()[0].to_vec();
+        let encrypted = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
+        let legacy = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\n\
+                      DEK-Info: AES-256-CBC,00\n\nAAAA\n-----END RSA PRIVATE KEY-----\n";
+        let p521 = include_str!("../tests/files/p521-ca.pem");
+        let rsa1024 = include_str!("../tests/files/rsa1024-ca.pem");
+        let [ca, node, key] = [ca, node, key].map(String::into_bytes);
+        let cases = [
+            ([der(p521), node.clone(), key.clone()], "ca.pem is binary"),
+            ([ca.clone(), der(p521), key.clone()], "node.pem is binary"),
+            (
+                [ca.clone(), node.clone(), encrypted.into()],
+                "node-key.pem is encrypted",
+            ),
+            (
+                [ca.clone(), node.clone(), legacy.into()],
+                "node-key.pem is encrypted",
+            ),
+            (
+                [ca.clone(), node.clone(), ca.clone()],
+                "node-key.pem contains no private key",
+            ),
+            (
+                [p521.into(), node.clone(), key.clone()],
+                "ca.pem has a key that nodes do not support (ECDSA with P-521)",
+            ),
+            (
+                [rsa1024.into(), node.clone(), key.clone()],
+                "ca.pem has a key that nodes do not support (RSA with 1024 bits)",
+            ),
+            (
+                [ca.clone(), p521.into(), key.clone()],
+                "node.pem has a key that nodes do not support (ECDSA with P-521)",
+            ),
+        ];
+        for (files, expected) in cases {
+            let message = load(&files).unwrap_err().to_string();
+            assert!(message.contains(expected), "{expected}: {message}");
+        }
+        // A supported authority beside it may be the one that counts.
+        assert!(load(&[[p521.as_bytes(), &ca].concat(), node, key]).is_ok());
+    }
+
+    /// A root authority and `tiers` more, each issued by the one before, with RSA keys of 4,096 bits.
+    /// Returns a node's certificate from the last one, then all others up to the root, which is also
+    /// the first returned text.
+    fn company_chain(tiers: usize) -> [String; 2] {
+        use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
+
+        let key = || KeyPair::from_pem(RSA_KEY).unwrap();
+        let params = |name: &str| {
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CommonName, name);
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            params
+        };
+        let root = params("root");
+        let root_pem = root.self_signed(&key()).unwrap().pem();
+        let (mut issuer, mut chain) = (Issuer::new(root, key()), root_pem.clone());
+        for tier in 0..tiers {
+            let next = params(&format!("tier {tier}"));
+            chain.insert_str(0, &next.signed_by(&key(), &issuer).unwrap().pem());
+            issuer = Issuer::new(next, key());
+        }
+        let mut node = CertificateParams::new(["node.c".into(), "n1.node.c".into()]).unwrap();
+        let uri = SanType::URI("spiffe://c/node/n1".try_into().unwrap());
+        node.subject_alt_names.push(uri);
+        chain.insert_str(0, &node.signed_by(&key(), &issuer).unwrap().pem());
+        [root_pem, chain]
+    }
+
+    #[test]
+    fn chain_is_sent_without_its_root_and_refused_if_too_long() {
+        let [ca, chain] = company_chain(2);
+        let identity = Identity::from_pem(&ca, &chain, RSA_KEY).unwrap();
+        assert_eq!(identity.chain().len(), 3);
+        let [ca, chain] = company_chain(5);
+        let message = Identity::from_pem(&ca, &chain, RSA_KEY)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            message.contains("other nodes accept 6144: leave out"),
+            "{message}"
+        );
+    }
+
+    const RSA_KEY: &str = include_str!("../tests/files/rsa4096-key.pem");
 
     #[test]
     fn the_key_of_another_node_is_refused() {

@@ -10,8 +10,10 @@
 
 mod authority;
 mod authority_key;
+mod certificate_facts;
 mod identity;
 mod names;
+mod pem_file;
 mod revocation_list;
 mod revocations;
 mod signer;
@@ -25,6 +27,7 @@ pub use identity::{Identity, IdentityError};
 pub use names::{
     CLUSTER_NAME_BYTES_MAX, ClusterName, Incarnation, LABEL_BYTES_MAX, NameError, NodeId, NodeRun,
 };
+pub use pem_file::UnusableFile;
 pub use revocation_list::{ForeignListError, RevocationList, RevocationListError};
 pub use revocations::{LearnOutcome, RevocationWatch, Revocations};
 pub use signer::{SignError, Signature, Signer};

@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use rustls::pki_types::DnsName;
 use serde::{Deserialize, Serialize};
 
 /// The longest label in bytes, as in DNS.
@@ -105,7 +106,8 @@ impl From<NodeId> for Arc<str> {
     }
 }
 
-/// The name of a cluster: one or more DNS labels joined by dots, at most 100 bytes.
+/// The name of a cluster: one or more DNS labels joined by dots, at most 100 bytes. The last one
+/// must not be a number.
 ///
 /// Every node certificate contains it, and two nodes link only if their cluster names are
 /// equal. The bound leaves room for the longest node name in front of it within a DNS
@@ -118,13 +120,19 @@ impl ClusterName {
     /// Parses a cluster name.
     ///
     /// # Errors
-    /// When the text is too long or is not DNS labels joined by dots.
+    /// When the text is too long, is not DNS labels joined by dots, or ends with a number.
     pub fn parse(text: &str) -> Result<Self, NameError> {
         let (bytes, bytes_max) = (text.len(), CLUSTER_NAME_BYTES_MAX);
         if bytes > bytes_max {
             return Err(NameError::TooLong { bytes, bytes_max });
         }
         text.split('.').try_for_each(parse_label)?;
+        // Nodes dial each other by DNS names that end like this one. TLS takes a name for an IP
+        // address if its last label is a decimal or hexadecimal number.
+        if DnsName::try_from(text).is_err() {
+            let last = text.rsplit('.').next().unwrap_or(text);
+            return Err(NameError::Number(last.to_owned()));
+        }
         Ok(Self(text.into()))
     }
 
@@ -169,6 +177,12 @@ pub enum NameError {
     /// A label starts or ends with a hyphen.
     #[error("a name must not start or end with a hyphen")]
     Hyphen,
+    /// The name of a cluster ends with a number, such as `2024`, `prod.1` or `0xbeef`.
+    #[error(
+        "a cluster's name must not be or end with the number {0}, because nodes would take it for \
+         an IP address: write `cluster-{0}`, for example"
+    )]
+    Number(String),
 }
 
 /// The number of one run of a node. It grows from run to run, so records of an earlier run cannot
@@ -294,6 +308,28 @@ mod tests {
             ClusterName::parse(&long),
             Err(NameError::TooLong { bytes: 101, .. })
         ));
+    }
+
+    #[test]
+    fn cluster_names_that_tls_takes_for_an_address_are_refused() {
+        for (text, number) in [
+            ("2024", "2024"),
+            ("0", "0"),
+            ("prod.1", "1"),
+            ("10.0.0.1", "1"),
+            ("0xbeef", "0xbeef"),
+            ("a.0x", "0x"),
+        ] {
+            let number = NameError::Number(number.into());
+            assert_eq!(ClusterName::parse(text), Err(number), "{text}");
+        }
+        for text in ["1.prod", "2024a", "cluster-2024", "0xbeer", "beef", "1-2"] {
+            let cluster = ClusterName::parse(text).unwrap();
+            assert!(DnsName::try_from(cluster.any_node()).is_ok(), "{text}");
+        }
+        // A node's name is never the last label.
+        let node = NodeId::parse("2024").unwrap();
+        assert!(DnsName::try_from(ClusterName::default().node(&node)).is_ok());
     }
 
     #[test]

@@ -1,7 +1,10 @@
 use std::sync::Arc;
 
+use ::ring::rand::SystemRandom;
+use ::ring::signature::{Ed25519KeyPair, KeyPair};
+use rustls::SignatureScheme;
 use rustls::crypto::ring;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::SigningKey;
 
 /// Signs with the key of a node's certificate.
@@ -39,6 +42,37 @@ impl Signer {
     /// Returns the node's certificate, then the intermediates, if any.
     pub fn chain(&self) -> &[CertificateDer<'static>] {
         &self.chain
+    }
+
+    /// Returns whether signing or checking takes much longer than with Ed25519. A signature takes a
+    /// millisecond with an RSA key of 2,048 bits and nine with 4,096 bits. A check takes
+    /// milliseconds with P-384.
+    pub fn is_slow(&self) -> bool {
+        let fast = [
+            SignatureScheme::ED25519,
+            SignatureScheme::ECDSA_NISTP256_SHA256,
+        ];
+        self.key.choose_scheme(&fast).is_none()
+    }
+
+    /// Creates a signer with a new Ed25519 key, and returns the key's public half.
+    ///
+    /// Others accept its signatures once they have a statement about this public key that `self`
+    /// has signed ([`VerifiedCertificate::delegated_to`](crate::VerifiedCertificate::delegated_to)).
+    ///
+    /// # Errors
+    /// When the system has no random numbers.
+    pub fn delegate(&self) -> Result<(Self, [u8; 32]), SignError> {
+        let failed = |_| SignError(None);
+        let pkcs8 = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).map_err(failed)?;
+        let pair = Ed25519KeyPair::from_pkcs8(pkcs8.as_ref()).map_err(|_| SignError(None))?;
+        let public_key = pair.public_key().as_ref().try_into();
+        let key = ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(pkcs8.as_ref()));
+        let signer = Self {
+            key: key.map_err(|error| SignError(Some(error)))?,
+            chain: Arc::clone(&self.chain),
+        };
+        Ok((signer, public_key.map_err(|_| SignError(None))?))
     }
 
     /// Signs these bytes.

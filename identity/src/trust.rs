@@ -100,6 +100,16 @@ impl VerifiedCertificate {
         self.validity
     }
 
+    /// Returns the same certificate, but with this Ed25519 key in place of its own.
+    ///
+    /// The caller must have checked that the certificate's own key has signed for the other one.
+    pub fn delegated_to(&self, public_key: [u8; 32]) -> Self {
+        Self {
+            public_key: public_key.into(),
+            ..self.clone()
+        }
+    }
+
     /// Returns whether `signature` is the signature of `message` by this certificate's key.
     pub fn has_signed(&self, message: &[u8], signature: &Signature) -> bool {
         let scheme = SignatureScheme::from(signature.scheme);
@@ -146,6 +156,13 @@ mod tests {
         assert_eq!(certified.validity(), validity);
         let signature = one.signer().sign(b"so it is").unwrap();
         assert!(certified.has_signed(b"so it is", &signature));
+        let (delegate, public_key) = one.signer().delegate().unwrap();
+        let by_delegate = delegate.sign(b"so it is").unwrap();
+        assert!(!certified.has_signed(b"so it is", &by_delegate));
+        let delegated = certified.delegated_to(public_key);
+        assert!(delegated.has_signed(b"so it is", &by_delegate));
+        assert!(!delegated.has_signed(b"so it is", &signature));
+        assert_eq!(delegated.validity(), certified.validity());
         assert!(!certified.has_signed(b"so it was", &signature));
         let forged = other.signer().sign(b"so it is").unwrap();
         assert!(!certified.has_signed(b"so it is", &forged));
