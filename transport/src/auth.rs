@@ -6,5 +6,6 @@
 
 pub(crate) mod certificate_monitor;
 pub(crate) mod credentials;
+mod own_certificate;
 pub(crate) mod revocation_outbox;
 pub(crate) mod tls;

@@ -79,7 +79,7 @@ pub struct Local {
     pub listen: SocketAddr,
     /// The address at which other nodes reach this one. By default it is the address that
     /// `listen` was bound to. Set it if that one is unspecified (`0.0.0.0`, `::`) or behind
-    /// address translation.
+    /// address translation. Port 0 stands for the port of the socket.
     pub advertise: Option<SocketAddr>,
     /// The incarnation of the node. It must be higher than all earlier ones under the same name.
     /// Peers close their links to a lower incarnation, and accept no lower one afterwards.

@@ -36,7 +36,7 @@ pub(crate) use effect::Effect;
 pub(crate) struct Mesh<C> {
     node: NodeId,
     incarnation: Incarnation,
-    /// Addresses that lead to this node itself.
+    /// The addresses that this node advertises and listens on.
     own_addrs: BTreeSet<SocketAddr>,
     /// Never removed, so that link numbers continue when a peer comes back.
     peers: BTreeMap<NodeId, PeerRecord<C>>,
@@ -100,7 +100,9 @@ impl<C: Copy + Eq> Mesh<C> {
         if record.desired_run() > Some(incarnation) {
             return;
         }
-        record.pair.go_back_to(incarnation);
+        if record.pair.go_back_to(incarnation) {
+            self.effects.push(Effect::RenumberLinks(peer.clone()));
+        }
         let is_elsewhere = record.desired.is_some_and(|desired| {
             desired.is_elsewhere && (desired.incarnation, desired.addr) == (incarnation, addr)
         });
@@ -128,20 +130,23 @@ impl<C: Copy + Eq> Mesh<C> {
         self.dial_if_missing(peer, false);
     }
 
-    /// Closes the link to a peer that membership calls dead, and drops its frames.
-    pub(crate) fn forget(&mut self, peer: &NodeId) {
-        self.release(peer, None);
-        if let Some(record) = self.peers.get_mut(peer) {
+    /// Closes the link to a peer if membership calls this incarnation dead, and drops its frames.
+    /// The link to a later incarnation stays, because a node may be back before its death is known.
+    pub(crate) fn forget(&mut self, peer: &NodeId, incarnation: Incarnation) {
+        self.release(peer, incarnation, false);
+        if let Some(record) = self.peers.get_mut(peer)
+            && let Some(slot) = record.pair.slot()
+            // An unanswered dial may lead to a later incarnation.
+            && slot.incarnation.is_some_and(|held| held <= incarnation)
+        {
             self.effects.extend(record.evict(CloseCode::Forgotten));
         }
     }
 
-    /// Drops the frames for a peer that is leaving. The peer closes the link itself when it has
-    /// sent everything.
-    pub(crate) fn departed(&mut self, peer: &NodeId) {
-        let record = self.peers.get(peer);
-        let run = record.and_then(|record| record.incarnation);
-        self.release(peer, Some(run.unwrap_or_default()));
+    /// Drops the frames for an incarnation of a peer that is leaving. The peer closes the link
+    /// itself when it has sent everything.
+    pub(crate) fn departed(&mut self, peer: &NodeId, incarnation: Incarnation) {
+        self.release(peer, incarnation, true);
     }
 
     /// Closes the connection to an incarnation of a peer that broke the protocol.
@@ -156,13 +161,19 @@ impl<C: Copy + Eq> Mesh<C> {
         }
     }
 
-    fn release(&mut self, peer: &NodeId, left: Option<Incarnation>) {
+    /// Stops keeping this incarnation of a peer and earlier ones, and drops their frames.
+    fn release(&mut self, peer: &NodeId, incarnation: Incarnation, has_left: bool) {
         let record = self.peers.get_mut(peer);
-        if let Some(desired) = record.and_then(|record| record.desired.take()) {
+        let run = record.as_ref().and_then(|record| record.incarnation);
+        let is_over = |desired: &mut DesiredPeer| desired.incarnation <= incarnation;
+        if let Some(desired) = record.and_then(|record| record.desired.take_if(is_over)) {
             self.wake_dial(desired.addr);
         }
-        let peer = peer.clone();
-        self.effects.push(Effect::ShutLanes { peer, left });
+        if run.is_none_or(|run| run <= incarnation) {
+            let left = has_left.then(|| run.unwrap_or_default());
+            let peer = peer.clone();
+            self.effects.push(Effect::ShutLanes { peer, left });
+        }
     }
 
     /// Stops dialling, and accepts no new links.
@@ -268,6 +279,9 @@ impl<C: Copy + Eq> Mesh<C> {
         if record.link().is_none() {
             self.routes.retain(|_, to| to.peer != *peer);
         }
+        if record.desired.is_none() && record.pair.slot().is_none() {
+            self.effects.push(Effect::DropFrames(peer.clone()));
+        }
         self.dial_if_missing(peer, true);
     }
 
@@ -291,10 +305,6 @@ impl<C: Copy + Eq> Mesh<C> {
     pub(crate) fn dial_ended(&mut self, addr: SocketAddr, outcome: DialOutcome) {
         let failed = match outcome {
             DialOutcome::Up => false,
-            DialOutcome::FoundSelf => {
-                self.own_addrs.insert(addr);
-                false
-            }
             DialOutcome::Superseded(peer) => {
                 if let Some(link) = self.peers.get(&peer).and_then(PeerRecord::link) {
                     self.add_route(addr, &peer, link, true);

@@ -1,6 +1,6 @@
 use std::fmt::Debug;
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -20,6 +20,23 @@ pub trait Net: Debug + Send + Sync + 'static {
     /// # Errors
     /// Returns the system's error if the address cannot be bound. Nothing is left open.
     fn open(&self, listen: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>>;
+
+    /// Returns the address of this machine from which packets to `target` would come. Sends
+    /// nothing.
+    ///
+    /// # Errors
+    /// Returns the system's error if there is no route to `target`. By default there is none.
+    fn source_addr(&self, target: SocketAddr) -> io::Result<IpAddr> {
+        let _ = target;
+        Err(io::ErrorKind::NetworkUnreachable.into())
+    }
+
+    /// Returns whether this machine has the address now, whatever the port. For `::` and `0.0.0.0`
+    /// it returns whether the machine has that family. By default an address never goes away.
+    fn has_addr(&self, addr: SocketAddr) -> bool {
+        let _ = addr;
+        true
+    }
 
     /// Returns the timers, tasks and monotonic clock for quinn.
     fn runtime(&self) -> Arc<dyn Runtime>;
@@ -58,6 +75,22 @@ impl Net for SystemNet {
         let _ = state.set_recv_buffer_size((&socket).into(), SOCKET_BUFFER_BYTES);
         let _ = state.set_send_buffer_size((&socket).into(), SOCKET_BUFFER_BYTES);
         self.runtime().wrap_udp_socket(socket)
+    }
+
+    fn source_addr(&self, target: SocketAddr) -> io::Result<IpAddr> {
+        let any: IpAddr = match target {
+            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+            SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+        };
+        let socket = UdpSocket::bind((any, 0))?;
+        // For UDP this only selects the route.
+        socket.connect(target)?;
+        Ok(socket.local_addr()?.ip())
+    }
+
+    fn has_addr(&self, mut addr: SocketAddr) -> bool {
+        addr.set_port(0);
+        UdpSocket::bind(addr).is_ok()
     }
 
     fn runtime(&self) -> Arc<dyn Runtime> {

@@ -298,17 +298,31 @@ impl Peer {
         self.links.load(Relaxed) > 0
     }
 
+    /// Returns whether membership called the peer gone, and it is not [known](Self::know) again
+    /// yet.
+    pub fn is_forgotten(&self) -> bool {
+        self.is_absent.load(SeqCst)
+    }
+
+    /// Drops the queued frames, and accepts no more until the lanes are [revived](Self::revive).
+    pub(crate) fn drop_frames(&self) {
+        let lanes = self.send_lanes.iter();
+        let dropped = lanes.map(|lane| lane.queue.lock().shut()).sum();
+        self.count_dropped(&self.counters.dropped_peer_forgotten, dropped);
+    }
+
+    /// Lets the lanes continue on the next link, although earlier links had greater numbers.
+    pub(crate) fn renumber_links(&self) {
+        let positions = self.receive_positions.iter();
+        positions.for_each(|position| position.lock().renumber_links());
+    }
+
     /// Drops the queued frames and accepts no more. `left` is the incarnation of the peer that has
     /// announced that it leaves, if one has.
     pub(crate) fn shut(&self, left: Option<Incarnation>) {
         self.reports.clear();
         self.is_absent.store(true, SeqCst);
-        let dropped = self
-            .send_lanes
-            .iter()
-            .map(|lane| lane.queue.lock().shut())
-            .sum();
-        self.count_dropped(&self.counters.dropped_peer_forgotten, dropped);
+        self.drop_frames();
         // Store this before looking at the lanes. If a lane breaks off now, either this function or
         // `count_interrupted` notices it.
         self.has_left.store(left.is_some(), SeqCst);

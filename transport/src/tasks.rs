@@ -29,6 +29,10 @@ impl Tasks {
         }
     }
 
+    pub(crate) fn net(&self) -> &dyn Net {
+        &*self.net
+    }
+
     /// Runs `task` until it or the transport ends.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let task = self.token.clone().run_until_cancelled_owned(task);

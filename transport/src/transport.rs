@@ -92,9 +92,12 @@ impl Transport {
         let failed = |source| StartError::Listen { listen, source };
         let socket = net.open(listen).map_err(failed)?;
         let listen = socket.local_addr().map_err(failed)?;
-        let advertise = local.advertise.unwrap_or(listen);
-        if advertise.ip().is_unspecified() || advertise.port() == 0 {
+        let mut advertise = local.advertise.unwrap_or(listen);
+        if advertise.ip().is_unspecified() {
             return Err(StartError::Advertise(advertise));
+        }
+        if advertise.port() == 0 {
+            advertise.set_port(listen.port());
         }
         let endpoint = Endpoint::new_with_abstract_socket(
             net.endpoint_config(),
@@ -165,14 +168,28 @@ impl Transport {
     /// Closes the link to a peer that membership calls dead. Queued frames are dropped and counted.
     /// Further ones are refused until the peer is kept again or comes back by itself.
     pub fn forget(&self, peer: &NodeId) {
-        self.links.decide(|mesh| mesh.forget(peer));
+        self.links.decide(|mesh| mesh.forget(peer, ANY_INCARNATION));
+    }
+
+    /// Like [`forget`](Self::forget), if membership calls this incarnation of a peer dead. The link
+    /// to a later one stays: a node may be back before its death is known.
+    pub fn forget_run(&self, run: &NodeRun) {
+        self.links
+            .decide(|mesh| mesh.forget(&run.node, run.incarnation));
     }
 
     /// Stops sending to a peer that has announced that it leaves. Works like
     /// [`forget`](Self::forget), but the link stays until the peer closes it. So everything that
     /// the peer has sent still arrives.
     pub fn departed(&self, peer: &NodeId) {
-        self.links.decide(|mesh| mesh.departed(peer));
+        self.links
+            .decide(|mesh| mesh.departed(peer, ANY_INCARNATION));
+    }
+
+    /// Like [`departed`](Self::departed), for this incarnation of a peer and earlier ones.
+    pub fn departed_run(&self, run: &NodeRun) {
+        self.links
+            .decide(|mesh| mesh.departed(&run.node, run.incarnation));
     }
 
     /// Reports that this incarnation of a peer has broken the protocol. Closes its link, and gives
@@ -219,6 +236,11 @@ impl Transport {
     /// Returns the state of each peer that is kept or has a link, by name.
     pub fn links(&self) -> Vec<LinkInfo> {
         self.links.list()
+    }
+
+    /// Returns the address of the last dial that brought up no link, and the reason.
+    pub fn last_dial_failure(&self) -> Option<String> {
+        self.links.dial_failure.lock().clone()
     }
 
     /// Returns the revocations that this node knows. If they learn a new list, the node sends it to
@@ -283,6 +305,10 @@ impl Transport {
         // After the deadline the links are closed regardless.
         let _ = timeout_at(start + deadline - reserve, links.tasks.drain()).await;
         let code = CloseCode::Shutdown;
+        // A link over another port is not closed with the endpoint.
+        for link in links.links_up() {
+            code.close(&link.connection);
+        }
         endpoint.close(code.number(), code.to_string().as_bytes());
         // QUIC keeps a closed connection for three probe time-outs, which is longer than necessary.
         let end = (Instant::now() + CLOSE_RESERVE).min(start + deadline);
@@ -300,6 +326,8 @@ impl fmt::Debug for Transport {
     }
 }
 
+/// No incarnation is later.
+const ANY_INCARNATION: Incarnation = Incarnation::new(u64::MAX);
 /// The time to tell the peers that their links are closed, even if sending takes too long.
 const CLOSE_RESERVE: Duration = Duration::from_millis(200);
 /// The highest limit that can be set for the size of frames.

@@ -5,7 +5,9 @@ use quinn::{ClientConfig, ServerConfig};
 use rustls::time_provider::TimeProvider;
 use tidings_identity::{ClusterName, Identity, NodeId, Revocations, Validity};
 use tokio::sync::Notify;
+use tracing::warn;
 
+use crate::auth::own_certificate::refusal;
 use crate::auth::tls::{self, ClusterVerifier, TlsError};
 use crate::link::Link;
 use crate::net::WallClock;
@@ -71,6 +73,7 @@ impl Credentials {
         let clock = Arc::new(WallClock(net));
         let revocations = Revocations::new(identity);
         let tls = tls::configs(identity, &revocations, clock.clone())?;
+        report(&tls.verifier, identity, &clock);
         let server = quic::server(config, tls.server, clock.clone());
         let present = Present {
             client: quic::client(tls.client, &server),
@@ -105,6 +108,7 @@ impl Credentials {
             });
         }
         let tls = tls::configs(identity, &self.revocations, self.clock.clone())?;
+        report(&tls.verifier, identity, &self.clock);
         let mut present = self.present.lock();
         // The rest of the configuration stays, and with it the Retry tokens that peers hold.
         present.server.crypto = Arc::new(tls.server);
@@ -149,5 +153,16 @@ impl Credentials {
         let now = self.clock.current_time()?;
         let verifier = self.present.lock().verifier.clone();
         verifier.rejection(&link.connection, now)
+    }
+}
+
+/// Logs why other nodes refuse this identity, if they do.
+fn report(verifier: &ClusterVerifier, identity: &Identity, clock: &WallClock) {
+    let now = clock.current_time();
+    if let Some(reason) = now.and_then(|now| refusal(verifier, identity, now)) {
+        warn!(
+            reason,
+            "other nodes with the same authorities refuse this node's certificate"
+        );
     }
 }

@@ -140,6 +140,24 @@ impl ClusterVerifier {
         }
     }
 
+    /// Checks a certificate and its intermediates in both roles of a link, but neither its cluster
+    /// nor whether it is revoked.
+    pub(crate) fn verify_chain(
+        &self,
+        chain: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let (end_entity, intermediates) = chain
+            .split_first()
+            .ok_or(rustls::Error::NoCertificatesPresented)?;
+        self.clients
+            .verify_client_cert(end_entity, intermediates, now)?;
+        self.servers
+            .verify_server_cert(end_entity, intermediates, name, &[], now)?;
+        Ok(())
+    }
+
     /// Checks that a certificate names a node of this cluster and is not revoked. Otherwise the
     /// peer gets the alert `access_denied`, which nothing else in a handshake causes, or
     /// `certificate_revoked`.

@@ -1,9 +1,11 @@
 use std::fmt::Display;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use quinn::Endpoint;
 use rand::RngExt;
 use tidings_identity::NodeId;
 use tokio::sync::{Notify, mpsc};
@@ -13,23 +15,23 @@ use tracing::debug;
 use crate::auth::tls;
 use crate::handshake::Handshake;
 use crate::handshake::refusal::Refusal;
-use crate::link::links::DialRequest;
+use crate::link::links::{DialRequest, Links};
 use crate::mesh::{DialOutcome, DialStep, Target};
 use crate::{CloseCode, Config};
 
-/// A peer that answered at an address, but with which a violation prevents a link. It is not
-/// dialled there again before `until`.
+/// A node that answered at an address, but with which there can be no link now: a peer suspended
+/// for a violation, or this node itself. It is not dialled there again before `until`.
 #[derive(Debug)]
-struct SuspendedPeer {
-    peer: NodeId,
+struct AvoidedNode {
+    node: NodeId,
     until: Instant,
 }
 
-impl SuspendedPeer {
-    /// Returns whether a dial for this target would only find the suspended peer again.
+impl AvoidedNode {
+    /// Returns whether a dial for this target would only find the avoided node again.
     fn answers(&self, target: &Target, now: Instant) -> bool {
         let is_meant = match target {
-            Target::Peer(peer) => *peer == self.peer,
+            Target::Peer(peer) => *peer == self.node,
             Target::Anyone => true,
         };
         is_meant && now < self.until
@@ -50,7 +52,7 @@ pub(crate) async fn dial_requested(
 /// Dials an address for as long as something needs it.
 async fn dial(handshake: Arc<Handshake>, addr: SocketAddr, wake: Arc<Notify>) {
     let links = &handshake.links;
-    let mut suspended: Option<SuspendedPeer> = None;
+    let mut avoided: Option<AvoidedNode> = None;
     loop {
         match links.next_dial(addr) {
             DialStep::Backoff { failures } => sleep(backoff(&links.config, failures)).await,
@@ -62,14 +64,14 @@ async fn dial(handshake: Arc<Handshake>, addr: SocketAddr, wake: Arc<Notify>) {
                     continue;
                 }
                 let now = Instant::now();
-                let is_suspended = |peer: &SuspendedPeer| peer.answers(&target, now);
-                let outcome = if suspended.as_ref().is_some_and(is_suspended) {
+                let is_avoided = |node: &AvoidedNode| node.answers(&target, now);
+                let outcome = if avoided.as_ref().is_some_and(is_avoided) {
                     // Another handshake would cost both sides signatures, and end like the
                     // last one.
                     DialOutcome::Failed
                 } else {
                     links.counters.redials.fetch_add(redial.into(), Relaxed);
-                    attempt(&handshake, addr, target, &mut suspended).await
+                    attempt(&handshake, addr, target, &mut avoided).await
                 };
                 links.decide(|mesh| mesh.dial_ended(addr, outcome));
             }
@@ -83,12 +85,12 @@ async fn dial(handshake: Arc<Handshake>, addr: SocketAddr, wake: Arc<Notify>) {
     }
 }
 
-/// Makes one attempt. Sets `suspended` if a violation prevented the link.
+/// Makes one attempt. Sets `avoided` if there can be no link with the node that answered.
 async fn attempt(
     handshake: &Handshake,
     addr: SocketAddr,
     target: Target,
-    suspended: &mut Option<SuspendedPeer>,
+    avoided: &mut Option<AvoidedNode>,
 ) -> DialOutcome {
     let links = &handshake.links;
     let deadline = Instant::now() + links.config.handshake_timeout.get();
@@ -97,13 +99,28 @@ async fn attempt(
         Target::Peer(peer) => cluster.node(peer),
         Target::Anyone => cluster.any_node(),
     };
-    let failed = |reason: &dyn Display| {
-        links.counters.dials_failed.fetch_add(1, Relaxed);
+    let no_link = |reason: &dyn Display| {
         debug!(%addr, ?target, %reason, "dial failed");
+        *links.dial_failure.lock() = Some(format!("{addr}: {reason}"));
         DialOutcome::Failed
     };
+    let failed = |reason: &dyn Display| {
+        links.counters.dials_failed.fetch_add(1, Relaxed);
+        no_link(reason)
+    };
+    let found_self = avoided
+        .as_ref()
+        .is_some_and(|found| found.node == links.run.node);
+    let endpoint = match found_self {
+        true => endpoint_on_another_port(links),
+        false => Ok(links.endpoint.clone()),
+    };
+    let endpoint = match endpoint {
+        Ok(endpoint) => endpoint,
+        Err(error) => return failed(&error),
+    };
     let client = links.credentials.client();
-    let connecting = match links.endpoint.connect_with(client, addr, &server_name) {
+    let connecting = match endpoint.connect_with(client, addr, &server_name) {
         Ok(connecting) => connecting,
         Err(error) => return failed(&error),
     };
@@ -111,7 +128,10 @@ async fn attempt(
         Ok(Ok(connection)) => connection,
         Ok(Err(reason)) => {
             handshake.handle_lost(addr, &reason);
-            let outcome = failed(&reason);
+            let outcome = match Refusal::from_error(&reason) {
+                Some(refusal) => failed(&refusal),
+                None => failed(&reason),
+            };
             return match target {
                 Target::Peer(peer) if Refusal::is_wrong_name(&reason) => {
                     DialOutcome::Elsewhere(peer)
@@ -130,19 +150,32 @@ async fn attempt(
         }
     };
     let peer = tls::peer(&connection).map(|(peer, _)| peer);
-    *suspended = peer.clone().and_then(|peer| {
-        let left = handshake.suspended_for(&connection, &peer)?;
+    *avoided = peer.clone().and_then(|node| {
+        let left = match code {
+            Some(CloseCode::SelfDial) => AVOIDED_MAX,
+            _ => handshake.suspended_for(&connection, &node)?,
+        };
         let until = Instant::now() + left.min(AVOIDED_MAX);
-        Some(SuspendedPeer { peer, until })
+        Some(AvoidedNode { node, until })
     });
     match (code, peer) {
-        (Some(CloseCode::SelfDial), _) => DialOutcome::FoundSelf,
+        (Some(CloseCode::SelfDial), _) => no_link(&"the address leads to this node itself"),
         (Some(CloseCode::Duplicate | CloseCode::Abandoned | CloseCode::Replaced), Some(peer)) => {
             DialOutcome::Superseded(peer)
         }
         (Some(code), _) => failed(&code),
         (None, _) => failed(&"the connection broke"),
     }
+}
+
+/// Returns an endpoint for one dial, on a port of its own. The link outlives it.
+///
+/// Balancers send all packets from one port to the same node. So an address that has led to this
+/// node itself would lead here again, for as long as the node keeps trying from its usual port.
+fn endpoint_on_another_port(links: &Links) -> io::Result<Endpoint> {
+    let net = links.tasks.net();
+    let socket = net.open((links.local.listen.ip(), 0).into())?;
+    Endpoint::new_with_abstract_socket(net.endpoint_config(), None, socket, net.runtime())
 }
 
 /// Returns the wait after this many failures in a row: a random 50 to 100 % of the longest.
@@ -159,7 +192,7 @@ fn longest_backoff(config: &Config, failures: u32) -> Duration {
 /// How long the node remembers a failed address after its last use. Without that, frequent requests
 /// for the address would get around the backoff.
 const LINGER: Duration = Duration::from_secs(10);
-/// The longest time for which a suspended peer keeps its address from being dialled. Behind a load
+/// The longest time for which an avoided node keeps its address from being dialled. Behind a load
 /// balancer another node may answer there next time.
 const AVOIDED_MAX: Duration = Duration::from_secs(5);
 
@@ -173,14 +206,14 @@ mod tests {
     fn a_peer_in_a_pause_is_not_dialled_again_but_others_at_its_address_are() {
         let (bad, good): (NodeId, NodeId) = ("bad".parse().unwrap(), "good".parse().unwrap());
         let (now, left) = (Instant::now(), Duration::from_secs(1));
-        let suspended = SuspendedPeer {
-            peer: bad.clone(),
+        let avoided = AvoidedNode {
+            node: bad.clone(),
             until: now + left,
         };
-        assert!(suspended.answers(&Target::Anyone, now));
-        assert!(suspended.answers(&Target::Peer(bad), now));
-        assert!(!suspended.answers(&Target::Peer(good), now));
-        assert!(!suspended.answers(&Target::Anyone, now + left));
+        assert!(avoided.answers(&Target::Anyone, now));
+        assert!(avoided.answers(&Target::Peer(bad), now));
+        assert!(!avoided.answers(&Target::Peer(good), now));
+        assert!(!avoided.answers(&Target::Anyone, now + left));
     }
 
     #[test]

@@ -74,6 +74,11 @@ impl ReceivePosition {
         Some(missing)
     }
 
+    /// Lets the peer's next link carry the lane, whatever its number is.
+    pub(crate) fn renumber_links(&mut self) {
+        self.link = LinkNumber::default();
+    }
+
     /// Adds frames that the peer has withheld. 0 stands for an unknown number.
     pub(crate) fn withheld(&mut self, frames: u32) {
         // A peer may send any numbers, so the sums must not overflow.

@@ -43,6 +43,8 @@ pub(crate) struct Links {
     /// The gossip that arrives.
     pub(crate) gossip_inbox: Arc<GossipInbox>,
     pub(crate) refusals: RefusalLog,
+    /// The address of the last dial that failed, and the reason.
+    pub(crate) dial_failure: Mutex<Option<String>>,
     /// A later incarnation of this node, if a peer has reported one.
     outdated_by: watch::Sender<Option<Incarnation>>,
     dials: mpsc::Sender<DialRequest>,
@@ -100,6 +102,7 @@ impl Links {
             gaps: Arc::default(),
             gossip_inbox: Arc::default(),
             refusals: RefusalLog::default(),
+            dial_failure: Mutex::default(),
             outdated_by: watch::Sender::new(None),
             dials,
             state: Mutex::new(state),
@@ -321,6 +324,8 @@ impl Links {
             Effect::GossipLost(messages) => self.count_lost_gossip(messages),
             Effect::ReviveLanes(peer) => self.peer_in(state, &peer).revive(),
             Effect::RestartLanes(peer) => self.peer_in(state, &peer).restart(),
+            Effect::DropFrames(peer) => self.peer_in(state, &peer).drop_frames(),
+            Effect::RenumberLinks(peer) => self.peer_in(state, &peer).renumber_links(),
             Effect::ShutLanes { peer, left } => {
                 if let Some(peer) = state.peers.get(&peer) {
                     peer.shut(left);

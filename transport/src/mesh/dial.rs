@@ -51,8 +51,6 @@ pub(crate) enum Target {
 pub(crate) enum DialOutcome {
     /// The link is up.
     Up,
-    /// The address leads to this node itself.
-    FoundSelf,
     /// The address leads to this peer, but another connection is the link to it or is about to be.
     Superseded(NodeId),
     /// Another node has answered at the address, and not this peer.

@@ -30,4 +30,9 @@ pub(crate) enum Effect<C> {
     },
     /// Drop the frames for the peer. Later frames are for another incarnation of it.
     RestartLanes(NodeId),
+    /// Drop the frames for the peer, and accept no more until another link comes up. Membership
+    /// does not know the peer, so that may never happen.
+    DropFrames(NodeId),
+    /// Read the peer's lanes from its next link, although earlier links had greater numbers.
+    RenumberLinks(NodeId),
 }

@@ -60,10 +60,13 @@ impl<C: Copy + Eq> Pair<C> {
     }
 
     /// Forgets the numbers of later incarnations, because this one is the peer's present one.
-    pub(crate) fn go_back_to(&mut self, incarnation: Incarnation) {
-        if self.latest_run() > incarnation {
+    /// Returns whether there were any.
+    pub(crate) fn go_back_to(&mut self, incarnation: Incarnation) -> bool {
+        let goes_back = self.latest_run() > incarnation;
+        if goes_back {
             self.latest = LinkNumber::default();
         }
+        goes_back
     }
 
     pub(crate) fn slot(&self) -> Option<&Slot<C>> {

@@ -102,6 +102,22 @@ fn a_run_that_broke_the_protocol_loses_its_connection_and_a_later_one_does_not()
     assert_eq!(mesh.link(&second.node), Some(8));
 }
 
+#[test]
+fn death_of_an_earlier_run_does_not_concern_a_later_one() {
+    let mut mesh = mesh();
+    let (first, second) = (run("a", 1, 2), run("a", 2, 2));
+    mesh.keep(&first);
+    link(&mut mesh, &second, 7);
+    mesh.forget(&first.node, first.incarnation);
+    mesh.departed(&first.node, first.incarnation);
+    assert_eq!(mesh.link(&first.node), Some(7));
+    let closes =
+        |effect: &Effect<u32>| matches!(effect, Effect::Close(..) | Effect::ShutLanes { .. });
+    assert!(!mesh.effects().iter().any(closes));
+    mesh.forget(&second.node, second.incarnation);
+    assert_eq!(mesh.link(&first.node), None);
+}
+
 /// Brings up a link that `run` has dialled.
 fn link(mesh: &mut Mesh<u32>, run: &NodeRun, connection: u32) {
     let hello = hello(run, number(connection));
@@ -162,7 +178,7 @@ fn peer_absent_from_its_address_is_not_redialled_but_others_there_are() {
     mesh.dial_ended(addr, DialOutcome::Elsewhere(liar.node.clone()));
     mesh.keep(&liar);
     assert_eq!(target(&mut mesh), Some(Target::Peer(honest.node.clone())));
-    mesh.forget(&honest.node);
+    mesh.forget(&honest.node, honest.incarnation);
     assert_eq!(target(&mut mesh), None);
     // Another incarnation may be at the address.
     mesh.keep(&run("a", 2, 2));

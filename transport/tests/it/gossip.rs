@@ -66,18 +66,17 @@ async fn too_large_and_undeliverable_gossip_is_dropped_and_counted() {
 }
 
 #[tokio::test]
-async fn a_node_that_dials_itself_notices_and_remembers() {
+async fn a_node_that_dials_itself_notices_and_counts_no_failure() {
     let cluster = Cluster::new("c");
     let port = free_port();
     let a = cluster.start_at("a", everywhere(port));
     let alias = ([127, 0, 0, 2], port).into();
-    let message = || Bytes::from_static(b"me?");
-    assert_eq!(a.transport.gossip(alias, message()), Gossiped::Waiting);
+    let message = Bytes::from_static(b"me?");
+    assert_eq!(a.transport.gossip(alias, message), Gossiped::Waiting);
     eventually("its own message is lost", || {
         a.transport.stats().gossip_dropped == 1
     })
     .await;
-    assert_eq!(a.transport.gossip(alias, message()), Gossiped::Dropped);
     let stats = a.transport.stats();
     assert_eq!((stats.links_opened, stats.dials_failed), (0, 0));
     assert_eq!(stats.handshakes_refused, 0);

@@ -214,6 +214,30 @@ async fn a_restarted_peer_gets_a_new_link_and_nothing_meant_for_its_earlier_run(
 }
 
 #[tokio::test]
+async fn frames_of_a_peer_that_returns_with_a_lower_incarnation_arrive() {
+    let cluster = Cluster::new("c");
+    for (peer, other) in [("a", "b"), ("b", "a")] {
+        let other = cluster.start(other);
+        let ahead = cluster.start_at(peer, later());
+        other.keep_run(&ahead, INCARNATION.next());
+        linked(&ahead, &other).await;
+        ahead.send(&other, 0, numbered(1, 8));
+        let received = |run| other.received.from(peer, run).len();
+        eventually("its frame arrives", || received(INCARNATION.next()) == 1).await;
+        drop(ahead);
+        other.transport.forget(&name(peer));
+        // The clock of its machine was put back.
+        let back = cluster.start(peer);
+        other.keep(&back);
+        linked(&back, &other).await;
+        back.send(&other, 0, numbered(2, 8));
+        eventually("frames arrive again", || received(INCARNATION) == 1).await;
+        other.send(&back, 0, numbered(3, 8));
+        eventually("both ways", || back.frames_from(&other).len() == 1).await;
+    }
+}
+
+#[tokio::test]
 async fn a_later_run_that_dials_replaces_the_link_of_the_earlier_at_once() {
     let cluster = Cluster::new("c");
     for (old, other) in [("a", "b"), ("b", "a")] {

@@ -9,13 +9,16 @@ pub(super) enum Step {
         peer: usize,
         lag: bool,
     },
+    /// With `lag` it is the previous run of the peer that is dead.
     Forget {
         node: usize,
         peer: usize,
+        lag: bool,
     },
     Departed {
         node: usize,
         peer: usize,
+        lag: bool,
     },
     Gossip {
         node: usize,
@@ -36,8 +39,8 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
     let pair = || (any::<usize>(), any::<usize>());
     prop_oneof![
         4 => (pair(), any::<bool>()).prop_map(|((node, peer), lag)| Step::Keep { node, peer, lag }),
-        1 => pair().prop_map(|(node, peer)| Step::Forget { node, peer }),
-        1 => pair().prop_map(|(node, peer)| Step::Departed { node, peer }),
+        1 => (pair(), any::<bool>()).prop_map(|((node, peer), lag)| Step::Forget { node, peer, lag }),
+        1 => (pair(), any::<bool>()).prop_map(|((node, peer), lag)| Step::Departed { node, peer, lag }),
         3 => pair().prop_map(|(node, addr)| Step::Gossip { node, addr }),
         1 => pair().prop_map(|(connection, side)| Step::Break { connection, side }),
         1 => any::<usize>().prop_map(Step::Restart),

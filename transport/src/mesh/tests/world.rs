@@ -1,7 +1,7 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use tidings_identity::{NodeId, NodeRun};
+use tidings_identity::{Incarnation, NodeId, NodeRun};
 
 use super::connection::{Connection, Message, Side, outcome};
 use super::node::{Dialling, Node, addr_of, place_of};
@@ -9,7 +9,7 @@ use super::step::Step;
 use crate::control::Hello;
 use crate::mesh::dial::Dial;
 use crate::mesh::{DialOutcome, DialStep, Effect, Mesh, Target};
-use crate::{CloseCode, Gossiped};
+use crate::{CloseCode, Gossiped, LinkNumber};
 
 /// Some nodes and the network between them. Each step checks the promises of the mesh.
 pub(super) struct World {
@@ -48,8 +48,12 @@ impl World {
                 self.keep(node % n, peer % n, lag);
             }
             Step::Keep { .. } => {}
-            Step::Forget { node, peer } => self.give_up(node % n, peer % n, Mesh::forget),
-            Step::Departed { node, peer } => self.give_up(node % n, peer % n, Mesh::departed),
+            Step::Forget { node, peer, lag } => {
+                self.give_up(node % n, peer % n, lag, Mesh::forget);
+            }
+            Step::Departed { node, peer, lag } => {
+                self.give_up(node % n, peer % n, lag, Mesh::departed);
+            }
             Step::Gossip { node, addr } => self.gossip(node % n, addr % self.places.len()),
             Step::Break { connection, side } if !self.connections.is_empty() => {
                 let connection = connection % self.connections.len();
@@ -103,12 +107,31 @@ impl World {
         self.assert_link_is_to_kept_run(node, peer);
     }
 
-    fn give_up(&mut self, node: usize, peer: usize, how: fn(&mut Mesh<usize>, &NodeId)) {
-        let peer_id = self.nodes[peer].run.node.clone();
-        self.nodes[node].kept.remove(&peer);
-        how(&mut self.nodes[node].mesh, &peer_id);
+    fn give_up(
+        &mut self,
+        node: usize,
+        peer: usize,
+        lag: bool,
+        how: fn(&mut Mesh<usize>, &NodeId, Incarnation),
+    ) {
+        let runs = [&self.nodes[peer].run, &self.earlier[peer]];
+        let run = runs[usize::from(lag)].clone();
+        let links = self.links(node, peer);
+        let this = &mut self.nodes[node];
+        let is_over = |kept: &NodeRun| kept.incarnation <= run.incarnation;
+        if this.kept.get(&peer).is_some_and(is_over) {
+            this.kept.remove(&peer);
+        }
+        let known = this.mesh.peers.get(&run.node);
+        let is_back = known.and_then(|known| known.incarnation) > Some(run.incarnation);
+        let was_open = this.lanes.entry(run.node.clone()).or_default().open;
+        how(&mut this.mesh, &run.node, run.incarnation);
         self.perform(node);
-        assert!(!self.nodes[node].lanes[&peer_id].open);
+        let is_open = self.nodes[node].lanes[&run.node].open;
+        assert_eq!(is_open, is_back && was_open);
+        if is_back {
+            assert_eq!(self.links(node, peer), links, "a later run keeps its link");
+        }
     }
 
     fn gossip(&mut self, node: usize, place: usize) {
@@ -208,8 +231,8 @@ impl World {
             }
         };
         let outcome = match found {
-            Some(found) if found == node => DialOutcome::FoundSelf,
             None => DialOutcome::Failed,
+            Some(found) if found == node => DialOutcome::Failed,
             Some(found) => {
                 self.nodes[node].believed.insert((found, addr));
                 let mut sides = [node, found].map(Side::new);
@@ -365,6 +388,10 @@ impl World {
                 Effect::ReviveLanes(peer) => this.lanes.entry(peer).or_default().open = true,
                 Effect::ShutLanes { peer, .. } => this.lanes.entry(peer).or_default().open = false,
                 Effect::RestartLanes(peer) => this.lanes.entry(peer).or_default().run = None,
+                Effect::DropFrames(peer) => this.lanes.entry(peer).or_default().open = false,
+                Effect::RenumberLinks(peer) => {
+                    this.lanes.entry(peer).or_default().number = LinkNumber::default();
+                }
             }
         }
     }
