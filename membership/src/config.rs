@@ -64,7 +64,7 @@ pub struct Config {
     /// [`JoinError::Full`](crate::JoinError::Full).
     pub memberships_bytes_max: Count<1_000, MEMBERSHIPS_BYTES_MAX>,
     /// How many peers the address book remembers. Default 1,024, 1 to 100,000. A full book forgets
-    /// the peer that has been down or departed for longest.
+    /// the peer that has been down or departed for longest, but no live one.
     pub address_book_max: Count<1, 100_000>,
     /// How many peers a node sends a change to directly. Default 64, 1 to 1,024. The
     /// others learn of it through them, some intervals later. More peers learn sooner, at

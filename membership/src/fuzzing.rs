@@ -118,6 +118,7 @@ const PAGE: &[u8] = b"\x01\x02bo\x03ann";
 mod tests {
     use super::mutations::feed;
     use super::*;
+    use crate::guard::message_builder::{ack, id, node_delta, u16_bytes, value};
 
     #[test]
     fn any_text_is_a_bucket_or_refused() {
@@ -132,5 +133,9 @@ mod tests {
     #[test]
     fn the_guard_lets_pass_only_what_chitchat_reads() {
         feed("guard", 2_000, guard);
+        // Longer than a block once it is unpacked.
+        let text = "x".repeat(20_000);
+        let long = ack(&[node_delta(&id(2), 0), value("b/0", &text, 1)]);
+        guard(&[u16_bytes(long.len()), long].concat());
     }
 }

@@ -7,6 +7,7 @@
 //! [`Pipe`](crate::Pipe).
 
 pub(crate) mod chitchat_starter;
+pub(crate) mod greetings;
 pub(crate) mod keys;
 pub(crate) mod leave_tracker;
 pub(crate) mod publish_schedule;
@@ -35,6 +36,7 @@ use crate::bucket::packed::bucket_text_bytes;
 use crate::config::Config;
 use crate::event::EventSink;
 use crate::gossip::chitchat_starter::ChitchatStarter;
+use crate::gossip::greetings::Greetings;
 use crate::gossip::keys::bucket_key;
 use crate::gossip::publish_schedule::PublishSchedule;
 use crate::gossip::record_signer::RecordSigner;
@@ -65,11 +67,14 @@ pub(crate) struct Gossip {
     pub(crate) revoked: Option<Revocations>,
     /// This node's state as last written to gossip.
     pub(crate) written: WrittenState,
+    /// Keys and texts that are to be written next, in this order. They survive a restart of gossip.
+    pub(crate) unwritten: Vec<(String, String)>,
     /// Callers that wait until their memberships are written.
     pub(crate) write_barrier: Arc<WriteBarrier>,
     /// The write barrier that is being served.
     pub(crate) pending_barrier: Option<PendingBarrier>,
     pub(crate) schedule: PublishSchedule,
+    pub(crate) greetings: Greetings,
     /// Sends updates to peers directly, without a gossip round.
     pub(crate) outbound: Arc<Outbound>,
     /// The version of this node's state that peers have been sent.
@@ -135,17 +140,19 @@ impl Gossip {
         let mut requested = self.write_barrier.watch();
         requested.mark_changed();
         self.peers.book.set_seeds(&seeds.borrow_and_update());
+        self.write_texts(peers_max).await;
         loop {
             tokio::select! {
-                () = self.shared.delta_applied.notified() => self.pull().await,
+                () = self.shared.news.notified() => self.pull().await,
                 () = changed_in(&mut revoked) => self.pull().await,
                 () = self.shared.renewed.notified() => self.rewrite_all(peers_max).await,
                 Ok(()) = live.changed() => self.pull().await,
                 _ = round.tick() => {
+                    self.greetings.renew();
                     // Detects silent peers when no other event triggers a pull.
                     self.pull().await;
                     self.contact_seeds();
-                    self.renew_heartbeat_anchors().await;
+                    self.renew_signatures(peers_max).await;
                 }
                 _ = rejoin.tick() => self.contact_rejoin_candidate(),
                 Ok(()) = changed.changed() => {
@@ -163,6 +170,7 @@ impl Gossip {
                 }
                 Ok(()) = seeds.changed() => {
                     self.peers.book.set_seeds(&seeds.borrow_and_update());
+                    self.contact_seeds();
                 }
             }
         }
@@ -226,25 +234,43 @@ impl Gossip {
         self.schedule.mark_sent(now, &due, bytes);
         let records: Vec<_> = records.iter().map(|at| at - buckets.len()).collect();
         let texts = self.written.write(&view.local, &due, &records);
-        let record_signer = &self.record_signer;
-        let from = self.sent_version;
-        let delta = self.handle.with_chitchat(|c| {
-            let own = c.self_chitchat_id().clone();
-            let state = c.self_node_state();
-            for (key, text) in &texts {
-                let written = record_signer.write(state, key, text);
-                if let (Ok(()), Some(barrier)) = (&written, &mut self.pending_barrier) {
+        self.unwritten.extend(texts);
+        self.write_texts(peers_max).await;
+    }
+
+    /// Writes the waiting texts, and sends them to live peers. If signatures take long, it does so
+    /// in parts, and reads what peers have changed in between.
+    async fn write_texts(&mut self, peers_max: usize) {
+        while !self.unwritten.is_empty() {
+            let count_max = match self.record_signer.is_slow() {
+                true => SLOW_RECORDS,
+                false => usize::MAX,
+            };
+            let count = self.unwritten.len().min(count_max);
+            let texts = &self.unwritten[..count];
+            let written = self.record_signer.write_all(&self.handle, texts).await;
+            if let (Ok(()), Some(barrier)) = (&written, &mut self.pending_barrier) {
+                texts.iter().for_each(|(key, _)| {
                     barrier.unwritten.remove(key);
-                }
-                log_unsigned(written);
+                });
             }
-            NodeDelta::beyond(from, &own, state)
-        });
-        if let Some(delta) = delta.await {
-            self.shared.counters.eager_rounds.fetch_add(1, Relaxed);
-            self.sent_version = delta.version;
-            let peers = self.peers.book.sample_live(peers_max, &mut rand::rng());
-            self.send_update(delta, peers);
+            log_unsigned(written);
+            self.unwritten.drain(..count);
+            let from = self.sent_version;
+            let delta = self.handle.with_chitchat(|c| {
+                let own = c.self_chitchat_id().clone();
+                NodeDelta::beyond(from, &own, c.self_node_state())
+            });
+            if let Some(delta) = delta.await {
+                self.shared.counters.eager_rounds.fetch_add(1, Relaxed);
+                self.sent_version = delta.version;
+                let peers = self.peers.book.sample_live(peers_max, &mut rand::rng());
+                self.send_update(delta, peers);
+            }
+            if !self.unwritten.is_empty() {
+                self.pull().await;
+                self.renew_signatures(peers_max).await;
+            }
         }
     }
 
@@ -262,17 +288,21 @@ impl Gossip {
         }
     }
 
-    async fn renew_heartbeat_anchors(&mut self) {
+    /// Renews the heartbeat anchors, and all signatures if another key must make them.
+    async fn renew_signatures(&mut self, peers_max: usize) {
         let signer = &self.record_signer;
-        let renew = |c: &mut Chitchat| signer.renew_heartbeat_anchors(c.self_node_state());
-        log_unsigned(self.handle.with_chitchat(renew).await);
+        let renew = |c: &mut Chitchat| {
+            log_unsigned(signer.renew_heartbeat_anchors(c.self_node_state()));
+            signer.is_key_outdated(c)
+        };
+        if self.handle.with_chitchat(renew).await {
+            self.rewrite_all(peers_max).await;
+        }
     }
 
-    /// Signs and writes all records again after a certificate renewal.
+    /// Signs and writes all records again.
     async fn rewrite_all(&mut self, peers_max: usize) {
-        let signer = &self.record_signer;
-        let rewrite = |c: &mut Chitchat| signer.rewrite_all(c.self_node_state());
-        log_unsigned(self.handle.with_chitchat(rewrite).await);
+        log_unsigned(self.record_signer.rewrite_all(&self.handle).await);
         self.gossip_with(self.peers.book.sample_live(peers_max, &mut rand::rng()));
     }
 
@@ -323,6 +353,30 @@ impl Gossip {
         self.views.adopt(&newer);
         // Only after progress; otherwise two nodes without news would ask each other forever.
         self.gossip_with(truncated);
+        self.greet(observed.met).await;
+    }
+
+    /// Sends the whole state of this node to peers that it has just met, because they may not know
+    /// it yet. The view shows them by now, so a peer that gets the greeting can rely on that.
+    async fn greet(&mut self, met: Vec<SocketAddr>) {
+        let peers = self.greetings.choose(met, &mut rand::rng());
+        if peers.is_empty() {
+            return;
+        }
+        let whole = self.handle.with_chitchat(|c| {
+            let own = c.self_chitchat_id().clone();
+            let state = c.self_node_state();
+            let values = state.key_values_including_deleted();
+            let bytes: usize = values.map(|(_, value)| value.value.len()).sum();
+            let is_short = bytes <= UPDATE_BYTES_MAX;
+            is_short
+                .then(|| NodeDelta::beyond(0, &own, state))
+                .flatten()
+        });
+        match whole.await {
+            Some(whole) => self.send_update(whole, peers),
+            None => self.gossip_with(peers),
+        }
     }
 
     fn contact_seeds(&self) {
@@ -399,6 +453,10 @@ const RESTART_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 /// The most events that the sink gets before other tasks run: a few hundred microseconds of work.
 const EVENTS_AT_ONCE_MAX: usize = 512;
+
+/// The number of records written at once if signatures take long. With an RSA key of 4,096 bits it
+/// takes 0.15 s.
+const SLOW_RECORDS: usize = 16;
 
 /// The longest update sent without a request, in bytes. Receivers take a
 /// longer message for a truncated one.

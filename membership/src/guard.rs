@@ -13,6 +13,9 @@
 //! ([`OriginVerifier`]), whichever peer forwards them. So a forgery stops at the first honest node.
 
 mod blocks;
+pub(crate) mod delegation;
+#[cfg(test)]
+mod delegation_tests;
 #[cfg(test)]
 mod forgery_tests;
 pub(crate) mod gossip_message;
@@ -22,7 +25,7 @@ mod honest_tests;
 #[cfg(test)]
 mod malformed_tests;
 #[cfg(test)]
-mod message_builder;
+pub(crate) mod message_builder;
 pub(crate) mod message_error;
 mod origin_verifier;
 mod outgoing;

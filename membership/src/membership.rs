@@ -22,6 +22,7 @@ use crate::error::{DescribeError, GossipError, JoinError, LeaveError, StartError
 use crate::event::EventSink;
 use crate::gossip::Gossip;
 use crate::gossip::chitchat_starter::ChitchatStarter;
+use crate::gossip::greetings::Greetings;
 use crate::gossip::keys::LEFT_KEY;
 use crate::gossip::leave_tracker::LeaveTracker;
 use crate::gossip::publish_schedule::PublishSchedule;
@@ -142,9 +143,11 @@ impl Membership {
             record_signer: starter.record_signer(),
             revoked,
             written,
+            unwritten: Vec::new(),
             write_barrier,
             pending_barrier: None,
             schedule: PublishSchedule::new(&config, Instant::now()),
+            greetings: Greetings::new(config.eager_peers_max.get()),
             outbound,
             sent_version: 0,
         };

@@ -10,6 +10,7 @@ pub(crate) mod observe;
 pub(crate) mod peer;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,6 +50,8 @@ pub(crate) struct Observed {
     pub(crate) malformed: u64,
     /// A later incarnation of this node that has ended. Peers ignore the present one.
     pub(crate) outdated_by: Option<Incarnation>,
+    /// The peers that this node has just learnt of, and those that have come up.
+    pub(crate) met: Vec<SocketAddr>,
 }
 
 impl Peers {
@@ -146,16 +149,24 @@ impl Peers {
                 }
                 observed.changed = true;
                 let entry = self.peers.entry(seen.run.node.clone());
-                entry.insert_entry(Peer::new(&seen, now)).into_mut()
+                let peer = Peer::new(&seen, now, self.silence_min);
+                entry.insert_entry(peer).into_mut()
             }
         };
+        let was_unknown = peer.version == 0;
         if peer.version != seen.version {
             peer.version = seen.version;
             observed.changed = true;
             observed.malformed += peer.apply(&seen.changes);
             peer.show_version(now);
         }
-        observed.changed |= peer.update_liveness(&seen, now, self.silence_min);
+        let has_turned = peer.update_liveness(&seen, now, self.silence_min);
+        observed.changed |= has_turned;
+        let has_come_up = has_turned && peer.state == PeerState::Live;
+        let is_met = peer.version > 0 && (was_unknown || has_come_up);
+        if is_met && peer.state != PeerState::Left {
+            observed.met.push(peer.run.addr);
+        }
         self.book.record(&peer.run, peer.state);
         true
     }
@@ -261,6 +272,24 @@ mod tests {
         assert_eq!((topics(&peers), peers.gone()), (vec![], vec![]));
         assert!(peers.observe(vec![observed_node("n1", 3, 3)], now).changed);
         assert_eq!(topics(&peers), is("n1", 3, "a"));
+    }
+
+    #[test]
+    fn node_that_was_heard_before_its_state_arrived_is_up_at_once() {
+        let (mut peers, now) = (peers(), Instant::now());
+        let later = now + Duration::from_millis(3);
+        let heard = |node: &str, at| ObservedNode {
+            detected: false,
+            last_heard: at,
+            ..observed_node(node, 1, 2)
+        };
+        peers.observe(vec![heard("n1", Some(now)), heard("n2", None)], later);
+        assert_eq!(topics(&peers), is("n1", 1, "a"));
+        // A message from an earlier meeting says nothing.
+        let later = now + Duration::from_secs(60);
+        let nodes = vec![heard("n1", Some(now)), heard("n3", Some(now))];
+        peers.observe(nodes, later);
+        assert_eq!(topics(&peers), is("n1", 1, "a"), "this node was frozen");
     }
 
     #[test]

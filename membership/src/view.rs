@@ -361,6 +361,11 @@ impl View {
         nodes
     }
 
+    /// Returns whether a node other than this one is live.
+    pub fn has_live_peer(&self) -> bool {
+        !self.remote.is_empty()
+    }
+
     /// Returns the number of memberships on this node and in the whole cluster.
     pub fn count_memberships(&self) -> (usize, usize) {
         let all = self.all().map(|node| node.members_count());

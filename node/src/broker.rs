@@ -4,6 +4,7 @@
 //! never waits. The broker never forwards a peer's message to another node, except when this node
 //! has no member left of the queue group that the message is for.
 
+mod answers;
 mod broadcast_assured;
 pub(crate) mod envelope;
 mod incoming;
@@ -13,8 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_identity::{Incarnation, NodeId};
-use tidings_membership::{MemberId, QueueGroup, Scope, Topic};
-use tidings_transport::Budget;
+use tidings_membership::{MemberId, QueueGroup, Scope};
+use tidings_transport::{Budget, Peer};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -34,7 +35,7 @@ use crate::message::Message;
 use crate::questions::question_server::PeerQuestion;
 use crate::routing::inbox_locations::{InboxLocation, InboxLocations, is_inbox};
 use crate::routing::peer_handle::PeerHandle;
-use crate::routing::queue_groups::{ChosenPeers, RandomSource};
+use crate::routing::queue_groups::ChosenPeers;
 use crate::routing::routes::{Matching, Routes};
 use crate::routing::scopes::{HeldRoutes, Scopes};
 use crate::session::receipt::{Dispatch, Receipt};
@@ -64,8 +65,9 @@ pub(crate) struct Broker {
     pub(crate) changes: Arc<Changes>,
     /// The nodes on which the reply inboxes of other nodes live.
     inbox_locations: InboxLocations,
-    /// The random choice of the member that gets a message of a queue group.
-    random: RandomSource,
+    /// The peers that have asked something. An answer finds its way back to them before the view
+    /// shows them. Never removed, like the records of peers that the transport keeps.
+    askers: papaya::HashMap<NodeId, Arc<Peer>>,
     /// Passes questions of other nodes to the task that answers them. Each peer may have 32 open, and
     /// loses its link if it asks more.
     questions: mpsc::UnboundedSender<PeerQuestion>,
@@ -123,7 +125,7 @@ impl Broker {
             mailboxes,
             changes: Arc::new(changes),
             inbox_locations: InboxLocations::default(),
-            random: RandomSource::default(),
+            askers: papaya::HashMap::new(),
             questions,
         };
         (broker, session_tasks, peer_questions)
@@ -162,16 +164,23 @@ impl Broker {
         let (mailboxes, here) = (&self.mailboxes, matching.local().filter(wanted));
         mailboxes.deliver(&arrival, here, ignore, &mut dispatch);
         let is_everywhere = matches!(reach, Reach::Everywhere);
+        let drops_for = |remote: &PeerHandle| {
+            let window = || remote.window(publisher.session);
+            publisher.congestion == Congestion::Drop && publisher.drops_for(&*window())
+        };
+        let has_room = |remote: &PeerHandle| is_everywhere && !drops_for(remote);
         let mut chosen = ChosenPeers::default();
         for group in matching.groups() {
-            let here = group.local(&self.random).filter(wanted);
-            if mailboxes.deliver_to_one(&arrival, here.clone(), &mut dispatch) {
+            let here = || group.local().filter(wanted);
+            let skipped = publisher.skips_itself.then_some(publisher.session);
+            let peer = group.peer(group.local_count(skipped), has_room);
+            if peer.is_none() && mailboxes.deliver_to_one(&arrival, here(), &mut dispatch) {
                 continue;
             }
-            match group.peer(&self.random, |_| is_everywhere) {
+            match peer.or_else(|| group.peer(0, |_| is_everywhere)) {
                 Some(remote) => chosen.add(remote, group.name),
                 None => {
-                    self.deliver_to_full(&arrival, here, &mut dispatch);
+                    self.deliver_to_full(&arrival, here(), &mut dispatch);
                 }
             }
         }
@@ -180,10 +189,13 @@ impl Broker {
             let mut outgoing = self.outgoing(routes, publisher, Recipients::Topic, message);
             let mut inbox_peers = self.inbox_peers(routes, &matching, &message.topic);
             // A peer that was chosen for a queue group gets the message in that frame.
-            inbox_peers.retain(|remote| !chosen.has(remote));
+            inbox_peers.live.retain(|remote| !chosen.has(remote));
             self.send(&matching, |_| true, chosen, &mut outgoing, &mut dispatch);
-            for remote in inbox_peers {
+            for remote in inbox_peers.live {
                 outgoing.send(&remote, &mut dispatch);
+            }
+            for peer in inbox_peers.new {
+                outgoing.send_back(&peer, &mut dispatch);
             }
         }
         self.finish(publisher, dispatch, started)
@@ -304,11 +316,11 @@ impl Broker {
         let arrival = Arrival::remote(PublisherId::local(from), message);
         // No publisher waits for room after this delivery.
         let mut dispatch = Dispatch::default();
-        let here = group.local(&self.random);
-        if self.mailboxes.deliver_to_one(&arrival, here, &mut dispatch) {
+        let (mailboxes, here) = (&self.mailboxes, group.local());
+        if mailboxes.deliver_to_one(&arrival, here, &mut dispatch) {
             return true;
         }
-        let Some(remote) = group.peer(&self.random, |_| true) else {
+        let Some(remote) = group.peer(0, |_| true) else {
             return false;
         };
         let inbox_location = self.inbox_location(routes, message);
@@ -362,44 +374,5 @@ impl Broker {
         for (remote, queues) in chosen.0 {
             outgoing.send_to_queues(&remote, queues, dispatch);
         }
-    }
-
-    /// Returns the node of the reply inbox that a message names. A subscriber on
-    /// this node takes precedence.
-    fn inbox_location(&self, routes: &Routes, message: &Message) -> InboxLocation {
-        let reply_to = message.reply_to.as_ref();
-        let Some(inbox) = reply_to.filter(|topic| is_inbox(topic)) else {
-            return InboxLocation::Unknown;
-        };
-        let nodes = self.inbox_locations.find(&routes.scope, inbox);
-        match nodes.into_iter().next() {
-            _ if routes.matching(inbox).has_inbox() => InboxLocation::Sender,
-            Some(node) => InboxLocation::Node(node),
-            None => InboxLocation::Unknown,
-        }
-    }
-
-    /// Returns the peers that get a message for an inbox in addition to those with subscribers: the
-    /// nodes on which the inbox may live. If none is known, these are all peers, unless the inbox
-    /// is here. The same holds if one of them drains, because its clients move to unknown nodes.
-    fn inbox_peers(
-        &self,
-        routes: &Routes,
-        matching: &Matching,
-        topic: &Topic,
-    ) -> Vec<Arc<PeerHandle>> {
-        if !is_inbox(topic) {
-            return Vec::new();
-        }
-        let nodes = self.inbox_locations.find(&routes.scope, topic);
-        let peers = nodes.iter().filter_map(|node| self.remote(node));
-        let mut peers: Vec<_> = peers.collect();
-        let is_draining = |peer: &Arc<PeerHandle>| peer.is_draining.load(Relaxed);
-        let is_anywhere = peers.is_empty() || peers.iter().any(is_draining);
-        if is_anywhere && !matching.has_inbox() {
-            peers = self.remotes.pin().values().cloned().collect();
-        }
-        peers.retain(|peer| matching.peers().all(|own| own.node != peer.node));
-        peers
     }
 }

@@ -1,4 +1,4 @@
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -21,14 +21,17 @@ pub struct Config {
     /// The cluster's name. Default: the name in the certificate, else `tidings`. If both are given,
     /// they must agree.
     pub cluster: Option<ClusterName>,
-    /// The UDP address on which peers reach this node. Default `0.0.0.0:7946`. Without certificates
-    /// the node does not open it.
+    /// The UDP address on which peers reach this node. Default `0.0.0.0:7946`, which goes on working
+    /// when the address of the machine changes. `[::]:7946` serves IPv6 as well, and so does the
+    /// default if `advertise` or a seed is an IPv6 address. Without certificates the node does not
+    /// open it.
     pub listen: SocketAddr,
-    /// The address that the node announces to others. Default: `listen`, which must then name one
-    /// address and not `0.0.0.0`.
+    /// The address that the node announces to others. Default: `listen`, or if that is `0.0.0.0` or
+    /// `::`, the address from which this machine reaches its seeds or the default route.
     pub advertise: Option<SocketAddr>,
-    /// Addresses of other nodes of the cluster, as `host:port`. The node resolves names again from
-    /// time to time. Default none: the node waits until others find it.
+    /// Addresses of other nodes of the cluster, as `host:port`. The node looks names up every
+    /// second until it has found a peer, and then every ten seconds. Its own address does no harm
+    /// here. Default none: the node waits until others find it.
     pub seeds: Vec<Seed>,
     /// The directory for what must survive a restart: the last incarnation and the revocation
     /// lists. Default none.
@@ -98,9 +101,24 @@ pub enum ConfigError {
     },
     /// Peers cannot dial the address that the node would announce.
     #[error(
-        "advertise is {0}, which peers cannot dial: set an address at which they reach this node"
+        "peers cannot dial {0}: set `advertise` (--advertise) to an address at which they reach this \
+         node"
     )]
     Advertise(SocketAddr),
+    /// The node would listen on IPv4 and have to reach IPv6, or the other way round.
+    #[error(
+        "`{setting}` has {addr}, which a node that listens on {listen} does not reach: set `listen` to \
+         [::]:{} to use IPv4 and IPv6",
+        .listen.port()
+    )]
+    Family {
+        /// The setting: `advertise` or `seeds`.
+        setting: &'static str,
+        /// The address in it.
+        addr: SocketAddr,
+        /// The address to listen on.
+        listen: SocketAddr,
+    },
     /// Nodes need certificates to talk to each other.
     #[error(
         "seeds are set, but the node has no certificates: add certificates or remove the seeds"
@@ -134,12 +152,68 @@ impl Config {
         if cluster != certified {
             return Err(ConfigError::Cluster { cluster, certified });
         }
-        // By default the node announces the address that it binds, whose port is never 0.
-        let advertise = self.advertise.unwrap_or(self.listen);
-        if advertise.ip().is_unspecified() || self.advertise.is_some_and(|own| own.port() == 0) {
+        let cannot_dial = |addr: &SocketAddr| addr.ip().is_unspecified() || addr.port() == 0;
+        if let Some(advertise) = self.advertise.filter(cannot_dial) {
             return Err(ConfigError::Advertise(advertise));
         }
-        Ok(())
+        self.check_families()
+    }
+
+    /// Checks that the node can reach its own address and at least one seed. Names may lead to
+    /// addresses of both families.
+    fn check_families(&self) -> Result<(), ConfigError> {
+        let listen = self.listen;
+        let is_reached =
+            |addr: &SocketAddr| listen.ip().is_unspecified() || listen.is_ipv4() == addr.is_ipv4();
+        let seeds: Vec<_> = self.seeds.iter().map(Seed::addr).collect();
+        let is_one_reached = seeds
+            .iter()
+            .any(|addr| addr.as_ref().is_none_or(is_reached));
+        let unreached = match self.advertise {
+            Some(addr) if !is_reached(&addr) => Some(("advertise", addr)),
+            _ if is_one_reached => None,
+            _ => seeds.first().copied().flatten().map(|addr| ("seeds", addr)),
+        };
+        match unreached {
+            Some((setting, addr)) => Err(ConfigError::Family {
+                setting,
+                addr,
+                listen,
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the address to bind, and the one to announce if it is another. `source_addr` returns
+    /// the address from which this machine reaches a target.
+    ///
+    /// # Errors
+    /// When the machine has no route that shows at which address others reach it.
+    pub(crate) fn own_addrs(
+        &self,
+        source_addr: impl Fn(SocketAddr) -> Option<IpAddr>,
+        has_ipv6: bool,
+    ) -> Result<(SocketAddr, Option<SocketAddr>), ConfigError> {
+        let mut listen = self.listen;
+        let seeds = || self.seeds.iter().filter_map(Seed::addr);
+        let advertise = match self.advertise {
+            None if listen.ip().is_unspecified() => {
+                let sources: Vec<_> = seeds().chain(FAR_AWAY).filter_map(source_addr).collect();
+                // Loopback is right only for a cluster on one machine without a network.
+                let source = sources.iter().find(|ip| !ip.is_loopback());
+                let source = source.or(sources.first());
+                let source = source.ok_or(ConfigError::Advertise(listen))?;
+                Some((*source, listen.port()).into())
+            }
+            given => given,
+        };
+        // A socket for IPv4 does not reach IPv6, but one for `::` reaches both.
+        let needs_ipv6 = advertise.is_some_and(|own| own.is_ipv6())
+            || has_ipv6 && seeds().any(|seed| seed.is_ipv6());
+        if listen.ip() == Ipv4Addr::UNSPECIFIED && needs_ipv6 {
+            listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
+        }
+        Ok((listen, advertise))
     }
 
     /// Returns the name of a node that runs with this identity.
@@ -156,9 +230,106 @@ impl Config {
     }
 }
 
+/// Addresses for documentation (RFC 5737, RFC 3849), which no machine has. The way to them is the
+/// default route. Nothing is ever sent there.
+const FAR_AWAY: [SocketAddr; 2] = [
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), PORT),
+    SocketAddr::new(
+        IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
+        PORT,
+    ),
+];
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    use std::time::Duration;
+
+    use tidings_identity::{Authority, Validity};
+    use tidings_transport::{Net, SystemNet};
+
+    fn identity() -> Identity {
+        let hour = Duration::from_secs(3600);
+        let validity = Validity::starting(SystemNet.unix_time(), hour).unwrap();
+        let authority = Authority::create(&"c".parse().unwrap(), validity).unwrap();
+        let node = authority.issue(&"n1".parse().unwrap(), validity).unwrap();
+        let ca = authority.certificate_pem();
+        Identity::from_pem(ca, &node.certificate_pem, &node.key_pem).unwrap()
+    }
+
+    fn config(listen: &str, advertise: Option<&str>, seeds: &[&str]) -> Config {
+        Config {
+            listen: listen.parse().unwrap(),
+            advertise: advertise.map(|addr| addr.parse().unwrap()),
+            seeds: seeds.iter().map(|seed| seed.parse().unwrap()).collect(),
+            ..Config::default()
+        }
+    }
+
+    #[test]
+    fn node_that_listens_everywhere_announces_the_address_that_leads_out() {
+        let chosen = |own: &[&str], seeds: &[&str]| {
+            let config = config("0.0.0.0:7946", None, seeds);
+            assert_eq!(config.check(Some(&identity())), Ok(()));
+            let source_addr = |target: SocketAddr| {
+                let own = own
+                    .iter()
+                    .map(|addr: &&str| addr.parse::<IpAddr>().unwrap());
+                let mut fitting = own.filter(|own| own.is_ipv4() == target.is_ipv4());
+                fitting.find(|own| own.is_loopback() == target.ip().is_loopback())
+            };
+            let (listen, advertise) = config.own_addrs(source_addr, true)?;
+            Ok::<_, ConfigError>((listen.to_string(), advertise.unwrap().to_string()))
+        };
+        let both = |listen: &str, own: &str| Ok((listen.to_owned(), own.to_owned()));
+        let all = ["127.0.0.1", "10.0.0.5", "::1", "2001:db8::5"].as_slice();
+        assert_eq!(chosen(all, &[]), both("0.0.0.0:7946", "10.0.0.5:7946"));
+        assert_eq!(
+            chosen(all, &["[2001:db8::2]:1"]),
+            both("[::]:7946", "[2001:db8::5]:7946")
+        );
+        assert_eq!(
+            chosen(&all[2..], &[]),
+            both("[::]:7946", "[2001:db8::5]:7946")
+        );
+        assert_eq!(
+            chosen(all, &["127.0.0.2:1"]),
+            both("0.0.0.0:7946", "10.0.0.5:7946")
+        );
+        assert_eq!(
+            chosen(&all[..1], &["127.0.0.2:1"]),
+            both("0.0.0.0:7946", "127.0.0.1:7946")
+        );
+        let refused = chosen(&all[..1], &[]).unwrap_err();
+        assert!(refused.to_string().contains("--advertise"), "{refused}");
+    }
+
+    #[test]
+    fn addresses_of_a_family_that_the_node_does_not_reach_are_refused() {
+        let problem = |listen, advertise, seeds: &[&str]| {
+            let checked = config(listen, advertise, seeds).check(Some(&identity()));
+            checked.err().map(|error| error.to_string())
+        };
+        let (v4, v6) = ("10.0.0.1:7946", "[2001:db8::1]:7946");
+        for (setting, problem) in [
+            ("advertise", problem(v4, Some(v6), &[])),
+            ("advertise", problem(v6, Some(v4), &[])),
+            ("seeds", problem(v4, None, &[v6])),
+            ("seeds", problem(v6, None, &[v4])),
+        ] {
+            let problem = problem.unwrap();
+            let named = [setting, v4, v6, "[::]:7946"]
+                .iter()
+                .all(|name| problem.contains(name));
+            assert!(named, "{problem}");
+        }
+        for seeds in [[v4, v6], ["n2.example:7946", v6]] {
+            assert_eq!(problem(v4, None, &seeds), None);
+        }
+        assert_eq!(problem("[::]:7946", Some(v4), &[v6]), None);
+        assert_eq!(problem("0.0.0.0:7946", Some(v6), &[v6]), None);
+    }
 
     #[test]
     fn the_default_is_valid() {

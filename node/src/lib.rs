@@ -50,9 +50,13 @@ pub use node::Node;
 pub use node::data_dir::{IncarnationError, RevokedError};
 pub use node::error::{RenewError, StartError};
 pub use node::seeds::{Seed, SeedError};
+pub use questions::ask_gateway::{AskGatewayError, GATEWAY_QUESTION_BYTES_MAX};
 pub use questions::everywhere::{NotEverywhere, UnconfirmedNode, UnconfirmedReason};
 pub use questions::explanation::{
     Difference, ExplainedNode, Explanation, ObservedState, OtherView, ViewComparison,
+};
+pub use questions::gateway_questions::{
+    GATEWAY_ANSWER_BYTES_MAX, GatewayQuestion, GatewayQuestions,
 };
 pub use session::publishing::{Audience, BroadcastOptions};
 pub use session::receipt::Receipt;

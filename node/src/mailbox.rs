@@ -222,16 +222,20 @@ impl Mailbox {
         self.put(state, source, subscriber, message, lost)
     }
 
-    /// Puts a message in if there is room for it. Otherwise, or if the mailbox is closed, it
-    /// returns none: nothing has changed then, and no loss is reported.
+    /// Puts a message in if there is room for it and the mailbox is no fuller than `fill_max`.
+    /// Otherwise, or if the mailbox is closed, it returns none: nothing has changed then, and no
+    /// loss is reported.
     pub(crate) fn offer(
         &self,
         source: PublisherId,
         subscriber: &Arc<Subscriber>,
         message: &Arc<Message>,
+        fill_max: QueueFill,
     ) -> Option<PushOutcome> {
         let state = self.state.lock();
-        let takes = state.closed.is_none() && state.has_room(&self.config, message);
+        let takes = state.closed.is_none()
+            && state.has_room(&self.config, message)
+            && state.fill(&self.config) <= fill_max;
         takes.then(|| self.put(state, source, subscriber, message, 0))
     }
 
@@ -272,6 +276,8 @@ impl Mailbox {
             return PushOutcome::Closed;
         }
         state.queue.lose(source);
+        // The mailbox may have become empty since it asked publishers to wait.
+        wake(state);
         PushOutcome::Lost {
             backpressure: false,
         }
@@ -472,6 +478,9 @@ fn wake(mut state: MutexGuard<'_, State>) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+    use std::task::Wake;
+
     use super::*;
     use proptest::prelude::*;
     use tidings_membership::Topic;
@@ -619,6 +628,24 @@ mod tests {
         s.mailbox.take(&mut one, 1).unwrap();
         push(&s, "c");
         assert_eq!(take_all(&s), ["-1", "c"]);
+    }
+
+    #[test]
+    fn a_subscriber_that_waits_learns_at_once_of_a_dropped_message() {
+        struct Woken(AtomicBool);
+        impl Wake for Woken {
+            fn wake(self: Arc<Self>) {
+                self.0.store(true, Relaxed);
+            }
+        }
+        let s = subscriber(9, 100, Overflow::DropNewest);
+        let woken = Arc::new(Woken(AtomicBool::new(false)));
+        let waker = Arc::clone(&woken).into();
+        let mut cx = Context::from_waker(&waker);
+        assert!(s.mailbox.poll_ready(&mut cx).is_pending());
+        s.mailbox.refuse(PublisherId::local(SessionId::new(1)));
+        assert!(woken.0.load(Relaxed));
+        assert_eq!(take_all(&s), ["-1"]);
     }
 
     #[test]

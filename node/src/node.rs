@@ -7,10 +7,11 @@ pub(crate) mod clock;
 pub(crate) mod data_dir;
 pub(crate) mod error;
 mod expiry;
+mod search;
 pub(crate) mod seeds;
 mod wiring;
 
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,14 +25,15 @@ use tidings_membership::{
     WatchFilter,
 };
 use tidings_transport::{Budget, LinkInfo, Local, Net, SystemNet, Transport};
-use tokio::sync::{OnceCell, mpsc, watch};
-use tokio::time::timeout;
+use tokio::sync::{OnceCell, mpsc};
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
 use self::clock::Clock;
 use self::error::{RenewError, StartError};
+use self::search::Search;
 use crate::access::handle::Access;
 use crate::access::permissions::Denied;
 use crate::broker::Broker;
@@ -41,6 +43,7 @@ use crate::mailbox::inbox::Inbox;
 use crate::questions::explanation::Explanation;
 use crate::questions::{explanation, question_server};
 use crate::schemas::{self, Schemas};
+use crate::session::joining::JOIN_MAX;
 use crate::session::registry::{OpenError, Registry};
 use crate::session::{Session, SessionOptions, Sessions};
 use crate::stats::Stats;
@@ -79,6 +82,7 @@ struct Inner {
     cluster: ClusterName,
     incarnation: Incarnation,
     sessions: Arc<Sessions>,
+    search: Arc<Search>,
     net: Arc<dyn Net>,
     tasks: TaskTracker,
     /// The tasks that a graceful leave waits for. They are in `tasks` as well.
@@ -128,9 +132,12 @@ impl Node {
         let (transport, credentials, pipe, events): (_, _, _, EventSink) = match identity {
             Some(identity) => {
                 let identity = data_dir::load_revocations(config.data_dir.as_deref(), identity)?;
+                let has_ipv6 = net.has_addr((Ipv6Addr::UNSPECIFIED, 0).into());
+                let source_addr = |target| net.source_addr(target).ok();
+                let (listen, advertise) = config.own_addrs(source_addr, has_ipv6)?;
                 let local = Local {
-                    listen: config.listen,
-                    advertise: config.advertise,
+                    listen,
+                    advertise,
                     incarnation,
                     frame_bytes_max: config.limits.frame_bytes_max(),
                     budget: Arc::clone(&budget),
@@ -149,19 +156,19 @@ impl Node {
             }
             None => (None, None, wiring::closed_pipe(), Box::new(|_| {})),
         };
-        let advertise = transport
-            .as_ref()
-            .map_or(config.listen, Transport::advertise);
-        let own = NodeRun::new(name.clone(), incarnation, advertise);
-        let (seed_addrs, seeds) =
-            watch::channel(seeds::literal(&config.seeds).into_iter().collect());
+        let own_addrs = transport.as_ref().map_or([config.listen; 2], |transport| {
+            [transport.local_addr(), transport.advertise()]
+        });
+        let own = NodeRun::new(name.clone(), incarnation, own_addrs[1]);
+        let search = Search::new(&config.seeds, own_addrs, net.clone(), transport.clone());
+        let search = Arc::new(search);
         let membership = Membership::start(
             config.gossip.clone(),
             own,
             cluster.clone(),
             credentials,
             pipe,
-            seeds,
+            search.addrs(),
             events,
             |task| net.spawn(Box::pin(tasks.track_future(task))),
             token.clone(),
@@ -179,9 +186,11 @@ impl Node {
             limits: config.limits.clone(),
             budget,
             clock,
+            joins_until: (!config.seeds.is_empty()).then(|| Instant::now() + JOIN_MAX),
             schemas: Schemas::default(),
             member_ids: Mutex::default(),
             streams,
+            gateways: Arc::default(),
             ended,
         });
         let inner = Inner {
@@ -189,6 +198,7 @@ impl Node {
             cluster,
             incarnation,
             sessions: Arc::clone(&sessions),
+            search: Arc::clone(&search),
             net: Arc::clone(&net),
             tasks,
             draining: TaskTracker::new(),
@@ -204,7 +214,8 @@ impl Node {
         node.spawn(Arc::clone(&sessions).end(ended_sessions, session_tasks));
         node.spawn(Arc::clone(&broker.credit_gate).give(withheld, wait_max));
         node.spawn(Arc::clone(&broker.assured_tracker).retry_loop());
-        node.spawn(seeds::follow(config.seeds.clone(), seed_addrs));
+        node.spawn(search::follow(search, membership.clone()));
+        let gateways = Arc::clone(&sessions.gateways);
         node.spawn(sessions.follow_schemas());
         if let Some(transport) = transport {
             node.spawn(expiry::log_expiry(transport.clone(), net));
@@ -219,6 +230,7 @@ impl Node {
                 membership.clone(),
                 Arc::clone(&broker.changes),
                 stream_questions,
+                gateways,
             ));
             node.spawn(wiring::watch_live_peers(
                 transport.clone(),
@@ -452,10 +464,16 @@ impl Node {
         self.inner.sessions.membership.view()
     }
 
-    /// Whether the node has found a peer. A node without seeds is always ready.
+    /// Whether programs may rely on this node's view: it has found a peer, or has looked for its
+    /// seeds for 8 s. Then it stays ready. A node without seeds is ready at once.
     pub fn is_ready(&self) -> bool {
-        let is_peer = |node: &NodeSummary| node.live && !node.is_self;
-        self.inner.config.seeds.is_empty() || self.nodes().iter().any(is_peer)
+        self.inner.search.is_over(self.view().has_live_peer())
+    }
+
+    /// Returns why the node is alone: it has seeds, but sees no live peer. `None` if it is not alone.
+    pub fn alone(&self) -> Option<String> {
+        let is_alone = !self.view().has_live_peer();
+        is_alone.then(|| self.inner.search.problem()).flatten()
     }
 
     /// Returns the links to other nodes; none for a node on its own.
@@ -532,6 +550,11 @@ impl Node {
     /// reports that the node has stopped. It is cancelled when the `drain` time is over.
     pub fn spawn_draining(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn(self.inner.draining.track_future(task));
+    }
+
+    /// What the sessions of the node share.
+    pub(crate) fn sessions(&self) -> &Arc<Sessions> {
+        &self.inner.sessions
     }
 
     /// The links to other nodes; none for a node on its own.

@@ -11,3 +11,4 @@ pub(crate) mod queue_groups;
 pub(crate) mod route;
 pub(crate) mod routes;
 pub(crate) mod scopes;
+pub(crate) mod turns;

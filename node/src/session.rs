@@ -5,6 +5,7 @@
 //! ending it never delays other agents.
 
 mod ending;
+pub(crate) mod joining;
 mod other_nodes;
 mod permissions;
 pub(crate) mod publishing;
@@ -27,7 +28,7 @@ use tidings_membership::{
 };
 use tidings_transport::{Budget, BudgetShare, Transport};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use self::registry::{OpenError, Registry, SessionId};
 use crate::access::grant::Grant;
@@ -40,6 +41,7 @@ use crate::mailbox::delivery::RecvError;
 use crate::mailbox::inbox::Inbox;
 use crate::mailbox::{Mailbox, MailboxConfig, Undelivered};
 use crate::node::clock::Clock;
+use crate::questions::gateway_questions::Gateways;
 use crate::routing::scopes::HeldRoutes;
 use crate::schemas::Schemas;
 use crate::streams::local_streams::SharedStreams;
@@ -131,10 +133,13 @@ pub(crate) struct Sessions {
     pub(crate) limits: Limits,
     pub(crate) budget: Arc<Budget>,
     pub(crate) clock: Clock,
+    /// Until then the node may not know who subscribes elsewhere. None for a node without seeds.
+    pub(crate) joins_until: Option<Instant>,
     pub(crate) open: Registry<SessionState>,
     pub(crate) schemas: Schemas,
     pub(crate) member_ids: Mutex<MemberIds>,
     pub(crate) streams: SharedStreams,
+    pub(crate) gateways: Arc<Gateways>,
     /// Sends ended sessions with many memberships or waiting messages to the task that cleans them
     /// up. Their number is bounded by `sessions_max`, because a session counts as open until the
     /// task is done with it.

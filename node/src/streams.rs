@@ -11,7 +11,6 @@ pub(crate) mod local_streams;
 mod store;
 pub(crate) mod stream_error;
 pub(crate) mod stream_id;
-mod stream_requests;
 pub(crate) mod stream_writer;
 
 use self::following::Following;

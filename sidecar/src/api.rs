@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub use explain::{
     DifferenceAnswer, ExplainAnswer, NodeExplanation, ObservedMembers, PeerView, ViewComparison,
 };
-pub use nodes::{DrainAnswer, LinkAnswer, NodeAnswer};
+pub use nodes::{DrainAnswer, LinkAnswer, NodeAnswer, ReadyAnswer};
 pub use publish::{AssuredAnswer, OutcomeAnswer, ReceiptAnswer};
 pub use topics::{DescribeRequest, MemberAnswer, TopicAnswer, TopicDescription};
 pub use watch::{LiveNode, MembershipAnswer, WatchAnswer};

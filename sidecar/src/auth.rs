@@ -37,9 +37,9 @@ pub use secret::{SecretError, hash_password, hash_token};
 ///
 /// Without identities, which is the default, everybody may do everything.
 ///
-/// At most four passwords are checked at a time, and fewer on machines with less than
+/// At most four passwords and slow tokens are checked at a time, and fewer on machines with less than
 /// eight cores. Further clients wait, and are refused when their time is up:
-/// `gateway.connect_timeout`, or 5 s over HTTP.
+/// `gateway.connect_timeout`, or 5 s over HTTP. A token with a slow hash counts as a password.
 #[derive(Debug, Clone)]
 pub struct Identities {
     shared: Arc<Shared>,
@@ -204,11 +204,16 @@ impl Identities {
         credentials: ClientCredentials<'_>,
         source: &FailureSource,
     ) -> bool {
-        let ClientCredentials::Password { password, .. } = credentials else {
-            while let Err(at) = self.check_backoff(source) {
-                sleep_until(at).await;
+        let own = named.and_then(|identity| identity.slow_hash(&credentials));
+        let given = match credentials {
+            ClientCredentials::Password { password, .. } => password,
+            ClientCredentials::Token(token) if own.is_some() => token,
+            _ => {
+                while let Err(at) = self.check_backoff(source) {
+                    sleep_until(at).await;
+                }
+                return named.is_some_and(|identity| identity.accepts(&credentials));
             }
-            return named.is_some_and(|identity| identity.accepts(&credentials));
         };
         let slot = loop {
             let slot = Arc::clone(&self.shared.check_slots).acquire_owned();
@@ -224,23 +229,23 @@ impl Identities {
             }
         };
         let key = &self.shared.key;
-        if named.is_some_and(|identity| identity.has_verified(password, key)) {
+        let known = named.filter(|_| own.is_some());
+        if known.is_some_and(|identity| identity.has_verified(given, key)) {
             return true;
         }
-        let own = named.and_then(Identity::password);
         let Some(secret) = own.or(index.decoy.as_ref()).cloned() else {
             return false;
         };
-        let given = password.to_owned();
+        let text = given.to_owned();
         let checked = spawn_blocking(move || {
             // The check keeps its slot even if the caller has gone.
             let _slot = slot;
-            secret.verify(&given)
+            secret.verify(&text)
         });
         // The decoy is never right, whatever the result.
         let is_right = checked.await.unwrap_or(false) && own.is_some();
         if is_right && let Some(identity) = named {
-            identity.remember_verified(password, key);
+            identity.remember_verified(given, key);
         }
         is_right
     }
@@ -366,6 +371,42 @@ mod tests {
             assert_eq!(admitted.is_ok(), is_right, "{credentials:?}");
         }
         assert_eq!(identities.failures(), 8);
+    }
+
+    #[tokio::test]
+    async fn one_token_may_have_a_bcrypt_hash() {
+        let token = |name: &str, hash: &str| identity(name, &format!("token = '{hash}'"));
+        let fast = token("fast", &hash_token("quick"));
+        let both = token("slow", &hash("t0ken")) + &fast;
+        let identities = Identities::new(&settings(&both)).unwrap();
+        for (credentials, is_right) in [
+            (ClientCredentials::Token("t0ken"), true),
+            (ClientCredentials::Token("t0ken"), true),
+            (ClientCredentials::Token("quick"), true),
+            (ClientCredentials::Token("wrong"), false),
+            (password("slow", "t0ken"), false),
+        ] {
+            let from = IpAddr::V4(rand::random::<u32>().into());
+            let admitted = identities.authenticate(credentials, from).await;
+            assert_eq!(admitted.is_ok(), is_right, "{credentials:?}");
+        }
+        let slow = Identities::new(&settings(&token("slow", &hash("t0ken")))).unwrap();
+        let token_first = [ClientCredentials::Token("a"), ClientCredentials::Unknown];
+        assert_eq!(slow.choose(token_first.into_iter()), token_first[0]);
+
+        // Every further one would have to be checked for each unknown token.
+        let refused = |text: &str| Identities::new(&settings(text)).unwrap_err().problem;
+        let two = both + &token("third", &hash("another"));
+        assert_eq!(refused(&two), IdentityProblem::SlowTokens);
+        let expensive = "$2a$16$1oJy/wZYNTxr9jNwMNwS3eUGhBpHT3On8CL9o7ey89mpgo88VG6ba";
+        let problem = refused(&token("a", expensive));
+        assert!(
+            matches!(
+                problem,
+                IdentityProblem::Token(SecretError::TooExpensive(_))
+            ),
+            "{problem}"
+        );
     }
 
     #[test]

@@ -23,6 +23,11 @@ impl Caller {
         })
     }
 
+    /// Returns the name of the caller's identity, if the node has identities.
+    pub(crate) fn identity(&self) -> Option<String> {
+        (!self.is_open_access).then(|| self.access.name().to_owned())
+    }
+
     /// Returns the scope in which a request acts: the named one, or else
     /// the caller's own. Fails if the caller may not publish there.
     pub(crate) fn publish_scope(&self, named: Option<Scope>) -> Result<Scope, Denied> {

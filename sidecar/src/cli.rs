@@ -15,6 +15,7 @@ mod notify;
 pub(crate) mod output;
 mod passwd;
 mod publish;
+mod ready;
 mod reply;
 mod request;
 mod run;
@@ -24,17 +25,20 @@ mod tls;
 mod topics;
 mod watch;
 
+use std::ffi::OsStr;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::builder::Resettable;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use tidings_sidecar::address::unquoted;
 use tokio::runtime::Builder;
 
 use logging::LoggingArgs;
 
 /// Process groups and pub/sub among agents on many nodes, with no broker between them
 #[derive(Debug, Parser)]
-#[command(version, arg_required_else_help = true)]
+#[command(name = "tidings", version, arg_required_else_help = true)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) logging: LoggingArgs,
@@ -58,6 +62,7 @@ pub(crate) enum Command {
     Members(members::MembersArgs),
     Explain(explain::ExplainArgs),
     Watch(watch::WatchArgs),
+    Ready(ready::ReadyArgs),
     Drain(drain::DrainArgs),
     /// Act on behalf of an MCP server
     #[command(subcommand)]
@@ -82,6 +87,27 @@ pub(crate) enum McpCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
     Check(check::CheckArgs),
+}
+
+impl Cli {
+    /// Reads the command line and the environment. Prints a problem, and then ends the process.
+    pub(crate) fn read() -> Self {
+        let matches = without_empty_variables(Self::command()).get_matches();
+        Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+    }
+}
+
+/// Makes an empty variable count as not set. Clap would take the empty text for a value.
+fn without_empty_variables(command: clap::Command) -> clap::Command {
+    let is_empty = |name: &OsStr| {
+        let value = std::env::var_os(name);
+        value.is_some_and(|value| unquoted(&value.to_string_lossy()).is_empty())
+    };
+    let command = command.mut_args(|arg| match arg.get_env() {
+        Some(name) if is_empty(name) => arg.env(Resettable::Reset),
+        _ => arg,
+    });
+    command.mut_subcommands(without_empty_variables)
 }
 
 impl Command {
@@ -109,6 +135,7 @@ impl Command {
             Self::Members(args) => block_on(client(), members::members(&args)).map(done),
             Self::Explain(args) => block_on(client(), explain::explain(&args)).map(done),
             Self::Watch(args) => block_on(client(), watch::watch(&args)).map(done),
+            Self::Ready(args) => block_on(client(), ready::ready(&args)).map(done),
             Self::Drain(args) => block_on(client(), drain::drain(&args)).map(done),
             Self::Mcp(McpCommand::Notify(args)) => {
                 block_on(client(), notify::notify(args)).map(done)

@@ -16,11 +16,15 @@ use tidings::{ConfigError, Count, Identity, IdentityError, MailboxConfig, Overfl
 use crate::auth::{Identities, IdentitiesConfig};
 use crate::gateway::Advertise;
 use crate::mcp::McpConfig;
+use crate::web_origin;
 pub use file_mode::FileMode;
 pub use tls::TlsConfig;
 
 /// The configuration of a sidecar: of its node and its listeners. Every field has a
 /// default. `Config::default()` is a node without peers, with listeners on loopback.
+///
+/// In the settings of the program, an address may be a port alone. It then listens
+/// on loopback, or on all interfaces for [`listen`](tidings::Config::listen).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Config {
@@ -62,6 +66,8 @@ pub struct HttpConfig {
     /// Host names that requests may use while `http` is on loopback, besides `localhost` and IP
     /// addresses. Default none. Add only names that nobody else can make resolve to this
     /// machine. Otherwise a foreign web page in a browser on this machine can read the answers.
+    /// `*` allows every name, but counts only while all callers have to show credentials.
+    #[serde(deserialize_with = "web_origin::deserialize_hosts")]
     pub http_hosts: Vec<String>,
     /// The node's MCP server, at `/mcp`.
     pub mcp: McpConfig,
@@ -117,7 +123,10 @@ pub struct GatewayConfig {
     /// Default none: they connect to `http`, under `/nats`.
     pub websocket: Option<SocketAddr>,
     /// The web pages that may connect by WebSocket, as browsers name them in `Origin`, such as
-    /// `https://app.example`. Default none. Clients that are not browsers may always connect.
+    /// `https://app.example`. Default none. `:*` at the end allows every port, and `*` alone every
+    /// page, but that counts only while all clients have to show credentials. Clients that are not
+    /// browsers may always connect.
+    #[serde(deserialize_with = "web_origin::deserialize_origins")]
     pub origins: Vec<String>,
     /// The bounds of each client's mailbox, where messages wait for a client that reads
     /// slowly. By default the gateway disconnects a client whose mailbox is full.

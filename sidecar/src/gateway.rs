@@ -39,15 +39,16 @@ use crate::listeners::descriptors;
 use crate::log::with_cause;
 use crate::long_answers::LongAnswerPool;
 use accepted_client::AcceptedClient;
+pub(crate) use client::subscription::Subscription;
 pub use clients::Clients;
 pub use clients::advertise::Advertise;
-pub(crate) use clients::connection_record::ConnectionSnapshot;
+pub(crate) use clients::connection_record::{ConnectionRecord, ConnectionSnapshot, subscriptions};
 use context::GatewayContext;
 use protocol::client_error::ClientError;
 #[cfg(any(test, fuzzing))]
 pub use protocol::fuzzing;
 use protocol::info::Info;
-pub(crate) use protocol::info::NATS_VERSION;
+pub(crate) use protocol::info::{NATS_VERSION, TlsOffer};
 pub(crate) use protocol::op::SERVICE_PREFIX;
 use protocol::reply;
 use tidings::Node;
@@ -209,9 +210,8 @@ impl Gateway {
         self.0.tls.is_some()
     }
 
-    /// The origins of the web pages that may connect by WebSocket.
-    pub(crate) fn origins(&self) -> &[String] {
-        &self.0.config.origins
+    pub(crate) fn config(&self) -> &GatewayConfig {
+        &self.0.config
     }
 
     /// Serves a client that another HTTP server upgrades to WebSocket. `socket` takes the upgraded

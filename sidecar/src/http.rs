@@ -1,8 +1,8 @@
 //! HTTP for people, scripts and monitoring: the node's view of the cluster, its metrics, and ways
 //! to publish and follow messages.
 //!
-//! Answers are JSON, and errors are `{"error": "…"}`. `/metrics` has the text format of
-//! OpenMetrics, which Prometheus reads. All data comes from published snapshots. Long answers are
+//! Answers are JSON, and errors are `{"error": "…"}`. `/metrics` has the text format of Prometheus,
+//! or OpenMetrics if the caller prefers that. All data comes from published snapshots. Long answers are
 //! paged and built by separate threads, a few at a time. The number of connections is bounded, and
 //! so is their age. Watchers keep their connections, but get at most half of them. So no request
 //! holds up the node, and no caller keeps others out.
@@ -88,7 +88,8 @@ fn serve_all(
     gateway: Option<Gateway>,
 ) {
     let listens = listener.local_addr().ok();
-    let hosts = HostPolicy::new(listens.map(|addr| addr.ip()), config.http_hosts);
+    let (ip, identities) = (listens.map(|addr| addr.ip()), config.identities.clone());
+    let hosts = HostPolicy::new(ip, config.http_hosts, identities);
     let connections = descriptors::http_slots(config.http_connections_max.get());
     let acceptor = Acceptor::new(listener, acceptor::slots(connections));
     let builder = LongAnswerPool::new();

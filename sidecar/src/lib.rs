@@ -11,6 +11,7 @@
     reason = "they panic where nothing can be written"
 )]
 
+pub mod address;
 pub mod api;
 mod audience;
 pub mod auth;
@@ -27,6 +28,7 @@ mod publishers;
 mod sidecar;
 mod tls_dir;
 mod watch_feed;
+mod web_origin;
 
 pub use config::{Config, FileMode, GatewayConfig, HttpConfig, TlsConfig};
 pub use mcp::McpConfig;

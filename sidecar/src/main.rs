@@ -12,8 +12,6 @@ mod settings;
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
 use crate::cli::Cli;
 use crate::cli::output::{self, StdoutClosed};
 
@@ -24,7 +22,7 @@ use crate::cli::output::{self, StdoutClosed};
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    let Cli { logging, command } = Cli::parse();
+    let Cli { logging, command } = Cli::read();
     let logging = match logging.start(command.log_level()) {
         Ok(logging) => logging,
         Err(error) => {

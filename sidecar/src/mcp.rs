@@ -2,17 +2,27 @@
 //! receive through tools, and see the cluster as resources.
 //!
 //! It keeps no protocol sessions, in any revision of MCP. Each request shows the agent's
-//! identity. An inbox outlasts its requests, and the agent finds it again by a handle. So
-//! an agent can continue after any pause and on any connection. Unused inboxes expire.
+//! identity. An inbox outlasts its requests, and the agent finds it again by a handle. So an
+//! agent can continue after any pause, on any connection and at any node. Unused inboxes expire.
 
+mod agent_inbox;
 mod arguments;
+mod batch;
 mod calls;
 mod config;
 mod followed;
+mod found_inbox;
+mod hand_over;
+mod inbox_error;
+mod inbox_handle;
+mod inbox_question;
+mod inbox_server;
 mod inboxes;
 mod json_size;
 mod last_message;
+mod parsing;
 mod pending_receives;
+mod remote_inbox;
 mod resource_listener;
 mod resources;
 mod results;
@@ -66,9 +76,13 @@ impl Mcp {
         long_requests: &LongRequestSlots,
         long_answers: &LongAnswerPool,
     ) -> Self {
+        let inboxes = Inboxes::new(node, config.clone());
+        let questions = node.gateway_questions(inbox_question::GATEWAY);
+        let serving = inbox_server::serve(node.clone(), Arc::clone(&inboxes), questions);
+        node.spawn(serving);
         let shared = Shared {
             node: node.clone(),
-            inboxes: Inboxes::new(node, config.clone()),
+            inboxes,
             config,
             publishers: Arc::clone(publishers),
             long_requests: long_requests.clone(),
@@ -104,10 +118,9 @@ impl Mcp {
         let config = StreamableHttpServerConfig::default()
             .with_legacy_session_mode(false)
             .with_json_response(true)
-            // The HTTP server has already checked the host and origin of the
-            // request. The check of origins here is for other ways to this code.
+            // The HTTP server has already checked the host and origin of the request.
             .disable_allowed_hosts()
-            .with_allowed_origins(LOCAL_ORIGINS)
+            .disable_allowed_origins()
             .with_max_request_body_bytes(self.body_bytes_max())
             .with_cancellation_token(self.shared.node.token().clone());
         let sessions: Arc<NeverSessionManager> = Arc::default();
@@ -123,14 +136,5 @@ impl Mcp {
 
 /// How long a leaving node waits until its clients have taken the last answers.
 const LAST_ANSWERS_MAX: Duration = Duration::from_secs(1);
-/// The `Origin` that programs on this machine may send.
-const LOCAL_ORIGINS: [&str; 6] = [
-    "http://localhost:*",
-    "http://127.0.0.1:*",
-    "http://[::1]:*",
-    "https://localhost:*",
-    "https://127.0.0.1:*",
-    "https://[::1]:*",
-];
 /// Room for topics, headers and the fields of the protocol.
 const ENVELOPE_BYTES: usize = 64 << 10;

@@ -4,20 +4,31 @@
 //! A setting is a field of a `Config`. Its key and its variable follow from the field's
 //! name. A flag for it is one more field, in [`SettingsArgs`]. Settings in a table, such as
 //! `gossip.interval`, have no flags.
+//!
+//! People write values in many ways. `convert` makes one form of them, the same for all
+//! sources, or finds a message that names the cause.
+
+mod convert;
+mod environment;
+mod file;
+mod known;
+mod layer;
 
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use clap::Args;
-use config::{Map, Value, ValueKind};
 use serde::Serialize;
-use serde_json::Value as Json;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value as Json};
 use tidings::{ConfigError, Identity};
-use tidings_sidecar::auth::{Identities, IdentitiesConfig};
-use tidings_sidecar::{Config, HttpConfig, gateway};
+use tidings_sidecar::{Config, gateway};
+
+use convert::convert;
+use layer::{Layer, merge};
 
 /// The flags that configure a node. Except for `config`, a field has the name of its setting.
 #[derive(Debug, Clone, Default, Args, Serialize)]
@@ -38,19 +49,23 @@ pub(crate) struct SettingsArgs {
     /// The cluster's name [default: the name in the certificate, or else `tidings`]
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
-    /// The UDP address for other nodes [default: 0.0.0.0:7946]
+    /// The UDP address for other nodes; a port alone stands
+    /// for all interfaces [default: 0.0.0.0:7946]
     #[arg(long, value_name = "ADDR")]
     listen: Option<String>,
-    /// The address that the node announces to other nodes [default: that of --listen]
+    /// The address that the node announces to other nodes
+    /// [default: that of --listen, or of the route to the seeds]
     #[arg(long, value_name = "ADDR")]
     advertise: Option<String>,
     /// A node through which to find the cluster, by address or DNS name; may be repeated
     #[arg(long = "seed", value_name = "HOST:PORT")]
     seeds: Vec<String>,
-    /// The address for clients, or `none` [default: 127.0.0.1:4222]
+    /// The address for clients, or `none`; a port alone
+    /// stands for this machine only [default: 127.0.0.1:4222]
     #[arg(long, value_name = "ADDR")]
     client: Option<String>,
-    /// The address for HTTP, or `none` [default: 127.0.0.1:8222]
+    /// The address for HTTP, or `none`; a port alone
+    /// stands for this machine only [default: 127.0.0.1:8222]
     #[arg(long, value_name = "ADDR")]
     http: Option<String>,
     /// The directory with ca.pem, node.pem and node-key.pem, and
@@ -69,34 +84,14 @@ pub(crate) struct Settings {
     pub(crate) config: Config,
     /// The node's identity, if the configuration names a TLS directory.
     pub(crate) identity: Option<Identity>,
-    /// Variables that begin with `TIDINGS_` and set nothing. They are no error, because
-    /// container platforms create such names: a service called `tidings` gets a `TIDINGS_PORT`.
+    /// Variables that begin with `TIDINGS_` and set nothing, each with the one that was
+    /// probably meant. They are no error, because other programs may use such names.
     pub(crate) unknown_variables: Vec<String>,
-}
-
-/// The settings of one source, by key.
-struct Layer {
-    /// The source, as error messages name it.
-    source: String,
-    values: Map<String, Value>,
 }
 
 /// Advice for a configuration with seeds but without certificates.
 const MAKE_CERTIFICATES: &str = "make some with `tidings tls ca create` and `tidings tls cert \
                                  create`, and name their directory as tls_dir";
-const PREFIX: &str = "TIDINGS_";
-
-/// Variables that configure commands of this program, and not a node.
-const OTHER_VARIABLES: [&str; 8] = [
-    "TIDINGS_CONFIG",
-    "TIDINGS_HTTP_SERVER",
-    "TIDINGS_LOG",
-    "TIDINGS_LOG_FORMAT",
-    "TIDINGS_PASSWORD",
-    "TIDINGS_SERVER",
-    "TIDINGS_TOKEN",
-    "TIDINGS_USER",
-];
 
 impl SettingsArgs {
     /// Reads the settings from all sources. The environment wins over the file, and
@@ -106,11 +101,11 @@ impl SettingsArgs {
     }
 
     fn load_with(&self, environment: BTreeMap<OsString, OsString>) -> anyhow::Result<Settings> {
-        let (variables, unknown_variables) = read_variables(environment)?;
-        let file = self.config.as_deref().map(read_file).transpose()?;
+        let (variables, unknown_variables) = environment::read(environment)?;
+        let file = self.config.as_deref().map(file::read).transpose()?;
         let (file, access) = file.unzip();
         let layers = file.into_iter().chain(variables).chain(self.flags()?);
-        let (mut config, identity) = merge(layers)?;
+        let (mut config, identity) = combine(layers)?;
         config.access = access.unwrap_or_default();
         Ok(Settings {
             config,
@@ -121,91 +116,24 @@ impl SettingsArgs {
 
     /// Returns the given flags, each in a layer of its own.
     fn flags(&self) -> anyhow::Result<Vec<Layer>> {
-        let given = config::Config::try_from(self)?.cache.into_table()?;
+        let given = serde_json::to_value(self)?;
         let layer = |arg: &clap::Arg| {
-            let (flag, key) = (arg.get_long()?, arg.get_id().to_string());
-            let value = given.get(&key)?.clone();
-            let is_given = value.kind != ValueKind::Nil;
-            is_given.then(|| Layer {
-                source: format!("flag --{flag}"),
-                values: [(key, value)].into(),
-            })
+            let (flag, key) = (arg.get_long()?, arg.get_id().as_str());
+            let value = given.get(key).filter(|value| !value.is_null())?;
+            Some(Layer::single(format!("flag --{flag}"), key, value.clone()))
         };
         let command = Self::augment_args(clap::Command::default());
         Ok(command.get_arguments().filter_map(layer).collect())
     }
 }
 
-/// Returns the settings in the variables, and the names of variables that set nothing.
-fn read_variables(
-    environment: BTreeMap<OsString, OsString>,
-) -> anyhow::Result<(Vec<Layer>, Vec<String>)> {
-    let known = defaults(&Config::default());
-    let (mut layers, mut unknown) = (Vec::new(), Vec::new());
-    for (name, text) in environment {
-        let Some(name) = name.to_str().filter(|name| name.starts_with(PREFIX)) else {
-            continue;
-        };
-        let source = format!("environment variable {name}");
-        let text = text.to_str();
-        let text = text.with_context(|| format!("{source}: the value is not UTF-8"))?;
-        let key = name[PREFIX.len()..].to_lowercase().replace("__", ".");
-        let place = key
-            .split('.')
-            .try_fold(&known, |place, part| place.get(part));
-        let value: Value = match place {
-            Some(Json::Object(_)) | None => {
-                if !OTHER_VARIABLES.contains(&name) {
-                    unknown.push(name.to_owned());
-                }
-                continue;
-            }
-            Some(Json::Array(_)) => {
-                let parts = text.split(',').map(str::trim);
-                let parts = parts.filter(|part| !part.is_empty());
-                parts.collect::<Vec<_>>().into()
-            }
-            Some(_) => text.into(),
-        };
-        let values = [(key, value)].into();
-        layers.push(Layer { source, values });
-    }
-    Ok((layers, unknown))
-}
-
-/// Reads a settings file. The identities and roles in it do not go through the merged
-/// layers, because those do not distinguish an empty list or table from a missing one.
-/// Here that is the difference between allowing nothing and allowing everything.
-fn read_file(path: &Path) -> anyhow::Result<(Layer, IdentitiesConfig)> {
-    let source = path.display().to_string();
-    let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {source}"))?;
-    let mut table: toml::Table = toml::from_str(&text).map_err(|error| {
-        let before = error.span().map_or("", |at| &text[..at.start]);
-        let line = 1 + before.matches('\n').count();
-        anyhow!("in {source} line {line}: {}", error.message())
-    })?;
-    let in_file = |problem: String| anyhow!("in {source}: {problem}");
-    let access: IdentitiesConfig = table.clone().try_into().map_err(|error: toml::de::Error| {
-        in_file(format!("identities or roles: {}", error.message()))
-    })?;
-    Identities::new(&access).map_err(|error| in_file(error.to_string()))?;
-    table.retain(|key, _| !["identities", "roles"].contains(&key));
-    let values = config::Config::try_from(&table).and_then(|values| values.cache.into_table());
-    let values = values.map_err(|error| in_file(format_error(error)))?;
-    Ok((Layer { source, values }, access))
-}
-
-/// Merges the layers one at a time, so that an error names the layer that
+/// Combines the layers one at a time, so that an error names the layer that
 /// caused it. An invalid value is no error if a later layer replaces it.
-fn merge(layers: impl Iterator<Item = Layer>) -> anyhow::Result<(Config, Option<Identity>)> {
-    let mut merged = config::Config::try_from(&Config::default())?;
+fn combine(layers: impl Iterator<Item = Layer>) -> anyhow::Result<(Config, Option<Identity>)> {
+    let mut merged = known::defaults();
     let (mut result, mut from) = (evaluate(&merged), "the defaults".to_owned());
     for Layer { source, values } in layers {
-        let mut builder = config::Config::builder().add_source(merged);
-        for (key, value) in values {
-            builder = builder.set_override(key, value)?;
-        }
-        merged = builder.build()?;
+        merge(&mut merged, &values);
         let now = evaluate(&merged);
         if now.as_ref().err() != result.as_ref().err() {
             from = source;
@@ -217,8 +145,8 @@ fn merge(layers: impl Iterator<Item = Layer>) -> anyhow::Result<(Config, Option<
 
 /// Builds and checks the configuration from merged values, and loads its identity. `tidings run`
 /// and `tidings config check` share this function, so they accept the same settings.
-fn evaluate(merged: &config::Config) -> Result<(Config, Option<Identity>), String> {
-    let config = deserialize(merged).map_err(format_error)?;
+fn evaluate(merged: &Json) -> Result<(Config, Option<Identity>), String> {
+    let config = deserialize(merged)?;
     let with_cause = |error: &dyn Error| match error.source() {
         Some(cause) => format!("{error}: {cause}"),
         None => error.to_string(),
@@ -236,43 +164,26 @@ fn evaluate(merged: &config::Config) -> Result<(Config, Option<Identity>), Strin
     Ok((config, identity))
 }
 
-/// Builds the configuration. The flattened parts of [`Config`] are read on their own: through
-/// Serde's `flatten`, errors would not name the key, and a variable could not set a number.
-fn deserialize(merged: &config::Config) -> Result<Config, config::ConfigError> {
-    let all = defaults(&Config::default());
-    let of_http = defaults(&HttpConfig::default());
-    let of_node = defaults(&tidings::Config::default());
-    let values = merged.cache.clone().into_table()?.into_iter();
-    let (http, values): (Map<_, _>, Map<_, _>) =
-        values.partition(|(key, _)| of_http.get(key).is_some());
-    // The node's part reports unknown keys.
-    let (node, own): (Map<_, _>, Map<_, _>) = values
-        .into_iter()
-        .partition(|(key, _)| of_node.get(key).is_some() || all.get(key).is_none());
-    let mut config: Config = Value::new(None, own).try_deserialize()?;
-    config.http_server = Value::new(None, http).try_deserialize()?;
-    config.node = Value::new(None, node).try_deserialize()?;
-    Ok(config)
-}
-
-/// Returns the default value of each setting, by key.
-fn defaults(config: &impl Serialize) -> Json {
-    serde_json::to_value(config).unwrap_or_default()
-}
-
-/// Formats the error, with the key first if it has one.
-fn format_error(error: config::ConfigError) -> String {
-    let (key, problem) = match error {
-        config::ConfigError::At { error, key, .. } => (key, error.to_string()),
-        config::ConfigError::Type {
-            unexpected,
-            expected,
-            key,
-            ..
-        } => (key, format!("{unexpected} is not {expected}")),
-        other => (None, other.to_string()),
-    };
-    key.map_or(problem.clone(), |key| format!("{key}: {problem}"))
+/// Builds the configuration. The flattened parts of [`Config`] are read on
+/// their own: through Serde's `flatten`, errors would not name the key.
+fn deserialize(merged: &Json) -> Result<Config, String> {
+    fn part<T: DeserializeOwned>(values: &Json) -> Result<T, String> {
+        let read = serde_path_to_error::deserialize(values);
+        read.map_err(|error| format!("{}: {}", error.path(), error.inner()))
+    }
+    let values = convert("", merged, &known::defaults())?;
+    let of_node = serde_json::to_value(tidings::Config::default()).unwrap_or_default();
+    let values = values.as_object().cloned().unwrap_or_default().into_iter();
+    let (node, own): (Map<_, _>, Map<_, _>) =
+        values.partition(|(key, _)| of_node.get(key).is_some());
+    let own = own.into();
+    let (node, http_server) = (part(&node.into())?, part(&own)?);
+    let config: Config = part(&own)?;
+    Ok(Config {
+        node,
+        http_server,
+        ..config
+    })
 }
 
 #[cfg(test)]
@@ -482,7 +393,9 @@ mod tests {
         let error = |file| given(file, &[]).error();
         let unknown = error("[gossip]\nintervall = '1s'");
         assert!(
-            unknown.starts_with("in FILE: gossip: unknown field `intervall`"),
+            unknown.starts_with(
+                "in FILE: gossip.intervall: unknown key; did you mean gossip.interval"
+            ),
             "{unknown}"
         );
         let wrong = error("gossip.interval = 'soon'");
@@ -551,7 +464,7 @@ mod tests {
         }
         let mut found = Vec::new();
         let all = serde_json::to_value(Config::default()).unwrap();
-        collect(PREFIX, &all, &mut found);
+        collect("TIDINGS_", &all, &mut found);
         assert!(found.len() > 30, "{found:?}");
         found
     }
@@ -618,13 +531,83 @@ mod tests {
 
     #[test]
     fn unknown_environment_variables_are_reported() {
-        let environment = [
-            ("TIDINGS_PORT", "tcp://10.0.0.1"),
-            ("TIDINGS_LOG", "debug"),
-            ("PATH", "/bin"),
-        ];
+        let environment = [("TIDINGS_COLOUR", "blue"), ("TIDINGS_LOG", "debug")];
         let settings = given("", &environment).load().unwrap();
-        assert_eq!(settings.unknown_variables, ["TIDINGS_PORT"]);
+        assert_eq!(settings.unknown_variables, ["TIDINGS_COLOUR"]);
         assert_eq!(settings.config, Config::default());
+    }
+
+    #[test]
+    fn empty_variables_set_nothing() {
+        let file = "name = 'n1'\nclient = 'none'\nhttp_hosts = ['a']";
+        let environment = [
+            ("TIDINGS_ADVERTISE", ""),
+            ("TIDINGS_CLIENT", " "),
+            ("TIDINGS_GOSSIP__INTERVAL", ""),
+            ("TIDINGS_HTTP_HOSTS", "\"\""),
+            ("TIDINGS_NAME", ""),
+        ];
+        assert_eq!(
+            given(file, &environment).config(),
+            given(file, &[]).config()
+        );
+    }
+
+    #[test]
+    fn every_source_understands_values_in_the_same_way() {
+        let expected = given("http_hosts = ['a', 'b']\nhttp = '127.0.0.1:80'", &[]).config();
+        let file = given("http_hosts = 'a, b'\nhttp = 80", &[]);
+        assert_eq!(file.config(), expected);
+        let environment = [
+            ("TIDINGS_HTTP_HOSTS", "'a, b'"),
+            ("TIDINGS_HTTP", "\"http://LOCALHOST:80/\""),
+        ];
+        assert_eq!(given("", &environment).config(), expected);
+        let flag = given("http_hosts = ['a,b']", &[]).flag("--http", ":80");
+        assert_eq!(flag.config(), expected);
+
+        let seeds = |given: Given| {
+            let config = given
+                .certified()
+                .flag("--advertise", "127.0.0.1:1")
+                .config();
+            config.node.seeds
+        };
+        let expected = seeds(given("seeds = ['n1:7946', 'n2:1']", &[]));
+        assert_eq!(seeds(given("seeds = 'n1, N2:1'", &[])), expected);
+        assert_eq!(seeds(given("", &[("TIDINGS_SEEDS", "n1,n2:1")])), expected);
+        assert_eq!(seeds(given("", &[]).flag("--seed", "n1,n2:1")), expected);
+    }
+
+    #[test]
+    fn an_unknown_key_or_word_comes_with_what_was_meant() {
+        for (file, meant) in [
+            ("CLIENT = 'none'", "did you mean client"),
+            ("http-hosts = []", "did you mean http_hosts"),
+            ("identitys = []", "did you mean identities"),
+            ("gateway.mailbox.overflow = 'drop_oldest'", "`drop-oldest`"),
+            ("[gossip]\nclient = 'none'", "did you mean client"),
+            ("gossip.drain = 'x'", "did you mean drain"),
+            ("links.colour = 1", "the keys here are "),
+        ] {
+            let told = given(file, &[]).error();
+            assert!(told.contains(meant), "{told}");
+        }
+    }
+
+    #[test]
+    fn a_mode_without_quotes_is_refused() {
+        for mode in ["0o660", "660"] {
+            let told = given(&format!("gateway.unix_mode = {mode}"), &[]).error();
+            assert!(told.contains("in quotes, such as \"0660\""), "{told}");
+        }
+    }
+
+    #[test]
+    fn a_time_needs_a_unit() {
+        for time in ["250", "'250'", "true"] {
+            let told = given(&format!("gossip.interval = {time}"), &[]).error();
+            assert!(told.contains("is not a time, such as 250ms"), "{told}");
+        }
     }
 }

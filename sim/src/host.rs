@@ -34,6 +34,8 @@ use crate::plan::Plan;
 
 /// The lifetime of certificates that should not expire.
 const LONG: Duration = Duration::from_secs(86_400);
+/// An ECDSA key with P-384.
+const SLOW_KEY: &str = include_str!("../../identity/tests/files/p384-key.pem");
 /// The number of seed nodes, which are on the first hosts.
 const SEEDS: usize = 3;
 
@@ -174,7 +176,11 @@ impl Host {
         let net = SimNet::new(network, self.number, env.began, clock_off, tasks.clone());
         let validity = Validity::starting(net.unix_time(), good_for.unwrap_or(LONG))?;
         let name = name::of(self.number);
-        let certificate = env.authority.issue(&name, validity)?;
+        // Every third node has a key that signs slowly, and so delegates to another.
+        let certificate = match self.number % 3 {
+            2 => env.authority.issue_for_key(&name, SLOW_KEY, validity)?,
+            _ => env.authority.issue(&name, validity)?,
+        };
         let ca = env.authority.certificate_pem();
         let identity = Identity::from_pem(ca, &certificate.certificate_pem, &certificate.key_pem)?;
         let config = env.config(self.number);

@@ -189,6 +189,7 @@ impl Plan {
                 | PlanEvent::Describe { topic, .. }
                 | PlanEvent::Ask { topic, .. }
                 | PlanEvent::ExpectReplies { topic, .. }
+                | PlanEvent::ExpectRequests { topic, .. }
                 | PlanEvent::ExpectTold { topic, .. }
                     if topic.parse::<Topic>().is_err() =>
                 {

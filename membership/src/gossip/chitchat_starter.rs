@@ -306,7 +306,10 @@ mod tests {
             let state = c.node_state(&chitchat_id(&run(2, 1)));
             state.and_then(|state| state.get("cert").map(|value| text(value).to_owned()))
         });
-        assert_eq!(shown.await, Some(write_chain(identity.signer().chain())));
+        assert_eq!(
+            shown.await,
+            Some(write_chain(None, identity.signer().chain()))
+        );
     }
 
     #[tokio::test(start_paused = true)]

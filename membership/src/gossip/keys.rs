@@ -1,7 +1,7 @@
 //! The keys of a node's gossip state.
 //!
-//! `cert` is the node's certificate, `pulse` the anchors of its heartbeats and `buckets` the number
-//! of its buckets. `b/<index>` is the text of a bucket, `a/<index>` a page of agent names, and
+//! `cert` is the node's certificate, `delegates` says that the node accepts delegated keys, `pulse`
+//! has the anchors of its heartbeats and `buckets` the number of its buckets. `b/<index>` is the text of a bucket, `a/<index>` a page of agent names, and
 //! `t/<number>` the description of a topic; the numbers are hexadecimal. `clients` lists the client
 //! listeners, and `left` marks a node that has left. No key is ever deleted, because a deleted key
 //! can come back after a long partition.
@@ -9,6 +9,8 @@
 //! To add a key, add it to [`KeyKind`]. `record_signer.rs` writes the first keys of a node, and
 //! `written_state.rs` those that change. `peers/peer.rs` reads them. Older nodes reject the whole
 //! message unless they parse the key as [`KeyKind::Other`] and accept its length.
+
+use tidings_identity::Identity;
 
 use crate::bucket::name_table::{PAGE_BYTES_MAX, PAGES_MAX};
 use crate::config::{BUCKET_BYTES_MAX, BUCKETS_MAX};
@@ -41,7 +43,7 @@ impl KeyKind {
         match key {
             CERTIFICATE_KEY => return Some(Self::Certificate),
             CLIENTS_KEY => return Some(Self::Clients),
-            BUCKETS_KEY | LEFT_KEY | PULSE_KEY => return Some(Self::Plain),
+            BUCKETS_KEY | DELEGATES_KEY | LEFT_KEY | PULSE_KEY => return Some(Self::Plain),
             _ => {}
         }
         if let Some(index) = key.strip_prefix(BUCKET_PREFIX) {
@@ -95,6 +97,8 @@ pub(crate) fn record_key(number: usize) -> String {
 
 /// The key of the certificate.
 pub(crate) const CERTIFICATE_KEY: &str = "cert";
+/// The key that a node sets to `1` because it accepts records signed with a delegated key.
+pub(crate) const DELEGATES_KEY: &str = "delegates";
 /// The key of the heartbeat anchors.
 pub(crate) const PULSE_KEY: &str = "pulse";
 /// The key of the number of buckets.
@@ -110,8 +114,8 @@ pub(crate) const NAMES_PREFIX: &str = "a/";
 /// The number of unknown keys that a node may have.
 pub(crate) const OTHER_KEYS_MAX: usize = 16;
 
-/// Enough for a chain of three certificates with RSA keys.
-const CERTIFICATE_BYTES_MAX: usize = 8_192;
+/// The longest text of the certificate, which is in base64.
+pub(crate) const CERTIFICATE_BYTES_MAX: usize = Identity::CHAIN_BYTES_MAX / 3 * 4;
 const PLAIN_VALUE_BYTES_MAX: usize = 64;
 const OTHER_KEY_BYTES_MAX: usize = 32;
 const OTHER_VALUE_BYTES_MAX: usize = 4_096;
@@ -134,6 +138,7 @@ mod tests {
         assert_eq!(KeyKind::parse("buckets"), Some(KeyKind::Plain));
         assert_eq!(KeyKind::parse("left"), Some(KeyKind::Plain));
         assert_eq!(KeyKind::parse("pulse"), Some(KeyKind::Plain));
+        assert_eq!(KeyKind::parse("delegates"), Some(KeyKind::Plain));
         assert_eq!(KeyKind::parse("cert"), Some(KeyKind::Certificate));
         assert_eq!(KeyKind::parse("clients"), Some(KeyKind::Clients));
         assert_eq!(KeyKind::parse("schema"), Some(KeyKind::Other));

@@ -1,16 +1,27 @@
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use chitchat::{ChitchatId, NodeState};
-use tidings_identity::{ClusterName, SignError};
+use chitchat::{Chitchat, ChitchatHandle, ChitchatId, NodeState};
+use parking_lot::Mutex;
+use tidings_identity::{ClusterName, SignError, Signer};
+use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use crate::credentials::{Credentials, Keyring};
-use crate::gossip::keys::{BUCKETS_KEY, CERTIFICATE_KEY, PULSE_KEY};
+use crate::gossip::keys::{
+    BUCKETS_KEY, CERTIFICATE_BYTES_MAX, CERTIFICATE_KEY, DELEGATES_KEY, PULSE_KEY,
+};
+use crate::guard::delegation::Delegation;
 use crate::guard::heartbeat::HeartbeatSource;
 use crate::guard::signed_record::{SignedContent, StateChecksum, text, write_chain};
 
 /// Writes and signs the gossip records of this node's incarnation. A node without credentials
 /// writes unsigned records, which no peer accepts.
+///
+/// The key of the certificate signs, or an Ed25519 key that it has delegated to. Delegation makes
+/// slow keys bearable, but nodes of the first release do not understand it. So it begins a few
+/// seconds after the start and ends when such a node is live.
 #[derive(Debug)]
 pub(crate) struct RecordSigner {
     cluster: ClusterName,
@@ -18,6 +29,19 @@ pub(crate) struct RecordSigner {
     keyring: Keyring,
     /// The heartbeat of this incarnation. `None` without credentials.
     pub(crate) heartbeat: Option<HeartbeatSource>,
+    /// The key of all present records. `None` without credentials.
+    key: Mutex<Option<RecordKey>>,
+    /// The time from which on the node may delegate.
+    delegates_from: Mutex<Instant>,
+}
+
+/// A key that signs records, and the text of the record with which peers check them.
+#[derive(Debug, Clone)]
+struct RecordKey {
+    signer: Signer,
+    certificate: Arc<str>,
+    /// Whether the node could delegate when it chose this key.
+    may_delegate: bool,
 }
 
 impl RecordSigner {
@@ -29,11 +53,15 @@ impl RecordSigner {
         tick: Duration,
     ) -> Result<Self, SignError> {
         let credentials = keyring.credentials();
-        let heartbeat = credentials.map(|own| HeartbeatSource::new(&run, &own.signer, tick));
+        let heartbeat = credentials
+            .as_ref()
+            .map(|own| HeartbeatSource::new(&run, &own.signer, tick));
         Ok(Self {
+            heartbeat: heartbeat.transpose()?,
+            key: Mutex::new(credentials.map(|own| RecordKey::of_certificate(&own))),
+            delegates_from: Mutex::new(Instant::now() + FIRST_PEERS_MAX),
             cluster,
             run,
-            heartbeat: heartbeat.transpose()?,
             keyring,
         })
     }
@@ -41,8 +69,11 @@ impl RecordSigner {
     /// Writes the records that readers need first: the certificate, the number of
     /// buckets and the heartbeat anchors.
     pub(crate) fn begin(&self, state: &mut NodeState, buckets: usize) -> Result<(), SignError> {
-        if let Some(own) = self.keyring.credentials() {
-            self.write(state, CERTIFICATE_KEY, &write_chain(own.signer.chain()))?;
+        let key = self.key.lock().clone();
+        if let Some(key) = key {
+            self.write(state, CERTIFICATE_KEY, &key.certificate)?;
+            // Before the buckets, so that readers never see these alone.
+            self.write(state, DELEGATES_KEY, "1")?;
         }
         self.write(state, BUCKETS_KEY, &buckets.to_string())?;
         self.renew_heartbeat_anchors(state)
@@ -58,24 +89,6 @@ impl RecordSigner {
         }
     }
 
-    /// Signs and writes all records again after a certificate renewal. The certificate comes first,
-    /// because peers check all later records against it.
-    pub(crate) fn rewrite_all(&self, state: &mut NodeState) -> Result<(), SignError> {
-        let Some(own) = self.keyring.credentials() else {
-            return Ok(());
-        };
-        let chain = write_chain(own.signer.chain());
-        let others = state
-            .key_values()
-            .filter(|(key, _)| *key != CERTIFICATE_KEY);
-        let others = others.map(|(key, value)| (key.to_owned(), text(value).to_owned()));
-        let others: Vec<_> = others.collect();
-        self.sign(state, &own, CERTIFICATE_KEY, &chain)?;
-        others
-            .iter()
-            .try_for_each(|(key, text)| self.sign(state, &own, key, text))
-    }
-
     /// Writes a text under a key, unless the key already has this text.
     pub(crate) fn write(
         &self,
@@ -83,33 +96,299 @@ impl RecordSigner {
         key: &str,
         new: &str,
     ) -> Result<(), SignError> {
-        let Some(own) = self.keyring.credentials() else {
+        let Some(signing) = self.key.lock().clone() else {
             state.set(key, new);
             return Ok(());
         };
-        if state.get(key).is_some_and(|value| text(value) == new) {
-            return Ok(());
+        if let Some((version, sum)) = next(state, key, new) {
+            state.set(key, self.record(&signing, key, version, sum, new)?);
         }
-        self.sign(state, &own, key, new)
+        Ok(())
     }
 
-    fn sign(
+    /// Whether a signature takes so long that it must not hold up heartbeats.
+    pub(crate) fn is_slow(&self) -> bool {
+        let key = self.key.lock();
+        key.as_ref().is_some_and(|key| key.signer.is_slow())
+    }
+
+    /// Writes these keys and texts in order, each as [`write`](Self::write) does.
+    ///
+    /// chitchat needs the lock of its state for heartbeats. So a slow key signs without that lock.
+    pub(crate) async fn write_all(
         &self,
-        state: &mut NodeState,
-        own: &Credentials,
-        key: &str,
-        text: &str,
+        handle: &ChitchatHandle,
+        texts: &[(String, String)],
     ) -> Result<(), SignError> {
-        let version = state.max_version() + 1;
+        if !self.is_slow() {
+            let mut texts = texts.iter();
+            let write = |c: &mut Chitchat| {
+                texts.try_for_each(|(key, text)| self.write(c.self_node_state(), key, text))
+            };
+            return handle.with_chitchat(write).await;
+        }
+        let Some(signing) = self.key.lock().clone() else {
+            return Ok(());
+        };
+        for (key, text) in texts {
+            loop {
+                let next = handle.with_chitchat(|c| next(c.self_node_state(), key, text));
+                let Some((version, sum)) = next.await else {
+                    break;
+                };
+                let record = [(key.clone(), self.record(&signing, key, version, sum, text)?)];
+                yield_now().await;
+                let write = |c: &mut Chitchat| write_at(c.self_node_state(), version, &record);
+                if handle.with_chitchat(write).await {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether all records must be signed with another key, because nodes of the first
+    /// release have come or gone.
+    pub(crate) fn is_key_outdated(&self, chitchat: &Chitchat) -> bool {
+        let credentials = self.keyring.credentials();
+        if !credentials.is_some_and(|own| own.signer.is_slow()) {
+            return false;
+        }
+        let states = chitchat.live_nodes();
+        let mut states = states.filter_map(|node| chitchat.node_state(node));
+        let is_old = |state: &NodeState| {
+            state.contains_key(BUCKETS_KEY) && !state.contains_key(DELEGATES_KEY)
+        };
+        if states.any(is_old) {
+            *self.delegates_from.lock() = Instant::now() + OLD_NODE_GONE;
+        }
+        let key = self.key.lock();
+        key.as_ref()
+            .is_some_and(|key| key.may_delegate != self.may_delegate())
+    }
+
+    /// Signs all records again, after a renewal of the certificate or when
+    /// [the key is outdated](Self::is_key_outdated).
+    ///
+    /// The certificate comes first, because peers check all later records against it. All records
+    /// are replaced at once, because a state must not have records of two keys.
+    pub(crate) async fn rewrite_all(&self, handle: &ChitchatHandle) -> Result<(), SignError> {
+        let Some(own) = self.keyring.credentials() else {
+            return Ok(());
+        };
+        let signing = self.choose_key(&own)?;
+        loop {
+            let (mut version, mut versions, texts) = handle
+                .with_chitchat(|c| {
+                    let state = c.self_node_state();
+                    let versions: BTreeMap<_, _> = state
+                        .key_values_including_deleted()
+                        .map(|(key, value)| (key.to_owned(), value.version))
+                        .collect();
+                    let others = state
+                        .key_values()
+                        .filter(|(key, _)| *key != CERTIFICATE_KEY);
+                    let others =
+                        others.map(|(key, value)| (key.to_owned(), text(value).to_owned()));
+                    (state.max_version(), versions, others.collect::<Vec<_>>())
+                })
+                .await;
+            let first = (CERTIFICATE_KEY.to_owned(), signing.certificate.to_string());
+            let (next, mut records) = (version + 1, Vec::new());
+            for (key, text) in std::iter::once(first).chain(texts) {
+                version += 1;
+                versions.insert(key.clone(), version);
+                let sum = versions
+                    .iter()
+                    .map(|(key, version)| (key.as_str(), *version));
+                let sum = StateChecksum::of(sum);
+                let record = self.record(&signing, &key, version, sum, &text)?;
+                records.push((key, record));
+                yield_now().await;
+            }
+            let write = |c: &mut Chitchat| {
+                let is_written = write_at(c.self_node_state(), next, &records);
+                if is_written {
+                    *self.key.lock() = Some(signing.clone());
+                }
+                is_written
+            };
+            if handle.with_chitchat(write).await {
+                return Ok(());
+            }
+        }
+    }
+
+    fn may_delegate(&self) -> bool {
+        Instant::now() >= *self.delegates_from.lock()
+    }
+
+    /// Returns the key that is to sign from now on.
+    fn choose_key(&self, own: &Credentials) -> Result<RecordKey, SignError> {
+        let key = RecordKey {
+            may_delegate: self.may_delegate(),
+            ..RecordKey::of_certificate(own)
+        };
+        if !own.signer.is_slow() || !key.may_delegate {
+            return Ok(key);
+        }
+        let cluster = self.cluster.as_str();
+        let (signer, delegation) = Delegation::create(cluster, &self.run, &own.signer)?;
+        let certificate = write_chain(Some(&delegation), own.signer.chain());
+        // A long chain leaves no room for a delegation.
+        if certificate.len() > CERTIFICATE_BYTES_MAX {
+            return Ok(key);
+        }
+        Ok(RecordKey {
+            signer,
+            certificate: certificate.into(),
+            ..key
+        })
+    }
+
+    /// Signs this text for a state that will have this version and checksum.
+    fn record(
+        &self,
+        signing: &RecordKey,
+        key: &str,
+        version: u64,
+        sum: StateChecksum,
+        text: &str,
+    ) -> Result<String, SignError> {
         let content = SignedContent {
             cluster: self.cluster.as_str(),
             node: &self.run,
             key,
             version,
-            sum: StateChecksum::with(Some(state), [(key, version)]),
+            sum,
             text,
         };
-        state.set(key, content.record(&own.signer)?);
-        Ok(())
+        content.record(&signing.signer)
+    }
+}
+
+impl RecordKey {
+    /// Returns the key of the certificate.
+    fn of_certificate(own: &Credentials) -> Self {
+        Self {
+            signer: own.signer.clone(),
+            certificate: write_chain(None, own.signer.chain()).into(),
+            may_delegate: false,
+        }
+    }
+}
+
+/// Returns the version and checksum that a state will have with this new text, or `None` if the key
+/// already has it.
+fn next(state: &NodeState, key: &str, new: &str) -> Option<(u64, StateChecksum)> {
+    if state.get(key).is_some_and(|value| text(value) == new) {
+        return None;
+    }
+    let version = state.max_version() + 1;
+    Some((version, StateChecksum::with(Some(state), [(key, version)])))
+}
+
+/// Writes records, of which the first was signed for this version. Does nothing and returns false
+/// if another task has written to the state since then, as a departure does.
+fn write_at(state: &mut NodeState, version: u64, records: &[(String, String)]) -> bool {
+    let is_next = state.max_version() + 1 == version;
+    if is_next {
+        for (key, record) in records {
+            state.set(key, record);
+        }
+    }
+    is_next
+}
+
+/// The time in which a starting node usually learns whether there are nodes of the first release.
+const FIRST_PEERS_MAX: Duration = Duration::from_secs(3);
+
+/// How long a node does not delegate after it has seen a node of the first release, which may only
+/// be restarting.
+const OLD_NODE_GONE: Duration = Duration::from_secs(60);
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+    use crate::gossip::keys::bucket_key;
+    use crate::guard::test_node::{TestNode, credentials_of, issue, issue_slow};
+
+    async fn start_slow(n: u8) -> TestNode {
+        let keyring = Keyring::new(Some(credentials_of(&issue_slow(n))));
+        TestNode::start_with(n, 1, keyring).await
+    }
+
+    async fn is_key_outdated(node: &TestNode) -> bool {
+        let is_outdated = |c: &mut Chitchat| node.record_signer.is_key_outdated(c);
+        node.handle.with_chitchat(is_outdated).await
+    }
+
+    /// Lets node `to` fetch all news from `of`, and returns its version of that node.
+    async fn fetch(of: &mut TestNode, to: &mut TestNode) -> Option<u64> {
+        let syn = to.gossip(of.run.addr).await.remove(0).1;
+        for (_, syn_ack) in of.receive(&to.run, syn).await {
+            to.receive(&of.run, syn_ack).await;
+        }
+        assert_eq!(to.faults().total(), 0, "{:?}", to.faults());
+        let of = ChitchatId::new(of.run.node.as_str(), 1, of.run.addr);
+        to.state_of(&of).await.map(|(version, _)| version)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_signatures_leave_the_gossip_state_to_heartbeats() {
+        let tested = start_slow(2).await;
+        assert!(tested.record_signer.is_slow());
+        let texts: Vec<_> = (0..50).map(|n| (bucket_key(n), "x".to_owned())).collect();
+        let mut versions = Vec::new();
+        let look = async {
+            loop {
+                let version = |c: &mut Chitchat| c.self_node_state().max_version();
+                versions.push(tested.handle.with_chitchat(version).await);
+                yield_now().await;
+            }
+        };
+        tokio::select! {
+            written = tested.record_signer.write_all(&tested.handle, &texts) => written.unwrap(),
+            () = look => {}
+        }
+        versions.dedup();
+        assert!(versions.len() > 25, "{versions:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn node_with_a_slow_key_delegates_until_an_old_node_is_live() {
+        let (mut slow, mut peer) = (start_slow(2).await, TestNode::start(1, 1).await);
+        slow.set("b/0", "x").await;
+        assert_eq!(fetch(&mut slow, &mut peer).await, Some(5));
+        assert!(!is_key_outdated(&slow).await);
+        advance(FIRST_PEERS_MAX).await;
+        assert!(is_key_outdated(&slow).await);
+        slow.record_signer.rewrite_all(&slow.handle).await.unwrap();
+        assert!(!slow.record_signer.is_slow());
+        assert!(!is_key_outdated(&slow).await);
+        assert_eq!(fetch(&mut slow, &mut peer).await, Some(10));
+        slow.set("b/0", "y").await;
+        assert_eq!(fetch(&mut slow, &mut peer).await, Some(11));
+
+        // An old node does not write this key.
+        let forget = |c: &mut Chitchat| c.self_node_state().delete(DELEGATES_KEY);
+        slow.handle.with_chitchat(forget).await;
+        assert!(is_key_outdated(&slow).await);
+        slow.record_signer.rewrite_all(&slow.handle).await.unwrap();
+        assert!(slow.record_signer.is_slow());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn renewed_key_signs_nothing_before_peers_can_have_its_certificate() {
+        let (mut renewed, mut peer) = (TestNode::start(2, 1).await, TestNode::start(1, 1).await);
+        let keyring = &renewed.record_signer.keyring;
+        keyring.renew(credentials_of(&issue(2)));
+        renewed.set("b/0", "x").await;
+        assert_eq!(fetch(&mut renewed, &mut peer).await, Some(5));
+        let signer = &renewed.record_signer;
+        signer.rewrite_all(&renewed.handle).await.unwrap();
+        assert_eq!(fetch(&mut renewed, &mut peer).await, Some(10));
     }
 }

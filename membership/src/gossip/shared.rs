@@ -16,8 +16,9 @@ use crate::stats::Counters;
 #[derive(Debug, Default)]
 pub(crate) struct GossipShared {
     pub(crate) counters: Counters,
-    /// chitchat has applied a delta, so the gossip state may have changed.
-    pub(crate) delta_applied: Notify,
+    /// chitchat has applied a delta, or a peer was heard for the first time. So the view may have
+    /// to change.
+    pub(crate) news: Notify,
     /// This node's certificate was renewed.
     pub(crate) renewed: Notify,
     /// Every peer has received the leave announcement.
@@ -47,14 +48,17 @@ impl GossipShared {
         tracker.iter().flat_map(LeaveTracker::pending).collect()
     }
 
-    /// Records a message that came directly from this incarnation of a peer.
-    pub(crate) fn set_heard(&self, from: NodeRun) {
+    /// Records a message that came directly from this incarnation of a peer. Returns whether it is
+    /// the first one.
+    pub(crate) fn set_heard(&self, from: NodeRun) -> bool {
         let mut heard = self.heard.lock();
         let now = Instant::now();
         if heard.len() >= HEARD_MAX {
             heard.retain(|_, (_, at)| now.duration_since(*at) < HEARD_FOR);
         }
-        heard.insert(from.node.clone(), (from, now));
+        let run = from.clone();
+        let before = heard.insert(from.node.clone(), (from, now));
+        before.is_none_or(|(before, _)| before != run)
     }
 
     /// Returns the incarnation of each peer that sent a message last, and when.

@@ -50,7 +50,7 @@ impl PipeTransport {
             guard,
             state,
             waiting: None,
-            delta_read: false,
+            has_news: false,
             warned: None,
         })))
     }
@@ -87,9 +87,9 @@ struct PipeSocket {
     state: State,
     /// A parsed message that waits for the lock of the gossip state, and its sender.
     waiting: Option<(NodeRun, GossipMessage)>,
-    /// Whether the last returned message contained changes. chitchat has applied them when
-    /// it asks for the next message.
-    delta_read: bool,
+    /// Whether the view may have to change for the last returned message. chitchat has applied it
+    /// when it asks for the next one.
+    has_news: bool,
     warned: Option<Instant>,
 }
 
@@ -126,8 +126,8 @@ impl PipeSocket {
     }
 
     async fn next(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
-        if std::mem::take(&mut self.delta_read) {
-            self.shared.delta_applied.notify_one();
+        if std::mem::take(&mut self.has_news) {
+            self.shared.news.notify_one();
         }
         loop {
             if self.waiting.is_none() {
@@ -163,12 +163,13 @@ impl PipeSocket {
                 }
             };
             self.note(&from, outcome.dropped);
-            self.shared.set_heard(from.clone());
+            let is_first = self.shared.set_heard(from.clone());
             if outcome.is_unfinished {
                 self.shared.unfinished.lock().insert(from.addr);
             }
-            // The next round is early enough for a message with heartbeats only.
-            self.delta_read = !message.delta.is_empty() || outcome.is_unfinished;
+            // The next round is early enough for a message with heartbeats only, unless it shows
+            // that the peer is up.
+            self.has_news = is_first || !message.delta.is_empty() || outcome.is_unfinished;
             if message.may_be_truncated {
                 *self.shared.truncated.lock() = Some(from.addr);
             }

@@ -88,7 +88,7 @@ pub(crate) fn pack(bytes: &[u8], to: &mut Vec<u8>) {
 
 /// Appends this content in uncompressed blocks, for a message that stays in this process.
 pub(crate) fn pack_plain(bytes: &[u8], to: &mut Vec<u8>) {
-    for block in bytes.chunks(u16::MAX.into()) {
+    for block in bytes.chunks(BLOCK_BYTES_MAX) {
         append(PLAIN, block, to);
     }
     to.push(END);

@@ -70,7 +70,7 @@ async fn node_ignores_what_peers_claim_about_it() {
     );
     tested.set("b/0", "a").await;
     let (version, _) = tested.state_of(&node(1, 1)).await.unwrap();
-    assert_eq!(version, 4);
+    assert_eq!(version, 5);
     prove_sound(&mut tested).await;
 }
 
@@ -145,6 +145,53 @@ async fn forged_records_are_refused() {
         Some(3)
     );
     prove_sound(&mut tested).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_signature_checks_count_towards_their_limit() {
+    let mut tested = TestNode::start(1, 1).await;
+    let shown = certificate(2);
+    tested.receive(&from(2), ack(&[of_n2(&shown, &[])])).await;
+    let keys: Vec<_> = (0..400).map(bucket_key).collect();
+    let news = keys.iter().zip(2..).map(|(key, at)| (key.as_str(), "", at));
+    let news: Vec<_> = news.collect();
+    // The last record is forged, so the node checks all others each time.
+    let last = [("left", "1", 402)];
+    let records = [signed(2, &HAS, &news), signed_by(3, 2, &HAS, &last)].concat();
+    let message = ack(&[node_delta(&id(2), 1), records]);
+    for _ in 0..25 {
+        tested.receive(&from(3), message.clone()).await;
+    }
+    let faults = tested.faults();
+    assert_eq!(faults.of(Fault::Seal), 8_192 / 401, "{faults:?}");
+    assert_eq!(faults.of(Fault::Pace), 25 - 8_192 / 401, "{faults:?}");
+    // One forged record does not use up what the node's own records need.
+    let mut tested = TestNode::start(1, 1).await;
+    tested.receive(&from(2), ack(&[of_n2(&shown, &[])])).await;
+    let forged = [
+        signed_by(3, 2, &HAS, &[("left", "1", 2)]),
+        signed(2, &HAS, &news[1..]),
+    ];
+    let forged = ack(&[node_delta(&id(2), 1), forged.concat()]);
+    for _ in 0..25 {
+        tested.receive(&from(3), forged.clone()).await;
+    }
+    assert_eq!(tested.faults().of(Fault::Seal), 25, "{:?}", tested.faults());
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_message_leaves_no_trace_of_its_incarnation() {
+    let mut tested = TestNode::start(1, 1).await;
+    let shown = certificate(2);
+    let malformed = of_n2(&shown, &[("pulse", "x", 2)]);
+    tested.receive(&from(2), ack(&[malformed])).await;
+    assert_eq!(tested.faults().of(Fault::Beat), 1);
+    // Without the certificate nobody can check this, not even a node that has seen it before.
+    let alone = signed(2, &[], &[("b/0", "", 3)]);
+    tested
+        .receive(&from(2), ack(&[node_delta(&id(2), 0), alone]))
+        .await;
+    assert_eq!(tested.state_of(&node(2, 1)).await, None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -329,5 +376,5 @@ async fn tell_all(from: &mut TestNode, to: &mut TestNode) {
     }
     assert_eq!(to.faults().total(), 0, "{:?}", to.faults());
     let (version, values) = to.state_of(&node(2, 1)).await.unwrap();
-    assert_eq!((version, values.len()), (1_027, 1_027));
+    assert_eq!((version, values.len()), (1_028, 1_028));
 }

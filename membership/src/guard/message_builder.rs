@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use ring::digest::{SHA256, digest as hash};
-use tidings_identity::Identity;
+use tidings_identity::{Identity, Signer};
 
 use super::blocks::BLOCK_BYTES_MAX;
 use super::test_node::{cluster, identity};
@@ -79,6 +79,16 @@ pub(crate) fn signed_with(
     has: &[(&str, u64)],
     values: &[(&str, &str, u64)],
 ) -> Vec<u8> {
+    signed_by_key(&identity.signer(), n, has, values)
+}
+
+/// Records in the name of node `n`, signed with this key.
+pub(crate) fn signed_by_key(
+    signer: &Signer,
+    n: u8,
+    has: &[(&str, u64)],
+    values: &[(&str, &str, u64)],
+) -> Vec<u8> {
     let mut state: std::collections::BTreeMap<&str, u64> = has.iter().copied().collect();
     let mut bytes = Vec::new();
     for &(key, record, version) in values {
@@ -96,7 +106,7 @@ pub(crate) fn signed_with(
             sum.clone(),
             hash(&SHA256, record.as_bytes()).as_ref().to_vec(),
         ];
-        let signature = identity.signer().sign(&content.concat()).unwrap();
+        let signature = signer.sign(&content.concat()).unwrap();
         let scheme = signature.scheme.to_be_bytes().to_vec();
         let seal = BASE64.encode([vec![1], sum, scheme, signature.bytes].concat());
         bytes.extend(value(key, &format!("{record}.{seal}"), version));

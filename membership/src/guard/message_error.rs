@@ -51,6 +51,8 @@ pub(crate) enum MessageError {
     Seal,
     #[error("a value is not signed by its node")]
     Signature,
+    #[error("a node's certificate does not vouch for the key that signs for it")]
+    Delegation,
     #[error("a node's certificate is for another node")]
     OtherNode,
     #[error("a certificate is not for a node of this cluster")]
@@ -79,7 +81,11 @@ impl MessageError {
             Self::Key(_) | Self::KeyTwice => Fault::Key,
             Self::Version { .. } | Self::Count(_) => Fault::Version,
             Self::Deletion => Fault::Deletion,
-            Self::Seal | Self::Signature | Self::OtherNode | Self::Certificate(_) => Fault::Seal,
+            Self::Seal
+            | Self::Signature
+            | Self::Delegation
+            | Self::OtherNode
+            | Self::Certificate(_) => Fault::Seal,
             Self::Heartbeat => Fault::Beat,
         }
     }

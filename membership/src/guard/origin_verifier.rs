@@ -45,7 +45,8 @@ pub(crate) struct OriginVerifier {
 /// The data that verifies one incarnation of a node.
 #[derive(Debug)]
 struct IncarnationVerifier {
-    certified: VerifiedCertificate,
+    /// `None` until valid records of the incarnation have arrived.
+    certified: Option<VerifiedCertificate>,
     heartbeats: HeartbeatVerifier,
     /// Limits signature checks, whether they succeed or not.
     signature_checks: TokenBucket,
@@ -175,7 +176,7 @@ impl OriginVerifier {
             return Ok(DeltaVerdict::NothingNew);
         }
         let certificate = match value_of(changes, CERTIFICATE_KEY) {
-            Some(value) => match certified(credentials, &changes.node, value)? {
+            Some(value) => match certified(credentials, &self.cluster, &changes.node, value)? {
                 Some(certified) => Some(certified),
                 None => return Ok(DeltaVerdict::Dropped(Fault::Certificate)),
             },
@@ -185,40 +186,39 @@ impl OriginVerifier {
         };
         let is_continued = part.is_some();
         let verifier = self.incarnations.get(&changes.node);
-        let known = verifier.map(|verifier| &verifier.certified);
+        let known = verifier.and_then(|verifier| verifier.certified.as_ref());
         let Some(certified) = certificate.as_ref().or(known).cloned() else {
             return Ok(DeltaVerdict::NothingNew);
         };
         if !credentials.is_good(&certified) {
             return Ok(DeltaVerdict::Dropped(Fault::Certificate));
         }
-        let mut signature_checks = match verifier {
-            Some(verifier) => verifier.signature_checks,
-            None => TokenBucket::new(RECORDS_BURST, RECORD_INTERVAL, now),
-        };
         // Counts as one new incarnation, however many peers send it at once.
-        let is_new = state.is_none() && verifier.is_none();
-        let is_too_fast = is_new && !self.incarnation_limit(&changes.node, now).has(1, now);
-        if is_too_fast || !signature_checks.take(changes.values.len(), now) {
+        let is_new = state.is_none() && known.is_none();
+        if is_new && !self.incarnation_limit(&changes.node, now).has(1, now) {
             return Ok(DeltaVerdict::Dropped(Fault::Pace));
         }
-        check(&certified, &self.cluster, changes)?;
         let fresh = || IncarnationVerifier {
-            certified: certified.clone(),
+            certified: None,
             heartbeats: HeartbeatVerifier::new(&changes.node),
-            signature_checks,
+            signature_checks: TokenBucket::new(RECORDS_BURST, RECORD_INTERVAL, now),
         };
         let verifier = self.incarnations.entry(changes.node.clone());
         let verifier = verifier.or_insert_with(fresh);
-        verifier.signature_checks = signature_checks;
+        if !verifier.signature_checks.has(changes.values.len(), now) {
+            return Ok(DeltaVerdict::Dropped(Fault::Pace));
+        }
+        let (checks, checked) = check(&certified, &self.cluster, changes);
+        verifier.signature_checks.take(checks, now);
+        checked?;
         let anchors = value_of(changes, PULSE_KEY);
         if anchors.is_some_and(|value| !verifier.heartbeats.anchor(text(&value.value))) {
             return Err(MessageError::Heartbeat);
         }
-        if is_complete {
-            // Not earlier: a peer could send another valid certificate of this node, and its true
-            // records would then be rejected.
-            verifier.certified = certified;
+        // Not earlier: a peer could send another valid certificate of this node, and its true
+        // records would then be rejected.
+        if is_complete || verifier.certified.is_none() {
+            verifier.certified = Some(certified);
         }
         if is_new {
             self.incarnation_limit(&changes.node, now).take(1, now);
@@ -252,7 +252,8 @@ impl OriginVerifier {
     ) -> Result<bool, MessageError> {
         let is_own = is_run(&entry.node, from);
         let verifier = self.incarnations.get_mut(&entry.node);
-        let verifier = verifier.filter(|verifier| credentials.is_good(&verifier.certified));
+        let is_good = |known: &VerifiedCertificate| credentials.is_good(known);
+        let verifier = verifier.filter(|known| known.certified.as_ref().is_some_and(is_good));
         let mut is_genuine = is_own;
         if let Some(verifier) = verifier {
             match verifier.heartbeats.take(entry.heartbeat) {
@@ -296,17 +297,25 @@ impl OriginVerifier {
     }
 }
 
-/// Returns the certificate in a record, or `None` if it is not valid here and now.
+/// Returns the certificate in a record, or `None` if it is not valid here and now. If it delegates
+/// to another key, that one takes the place of its own.
 fn certified(
     credentials: &Credentials,
+    cluster: &ClusterName,
     node: &ChitchatId,
     value: &Value,
 ) -> Result<Option<VerifiedCertificate>, MessageError> {
     let record = Record::read(&value.value).ok_or(MessageError::Seal)?;
-    let chain = read_chain(record.text)?;
+    let (delegation, chain) = read_chain(record.text)?;
     let checked = credentials.trust.check(&chain, (credentials.unix_time)());
     match checked {
-        Ok(certified) if certified.subject().node.as_str() == &*node.node_id => Ok(Some(certified)),
+        Ok(certified) if certified.subject().node.as_str() == &*node.node_id => match delegation {
+            Some(delegation) => match delegation.apply(cluster.as_str(), node, &certified) {
+                Some(delegated) => Ok(Some(delegated)),
+                None => Err(MessageError::Delegation),
+            },
+            None => Ok(Some(certified)),
+        },
         Ok(_) => Err(MessageError::OtherNode),
         // The forwarding peer may have a different clock or know a newer authority.
         Err(TrustError::Invalid(_)) => Ok(None),
@@ -314,14 +323,17 @@ fn certified(
     }
 }
 
-/// Checks the signatures of all records.
+/// Checks the signatures of all records up to the first invalid one. Returns how many it has
+/// checked, and the result.
 fn check(
     certified: &VerifiedCertificate,
     cluster: &ClusterName,
     changes: &NodeDelta,
-) -> Result<(), MessageError> {
-    for value in &changes.values {
-        let record = Record::read(&value.value).ok_or(MessageError::Seal)?;
+) -> (usize, Result<(), MessageError>) {
+    for (checks, value) in (1..).zip(&changes.values) {
+        let Some(record) = Record::read(&value.value) else {
+            return (checks, Err(MessageError::Seal));
+        };
         let content = SignedContent {
             cluster: cluster.as_str(),
             node: &changes.node,
@@ -331,10 +343,10 @@ fn check(
             text: record.text,
         };
         if !content.is_of(certified, &record) {
-            return Err(MessageError::Signature);
+            return (checks, Err(MessageError::Signature));
         }
     }
-    Ok(())
+    (changes.values.len(), Ok(()))
 }
 
 fn value_of<'a>(changes: &'a NodeDelta, key: &str) -> Option<&'a Value> {

@@ -12,6 +12,7 @@ use ring::digest::{SHA256, digest};
 use rustls_pki_types::CertificateDer;
 use tidings_identity::{SignError, Signature, Signer, Subject, Validity, VerifiedCertificate};
 
+use super::delegation::Delegation;
 use super::message_error::MessageError;
 use super::reader::Reader;
 
@@ -55,6 +56,11 @@ impl StateChecksum {
         // The sort is stable, so an update stays before the old version.
         versions.sort_by_key(|&(key, _)| key);
         versions.dedup_by_key(|&mut (key, _)| key);
+        Self::of(versions)
+    }
+
+    /// Computes the checksum of these keys and versions, which are sorted by key.
+    pub(crate) fn of<'a>(versions: impl IntoIterator<Item = (&'a str, u64)>) -> Self {
         // Hashes one buffer, which is fast: a state has many keys, and each
         // change needs a new checksum.
         let mut bytes = Vec::with_capacity(SUMMED_BYTES);
@@ -126,33 +132,45 @@ pub(crate) fn text(value: &str) -> &str {
     value.rsplit_once(DOT).map_or(value, |(text, _)| text)
 }
 
+/// The certificate of a node and its intermediates, and the delegation in front of them, if any.
+pub(super) type ShownChain = (Option<Delegation>, Vec<CertificateDer<'static>>);
+
 /// Parses the certificates in the text of a record.
-pub(super) fn read_chain(text: &str) -> Result<Vec<CertificateDer<'static>>, MessageError> {
+pub(super) fn read_chain(text: &str) -> Result<ShownChain, MessageError> {
     let bytes = BASE64.decode(text).map_err(|_| MessageError::Seal)?;
     let from = &mut Reader::new(&bytes);
-    let mut chain = Vec::new();
+    let (mut delegation, mut chain) = (None, Vec::new());
     while from.left() > 0 {
         let len = from.u16()?;
-        chain.push(CertificateDer::from(from.bytes(len.into())?.to_vec()));
+        let part = from.bytes(len.into())?;
+        if delegation.is_none() && chain.is_empty() {
+            delegation = Delegation::read(part);
+            if delegation.is_some() {
+                continue;
+            }
+        }
+        chain.push(CertificateDer::from(part.to_vec()));
     }
-    Ok(chain)
+    Ok((delegation, chain))
 }
 
 /// Returns the validity period of the certificate in the text of a record.
 pub(crate) fn shown_validity(text: &str) -> Option<Validity> {
-    let chain = read_chain(text).ok()?;
+    let (_, chain) = read_chain(text).ok()?;
     let (_, validity) = Subject::with_validity(chain.first()?).ok()?;
     Some(validity)
 }
 
-/// Returns the text of a record with these certificates.
-pub(crate) fn write_chain(chain: &[CertificateDer<'_>]) -> String {
+/// Returns the text of a record with these certificates, after the delegation, if there is one.
+pub(crate) fn write_chain(delegation: Option<&Delegation>, chain: &[CertificateDer<'_>]) -> String {
+    let delegation = delegation.map(Delegation::write);
+    let certificates = chain.iter().map(|certificate| &certificate[..]);
     let mut bytes = Vec::new();
-    for certificate in chain {
+    for part in delegation.as_deref().into_iter().chain(certificates) {
         // A longer certificate would not fit into the record anyway.
-        let len = u16::try_from(certificate.len()).unwrap_or(u16::MAX);
+        let len = u16::try_from(part.len()).unwrap_or(u16::MAX);
         bytes.extend(len.to_le_bytes());
-        bytes.extend(certificate.iter());
+        bytes.extend(part);
     }
     BASE64.encode(bytes)
 }

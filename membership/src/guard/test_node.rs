@@ -9,7 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use chitchat::{ChitchatHandle, ChitchatId, spawn_chitchat};
 use parking_lot::Mutex;
-use tidings_identity::{Authority, ClusterName, Identity, NodeId, NodeRun, Revocations, Validity};
+use tidings_identity::{
+    Authority, AuthorityError, ClusterName, Identity, NodeCertificate, NodeId, NodeRun,
+    Revocations, Validity,
+};
 use tokio::sync::{SetOnce, mpsc};
 use tokio::task::yield_now;
 
@@ -29,7 +32,7 @@ use crate::pipe::{Handover, Pipe};
 pub(crate) struct TestNode {
     pub(crate) handle: ChitchatHandle,
     pub(crate) run: NodeRun,
-    record_signer: RecordSigner,
+    pub(crate) record_signer: RecordSigner,
     shared: Arc<GossipShared>,
     inbound: mpsc::Sender<(NodeRun, Bytes)>,
     outbound: mpsc::UnboundedReceiver<(SocketAddr, Bytes)>,
@@ -38,6 +41,11 @@ pub(crate) struct TestNode {
 impl TestNode {
     /// Starts incarnation `incarnation` of node `n`.
     pub(crate) async fn start(n: u8, incarnation: u64) -> Self {
+        Self::start_with(n, incarnation, keyring(n)).await
+    }
+
+    /// Starts incarnation `incarnation` of node `n` with these credentials.
+    pub(crate) async fn start_with(n: u8, incarnation: u64, keyring: Keyring) -> Self {
         let config = Config {
             interval: "10s".parse().expect("it is within bounds"),
             ..Config::default()
@@ -55,7 +63,8 @@ impl TestNode {
         };
         let (shared, state) = (Arc::<GossipShared>::default(), Arc::new(SetOnce::new()));
         let gossip = gossip_config(&config, &run(n, incarnation), &cluster());
-        let record_signer = record_signer(n, incarnation);
+        let record_signer = RecordSigner::new(cluster(), node(n, incarnation), keyring, TICK);
+        let record_signer = record_signer.expect("the key signs");
         let guard = guard(n, incarnation, &record_signer);
         let transport = PipeTransport::new(
             pipe,
@@ -205,10 +214,14 @@ pub(crate) fn guard_without_heartbeat(n: u8) -> Guard {
 }
 
 pub(crate) fn credentials(n: u8) -> Credentials {
+    credentials_of(&identity(n))
+}
+
+pub(crate) fn credentials_of(identity: &Identity) -> Credentials {
     Credentials {
-        signer: identity(n).signer(),
-        trust: identity(n).trust().expect("there is an authority"),
-        revocations: Revocations::new(&identity(n)),
+        signer: identity.signer(),
+        trust: identity.trust().expect("there is an authority"),
+        revocations: Revocations::new(identity),
         unix_time: Arc::new(|| NOW),
     }
 }
@@ -230,12 +243,39 @@ pub(crate) fn identity(n: u8) -> Arc<Identity> {
 
 /// Issues a new certificate for node `n`.
 pub(crate) fn issue(n: u8) -> Identity {
+    issue_by(|authority, validity| authority.issue(&run(n, 1).node, validity))
+}
+
+/// Issues a new certificate for node `n`, with a key that signs slowly.
+#[cfg(test)]
+pub(crate) fn issue_slow(n: u8) -> Identity {
+    let key = include_str!("../../../identity/tests/files/p384-key.pem");
+    issue_by(|authority, validity| authority.issue_for_key(&run(n, 1).node, key, validity))
+}
+
+/// Revokes all certificates of node `n`.
+#[cfg(test)]
+pub(crate) fn revoke(n: u8) -> tidings_identity::RevocationList {
+    let list = authority().revoke(None, &run(n, 1).node, NOW);
+    list.expect("the list has room")
+}
+
+/// Returns the authority of all test nodes.
+fn authority() -> &'static Authority {
     static AUTHORITY: OnceLock<Authority> = OnceLock::new();
-    let validity = Validity::starting(NOW, Duration::from_secs(3_600)).expect("it is not far");
-    let authority =
-        AUTHORITY.get_or_init(|| Authority::create(&cluster(), validity).expect("it can be made"));
-    let node = authority.issue(&run(n, 1).node, validity);
-    let node = node.expect("it can be issued");
+    AUTHORITY.get_or_init(|| Authority::create(&cluster(), validity()).expect("it can be made"))
+}
+
+fn validity() -> Validity {
+    Validity::starting(NOW, Duration::from_secs(3_600)).expect("it is not far")
+}
+
+/// Issues a certificate from the authority of all test nodes.
+fn issue_by(
+    issue: impl FnOnce(&Authority, Validity) -> Result<NodeCertificate, AuthorityError>,
+) -> Identity {
+    let authority = authority();
+    let node = issue(authority, validity()).expect("it can be issued");
     let ca = authority.certificate_pem();
     let identity = Identity::from_pem(ca, &node.certificate_pem, &node.key_pem);
     identity.expect("it was just issued")

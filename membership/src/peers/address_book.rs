@@ -13,7 +13,8 @@ use tidings_identity::{NodeId, NodeRun};
 
 /// The seeds and a bounded number of known peers
 /// ([`Config::address_book_max`](crate::Config::address_book_max)). A full book forgets the peer
-/// that has been down or departed for longest. If all are live, it does not record a new one.
+/// that has been down or departed for longest. It never forgets a live peer, because those get
+/// updates of gossip, so it has more entries while more peers are live.
 #[derive(Debug)]
 pub(crate) struct AddressBook {
     own: SocketAddr,
@@ -70,10 +71,11 @@ impl AddressBook {
         if known.is_some_and(|known| (&known.run, known.state) == (run, state)) {
             return true;
         }
-        if known.is_none() && self.peers.len() >= self.peers_max {
+        let is_new = known.is_none();
+        while is_new && self.peers.len() >= self.peers_max {
             let others = self.peers.values().filter(|e| e.state != PeerState::Live);
             let Some(oldest) = others.min_by_key(|e| e.since) else {
-                return true;
+                break;
             };
             let oldest = oldest.run.node.clone();
             self.peers.remove(&oldest);
@@ -184,7 +186,22 @@ mod tests {
         assert_eq!(candidates(&book), [addr(3), addr(4)].into());
         book.record(&run(3, 1), PeerState::Live);
         book.record(&run(4, 1), PeerState::Live);
-        book.record(&run(5, 1), PeerState::Live);
         assert_eq!(book.live().collect::<Vec<_>>(), [addr(1), addr(3), addr(4)]);
+    }
+
+    #[test]
+    fn full_address_book_still_records_live_nodes() {
+        let mut book = AddressBook::new(addr(0), 3);
+        for n in 1..=5 {
+            // A node is down until its heartbeats count.
+            book.record(&run(n, 1), PeerState::Down);
+            book.record(&run(n, 1), PeerState::Live);
+        }
+        assert_eq!(book.live().count(), 5);
+        for n in 1..=5 {
+            book.record(&run(n, 1), PeerState::Down);
+        }
+        book.record(&run(6, 1), PeerState::Down);
+        assert_eq!(candidates(&book), [addr(4), addr(5), addr(6)].into());
     }
 }

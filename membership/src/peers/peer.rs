@@ -76,11 +76,17 @@ enum ValueError {
 
 impl Peer {
     /// Creates the record of a node that is new to this one.
-    pub(crate) fn new(seen: &ObservedNode, now: Instant) -> Self {
+    pub(crate) fn new(seen: &ObservedNode, now: Instant, silence_min: Duration) -> Self {
+        let is_recent = |at| now.duration_since(at) < silence_min;
+        let liveness = match seen.last_heard.is_some_and(is_recent) {
+            // Its next heartbeats may take some rounds to arrive through others.
+            true => Liveness::new(seen.heartbeat, true, now + silence_min),
+            false => Liveness::new(seen.heartbeat, seen.detected, now),
+        };
         Self {
             run: seen.run.clone(),
             version: 0,
-            liveness: Liveness::new(seen.heartbeat, seen.detected, now),
+            liveness,
             state: PeerState::Down,
             view: None,
             names: NameTable::default(),

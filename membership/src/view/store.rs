@@ -18,7 +18,9 @@ use crate::error::{DescribeError, JoinError, LeaveError, UpdateError};
 use crate::names::client_listeners::ClientListeners;
 use crate::names::topic_info::{Stamp, TopicInfo, TopicRecord};
 use crate::view::node_view::NodeView;
-use crate::view::topic_records::{RECORDS_BYTES_MAX, RECORDS_MAX, TopicRecords, UNIX_MS_MAX};
+use crate::view::topic_records::{
+    ADOPTED_UNIX_MS_MAX, RECORDS_BYTES_MAX, RECORDS_MAX, TopicRecords, UNIX_MS_MAX,
+};
 use crate::view::{NodeSummary, View};
 use crate::{MemberId, Metadata, Pattern, Profile, Scope, Topic};
 
@@ -212,7 +214,8 @@ impl ViewStore {
         let records = || others.iter().flat_map(|other| other.records.iter());
         let is_newer = |record: &TopicRecord, own: &TopicRecords| {
             let known = own.get(&record.scope, &record.topic);
-            known.is_some_and(|known| known.stamp < record.stamp)
+            let is_possible = record.stamp.unix_ms <= ADOPTED_UNIX_MS_MAX;
+            is_possible && known.is_some_and(|known| known.stamp < record.stamp)
         };
         self.newest.send_if_modified(|view| {
             if !records().any(|record| is_newer(record, &view.local.records)) {
@@ -354,27 +357,32 @@ mod tests {
         );
     }
 
+    fn info(text: &str) -> TopicInfo {
+        TopicInfo {
+            description: Some(text.into()),
+            ..TopicInfo::default()
+        }
+    }
+
+    /// Shows the views only this other node, or none, and its descriptions.
+    fn meet(views: &ViewStore, other: Option<&ViewStore>) {
+        let remote = other.map(|other| other.snapshot().local.clone());
+        let remote: Vec<_> = remote.into_iter().collect();
+        let named = remote
+            .iter()
+            .map(|node| (node.run.node.clone(), Arc::clone(node)));
+        views.set_peers(Arc::new(named.collect()), Arc::default());
+        views.adopt(&remote);
+    }
+
     #[test]
     fn newest_topic_description_wins_and_outlives_its_node() {
         let views = ViewStore::new(&Config::default(), run("n0"));
         let other = ViewStore::new(&Config::default(), run("n1"));
         let (scope, topic) = (Scope::default(), Topic::parse("a").unwrap());
-        let info = |text: &str| TopicInfo {
-            description: Some(text.into()),
-            ..TopicInfo::default()
-        };
         let description = |views: &ViewStore| {
             let record = views.snapshot().topic_info(&scope, &topic);
             record.map(|record| record.info.description.clone().unwrap())
-        };
-        let meet = |views: &ViewStore, other: Option<&ViewStore>| {
-            let remote = other.map(|other| other.snapshot().local.clone());
-            let remote: Vec<_> = remote.into_iter().collect();
-            let named = remote
-                .iter()
-                .map(|node| (node.run.node.clone(), Arc::clone(node)));
-            views.set_peers(Arc::new(named.collect()), Arc::default());
-            views.adopt(&remote);
         };
         views.describe(&scope, &topic, info("first"), 50).unwrap();
         meet(&other, Some(&views));
@@ -408,6 +416,25 @@ mod tests {
             Arc::ptr_eq(&before, &views.snapshot()),
             "nothing has changed"
         );
+    }
+
+    #[test]
+    fn a_description_that_nobody_can_replace_ends_with_its_node() {
+        let views = ViewStore::new(&Config::default(), run("n0"));
+        let other = ViewStore::new(&Config::default(), run("n1"));
+        let (scope, topic) = (Scope::default(), Topic::parse("a").unwrap());
+        let describe = |views: &ViewStore, text: &str, unix_ms| {
+            views.describe(&scope, &topic, info(text), unix_ms)
+        };
+        describe(&views, "good", 50).unwrap();
+        describe(&other, "bad", UNIX_MS_MAX).unwrap();
+        meet(&views, Some(&other));
+        let refused = describe(&views, "better", 60);
+        assert!(matches!(refused, Err(DescribeError::Time)));
+        meet(&views, None);
+        let record = views.snapshot().topic_info(&scope, &topic).unwrap();
+        assert_eq!(record.info, info("good"));
+        describe(&views, "better", 60).unwrap();
     }
 
     #[test]

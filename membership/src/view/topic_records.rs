@@ -109,6 +109,10 @@ pub(crate) fn read(text: &str) -> Result<TopicRecord, RecordError> {
 
 /// The latest time of a record, in milliseconds since the Unix epoch. No clock ever reaches it.
 pub(crate) const UNIX_MS_MAX: u64 = 1 << 52;
+/// The latest time of a record that other nodes adopt. A record with a later one ends with its
+/// node. Otherwise a member could describe a topic for good, because nobody can set a later time
+/// than the latest.
+pub(crate) const ADOPTED_UNIX_MS_MAX: u64 = UNIX_MS_MAX / 2;
 
 #[cfg(test)]
 mod tests {

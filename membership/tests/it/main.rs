@@ -5,6 +5,7 @@
 mod churn;
 mod convergence;
 mod faults;
+mod joining;
 mod switchboard;
 mod texts;
 mod watching;

@@ -140,7 +140,8 @@ impl Access {
         Some(self.0.as_ref()?.rules.as_ref()?.load())
     }
 
-    pub(super) fn name(&self) -> &str {
+    /// Returns the name of the identity. The default access has none.
+    pub fn name(&self) -> &str {
         self.0.as_ref().map_or("", |identity| &identity.name)
     }
 

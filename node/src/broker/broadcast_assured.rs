@@ -47,7 +47,10 @@ impl Broker {
                 .filter(|remote| runs.get(node) == Some(&remote.incarnation))
                 .map(Destination::Peer),
         };
-        let (members, chosen) = one_of_each(members, &self.node, &self.random);
+        let is_linked = |remote: Arc<PeerHandle>| remote.peer.is_linked();
+        let reachable =
+            |node: &NodeId| *node == self.node || self.remote(node).is_some_and(is_linked);
+        let (members, chosen) = one_of_each(members, &matching.groups(), reachable);
         let (groups, max) = (most_of_one_peer(&chosen, &self.node), CHOSEN_MAX);
         if groups > max {
             return Err(AssuredRefusal::Groups { groups, max });

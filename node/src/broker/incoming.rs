@@ -105,6 +105,10 @@ impl Broker {
         };
         if envelope.inbox_location == InboxLocation::Sender {
             envelope.inbox_location = InboxLocation::Node(from.name().clone());
+            let askers = self.askers.pin();
+            if !askers.contains_key(from.name()) {
+                askers.insert(from.name().clone(), Arc::clone(from));
+            }
         }
         if let InboxLocation::Node(node) = &envelope.inbox_location
             && *node != self.node
@@ -192,7 +196,7 @@ impl Broker {
                 continue;
             }
             let others = |remote: &PeerHandle| remote.node != *from.name();
-            let peer = group.and_then(|group| group.peer(&self.random, others));
+            let peer = group.and_then(|group| group.peer(0, others));
             let times = times.unwrap_or(0);
             let Some(remote) = peer.filter(|_| times < PASSED_MAX) else {
                 self.counters.dropped_queue_empty.fetch_add(1, Relaxed);
@@ -223,7 +227,7 @@ impl Broker {
         arrival: &Arrival<'_>,
         dispatch: &mut Dispatch,
     ) -> bool {
-        let (mailboxes, here) = (&self.mailboxes, group.local(&self.random));
+        let (mailboxes, here) = (&self.mailboxes, group.local());
         mailboxes.deliver_to_one(arrival, here.clone(), dispatch)
             || self.deliver_to_full(arrival, here, dispatch)
     }

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use tidings_membership::{QueueGroup, Scope};
-use tidings_transport::Frame;
+use tidings_transport::{Frame, Peer};
 use tokio::time::Instant;
 
 use super::envelope::{self, Origin, Recipients};
@@ -55,6 +55,23 @@ impl Outgoing<'_> {
     pub(super) fn send(&mut self, remote: &PeerHandle, dispatch: &mut Dispatch) {
         dispatch.peers += 1;
         self.send_as(remote, None, dispatch);
+    }
+
+    /// Sends an answer to a peer that is not in the view yet, over the link of the question. The
+    /// publisher has no window there, because credit for it would not arrive.
+    pub(super) fn send_back(&mut self, peer: &Peer, dispatch: &mut Dispatch) {
+        dispatch.peers += 1;
+        let origin = Origin {
+            publisher: self.publisher.session.number(),
+            credit_request: None,
+        };
+        let (recipients, scope, inbox) = (&self.recipients, self.scope, &self.inbox_location);
+        let encode = || envelope::encode(origin, recipients, scope, inbox, self.message);
+        let frame = self.frame.get_or_insert_with(encode);
+        match peer.send(origin.publisher, frame) {
+            Ok(_) => dispatch.receipt.nodes += 1,
+            Err(_) => dispatch.receipt.dropped += 1,
+        }
     }
 
     /// Sends the message to a peer like [`send`](Self::send), and for these queue groups. One

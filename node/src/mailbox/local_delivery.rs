@@ -7,6 +7,7 @@ use tokio::sync::mpsc;
 use super::publisher_id::PublisherId;
 use super::{Mailbox, PushOutcome, Subscriber};
 use crate::broker::outgoing::Publisher;
+use crate::flow::backpressure::QueueFill;
 use crate::message::Message;
 use crate::session::receipt::Dispatch;
 use crate::session::registry::SessionId;
@@ -84,20 +85,24 @@ impl LocalDelivery {
     }
 
     /// Puts a message into the mailbox of the first of these subscribers that has room for it.
-    /// Returns false if none has; nothing has changed then.
+    /// Mailboxes over a quarter full come last. Returns false if none has room; nothing has
+    /// changed then.
     pub(crate) fn deliver_to_one<'s>(
         &self,
         arrival: &Arrival<'_>,
-        subscribers: impl Iterator<Item = &'s Arc<Subscriber>>,
+        subscribers: impl Iterator<Item = &'s Arc<Subscriber>> + Clone,
         dispatch: &mut Dispatch,
     ) -> bool {
         let (source, message) = (arrival.source, arrival.message);
-        for subscriber in subscribers {
+        let first = subscribers.clone().take(SPARED_MAX);
+        let first = first.map(|own| (own, QueueFill::Low));
+        let all = subscribers.map(|own| (own, QueueFill::High));
+        for (subscriber, fill_max) in first.chain(all) {
             let mailbox = &subscriber.mailbox;
             if !subscriber.may_receive(&message.topic) || arrival.drops_for(mailbox) {
                 continue;
             }
-            if let Some(outcome) = mailbox.offer(source, subscriber, message) {
+            if let Some(outcome) = mailbox.offer(source, subscriber, message, fill_max) {
                 self.settle(subscriber, outcome, dispatch);
                 self.counters.sent_local.fetch_add(1, Relaxed);
                 return true;
@@ -161,6 +166,9 @@ impl<'a> Arrival<'a> {
         }
     }
 }
+
+/// The most members of a queue group that are passed over because they have much waiting.
+const SPARED_MAX: usize = 8;
 
 /// Ignores the outcome of a message.
 pub(crate) fn ignore(_: &Arc<Subscriber>, _: PushOutcome) {}

@@ -1,13 +1,8 @@
-use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
-use tokio::time::sleep;
-use tracing::{debug, warn};
 
 /// The address of a node through which to join the cluster: `host:port`, where the host
 /// is an IP address or a name.
@@ -36,6 +31,11 @@ impl Seed {
     /// Returns the seed as text.
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// Returns the address of the seed, unless its host is a name.
+    pub(crate) fn addr(&self) -> Option<SocketAddr> {
+        self.0.parse().ok()
     }
 }
 
@@ -73,57 +73,9 @@ impl From<Seed> for String {
     }
 }
 
-/// The seeds that are IP addresses and need no name resolution.
-pub(crate) fn literal(seeds: &[Seed]) -> BTreeSet<SocketAddr> {
-    seeds
-        .iter()
-        .filter_map(|seed| seed.0.parse().ok())
-        .collect()
-}
-
-/// Resolves the names among the seeds again and again, as long as somebody reads
-/// `addrs`. Returns at once if no seed is a name.
-pub(crate) async fn follow(seeds: Vec<Seed>, addrs: watch::Sender<Vec<SocketAddr>>) {
-    let literal = literal(&seeds);
-    let names: Vec<_> = seeds
-        .iter()
-        .filter(|seed| seed.0.parse::<SocketAddr>().is_err())
-        .collect();
-    if names.is_empty() {
-        return;
-    }
-    let mut found_none = false;
-    while !addrs.is_closed() {
-        let mut found = literal.clone();
-        for name in &names {
-            match tokio::net::lookup_host(name.as_str()).await {
-                Ok(resolved) => found.extend(resolved),
-                Err(error) if !found_none => warn!(seed = %name, %error, "cannot resolve a seed"),
-                Err(error) => debug!(seed = %name, %error, "cannot resolve a seed"),
-            }
-        }
-        found_none = found.is_empty();
-        if !found_none {
-            let found: Vec<_> = found.into_iter().collect();
-            addrs.send_if_modified(|known| {
-                let is_new = *known != found;
-                *known = found;
-                is_new
-            });
-        }
-        sleep(if found_none { RETRY } else { REFRESH }).await;
-    }
-}
-
-/// The interval between two resolutions. Hosts can move.
-const REFRESH: Duration = Duration::from_secs(10);
-/// The interval while no address is known.
-const RETRY: Duration = Duration::from_secs(1);
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::time::timeout;
 
     #[test]
     fn a_seed_is_a_host_and_a_port() {
@@ -133,27 +85,5 @@ mod tests {
         for text in ["nowhere", ":1", "n1:0", "n1:65536", "n1:"] {
             assert_eq!(Seed::parse(text), Err(SeedError(text.into())));
         }
-    }
-
-    #[tokio::test]
-    async fn seeds_resolve_to_addresses() {
-        let seeds = ["127.0.0.2:7946", "localhost:7947"].map(|seed| seed.parse().unwrap());
-        let seeds = seeds.to_vec();
-        let start: Vec<_> = literal(&seeds).into_iter().collect();
-        assert_eq!(start, ["127.0.0.2:7946".parse().unwrap()]);
-        let (sender, mut addrs) = watch::channel(start);
-        let following = follow(seeds, sender);
-        let both = async {
-            addrs
-                .wait_for(|addrs| addrs.iter().any(|addr| addr.port() == 7947))
-                .await
-                .unwrap()
-                .len()
-        };
-        let found = tokio::select! {
-            () = following => unreachable!("it follows for ever"),
-            found = timeout(Duration::from_secs(60), both) => found.unwrap(),
-        };
-        assert!(found >= 2);
     }
 }

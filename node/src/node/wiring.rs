@@ -91,10 +91,10 @@ pub(crate) fn events(broker: Arc<Broker>, transport: Transport, window_bytes: us
                     broker.assured_tracker.node_lost(node, incarnation);
                     if left {
                         info!(%node, %incarnation, "node has left");
-                        transport.departed(node);
+                        transport.departed_run(&run);
                     } else {
                         info!(%node, %incarnation, "node is down");
-                        transport.forget(node);
+                        transport.forget_run(&run);
                     }
                 }
                 Event::Joined {

@@ -17,6 +17,16 @@ pub(crate) enum Question {
     /// What follows in your stream? The peer answers as soon as there is something, or when the
     /// time of the query is over.
     Stream(StreamQuery),
+    /// What does your gateway of this name say to this?
+    Gateway(GatewayQuery),
+}
+
+/// A question to a gateway.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct GatewayQuery {
+    pub(crate) gateway: String,
+    pub(crate) wait_ms: u16,
+    pub(crate) body: Bytes,
 }
 
 /// The answer to a [`Question`].
@@ -39,6 +49,20 @@ pub(crate) enum Reply {
     Stream(StreamSlice),
     /// To `Stream`: the node has no such stream.
     NoStream,
+    /// To `Gateway`: the gateway's own answer.
+    Gateway(Bytes),
+}
+
+impl Question {
+    /// Lets the answer wait at the other node for at most this time.
+    pub(crate) fn limit_wait(&mut self, wait_ms_max: u16) {
+        let wait_ms = match self {
+            Self::Stream(query) => &mut query.wait_ms,
+            Self::Gateway(query) => &mut query.wait_ms,
+            _ => return,
+        };
+        *wait_ms = wait_ms_max.min(*wait_ms);
+    }
 }
 
 /// Encodes a question or a reply.
@@ -131,6 +155,21 @@ mod tests {
         assert_eq!(encode(&Reply::NoStream)[..], [6]);
         let fewer_come = decode::<Reply>(&[5, 0, 0xff, 0xff, 3, 1]);
         assert_eq!(fewer_come, None);
+    }
+
+    #[test]
+    fn gateway_questions_are_encoded_as_documented() {
+        let question = Question::Gateway(GatewayQuery {
+            gateway: "mcp".into(),
+            wait_ms: 1_000,
+            body: "ab".into(),
+        });
+        let bytes = [4, 3, b'm', b'c', b'p', 0xe8, 7, 2, b'a', b'b'];
+        assert_eq!(encode(&question)[..], bytes);
+        assert_eq!(decode(&bytes), Some(question));
+        let reply = Reply::Gateway("c".into());
+        assert_eq!(encode(&reply)[..], [7, 1, b'c']);
+        assert_eq!(decode(&[7, 1, b'c']), Some(reply));
     }
 
     #[test]

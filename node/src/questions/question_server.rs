@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::explanation::local_view_reply;
+use super::gateway_questions::Gateways;
 use super::question::{Question, Reply, decode, encode};
 use crate::changes::Changes;
 use crate::streams::local_streams::StreamQuestion;
@@ -42,6 +43,7 @@ struct PendingQuestions {
     topics: VecDeque<(Scope, Pattern, Answering)>,
     /// Questions about streams, which another task answers.
     streams: mpsc::UnboundedSender<StreamQuestion>,
+    gateways: Arc<Gateways>,
 }
 
 /// Answers the questions of other nodes, each as soon as there is an answer. The queues need no
@@ -51,12 +53,14 @@ pub(crate) async fn answer(
     membership: Membership,
     changes: Arc<Changes>,
     streams: mpsc::UnboundedSender<StreamQuestion>,
+    gateways: Arc<Gateways>,
 ) {
     let mut views = membership.views();
     let mut open = PendingQuestions {
         routes: Vec::new(),
         topics: VecDeque::new(),
         streams,
+        gateways,
     };
     let mut rest_until = Instant::now();
     loop {
@@ -114,6 +118,7 @@ impl PendingQuestions {
                 // Fails only when the node has stopped.
                 let _ = self.streams.send((query, answering));
             }
+            Some(Question::Gateway(query)) => self.gateways.receive(asked.node, query, answering),
             None => answering.answer(encode(&Reply::NotUnderstood)),
         }
     }

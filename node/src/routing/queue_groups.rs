@@ -1,94 +1,95 @@
 //! Chooses the member of a queue group that receives a message.
+//!
+//! All members in the cluster take turns. The publisher's node chooses a node, which has as many
+//! turns as members. That node chooses among its own members.
 
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use tidings_identity::NodeId;
 use tidings_membership::{Member, MemberId, QueueGroup};
 
 use super::peer_handle::PeerHandle;
-use super::route::RouteTargets;
+use super::route::{GroupTargets, LocalSubscribers};
 use crate::mailbox::Subscriber;
+use crate::session::registry::SessionId;
 
 /// The members of a queue group whose subscriptions match a message.
 pub(crate) struct GroupMatch<'a> {
     pub(crate) name: &'a QueueGroup,
-    /// One part for each route that the message takes.
-    pub(super) parts: Vec<&'a RouteTargets>,
+    /// One part for each route that the message takes. The first one counts the turns.
+    pub(super) parts: Vec<&'a GroupTargets>,
 }
-
-/// A source of evenly spread numbers for random choices. It takes no lock, does not
-/// depend on the messages, and repeats in a simulation. The numbers are predictable, so
-/// do not use them where nobody may guess them.
-#[derive(Debug, Default)]
-pub(crate) struct RandomSource(AtomicU64);
 
 /// The peers that were chosen for queue groups, each once.
 #[derive(Debug, Default)]
 pub(crate) struct ChosenPeers(pub(crate) Vec<(Arc<PeerHandle>, Vec<QueueGroup>)>);
 
 impl<'a> GroupMatch<'a> {
-    pub(crate) fn new(name: &'a QueueGroup, part: &'a RouteTargets) -> Self {
+    pub(crate) fn new(name: &'a QueueGroup, part: &'a GroupTargets) -> Self {
         Self {
             name,
             parts: vec![part],
         }
     }
 
-    /// All members on this node, beginning with a random one.
-    pub(crate) fn local(
-        &self,
-        random: &RandomSource,
-    ) -> impl Iterator<Item = &'a Arc<Subscriber>> + Clone {
-        let count = |part: &&RouteTargets| part.local.len();
-        let mut place = random.below(self.parts.iter().map(count).sum());
+    /// The number of members on this node, except those of the `skipped` session.
+    pub(crate) fn local_count(&self, skipped: Option<SessionId>) -> usize {
+        let parts = self.parts.iter().map(|part| &part.members.local);
+        match skipped {
+            None => parts.map(LocalSubscribers::len).sum(),
+            Some(skipped) => {
+                let members = parts.flat_map(LocalSubscribers::iter);
+                members.filter(|own| own.session != skipped).count()
+            }
+        }
+    }
+
+    /// All members on this node, beginning with the one whose turn it is.
+    pub(crate) fn local(&self) -> impl Iterator<Item = &'a Arc<Subscriber>> + Clone {
+        let count = |part: &GroupTargets| part.members.local.len();
+        let mut place = self.parts[0].local.next(self.local_count(None));
         let mut first = 0;
-        while first + 1 < self.parts.len() && place >= count(&self.parts[first]) {
-            place -= count(&self.parts[first]);
+        while first + 1 < self.parts.len() && place >= count(self.parts[first]) {
+            place -= count(self.parts[first]);
             first += 1;
         }
         let begin = self.parts[first];
         let others = [&self.parts[first + 1..], &self.parts[..first]].concat();
-        let others = others.into_iter().flat_map(|part| part.local.iter());
-        let rest = begin.local.iter_from(place).chain(others);
-        rest.chain(begin.local.iter().take(place))
+        let others = others
+            .into_iter()
+            .flat_map(|part| part.members.local.iter());
+        let rest = begin.members.local.iter_from(place).chain(others);
+        rest.chain(begin.members.local.iter().take(place))
     }
 
-    /// A random peer that has members of the group and is `wanted`, weighted by its
-    /// number of members. Peers with a link that is up come first.
+    /// Returns the `wanted` peer whose turn it is. Returns none if it is the turn of this node,
+    /// which takes part with `local_count` members. Peers without a link have turns only if there
+    /// is nobody else.
     pub(crate) fn peer(
         &self,
-        random: &RandomSource,
+        local_count: usize,
         wanted: impl Fn(&PeerHandle) -> bool,
     ) -> Option<&'a Arc<PeerHandle>> {
-        let peers = self.parts.iter().flat_map(|part| &part.remote);
-        let peers: Vec<_> = peers.filter(|(peer, _)| wanted(peer)).collect();
-        let linked = peers.iter().copied();
-        let linked: Vec<_> = linked.filter(|(peer, _)| peer.peer.is_linked()).collect();
-        let of = if linked.is_empty() { &peers } else { &linked };
-        let mut place = random.below(of.iter().map(|(_, members)| members).sum());
-        for (peer, members) in of {
+        let peers = self.parts.iter().flat_map(|part| &part.members.remote);
+        let peers = peers.filter(|(peer, _)| wanted(peer));
+        let linked = peers.clone().filter(|(peer, _)| peer.peer.is_linked());
+        let mut taking_turns: Vec<_> = linked.collect();
+        if taking_turns.is_empty() && local_count == 0 {
+            taking_turns = peers.collect();
+        }
+        if taking_turns.is_empty() {
+            return None;
+        }
+        let remote_count: usize = taking_turns.iter().map(|(_, members)| members).sum();
+        let mut place = self.parts[0].nodes.next(remote_count + local_count);
+        for (peer, members) in taking_turns {
             match place.checked_sub(*members) {
                 Some(left) => place = left,
                 None => return Some(peer),
             }
         }
         None
-    }
-}
-
-impl RandomSource {
-    /// Returns a number below `bound`, or 0 if `bound` is 0.
-    pub(crate) fn below(&self, bound: usize) -> usize {
-        if bound < 2 {
-            return 0;
-        }
-        // SplitMix64: its outputs over successive inputs pass for random.
-        let mut bits = self.0.fetch_add(0x9e37_79b9_7f4a_7c15, Relaxed);
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        bits ^= bits >> 31;
-        ((u128::from(bits) * bound as u128) >> 64) as usize
     }
 }
 
@@ -114,21 +115,27 @@ impl ChosenPeers {
     }
 }
 
-/// Chooses one member of each queue group, on this node if possible, and keeps all
-/// members that are in no group. Also returns the chosen members and their nodes.
+/// Chooses the member of each queue group whose turn it is, and keeps all members that are in no
+/// group. Also returns the chosen members and their nodes. Members on nodes that are not `reachable`
+/// have turns only if there is nobody else.
 pub(crate) fn one_of_each(
     mut members: Vec<Member>,
-    own: &NodeId,
-    random: &RandomSource,
+    groups: &[GroupMatch<'_>],
+    reachable: impl Fn(&NodeId) -> bool,
 ) -> (Vec<Member>, Vec<(NodeId, MemberId)>) {
+    let turns = groups.iter().map(|own| (own.name, &own.parts[0].nodes));
+    let turns: HashMap<_, _> = turns.collect();
     let mut grouped: Vec<Member> = members.extract_if(.., |m| m.queue.is_some()).collect();
-    // Members on this node come first in each group.
-    grouped.sort_by(|a, b| (&a.queue, a.node != *own).cmp(&(&b.queue, b.node != *own)));
+    // Reachable members come first in each group.
+    grouped.sort_by_cached_key(|m| (m.queue.clone(), !reachable(&m.node)));
     let mut chosen = Vec::new();
     for group in grouped.chunk_by(|a, b| a.queue == b.queue) {
-        let here = group.iter().filter(|member| member.node == *own).count();
-        let among = if here == 0 { group.len() } else { here };
-        let member = &group[random.below(among)];
+        let among = match group.iter().filter(|m| reachable(&m.node)).count() {
+            0 => group.len(),
+            reachable => reachable,
+        };
+        let turns = group[0].queue.as_ref().and_then(|name| turns.get(name));
+        let member = &group[turns.map_or(0, |turns| turns.next(among))];
         chosen.push((member.node.clone(), member.member));
         members.push(member.clone());
     }
@@ -141,13 +148,12 @@ mod tests {
 
     use super::*;
     use crate::mailbox::{Mailbox, MailboxConfig};
-    use crate::session::registry::SessionId;
 
-    fn interested(count: u8) -> RouteTargets {
+    fn part(count: u8) -> GroupTargets {
         let budget = Arc::new(Budget::new(usize::MAX));
-        let mut interested = RouteTargets::default();
+        let mut part = GroupTargets::default();
         for number in 0..count {
-            interested.local.push(Arc::new(Subscriber {
+            part.members.local.push(Arc::new(Subscriber {
                 member: MemberId::from_bytes([number; 16]),
                 tag: 0,
                 session: SessionId::new(1),
@@ -157,44 +163,29 @@ mod tests {
                 grant: None,
             }));
         }
-        interested
+        part
     }
 
     #[test]
-    fn each_member_of_a_group_comes_first_equally_often() {
+    fn each_member_on_this_node_comes_first_equally_often() {
         let name = QueueGroup::parse("q").unwrap();
-        let parts = [3, 0, 5, 2].map(interested);
+        let parts = [3, 0, 5, 2].map(part);
         let mut group = GroupMatch::new(&name, &parts[0]);
         group.parts.extend(&parts[1..]);
-        let random = RandomSource::default();
-        let mut first = std::collections::HashMap::<_, u32>::new();
+        let mut first = HashMap::<_, u32>::new();
         for _ in 0..10_000 {
-            let all: Vec<_> = group.local(&random).map(Arc::as_ptr).collect();
+            let all: Vec<_> = group.local().map(Arc::as_ptr).collect();
             *first.entry(all[0]).or_default() += 1;
             let distinct: std::collections::HashSet<_> = all.iter().collect();
             assert_eq!((all.len(), distinct.len()), (10, 10));
         }
         assert_eq!(first.len(), 10);
-        let even = 850..1_150;
+        let even = 950..1_050;
         assert!(
             first.values().all(|times| even.contains(times)),
             "{first:?}"
         );
-        let nobody = interested(0);
-        assert_eq!(GroupMatch::new(&name, &nobody).local(&random).count(), 0);
-    }
-
-    #[test]
-    fn two_random_choices_for_a_message_are_independent() {
-        let random = RandomSource::default();
-        let mut both = [[0; 2]; 2];
-        for _ in 0..4_000 {
-            both[random.below(2)][random.below(2)] += 1;
-        }
-        let even = 850..1_150;
-        assert!(
-            both.as_flattened().iter().all(|n| even.contains(n)),
-            "{both:?}"
-        );
+        let nobody = part(0);
+        assert_eq!(GroupMatch::new(&name, &nobody).local().count(), 0);
     }
 }

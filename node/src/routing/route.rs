@@ -5,6 +5,7 @@ use tidings_identity::NodeId;
 use tidings_membership::{MemberId, QueueGroup};
 
 use super::peer_handle::PeerHandle;
+use super::turns::Turns;
 use crate::mailbox::Subscriber;
 use crate::session::registry::SessionId;
 
@@ -16,7 +17,17 @@ pub(crate) struct Route {
     /// The queue groups, each with the members of which one receives a message; none is
     /// empty. A new version shares all groups with the old one except the group that
     /// changed. `None` instead of an empty map saves its allocation.
-    pub(crate) queues: Option<HashTrieMapSync<QueueGroup, Arc<RouteTargets>>>,
+    pub(crate) queues: Option<HashTrieMapSync<QueueGroup, Arc<GroupTargets>>>,
+}
+
+/// The members of a queue group in a route, and whose turn it is.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct GroupTargets {
+    pub(crate) members: RouteTargets,
+    /// The turns of nodes, for messages that are published here.
+    pub(crate) nodes: Turns,
+    /// The turns of the members on this node, for all messages that one of them gets.
+    pub(crate) local: Turns,
 }
 
 /// The subscribers and peers that get the messages of a route.
@@ -83,12 +94,12 @@ impl Route {
             return change(&mut self.ungrouped);
         };
         let queues = self.queues.get_or_insert_with(HashTrieMapSync::new_sync);
-        let mut targets = queues.get(queue).cloned().unwrap_or_default();
-        change(Arc::make_mut(&mut targets));
-        if targets.is_empty() {
+        let mut group = queues.get(queue).cloned().unwrap_or_default();
+        change(&mut Arc::make_mut(&mut group).members);
+        if group.members.is_empty() {
             queues.remove_mut(queue);
         } else {
-            queues.insert_mut(queue.clone(), targets);
+            queues.insert_mut(queue.clone(), group);
         }
         if queues.is_empty() {
             self.queues = None;

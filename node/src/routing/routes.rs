@@ -126,9 +126,9 @@ impl Matching {
     /// All subscribers on this node, including the members of queue groups.
     pub(crate) fn all_local(&self) -> impl Iterator<Item = &Arc<Subscriber>> {
         let queues = self.routes().flat_map(|route| route.queues.iter());
-        let targets = queues.flat_map(|queues| queues.values());
+        let groups = queues.flat_map(|queues| queues.values());
         self.local()
-            .chain(targets.flat_map(|targets| targets.local.iter()))
+            .chain(groups.flat_map(|group| group.members.local.iter()))
     }
 
     /// Returns the queue groups, each of which should receive the message once.

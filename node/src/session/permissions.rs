@@ -44,6 +44,12 @@ impl Session {
         }
     }
 
+    /// Returns the size of the largest message that the session may publish, headers included.
+    #[doc(hidden)]
+    pub fn payload_bytes_max(&self) -> usize {
+        self.state.payload_bytes_max()
+    }
+
     /// Checks that the session may see what is in this scope, or in the whole cluster
     /// if `scope` is none.
     ///

@@ -275,16 +275,20 @@ impl SessionState {
         self.check(message)
     }
 
+    pub(super) fn payload_bytes_max(&self) -> usize {
+        let max = self.node.limits.payload_bytes_max.get();
+        let grant = self.grant.as_ref();
+        grant.map_or(max, |own| own.payload_bytes_max(max))
+    }
+
     /// Checks a message against the limits and the schema of its topic.
     fn check(&self, message: Message) -> Result<Message, BroadcastError> {
-        let limits = &self.node.limits;
-        let (bytes, max) = (message.size_bytes(), limits.payload_bytes_max.get());
-        let grant = self.grant.as_ref();
-        let max = grant.map_or(max, |own| own.payload_bytes_max(max));
+        let (bytes, max) = (message.size_bytes(), self.payload_bytes_max());
         if bytes > max {
             return Err(BroadcastError::PayloadTooLarge { bytes, max });
         }
-        let (bytes, max) = (message.topic.as_str().len(), limits.topic_bytes_max.get());
+        let max = self.node.limits.topic_bytes_max.get();
+        let bytes = message.topic.as_str().len();
         if bytes > max {
             return Err(BroadcastError::TopicTooLong { bytes, max });
         }

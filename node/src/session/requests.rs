@@ -49,7 +49,8 @@ pub struct Answer {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// The topic has no subscriber, as far as this node knows.
+    /// The topic has no subscriber, as far as this node knows. A node that has just started with
+    /// seeds first learns who subscribes on other nodes, which takes up to a second.
     #[error("nobody listens on {topic}")]
     NoResponders {
         /// The topic.
@@ -136,6 +137,10 @@ impl Session {
     ) -> Result<Arc<Message>, RequestError> {
         let until = Instant::now() + limit;
         let topic = message.topic.clone();
+        if let Some(known) = self.seek_subscriber(&topic) {
+            // At the end of `limit`, nobody is known to listen.
+            let _ = timeout_at(until, known).await;
+        }
         let mut reply_inbox = self.open_reply_inbox(Count::of::<1>());
         let receipt = self.broadcast(Message {
             reply_to: Some(reply_inbox.topic.clone()),

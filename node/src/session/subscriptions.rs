@@ -97,6 +97,27 @@ impl Session {
         self.state.subscribe(&patterns, SubscribeOptions::default())
     }
 
+    /// Checks that the session may make one more subscription like this, and makes none.
+    ///
+    /// # Errors
+    /// As [`subscribe`](Self::subscribe). A denied permission is counted and logged.
+    #[doc(hidden)]
+    pub fn may_subscribe(
+        &self,
+        pattern: &Pattern,
+        queue: Option<QueueGroup>,
+    ) -> Result<(), SubscribeError> {
+        let profile = Profile {
+            agent: self.state.agent.clone(),
+            queue,
+            metadata: Metadata::default(),
+        };
+        let subscriptions = self.state.subscriptions.lock();
+        let (mut count, mut bytes) = (subscriptions.made.len(), subscriptions.share.bytes());
+        let admitted = self.state.admit(pattern, &profile, &mut count, &mut bytes);
+        admitted.map(drop)
+    }
+
     /// Ends one membership. The inbox still delivers the messages that wait in it.
     ///
     /// # Errors

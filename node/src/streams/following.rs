@@ -5,16 +5,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidings_membership::View;
 use tidings_transport::AskError;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::chunk_log::{StreamEnd, StreamQuery, StreamSlice};
 use super::stream_error::FollowError;
 use super::stream_id::StreamId;
-use super::stream_requests::{FOLLOWERS_MAX, StreamReply, StreamRequest};
 use super::stream_writer::has_ended;
+use crate::questions::long_polls::{LongPolls, POLLERS_MAX, PollReply};
 use crate::questions::node_questions::ASK_AGAIN;
-use crate::questions::question::Reply;
+use crate::questions::question::{Question, Reply};
 use crate::session::SessionState;
 
 /// An item of a stream that [`Following::next`] returns.
@@ -54,10 +54,10 @@ pub struct Following {
 #[derive(Debug)]
 struct RemoteStream {
     views: watch::Receiver<Arc<View>>,
-    /// The reader's place among those that follow streams of other nodes.
-    permit: Arc<OwnedSemaphorePermit>,
+    /// The reader's place among those that wait for other nodes.
+    place: Arc<OwnedSemaphorePermit>,
     /// The open request to the stream's node.
-    open_request: Option<oneshot::Receiver<StreamReply>>,
+    open_request: Option<oneshot::Receiver<PollReply>>,
     /// Since when requests have had no answer.
     since: Option<Instant>,
     /// Whether the stream's node has been live since the reader began.
@@ -154,7 +154,7 @@ impl Following {
         };
         let streams = &self.session.node.streams;
         let slice = match &mut self.remote {
-            Some(remote) => remote.ask(&streams.requests, &self.id, &query).await?,
+            Some(remote) => remote.ask(&streams.polls, &self.id, &query).await?,
             None => {
                 let slice = streams.local.read(&query).await;
                 slice.ok_or_else(|| no_such_stream(&self.id))?
@@ -173,12 +173,10 @@ impl Following {
 
 impl RemoteStream {
     fn new(session: &SessionState) -> Result<Self, FollowError> {
-        let followers = Arc::clone(&session.node.streams.followers);
-        let permit = followers.try_acquire_owned();
-        let permit = permit.map_err(|_| FollowError::TooMany { max: FOLLOWERS_MAX })?;
+        let place = session.node.streams.polls.place();
         Ok(Self {
             views: session.node.membership.views(),
-            permit: Arc::new(permit),
+            place: place.ok_or(FollowError::TooMany { max: POLLERS_MAX })?,
             open_request: None,
             since: None,
             was_live: false,
@@ -189,7 +187,7 @@ impl RemoteStream {
     /// of the query.
     async fn ask(
         &mut self,
-        requests: &mpsc::UnboundedSender<StreamRequest>,
+        polls: &LongPolls,
         id: &StreamId,
         query: &StreamQuery,
     ) -> Result<StreamSlice, FollowError> {
@@ -215,16 +213,9 @@ impl RemoteStream {
             let open_request = match &mut self.open_request {
                 Some(open_request) => open_request,
                 none => {
-                    let (reply, open_request) = oneshot::channel();
-                    let request = StreamRequest {
-                        run: (id.node.clone(), id.incarnation),
-                        query: query.clone(),
-                        reply,
-                        permit: Arc::clone(&self.permit),
-                    };
-                    // Sending fails only when the node has stopped.
-                    requests.send(request).map_err(|_| FollowError::Ended)?;
-                    none.insert(open_request)
+                    let run = (id.node.clone(), id.incarnation);
+                    let asked = polls.ask(run, Question::Stream(query.clone()), &self.place);
+                    none.insert(asked.map_err(|_| FollowError::Ended)?)
                 }
             };
             let reply = tokio::select! {

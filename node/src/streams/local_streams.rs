@@ -7,13 +7,13 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_transport::{Answering, Transport};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
 
 use super::chunk_log::{StreamQuery, StreamSlice};
 use super::store::{Bounds, Store};
-use super::stream_requests::{FOLLOWERS_MAX, StreamRequest, send_requests};
 use crate::limits::Limits;
+use crate::questions::long_polls::{self, LongPoll, LongPolls};
 use crate::questions::question::{Reply, encode};
 
 /// The streams of this run of this node.
@@ -91,19 +91,15 @@ const EXPIRY_PACE: Duration = Duration::from_secs(5);
 pub(crate) struct SharedStreams {
     /// The streams of this node.
     pub(crate) local: Arc<LocalStreams>,
-    /// Requests for streams of other nodes.
-    pub(crate) requests: mpsc::UnboundedSender<StreamRequest>,
-    /// The free places for readers of those streams.
-    pub(crate) followers: Arc<Semaphore>,
+    /// Requests for streams of other nodes, and for whatever else waits there.
+    pub(crate) polls: LongPolls,
 }
 
 /// The work that a task of the node does for streams.
 #[derive(Debug)]
 pub(crate) struct StreamTasks {
     local: Arc<LocalStreams>,
-    /// Bounded by the number of readers, because each request has a permit: [`FOLLOWERS_MAX`]. One
-    /// more reader is refused.
-    requests: mpsc::UnboundedReceiver<StreamRequest>,
+    polls: mpsc::UnboundedReceiver<LongPoll>,
 }
 
 impl SharedStreams {
@@ -119,13 +115,18 @@ impl SharedStreams {
             incarnation: run,
             store: Mutex::new(Store::new(bounds)),
         });
-        let (sender, requests) = mpsc::unbounded_channel();
+        let (polls, asked) = LongPolls::new();
         let shared = Self {
             local: Arc::clone(&local),
-            requests: sender,
-            followers: Arc::new(Semaphore::new(FOLLOWERS_MAX)),
+            polls,
         };
-        (shared, StreamTasks { local, requests })
+        (
+            shared,
+            StreamTasks {
+                local,
+                polls: asked,
+            },
+        )
     }
 }
 
@@ -139,7 +140,7 @@ impl StreamTasks {
     ) {
         tokio::join!(
             serve(questions, self.local),
-            send_requests(self.requests, transport)
+            long_polls::send(self.polls, transport)
         );
     }
 }

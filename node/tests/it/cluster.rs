@@ -14,6 +14,7 @@ use tidings::{
 use tokio::time::timeout;
 
 use crate::DEADLINE;
+use crate::clock::SteadyClock;
 use crate::support::{open_session, until};
 
 struct Cluster {
@@ -354,6 +355,32 @@ async fn a_restarted_node_is_seen_in_its_new_incarnation_only() {
     }
     let (publisher, _) = open_session(&cluster.nodes[0]);
     assert_eq!(publisher.broadcast(message("new", "x")).unwrap().nodes, 1);
+}
+
+#[tokio::test]
+async fn the_first_request_on_a_new_node_finds_a_subscriber_elsewhere() {
+    let _clock = SteadyClock::start();
+    let mut cluster = Cluster::start(3).await;
+    let (service, mut questions) = subscriber(&cluster.nodes[1], "time");
+    cluster.members_agree().await;
+    let answering = async {
+        loop {
+            let question = questions.recv().await.unwrap();
+            service.answer(&question, "noon").unwrap();
+        }
+    };
+    let asking = async {
+        for name in ["a", "z"] {
+            let new = cluster.add(name).await;
+            let (asker, _inbox) = open_session(&new);
+            let answer = asker.request(message("time", "?"), DEADLINE).await;
+            assert_eq!(answer.expect(name).payload, "noon");
+        }
+    };
+    tokio::select! {
+        () = answering => {}
+        () = asking => {}
+    }
 }
 
 #[tokio::test]

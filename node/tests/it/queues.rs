@@ -8,9 +8,9 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use tidings::{
-    ClientListeners, Count, Delivery, Headers, Inbox, LocalCluster, MailboxConfig, MemberId,
-    Message, Node, Outcome, Overflow, RecvError, RequestError, Session, SessionOptions,
-    SubscribeOptions, Time,
+    ClientListeners, Delivery, Headers, Inbox, LocalCluster, MailboxConfig, MemberId, Message,
+    Node, Outcome, Overflow, RecvError, RequestError, Session, SessionOptions, SubscribeOptions,
+    Time,
 };
 use tokio::time::{sleep, timeout};
 
@@ -112,19 +112,48 @@ async fn one_member_of_a_queue_group_gets_each_message_and_everybody_else_gets_a
     cluster.leave().await;
 }
 
+/// The publisher's node has one of the members, or none.
 #[tokio::test]
-async fn members_on_the_publishers_node_come_first_as_long_as_they_have_room() {
+async fn members_on_all_nodes_get_an_even_share() {
+    let cluster = cluster(4).await;
+    let nodes = cluster.nodes();
+    let mut workers = Vec::new();
+    for node in [1, 2, 3, 3] {
+        let (session, inbox) = open_session(&nodes[node]);
+        join(&session, "job", "q");
+        join(&session, "end", "");
+        workers.push((session, inbox));
+    }
+    shown(&cluster, "job", 4).await;
+    shown(&cluster, "end", 4).await;
+    for assured in [false, true] {
+        for from in [0, 1] {
+            let (publisher, _inbox) = open_session(&nodes[from]);
+            for number in 0..12 {
+                let job = message("job", number);
+                if assured {
+                    let sent = publisher.broadcast_assured(job, Default::default());
+                    assert!(sent.unwrap().await.is_complete());
+                } else {
+                    publisher.broadcast(job).unwrap();
+                }
+            }
+            publisher.broadcast(message("end", "")).unwrap();
+            for (_, inbox) in &mut workers {
+                let share = texts(inbox).await.len();
+                let even = 2..=4;
+                assert!(even.contains(&share), "{share} of 12, assured: {assured}");
+            }
+        }
+    }
+    cluster.leave().await;
+}
+
+#[tokio::test]
+async fn members_on_other_nodes_get_what_a_full_mailbox_has_no_room_for() {
     let cluster = cluster(2).await;
     let nodes = cluster.nodes();
-    let options = SessionOptions {
-        mailbox: MailboxConfig {
-            messages_max: Count::of::<10>(),
-            overflow: Overflow::Disconnect,
-            ..MailboxConfig::default()
-        },
-        ..SessionOptions::default()
-    };
-    let (near, mut near_inbox) = nodes[0].session(options).unwrap();
+    let (near, mut near_inbox) = session_with(&nodes[0], 10, Overflow::Disconnect);
     let (far, mut far_inbox) = open_session(&nodes[1]);
     for session in [&near, &far] {
         join(session, "job", "q");
@@ -133,21 +162,41 @@ async fn members_on_the_publishers_node_come_first_as_long_as_they_have_room() {
     shown(&cluster, "job", 2).await;
     shown(&cluster, "end", 1).await;
     let (publisher, _inbox) = open_session(&nodes[0]);
-    for number in 0..15 {
+    for number in 0..40 {
         let receipt = publisher.broadcast(message("job", number)).unwrap();
-        let expected = if number < 10 { (1, 0, 0) } else { (0, 1, 0) };
-        let went = (receipt.local, receipt.nodes, receipt.dropped);
-        assert_eq!(went, expected, "{number}");
+        let went = (receipt.local + receipt.nodes, receipt.dropped);
+        assert_eq!(went, (1, 0), "{number}");
     }
     publisher.broadcast(message("end", "")).unwrap();
-    assert_eq!(texts(&mut far_inbox).await, ["10", "11", "12", "13", "14"]);
-    for number in 0..10 {
-        let Ok(Delivery::Message { message, .. }) = near_inbox.recv().await else {
-            panic!("nobody was cut off");
-        };
-        assert_eq!(message.payload, number.to_string());
+    assert_eq!(texts(&mut far_inbox).await.len(), 30);
+    for _ in 0..10 {
+        let delivery = near_inbox.recv().await;
+        assert!(matches!(delivery, Ok(Delivery::Message { .. })));
     }
     cluster.leave().await;
+}
+
+#[tokio::test]
+async fn a_member_with_much_waiting_is_spared_and_slows_nobody() {
+    let node = Node::start(Default::default(), None).await.unwrap();
+    let (stuck, mut unread) = session_with(&node, 40, Overflow::Disconnect);
+    let (works, mut inbox) = open_session(&node);
+    for session in [&stuck, &works] {
+        join(session, "job", "q");
+    }
+    join(&works, "end", "");
+    let (publisher, _inbox) = open_session(&node);
+    for number in 0..200 {
+        let receipt = publisher.broadcast(message("job", number)).unwrap();
+        assert!(!receipt.must_wait(), "{number}");
+    }
+    publisher.broadcast(message("end", "")).unwrap();
+    let waiting = 200 - texts(&mut inbox).await.len();
+    assert!((5..=11).contains(&waiting), "{waiting}");
+    for _ in 0..waiting {
+        let delivery = unread.recv().await;
+        assert!(matches!(delivery, Ok(Delivery::Message { .. })));
+    }
 }
 
 #[tokio::test]
@@ -395,7 +444,9 @@ async fn an_assured_message_reports_one_member_of_each_group() {
         assert_eq!(told, ["", "one", "two"]);
     }
     publisher.broadcast(message("end", "")).unwrap();
-    assert_eq!(texts(&mut near_inbox).await.len(), 10, "here comes first");
-    assert_eq!(texts(&mut far_inbox).await.len(), 20);
+    // The members of group "one" share its messages.
+    let near = texts(&mut near_inbox).await.len();
+    assert!((4..=6).contains(&near), "{near}");
+    assert_eq!(texts(&mut far_inbox).await.len(), 30 - near);
     cluster.leave().await;
 }

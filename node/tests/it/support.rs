@@ -1,8 +1,14 @@
 //! Helpers that most tests use.
 
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tidings::{Inbox, LocalCluster, Node, Session, SessionOptions};
+use tidings::{
+    Authority, Identity, Inbox, LocalCluster, Node, Session, SessionOptions, SystemNet, Validity,
+};
+use tidings_identity::Incarnation;
+use tidings_transport::{Budget, GossipReceiver, Local, Net, Receive, Transport};
 use tokio::time::{sleep, timeout};
 
 use crate::DEADLINE;
@@ -28,4 +34,44 @@ pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
     };
     let waited = timeout(DEADLINE, wait).await;
     assert!(waited.is_ok(), "not in time: {what}");
+}
+
+/// Any free port of loopback.
+pub(crate) fn loopback() -> SocketAddr {
+    ([127, 0, 0, 1], 0).into()
+}
+
+pub(crate) fn hour() -> Validity {
+    Validity::starting(SystemNet.unix_time(), Duration::from_secs(3600)).unwrap()
+}
+
+/// Issues an identity that is valid for an hour.
+pub(crate) fn identity(authority: &Authority, name: &str) -> Identity {
+    let issued = authority.issue(&name.parse().unwrap(), hour()).unwrap();
+    let ca = authority.certificate_pem();
+    Identity::from_pem(ca, &issued.certificate_pem, &issued.key_pem).unwrap()
+}
+
+/// Starts the links of a node without membership. Gossip is read only by the test.
+pub(crate) fn start_transport(
+    identity: Identity,
+    receiver: Arc<dyn Receive>,
+) -> (Transport, GossipReceiver) {
+    let local = Local {
+        listen: loopback(),
+        advertise: None,
+        incarnation: Incarnation::new(1),
+        frame_bytes_max: 1 << 20,
+        budget: Arc::new(Budget::new(usize::MAX)),
+    };
+    Transport::start(
+        Default::default(),
+        local,
+        identity,
+        Arc::new(SystemNet),
+        receiver,
+        Default::default(),
+        Default::default(),
+    )
+    .unwrap()
 }

@@ -1,17 +1,13 @@
 //! How a node treats a peer that breaks the protocol.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use tidings::{Authority, Config, Identity, Node, Seed, SystemNet, Validity};
+use tidings::{Authority, Config, Node, Seed};
 use tidings_identity::Incarnation;
-use tidings_transport::{
-    Budget, Credit, Gossiped, Local, Net, Peer, Receive, Transport, Violation,
-};
+use tidings_transport::{Credit, Gossiped, Peer, Receive, Violation};
 
-use crate::support::until;
+use crate::support::{hour, identity, loopback, start_transport, until};
 
 /// A Byzantine member of the cluster. It accepts every frame.
 struct Rogue;
@@ -24,27 +20,16 @@ impl Receive for Rogue {
     fn credit(&self, _: &Arc<Peer>, _: Incarnation, _: Credit) {}
 }
 
-fn loopback() -> SocketAddr {
-    ([127, 0, 0, 1], 0).into()
-}
-
-fn identity(authority: &Authority, name: &str, validity: Validity) -> Identity {
-    let issued = authority.issue(&name.parse().unwrap(), validity).unwrap();
-    let ca = authority.certificate_pem();
-    Identity::from_pem(ca, &issued.certificate_pem, &issued.key_pem).unwrap()
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_gossip_closes_only_the_link_of_its_sender() {
-    let validity = Validity::starting(SystemNet.unix_time(), Duration::from_secs(3600)).unwrap();
-    let authority = Authority::create(&"test".parse().unwrap(), validity).unwrap();
+    let authority = Authority::create(&"test".parse().unwrap(), hour()).unwrap();
     let start = |name: &str, seeds: Vec<Seed>| {
         let config = Config {
             listen: loopback(),
             seeds,
             ..Config::default()
         };
-        Node::start(config, Some(identity(&authority, name, validity)))
+        Node::start(config, Some(identity(&authority, name)))
     };
     let a = start("a", Vec::new()).await.unwrap();
     let addr = a.addr().unwrap();
@@ -52,23 +37,7 @@ async fn malformed_gossip_closes_only_the_link_of_its_sender() {
     let sees_peer = |node: &Node| node.nodes().iter().filter(|node| node.live).count() == 2;
     until("the two see each other", || sees_peer(&a) && sees_peer(&b)).await;
 
-    let local = Local {
-        listen: loopback(),
-        advertise: None,
-        incarnation: Incarnation::new(1),
-        frame_bytes_max: 1 << 20,
-        budget: Arc::new(Budget::new(usize::MAX)),
-    };
-    let (rogue, _gossip) = Transport::start(
-        Default::default(),
-        local,
-        identity(&authority, "rogue", validity),
-        Arc::new(SystemNet),
-        Arc::new(Rogue),
-        Default::default(),
-        Default::default(),
-    )
-    .unwrap();
+    let (rogue, _gossip) = start_transport(identity(&authority, "rogue"), Arc::new(Rogue));
     let junk = Bytes::from_static(b"junk");
     assert_eq!(rogue.gossip(addr, junk), Gossiped::Waiting);
     let links = || a.stats().transport.unwrap();

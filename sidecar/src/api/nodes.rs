@@ -28,6 +28,10 @@ pub struct NodeAnswer {
     /// The link to it. `None` for the answering node
     /// itself, and for a node that it keeps no link to.
     pub link: Option<LinkAnswer>,
+    /// Why the answering node has seeds, but no live peer. `None` if it has peers or
+    /// no seeds, and for all other nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alone: Option<String>,
 }
 
 /// The link between the answering node and one of its peers.
@@ -57,6 +61,15 @@ pub struct LinkAnswer {
     pub unknown_gaps: u64,
 }
 
+/// The answer of a node that is ready for clients.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadyAnswer {
+    /// Always `ready`.
+    pub status: String,
+    /// Whether the node has seeds, but no live peer.
+    pub alone: bool,
+}
+
 /// The progress of draining: the node sends its clients to other nodes before it leaves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainAnswer {
@@ -68,6 +81,16 @@ pub struct DrainAnswer {
     pub clients: usize,
 }
 
+impl ReadyAnswer {
+    /// Returns the answer of this node.
+    pub fn of(node: &Node) -> Self {
+        Self {
+            status: "ready".to_owned(),
+            alone: node.alone().is_some(),
+        }
+    }
+}
+
 impl NodeAnswer {
     /// Returns all nodes that this node knows.
     pub fn all(node: &Node) -> Vec<Self> {
@@ -75,6 +98,7 @@ impl NodeAnswer {
         let mut links: BTreeMap<_, _> = links.map(|link| (link.peer.clone(), link)).collect();
         let answer = |summary: NodeSummary| Self {
             link: links.remove(&summary.run.node).map(Into::into),
+            alone: summary.is_self.then(|| node.alone()).flatten(),
             clients: summary.door.addrs().to_vec(),
             draining: summary.door.is_draining(),
             addr: (!summary.is_self || node.addr().is_some()).then_some(summary.run.addr),

@@ -29,7 +29,8 @@ pub struct IdentityConfig {
     /// or bcrypt as in settings of the NATS server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
-    /// The hash of its token, from `tidings passwd --token`.
+    /// The hash of its token, from `tidings passwd --token`. The token of one
+    /// identity may have a bcrypt hash, as in settings of the NATS server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
     /// Its public key as a NATS user (`U…`).

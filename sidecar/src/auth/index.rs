@@ -16,6 +16,9 @@ pub(super) struct IdentityIndex {
     pub(super) open_access: Option<Access>,
     by_name: HashMap<Box<str>, Arc<Identity>>,
     by_token: HashMap<TokenSecret, Arc<Identity>>,
+    /// The identity whose token has a slow hash. There is only one, because such a
+    /// token names nobody: the hash is checked for each token that is not in `by_token`.
+    by_slow_token: Option<Arc<Identity>>,
     by_key: HashMap<UserKey, Arc<Identity>>,
     anonymous: Option<Arc<Identity>>,
     /// The hash that is checked for unknown users, so
@@ -30,8 +33,8 @@ pub(super) struct Identity {
     pub(super) access: Access,
     permissions: Permissions,
     method: AuthMethod,
-    /// An HMAC of the last correct password, with a key of this process.
-    /// It makes the next check quick and does not reveal the password.
+    /// An HMAC of the last correct password or slow token, with a key of this
+    /// process. It makes the next check quick and does not reveal the password.
     verified_password_mac: Arc<Mutex<Option<hmac::Tag>>>,
 }
 
@@ -40,6 +43,7 @@ pub(super) struct Identity {
 enum AuthMethod {
     Password(PasswordSecret),
     Token(TokenSecret),
+    SlowToken(PasswordSecret),
     Nkey(UserKey),
     Anonymous,
 }
@@ -89,6 +93,11 @@ pub enum IdentityProblem {
     /// Another identity has the same token or key, or is anonymous, too.
     #[error("another identity has the same token or key, or is anonymous as well")]
     Shared,
+    /// Another identity has a token with a slow hash, too.
+    #[error(
+        "only one token may have a bcrypt or argon2 hash: run `tidings passwd --token` for the others"
+    )]
+    SlowTokens,
     /// Its role does not exist.
     #[error("there is no [roles.{0}]")]
     NoRole(String),
@@ -141,6 +150,10 @@ impl IdentityIndex {
                 None
             }
             AuthMethod::Token(secret) => self.by_token.insert(*secret, own),
+            AuthMethod::SlowToken(_) => match self.by_slow_token.replace(own) {
+                Some(_) => return Err(IdentityProblem::SlowTokens),
+                None => None,
+            },
             AuthMethod::Nkey(key) => self.by_key.insert(*key, own),
             AuthMethod::Anonymous => self.anonymous.replace(own),
         };
@@ -176,7 +189,10 @@ impl IdentityIndex {
         let identity = match *credentials {
             ClientCredentials::Nkey { key, .. } => self.by_key.get(&UserKey::parse(key).ok()?),
             ClientCredentials::Password { user, .. } => self.by_name.get(user),
-            ClientCredentials::Token(token) => self.by_token.get(&TokenSecret::of(token)),
+            ClientCredentials::Token(token) => {
+                let own = self.by_token.get(&TokenSecret::of(token));
+                own.or(self.by_slow_token.as_ref())
+            }
             ClientCredentials::Nothing => self.anonymous.as_ref(),
             ClientCredentials::Unknown => None,
         };
@@ -193,7 +209,9 @@ impl IdentityIndex {
         match credentials {
             ClientCredentials::Nkey { .. } => self.has_keys(),
             ClientCredentials::Password { .. } => self.decoy.is_some(),
-            ClientCredentials::Token(_) => !self.by_token.is_empty(),
+            ClientCredentials::Token(_) => {
+                !self.by_token.is_empty() || self.by_slow_token.is_some()
+            }
             ClientCredentials::Nothing | ClientCredentials::Unknown => false,
         }
     }
@@ -234,10 +252,11 @@ impl Identity {
         })
     }
 
-    /// The hash of its password, if it authenticates with one.
-    pub(super) fn password(&self) -> Option<&PasswordSecret> {
-        match &self.method {
-            AuthMethod::Password(secret) => Some(secret),
+    /// Returns the slow hash with which these credentials have to be checked, if it has one.
+    pub(super) fn slow_hash(&self, credentials: &ClientCredentials<'_>) -> Option<&PasswordSecret> {
+        match (credentials, &self.method) {
+            (ClientCredentials::Password { .. }, AuthMethod::Password(hash))
+            | (ClientCredentials::Token(_), AuthMethod::SlowToken(hash)) => Some(hash),
             _ => None,
         }
     }
@@ -254,7 +273,7 @@ impl Identity {
         *self.verified_password_mac.lock() = Some(tag);
     }
 
-    /// Checks credentials that name this identity and are not a password.
+    /// Checks credentials that name this identity and need no slow hash.
     pub(super) fn accepts(&self, credentials: &ClientCredentials<'_>) -> bool {
         match (credentials, &self.method) {
             (
@@ -278,9 +297,11 @@ impl AuthMethod {
             (Some(hash), None, None, false) => PasswordSecret::parse(hash)
                 .map(Self::Password)
                 .map_err(IdentityProblem::Password),
-            (None, Some(hash), None, false) => TokenSecret::parse(hash)
-                .map(Self::Token)
-                .map_err(IdentityProblem::Token),
+            (None, Some(hash), None, false) => match PasswordSecret::parse(hash) {
+                Err(SecretError::NotAHash) => TokenSecret::parse(hash).map(Self::Token),
+                slow => slow.map(Self::SlowToken),
+            }
+            .map_err(IdentityProblem::Token),
             (None, None, Some(key), false) => UserKey::parse(key)
                 .map(Self::Nkey)
                 .map_err(IdentityProblem::Nkey),

@@ -2,7 +2,13 @@
 //!
 //! These are small clients for this program only. They never start or configure a node.
 
-pub(crate) mod credentials;
-pub(crate) mod events;
+pub(crate) mod connection;
+mod credentials;
+mod events;
 pub(crate) mod http;
 pub(crate) mod nats;
+mod protocol;
+pub(crate) mod retry;
+mod servers;
+pub(crate) mod subscriber;
+mod tls;

@@ -4,7 +4,7 @@ use anyhow::bail;
 use clap::Args;
 use reqwest::Method;
 use tidings_sidecar::api::DrainAnswer;
-use tokio::time::{Instant, sleep};
+use tokio::time::{sleep, timeout};
 
 use crate::cli::client::http::HttpArgs;
 
@@ -37,14 +37,17 @@ pub(crate) async fn drain(args: &DrainArgs) -> anyhow::Result<()> {
     if !args.wait {
         return Ok(());
     }
-    let deadline = Instant::now() + args.timeout;
-    while args.http.is_there().await? {
-        if Instant::now() >= deadline {
-            bail!("the node still answers after {:?}", args.timeout);
+    let end = async {
+        while args.http.is_there(&answer.node).await? {
+            sleep(CHECK_INTERVAL).await;
         }
-        sleep(CHECK_INTERVAL).await;
-    }
-    Ok(())
+        Ok(())
+    };
+    let Ok(ended) = timeout(args.timeout, end).await else {
+        let wait = humantime::format_duration(args.timeout);
+        bail!("the node still answers after {wait}");
+    };
+    ended
 }
 
 /// The interval between checks whether the node has ended.

@@ -1,14 +1,17 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
+use tidings_sidecar::address::{list_items, unquoted};
 use tidings_sidecar::log::{CallSiteLimit, LogWriter};
 use tracing::error;
-use tracing_subscriber::filter::ParseError;
+use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, fmt};
+
+use crate::cli::output::printable;
 
 /// The options for logging. The log goes to standard error.
 #[derive(Debug, Args)]
@@ -31,6 +34,7 @@ pub(crate) struct LoggingArgs {
         env = "TIDINGS_LOG_FORMAT",
         value_name = "FORMAT",
         default_value = "human",
+        ignore_case = true,
         hide_env_values = true,
         help_heading = "Logging"
     )]
@@ -61,7 +65,8 @@ const QUIET: &str = "quinn=warn,quinn_proto=warn,quinn_udp=warn,chitchat=error,r
 impl LoggingArgs {
     /// Starts logging at `level`, unless the user chose a filter.
     pub(crate) fn start(&self, level: &str) -> anyhow::Result<Logging> {
-        let asked = self.log.as_deref().unwrap_or(level);
+        let asked = self.log.as_deref().filter(|log| !unquoted(log).is_empty());
+        let asked = asked.unwrap_or(level);
         let filter = filter(asked).context("--log (or TIDINGS_LOG)")?;
         let limit = CallSiteLimit::default();
         let started = LogWriter::start(io::stderr(), limit.clone());
@@ -70,8 +75,11 @@ impl LoggingArgs {
         let lines = fmt::layer()
             .log_internal_errors(false)
             .with_writer(writer.clone());
+        // See https://no-color.org
+        let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        let is_colored = io::stderr().is_terminal() && !no_color;
         let lines = match self.log_format {
-            LogFormat::Human => lines.with_ansi(io::stderr().is_terminal()).boxed(),
+            LogFormat::Human => lines.with_ansi(is_colored).boxed(),
             LogFormat::Json => lines.json().flatten_event(true).boxed(),
         };
         tracing_subscriber::registry()
@@ -92,7 +100,8 @@ impl Logging {
         match self.format {
             LogFormat::Human => {
                 // This writer never fails.
-                let _ = writeln!(self.writer.clone(), "error: {error:#}");
+                let error = printable(&format!("error: {error:#}"));
+                let _ = writeln!(self.writer.clone(), "{error}");
             }
             LogFormat::Json => error!("{error:#}"),
         }
@@ -109,8 +118,34 @@ impl Logging {
 const FLUSH_MAX: Duration = Duration::from_secs(1);
 
 /// Combines the user's filter with [`QUIET`]. The user's filter wins.
-fn filter(asked: &str) -> Result<EnvFilter, ParseError> {
-    EnvFilter::builder().parse(format!("{QUIET}{asked}"))
+fn filter(asked: &str) -> anyhow::Result<EnvFilter> {
+    let directives: Vec<_> = list_items(asked).map(directive).collect::<Result<_, _>>()?;
+    let filter = format!("{QUIET}{}", directives.join(","));
+    Ok(EnvFilter::builder().parse(filter)?)
+}
+
+/// Checks one part of a filter. `EnvFilter` would take an unknown
+/// word for the name of a library, and then log nothing else.
+fn directive(text: &str) -> anyhow::Result<String> {
+    let (target, level) = match text.rsplit_once('=') {
+        Some((target, level)) => (Some(target), level),
+        None => (None, text),
+    };
+    let level = match level.to_lowercase().as_str() {
+        "warning" => "warn".to_owned(),
+        _ => level.to_owned(),
+    };
+    let is_library = |name: &str| {
+        name.starts_with("tidings") || name.contains("::") || QUIET.contains(&format!("{name}="))
+    };
+    // Brackets select spans and their fields.
+    let is_known = level.parse::<LevelFilter>().is_ok() || text.contains('[');
+    ensure!(
+        is_known || (target.is_none() && is_library(text)),
+        "{level:?} is not a level: use error, warn, info, debug, trace or off, \
+         or a filter such as info,tidings=debug"
+    );
+    Ok(target.map_or_else(|| level.clone(), |target| format!("{target}={level}")))
 }
 
 #[cfg(test)]
@@ -125,6 +160,28 @@ mod tests {
             "{shown}"
         );
         assert!(shown.contains("chitchat=error"), "{shown}");
-        assert!(filter("loud=very").is_err());
+    }
+
+    #[test]
+    fn a_level_is_understood_as_people_write_it() {
+        let same = |one, other| {
+            let shown = |asked| filter(asked).unwrap().to_string();
+            assert_eq!(shown(one), shown(other));
+        };
+        same("warning", "warn");
+        same("'Warning'", "warn");
+        same("info, tidings=WARNING", "info,tidings=warn");
+        same("DEBUG", "debug");
+    }
+
+    #[test]
+    fn an_unknown_level_is_refused() {
+        for asked in ["loud", "info,wran", "tidings=loud", "loud=very"] {
+            let told = filter(asked).unwrap_err().to_string();
+            assert!(told.contains("is not a level: use error, warn"), "{told}");
+        }
+        for asked in ["tidings", "info,quinn", "tidings::node", "[span{a=b}]=info"] {
+            assert!(filter(asked).is_ok(), "{asked}");
+        }
     }
 }

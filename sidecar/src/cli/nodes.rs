@@ -21,6 +21,14 @@ pub(crate) async fn nodes(args: &NodesArgs) -> anyhow::Result<()> {
 }
 
 fn render(nodes: &[NodeAnswer], long: bool) -> String {
+    let alone = nodes.iter().filter_map(|node| {
+        let reason = node.alone.as_ref()?;
+        Some(format!("\n{} is alone: {reason}\n", node.node))
+    });
+    render_table(nodes, long) + &alone.collect::<String>()
+}
+
+fn render_table(nodes: &[NodeAnswer], long: bool) -> String {
     if !long {
         return table(&HEADINGS, nodes, cells);
     }
@@ -37,6 +45,7 @@ fn render(nodes: &[NodeAnswer], long: bool) -> String {
 fn cells(node: &NodeAnswer) -> Vec<String> {
     let state = match (node.live, node.is_self) {
         (_, true) if node.draining => "draining, this node",
+        (_, true) if node.alone.is_some() => "alone, this node",
         (_, true) => "live, this node",
         (true, false) if node.draining => "draining",
         (true, false) => "live",

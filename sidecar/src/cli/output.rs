@@ -1,9 +1,12 @@
 //! Prints results on standard output and everything else on standard error.
 //!
-//! Nothing here panics, whatever has become of the two streams.
+//! Nothing here panics, whatever has become of the two streams. On a terminal, text of other
+//! programs stays text: control characters in it, which could move the cursor or rename the
+//! window, are shown as `\u001b`. A file or another program gets the bytes as they are.
 
-use std::fmt;
-use std::io::{self, ErrorKind, Write};
+use std::borrow::Cow;
+use std::fmt::{self, Write as _};
+use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::iter;
 
 use anyhow::Context;
@@ -17,7 +20,11 @@ pub(crate) struct StdoutClosed;
 /// Writes and flushes this text, so that the reader gets it at once.
 pub(crate) fn write_stdout(text: impl AsRef<[u8]>) -> anyhow::Result<()> {
     let mut stdout = io::stdout().lock();
-    let written = stdout.write_all(text.as_ref());
+    let text = match stdout.is_terminal() {
+        true => Cow::Owned(printable(&String::from_utf8_lossy(text.as_ref())).into_bytes()),
+        false => Cow::Borrowed(text.as_ref()),
+    };
+    let written = stdout.write_all(&text);
     match written.and_then(|()| stdout.flush()) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(StdoutClosed.into()),
         written => written.context("cannot write to standard output"),
@@ -27,7 +34,24 @@ pub(crate) fn write_stdout(text: impl AsRef<[u8]>) -> anyhow::Result<()> {
 /// Prints a line for the user on standard error. Ignores errors,
 /// so a closed standard error does not stop the program.
 pub(crate) fn write_stderr(line: fmt::Arguments<'_>) {
-    let _ = writeln!(io::stderr(), "{line}");
+    let _ = writeln!(io::stderr(), "{}", printable(&line.to_string()));
+}
+
+/// Replaces all control characters but ends of lines and tabs by
+/// their escape sequences in JSON, so that JSON stays valid.
+pub(crate) fn printable(text: &str) -> String {
+    let mut printable = String::with_capacity(text.len());
+    let mut characters = text.chars().peekable();
+    while let Some(character) = characters.next() {
+        let is_end_of_line = character == '\r' && characters.peek() == Some(&'\n');
+        if character.is_control() && !matches!(character, '\n' | '\t') && !is_end_of_line {
+            // Writing to a string cannot fail.
+            let _ = write!(printable, "\\u{:04x}", u32::from(character));
+        } else {
+            printable.push(character);
+        }
+    }
+    printable
 }
 
 /// Formats a row for each item under a heading, with columns as wide as their widest cell.
@@ -58,6 +82,13 @@ pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn text_cannot_control_the_terminal() {
+        let text = "a\tb\r\n\u{1b}[2Jc\rd\u{7}\u{7f}\u{9b}31m \u{fc}\n";
+        let shown = "a\tb\r\n\\u001b[2Jc\\u000dd\\u0007\\u007f\\u009b31m \u{fc}\n";
+        assert_eq!(printable(text), shown);
+    }
 
     #[test]
     fn columns_are_as_wide_as_their_widest_cell() {

@@ -6,7 +6,8 @@ use clap::Args;
 use tidings::{Headers, MemberId, Message, NodeId, Outcome, Time, Topic};
 use tidings_sidecar::api::{AssuredAnswer, ErrorAnswer, OutcomeAnswer};
 
-use crate::cli::client::nats::{Client, ClientArgs};
+use crate::cli::client::connection::Client;
+use crate::cli::client::nats::ClientArgs;
 use crate::cli::output::{self, or_dash, table};
 
 /// Publish a message, and return once the node has

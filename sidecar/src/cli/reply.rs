@@ -3,16 +3,19 @@ use std::process::{Output, Stdio};
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
-use tidings::{Headers, Message, Pattern, QueueGroup};
+use tidings::{Headers, Message, Metadata, Pattern, QueueGroup};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 use crate::cli::client::nats::ClientArgs;
+use crate::cli::client::subscriber::{Subscriber, Subscription};
 use crate::cli::output;
 
 /// Answer requests with a text or with the output of a program
 ///
 /// Requests are answered one after the other. Messages that ask for no answer are ignored.
+/// The command waits for a node that does not answer, and connects again, there or at
+/// another node of the cluster, if it loses its connection.
 #[derive(Debug, Args)]
 pub(crate) struct ReplyArgs {
     /// The topic, or a pattern
@@ -38,26 +41,29 @@ pub(crate) struct ReplyArgs {
 
 /// Answers requests until the count is reached.
 pub(crate) async fn reply(args: ReplyArgs) -> anyhow::Result<()> {
-    let mut client = args.client.connect().await?;
-    client.subscribe(&args.topic, args.queue.as_ref()).await?;
-    client.flush().await?;
-    output::write_stderr(format_args!("answering"));
+    let subscription = Subscription {
+        patterns: vec![args.topic],
+        queue: args.queue,
+        metadata: Metadata::default(),
+        barrier: None,
+        ready: "answering",
+    };
+    let mut subscriber = Subscriber::start(args.client, subscription).await?;
     let mut answered = 0;
     while args.count.is_none_or(|count| answered < count) {
-        let question = client.next().await?;
+        let question = subscriber.next().await?;
         let Some(reply_to) = question.reply_to.clone() else {
             continue;
         };
         let (payload, headers) = match &args.run {
-            Some(command) => run(command, &question).await?,
+            Some(command) => subscriber.during(run(command, &question)).await??,
             None => {
                 let text = args.answer.clone().unwrap_or_default();
                 (text.into(), Headers::default())
             }
         };
         let answer = Message::new(reply_to, payload).with_headers(headers);
-        client.publish(&answer).await?;
-        client.flush().await?;
+        subscriber.publish(&answer).await?;
         answered += 1;
     }
     Ok(())

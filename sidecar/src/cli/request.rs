@@ -2,9 +2,10 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::Args;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
-use crate::cli::client::nats::{ClientArgs, is_no_responders};
+use crate::cli::client::connection::is_no_responders;
+use crate::cli::client::nats::ClientArgs;
 use crate::cli::output;
 use crate::cli::publish::MessageArgs;
 use crate::cli::subscribe::format_line;
@@ -31,24 +32,28 @@ pub(crate) struct RequestArgs {
 
 pub(crate) async fn request(args: RequestArgs) -> anyhow::Result<()> {
     let mut message = args.message.read()?;
-    let until = Instant::now() + args.timeout;
     let mut client = args.client.connect().await?;
     message.reply_to = Some(client.open_inbox().await?);
     client.publish(&message).await?;
     client.flush().await?;
-    for count in 0..args.count {
-        let Ok(answer) = timeout_at(until, client.next()).await else {
-            let wait = humantime::format_duration(args.timeout);
-            match count {
-                0 => bail!("no answer on {} within {wait}", message.topic),
-                _ => bail!("only {count} of {} answers within {wait}", args.count),
+    let (topic, mut count) = (message.topic, 0);
+    let answers = async {
+        while count < args.count {
+            let answer = client.next().await?;
+            if is_no_responders(&answer) {
+                bail!("nobody listens on {topic}");
             }
-        };
-        let answer = answer?;
-        if is_no_responders(&answer) {
-            bail!("nobody listens on {}", message.topic);
+            output::write_stdout(format_line(&answer, args.json))?;
+            count += 1;
         }
-        output::write_stdout(format_line(&answer, args.json))?;
-    }
-    Ok(())
+        Ok(())
+    };
+    let Ok(answered) = timeout(args.timeout, answers).await else {
+        let wait = humantime::format_duration(args.timeout);
+        match count {
+            0 => bail!("no answer on {topic} within {wait}"),
+            _ => bail!("only {count} of {} answers within {wait}", args.count),
+        }
+    };
+    answered
 }

@@ -1,20 +1,22 @@
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use serde_json::{Value, json};
-use tidings::{Message, Metadata, Pattern, QueueGroup, Topic};
+use tidings::{Message, Metadata, Pattern, QueueGroup, Time, Topic};
 
-use crate::cli::client::nats::{BarrierReport, ClientArgs, UnconfirmedNode};
+use crate::cli::client::nats::ClientArgs;
+use crate::cli::client::subscriber::{Subscriber, Subscription};
 use crate::cli::output;
 
 /// Subscribe to topics and print each message on a line
 ///
 /// Messages of one publisher are printed in the order in which they were published,
 /// over all topics. Standard output contains nothing else. Standard error reports
-/// when the subscription is active. The command ends when the connection does.
+/// when the subscription is active. The command waits for a node that does not
+/// answer. If it loses its connection, it subscribes again, there or at another
+/// node of the cluster, and says that messages may be missing.
 #[derive(Debug, Args)]
 pub(crate) struct SubscribeArgs {
     /// Topics or patterns: `*` matches one token of a topic, `>` all that follow
@@ -38,14 +40,8 @@ pub(crate) struct SubscribeArgs {
     #[arg(long)]
     barrier: bool,
     /// How long to wait for all nodes, up to a minute
-    #[arg(
-        long,
-        value_name = "TIME",
-        default_value = "5s",
-        value_parser = humantime::parse_duration,
-        requires = "barrier"
-    )]
-    timeout: Duration,
+    #[arg(long, value_name = "TIME", default_value = "5s", requires = "barrier")]
+    timeout: Time<0, 60_000>,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -53,24 +49,16 @@ pub(crate) struct SubscribeArgs {
 /// Prints messages until the count is reached or the reader of standard output has gone.
 pub(crate) async fn subscribe(args: SubscribeArgs) -> anyhow::Result<()> {
     let metadata = Metadata::try_from(args.meta.into_iter().collect::<BTreeMap<_, _>>())?;
-    let mut client = args.client.connect().await?;
-    for pattern in &args.topics {
-        client.subscribe(pattern, args.queue.as_ref()).await?;
-    }
-    if !metadata.is_empty() {
-        for pattern in &args.topics {
-            client.update(pattern, &metadata).await?;
-        }
-    }
-    client.flush().await?;
-    if args.barrier {
-        let outcome = client.barrier(args.timeout).await?;
-        output::write_stderr(format_args!("{}", format_barrier(&outcome)));
-    } else {
-        output::write_stderr(format_args!("subscribed"));
-    }
+    let subscription = Subscription {
+        patterns: args.topics,
+        queue: args.queue,
+        metadata,
+        barrier: args.barrier.then_some(args.timeout.get()),
+        ready: "subscribed",
+    };
+    let mut subscriber = Subscriber::start(args.client, subscription).await?;
     for _ in 0..args.count.unwrap_or(usize::MAX) {
-        let message = client.next().await?;
+        let message = subscriber.next().await?;
         output::write_stdout(format_line(&message, args.json))?;
     }
     Ok(())
@@ -81,23 +69,6 @@ fn parse_metadata(text: &str) -> Result<(String, Value), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.into(), value.into())),
         _ => Err("must have the form KEY=VALUE".into()),
-    }
-}
-
-/// Formats the result of the subscription barrier.
-fn format_barrier(outcome: &BarrierReport) -> String {
-    let BarrierReport { nodes, lacking } = outcome;
-    let nodes = match nodes.len() {
-        0 => String::new(),
-        _ => format!(" ({})", nodes.join(", ")),
-    };
-    let lacking: Vec<String> = lacking
-        .iter()
-        .map(|UnconfirmedNode { node, why }| format!("{node} ({why})"))
-        .collect();
-    match lacking.len() {
-        0 => format!("subscribed everywhere{nodes}"),
-        _ => format!("subscribed, but perhaps not on {}", lacking.join(", ")),
     }
 }
 
@@ -139,22 +110,6 @@ mod tests {
 
     fn message(payload: &'static [u8]) -> Message {
         Message::new(Topic::parse("weather.sf").unwrap(), payload)
-    }
-
-    #[test]
-    fn barrier_result_names_nodes_without_the_subscription() {
-        let told = |answer: &str| format_barrier(&serde_json::from_str(answer).unwrap());
-        assert_eq!(
-            told(r#"{"everywhere": true, "nodes": ["n2", "n3"]}"#),
-            "subscribed everywhere (n2, n3)"
-        );
-        assert_eq!(
-            told(r#"{"everywhere": true, "nodes": []}"#),
-            "subscribed everywhere"
-        );
-        let lacking = r#"{"everywhere": false, "nodes": ["n2"],
-            "lacking": [{"node": "n3", "why": "no link"}]}"#;
-        assert_eq!(told(lacking), "subscribed, but perhaps not on n3 (no link)");
     }
 
     #[test]

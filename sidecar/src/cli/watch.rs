@@ -1,8 +1,11 @@
+use std::convert::Infallible;
+
 use clap::Args;
 use tidings::{Pattern, Scope};
 use tidings_sidecar::api::{LiveNode, MembershipAnswer, WatchAnswer};
 
 use crate::cli::client::http::HttpArgs;
+use crate::cli::client::retry::Retry;
 use crate::cli::{members, output};
 
 /// Watch members join and leave, and nodes come and go, one line for each change
@@ -11,7 +14,9 @@ use crate::cli::{members, output};
 /// `member` for each membership. The changes follow. They are net changes: a membership
 /// that came and went within a moment may not appear. A watch of a topic shows every
 /// member that receives messages on it. A watch of a pattern shows every member that could
-/// receive a message on a matching topic. The command ends when the connection does.
+/// receive a message on a matching topic. The command waits for a node that does not
+/// answer. If it loses its connection, it connects again, and the output continues with
+/// the state of that moment, again in lines `node` and `member`.
 #[derive(Debug, Args)]
 pub(crate) struct WatchArgs {
     /// The topic or pattern to watch [default: all]
@@ -27,19 +32,34 @@ pub(crate) struct WatchArgs {
     http: HttpArgs,
 }
 
-/// Prints changes until the node ends the connection or the reader of standard output has gone.
+/// Prints changes until the reader of standard output has gone.
 pub(crate) async fn watch(args: &WatchArgs) -> anyhow::Result<()> {
+    let mut retry = Retry::default();
+    loop {
+        retry.pause().await;
+        let Err(error) = print_changes(args, &mut retry).await;
+        retry.failed(error)?;
+    }
+}
+
+/// Prints the state and the changes that one connection brings.
+async fn print_changes(args: &WatchArgs, retry: &mut Retry) -> anyhow::Result<Infallible> {
     let topic = args.topic.as_ref().map(|topic| ("topic", topic.as_str()));
     let scope = args.scope.as_ref().map(|scope| ("scope", scope.as_str()));
     let nodes = args.nodes.then_some(("nodes", "true"));
     let query: Vec<_> = [topic, scope, nodes].into_iter().flatten().collect();
     let mut events = args.http.follow(&["v1", "watch"], &query).await?;
+    // A node that is about to stop still answers, but sends no events.
+    let mut data = events.next().await?;
+    if retry.succeeded() {
+        output::write_stderr(format_args!("connected; the present state follows"));
+    }
     loop {
-        let data = events.next().await?;
         output::write_stdout(match args.http.json {
             true => format!("{data}\n"),
             false => render(&serde_json::from_str(&data)?),
         })?;
+        data = events.next().await?;
     }
 }
 

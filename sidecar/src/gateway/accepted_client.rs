@@ -6,6 +6,7 @@ use tokio_util::either::Either;
 
 use super::clients::registration::ClientRegistration;
 use super::context::GatewayContext;
+use super::protocol::client_error::ClientError;
 use super::protocol::info::TlsOffer;
 use super::transport::peer::Peer;
 use super::transport::stream::Stream;
@@ -37,13 +38,14 @@ impl AcceptedClient {
         // that refuses this option is served all the same.
         let _ = stream.set_nodelay(true);
         let local = stream.local_addr().ok();
-        let offer = context.tls.as_ref().map(|tls| tls.offer());
-        let offer = offer.unwrap_or_default();
+        let offer = TlsOffer::new(&context.config.tls);
         let mut registration = ClientRegistration::enter(&context.clients, peer, local, offer);
         let mut greeting = registration.greeting();
         let connection = match &context.tls {
             None => Either::Left(stream),
             Some(tls) => {
+                // The reason if the handshake fails.
+                registration.close_reason = ClientError::TlsRequired.into();
                 let securing = tls.secure(stream, &mut greeting, &registration.peer);
                 context
                     .node
@@ -66,13 +68,13 @@ impl AcceptedClient {
         let _ = socket.tcp().set_nodelay(true);
         let local = socket.tcp().local_addr().ok();
         // A WebSocket connection cannot switch to TLS later.
-        let offer = match (&context.tls, &socket.connection) {
-            (Some(tls), Either::Right(_)) => TlsOffer {
+        let offer = match &socket.connection {
+            Either::Left(_) => TlsOffer::default(),
+            Either::Right(_) => TlsOffer {
                 tls_required: true,
                 tls_available: false,
-                ..tls.offer()
+                ..TlsOffer::new(&context.config.tls)
             },
-            _ => TlsOffer::default(),
         };
         let mut registration = ClientRegistration::enter(&context.clients, peer, local, offer);
         registration.can_move = false;

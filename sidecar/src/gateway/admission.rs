@@ -65,7 +65,9 @@ pub(super) async fn admit(
         }
         match framed.parser.parse(&framed.input)? {
             // The operation itself is applied once the session is open.
-            Parsed::Op(Op::Connect(json), _) => break ConnectOptions::read(json)?,
+            Parsed::Op(Op::Connect(json), _) => {
+                break ConnectOptions::read(json, &ConnectOptions::default())?;
+            }
             Parsed::Op(..) => break (ConnectOptions::default(), ShownCredentials::default()),
             Parsed::Incomplete(missing) => {
                 framed.input.reserve(missing.max(READ_BYTES.0));
@@ -79,8 +81,7 @@ pub(super) async fn admit(
     let (name, lang, version) = (&options.name, &options.lang, &options.version);
     debug!(?name, ?lang, ?version, "a client identified itself");
     registration.record.set_session(&session, &options);
-    let (out, is_plain) = (std::mem::take(greeting), framed.stream.is_plain());
-    let client = Client::new(session, options, context, is_plain, out);
+    let client = Client::new(session, options, context, std::mem::take(greeting));
     Ok((client, inbox))
 }
 

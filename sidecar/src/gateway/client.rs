@@ -2,14 +2,17 @@
 //! deliveries of the session into the protocol. It does no I/O and never decides what is allowed.
 
 mod acks;
+mod first_requests;
 mod gaps;
 mod missed_changes;
 mod node_requests;
 mod pages;
 mod pending_requests;
 mod streams;
+pub(super) mod subscription;
+mod subscriptions;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -26,10 +29,10 @@ use crate::audience;
 use acks::PendingAcks;
 use pending_requests::PendingRequests;
 use streams::StreamWriters;
+use subscription::Subscription;
 use tidings::{
-    AssuredOptions, Audience, BroadcastError, BroadcastOptions, Delivery, Disallowed, Headers,
-    MemberId, Message, Outcomes, Pattern, QueueGroup, Receipt, Session, SubscribeError,
-    SubscribeOptions, TimeError, Topic, TopicError, WaitFor,
+    AssuredOptions, Audience, BroadcastError, BroadcastOptions, Delivery, Headers, Message,
+    Outcomes, Receipt, Session, TimeError, Topic, TopicError, WaitFor,
 };
 
 /// A connected client. Its output is appended to `out`.
@@ -42,7 +45,7 @@ pub(super) struct Client {
     /// Tags by `sid`, the client's own name for a subscription.
     tags: HashMap<Box<str>, u64>,
     last_tag: u64,
-    /// Whether the client's first PING was answered.
+    /// Whether a PING was answered since the last CONNECT.
     /// Before that, clients do not expect another INFO.
     is_first_ping_answered: bool,
     /// The topic of the last publication. Most publishers stay
@@ -60,21 +63,9 @@ pub(super) struct Client {
     /// Whether backpressure applies: the client may have to wait before its next operation, because
     /// a mailbox or a publish window is too full.
     pub(super) has_backpressure: bool,
-    /// Whether the connection has no TLS.
-    is_plain: bool,
     /// Assured messages whose outcomes are pending, each with the subject for the answer.
     pub(super) assured: JoinSet<(Topic, Outcomes)>,
     pub(super) out: BytesMut,
-}
-
-#[derive(Debug)]
-pub(super) struct Subscription {
-    sid: Box<str>,
-    pattern: Pattern,
-    member: MemberId,
-    delivered: u64,
-    /// The subscription ends by itself after this many messages.
-    max: Option<u64>,
 }
 
 impl Client {
@@ -82,7 +73,6 @@ impl Client {
         session: Session,
         options: ConnectOptions,
         context: &Arc<GatewayContext>,
-        is_plain: bool,
         out: BytesMut,
     ) -> Self {
         Self {
@@ -99,7 +89,6 @@ impl Client {
             gaps: None,
             context: Arc::clone(context),
             has_backpressure: false,
-            is_plain,
             assured: JoinSet::new(),
             out,
         }
@@ -182,15 +171,13 @@ impl Client {
     /// the agent's name nor its identity. One that asks for another scope
     /// is an error, so that the client does not believe that it has moved.
     fn connect(&mut self, json: &str) -> Result<(), ClientError> {
-        let (options, credentials) = ConnectOptions::read(json)?;
-        if options.tls_required && self.is_plain {
-            return Err(ClientError::TlsNotServed);
-        }
+        let (options, credentials) = ConnectOptions::read(json, &self.options)?;
         let scope = credentials.scope()?;
         if scope.is_some_and(|scope| scope != *self.session.scope()) {
             return Err(ClientError::ScopeIsKept);
         }
         self.options = options;
+        self.is_first_ping_answered = false;
         Ok(())
     }
 
@@ -245,7 +232,6 @@ impl Client {
                 }
                 Ok(receipt.local + receipt.nodes)
             }
-            Err(BroadcastError::PayloadTooLarge { .. }) => Err(ClientError::PayloadTooLarge),
             Err(error) => not_published(subject, error),
         }
     }
@@ -277,117 +263,14 @@ impl Client {
     /// received, if the client itself waits for the answer.
     fn report_no_responders(&mut self, subject: &str, reply_to: Topic) {
         let mut own = self.subscriptions.values();
-        if let Some(own) = own.find(|own| own.pattern.matches(&reply_to)) {
+        // As in the NATS server, the answer goes to a plain subscription.
+        let own = own.find(|own| own.queue.is_none() && own.pattern.matches(&reply_to));
+        if let Some(own) = own {
             let status = format!("NATS/1.0 503\r\nNats-Subject: {subject}\r\n\r\n");
             let headers = Headers::from_block(status.into());
             let answer = Message::new(reply_to, "").with_headers(headers);
             reply::message(&mut self.out, &own.sid, &answer, "", true);
         }
-    }
-
-    fn subscribe(
-        &mut self,
-        subject: &str,
-        queue: Option<&str>,
-        sid: &str,
-    ) -> Result<(), ClientError> {
-        // As in the NATS server, the first subscription with a `sid` stays.
-        if self.tags.contains_key(sid) || self.gaps.as_deref() == Some(sid) {
-            return Ok(());
-        }
-        if subject == GAPS {
-            return self.subscribe_to_gaps(queue, sid);
-        }
-        let pattern = Pattern::parse(subject).map_err(|error| match error {
-            TopicError::EmptyToken(_) | TopicError::RestNotLast => ClientError::InvalidSubject,
-            error => ClientError::subscribe(subject, queue, error),
-        })?;
-        let tag = self.last_tag + 1;
-        let group = queue.map(QueueGroup::parse).transpose();
-        let options = SubscribeOptions {
-            tag,
-            queue: group.map_err(|error| ClientError::subscribe(subject, queue, error))?,
-            ..SubscribeOptions::default()
-        };
-        match self.session.subscribe_with(&pattern, options) {
-            Ok(member) => {
-                self.last_tag = tag;
-                let subscription = Subscription {
-                    sid: sid.into(),
-                    pattern,
-                    member,
-                    delivered: 0,
-                    max: None,
-                };
-                self.subscriptions.insert(tag, subscription);
-                self.tags.insert(sid.into(), tag);
-                Ok(())
-            }
-            // The inbox reports why the session ended.
-            Err(SubscribeError::Ended) => Ok(()),
-            Err(SubscribeError::Denied(_)) => Err(ClientError::subscribe_denied(subject, queue)),
-            Err(SubscribeError::TooMany { .. }) => Err(ClientError::TooManySubscriptions),
-            Err(error) => Err(ClientError::subscribe(subject, queue, error)),
-        }
-    }
-
-    /// Ends a subscription, at once or after `max` messages. An unknown `sid` is no error, because
-    /// clients also unsubscribe what has ended by itself.
-    fn unsubscribe(&mut self, sid: &str, max: Option<u64>) {
-        if self.gaps.as_deref() == Some(sid) {
-            self.end_gaps();
-        }
-        if let Some(&tag) = self.tags.get(sid)
-            && let Some(subscription) = self.subscriptions.get_mut(&tag)
-        {
-            subscription.max = max;
-            if max.is_none() || subscription.is_used_up() {
-                self.end_subscription(tag);
-            }
-        }
-    }
-
-    /// Tells the client which subscriptions have ended
-    /// because its new permissions do not allow them.
-    pub(super) fn disallow(&mut self, ended: &[Disallowed]) {
-        let ended: HashSet<_> = ended.iter().map(|own| own.member).collect();
-        self.subscriptions.retain(|_, subscription| {
-            let is_ended = ended.contains(&subscription.member);
-            if is_ended {
-                let Subscription { sid, pattern, .. } = subscription;
-                self.tags.remove(sid);
-                let error = ClientError::subscription_ended(pattern.as_str(), sid);
-                reply::error(&mut self.out, &error);
-            }
-            !is_ended
-        });
-        self.review_gaps();
-    }
-
-    /// Prepares an operation that has to wait for earlier deliveries. A subscription that is about
-    /// to end receives nothing new, so the other members of its queue group do.
-    pub(super) fn prepare(&mut self, op: &Op<'_>) {
-        if let Op::Unsubscribe { sid, max: None } = op
-            && let Some(tag) = self.tags.get(*sid)
-            && let Some(subscription) = self.subscriptions.get(tag)
-        {
-            // If the session was cut off, the subscription is already gone.
-            let _ = self.session.unsubscribe(subscription.member);
-        }
-    }
-
-    fn end_subscription(&mut self, tag: u64) {
-        if let Some(subscription) = self.subscriptions.remove(&tag) {
-            self.tags.remove(&subscription.sid);
-            // If the session was cut off, the subscription is already gone.
-            let _ = self.session.unsubscribe(subscription.member);
-        }
-    }
-}
-
-impl Subscription {
-    fn is_used_up(&self) -> bool {
-        self.max.is_some_and(|max| self.delivered >= max)
     }
 }
 
@@ -428,6 +311,7 @@ fn assured_options(
 fn not_published(subject: &str, error: BroadcastError) -> Result<usize, ClientError> {
     match error {
         BroadcastError::Denied(_) => Err(ClientError::publish_denied(subject)),
+        BroadcastError::PayloadTooLarge { .. } => Err(ClientError::PayloadTooLarge),
         // The inbox reports why the session ended.
         BroadcastError::Ended => Ok(0),
         error => Err(ClientError::publish(subject, error)),

@@ -144,15 +144,14 @@ impl Clients {
     }
 
     /// Adds a client until it [leaves](Self::leave).
-    /// Also returns the announcement for its greeting.
-    pub(super) fn enter(&self, peer: SocketAddr) -> (Arc<ConnectionRecord>, Arc<Announcement>) {
+    pub(super) fn enter(&self, peer: SocketAddr) -> Arc<ConnectionRecord> {
         let id = self.next_id();
         let record = Arc::new(ConnectionRecord::new(id, peer, self.inner.node.unix_time()));
         let mut table = self.inner.table.lock();
         table.open.insert(id, Arc::clone(&record));
         table.totals.connections += 1;
         self.inner.connected.send_replace(table.open.len());
-        (record, Arc::clone(&table.announcement))
+        record
     }
 
     /// Removes a client and remembers why it left.
@@ -174,7 +173,8 @@ impl Clients {
         self.inner.connected.send_replace(table.open.len());
     }
 
-    pub(super) fn announcement(&self) -> Arc<Announcement> {
+    /// Returns the nodes that clients can connect to.
+    pub(crate) fn announcement(&self) -> Arc<Announcement> {
         Arc::clone(&self.inner.table.lock().announcement)
     }
 

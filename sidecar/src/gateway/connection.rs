@@ -182,7 +182,7 @@ impl Connection {
             let is_input_used_up = self.take_operations()?;
             self.take_deliveries()?;
             self.registration.send_announcement(&mut self.client);
-            let must_pause = self.client.has_backpressure || !self.may_take_deliveries();
+            let must_pause = self.client.must_wait() || !self.may_take_deliveries();
             if is_input_used_up || self.work.is_spent() || must_pause {
                 self.framed.stream.write_some(&mut self.client.out)?;
             }
@@ -190,7 +190,7 @@ impl Connection {
                 return Ok(());
             }
             let is_stuck = !(self.may_take_operations() || self.may_take_deliveries());
-            if is_input_used_up || is_stuck || self.client.has_backpressure {
+            if is_input_used_up || is_stuck || self.client.must_wait() {
                 break;
             }
         }
@@ -257,10 +257,10 @@ impl Connection {
             }
             ended = session.disallowed() => self.client.disallow(&ended),
             Some(Ok((reply_to, outcomes))) = assured.join_next() => self.client.send_outcomes(&reply_to, outcomes),
-            () = self.registration.record.notified() => if self.registration.take_notification() {
+            () = self.registration.record.notified() => if self.registration.take_notification(&self.client) {
                 // Boxed, because it is rarely needed and
                 // would enlarge the task of every connection.
-                Box::pin(session.finish()).await;
+                Box::pin(self.client.session.finish()).await;
             },
             _ = self.ping_timer.tick() => self.check_silence()?,
             () = sleep_until(wake_at), if is_paused || is_starved => {
@@ -273,7 +273,7 @@ impl Connection {
     }
 
     fn may_take_operations(&self) -> bool {
-        let waits = self.barrier == DeliveryBarrier::Waiting || self.client.has_backpressure;
+        let waits = self.barrier == DeliveryBarrier::Waiting || self.client.must_wait();
         !waits && self.client.out.len() < self.out_bytes_max
     }
 
@@ -299,12 +299,15 @@ impl Connection {
         while !is_input_used_up && self.may_take_operations() && !self.work.is_spent() {
             match self.framed.parser.parse(&self.framed.input[taken..])? {
                 Parsed::Op(op, _)
-                    if op.waits_for_deliveries() && self.barrier == DeliveryBarrier::Open =>
+                    if self.barrier == DeliveryBarrier::Open
+                        && self.client.waits_for_deliveries(&op) =>
                 {
                     self.client.prepare(&op);
                     self.inbox.mark();
                     self.barrier = DeliveryBarrier::Waiting;
                 }
+                // It stays in the input.
+                Parsed::Op(op, _) if self.client.postpones(&op) => {}
                 Parsed::Op(op, op_bytes) => {
                     self.barrier = DeliveryBarrier::Open;
                     self.registration.count_in(&op);
@@ -327,6 +330,10 @@ impl Connection {
         let out_bytes = self.client.out.len();
         while self.may_take_deliveries() {
             self.check_barrier();
+            if self.barrier == DeliveryBarrier::Passed && self.may_take_operations() {
+                // The delayed operation comes before the messages that arrived after it.
+                break;
+            }
             let Some(delivery) = self.inbox.try_recv()? else {
                 break;
             };

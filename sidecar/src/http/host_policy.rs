@@ -5,6 +5,8 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Request, StatusCode, Uri};
 
 use super::error::Error;
+use crate::auth::Identities;
+use crate::web_origin::{WebOrigin, has_host, host_form};
 
 /// The host names under which the node answers.
 ///
@@ -16,15 +18,21 @@ use super::error::Error;
 pub(super) struct HostPolicy {
     /// `None` allows every name.
     names: Option<Vec<String>>,
+    identities: Identities,
 }
 
 impl HostPolicy {
     /// Creates the check for a listener on this address. `names`
     /// are allowed besides `localhost` and IP addresses.
-    pub(super) fn new(listener: Option<IpAddr>, names: Vec<String>) -> Self {
+    pub(super) fn new(
+        listener: Option<IpAddr>,
+        names: Vec<String>,
+        identities: Identities,
+    ) -> Self {
         let is_loopback = listener.is_none_or(|addr| addr.to_canonical().is_loopback());
         Self {
             names: is_loopback.then_some(names),
+            identities,
         }
     }
 
@@ -45,10 +53,18 @@ impl HostPolicy {
         let Some(names) = &self.names else {
             return Ok(());
         };
-        if hosts(request.uri(), request.headers()).all(|host| is_known(host, names)) {
+        let is_known = |host: Option<Authority>| {
+            let host = host.map(|host| host_form(host.host()));
+            host.is_some_and(|host| {
+                host == "localhost"
+                    || host.parse::<IpAddr>().is_ok()
+                    || has_host(names, &host, &self.identities)
+            })
+        };
+        if hosts(request.uri(), request.headers()).all(is_known) {
             return Ok(());
         }
-        let problem = "this node does not answer to that host name; `http_hosts` lists the names that it accepts";
+        let problem = "this node does not answer to that host name; `http_hosts` lists the names that it accepts, and `*` there needs identities";
         Err(Error::new(StatusCode::MISDIRECTED_REQUEST, problem))
     }
 }
@@ -72,14 +88,8 @@ fn is_of_a_page(headers: &HeaderMap, is_mcp: bool) -> bool {
 }
 
 fn is_local(origin: &HeaderValue) -> bool {
-    let origin = origin.to_str().ok();
-    let origin = origin.and_then(|text| text.parse::<Uri>().ok());
-    // Text without a scheme is no origin.
-    let origin = origin.filter(|uri| uri.scheme().is_some());
-    let host = origin.as_ref().and_then(Uri::host).unwrap_or_default();
-    let literal = host.trim_start_matches('[').trim_end_matches(']');
-    let addr = literal.parse::<IpAddr>();
-    host.eq_ignore_ascii_case("localhost") || addr.is_ok_and(|addr| addr.is_loopback())
+    let origin = origin.to_str().ok().and_then(WebOrigin::parse);
+    origin.is_some_and(|origin| origin.is_local())
 }
 
 /// Returns all hosts that a request names. An invalid one is `None`.
@@ -91,15 +101,6 @@ fn hosts<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> impl Iterator<Item = Optio
         .chain(from_headers.map(|host| host.to_str().ok()?.parse().ok()))
 }
 
-fn is_known(host: Option<Authority>, names: &[String]) -> bool {
-    let Some(host) = host else { return false };
-    let name = host.host();
-    let literal = name.trim_start_matches('[').trim_end_matches(']');
-    literal.parse::<IpAddr>().is_ok()
-        || name.eq_ignore_ascii_case("localhost")
-        || names.iter().any(|known| known.eq_ignore_ascii_case(name))
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
@@ -107,6 +108,11 @@ mod tests {
     use axum::response::IntoResponse;
 
     use super::*;
+
+    fn policy(listener: Ipv4Addr, names: &[&str]) -> HostPolicy {
+        let names = names.iter().map(|&name| name.to_owned()).collect();
+        HostPolicy::new(Some(listener.into()), names, Identities::default())
+    }
 
     fn status(hosts: &HostPolicy, uri: &str, headers: &[(&str, &str)]) -> u16 {
         let mut request = Request::builder().uri(uri);
@@ -121,10 +127,7 @@ mod tests {
 
     #[test]
     fn loopback_listener_answers_only_to_local_host_names() {
-        let hosts = HostPolicy::new(
-            Some(Ipv4Addr::LOCALHOST.into()),
-            vec!["node.internal".into()],
-        );
+        let hosts = policy(Ipv4Addr::LOCALHOST, &["node.internal"]);
         for host in [
             "localhost",
             "LOCALHOST:8222",
@@ -132,6 +135,9 @@ mod tests {
             "10.1.2.3",
             "[::1]:8222",
             "node.internal:80",
+            "NODE.internal.:8222",
+            "localhost.",
+            "127.0.0.1.:80",
         ] {
             assert_eq!(status(&hosts, "/", &[("host", host)]), 200, "{host}");
         }
@@ -155,7 +161,7 @@ mod tests {
 
     #[test]
     fn websocket_clients_may_use_any_origin_but_only_known_host_names() {
-        let hosts = HostPolicy::new(Some(Ipv4Addr::LOCALHOST.into()), Vec::new());
+        let hosts = policy(Ipv4Addr::LOCALHOST, &[]);
         let from = |host| [("host", host), ("sec-fetch-site", "cross-site")];
         assert_eq!(status(&hosts, CLIENTS_PATH, &from("localhost")), 200);
         assert_eq!(status(&hosts, CLIENTS_PATH, &from("evil.example")), 421);
@@ -164,7 +170,7 @@ mod tests {
 
     #[test]
     fn programs_of_this_machine_speak_mcp_and_no_page_does() {
-        let hosts = HostPolicy::new(Some(Ipv4Addr::LOCALHOST.into()), Vec::new());
+        let hosts = policy(Ipv4Addr::LOCALHOST, &[]);
         let post = |path: &str, origin: &str, site: Option<&str>| {
             let request = Request::post(path).header("host", "localhost:8222");
             let request = match site {
@@ -178,6 +184,7 @@ mod tests {
             "http://localhost:8222",
             "http://127.0.0.1",
             "http://[::1]:1",
+            "HTTP://LOCALHOST.:80",
         ] {
             assert!(post(MCP_PATH, origin, None), "{origin}");
             assert!(!post("/v1/topics/a", origin, None), "{origin}");
@@ -199,7 +206,7 @@ mod tests {
 
     #[test]
     fn public_listener_answers_to_any_name_but_refuses_other_sites() {
-        let hosts = HostPolicy::new(Some(Ipv4Addr::new(10, 0, 0, 1).into()), Vec::new());
+        let hosts = policy(Ipv4Addr::new(10, 0, 0, 1), &[]);
         assert_eq!(status(&hosts, "/", &[("host", "node.example")]), 200);
         for (site, expected) in [("cross-site", 403), ("same-origin", 200), ("none", 200)] {
             assert_eq!(status(&hosts, "/", &[("sec-fetch-site", site)]), expected);

@@ -10,22 +10,25 @@
 mod connz;
 mod format;
 mod metrics;
+mod metrics_format;
 pub(super) mod process_usage;
 mod routez;
 mod subsz;
 mod varz;
 
 use axum::extract::State;
-use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use serde_json::{Value, json};
 
+use self::metrics_format::MetricsFormat;
 use super::caller::ClusterObserver;
 use super::error::Error;
 use super::state::HttpState;
+use crate::api::ReadyAnswer;
 
 pub(super) fn routes() -> Router<HttpState> {
     Router::new()
@@ -53,12 +56,12 @@ async fn live() -> Json<Value> {
     Json(json!({ "status": "live" }))
 }
 
-async fn ready(State(state): State<HttpState>) -> Result<Json<Value>, Error> {
-    let lonely = "the node has seeds and has not found a live peer";
+async fn ready(State(state): State<HttpState>) -> Result<Json<ReadyAnswer>, Error> {
+    let searches = "the node is looking for its cluster";
     match departure(&state) {
         Some(problem) => Err(Error::unavailable(problem)),
-        None if !state.node.is_ready() => Err(Error::unavailable(lonely)),
-        None => Ok(Json(json!({ "status": "ready" }))),
+        None if !state.node.is_ready() => Err(Error::unavailable(searches)),
+        None => Ok(Json(ReadyAnswer::of(&state.node))),
     }
 }
 
@@ -73,10 +76,14 @@ fn departure(state: &HttpState) -> Option<&'static str> {
     }
 }
 
-async fn metrics(_: ClusterObserver, State(state): State<HttpState>) -> Result<Response, Error> {
-    let builder = state.builder.clone();
-    let text = builder.build(move || metrics::text(state)).await?;
+async fn metrics(
+    _: ClusterObserver,
+    State(state): State<HttpState>,
+    headers: HeaderMap,
+) -> Result<Response, Error> {
+    let (builder, format) = (state.builder.clone(), MetricsFormat::preferred(&headers));
+    let text = builder.build(move || metrics::text(state, format)).await?;
     let problem = "cannot format the metrics";
     let text = text.map_err(|_| Error::new(StatusCode::INTERNAL_SERVER_ERROR, problem))?;
-    Ok(([(CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response())
+    Ok(([(CONTENT_TYPE, format.content_type())], text).into_response())
 }

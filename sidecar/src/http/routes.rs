@@ -7,6 +7,7 @@ mod body;
 mod drain;
 mod events;
 mod explain;
+mod json_body;
 mod mcp;
 mod page;
 mod publish;

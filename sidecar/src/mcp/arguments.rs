@@ -18,7 +18,7 @@ pub(super) enum Encoding {
 
 /// A header of a message.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "an object with name and value")]
 pub(super) struct Header {
     /// The header's name, such as `content-type`.
     pub(super) name: String,
@@ -26,7 +26,7 @@ pub(super) struct Header {
     pub(super) value: String,
 }
 
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PublishArguments {
     /// The topic to publish on, such as `builds.frontend`: tokens separated by

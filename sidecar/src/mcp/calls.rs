@@ -1,30 +1,30 @@
 //! The tools' implementations.
 
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use rmcp::RoleServer;
 use rmcp::model::{
-    CallToolResult, ContentBlock, JsonObject, ProgressNotificationParam, ProgressToken,
+    CallToolResult, ContentBlock, Implementation, JsonObject, ProgressNotificationParam,
+    ProgressToken,
 };
 use rmcp::service::RequestContext;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tidings::{
-    AgentName, BroadcastOptions, Headers, MemberId, Message, Metadata, NodeId, Pattern, QueueGroup,
-    Scope, SubscribeOptions, Topic,
-};
+use tidings::{AgentName, Metadata, Pattern, QueueGroup, Scope, SubscribeOptions};
 use tokio::time::{Instant, interval_at, timeout};
 
 use super::arguments::{
-    Encoding, Header, MembersArguments, NodesArguments, PublishArguments, ReceiveArguments,
-    RequestArguments, SubscribeArguments, TopicsArguments, UnsubscribeArguments,
+    MembersArguments, NodesArguments, PublishArguments, ReceiveArguments, RequestArguments,
+    SubscribeArguments, TopicsArguments, UnsubscribeArguments,
 };
-use super::inboxes::{AgentInbox, Batch, InboxError};
+use super::batch::Batch;
+use super::found_inbox::FoundInbox;
+use super::inbox_error::InboxError;
 use super::json_size::is_too_long;
+use super::parsing::{
+    build_message, build_published, check_range, parse_argument, parse_arguments,
+    parse_member_cursor, parse_optional,
+};
 use super::results::{
     MembersResult, MessageResult, NodesResult, PublishResult, ReceiveResult, RequestResult,
     SubscribeResult, TopicsResult, UnsubscribeResult,
@@ -32,7 +32,6 @@ use super::results::{
 use super::shared::Shared;
 use super::tool_error::ToolError;
 use crate::caller::Caller;
-use crate::gateway::SERVICE_PREFIX;
 
 /// A call of a tool.
 pub(super) struct Call<'a> {
@@ -52,56 +51,33 @@ impl Call<'_> {
 
     async fn run(&self, name: &str, given: JsonObject) -> Result<Option<Value>, ToolError> {
         let result = match name {
-            "publish" => to_json(self.publish(parse_arguments(given)?).await?),
-            "subscribe" => to_json(self.subscribe(parse_arguments(given)?).await?),
-            "receive" => to_json(self.receive(parse_arguments(given)?).await?),
-            "unsubscribe" => to_json(self.unsubscribe(&parse_arguments(given)?)?),
-            "request" => to_json(self.request(parse_arguments(given)?).await?),
-            "members" => to_json(self.members(parse_arguments(given)?).await?),
-            "topics" => to_json(self.topics(parse_arguments(given)?).await?),
-            "nodes" => to_json(self.nodes(parse_arguments(given)?)?),
+            "publish" => to_value(self.publish(parse_arguments(given)?).await?),
+            "subscribe" => to_value(self.subscribe(parse_arguments(given)?).await?),
+            "receive" => to_value(self.receive(parse_arguments(given)?).await?),
+            "unsubscribe" => to_value(self.unsubscribe(parse_arguments(given)?).await?),
+            "request" => to_value(self.request(parse_arguments(given)?).await?),
+            "members" => to_value(self.members(parse_arguments(given)?).await?),
+            "topics" => to_value(self.topics(parse_arguments(given)?).await?),
+            "nodes" => to_value(self.nodes(parse_arguments(given)?)?),
             _ => return Ok(None),
         };
         Ok(Some(result))
     }
 
     async fn publish(&self, given: PublishArguments) -> Result<PublishResult, ToolError> {
-        let reply_to = parse_optional("reply_to", given.reply_to)?;
-        let (topic, payload) = (&given.topic, given.payload);
-        let mut message = build_message(topic, payload, given.encoding, &given.headers)?;
-        message.reply_to = reply_to;
-        let (inbox, session);
-        let (session, receipt) = match given.inbox {
-            Some(handle) => {
-                if given.scope.is_some() {
-                    let problem = "cannot be combined with `inbox`, which has its own scope";
-                    return Err(ToolError::argument("scope", problem));
-                }
-                inbox = self.inbox(&handle)?;
-                let options = BroadcastOptions {
-                    skip_own: true,
-                    ..BroadcastOptions::default()
-                };
-                let receipt = inbox.session.broadcast_with(message, options)?;
-                (&inbox.session, receipt)
-            }
-            None => {
-                let scope = self.publish_scope(given.scope)?;
-                let publishers = &self.shared.publishers;
-                session = publishers.session(self.caller, &scope)?;
-                (&*session, session.broadcast(message)?)
-            }
-        };
+        if let Some(handle) = &given.inbox {
+            return self.inbox(handle)?.publish(given).await;
+        }
+        let scope = self.publish_scope(given.scope.clone())?;
+        let message = build_published(given)?;
+        let session = self.shared.publishers.session(self.caller, &scope)?;
+        let receipt = session.broadcast(message)?;
         if receipt.must_wait() {
             // Bound the whole wait, however many mailboxes are full.
             let wait_max = self.shared.node.config().limits.publish_wait_max;
             let _ = timeout(wait_max.get(), session.room()).await;
         }
-        Ok(PublishResult {
-            local: receipt.local,
-            nodes: receipt.nodes,
-            dropped: receipt.dropped,
-        })
+        Ok(receipt.into())
     }
 
     async fn subscribe(&self, given: SubscribeArguments) -> Result<SubscribeResult, ToolError> {
@@ -115,7 +91,12 @@ impl Call<'_> {
         let agent = given.agent.as_deref().map(AgentName::parse).transpose();
         let agent = agent.map_err(|error| ToolError::argument("agent", error))?;
         // By default, an agent has the name of its client program.
-        let client_name = || AgentName::nearest(&self.context.client_info()?.name);
+        let client_name = || {
+            let client = self.context.client_info()?;
+            // Without a session, the SDK knows no client of a revision before 2026, and names itself.
+            let is_known = client.name != Implementation::default().name;
+            is_known.then(|| AgentName::nearest(&client.name)).flatten()
+        };
         let agent = agent.or_else(client_name);
         let queue: Option<QueueGroup> = parse_optional("queue", given.queue)?;
         let metadata = match given.metadata {
@@ -129,18 +110,18 @@ impl Call<'_> {
             metadata,
         };
         let scope = self.publish_scope(given.scope)?;
-        let (access, inboxes) = (&self.caller.access, &self.shared.inboxes);
+        let inboxes = &self.shared.inboxes;
         let (handle, inbox) = inboxes.open(self.caller, scope, agent)?;
         for pattern in &patterns {
             let subscribed = inbox.session.subscribe_with(pattern, options.clone());
             if let Err(error) = subscribed {
-                inboxes.end(&handle, access);
+                inboxes.end(&handle.secret);
                 return Err(InboxError::from(error).into());
             }
         }
         let known = inbox.session.everywhere(BARRIER_MAX).await;
         Ok(SubscribeResult {
-            inbox: handle,
+            inbox: handle.to_string(),
             everywhere: known.is_ok(),
             expires_after_seconds: self.shared.config.inbox_expiry.get().as_secs(),
         })
@@ -151,8 +132,8 @@ impl Call<'_> {
         check_range("messages_max", given.messages_max, 1..=ITEMS_MAX)?;
         let inbox = self.inbox(&given.inbox)?;
         let now = Instant::now();
-        let mut batch = inbox.receive(now, given.messages_max).await?;
-        if batch.messages.is_empty() && batch.missed == 0 && given.wait_seconds > 0 {
+        let mut received = inbox.receive(now, given.messages_max).await?;
+        if received.is_empty() && given.wait_seconds > 0 {
             let _place = self.shared.long_requests.acquire()?;
             let until = now + Duration::from_secs(given.wait_seconds);
             let pending_receives = &self.shared.pending_receives;
@@ -162,25 +143,21 @@ impl Call<'_> {
                 tokio::select! {
                     biased;
                     // Checked first, so that a cancelled call takes no messages.
-                    () = cancelled.cancelled() => Ok(Batch::default()),
-                    batch = inbox.receive(until, given.messages_max) => batch,
+                    () = cancelled.cancelled() => Ok(ReceiveResult::new(&Batch::default())),
+                    received = inbox.receive(until, given.messages_max) => received,
                 }
             };
-            batch = self.with_progress(waiting).await??;
+            received = self.with_progress(waiting).await??;
         }
-        Ok(ReceiveResult {
-            messages: batch.messages.iter().map(MessageResult::new).collect(),
-            missed: batch.missed,
-            more: batch.more,
-        })
+        Ok(received)
     }
 
-    fn unsubscribe(&self, given: &UnsubscribeArguments) -> Result<UnsubscribeResult, ToolError> {
-        let (access, inboxes) = (&self.caller.access, &self.shared.inboxes);
-        match inboxes.end(&given.inbox, access) {
-            true => Ok(UnsubscribeResult { ended: true }),
-            false => Err(self.unknown_inbox()),
-        }
+    async fn unsubscribe(
+        &self,
+        given: UnsubscribeArguments,
+    ) -> Result<UnsubscribeResult, ToolError> {
+        self.inbox(&given.inbox)?.end().await?;
+        Ok(UnsubscribeResult { ended: true })
     }
 
     async fn request(&self, given: RequestArguments) -> Result<RequestResult, ToolError> {
@@ -240,13 +217,8 @@ impl Call<'_> {
         Ok(self.caller.readable_scope(named)?)
     }
 
-    fn inbox(&self, handle: &str) -> Result<std::sync::Arc<AgentInbox>, ToolError> {
-        let inbox = self.shared.inboxes.find(handle, &self.caller.access);
-        inbox.ok_or_else(|| self.unknown_inbox())
-    }
-
-    fn unknown_inbox(&self) -> ToolError {
-        ToolError::unknown_inbox(self.shared.config.inbox_expiry.get())
+    fn inbox(&self, handle: &str) -> Result<FoundInbox<'_>, ToolError> {
+        FoundInbox::new(self.shared, self.caller, handle)
     }
 
     /// Waits for `work` until it is done, the client cancels the call, or the
@@ -279,75 +251,8 @@ impl Call<'_> {
     }
 }
 
-fn to_json(result: impl Serialize) -> Value {
+fn to_value(result: impl Serialize) -> Value {
     serde_json::to_value(result).expect("names, numbers and texts always serialise")
-}
-
-fn parse_arguments<T: DeserializeOwned>(given: JsonObject) -> Result<T, ToolError> {
-    let parsed = serde_json::from_value(Value::Object(given));
-    parsed.map_err(|error| ToolError(format!("Invalid arguments: {error}.")))
-}
-
-fn parse_argument<T>(argument: &str, text: &str) -> Result<T, ToolError>
-where
-    T: std::str::FromStr<Err: std::fmt::Display>,
-{
-    let named = text.parse();
-    named.map_err(|error| ToolError::argument(argument, format!("{text:?}: {error}")))
-}
-
-fn parse_optional<T>(argument: &str, text: Option<String>) -> Result<Option<T>, ToolError>
-where
-    T: std::str::FromStr<Err: std::fmt::Display>,
-{
-    text.map(|text| parse_argument(argument, &text)).transpose()
-}
-
-fn check_range<N: PartialOrd + std::fmt::Display>(
-    argument: &str,
-    number: N,
-    range: RangeInclusive<N>,
-) -> Result<(), ToolError> {
-    if !range.contains(&number) {
-        let (min, max) = range.into_inner();
-        let problem = format!("{number} is not within {min} to {max}");
-        return Err(ToolError::argument(argument, problem));
-    }
-    Ok(())
-}
-
-fn parse_member_cursor(text: &str) -> Result<(NodeId, MemberId), ToolError> {
-    let parts = text.split_once('/');
-    let (node, member) = parts.ok_or_else(|| {
-        ToolError::argument("after", "this is not the `next` of a previous answer")
-    })?;
-    Ok((
-        parse_argument("after", node)?,
-        parse_argument("after", member)?,
-    ))
-}
-
-fn build_message(
-    topic: &str,
-    payload: String,
-    encoding: Encoding,
-    headers: &[Header],
-) -> Result<Message, ToolError> {
-    let topic: Topic = parse_argument("topic", topic)?;
-    if topic.as_str().starts_with(SERVICE_PREFIX) {
-        let problem = format!("topics that begin with {SERVICE_PREFIX} are reserved for the node");
-        return Err(ToolError::argument("topic", problem));
-    }
-    let payload = match encoding {
-        Encoding::Text => payload.into_bytes(),
-        Encoding::Base64 => STANDARD
-            .decode(payload)
-            .map_err(|error| ToolError::argument("payload", error))?,
-    };
-    let with = |headers: Headers, own: &Header| headers.with(&own.name, &own.value);
-    let headers = headers.iter().try_fold(Headers::default(), with);
-    let headers = headers.map_err(|error| ToolError::argument("headers", error))?;
-    Ok(Message::new(topic, payload).with_headers(headers))
 }
 
 /// How long `subscribe` waits until all nodes know the subscription. After that it succeeds anyway.

@@ -8,7 +8,7 @@ use tidings::{
     WatchFilter,
 };
 
-use super::inboxes::InboxError;
+use super::inbox_error::InboxError;
 use super::results::{
     JSON, LastMessageResult, MembersResult, MessageResult, NodesResult, TopicsResult, json,
 };

@@ -5,15 +5,17 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use rmcp::model::ResourceContents;
 use rmcp::schemars::{self, JsonSchema};
-use serde::Serialize;
-use tidings::{MemberId, Message, NodeId, Pattern, Scope, Topic, View};
+use serde::{Deserialize, Serialize};
+use tidings::{MemberId, Message, NodeId, Pattern, Receipt, Scope, Topic, View};
 
 use super::arguments::{Encoding, Header};
+use super::batch::Batch;
 use crate::gateway::pager;
 
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(super) struct PublishResult {
     /// The number of subscriptions on this node that got the message.
     pub(super) local: usize,
@@ -34,7 +36,7 @@ pub(super) struct SubscribeResult {
     pub(super) expires_after_seconds: u64,
 }
 
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(super) struct ReceiveResult {
     /// The messages. Those of each publisher are in order.
     pub(super) messages: Vec<MessageResult>,
@@ -57,7 +59,7 @@ pub(super) struct RequestResult {
 }
 
 /// A message.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(super) struct MessageResult {
     /// The topic of the message.
     topic: String,
@@ -69,7 +71,7 @@ pub(super) struct MessageResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     reply_to: Option<String>,
     /// The headers of the message.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     headers: Vec<Header>,
 }
 
@@ -165,10 +167,41 @@ pub(super) struct StreamResult {
     pub(super) reason: Option<String>,
 }
 
+/// Writes a result in JSON.
+pub(super) fn to_json(result: &impl Serialize) -> Bytes {
+    let json = serde_json::to_vec(result);
+    json.expect("names, numbers and texts always serialise")
+        .into()
+}
+
 /// Writes a result as the JSON content of a resource.
 pub(super) fn json(result: &impl Serialize, uri: impl Into<String>) -> ResourceContents {
     let text = serde_json::to_string(result).expect("names, numbers and texts always serialise");
     ResourceContents::text(text, uri).with_mime_type(JSON)
+}
+
+impl From<Receipt> for PublishResult {
+    fn from(receipt: Receipt) -> Self {
+        Self {
+            local: receipt.local,
+            nodes: receipt.nodes,
+            dropped: receipt.dropped,
+        }
+    }
+}
+
+impl ReceiveResult {
+    pub(super) fn new(batch: &Batch) -> Self {
+        Self {
+            messages: batch.messages.iter().map(MessageResult::new).collect(),
+            missed: batch.missed,
+            more: batch.more,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.messages.is_empty() && self.missed == 0
+    }
 }
 
 impl MessageResult {

@@ -2,16 +2,16 @@ use std::error::Error;
 use std::fmt::Display;
 use std::time::Duration;
 
-use tidings::{BroadcastError, Denied, RecvError, RequestError};
+use tidings::{AskGatewayError, BroadcastError, Denied, NodeId, RecvError, RequestError};
 
-use super::inboxes::InboxError;
+use super::inbox_error::InboxError;
 use crate::long_answers::LongAnswerError;
 use crate::long_requests::TooManyLongRequests;
 use crate::publishers::PublisherError;
 
 /// Why a tool failed, as a sentence for the model that
 /// called it. It includes advice on what to do next.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct ToolError(pub(super) String);
 
 impl ToolError {
@@ -24,8 +24,32 @@ impl ToolError {
     pub(super) fn unknown_inbox(expiry: Duration) -> Self {
         let seconds = expiry.as_secs_f64();
         Self(format!(
-            "You have no such inbox. An inbox ends {seconds} s after the last receive, and when the node restarts. Call subscribe for a new one."
+            "You have no such inbox. An inbox ends {seconds} s after the last receive, and when its node restarts. Call subscribe for a new one."
         ))
+    }
+
+    /// The node of the inbox gives an answer that this version does not understand, or none.
+    pub(super) fn not_understood(node: &NodeId) -> Self {
+        Self(format!(
+            "Your inbox is on the node {node}, which does not answer: it may run another version. Connect to that node, or call subscribe for a new one."
+        ))
+    }
+
+    /// The link to the inbox's node was lost while that published a message.
+    pub(super) fn unknown_outcome(node: &NodeId) -> Self {
+        Self(format!(
+            "It is not known whether the message was published: the link to the node {node}, which has your inbox, was lost."
+        ))
+    }
+
+    /// A message is too long, or too much data is waiting.
+    pub(super) fn no_room() -> Self {
+        Self("The message is too long, or too much data is already waiting. Send a shorter one, or try again later.".into())
+    }
+
+    /// Says that the failure came before the message was published.
+    pub(super) fn nothing_published(self) -> Self {
+        Self(format!("Nothing was published. {}", self.0))
     }
 
     /// The node is leaving.
@@ -42,6 +66,18 @@ impl From<Denied> for ToolError {
         Self(format!(
             "Denied: {denied}. Use something that you have permission for, or ask the operator of the node."
         ))
+    }
+}
+
+impl From<AskGatewayError> for ToolError {
+    fn from(error: AskGatewayError) -> Self {
+        match error {
+            AskGatewayError::Unreachable { node } => Self(format!(
+                "Your inbox is on the node {node}, which cannot be reached. Call again in a while, or call subscribe for a new one."
+            )),
+            AskGatewayError::NotUnderstood { node } => Self::not_understood(&node),
+            error => Self(format!("There is no answer: {error}. Try again later.")),
+        }
     }
 }
 

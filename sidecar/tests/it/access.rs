@@ -266,6 +266,62 @@ async fn refused_client_gets_the_error_of_the_nats_server() {
 }
 
 #[tokio::test]
+async fn forbidden_subscription_is_refused_even_if_its_id_is_in_use() {
+    let server = TestServer::start(true).await;
+    let mut worker = server.client("worker").await;
+    assert!(
+        worker
+            .ask("SUB work.a 7\r\nSUB work.b 7\r\n")
+            .await
+            .is_empty()
+    );
+    for (subscribe, refused) in [
+        ("SUB other 7\r\n", r#""other"'"#),
+        ("SUB other q 7\r\n", r#""other" using queue "q"'"#),
+        ("SUB $TIDINGS.gaps 7\r\n", r#""$TIDINGS.gaps"'"#),
+    ] {
+        let expected = format!("-ERR 'Permissions Violation for Subscription to {refused}");
+        assert_eq!(worker.ask(subscribe).await, [expected]);
+    }
+    assert_eq!(
+        worker
+            .ask("PUB work.b 1\r\nx\r\nPUB work.a 1\r\nx\r\n")
+            .await,
+        ["MSG work.a 7 1", "x"]
+    );
+}
+
+#[tokio::test]
+async fn message_over_the_limit_of_a_role_ends_the_connection_however_it_is_published() {
+    let server = TestServer::start(true).await;
+    let mut config = identities(&server.key);
+    let role = config.roles.get_mut("worker").unwrap();
+    role.payload_bytes_max = Some(Count::of::<100>());
+    server.sidecar.identities().replace(&config).unwrap();
+    let headers = "NATS/1.0\r\nTidings-Assured: 1s\r\n\r\n";
+    let (payload, head) = ("x".repeat(101), headers.len());
+    for publish in [
+        format!("PUB work.a 101\r\n{payload}\r\n"),
+        format!(
+            "HPUB work.a _INBOX.x {head} {}\r\n{headers}{payload}\r\n",
+            head + 101
+        ),
+    ] {
+        let mut worker = server.client("worker").await;
+        assert_eq!(
+            worker.ask(&publish).await,
+            ["-ERR 'Maximum Payload Violation'"]
+        );
+    }
+    // Client libraries refuse such a message themselves, because INFO tells them the limit.
+    let mut worker = server.client("worker").await;
+    worker.send("CONNECT {\"protocol\":1}\r\nPING\r\n").await;
+    worker.until("PONG").await;
+    let info = worker.line().await;
+    assert!(info.contains("\"max_payload\":100,"), "{info}");
+}
+
+#[tokio::test]
 async fn reload_disconnects_removed_identities_and_reports_lost_permissions() {
     let server = TestServer::start(true).await;
     let (mut boss, mut worker) = (server.client("boss").await, server.client("worker").await);

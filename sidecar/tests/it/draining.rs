@@ -27,6 +27,7 @@ impl TestGateway {
         let greeting = client.info().await;
         client.send(CONNECT).await;
         assert_eq!(client.line().await, "PONG");
+        client.info().await;
         (client, greeting)
     }
 
@@ -80,7 +81,7 @@ async fn clients_that_want_it_learn_of_nodes_that_come_and_go() {
     let (mut client, greeting) = gateway.moving_client().await;
     assert!(greeting.get("connect_urls").is_none(), "there is no other");
     let (mut old, _) = gateway.moving_client().await;
-    old.tell("CONNECT {\"verbose\":false}\r\n").await;
+    old.tell("CONNECT {\"protocol\":0}\r\n").await;
     let mut early = gateway.plain().await;
     early.info().await;
     early

@@ -175,11 +175,6 @@ async fn metrics_count_delivered_and_lost_messages() {
     inbox.recv().await.unwrap();
     let url = format!("http://{}/metrics", server.addr);
     let response = reqwest::get(&url).await.unwrap();
-    let content_type = response.headers()["content-type"]
-        .to_str()
-        .unwrap()
-        .to_owned();
-    assert!(content_type.starts_with("application/openmetrics-text; version=1.0.0"));
     let text = response.text().await.unwrap();
     for line in [
         "tidings_broadcasts_total 3",
@@ -198,7 +193,7 @@ async fn metrics_count_delivered_and_lost_messages() {
     ] {
         assert!(text.lines().any(|own| own == line), "no {line} in\n{text}");
     }
-    assert!(text.contains("tidings_start_time_seconds ") && text.ends_with("# EOF\n"));
+    assert!(text.contains("tidings_start_time_seconds "));
     assert!(!text.contains("secret"), "a topic became a label");
     // The format allows only one description of each family.
     let mut described: Vec<_> = text

@@ -2,6 +2,7 @@
 
 mod limits;
 mod messages;
+mod other_nodes;
 mod resources;
 
 use std::net::SocketAddr;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tidings::{Config, Count, LocalCluster, MailboxConfig, Node, Overflow};
+use tidings_sidecar::auth::{Identities, IdentitiesConfig};
 use tidings_sidecar::gateway::{self, Clients};
 use tidings_sidecar::{GatewayConfig, HttpConfig, http};
 use tokio::net::{TcpListener, TcpStream};
@@ -308,6 +309,118 @@ async fn links_are_listed_as_routes_and_health_ends_when_the_node_drains() {
     assert_eq!(monitored.asked("/readyz").await.0, 503);
     assert_eq!(monitored.get("/v1/nodes").await[0]["draining"], true);
     monitored.node.leave().await;
+}
+
+#[tokio::test]
+async fn subscriptions_are_listed_with_what_they_have_received() {
+    let monitored = MonitoredNode::start(GatewayConfig::default()).await;
+    let mut client = monitored.client("one").await;
+    client
+        .tell("SUB a.* first\r\nSUB b workers 2\r\nUNSUB 2 9\r\n")
+        .await;
+    let mut other = monitored.client("two").await;
+    other.tell("SUB c 3\r\nPUB a.b 1\r\nx\r\n").await;
+    client.expect(&["MSG a.b first 1", "x"]).await;
+    let first = json!({ "subject": "a.*", "sid": "first", "msgs": 1, "cid": 1 });
+    let second =
+        json!({ "subject": "b", "qgroup": "workers", "sid": "2", "msgs": 0, "max": 9, "cid": 1 });
+    let connz = monitored.get("/connz?subs=detail").await;
+    let one = &connz["connections"][0];
+    assert!(one.get("subscriptions_list").is_none());
+    let listed = one["subscriptions_list_detail"].as_array().unwrap();
+    assert!(
+        listed.len() == 2 && listed.contains(&first) && listed.contains(&second),
+        "{one}"
+    );
+
+    let mut all = Vec::new();
+    for offset in 0..4 {
+        let subsz = monitored
+            .get(&format!("/subsz?subs=1&limit=1&offset={offset}"))
+            .await;
+        assert_eq!(subsz["total"], 3);
+        all.extend(subsz["subscriptions_list"].as_array().unwrap().clone());
+    }
+    let with_account = |mut subscription: Value| {
+        subscription["account"] = "default".into();
+        subscription
+    };
+    let third = json!({ "subject": "c", "sid": "3", "msgs": 0, "cid": 2 });
+    assert!(
+        all.len() == 3
+            && [first, second, third]
+                .map(with_account)
+                .iter()
+                .all(|own| all.contains(own)),
+        "{all:?}"
+    );
+}
+
+#[tokio::test]
+async fn reason_for_the_end_of_a_connection_has_the_name_of_the_nats_server() {
+    let identities: IdentitiesConfig =
+        toml::from_str("[[identities]]\nname = 'a'\nrole = 'all'\nanonymous = true\n[roles.all]")
+            .unwrap();
+    let config = GatewayConfig {
+        identities: Identities::new(&identities).unwrap(),
+        ..GatewayConfig::default()
+    };
+    let monitored = MonitoredNode::start(config).await;
+    for (number, (input, reason)) in [
+        (
+            "CONNECT {\"user\":\"b\",\"pass\":\"c\"}",
+            "Authentication Failure",
+        ),
+        ("CONNECT {\"protocol\":7}", "Bad Client Protocol Version"),
+        (
+            "CONNECT {\"no_responders\":true}",
+            "No Responders Requires Headers",
+        ),
+        ("HELLO", "Protocol Violation"),
+        ("PUB a x", "Protocol Violation"),
+        ("PUB a 9999999", "Maximum Message Payload Exceeded"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let mut client = Client::open(monitored.client).await;
+        client.send(format!("{input}\r\n")).await;
+        client.rest().await;
+        let closed = monitored
+            .get_until("/connz?state=closed", |connz| connz["total"] == number + 1)
+            .await;
+        assert_eq!(closed["connections"][number]["reason"], reason, "{input}");
+    }
+}
+
+#[tokio::test]
+async fn varz_tells_how_clients_connect() {
+    let cluster = LocalCluster::start(2).await.unwrap();
+    cluster.joined(DEADLINE).await.unwrap();
+    let [first, second] = cluster.nodes() else {
+        unreachable!()
+    };
+    let config = GatewayConfig {
+        websocket: Some("127.0.0.1:8443".parse().unwrap()),
+        origins: vec!["https://app.example".into()],
+        ..GatewayConfig::default()
+    };
+    let first = MonitoredNode::of(first.clone(), config).await;
+    let alone = first.get("/varz").await;
+    assert!(alone.get("connect_urls").is_none() && alone.get("auth_required").is_none());
+    assert_eq!(alone["tls_timeout"], 2.0);
+    let expected = json!({
+        "host": "127.0.0.1",
+        "port": 8443,
+        "no_tls": true,
+        "allowed_origins": ["https://app.example"],
+    });
+    assert_eq!(alone["websocket"], expected);
+    let second = MonitoredNode::of(second.clone(), GatewayConfig::default()).await;
+    let urls = [first.client.to_string(), second.client.to_string()];
+    first
+        .get_until("/varz", |varz| varz["connect_urls"] == json!(urls))
+        .await;
 }
 
 /// Tools of NATS depend on the names and JSON types of the fields. The folder `nats` holds the

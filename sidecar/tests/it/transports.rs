@@ -1,7 +1,7 @@
 //! Other transports of the gateway: TLS, WebSocket and Unix sockets. The tests use raw protocol
 //! text, client libraries and malicious clients.
 
-mod authority;
+pub(crate) mod authority;
 mod tls;
 mod unix;
 mod web_socket;

@@ -46,6 +46,8 @@ pub struct GroundTruth {
     pub change_notifications: u64,
     /// The number of requests that ended, by topic and result.
     pub request_results: BTreeMap<(Topic, RequestResult), u64>,
+    /// The number of requests that servers received, by topic and host.
+    pub received_requests: BTreeMap<(Topic, usize), u64>,
     /// The number of requests to all members.
     pub gather_requests: u64,
     /// All streams that were started.
@@ -151,6 +153,7 @@ impl GroundTruth {
             listeners: 0,
             change_notifications: 0,
             request_results: BTreeMap::new(),
+            received_requests: BTreeMap::new(),
             gather_requests: 0,
             streams: Vec::new(),
             followers: 0,
@@ -337,6 +340,12 @@ impl GroundTruth {
                 stream: *stream,
                 id: id.clone(),
             }),
+            TraceEvent::Questioned { session, topic, .. } => {
+                if let Some(server) = self.sessions.get(*session) {
+                    let by = (topic.clone(), server.host);
+                    *self.received_requests.entry(by).or_default() += 1;
+                }
+            }
             TraceEvent::StreamFollowed { .. } => self.followers += 1,
             TraceEvent::StreamTold { told, .. } => {
                 let what = match told {
@@ -362,7 +371,6 @@ impl GroundTruth {
             | TraceEvent::Assured { .. }
             | TraceEvent::AssuredDelivered { .. }
             | TraceEvent::Acknowledged { .. }
-            | TraceEvent::Questioned { .. }
             | TraceEvent::Blamed { .. }
             | TraceEvent::StreamPushed { .. }
             | TraceEvent::StreamFinished { .. }

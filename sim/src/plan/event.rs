@@ -368,6 +368,17 @@ pub enum PlanEvent {
         /// The number of requests.
         times: u64,
     },
+    /// Expects the servers on each of these hosts to have received a number of requests on a topic.
+    ExpectRequests {
+        /// The hosts.
+        on: Vec<usize>,
+        /// The topic.
+        topic: String,
+        /// The smallest number.
+        at_least: u64,
+        /// The greatest number.
+        at_most: u64,
+    },
     /// Expects a host to have dropped messages because its queue to a peer was full.
     ExpectOutboundFull {
         /// The host.
@@ -428,6 +439,7 @@ impl PlanEvent {
                 | Self::ExpectMissed { .. }
                 | Self::ExpectEverywhere { .. }
                 | Self::ExpectReplies { .. }
+                | Self::ExpectRequests { .. }
                 | Self::ExpectOutboundFull { .. }
         )
     }
@@ -441,6 +453,7 @@ impl PlanEvent {
             Self::Path { from, to, .. } => from.iter().chain(to).copied().collect(),
             Self::ExpectMembers { on, .. }
             | Self::ExpectTold { on, .. }
+            | Self::ExpectRequests { on, .. }
             | Self::ExpectTopics { on, .. }
             | Self::ExpectNodes { on, .. } => on.clone(),
             Self::Publish {

@@ -152,6 +152,24 @@ impl Simulation {
                     "{ended} questions on {topic} ended as {ending:?}, not {times}"
                 ))
             }
+            PlanEvent::ExpectRequests {
+                on,
+                topic,
+                at_least,
+                at_most,
+            } => on.iter().try_for_each(|host| {
+                let by = (plan::topic(topic), *host);
+                let received = self.env.journal.truth(|truth| {
+                    let received = truth.received_requests.get(&by);
+                    received.copied().unwrap_or_default()
+                });
+                if (*at_least..=*at_most).contains(&received) {
+                    return Ok(());
+                }
+                Err(format!(
+                    "host {host} received {received} requests on {topic}, not {at_least} to {at_most}"
+                ))
+            }),
             PlanEvent::ExpectOutboundFull { host } => {
                 let transport = node(*host).and_then(|node| node.stats().transport);
                 match transport.map_or(0, |transport| transport.dropped_outbound_full) {

@@ -28,8 +28,8 @@ pub struct SignedState {
 }
 
 impl SignedState {
-    /// Begins with the values that every node writes first: its certificate, its number of buckets,
-    /// and the anchor of its heartbeat tokens.
+    /// Begins with the values that every node writes first: its certificate, that it accepts
+    /// delegated keys, its number of buckets, and the anchor of its heartbeat tokens.
     pub(super) fn begin(
         cluster: &str,
         run: Run,
@@ -50,6 +50,7 @@ impl SignedState {
         };
         let chain: Vec<_> = chain.iter().map(text).collect();
         state.set("cert", &BASE64.encode(chain.concat()))?;
+        state.set("delegates", "1")?;
         state.set("buckets", &buckets.to_string())?;
         state.set("pulse", &pulse)?;
         Ok(state)
@@ -107,10 +108,7 @@ impl SignedState {
             sum.clone(),
             digest(&SHA256, content.as_bytes()).as_ref().to_vec(),
         ];
-        let signer = self.key.choose_scheme(&[SignatureScheme::ED25519]);
-        let signature = signer
-            .context("an Ed25519 key")?
-            .sign(&statement.concat())?;
+        let signature = self.sign(&statement.concat())?;
         let scheme = u16::from(SignatureScheme::ED25519).to_be_bytes();
         let seal = [&[1], &sum[..], &scheme, &signature].concat();
         Ok(Value {
@@ -118,6 +116,30 @@ impl SignedState {
             value: format!("{content}.{}", BASE64.encode(seal)),
             version,
         })
+    }
+
+    /// Returns the text of `cert` of another node, with a delegation to this member's key in front
+    /// that this member has signed itself.
+    pub fn forge_delegation(&self, run: &Run, certificates: &str) -> Result<String> {
+        let public_key = self.key.public_key().context("a public key")?;
+        // The key is at the end of its DER form.
+        let public_key = public_key.last_chunk::<32>().context("32 bytes")?;
+        let statement = [
+            b"tidings key 1\0".to_vec(),
+            text(&self.cluster),
+            run.bytes(),
+            public_key.to_vec(),
+        ];
+        let signature = self.sign(&statement.concat())?;
+        let scheme = u16::from(SignatureScheme::ED25519).to_be_bytes();
+        let delegation = [&[1], &public_key[..], &scheme, &signature].concat();
+        let certificates = BASE64.decode(certificates)?;
+        Ok(BASE64.encode([text(delegation), certificates].concat()))
+    }
+
+    fn sign(&self, bytes: &[u8]) -> Result<Vec<u8>> {
+        let signer = self.key.choose_scheme(&[SignatureScheme::ED25519]);
+        Ok(signer.context("an Ed25519 key")?.sign(bytes)?)
     }
 
     /// Returns its entry in a digest, with the current heartbeat.

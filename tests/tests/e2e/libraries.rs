@@ -5,6 +5,7 @@
 
 mod rust;
 
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
@@ -40,22 +41,8 @@ async fn nats_py_is_served_across_nodes() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn nats_py_needs_a_certificate_to_connect_over_tls() -> Result<()> {
     let files = tempfile::tempdir()?;
+    issue_certificates(files.path())?;
     let file = |name: &str| files.path().join(name);
-    let mut params = CertificateParams::default();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    // If the authority had the same name as its certificates, OpenSSL would take
-    // those for self-signed.
-    let name = &mut params.distinguished_name;
-    name.push(DnType::CommonName, "authority of the test");
-    let authority = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
-    std::fs::write(file("ca.pem"), authority.pem())?;
-    for name in ["server", "agent"] {
-        let key = KeyPair::generate()?;
-        let params = CertificateParams::new(vec![name.to_owned()])?;
-        let certificate = params.signed_by(&key, &authority)?;
-        std::fs::write(file(&format!("{name}.pem")), certificate.pem())?;
-        std::fs::write(file(&format!("{name}-key.pem")), key.serialize_pem())?;
-    }
     let config = format!(
         "gateway.tls = {{ cert = {:?}, key = {:?}, ca = {:?}, timeout = \"30s\" }}",
         file("server.pem"),
@@ -71,6 +58,24 @@ async fn nats_py_needs_a_certificate_to_connect_over_tls() -> Result<()> {
         output.contains("connects only with a certificate"),
         "{output}"
     );
+    cluster.down()
+}
+
+/// It learns the addresses of the other nodes only from the INFO after its first PONG.
+#[tokio::test(flavor = "multi_thread")]
+async fn nats_py_over_tls_moves_to_a_node_that_it_was_not_given() -> Result<()> {
+    let files = tempfile::tempdir()?;
+    issue_certificates(files.path())?;
+    let file = |name: &str| files.path().join(name);
+    let config = format!(
+        "gateway.tls = {{ cert = {:?}, key = {:?}, allow_non_tls = true }}",
+        file("server.pem"),
+        file("server-key.pem"),
+    );
+    let cluster = Cluster::with_config(3, &config)?;
+    let mut program = Python.command("failover")?;
+    program.arg("--ca").arg(file("ca.pem"));
+    check_failover_from(&cluster, program, 1).await?;
     cluster.down()
 }
 
@@ -143,6 +148,28 @@ async fn faststream_services_run_unchanged() -> Result<()> {
     ensure!(output.contains("all checks passed"), "{output}");
     service.kill()?;
     cluster.down()
+}
+
+/// Writes the certificate of an authority, and certificates for `server` and `agent`, each with its
+/// key.
+fn issue_certificates(directory: &Path) -> Result<()> {
+    let file = |name: &str| directory.join(name);
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    // If the authority had the same name as its certificates, OpenSSL would take
+    // those for self-signed.
+    let name = &mut params.distinguished_name;
+    name.push(DnType::CommonName, "authority of the test");
+    let authority = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
+    std::fs::write(file("ca.pem"), authority.pem())?;
+    for name in ["server", "agent"] {
+        let key = KeyPair::generate()?;
+        let params = CertificateParams::new(vec![name.to_owned()])?;
+        let certificate = params.signed_by(&key, &authority)?;
+        std::fs::write(file(&format!("{name}.pem")), certificate.pem())?;
+        std::fs::write(file(&format!("{name}-key.pem")), key.serialize_pem())?;
+    }
+    Ok(())
 }
 
 /// Runs a program, whose assertions must hold for different orders of the nodes.

@@ -11,6 +11,7 @@ mod gaps;
 mod hostile;
 mod libraries;
 mod mcp;
+mod metrics;
 mod rogue;
 mod rolling_upgrade;
 mod slow_link;

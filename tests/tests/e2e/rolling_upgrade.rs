@@ -4,8 +4,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tidings_tests::{Cluster, Traffic, binary, pairs, previous_binary, wait_until};
-use tokio::time::{Instant, sleep};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
+use rcgen::{CertificateParams, Issuer, KeyPair, SanType};
+use tidings_tests::byzantine::{ByzantineMember, GossipLoop};
+use tidings_tests::{Cluster, Inbox, Traffic, binary, in_time, pairs, previous_binary, wait_until};
+use tokio::time::{Instant, sleep, timeout};
 
 const NODES: usize = 5;
 /// The number of messages that each client publishes between two steps.
@@ -22,6 +26,84 @@ async fn rolling_upgrade_loses_no_message_between_running_nodes() -> Result<()> 
     };
     println!("upgraded from {}", previous.display());
     Upgrade::begin(&previous).await?.run().await
+}
+
+/// Nodes with RSA keys sign their records with another key, which the previous version does not
+/// accept. So they stop when such a node appears.
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_with_rsa_keys_are_one_cluster_with_the_previous_version() -> Result<()> {
+    let Some(previous) = previous_binary() else {
+        return Ok(()); // `previous_binary` has printed the reason
+    };
+    let cluster = Cluster::up(3)?;
+    cluster.stop("n3")?;
+    for node in ["n1", "n2"] {
+        cluster.stop(node)?;
+        certify_rsa_key(&cluster, node)?;
+        cluster.start(node)?;
+    }
+    cluster.wait_agreed(&[1, 2]).await?;
+    let before = Inbox::open(&cluster.node(1)?, "before").await?;
+    wait_for_delegation(&cluster).await?;
+    cluster.wait_members(&[1, 2], "before", 1).await?;
+
+    cluster.start_as("n3", &previous)?;
+    cluster.wait_agreed(&[1, 2, 3]).await?;
+    cluster.wait_members(&[1, 2, 3], "before", 1).await?;
+    let after = Inbox::open(&cluster.node(2)?, "after").await?;
+    cluster.wait_members(&[1, 2, 3], "after", 1).await?;
+    for number in [1, 2, 3] {
+        let metrics = cluster.node(number)?.http()?.metrics().await?;
+        let violations = metrics.sum("tidings_link_violations_total");
+        ensure!(violations == 0.0, "n{number} found {violations} violations");
+    }
+    drop((before, after));
+    cluster.down()
+}
+
+/// Gives a node a certificate with an RSA key.
+fn certify_rsa_key(cluster: &Cluster, node: &str) -> Result<()> {
+    let read = |file: &str| std::fs::read_to_string(cluster.directory().join("ca").join(file));
+    let key = KeyPair::from_pem(&read("ca-key.pem")?)?;
+    let issuer = Issuer::from_ca_cert_pem(&read("ca.pem")?, key)?;
+    let name = cluster.name();
+    let names = [format!("node.{name}"), format!("{node}.node.{name}")];
+    let mut certificate = CertificateParams::new(names)?;
+    let uri = format!("spiffe://{name}/node/{node}");
+    let uri = SanType::URI(uri.as_str().try_into()?);
+    certificate.subject_alt_names.push(uri);
+    let key = include_str!("../../../identity/tests/files/rsa2048-key.pem");
+    let certificate = certificate.signed_by(&KeyPair::from_pem(key)?, &issuer)?;
+    let directory = cluster.directory().join(node).join("tls");
+    std::fs::write(directory.join("node.pem"), certificate.pem())?;
+    Ok(std::fs::write(directory.join("node-key.pem"), key)?)
+}
+
+/// Waits until n1 signs its records with another key than that of its certificate.
+async fn wait_for_delegation(cluster: &Cluster) -> Result<()> {
+    let observer = ByzantineMember::new(cluster, "observer")?;
+    let mut gossip = GossipLoop::new(observer.signed_state(1)?);
+    let mut link = observer.link(cluster.node(1)?.cluster.parse()?).await?;
+    in_time("gossip", gossip.introduce(&mut link, &["n1"])).await??;
+    let delegation = async {
+        while !delegates(&gossip)? {
+            if let Ok(ended) = timeout(Duration::from_millis(100), gossip.run(&mut link)).await {
+                ended?;
+            }
+        }
+        Ok(())
+    };
+    in_time("a delegation", delegation).await?
+}
+
+/// Returns whether n1's certificate comes with a delegation, which begins with another byte than
+/// any certificate.
+fn delegates(gossip: &GossipLoop) -> Result<bool> {
+    let values = gossip.received.values("n1")?;
+    let shown = values.iter().find(|value| value.key == "cert");
+    let shown = shown.and_then(|value| value.value.rsplit_once('.'));
+    let certificates = BASE64.decode(shown.context("there is no certificate")?.0)?;
+    Ok(certificates.get(2) == Some(&1))
 }
 
 /// Whether the two versions can form one cluster.

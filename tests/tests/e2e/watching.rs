@@ -83,13 +83,11 @@ async fn watch_reports_the_changes_of_a_split_and_its_end() -> Result<()> {
     assert_eq!(output.matches("event: snapshot\n").count(), 1, "{output}");
     assert!(!nodes.output().contains("kb"), "{}", nodes.output());
 
-    // Watches end when their node does.
-    let (mut by_curl, mut by_command) = (by_curl, by_command);
+    // The answer to a watcher ends with its node. The command then waits for another one.
+    let mut by_curl = by_curl;
     cluster.stop("n1")?;
-    wait_until("watchers end with their node", async || {
-        !by_curl.runs() && !by_command.runs()
-    })
-    .await;
+    wait_until("the answer ends", async || !by_curl.runs()).await;
+    wait_for_texts(&by_command, &["trying until a node answers"]).await;
     cluster.down()
 }
 

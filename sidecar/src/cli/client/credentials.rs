@@ -1,13 +1,14 @@
 use clap::Args;
 use reqwest::RequestBuilder;
 use serde_json::Value;
+use tidings_sidecar::address::{Address, Credentials};
 
 /// The identity to use, for nodes that have identities. Passwords and tokens come from
 /// the environment, because other users of the machine can see a command's arguments.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct CredentialsArgs {
-    /// The name of the identity to use, with the password in TIDINGS_PASSWORD.
-    /// Without a name, the token in TIDINGS_TOKEN is used, if there is one
+    /// The name of the identity to use, with the password in TIDINGS_PASSWORD. Without a name,
+    /// the token in TIDINGS_TOKEN is used, if there is one, or what the node's address contains
     #[arg(
         long,
         value_name = "NAME",
@@ -18,23 +19,37 @@ pub(crate) struct CredentialsArgs {
 }
 
 impl CredentialsArgs {
-    /// Adds the credentials to the options of CONNECT.
-    pub(crate) fn add_to(&self, options: &mut Value) {
-        if let Some(user) = &self.user {
-            options["user"] = user.as_str().into();
-            options["pass"] = secret("TIDINGS_PASSWORD").unwrap_or_default().into();
-        } else if let Some(token) = secret("TIDINGS_TOKEN") {
-            options["auth_token"] = token.into();
+    /// Adds the credentials for this server to the options of CONNECT.
+    pub(crate) fn add_to(&self, options: &mut Value, server: &Address) {
+        match self.for_server(server) {
+            Some((user, Some(password))) => {
+                options["user"] = user.into();
+                options["pass"] = password.into();
+            }
+            Some((token, None)) => options["auth_token"] = token.into(),
+            None => {}
         }
     }
 
-    /// Adds the credentials to an HTTP request.
-    pub(crate) fn sign(&self, request: RequestBuilder) -> RequestBuilder {
-        match (&self.user, secret("TIDINGS_TOKEN")) {
-            (Some(user), _) => request.basic_auth(user, secret("TIDINGS_PASSWORD")),
-            (None, Some(token)) => request.bearer_auth(token),
-            (None, None) => request,
+    /// Adds the credentials for this server to an HTTP request.
+    pub(crate) fn sign(&self, request: RequestBuilder, server: &Address) -> RequestBuilder {
+        match self.for_server(server) {
+            Some((user, Some(password))) => request.basic_auth(user, Some(password)),
+            Some((token, None)) => request.bearer_auth(token),
+            None => request,
         }
+    }
+
+    /// Returns a user and a password, or a token.
+    fn for_server(&self, server: &Address) -> Option<(String, Option<String>)> {
+        if let Some(user) = self.user.clone().filter(|user| !user.is_empty()) {
+            return Some((user, Some(secret("TIDINGS_PASSWORD").unwrap_or_default())));
+        }
+        let token = secret("TIDINGS_TOKEN").map(|token| (token, None));
+        token.or_else(|| {
+            let Credentials { user, password } = server.credentials.clone()?;
+            Some((user, password))
+        })
     }
 }
 

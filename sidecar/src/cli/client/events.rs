@@ -1,13 +1,17 @@
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::anyhow;
 use bytes::BytesMut;
+use tidings_sidecar::address::Address;
 use tokio::time::timeout;
 use tokio_util::codec::{Decoder, LinesCodec, LinesCodecError};
+
+use crate::cli::client::retry::temporary;
 
 /// The server-sent events of a node. Each event has one line of data.
 #[derive(Debug)]
 pub(crate) struct Events {
+    node: Address,
     answer: reqwest::Response,
     lines: LinesCodec,
     /// Bytes that have arrived and are not consumed yet.
@@ -15,9 +19,10 @@ pub(crate) struct Events {
 }
 
 impl Events {
-    /// Reads the events in this answer.
-    pub(crate) fn new(answer: reqwest::Response) -> Self {
+    /// Reads the events in the answer of this node.
+    pub(crate) fn new(node: Address, answer: reqwest::Response) -> Self {
         Self {
+            node,
             answer,
             lines: LinesCodec::new_with_max_length(LINE_BYTES_MAX),
             bytes: BytesMut::new(),
@@ -30,12 +35,19 @@ impl Events {
             if let Some(data) = data(&mut self.lines, &mut self.bytes)? {
                 return Ok(data);
             }
-            let more = timeout(SILENCE_MAX, self.answer.chunk()).await;
-            match more.context("the node has stopped sending")? {
-                Ok(Some(more)) => self.bytes.extend_from_slice(&more),
-                Ok(None) => bail!("the node ended the connection"),
-                Err(error) => return Err(error.without_url()).context("the connection was lost"),
-            }
+            let problem = match timeout(SILENCE_MAX, self.answer.chunk()).await {
+                Ok(Ok(Some(more))) => {
+                    self.bytes.extend_from_slice(&more);
+                    continue;
+                }
+                Ok(Ok(None)) => "the node ended the connection".to_owned(),
+                // The errors around this one only say that an answer could not be read.
+                Ok(Err(error)) => anyhow!(error).root_cause().to_string(),
+                Err(_) => "the node has stopped sending".to_owned(),
+            };
+            let node = &self.node;
+            let lost = anyhow!("the connection to {node} is lost: {problem}");
+            return Err(temporary(lost));
         }
     }
 }

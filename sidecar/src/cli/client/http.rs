@@ -1,29 +1,35 @@
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use reqwest::header::LINK;
-use reqwest::{Method, RequestBuilder, Response, Url};
+use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 use serde::de::DeserializeOwned;
+use tidings_sidecar::address::{Address, Scheme};
 use tidings_sidecar::api::{DescribeRequest, ErrorAnswer};
 use tokio::time::timeout;
 
 use crate::cli::client::credentials::CredentialsArgs;
 use crate::cli::client::events::Events;
+use crate::cli::client::retry::temporary;
+use crate::cli::client::servers::Servers;
+use crate::cli::client::tls;
 use crate::cli::output;
 
 /// The node to ask, and the output format.
 #[derive(Debug, Args)]
 pub(crate) struct HttpArgs {
-    /// The node to ask, by the address of its HTTP listener
+    /// The node to ask, by the address of its HTTP listener: `n1:8222`, a port of this machine,
+    /// or `https://user:password@n1`. Of several with commas, the first that works
     #[arg(
         long,
         value_name = "ADDR",
         env = "TIDINGS_HTTP_SERVER",
         default_value = "127.0.0.1:8222",
-        hide_env_values = true
+        hide_env_values = true,
+        value_parser = Servers::parse_http
     )]
-    http: String,
+    http: Servers,
     #[command(flatten)]
     credentials: CredentialsArgs,
     /// Print the node's answer as JSON
@@ -36,6 +42,8 @@ pub(crate) struct HttpArgs {
 pub(crate) struct Answer<T> {
     json: String,
     pub(crate) items: Vec<T>,
+    /// The node that has answered.
+    pub(crate) node: Address,
     as_json: bool,
 }
 
@@ -49,26 +57,30 @@ impl HttpArgs {
         path: &[&str],
         query: &[(&str, &str)],
     ) -> anyhow::Result<Answer<T>> {
-        let mut url = self.url(path, query)?;
-        let client = client()?;
-        let (mut pages, mut items) = (Vec::new(), Vec::new());
-        loop {
-            let (next, text) = self.text(client.get(url.clone())).await?;
-            let page: Vec<T> = parse(&text, &url)?;
-            let is_empty = page.is_empty();
-            items.extend(page);
-            pages.push(text);
-            match next {
-                // Stop at an empty page, even if it names a next one.
-                Some(next) if !is_empty => url = url.join(&next)?,
-                _ => break,
+        let ask = async |node: &Address| {
+            let mut url = url(node, path, query)?;
+            let client = client(node)?;
+            let (mut pages, mut items) = (Vec::new(), Vec::new());
+            loop {
+                let (next, text) = self.text(node, client.get(url.clone())).await?;
+                let page: Vec<T> = parse(&text, &url)?;
+                let is_empty = page.is_empty();
+                items.extend(page);
+                pages.push(text);
+                match next {
+                    // Stop at an empty page, even if it names a next one.
+                    Some(next) if !is_empty => url = url.join(&next)?,
+                    _ => break,
+                }
             }
-        }
-        Ok(Answer {
-            json: joined(&pages),
-            items,
-            as_json: self.json,
-        })
+            Ok(Answer {
+                json: joined(&pages),
+                items,
+                node: node.clone(),
+                as_json: self.json,
+            })
+        };
+        self.http.first_working(ask).await
     }
 
     /// Sends a request whose answer is a single object.
@@ -79,17 +91,21 @@ impl HttpArgs {
         query: &[(&str, &str)],
         body: Option<&DescribeRequest>,
     ) -> anyhow::Result<Answer<T>> {
-        let url = self.url(path, query)?;
-        let mut request = client()?.request(method, url.clone());
-        if let Some(body) = body {
-            request = request.json(body);
-        }
-        let (_, text) = self.text(request).await?;
-        Ok(Answer {
-            items: vec![parse(&text, &url)?],
-            json: text.trim().to_owned(),
-            as_json: self.json,
-        })
+        let ask = async |node: &Address| {
+            let url = url(node, path, query)?;
+            let mut request = client(node)?.request(method.clone(), url.clone());
+            if let Some(body) = body {
+                request = request.json(body);
+            }
+            let (_, text) = self.text(node, request).await?;
+            Ok(Answer {
+                items: vec![parse(&text, &url)?],
+                json: text.trim().to_owned(),
+                node: node.clone(),
+                as_json: self.json,
+            })
+        };
+        self.http.first_working(ask).await
     }
 
     /// Gets server-sent events.
@@ -98,67 +114,94 @@ impl HttpArgs {
         path: &[&str],
         query: &[(&str, &str)],
     ) -> anyhow::Result<Events> {
-        let answer = self.send(client()?.get(self.url(path, query)?));
-        let answer = timeout(ANSWER_TIMEOUT, answer).await.context("no answer");
-        let answer = answer.with_context(|| format!("cannot ask the node at {}", self.http))?;
-        Ok(Events::new(answer?))
+        let ask = async |node: &Address| {
+            let answer = self.send(node, client(node)?.get(url(node, path, query)?));
+            let answer = timeout(ANSWER_TIMEOUT, answer).await;
+            let silent = |_| Err(temporary(anyhow!("the node at {node} does not answer")));
+            Ok(Events::new(node.clone(), answer.unwrap_or_else(silent)?))
+        };
+        self.http.first_working(ask).await
     }
 
     /// Whether anything still listens at the node's address.
-    pub(crate) async fn is_there(&self) -> anyhow::Result<bool> {
-        let request = client()?.get(self.url(&["livez"], &[])?);
+    pub(crate) async fn is_there(&self, node: &Address) -> anyhow::Result<bool> {
+        let request = client(node)?.get(url(node, &["livez"], &[])?);
         let asked = request.timeout(ANSWER_TIMEOUT).send().await;
         Ok(!asked.is_err_and(|error| error.is_connect()))
     }
 
     /// Sends a request. Returns the link to the next page, if any, and the answer's text.
-    async fn text(&self, request: RequestBuilder) -> anyhow::Result<(Option<String>, String)> {
-        let answer = self.send(request.timeout(ANSWER_TIMEOUT)).await?;
+    async fn text(
+        &self,
+        node: &Address,
+        request: RequestBuilder,
+    ) -> anyhow::Result<(Option<String>, String)> {
+        let answer = self.send(node, request.timeout(ANSWER_TIMEOUT)).await?;
         let link = answer.headers().get(LINK);
         let next = link.and_then(|link| next_page(link.to_str().ok()?));
         let next = next.map(str::to_owned);
-        Ok((next, self.name_node(answer.text().await)?))
+        let text = answer.text().await;
+        Ok((next, text.map_err(|error| failure(node, error, false))?))
     }
 
     /// Sends a request, and returns the answer unless it is a refusal.
-    async fn send(&self, request: RequestBuilder) -> anyhow::Result<Response> {
-        let answer = self.name_node(self.credentials.sign(request).send().await)?;
+    async fn send(&self, node: &Address, request: RequestBuilder) -> anyhow::Result<Response> {
+        let (client, request) = self.credentials.sign(request, node).build_split();
+        let request = request?;
+        // A node that is asked to drain does so even if its answer gets lost.
+        let is_repeatable = request.method() != Method::POST;
+        let answer = client.execute(request).await;
+        let answer = answer.map_err(|error| failure(node, error, is_repeatable))?;
         let status = answer.status();
         if status.is_success() {
             return Ok(answer);
         }
-        let text = self.name_node(answer.text().await)?;
+        let text = answer.text().await;
+        let text = text.map_err(|error| failure(node, error, is_repeatable))?;
         let reason = serde_json::from_str(&text).map(|ErrorAnswer { error }| error);
         let reason = reason.unwrap_or(text);
-        bail!("the node at {} answers {status}: {reason}", self.http);
-    }
-
-    /// Makes an error name the node as the user did, and not the URL of the request.
-    fn name_node<T>(&self, result: reqwest::Result<T>) -> anyhow::Result<T> {
-        let result = result.map_err(reqwest::Error::without_url);
-        result.with_context(|| format!("cannot ask the node at {}", self.http))
-    }
-
-    fn url(&self, path: &[&str], query: &[(&str, &str)]) -> anyhow::Result<Url> {
-        let text = match self.http.contains("://") {
-            true => self.http.clone(),
-            false => format!("http://{}", self.http),
-        };
-        let problem = || format!("{:?} is not the address of an HTTP listener", self.http);
-        let mut url = Url::parse(&text).with_context(problem)?;
-        match url.path_segments_mut() {
-            Ok(mut segments) => segments.pop_if_empty().extend(path),
-            Err(()) => bail!(problem()),
-        };
-        if !query.is_empty() {
-            url.query_pairs_mut().extend_pairs(query);
-        }
-        Ok(url)
+        let refusal = anyhow!("the node at {node} answers {status}: {reason}");
+        Err(match status {
+            // The node stops or is full, or a proxy does not reach it.
+            StatusCode::BAD_GATEWAY
+            | StatusCode::SERVICE_UNAVAILABLE
+            | StatusCode::GATEWAY_TIMEOUT => temporary(refusal),
+            _ => refusal,
+        })
     }
 }
 
-fn client() -> reqwest::Result<reqwest::Client> {
-    reqwest::Client::builder().no_proxy().build()
+/// Makes an error name the node as the user did, and not the URL of the request.
+fn failure(node: &Address, error: reqwest::Error, is_repeatable: bool) -> anyhow::Error {
+    let may_pass = (is_repeatable || error.is_connect()) && !tls::is_refusal(&error);
+    let error = anyhow!(error.without_url()).context(format!("cannot ask the node at {node}"));
+    match may_pass {
+        true => temporary(error),
+        false => error,
+    }
+}
+
+fn url(node: &Address, path: &[&str], query: &[(&str, &str)]) -> anyhow::Result<Url> {
+    let scheme = node.scheme.unwrap_or(Scheme::Http).name();
+    let (place, base) = (node.host_and_port(), &node.path);
+    let problem = || format!("{node} is not the address of an HTTP listener");
+    let mut url = Url::parse(&format!("{scheme}://{place}{base}")).with_context(problem)?;
+    match url.path_segments_mut() {
+        Ok(mut segments) => segments.pop_if_empty().extend(path),
+        Err(()) => bail!(problem()),
+    };
+    if !query.is_empty() {
+        url.query_pairs_mut().extend_pairs(query);
+    }
+    Ok(url)
+}
+
+fn client(node: &Address) -> anyhow::Result<reqwest::Client> {
+    let mut client = reqwest::Client::builder().no_proxy();
+    if node.scheme.is_some_and(Scheme::is_tls) {
+        client = client.use_preconfigured_tls(tls::config()?);
+    }
+    Ok(client.build()?)
 }
 
 fn parse<T: DeserializeOwned>(text: &str, url: &Url) -> anyhow::Result<T> {
@@ -195,28 +238,21 @@ fn joined(pages: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::client::servers::HTTP_RULES;
 
-    fn url(http: &str, path: &[&str]) -> anyhow::Result<String> {
-        let args = HttpArgs {
-            http: http.to_owned(),
-            json: false,
-            credentials: CredentialsArgs::default(),
-        };
-        args.url(path, &[]).map(String::from)
+    fn path(http: &str, path: &[&str]) -> String {
+        let node = Address::parse(http, &HTTP_RULES).unwrap();
+        url(&node, path, &[]).unwrap().into()
     }
 
     #[test]
     fn an_address_does_as_well_as_a_url() {
-        let nodes = ["v1", "nodes"];
-        let expected = "http://127.0.0.1:8222/v1/nodes";
-        for http in [
-            "127.0.0.1:8222",
-            "http://127.0.0.1:8222",
-            "http://127.0.0.1:8222/",
-        ] {
-            assert_eq!(url(http, &nodes).unwrap(), expected);
+        for http in ["8222", "127.0.0.1", "HTTP://u:p@127.0.0.1:8222/"] {
+            let nodes = path(http, &["v1", "nodes"]);
+            assert_eq!(nodes, "http://127.0.0.1:8222/v1/nodes", "{http}");
         }
-        assert!(url("http://", &nodes).is_err());
+        assert_eq!(path("https://n1/a/", &["b"]), "https://n1/a/b");
+        assert_eq!(path("[::1]:5", &["b"]), "http://[::1]:5/b");
     }
 
     #[test]
@@ -232,7 +268,7 @@ mod tests {
 
     #[test]
     fn any_topic_fits_into_a_path() {
-        let members = url("h:1", &["v1", "topics", "a/b?c%#.>", "members"]).unwrap();
+        let members = path("h:1", &["v1", "topics", "a/b?c%#.>", "members"]);
         assert_eq!(members, "http://h:1/v1/topics/a%2Fb%3Fc%25%23.%3E/members");
     }
 }

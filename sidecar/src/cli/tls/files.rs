@@ -66,12 +66,14 @@ pub(crate) fn read_authority(
 ) -> anyhow::Result<(Authority, Option<RevocationList>)> {
     let read = |name: &str| {
         let path = directory.join(name);
-        fs::read_to_string(&path).with_context(|| {
+        let bytes = fs::read(&path).with_context(|| {
             format!(
                 "cannot read {}; `tidings tls ca create` creates an authority",
                 path.display()
             )
-        })
+        })?;
+        // PEM may also be saved as UTF-16, which remains readable this way.
+        anyhow::Ok(String::from_utf8_lossy(&bytes).into_owned())
     };
     let authority = Authority::from_pem(&read("ca.pem")?, &read("ca-key.pem")?)
         .with_context(|| format!("the authority in {} is invalid", directory.display()))?;

@@ -7,7 +7,7 @@ use tracing::debug;
 
 use super::acks::ACK;
 use super::pending_requests::AnswerTarget;
-use super::{Client, reply_to};
+use super::{Client, not_published, reply_to};
 use crate::api::AssuredAnswer;
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::Publication;
@@ -131,9 +131,7 @@ impl Client {
         let payload = Bytes::copy_from_slice(publication.payload);
         match self.session.answer_to(&asker, headers, payload) {
             Ok(receipt) => Ok(receipt.local + receipt.nodes),
-            // The inbox reports why the session ended.
-            Err(BroadcastError::Ended) => Ok(0),
-            Err(error) => Err(ClientError::publish(subject, error)),
+            Err(error) => not_published(subject, error),
         }
     }
 }

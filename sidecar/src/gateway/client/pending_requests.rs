@@ -46,6 +46,7 @@ struct PendingRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Barrier,
+    Subscriber,
     Changed,
     Page,
     Stream,
@@ -133,6 +134,22 @@ impl PendingRequests {
             target: AnswerTarget::Gaps,
             next: gaps(watching),
         });
+    }
+
+    /// Holds back what the client sends until it is known whether anybody subscribes to this topic.
+    /// There is one such wait at most, because it holds back any further request.
+    pub(super) fn hold(&mut self, topic: Topic, known: impl Future<Output = ()> + Send + 'static) {
+        self.pending.push(PendingRequest {
+            kind: Kind::Subscriber,
+            target: AnswerTarget::Subject(topic),
+            next: Box::pin(known.map(|()| Step::default())),
+        });
+    }
+
+    /// Whether a request holds back what the client sends.
+    pub(crate) fn holds_client(&self) -> bool {
+        let mut pending = self.pending.iter();
+        pending.any(|pending| pending.kind == Kind::Subscriber)
     }
 
     /// Whether any request sends its answers there.

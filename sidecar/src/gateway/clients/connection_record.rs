@@ -1,17 +1,21 @@
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::sync::OnceLock;
+use std::ops::Range;
 use std::sync::atomic::{
     AtomicBool, AtomicU64, AtomicUsize,
     Ordering::{Acquire, Relaxed, Release},
 };
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
 use futures::task::AtomicWaker;
+use parking_lot::Mutex;
 use tidings::{Observer, Scope, Session};
-use tokio::time::Instant;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
 
+use crate::gateway::client::subscription::Subscription;
 use crate::gateway::protocol::connect_options::ConnectOptions;
 
 /// The state and the counters of one client connection. Only the connection's task writes the
@@ -39,6 +43,16 @@ pub(crate) struct ConnectionRecord {
     waker: AtomicWaker,
     /// Whether the connection has to end.
     is_to_end: AtomicBool,
+    /// At most one for each HTTP request that is under way.
+    inquiries: Mutex<Vec<Inquiry>>,
+}
+
+/// A request for a part of the client's subscriptions. Only the connection's task knows them, so
+/// that messages need no lock.
+#[derive(Debug)]
+struct Inquiry {
+    part: Range<usize>,
+    answer: oneshot::Sender<Vec<Subscription>>,
 }
 
 /// A client's description of itself, and an observer of its session.
@@ -107,6 +121,7 @@ impl ConnectionRecord {
             is_notified: AtomicBool::new(false),
             waker: AtomicWaker::new(),
             is_to_end: AtomicBool::new(false),
+            inquiries: Mutex::default(),
         }
     }
 
@@ -165,6 +180,28 @@ impl ConnectionRecord {
         })
     }
 
+    /// Asks the connection for this part of the client's subscriptions.
+    pub(super) fn ask_for_subscriptions(
+        &self,
+        part: Range<usize>,
+    ) -> oneshot::Receiver<Vec<Subscription>> {
+        let (answer, answered) = oneshot::channel();
+        // Without a session there are no subscriptions, and nobody who answers.
+        if self.agent.get().is_some() {
+            self.inquiries.lock().push(Inquiry { part, answer });
+            self.wake();
+        }
+        answered
+    }
+
+    /// Answers those who ask for subscriptions.
+    pub(super) fn answer_inquiries(&self, describe: impl Fn(Range<usize>) -> Vec<Subscription>) {
+        for Inquiry { part, answer } in std::mem::take(&mut *self.inquiries.lock()) {
+            // The asker may have gone.
+            let _ = answer.send(describe(part));
+        }
+    }
+
     pub(super) fn is_to_end(&self) -> bool {
         self.is_to_end.load(Relaxed)
     }
@@ -175,12 +212,6 @@ impl ConnectionRecord {
 
     pub(crate) fn subscriptions(&self) -> usize {
         self.subscriptions.load(Relaxed)
-    }
-
-    /// Returns the patterns that the client is subscribed to.
-    pub(crate) fn patterns(&self) -> Vec<tidings::Pattern> {
-        let agent = self.agent.get();
-        agent.map_or_else(Vec::new, |agent| agent.observer.patterns())
     }
 
     /// Returns the client's scope, once its session is open.
@@ -210,6 +241,26 @@ impl ConnectionRecord {
             version: agent.and_then(|agent| agent.version.clone()),
         }
     }
+}
+
+/// Asks connections for these parts of their clients' subscriptions. Leaves out a client that
+/// disconnects, and one whose connection does not answer within [`ANSWER_MAX`].
+pub(crate) async fn subscriptions(
+    parts: Vec<(Arc<ConnectionRecord>, Range<usize>)>,
+) -> Vec<(Arc<ConnectionRecord>, Vec<Subscription>)> {
+    let asked = parts.into_iter().map(|(record, part)| {
+        let answer = record.ask_for_subscriptions(part);
+        (record, answer)
+    });
+    let asked: Vec<_> = asked.collect();
+    let deadline = Instant::now() + ANSWER_MAX;
+    let mut answers = Vec::new();
+    for (record, answer) in asked {
+        if let Ok(Ok(subscriptions)) = timeout_at(deadline, answer).await {
+            answers.push((record, subscriptions));
+        }
+    }
+    answers
 }
 
 impl Traffic {
@@ -249,5 +300,7 @@ fn add(count: &AtomicU64, more: u64) {
     count.store(count.load(Relaxed) + more, Relaxed);
 }
 
+/// How long all connections together have to answer. One that is being closed does not.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// How many characters are stored of a client's name, language and version, each.
 const TEXT_CHARS_MAX: usize = 64;

@@ -18,6 +18,9 @@ use tidings::Delivery;
 
 /// A connection's entry among the clients of the gateway, until it is dropped. It records the
 /// client's traffic and the last announcement that the client has received.
+///
+/// As the NATS server does, it sends INFO again after the client's first PONG. Some clients learn
+/// the addresses of the other nodes only from that one.
 #[derive(Debug)]
 pub(crate) struct ClientRegistration {
     clients: Clients,
@@ -31,7 +34,8 @@ pub(crate) struct ClientRegistration {
     tls: TlsOffer,
     /// Whether the client can use the addresses of other nodes, which are for TCP.
     pub(crate) can_move: bool,
-    announced: Arc<Announcement>,
+    /// The last announcement that the client has received since its first PONG.
+    announced: Option<Arc<Announcement>>,
     /// Whether there may be an announcement that the client has not received.
     may_have_announcement: bool,
     is_drain_announced: bool,
@@ -54,7 +58,7 @@ impl ClientRegistration {
         let addr = peer.addr();
         // In lists, the client of a Unix socket has an address of zeros.
         let listed = addr.unwrap_or_else(|| SocketAddr::from(([0; 4], 0)));
-        let (record, announced) = clients.enter(listed);
+        let record = clients.enter(listed);
         // Boxed, because it would take up its size twice when it is moved with the connection.
         Box::new(Self {
             clients: clients.clone(),
@@ -64,8 +68,8 @@ impl ClientRegistration {
             peer,
             local,
             tls,
-            announced,
-            may_have_announcement: false,
+            announced: None,
+            may_have_announcement: true,
             is_drain_announced: false,
             pinged_at: None,
             last_activity: (0, 0),
@@ -81,14 +85,17 @@ impl ClientRegistration {
     /// Returns the INFO for a new client.
     pub(crate) fn greeting(&self) -> BytesMut {
         let mut greeting = BytesMut::new();
-        self.write_info(&self.announced, false, &mut greeting);
+        reply::info(&mut greeting, &self.info(&self.clients.announcement()));
         greeting
     }
 
-    /// Notes that there may be a new announcement. Returns true if the session has to be finished.
-    /// It then gets no new messages, and its inbox ends after those that already wait.
-    pub(crate) fn take_notification(&mut self) -> bool {
+    /// Notes that there may be a new announcement, and answers those who ask about the client's
+    /// subscriptions. Returns true if the session has to be finished. It then gets no new messages,
+    /// and its inbox ends after those that already wait.
+    pub(crate) fn take_notification(&mut self, client: &Client) -> bool {
         self.may_have_announcement = true;
+        self.record
+            .answer_inquiries(|part| client.part_of_subscriptions(part));
         self.record.is_to_end()
     }
 
@@ -99,34 +106,41 @@ impl ClientRegistration {
         }
         self.may_have_announcement = false;
         let newest = self.clients.announcement();
-        if !Arc::ptr_eq(&newest, &self.announced) {
+        let is_known = |announced| Arc::ptr_eq(announced, &newest);
+        if !self.announced.as_ref().is_some_and(is_known) {
             let is_drain =
                 newest.is_draining && !std::mem::replace(&mut self.is_drain_announced, true);
-            self.write_info(&newest, is_drain, &mut client.out);
-            self.announced = newest;
+            self.write_info(&newest, is_drain, client);
+            self.announced = Some(newest);
         }
     }
 
     /// Tells the client to go to another node, unless it was told before.
     pub(crate) fn announce_leave(&mut self, client: &mut Client) {
         if client.takes_info() && !std::mem::replace(&mut self.is_drain_announced, true) {
-            let newest = self.clients.announcement();
-            self.write_info(&newest, true, &mut client.out);
+            self.write_info(&self.clients.announcement(), true, client);
         }
     }
 
-    fn write_info(&self, announcement: &Announcement, is_drain: bool, out: &mut BytesMut) {
+    fn write_info(&self, announcement: &Announcement, is_drain: bool, client: &mut Client) {
+        let mut info = self.info(announcement);
+        info.max_payload = client.session.payload_bytes_max();
+        info.connect_info = self.announced.is_none();
+        info.ldm = is_drain;
+        reply::info(&mut client.out, &info);
+    }
+
+    fn info<'a>(&'a self, announcement: &'a Announcement) -> Info<'a> {
         let config = self.config();
         let node = &self.clients.inner.node;
         let mut info = Info::new(node, self.local, &self.peer, self.record.id);
         info.auth_required = config.identities.requires_credentials();
         info.nonce = self.nonce.as_deref();
         info.tls = self.tls;
-        info.ldm = is_drain;
         if self.can_move {
             info.announce(announcement, &config.advertise);
         }
-        reply::info(out, &info);
+        info
     }
 
     /// Translates a delivery. Counts it if it was for one of the client's subscriptions.

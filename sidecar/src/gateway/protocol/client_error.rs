@@ -22,10 +22,10 @@ pub(crate) enum ClientError {
     ConnectTimeout,
     #[error("Authorization Violation")]
     NotAuthorized,
-    #[error("Secure Connection - TLS Not Available")]
-    TlsNotServed,
     #[error("Secure Connection - TLS Required")]
     TlsRequired,
+    #[error("invalid client protocol")]
+    InvalidProtocol,
     #[error("no responders requires headers support")]
     NoRespondersWithoutHeaders,
     #[error("message headers not supported")]
@@ -87,7 +87,10 @@ impl ClientError {
     /// The NATS server's name for the end of a connection with this error.
     pub(crate) fn close_reason(&self) -> &'static str {
         match self {
-            Self::UnknownOperation | Self::Malformed => "Parse Error",
+            Self::NotAuthorized => "Authentication Failure",
+            Self::TlsRequired => "TLS Handshake Failure",
+            Self::InvalidProtocol => "Bad Client Protocol Version",
+            Self::NoRespondersWithoutHeaders => "No Responders Requires Headers",
             Self::LineTooLong => "Maximum Control Line Exceeded",
             Self::PayloadTooLarge => "Maximum Message Payload Exceeded",
             Self::ConnectTimeout => "Authentication Timeout",

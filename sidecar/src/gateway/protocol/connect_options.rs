@@ -1,14 +1,13 @@
-use serde::Deserialize;
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
 use tidings::Scope;
 
 use super::client_error::ClientError;
 use crate::auth::ClientCredentials;
 
-/// The options that a client sends in CONNECT. Missing fields have the defaults of the NATS server,
-/// and so have clients that send no CONNECT. Unknown fields are ignored.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(default)]
+/// The options that a client sends in CONNECT. The defaults are those of the NATS server, and hold
+/// for clients that send no CONNECT. Unknown fields are ignored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ConnectOptions {
     /// Whether the client wants `+OK` after each operation.
     pub(crate) verbose: bool,
@@ -20,8 +19,6 @@ pub(crate) struct ConnectOptions {
     pub(crate) headers: bool,
     /// Whether the client wants to know when its request has no subscriber. Requires `headers`.
     pub(crate) no_responders: bool,
-    /// Whether the client accepts only TLS.
-    pub(crate) tls_required: bool,
     /// The protocol version. From 1 on, the client accepts further INFO.
     pub(crate) protocol: i64,
     /// The client's name for itself.
@@ -59,7 +56,6 @@ impl Default for ConnectOptions {
             echo: true,
             headers: false,
             no_responders: false,
-            tls_required: false,
             protocol: 0,
             name: None,
             lang: None,
@@ -70,16 +66,27 @@ impl Default for ConnectOptions {
 
 impl ConnectOptions {
     /// Reads the options and credentials as the NATS server does. Names match in any case, the last
-    /// of two equal names counts, and `null` means absent.
-    pub(crate) fn read(json: &str) -> Result<(Self, ShownCredentials), ClientError> {
+    /// of two equal names counts, and `null` means absent. An absent option stays as it is.
+    pub(crate) fn read(
+        json: &str,
+        current: &Self,
+    ) -> Result<(Self, ShownCredentials), ClientError> {
         let Ok(Value::Object(fields)) = serde_json::from_str(json) else {
             return Err(ClientError::Malformed);
         };
         let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
         let fields = fields.map(|(name, value)| (name.to_ascii_lowercase(), value));
-        let fields = Value::Object(fields.collect());
-        let options = Self::deserialize(&fields).map_err(|_| ClientError::Malformed)?;
-        let credentials = serde_json::from_value(fields).map_err(|_| ClientError::Malformed)?;
+        let fields: Map<_, _> = fields.collect();
+        let credentials = ShownCredentials::deserialize(&fields);
+        let credentials = credentials.map_err(|_| ClientError::Malformed)?;
+        let mut options = json!(current);
+        if let Value::Object(options) = &mut options {
+            options.extend(fields);
+        }
+        let options: Self = serde_json::from_value(options).map_err(|_| ClientError::Malformed)?;
+        if !matches!(options.protocol, 0 | 1) {
+            return Err(ClientError::InvalidProtocol);
+        }
         if options.no_responders && !options.headers {
             return Err(ClientError::NoRespondersWithoutHeaders);
         }
@@ -133,9 +140,13 @@ const SCOPE: &str = "scope=";
 mod tests {
     use super::*;
 
+    fn read(json: &str) -> Result<ConnectOptions, ClientError> {
+        let read = ConnectOptions::read(json, &ConnectOptions::default());
+        read.map(|(options, _)| options)
+    }
+
     #[test]
     fn connect_options_are_read_as_by_the_nats_server() {
-        let read = |json| ConnectOptions::read(json).map(|(options, _)| options);
         assert_eq!(read("{}"), Ok(ConnectOptions::default()));
         assert_eq!(read(r#"{"echo":null,"whatever":7}"#), read("{}"));
         let quiet = read(r#"{"verbose":false}"#);
@@ -144,12 +155,26 @@ mod tests {
         for malformed in ["", "[]", "null", r#"{"verbose":"no"}"#, r#"{"name":1}"#] {
             assert_eq!(read(malformed), Err(ClientError::Malformed), "{malformed}");
         }
+        for protocol in [-1, 2] {
+            let refused = read(&format!("{{\"protocol\":{protocol}}}"));
+            assert_eq!(refused, Err(ClientError::InvalidProtocol));
+        }
+    }
+
+    #[test]
+    fn second_connect_keeps_the_options_that_it_leaves_out() {
+        let first = read(r#"{"verbose":false,"headers":true,"echo":false,"name":"a"}"#).unwrap();
+        let (second, _) = ConnectOptions::read(r#"{"Echo":true,"name":null}"#, &first).unwrap();
+        let expected = ConnectOptions {
+            echo: true,
+            ..first
+        };
+        assert_eq!(second, expected);
     }
 
     #[test]
     fn no_responders_option_requires_headers() {
         let refused = Err(ClientError::NoRespondersWithoutHeaders);
-        let read = |json| ConnectOptions::read(json).map(|(options, _)| options);
         assert_eq!(read(r#"{"no_responders":true}"#), refused);
         assert!(read(r#"{"no_responders":true,"headers":true}"#).is_ok());
     }

@@ -104,7 +104,7 @@ fn check_headers(block: &[u8]) {
 fn write(op: &Op<'_>) -> Vec<u8> {
     let optional = |field: &Option<&str>| field.map_or_else(String::new, |text| format!(" {text}"));
     let line = match op {
-        Op::Connect(options) => format!("CONNECT {options}"),
+        Op::Connect(options) => format!("CONNECT{options}"),
         Op::Ping => "PING".to_owned(),
         Op::Pong => "PONG".to_owned(),
         Op::Ignored => "+OK".to_owned(),

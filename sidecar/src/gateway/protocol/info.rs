@@ -3,6 +3,7 @@ use std::net::SocketAddr;
 use serde::Serialize;
 use tidings::{ClientAddr, Node};
 
+use crate::TlsConfig;
 use crate::gateway::clients::advertise::Advertise;
 use crate::gateway::transport::peer::Peer;
 
@@ -37,7 +38,8 @@ pub(crate) struct Info<'a> {
     /// The text that the client may sign for that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) nonce: Option<&'a str>,
-    max_payload: usize,
+    /// The largest message that the client may publish, with its headers.
+    pub(crate) max_payload: usize,
     client_id: u64,
     /// `None` for a Unix socket.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -47,6 +49,9 @@ pub(crate) struct Info<'a> {
     /// The addresses that clients of this node can go to, its own included.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     connect_urls: &'a [ClientAddr],
+    /// Whether this is the INFO after the client's first PONG.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) connect_info: bool,
     /// Whether the client should go to another node now.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) ldm: bool,
@@ -64,6 +69,18 @@ pub(crate) struct TlsOffer {
     /// Whether the client may use TLS.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) tls_available: bool,
+}
+
+impl TlsOffer {
+    /// Returns the options for clients that connect over TCP.
+    pub(crate) fn new(config: &TlsConfig) -> Self {
+        let has_tls = config.cert.is_some();
+        Self {
+            tls_required: has_tls && !config.allow_non_tls,
+            tls_verify: has_tls && config.ca.is_some() && config.verify,
+            tls_available: has_tls && config.allow_non_tls,
+        }
+    }
 }
 
 impl<'a> Info<'a> {
@@ -94,6 +111,7 @@ impl<'a> Info<'a> {
             client_ip: peer.addr().map(|addr| addr.ip().to_canonical().to_string()),
             tls: TlsOffer::default(),
             connect_urls: &[],
+            connect_info: false,
             ldm: false,
         }
     }

@@ -67,12 +67,6 @@ impl<'a> Op<'a> {
             Self::Connect(_) | Self::Ping | Self::Pong | Self::Ignored => false,
         }
     }
-
-    /// Whether the operation has to wait for the messages that arrived before it. Clients take a
-    /// PONG to mean that they have received all of them, and an UNSUB must not lose them.
-    pub(crate) fn waits_for_deliveries(&self) -> bool {
-        matches!(self, Op::Ping | Op::Unsubscribe { max: None, .. })
-    }
 }
 
 /// Parses a number of at most nine digits, so that the sum of two never overflows.

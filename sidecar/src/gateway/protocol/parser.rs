@@ -43,8 +43,8 @@ impl Parser {
         let is = |name: &str| verb.eq_ignore_ascii_case(name);
         let begins =
             |name: &[u8]| line.as_bytes()[..name.len().min(line.len())].eq_ignore_ascii_case(name);
-        // As in the NATS server, PUB and the like need a space after the verb, while PING and PONG
-        // may have anything after it.
+        // As in the NATS server, PUB and the like need a space after the verb, while PING, PONG,
+        // +OK and CONNECT may have anything after it.
         let goes_on = line.len() > verb.len();
         let op = if is("PUB") && goes_on {
             return self.publish(arguments, false, input, after);
@@ -58,10 +58,10 @@ impl Parser {
             Op::subscribe(arguments).ok_or(ClientError::Malformed)?
         } else if is("UNSUB") && !arguments.trim_matches([' ', '\t']).is_empty() {
             Op::unsubscribe(arguments).ok_or(ClientError::Malformed)?
-        } else if is("+OK") || is("INFO") {
+        } else if begins(b"+OK") || is("INFO") {
             Op::Ignored
-        } else if is("CONNECT") {
-            Op::Connect(arguments.trim())
+        } else if begins(CONNECT) {
+            Op::Connect(line[CONNECT.len()..].trim())
         } else {
             return Err(ClientError::UnknownOperation);
         };
@@ -130,6 +130,8 @@ impl Parser {
     }
 }
 
+const CONNECT: &[u8] = b"CONNECT";
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -179,6 +181,7 @@ mod tests {
         assert_eq!(op("pong\n"), Op::Pong);
         assert_eq!(op("PINGS\r\n"), Op::Ping);
         assert_eq!(op("CONNECT  {\"a\": 1} \r\n"), Op::Connect("{\"a\": 1}"));
+        assert_eq!(op("connect{}\r\n"), Op::Connect("{}"));
         let subject = "a.b";
         let plain = Op::Subscribe {
             subject,
@@ -210,7 +213,7 @@ mod tests {
             let (sid, max) = ("x", None);
             assert_eq!(op(at_once), Op::Unsubscribe { sid, max });
         }
-        for passed_on in ["+OK\r\n", "INFO {}\r\n"] {
+        for passed_on in ["+OK\r\n", "+OKAY\r\n", "INFO {}\r\n"] {
             assert_eq!(op(passed_on), Op::Ignored);
         }
     }

@@ -68,12 +68,6 @@ impl Stream {
         stream
     }
 
-    /// Whether the connection certainly has no TLS. That is unknown for a WebSocket, because a
-    /// proxy may have terminated the TLS.
-    pub(crate) fn is_plain(&self) -> bool {
-        self.layers.is_none()
-    }
-
     /// Waits until the socket is ready.
     pub(crate) fn ready(&self, interest: Interest) -> impl Future<Output = io::Result<Ready>> {
         self.socket.ready(interest)

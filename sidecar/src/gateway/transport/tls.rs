@@ -22,7 +22,6 @@ use super::stream::{Stream, TcpConnection};
 use crate::TlsConfig;
 use crate::gateway::close_reason::CloseReason;
 use crate::gateway::protocol::client_error::ClientError;
-use crate::gateway::protocol::info::TlsOffer;
 
 /// TLS for clients: the node's certificate, and the authorities that client certificates need.
 ///
@@ -92,15 +91,6 @@ impl Tls {
             self.server.store(Arc::new(server));
         }
         Ok(())
-    }
-
-    /// Returns the TLS options for INFO.
-    pub(crate) fn offer(&self) -> TlsOffer {
-        TlsOffer {
-            tls_required: !self.config.allow_non_tls,
-            tls_verify: self.config.ca.is_some() && self.config.verify,
-            tls_available: self.config.allow_non_tls,
-        }
     }
 
     /// Sends the greeting, unless it comes after the handshake, and lets the client begin TLS.

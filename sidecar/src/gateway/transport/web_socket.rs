@@ -1,7 +1,7 @@
 use std::convert::Infallible;
 
-use axum::http::header::{CONNECTION, ORIGIN};
-use axum::http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
+use axum::http::header::CONNECTION;
+use axum::http::{HeaderValue, Request, Response, StatusCode};
 use bytes::{Bytes, BytesMut};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -17,7 +17,9 @@ use tungstenite::handshake::server::create_response_with_body;
 
 use super::peer::Peer;
 use super::stream::TcpConnection;
+use crate::GatewayConfig;
 use crate::gateway::context::GatewayContext;
+use crate::web_origin::is_from;
 
 /// A connection that has completed the WebSocket handshake.
 #[derive(Debug)]
@@ -54,15 +56,14 @@ impl WebSocket {
 }
 
 impl Upgrade {
-    /// Accepts a request that comes from one of these origins, or not from a web page. An error has
+    /// Accepts a request that comes from an allowed origin, or not from a web page. An error has
     /// the status of the response and says what is wrong.
     pub(crate) fn new<B>(
         request: &mut Request<B>,
-        origins: &[String],
+        config: &GatewayConfig,
     ) -> Result<Self, (StatusCode, &'static str)> {
-        if !is_from(request.headers(), origins) {
-            let problem =
-                "pages of this origin may not connect; `gateway.origins` lists those that may";
+        if !is_from(request.headers(), &config.origins, &config.identities) {
+            let problem = "pages of this origin may not connect; `gateway.origins` lists those that may, and `*` there needs identities";
             return Err((StatusCode::FORBIDDEN, problem));
         }
         let response = create_response_with_body(request, || ());
@@ -73,16 +74,6 @@ impl Upgrade {
             connection: hyper::upgrade::on(request),
         })
     }
-}
-
-/// Whether the request comes from an allowed origin. Browsers always send the origin, and no page
-/// can change it. Other clients send none.
-fn is_from(headers: &HeaderMap, origins: &[String]) -> bool {
-    let is_known = |origin: &HeaderValue| {
-        let known = |known: &String| known.as_bytes().eq_ignore_ascii_case(origin.as_bytes());
-        origins.iter().any(known)
-    };
-    headers.get_all(ORIGIN).iter().all(is_known)
 }
 
 /// Does the handshakes of TLS, if it is served, and of
@@ -98,7 +89,7 @@ pub(crate) async fn accept(
     };
     let granted = Mutex::new(None);
     let service = service_fn(async |mut request: Request<Incoming>| {
-        let upgrade = Upgrade::new(&mut request, &context.config.origins);
+        let upgrade = Upgrade::new(&mut request, &context.config);
         Ok::<_, Infallible>(match upgrade {
             Ok(upgrade) => {
                 *granted.lock() = Some(upgrade.connection);
@@ -145,8 +136,11 @@ mod tests {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let origins = ["https://app.example".to_owned()];
-        Upgrade::new(&mut request.body(()).unwrap(), &origins)
+        let config = GatewayConfig {
+            origins: vec!["https://app.example".to_owned()],
+            ..GatewayConfig::default()
+        };
+        Upgrade::new(&mut request.body(()).unwrap(), &config)
     }
 
     const HANDSHAKE: [(&str, &str); 4] = [

@@ -1,19 +1,22 @@
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
-use serde::Deserialize;
+use serde::de::IntoDeserializer;
+use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
 use super::format::{ListRange, flag, format_duration, format_time, number};
-use crate::gateway::ConnectionSnapshot;
+use super::subsz::describe_subscription;
+use crate::gateway::{ConnectionSnapshot, Subscription, subscriptions};
 use crate::http::caller::ClusterObserver;
 use crate::http::error::Error;
 use crate::http::state::HttpState;
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Copy, Deserialize)]
 pub(super) struct ConnzQuery {
     #[serde(default)]
     sort: Sort,
@@ -21,14 +24,36 @@ pub(super) struct ConnzQuery {
     range: ListRange,
     #[serde(default)]
     state: Which,
-    #[serde(default, deserialize_with = "flag")]
-    subs: bool,
+    #[serde(default)]
+    subs: Listed,
     #[serde(default, deserialize_with = "one")]
     cid: Option<u64>,
 }
 
-fn one<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+fn one<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
     number(deserializer).map(Some)
+}
+
+/// What to list of the subscriptions of each connection.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Listed {
+    #[default]
+    Nothing,
+    Subjects,
+    Details,
+}
+
+impl<'de> Deserialize<'de> for Listed {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        if text.eq_ignore_ascii_case("detail") {
+            return Ok(Self::Details);
+        }
+        Ok(match flag(text.into_deserializer())? {
+            true => Self::Subjects,
+            false => Self::Nothing,
+        })
+    }
 }
 
 /// The sort key of connections. Unless stated otherwise, the highest value comes first.
@@ -82,42 +107,91 @@ pub(super) async fn connz(
         ));
     }
     let builder = state.builder.clone();
-    Ok(builder.build(move || Json(answer(&state, &query))).await?)
+    let selecting = state.clone();
+    let page = builder.build(move || Page::new(&selecting, &query)).await?;
+    let subscriptions = match query.subs {
+        Listed::Nothing => BTreeMap::new(),
+        Listed::Subjects | Listed::Details => page.subscriptions(&state).await,
+    };
+    let answer = move || Json(page.answer(&state, query.subs, &subscriptions));
+    Ok(builder.build(answer).await?)
 }
 
-fn answer(state: &HttpState, query: &ConnzQuery) -> Value {
-    let now = state.node.unix_time();
-    let open = state.clients.open();
-    let mut all: Vec<ConnectionSnapshot> = Vec::new();
-    if query.state != Which::Closed {
-        all.extend(open.iter().map(|record| record.snapshot()));
+/// The requested part of the list.
+struct Page {
+    total: usize,
+    range: ListRange,
+    connections: Vec<ConnectionSnapshot>,
+}
+
+impl Page {
+    fn new(state: &HttpState, query: &ConnzQuery) -> Self {
+        let mut all: Vec<ConnectionSnapshot> = Vec::new();
+        if query.state != Which::Closed {
+            let open = state.clients.open();
+            all.extend(open.iter().map(|record| record.snapshot()));
+        }
+        if query.state != Which::Open {
+            all.extend(state.clients.gone());
+        }
+        all.retain(|snapshot| query.cid.is_none_or(|cid| snapshot.id == cid));
+        sort(&mut all, query.sort);
+        let range = query.range.bounded();
+        Self {
+            total: all.len(),
+            range,
+            connections: range.of(all),
+        }
     }
-    if query.state != Which::Open {
-        all.extend(state.clients.gone());
+
+    /// Returns the subscriptions of the clients that have any.
+    async fn subscriptions(&self, state: &HttpState) -> BTreeMap<u64, Vec<Subscription>> {
+        let ids: BTreeSet<_> = self.connections.iter().map(|own| own.id).collect();
+        let open = state.clients.open().into_iter();
+        let open = open.filter(|record| ids.contains(&record.id));
+        let parts = open.map(|record| (record, 0..SUBSCRIPTIONS_MAX));
+        let all = subscriptions(parts.collect()).await.into_iter();
+        let all = all.filter(|(_, own)| !own.is_empty());
+        all.map(|(record, own)| (record.id, own)).collect()
     }
-    all.retain(|snapshot| query.cid.is_none_or(|cid| snapshot.id == cid));
-    let total = all.len();
-    sort(&mut all, query.sort);
-    let range = query.range.bounded();
-    let connections = range.of(all).into_iter().map(|snapshot| {
-        let find = || open.iter().find(|record| record.id == snapshot.id);
-        let record = query.subs.then(find).flatten();
-        let patterns = record.map(|record| {
-            let patterns = record.patterns().into_iter().take(SUBSCRIPTIONS_MAX);
-            patterns.map(|pattern| pattern.to_string()).collect()
+
+    fn answer(
+        self,
+        state: &HttpState,
+        listed: Listed,
+        subscriptions: &BTreeMap<u64, Vec<Subscription>>,
+    ) -> Value {
+        let now = state.node.unix_time();
+        let connections = self.connections.into_iter().map(|snapshot| {
+            let id = snapshot.id;
+            let mut connection = describe(snapshot, now);
+            if let Some(own) = subscriptions.get(&id) {
+                let own = own.iter();
+                let (name, list) = match listed {
+                    Listed::Details => (
+                        "subscriptions_list_detail",
+                        own.map(|own| describe_subscription(id, own)).collect(),
+                    ),
+                    _ => (
+                        "subscriptions_list",
+                        own.map(|own| own.pattern.as_str()).collect(),
+                    ),
+                };
+                connection[name] = list;
+            }
+            connection
         });
-        describe(snapshot, patterns, now)
-    });
-    let connections: Vec<_> = connections.collect();
-    json!({
-        "server_id": state.id(),
-        "now": format_time(now),
-        "num_connections": connections.len(),
-        "total": total,
-        "offset": range.offset,
-        "limit": range.limit,
-        "connections": connections,
-    })
+        let connections: Vec<_> = connections.collect();
+        json!({
+            "server_id": state.id(),
+            "now": format_time(now),
+            "num_connections": connections.len(),
+            "total": self.total,
+            "offset": self.range.offset,
+            "limit": self.range.limit,
+            "connections": connections,
+        })
+    }
 }
 
 fn sort(all: &mut [ConnectionSnapshot], by: Sort) {
@@ -142,11 +216,7 @@ fn sort(all: &mut [ConnectionSnapshot], by: Sort) {
 }
 
 /// Describes a connection. Leaves out fields without a value.
-fn describe(
-    snapshot: ConnectionSnapshot,
-    subscriptions: Option<Vec<String>>,
-    now: Duration,
-) -> Value {
+fn describe(snapshot: ConnectionSnapshot, now: Duration) -> Value {
     let end = snapshot.stopped.unwrap_or(now);
     let mut connection = json!({
         "cid": snapshot.id,
@@ -172,7 +242,6 @@ fn describe(
         "version": snapshot.version,
         // The client's scope.
         "account": snapshot.scope.map(|scope| scope.to_string()),
-        "subscriptions_list": subscriptions.filter(|list| !list.is_empty()),
     });
     if let Value::Object(fields) = &mut connection {
         fields.retain(|_, value| !value.is_null());

@@ -9,23 +9,21 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::{MetricType, info::Info};
 use prometheus_client::registry::{Registry, Unit};
 
+use super::metrics_format::MetricsFormat;
 use crate::http::state::HttpState;
 use crate::log::LostLines;
 use tidings::{Distribution, GossipFault};
 
-/// The content type of [`text`].
-pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-
-/// Returns the metrics of a node in the text format of OpenMetrics. Each name gets the prefix
-/// `tidings_`, and a counter the suffix `_total`. Labels are few and fixed, and none holds a topic.
-pub(super) fn text(state: HttpState) -> Result<String, fmt::Error> {
+/// Returns the metrics of a node in this format. Each name gets the prefix `tidings_`, and a
+/// counter the suffix `_total`. Labels are few and fixed, and none holds a topic.
+pub(super) fn text(state: HttpState, format: MetricsFormat) -> Result<String, fmt::Error> {
     let mut registry = Registry::with_prefix("tidings");
     let version = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
     registry.register("build", "The program", version);
     registry.register_collector(Box::new(state));
     let mut text = String::new();
     encode(&mut text, &registry)?;
-    Ok(text)
+    Ok(format.convert(text))
 }
 
 impl Collector for HttpState {
@@ -59,6 +57,8 @@ impl Collector for HttpState {
         // `nodes_live` includes this node.
         let peers = membership.nodes_live.saturating_sub(1);
         to.gauge("peers", "Live peers", peers)?;
+        let help = "1 if the node has seeds and no live peer, otherwise 0";
+        to.gauge("alone", help, i64::from(self.node.alone().is_some()))?;
         to.gauge("links", "Links to peers that are up", transport.links)?;
 
         let help = "Messages accepted for broadcast by this node";
@@ -223,12 +223,8 @@ impl Writer<'_> {
     ) -> fmt::Result {
         let kind = MetricType::Histogram;
         let mut metric = self.encoder.encode_descriptor(name, help, unit, kind)?;
-        // The encoder writes this value as infinity.
-        let bound = |bound: f64| if bound.is_finite() { bound } else { f64::MAX };
-        let buckets = values.buckets.iter();
-        let buckets: Vec<_> = buckets.map(|(b, count)| (bound(*b), *count)).collect();
-        let count = buckets.iter().map(|(_, count)| count).sum();
-        metric.encode_histogram::<NoLabelSet>(values.sum, count, &buckets, None)
+        let count = values.buckets.iter().map(|(_, count)| count).sum();
+        metric.encode_histogram::<NoLabelSet>(values.sum, count, &values.buckets, None)
     }
 
     fn counters(

@@ -1,3 +1,6 @@
+use std::ops::Range;
+use std::sync::Arc;
+
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
@@ -5,6 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::format::{ListRange, flag, format_time};
+use crate::gateway::{ConnectionRecord, Subscription, subscriptions};
 use crate::http::caller::ClusterObserver;
 use crate::http::error::Error;
 use crate::http::state::HttpState;
@@ -24,16 +28,31 @@ pub(super) async fn subsz(
     query: Result<Query<SubszQuery>, QueryRejection>,
 ) -> Result<Json<Value>, Error> {
     let Query(query) = query?;
-    let builder = state.builder.clone();
-    Ok(builder.build(move || Json(answer(&state, &query))).await?)
+    let mut answer = summary(&state);
+    if query.subs {
+        let range = query.range.bounded();
+        let asked = subscriptions(parts(&state, range)).await;
+        answer["total"] = answer["num_subscriptions"].clone();
+        answer["offset"] = range.offset.into();
+        answer["limit"] = range.limit.into();
+        let own = asked.iter().flat_map(|(record, own)| {
+            own.iter().map(|own| {
+                let mut subscription = describe_subscription(record.id, own);
+                subscription["account"] = record.scope().into();
+                subscription
+            })
+        });
+        answer["subscriptions_list"] = own.collect();
+    }
+    Ok(Json(answer))
 }
 
-fn answer(state: &HttpState, query: &SubszQuery) -> Value {
+fn summary(state: &HttpState) -> Value {
     let subscriptions = state.clients.totals().subscriptions;
     let recipients = state.node.stats().broadcast_recipients;
     let broadcasts: u64 = recipients.buckets.iter().map(|(_, count)| count).sum();
     let fanout = recipients.sum / (broadcasts.max(1) as f64);
-    let mut answer = json!({
+    json!({
         "server_id": state.id(),
         "now": format_time(state.node.unix_time()),
         "num_subscriptions": subscriptions,
@@ -44,33 +63,38 @@ fn answer(state: &HttpState, query: &SubszQuery) -> Value {
         "cache_hit_rate": 0.0,
         "max_fanout": 0,
         "avg_fanout": fanout,
-    });
-    if query.subs {
-        let range = query.range.bounded();
-        answer["total"] = subscriptions.into();
-        answer["offset"] = range.offset.into();
-        answer["limit"] = range.limit.into();
-        answer["subscriptions_list"] = list(state, range).into();
-    }
-    answer
+    })
 }
 
-/// Lists subscriptions client by client, only as far as they are requested.
-fn list(state: &HttpState, range: ListRange) -> Vec<Value> {
-    let open = state.clients.open();
-    let all = open.iter().flat_map(|record| {
-        let mut patterns = record.patterns();
-        patterns.sort();
-        let account = record.scope();
-        patterns.into_iter().map(move |pattern| {
-            json!({
-                "account": account,
-                "subject": pattern.as_str(),
-                "sid": "",
-                "msgs": 0,
-                "cid": record.id,
-            })
-        })
+/// Returns the part of each client's subscriptions that is in this part of the whole list.
+fn parts(state: &HttpState, range: ListRange) -> Vec<(Arc<ConnectionRecord>, Range<usize>)> {
+    let (mut skip, mut left) = (range.offset, range.limit);
+    let mut parts = Vec::new();
+    for record in state.clients.open() {
+        let count = record.subscriptions();
+        let part = skip..count.min(skip.saturating_add(left));
+        skip = skip.saturating_sub(count);
+        if !part.is_empty() {
+            left -= part.len();
+            parts.push((record, part));
+        }
+    }
+    parts
+}
+
+/// Describes a subscription of the client with this id.
+pub(super) fn describe_subscription(client: u64, subscription: &Subscription) -> Value {
+    let mut description = json!({
+        "subject": subscription.pattern.as_str(),
+        "sid": subscription.sid,
+        "msgs": subscription.delivered,
+        "cid": client,
     });
-    range.of(all)
+    if let Some(queue) = &subscription.queue {
+        description["qgroup"] = queue.as_str().into();
+    }
+    if let Some(max) = subscription.max {
+        description["max"] = max.into();
+    }
+    description
 }

@@ -7,7 +7,8 @@ use axum::extract::State;
 use serde_json::{Value, json};
 
 use super::format::{format_duration, format_time};
-use crate::gateway::NATS_VERSION;
+use crate::GatewayConfig;
+use crate::gateway::{NATS_VERSION, TlsOffer};
 use crate::http::caller::ClusterObserver;
 use crate::http::error::Error;
 use crate::http::state::HttpState;
@@ -59,11 +60,20 @@ fn answer(state: &HttpState) -> Value {
         "gateway": {},
         "leaf": {},
         "mqtt": {},
-        "websocket": {},
+        "websocket": web_socket(gateway),
         "jetstream": {},
-        "tls_timeout": 0.0,
+        "tls_timeout": gateway.tls.timeout.get().as_secs_f64(),
         "write_deadline": 0,
         "config_load_time": format_time(started),
+    });
+    let tls = TlsOffer::new(&gateway.tls);
+    let urls = &clients.announcement().connect_urls;
+    let is_set = |flag: bool| flag.then_some(true);
+    let optional = json!({
+        "auth_required": is_set(gateway.identities.requires_credentials()),
+        "tls_required": is_set(tls.tls_required),
+        "tls_verify": is_set(tls.tls_verify),
+        "connect_urls": Some(urls).filter(|urls| !urls.is_empty()),
     });
     let activity = json!({
         "start": format_time(started),
@@ -87,9 +97,25 @@ fn answer(state: &HttpState) -> Value {
         "lame_duck_mode": clients.is_draining(),
     });
     // One `json!` cannot hold so many fields.
-    let parts = [settings, activity].into_iter();
+    let parts = [settings, optional, activity].into_iter();
     parts
         .filter_map(|part| part.as_object().cloned())
         .flatten()
+        .filter(|(_, value)| !value.is_null())
         .collect()
+}
+
+/// Describes the listener for WebSocket alone, if there is one.
+fn web_socket(gateway: &GatewayConfig) -> Value {
+    let Some(addr) = gateway.websocket else {
+        return json!({});
+    };
+    let mut description = json!({ "host": addr.ip().to_string(), "port": addr.port() });
+    if gateway.tls.cert.is_none() {
+        description["no_tls"] = true.into();
+    }
+    if !gateway.origins.is_empty() {
+        description["allowed_origins"] = gateway.origins.clone().into();
+    }
+    description
 }

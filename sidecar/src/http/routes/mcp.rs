@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 
 use super::body;
+use super::json_body::without_byte_order_mark;
 use crate::caller::Caller;
 use crate::http::error::Error;
 use crate::http::server::{Connection, LongLivedResponse};
@@ -44,6 +45,7 @@ pub(super) async fn serve(
         // Other methods have no body.
         _ => (Bytes::new(), session.hold()),
     };
+    let content = content.slice_ref(without_byte_order_mark(&content));
     let more = parsed_bytes(&content);
     let more = more.map_err(|e| Error::new(StatusCode::PAYLOAD_TOO_LARGE, e.to_string()))?;
     body::admit(&held, more, content.len() + more)?;

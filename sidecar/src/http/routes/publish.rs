@@ -3,7 +3,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::rejection::{PathRejection, QueryRejection};
 use axum::extract::{Path, Query, State};
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
@@ -93,9 +93,12 @@ pub(super) async fn publish(
     Ok(Json(ReceiptAnswer::from(receipt)).into_response())
 }
 
-/// Returns the headers that go with the message: the content type, and headers of Tidings.
+/// Returns the headers that go with the message: those that say how to read the payload, and headers
+/// of Tidings.
 fn message_headers(headers: &HeaderMap) -> Result<Headers, String> {
-    let is_carried = |name: &HeaderName| name == CONTENT_TYPE || name.as_str().starts_with(OURS);
+    let is_carried = |name: &HeaderName| {
+        [CONTENT_TYPE, CONTENT_ENCODING].contains(name) || name.as_str().starts_with(OURS)
+    };
     let mut carried = Headers::default();
     for (name, value) in headers.iter().filter(|(name, _)| is_carried(name)) {
         let value = str::from_utf8(value.as_bytes())

@@ -1,11 +1,12 @@
 use axum::Json;
-use axum::extract::rejection::{JsonRejection, PathRejection, QueryRejection};
+use axum::extract::rejection::{PathRejection, QueryRejection};
 use axum::extract::{DefaultBodyLimit, Path, Query, State};
 use axum::http::StatusCode;
 use axum::routing::{MethodRouter, get};
 use serde::Deserialize;
 use tidings::{DescribeError, Pattern, SchemaError, Scope, Topic};
 
+use super::json_body::JsonBody;
 use super::publish::publish;
 use crate::api::{DescribeRequest, TopicAnswer};
 use crate::caller::Caller;
@@ -44,14 +45,14 @@ async fn describe(
     caller: Caller,
     topic: Result<Path<Topic>, PathRejection>,
     query: Result<Query<ScopeQuery>, QueryRejection>,
-    body: Result<Json<DescribeRequest>, JsonRejection>,
+    body: Result<JsonBody<DescribeRequest>, Error>,
 ) -> Result<Json<TopicAnswer>, Error> {
     let Path(topic) = topic?;
     let Query(ScopeQuery { scope }) = query?;
     caller.check_describe(&topic)?;
     // The answer shows the topic, so the caller must be allowed to see it.
     let scope = caller.readable_scope(Some(caller.publish_scope(scope)?))?;
-    let Json(request) = body.map_err(|e| Error::new(e.status(), e.body_text()))?;
+    let JsonBody(request) = body?;
     let info = request.try_into();
     let info = info.map_err(|error: SchemaError| Error::bad_request(error.to_string()))?;
     let described = node.describe_topic(&scope, &topic, info);

@@ -19,7 +19,7 @@ pub(super) async fn connect(
         let problem = "this node has no client gateway";
         return Err(Error::new(StatusCode::NOT_FOUND, problem));
     };
-    let upgrade = Upgrade::new(&mut request, gateway.origins());
+    let upgrade = Upgrade::new(&mut request, gateway.config());
     let upgrade = upgrade.map_err(|(status, problem)| Error::new(status, problem))?;
     let (parts, ()) = upgrade.response.into_parts();
     if !gateway.serve_upgraded(upgrade.connection, socket) {

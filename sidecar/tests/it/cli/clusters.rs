@@ -46,7 +46,7 @@ impl Pair {
         let seed = first.nodes()[0]["addr"].as_str().unwrap().to_owned();
         let second = start("n2", &["--seed", &seed]);
         first.running.says("node is up");
-        second.running.says("node is up");
+        second.running.has_said("node is up");
         Self {
             _directory: directory,
             first,
@@ -104,7 +104,7 @@ fn node_whose_clock_was_ahead_restarts_with_a_newer_incarnation() {
         "{again}"
     );
     assert!(again.contains(&addr), "{again}");
-    second.running.says("node is up");
+    second.running.has_said("node is up");
     first.running.says("node is up");
 }
 
@@ -298,10 +298,8 @@ fn a_watch_tells_of_members_and_nodes_and_messages_go_to_one_node() {
     let mut events = std::iter::repeat_with(&mut told);
     let down = events.find(|event| event["event"] == "node-down").unwrap();
     assert_eq!((&down["node"], &down["left"]), (&"n2".into(), &true.into()));
-    // Watchers do not delay the end of their node, and end with it.
+    // Watchers do not delay the end of their node.
     first.running.signal(Signal::TERM);
     assert_eq!(first.running.end().0, Some(0));
-    let (code, told) = watcher.end();
-    assert_eq!(code, Some(1));
-    assert!(told.contains("the node ended the connection"), "{told}");
+    watcher.says("the node ended the connection");
 }

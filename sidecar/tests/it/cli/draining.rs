@@ -15,6 +15,8 @@ fn client(node: &Node) -> BufReader<TcpStream> {
     line.clear();
     client.read_line(&mut line).unwrap();
     assert_eq!(line, "PONG\r\n");
+    client.read_line(&mut line).unwrap();
+    assert!(line.contains("INFO"), "{line}");
     client
 }
 

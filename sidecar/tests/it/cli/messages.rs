@@ -1,11 +1,22 @@
 use std::fs;
-use std::io::Write;
+use std::io::{BufRead, Write};
 use std::process::Stdio;
+use std::sync::Arc;
 
 use rustix::process::Signal;
+use rustls::ServerConfig;
+use rustls::crypto::ring;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
 
-use super::process::{Node, complaint, lines, output, path, printed, text, tidings};
+use super::process::{
+    Node, Running, complaint, lines, output, own_ip, path, printed, text, tidings,
+};
+use crate::transports::authority::Authority;
 
 #[test]
 fn messages_are_printed_in_order_over_all_topics() {
@@ -150,7 +161,11 @@ fn one_subscriber_of_a_queue_group_prints_each_message() {
     node.publish(&["--count", "40", "job", "x"]);
     // A node that leaves delivers what waits; one that is killed may lose it.
     node.running.signal(Signal::TERM);
-    let counts = subscribers.map(|mut one| lines(one.stdout()).len());
+    let counts = subscribers.map(|mut one| {
+        one.says("is lost");
+        one.signal(Signal::TERM);
+        lines(one.stdout()).len()
+    });
     assert_eq!(counts[0] + counts[1], 40);
     assert!(counts[0] > 5 && counts[1] > 5, "{counts:?}");
 }
@@ -255,5 +270,244 @@ fn mcp_notify_publishes_the_documented_notifications() {
             !told.status.success() && complaint.contains(why),
             "{args:?}: {complaint}"
         );
+    }
+}
+
+#[test]
+fn subscriber_waits_for_its_node_and_subscribes_again_after_a_restart() {
+    let ip = own_ip();
+    let server = format!("{ip}:4222");
+    let subscribe = ["sub", "--server", &server, "--count", "2", "t"];
+    let mut subscriber = Running::start(tidings(&subscribe));
+    let waiting = subscriber.says("");
+    assert!(waiting.contains(&format!("cannot connect to {server}")));
+    assert!(
+        waiting.ends_with("trying until a node answers"),
+        "{waiting}"
+    );
+    let node = Node::start_at(&ip);
+    assert_eq!(subscriber.says(""), "subscribed");
+    node.publish(&["t", "one"]);
+    node.running.signal(Signal::TERM);
+    assert!(subscriber.says("").contains("is lost"));
+    assert_eq!(node.running.end().0, Some(0));
+    let node = Node::start_at(&ip);
+    let again = subscriber.says("");
+    assert!(again.starts_with("subscribed"), "{again}");
+    assert!(
+        again.ends_with("messages published in between may be missing"),
+        "{again}"
+    );
+    node.publish(&["t", "two"]);
+    assert_eq!(lines(subscriber.stdout()), ["one", "two"]);
+    assert_eq!(subscriber.end(), (Some(0), String::new()));
+}
+
+#[test]
+fn watch_waits_for_its_node_and_shows_the_state_again_after_a_restart() {
+    let ip = own_ip();
+    let mut watch = Running::start(tidings(&["watch", "--http", &format!("{ip}:8222")]));
+    let mut out = watch.stdout();
+    for _ in 0..2 {
+        let lost = watch.says("");
+        assert!(lost.ends_with("trying until a node answers"), "{lost}");
+        let node = Node::start_at(&ip);
+        assert_eq!(watch.says(""), "connected; the present state follows");
+        let mut line = String::new();
+        out.read_line(&mut line).unwrap();
+        assert_eq!(line, "node\tnode\n");
+        node.running.signal(Signal::TERM);
+        assert_eq!(node.running.end().0, Some(0));
+    }
+}
+
+#[test]
+fn command_that_waits_for_a_node_ends_at_once_on_an_interrupt() {
+    let ip = own_ip();
+    for command in [
+        &["sub", "--server", &ip, "t"][..],
+        &["reply", "--server", &ip, "t", "x"],
+        &["watch", "--http", &ip],
+    ] {
+        let waiting = Running::start(tidings(command));
+        waiting.says("trying until a node answers");
+        waiting.signal(Signal::INT);
+        assert_eq!(waiting.end(), (None, String::new()));
+    }
+}
+
+#[test]
+fn addresses_are_read_as_people_type_them() {
+    let node = Node::start(&[]);
+    let port = |addr: &str| addr.rsplit(':').next().unwrap().to_owned();
+    let (client, http) = (port(&node.client), port(&node.http));
+    for server in [
+        &client,
+        &format!(":{client}"),
+        &format!(" 'NATS://LocalHost:{client}/' "),
+    ] {
+        printed(&["pub", "--server", server, "t", "x"]);
+    }
+    for server in [
+        &http,
+        &format!("http://127.0.0.1:{http}/"),
+        &format!("{},{http}", own_ip()),
+    ] {
+        printed(&["nodes", "--http", server]);
+    }
+    let mut by_variable = tidings(&["nodes"]);
+    by_variable.env("TIDINGS_HTTP_SERVER", format!("\"{http}\""));
+    assert!(by_variable.output().unwrap().status.success());
+    let refused = complaint(tidings(&["nodes", "--http", "user:secret@0x7f.1"]));
+    assert!(
+        refused.contains("write it like 127.0.0.1:8222"),
+        "{refused}"
+    );
+    assert!(!refused.contains("secret"), "{refused}");
+}
+
+#[test]
+fn credentials_in_an_address_are_used_and_wrong_ones_end_every_command() {
+    let made = output(&["passwd", "--token"]);
+    let (hash, told) = (text(&made.stdout), text(&made.stderr));
+    let token = told.trim_end().rsplit(' ').next().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let config = path(&directory, "tidings.toml");
+    let identity = format!("name = 'a'\nrole = 'b'\ntoken = '{}'", hash.trim_end());
+    fs::write(&config, format!("[roles.b]\n[[identities]]\n{identity}")).unwrap();
+    let node = Node::start(&["--config", &config]);
+    let (client, http) = (&node.client, &node.http);
+    printed(&[
+        "pub",
+        "--server",
+        &format!("nats://{token}@{client}"),
+        "t",
+        "x",
+    ]);
+    printed(&["topics", "--http", &format!("http://{token}@{http}")]);
+    for (command, expected) in [
+        (
+            &["sub", "--server", client, "t"][..],
+            "Authorization Violation",
+        ),
+        (
+            &["reply", "--server", client, "t", "x"],
+            "Authorization Violation",
+        ),
+        (&["watch", "--http", http], "401"),
+    ] {
+        let refused = complaint(tidings(command));
+        assert!(refused.contains(expected), "{refused}");
+    }
+}
+
+#[test]
+fn time_to_wait_may_be_longer_than_any_clock() {
+    let node = Node::start(&[]);
+    let answerer = node.answerer(&["--count", "1", "sum", "42"]);
+    let (server, always) = (&node.client, "10000000000000000000s");
+    let request = [
+        "request",
+        "--server",
+        server,
+        "--timeout",
+        always,
+        "sum",
+        "6 * 7",
+    ];
+    assert_eq!(printed(&request), "42\n");
+    assert_eq!(answerer.end().0, Some(0));
+    let drain = ["drain", "--http", &node.http, "--wait", "--timeout", always];
+    assert_eq!(printed(&drain), "node is draining; clients: 0\n");
+    let barrier = output(&[
+        "sub",
+        "--server",
+        server,
+        "--barrier",
+        "--timeout",
+        always,
+        "t",
+    ]);
+    let refused = text(&barrier.stderr);
+    assert!(refused.contains("is not within"), "{refused}");
+}
+
+#[test]
+fn commands_use_tls_and_refuse_a_certificate_of_strangers() {
+    let (authority, stranger) = (Authority::new(), Authority::new());
+    let (cert, key) = authority.issue("server");
+    let directory = tempfile::tempdir().unwrap();
+    let config = path(&directory, "tls.toml");
+    fs::write(
+        &config,
+        format!("[gateway.tls]\ncert = {cert:?}\nkey = {key:?}"),
+    )
+    .unwrap();
+    let node = Node::start(&["--config", &config]);
+    let command = |name: &str, server: &str, trusted: &Authority| {
+        let mut command = tidings(&[name, "--server", server, "t"]);
+        command.env("SSL_CERT_FILE", trusted.ca());
+        command
+    };
+    let tls = format!("tls://{}", node.client);
+    for server in [&node.client, &tls] {
+        let published = command("pub", server, &authority).output().unwrap();
+        assert!(published.status.success(), "{}", text(&published.stderr));
+        // It could wait for ever, but that would change nothing.
+        let refused = complaint(command("sub", server, &stranger));
+        assert!(refused.contains("invalid peer certificate"), "{refused}");
+    }
+    let plain = Node::start(&[]);
+    let refused = complaint(command(
+        "sub",
+        &format!("tls://{}", plain.client),
+        &authority,
+    ));
+    assert!(refused.contains("the node does not offer TLS"), "{refused}");
+}
+
+#[tokio::test]
+async fn http_commands_reach_a_node_behind_tls() {
+    let (authority, stranger) = (Authority::new(), Authority::new());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = format!(
+        "https://localhost:{}",
+        listener.local_addr().unwrap().port()
+    );
+    let (cert, key) = authority.issue("server");
+    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let config = config.with_safe_default_protocol_versions().unwrap();
+    let cert = vec![CertificateDer::from_pem_file(cert).unwrap()];
+    let key = PrivateKeyDer::from_pem_file(key).unwrap();
+    let config = config.with_no_client_auth().with_single_cert(cert, key);
+    let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
+    let serve = async {
+        loop {
+            let (stream, _) = listener.accept().await.unwrap();
+            // Clients that trust another authority end the handshake.
+            if let Ok(mut stream) = acceptor.accept(stream).await {
+                let _ = stream.read(&mut [0; 4096]).await;
+                let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n[]";
+                stream.write_all(answer).await.unwrap();
+            }
+        }
+    };
+    let ask = async |command: &'static str, trusted: &Authority| {
+        let mut asking = tidings(&[command, "--http", &server]);
+        asking.env("SSL_CERT_FILE", trusted.ca());
+        let asked = tokio::task::spawn_blocking(move || asking.output().unwrap());
+        asked.await.unwrap()
+    };
+    let check = async {
+        let listed = ask("nodes", &authority).await;
+        let problem = text(&listed.stderr);
+        assert!(text(&listed.stdout).starts_with("NODE"), "{problem}");
+        let refused = ask("watch", &stranger).await;
+        assert_eq!(refused.status.code(), Some(1));
+        assert!(text(&refused.stderr).contains("invalid peer certificate"));
+    };
+    tokio::select! {
+        () = serve => {}
+        () = check => {}
     }
 }

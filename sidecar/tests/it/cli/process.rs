@@ -1,6 +1,7 @@
 use std::cell::RefCell;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 
@@ -151,10 +152,21 @@ impl Node {
 
     /// Starts a node with a command that `change` makes from the usual one.
     pub(crate) fn start_as(change: impl FnOnce(Command) -> Command, arguments: &[&str]) -> Self {
-        let any = ["run", "--client", "127.0.0.1:0", "--http", "127.0.0.1:0"];
-        let mut command = tidings(&any);
-        command.args(["--log-format", "json"]).args(arguments);
-        let running = Running::start(change(command));
+        let any = "127.0.0.1:0";
+        let mut command = tidings(&["run", "--client", any, "--http", any]);
+        command.args(arguments);
+        Self::of(change(command))
+    }
+
+    /// Starts a node with the usual ports of this IP address.
+    pub(crate) fn start_at(ip: &str) -> Self {
+        let (client, http) = (format!("{ip}:4222"), format!("{ip}:8222"));
+        Self::of(tidings(&["run", "--client", &client, "--http", &http]))
+    }
+
+    fn of(mut command: Command) -> Self {
+        command.args(["--log-format", "json"]);
+        let running = Running::start(command);
         let line: Value = serde_json::from_str(&running.says("listening")).unwrap();
         let addr = |door: &str| line[door].as_str().unwrap().to_owned();
         let (client, http) = (addr("client"), addr("http"));
@@ -189,6 +201,15 @@ impl Node {
     pub(crate) fn publish(&self, arguments: &[&str]) {
         printed(&[&["pub", "--server", &self.client], arguments].concat());
     }
+}
+
+/// Returns an IP address of this machine that no other test uses, so
+/// its ports are free whenever the test starts a node there.
+pub(crate) fn own_ip() -> String {
+    static LAST: AtomicU32 = AtomicU32::new(0);
+    // A process has an id of up to 22 bits, and few tests of one process need an address.
+    let [_, a, b, c] = (std::process::id() * 4 + LAST.fetch_add(1, Relaxed)).to_be_bytes();
+    format!("127.{a}.{b}.{c}")
 }
 
 pub(crate) fn lines(reader: impl Read) -> Vec<String> {

@@ -1,6 +1,9 @@
-use std::fs;
+use std::fs::{self, File};
+use std::io::Read;
 
-use super::process::{complaint, path, text, tidings};
+use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+
+use super::process::{Node, Running, complaint, path, printed, text, tidings};
 
 #[test]
 fn config_check_prints_the_settings_or_the_invalid_one() {
@@ -35,4 +38,83 @@ fn config_check_prints_the_settings_or_the_invalid_one() {
         told.starts_with("error: in flag --listen: listen: "),
         "{told}"
     );
+}
+
+#[test]
+fn the_version_names_the_program() {
+    let expected = format!("tidings {}\n", env!("CARGO_PKG_VERSION"));
+    assert_eq!(printed(&["--version"]), expected);
+}
+
+#[test]
+fn empty_variables_count_as_not_set() {
+    let node = Node::start_as(
+        |mut command| {
+            for name in ["TIDINGS_CONFIG", "TIDINGS_LOG", "TIDINGS_NAME"] {
+                command.env(name, "");
+            }
+            command
+        },
+        &[],
+    );
+    let mut command = tidings(&["nodes", "--json", "--http", &node.http]);
+    let names = [
+        "TIDINGS_LOG_FORMAT",
+        "TIDINGS_SERVER",
+        "TIDINGS_HTTP_SERVER",
+        "TIDINGS_USER",
+    ];
+    for name in names {
+        command.env(name, "");
+    }
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", text(&output.stderr));
+}
+
+#[test]
+fn a_node_logs_with_the_level_that_was_meant() {
+    let mut command = tidings(&["run", "--client", "none", "--http", "none"]);
+    command.env("TIDINGS_LOG", "warning");
+    command.env("TIDINGS_COLOUR", "blue");
+    Running::start(command).says("matches no setting");
+    let mut mistyped = tidings(&["run"]);
+    mistyped.env("TIDINGS_LOG", "loud");
+    let told = complaint(mistyped);
+    assert!(told.contains("\"loud\" is not a level"), "{told}");
+}
+
+/// Returns what the program writes to a terminal.
+fn shown_in_terminal(arguments: &[&str], no_color: &str) -> String {
+    let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
+    grantpt(&terminal).unwrap();
+    unlockpt(&terminal).unwrap();
+    let name = ptsname(&terminal, Vec::new()).unwrap();
+    let other_side = File::options().write(true).open(name.to_str().unwrap());
+    let mut command = tidings(arguments);
+    command.env("TERM", "xterm").env("NO_COLOR", no_color);
+    // It causes a line in the log.
+    command.env("TIDINGS_COLOUR", "blue");
+    let mut child = command.stderr(other_side.unwrap()).spawn().unwrap();
+    child.wait().unwrap();
+    // The command holds the other side open, and without it the terminal ends.
+    drop(command);
+    let mut shown = Vec::new();
+    // At its end, a terminal returns an error.
+    let _ = File::from(terminal).read_to_end(&mut shown);
+    text(&shown)
+}
+
+#[test]
+fn no_color_turns_colors_off() {
+    let colors = "\u{1b}[";
+    // The second command ends because no machine has this address.
+    for arguments in [
+        ["config", "chekc"].as_slice(),
+        &["run", "--client", "none", "--http", "192.0.2.1:1"],
+    ] {
+        let colored = shown_in_terminal(arguments, "");
+        assert!(colored.contains(colors), "{colored}");
+        let plain = shown_in_terminal(arguments, "1");
+        assert!(!plain.is_empty() && !plain.contains(colors), "{plain}");
+    }
 }

@@ -56,6 +56,28 @@ async fn verbose_client_gets_confirmations() {
     client.expect(&["PONG"]).await;
 }
 
+/// Over TLS, nats-py learns the addresses of other nodes only from the INFO after its first PONG.
+#[tokio::test]
+async fn client_gets_info_again_after_its_first_pong() {
+    let gateway = start().await;
+    let mut client = gateway.plain().await;
+    let greeting = client.info().await;
+    assert!(greeting.get("connect_info").is_none());
+    // Without CONNECT the client does not expect it.
+    client.send("PING\r\n").await;
+    client.expect(&["PONG"]).await;
+    let connect = "CONNECT {\"verbose\":false,\"protocol\":1}\r\n";
+    client.send(format!("{connect}PING\r\n")).await;
+    client.expect(&["PONG"]).await;
+    let info = client.info().await;
+    assert_eq!(info["connect_info"], true);
+    assert_eq!(info["client_id"], greeting["client_id"]);
+    client.tell("").await;
+    let mut old = gateway.client(QUIET).await;
+    old.tell("").await;
+    old.tell("").await;
+}
+
 #[tokio::test]
 async fn connect_may_be_left_out() {
     let gateway = start().await;
@@ -185,11 +207,11 @@ async fn protocol_violation_ends_only_its_own_connection() {
         ("NONSENSE\r\n", "-ERR 'Unknown Protocol Operation'"),
         ("CONNECT {nonsense}\r\n", "-ERR 'Parser Error'"),
         (
-            "CONNECT {\"tls_required\":true}\r\n",
-            "-ERR 'Secure Connection - TLS Not Available'",
+            "CONNECT {\"protocol\":2}\r\n",
+            "-ERR 'invalid client protocol'",
         ),
         (
-            "CONNECT {\"no_responders\":true}\r\n",
+            "CONNECT {\"no_responders\":true,\"headers\":false}\r\n",
             "-ERR 'no responders requires headers support'",
         ),
         ("PUB a one\r\n", "-ERR 'Parser Error'"),

@@ -98,6 +98,33 @@ async fn a_subscription_ends_after_its_maximum() {
 }
 
 #[tokio::test]
+async fn unsubscribing_with_a_maximum_loses_nothing_that_had_arrived() {
+    let gateway = start().await;
+    let publish = |text: &str| format!("PUB a 1\r\n{text}\r\n");
+    for (max, received) in [(1, 2), (2, 2), (3, 3)] {
+        let mut client = gateway.client(QUIET).await;
+        let before = publish("1") + &publish("2");
+        let after = publish("3") + &publish("4");
+        let all = format!("SUB a 7\r\n{before}UNSUB 7 {max}\r\n{after}PING\r\n");
+        client.send(all).await;
+        for number in 1..=received {
+            client.expect(&["MSG a 7 1", &number.to_string()]).await;
+        }
+        client.expect(&["PONG"]).await;
+    }
+}
+
+#[tokio::test]
+async fn id_is_free_again_as_soon_as_its_subscription_has_its_maximum() {
+    let gateway = start().await;
+    let mut client = gateway.client(QUIET).await;
+    client
+        .send("SUB a 1\r\nUNSUB 1 1\r\nPUB a 1\r\n1\r\nSUB b 1\r\nPUB b 1\r\n2\r\n")
+        .await;
+    client.expect(&["MSG a 1 1", "1", "MSG b 1 1", "2"]).await;
+}
+
+#[tokio::test]
 async fn queue_message_beyond_the_maximum_of_a_member_goes_to_another() {
     let gateway = start().await;
     let mut other = gateway.client(QUIET).await;

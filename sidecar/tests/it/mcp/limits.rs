@@ -20,7 +20,6 @@ async fn mcp_identities_have_their_own_permissions_and_inboxes() {
         server.agent_with(Some("worker")),
     );
     let inbox = worker.subscribe("work.a").await;
-    assert_eq!(inbox.len(), 32);
 
     // An inbox of another agent gives the same error as one that does not exist.
     let unknown = boss.receive(&"0".repeat(32), 0).await.unwrap_err();
@@ -177,6 +176,10 @@ async fn invalid_mcp_call_is_refused_with_a_reason() {
         .await
         .unwrap();
     assert_eq!(refused.status().as_u16(), 413);
+    let headers = json!({ "topic": "a", "payload": "", "headers": ["text/plain"] });
+    let refused = agent.tool("publish", headers).await.unwrap_err();
+    assert!(refused.contains("headers[0]"), "{refused}");
+    assert!(!refused.contains("struct"), "{refused}");
     // A short request that needs much memory once it is parsed.
     let uris = json!({ "notifications": { "resourceSubscriptions": vec!["x"; 100_000] } });
     let refused = agent.request("subscriptions/listen", "", uris).send().await;

@@ -299,3 +299,31 @@ async fn clients_of_every_revision_are_served() {
         client.cancel().await.unwrap();
     }
 }
+
+/// Such clients name themselves in `initialize` only, and without a
+/// session the server has forgotten that by their next request.
+#[tokio::test]
+async fn agent_without_a_session_is_listed_under_its_own_name_or_none() {
+    let server = TestServer::start().await;
+    let agent = server.agent();
+    let subscribe = async |arguments: Value| {
+        let params = json!({ "name": "subscribe", "arguments": arguments });
+        let call = json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params });
+        let request = agent.http.post(&agent.url).json(&call);
+        let request = request.header("accept", "application/json, text/event-stream");
+        let request = request.header("mcp-protocol-version", "2025-06-18");
+        let answer: Value = request.send().await.unwrap().json().await.unwrap();
+        assert_eq!(answer["result"]["isError"], false, "{answer}");
+    };
+    subscribe(json!({ "topics": ["unnamed"] })).await;
+    subscribe(json!({ "topics": ["named"], "agent": "planner" })).await;
+    agent.subscribe("newest").await;
+    for (topic, name) in [
+        ("unnamed", json!(null)),
+        ("named", json!("planner")),
+        ("newest", json!("agent")),
+    ] {
+        let members = agent.tool("members", json!({ "topic": topic })).await;
+        assert_eq!(members.unwrap()["members"][0]["agent"], name, "{topic}");
+    }
+}

@@ -1,14 +1,19 @@
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_nats::ConnectOptions;
 use futures::StreamExt;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::version::{TLS12, TLS13};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tidings::Time;
 use tidings_sidecar::{GatewayConfig, TlsConfig, gateway};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
 use tokio_rustls::client::TlsStream;
 
 use super::authority::{Authority, handshake};
@@ -137,12 +142,40 @@ async fn a_client_may_stay_in_plain_where_that_is_allowed() {
     assert_eq!(info.get("tls_required"), None);
     sleep(Duration::from_millis(400)).await;
     plain.expect_served().await;
-    plain.send("CONNECT {\"tls_required\":true}\r\n").await;
-    plain
-        .expect(&["-ERR 'Secure Connection - TLS Not Available'"])
-        .await;
     let mut client = upgraded(&gate, authority.client(None)).await.unwrap();
     client.expect_served().await;
+}
+
+#[tokio::test]
+async fn client_that_requires_tls_may_have_it_from_a_proxy() {
+    let authority = Authority::new();
+    let gate = gate(TlsConfig::default()).await;
+    let (cert, key) = authority.issue("proxy");
+    let provider = rustls::crypto::ring::default_provider();
+    let config = ServerConfig::builder_with_provider(provider.into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(
+            vec![CertificateDer::from_pem_file(cert).unwrap()],
+            PrivateKeyDer::from_pem_file(key).unwrap(),
+        )
+        .unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (proxy, node) = (listener.local_addr().unwrap(), gate.addr);
+    let mut serving = JoinSet::new();
+    serving.spawn(async move {
+        let (client, _) = listener.accept().await.unwrap();
+        let acceptor = TlsAcceptor::from(Arc::new(config));
+        let mut client = acceptor.accept(client).await.unwrap();
+        let mut node = TcpStream::connect(node).await.unwrap();
+        let _ = copy_bidirectional(&mut client, &mut node).await;
+    });
+    let options = ConnectOptions::new().require_tls(true).tls_first();
+    let options = options.add_root_certificates(authority.ca());
+    let url = format!("tls://localhost:{}", proxy.port());
+    let client = timeout(DEADLINE, options.connect(url)).await.unwrap();
+    client.unwrap().flush().await.unwrap();
 }
 
 #[tokio::test]

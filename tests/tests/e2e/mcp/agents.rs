@@ -57,11 +57,10 @@ async fn draining_node_serves_its_listeners_until_it_leaves_and_then_tells_them(
     let subscription = json!({ "topics": ["quiet"] });
     let mut subscribing = RawMcp::call(&first, "subscribe", subscription).await?;
     let response = subscribing.read_until("\"isError\"").await?;
-    let inbox = response
-        .split("\"inbox\":\"")
-        .nth(1)
-        .context("the response has no inbox")?;
-    let receive = json!({ "inbox": &inbox[..32], "wait_seconds": 240 });
+    let inbox = response.split("\"inbox\":\"").nth(1);
+    let inbox = inbox.and_then(|text| text.split('"').next());
+    let inbox = inbox.context("the response has no inbox")?;
+    let receive = json!({ "inbox": inbox, "wait_seconds": 240 });
     let mut waiting = RawMcp::call(&first, "receive", receive).await?;
     cluster.wait_members(&[2], "news", 1).await?;
 

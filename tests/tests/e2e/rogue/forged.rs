@@ -169,7 +169,14 @@ impl<'a> ForgedState<'a> {
 async fn only_a_node_itself_announces_that_it_left_or_changed() -> Result<()> {
     let scenario = ByzantineScenario::up().await?;
     type Lie = fn(&ForgedState<'_>) -> Result<Vec<u8>>;
-    let lies: [(&str, Lie); 11] = [
+    let lies: [(&str, Lie); 12] = [
+        ("seal", |n3| {
+            let of_n3 = n3.has.iter().find(|value| value.key == "cert");
+            let of_n3 = of_n3.and_then(|value| value.value.rsplit_once('.'));
+            let (certificates, _) = of_n3.context("n3 has no certificate")?;
+            let delegated = n3.gossip.state.forge_delegation(n3.of, certificates)?;
+            Ok(n3.encode_with(&[n3.forged("cert", &delegated)?]))
+        }),
         ("seal", |n3| Ok(n3.encode_with(&[n3.forged("left", "1")?]))),
         ("seal", |n3| {
             let (key, value) = ("left".into(), "1".into());

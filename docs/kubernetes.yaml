@@ -1,0 +1,131 @@
+# Three nodes of Tidings in Kubernetes. operations.md, "Kubernetes", says what to do before and why
+# the parts are as they are.
+
+# Signs the certificates of the nodes with the authority of the cluster.
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata:
+  name: tidings
+spec:
+  ca:
+    secretName: tidings-ca
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: tidings
+data:
+  tidings.toml: |
+    seeds = ["tidings-nodes:7946"]
+    tls_dir = "/run/tidings"
+    client = "0.0.0.0:4222"
+    http = "0.0.0.0:8222"
+    # Add [[identities]] here. Without them, everybody who reaches a pod may do everything.
+---
+# Leads the nodes to each other.
+apiVersion: v1
+kind: Service
+metadata:
+  name: tidings-nodes
+spec:
+  clusterIP: None
+  # A node is ready only after it has looked for the others.
+  publishNotReadyAddresses: true
+  selector:
+    app: tidings
+  ports:
+    - name: nodes
+      protocol: UDP
+      port: 7946
+---
+# Leads clients to the nodes that are ready: nats://tidings:4222, http://tidings:8222/mcp
+apiVersion: v1
+kind: Service
+metadata:
+  name: tidings
+spec:
+  selector:
+    app: tidings
+  ports:
+    - name: clients
+      port: 4222
+    - name: http
+      port: 8222
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: tidings
+spec:
+  serviceName: tidings-nodes
+  replicas: 3
+  selector:
+    matchLabels:
+      app: tidings
+  template:
+    metadata:
+      labels:
+        app: tidings
+    spec:
+      # Otherwise the Services set variables that look like settings.
+      enableServiceLinks: false
+      # More than draining and leaving may take.
+      terminationGracePeriodSeconds: 60
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+      containers:
+        - name: tidings
+          image: registry.example/tidings:0.1.0
+          command: [tidings]
+          args: [run, --config, /etc/tidings/tidings.toml]
+          ports:
+            - name: nodes
+              protocol: UDP
+              containerPort: 7946
+            - name: clients
+              containerPort: 4222
+            - name: http
+              containerPort: 8222
+          readinessProbe:
+            httpGet:
+              path: /readyz
+              port: http
+            periodSeconds: 5
+          livenessProbe:
+            httpGet:
+              path: /livez
+              port: http
+          lifecycle:
+            preStop:
+              exec:
+                command: [tidings, drain, --wait]
+          resources:
+            limits:
+              memory: 512Mi
+          volumeMounts:
+            - name: settings
+              mountPath: /etc/tidings
+            - name: certificates
+              mountPath: /run/tidings
+      volumes:
+        - name: settings
+          configMap:
+            name: tidings
+        - name: certificates
+          csi:
+            driver: csi.cert-manager.io
+            readOnly: true
+            volumeAttributes:
+              csi.cert-manager.io/issuer-name: tidings
+              # The node takes its name from its certificate. Here it is the name of the pod.
+              csi.cert-manager.io/uri-sans: spiffe://tidings/node/${POD_NAME}
+              csi.cert-manager.io/dns-names: node.tidings,${POD_NAME}.node.tidings
+              csi.cert-manager.io/key-usages: digital signature,server auth,client auth
+              csi.cert-manager.io/key-algorithm: ECDSA
+              csi.cert-manager.io/key-encoding: PKCS8
+              csi.cert-manager.io/ca-file: ca.pem
+              csi.cert-manager.io/certificate-file: node.pem
+              csi.cert-manager.io/privatekey-file: node-key.pem
+              csi.cert-manager.io/fs-group: "10001"

@@ -1,0 +1,120 @@
+//! Delegated keys, and attempts to misuse them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls_pki_types::CertificateDer;
+use tidings_identity::TrustError;
+
+use super::delegation::Delegation;
+use super::message_builder::{ack, id, node_delta, signed_by_key};
+use super::signed_record::write_chain;
+use super::test_node::{
+    TestNode, cluster, credentials, issue, issue_slow, node, prove_sound, revoke, run,
+};
+use crate::credentials::Credentials;
+use crate::fault::Fault;
+
+#[tokio::test(start_paused = true)]
+async fn delegated_key_speaks_only_for_the_incarnation_that_its_certificate_names() {
+    let (n2, n3) = (issue_slow(2).signer(), issue(3).signer());
+    let delegate = |by, run| Delegation::create(cluster().as_str(), &run, by).unwrap();
+    let (genuine, of_n2) = delegate(&n2, node(2, 1));
+    let (by_n3, of_n3) = delegate(&n3, node(2, 1));
+    let (earlier, of_earlier) = delegate(&n2, node(2, 0));
+    let other_cluster = Delegation::create("other", &node(2, 1), &n2).unwrap();
+    let (n2_chain, n3_chain) = (n2.chain(), n3.chain());
+    for (case, signer, delegation, chain) in [
+        (
+            "another node's certificate signed it",
+            &by_n3,
+            Some(&of_n3),
+            n2_chain,
+        ),
+        (
+            "it comes with another node's certificate",
+            &by_n3,
+            Some(&of_n3),
+            n3_chain,
+        ),
+        (
+            "it is for an earlier incarnation",
+            &earlier,
+            Some(&of_earlier),
+            n2_chain,
+        ),
+        (
+            "it is for another cluster",
+            &other_cluster.0,
+            Some(&other_cluster.1),
+            n2_chain,
+        ),
+        (
+            "another key signed the records",
+            &by_n3,
+            Some(&of_n2),
+            n2_chain,
+        ),
+        (
+            "the certificate's key signed the records",
+            &n2,
+            Some(&of_n2),
+            n2_chain,
+        ),
+        ("there is no delegation", &genuine, None, n2_chain),
+    ] {
+        let mut tested = TestNode::start(1, 1).await;
+        let shown = write_chain(delegation, chain);
+        let records = signed_by_key(signer, 2, &[], &[("cert", &shown, 1), ("b/0", "x", 2)]);
+        tested
+            .receive(&run(3, 1), ack(&[node_delta(&id(2), 0), records]))
+            .await;
+        assert_eq!(tested.state_of(&node(2, 1)).await, None, "{case}");
+        assert_eq!(tested.faults().of(Fault::Seal), 1, "{case}");
+    }
+    let mut tested = TestNode::start(1, 1).await;
+    let shown = write_chain(Some(&of_n2), n2_chain);
+    let records = signed_by_key(&genuine, 2, &[], &[("cert", &shown, 1), ("b/0", "x", 2)]);
+    let delta = [node_delta(&id(2), 0), records];
+    tested.receive(&run(3, 1), ack(&delta)).await;
+    let next = signed_by_key(&genuine, 2, &[("cert", 1), ("b/0", 2)], &[("b/0", "", 3)]);
+    let delta = [node_delta(&id(2), 2), next];
+    tested.receive(&run(3, 1), ack(&delta)).await;
+    let version = tested.state_of(&node(2, 1)).await.map(|(at, _)| at);
+    assert_eq!(version, Some(3));
+    prove_sound(&mut tested).await;
+}
+
+#[test]
+fn delegated_key_ends_with_its_certificate() {
+    let n2 = issue_slow(2).signer();
+    let (_, delegation) = Delegation::create("bench", &node(2, 1), &n2).unwrap();
+    let own = credentials(1);
+    let now = (own.unix_time)();
+    let certified = own.trust.check(n2.chain(), now).unwrap();
+    let delegated = delegation.apply("bench", &node(2, 1), &certified).unwrap();
+    assert!(own.is_good(&delegated));
+    let later = Credentials {
+        unix_time: Arc::new(move || now + Duration::from_secs(7_200)),
+        ..own.clone()
+    };
+    assert!(!later.is_good(&delegated), "it has expired");
+    own.revocations.learn(&revoke(2)).unwrap();
+    assert!(!own.is_good(&delegated), "it is revoked");
+}
+
+/// Nodes of the first release read a delegation as a certificate. They blame a peer for each error
+/// but this one.
+#[test]
+fn node_that_knows_no_delegations_takes_one_for_an_invalid_certificate() {
+    let n2 = issue_slow(2).signer();
+    let (_, delegation) = Delegation::create("bench", &node(2, 1), &n2).unwrap();
+    let first = CertificateDer::from(delegation.write());
+    let chain = [&[first], n2.chain()].concat();
+    let own = credentials(1);
+    let refused = own.trust.check(&chain, (own.unix_time)());
+    assert!(
+        matches!(refused, Err(TrustError::Invalid(_))),
+        "{refused:?}"
+    );
+}

@@ -1,0 +1,57 @@
+//! The first moments of a node, in which it does not know all subscribers yet.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidings_membership::{NodeSummary, Topic, View};
+use tokio::time::{Instant, timeout_at};
+
+use super::{Session, SessionState};
+
+impl Session {
+    /// Whether the node has just started, so that nobody may be known to listen on a topic that has
+    /// subscribers on other nodes.
+    #[doc(hidden)]
+    pub fn is_joining(&self) -> bool {
+        let until = self.state.node.joins_until;
+        until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Returns a future that ends once the node knows whether anybody subscribes to this topic, or
+    /// none if it knows already. A caller that reports a lack of subscribers waits for it before it
+    /// publishes.
+    #[doc(hidden)]
+    pub fn seek_subscriber(
+        &self,
+        topic: &Topic,
+    ) -> Option<impl Future<Output = ()> + Send + use<>> {
+        let until = self.state.node.joins_until.filter(|_| self.is_joining())?;
+        let (state, topic) = (Arc::clone(&self.state), topic.clone());
+        // The routes have a subscriber before the view shows it.
+        let is_known = move |view: &Arc<View>| {
+            let SessionState { node, routes, .. } = &*state;
+            routes.matching(&topic).has_any() || node.has_stopped() || shows_all(view)
+        };
+        let mut views = self.state.node.membership.views();
+        if is_known(&views.borrow_and_update()) {
+            return None;
+        }
+        Some(async move {
+            // After this time, the node answers with what it knows.
+            let _ = timeout_at(until, views.wait_for(is_known)).await;
+        })
+    }
+}
+
+/// Whether the view shows a peer, and every known node as live unless it has left. The state of the
+/// first peer names all nodes, and each of them counts as live once it is heard.
+fn shows_all(view: &View) -> bool {
+    let nodes = view.nodes();
+    let others = || nodes.iter().filter(|node| !node.is_self);
+    let is_settled = |node: &NodeSummary| node.live || node.left;
+    others().any(|node| node.live) && others().all(is_settled)
+}
+
+/// The longest time that a node with seeds takes to learn who subscribes. A node that finds no peer
+/// answers with its own subscribers from then on.
+pub(crate) const JOIN_MAX: Duration = Duration::from_secs(1);

@@ -1,0 +1,99 @@
+//! What a node that has just started can do before the others show it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tidings::{Authority, Config, Message, Node, RequestError, Seed, Topic};
+use tidings_identity::{Incarnation, NodeRun};
+use tidings_transport::{Credit, Frame, Peer, Receive, Violation};
+use tokio::time::timeout;
+
+use crate::DEADLINE;
+use crate::clock::SteadyClock;
+use crate::support::{hour, identity, loopback, open_session, start_transport, until};
+
+/// Collects the frames that arrive at a node without membership.
+#[derive(Default)]
+struct Frames(Mutex<Vec<Bytes>>);
+
+impl Receive for Frames {
+    fn frame(&self, _: &Arc<Peer>, _: Incarnation, frame: Bytes) -> Result<(), Violation> {
+        self.0.lock().push(frame);
+        Ok(())
+    }
+
+    fn credit(&self, _: &Arc<Peer>, _: Incarnation, _: Credit) {}
+}
+
+/// A question on the topic `time`, whose answer goes to the inbox `_INBOX.x.1` on the sending node.
+fn question() -> Frame {
+    let text = |text: &str| [&[text.len() as u8], text.as_bytes()].concat();
+    let (publisher, everybody, inbox_here, no_headers) = ([7], [0], [2], [0]);
+    let header = [
+        &publisher[..],
+        &everybody,
+        &text("default"),
+        &text("time"),
+        &inbox_here,
+        &text("_INBOX.x.1"),
+        &no_headers,
+    ];
+    Frame::new(&header.concat(), Bytes::from_static(b"what time is it?"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_answer_goes_back_over_the_link_if_the_view_does_not_show_the_asking_node() {
+    let authority = Authority::create(&"test".parse().unwrap(), hour()).unwrap();
+    let config = Config {
+        listen: loopback(),
+        ..Config::default()
+    };
+    let node = Node::start(config, Some(identity(&authority, "a"))).await;
+    let node = node.unwrap();
+    let (service, mut questions) = open_session(&node);
+    service.subscribe(&"time".parse().unwrap()).unwrap();
+
+    // It never gossips, so no view can show it.
+    let frames = Arc::<Frames>::default();
+    let (newcomer, gossip) = start_transport(identity(&authority, "b"), frames.clone());
+    let run = NodeRun::new(
+        node.name().clone(),
+        node.incarnation(),
+        node.addr().unwrap(),
+    );
+    newcomer.keep(&run);
+    newcomer.peer(node.name()).send(7, &question()).unwrap();
+    let asked = timeout(DEADLINE, questions.recv()).await.unwrap().unwrap();
+    assert_eq!(service.answer(&asked, "noon").unwrap().nodes, 1);
+    let is_answered = || frames.0.lock().iter().any(|frame| frame.ends_with(b"noon"));
+    until("the answer arrives", is_answered).await;
+    assert_eq!(node.nodes().len(), 1, "the view does not show it");
+
+    // Without the link the answer is lost, and counted.
+    drop((newcomer, gossip));
+    let links = || node.stats().transport.unwrap();
+    until("the link is gone", || links().links == 0).await;
+    assert_eq!(service.answer(&asked, "one").unwrap().dropped, 1);
+    assert_eq!(links().dropped_peer_forgotten, 1);
+}
+
+#[tokio::test]
+async fn a_node_that_finds_none_of_its_seeds_says_in_time_that_nobody_listens() {
+    let _clock = SteadyClock::start();
+    let authority = Authority::create(&"test".parse().unwrap(), hour()).unwrap();
+    // Nothing listens on this port once the socket is closed.
+    let socket = std::net::UdpSocket::bind(loopback()).unwrap();
+    let absent = socket.local_addr().unwrap();
+    let config = Config {
+        listen: loopback(),
+        seeds: vec![Seed::from(absent)],
+        ..Config::default()
+    };
+    let node = Node::start(config, Some(identity(&authority, "a"))).await;
+    let (asker, _inbox) = open_session(&node.unwrap());
+    let topic = Topic::parse("time").unwrap();
+    let question = Message::new(topic.clone(), "?");
+    let asked = timeout(DEADLINE / 2, asker.request(question, DEADLINE)).await;
+    assert_eq!(asked.unwrap(), Err(RequestError::NoResponders { topic }));
+}

@@ -1,0 +1,75 @@
+//! How nodes find their cluster, and what they say while they are alone.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use tidings::{Authority, Config, Identity, Net, Node, Seed, SystemNet, Validity};
+
+use crate::support::until;
+
+struct Nodes(Authority);
+
+impl Nodes {
+    fn new() -> Self {
+        Self(Authority::create(&"c".parse().unwrap(), hour()).unwrap())
+    }
+
+    async fn start(&self, name: &str, listen: SocketAddr, seeds: &[SocketAddr]) -> Node {
+        let issued = self.0.issue(&name.parse().unwrap(), hour()).unwrap();
+        let ca = self.0.certificate_pem();
+        let identity = Identity::from_pem(ca, &issued.certificate_pem, &issued.key_pem).unwrap();
+        let config = Config {
+            listen,
+            seeds: seeds.iter().copied().map(Seed::from).collect(),
+            ..Config::default()
+        };
+        Node::start(config, Some(identity)).await.unwrap()
+    }
+}
+
+fn hour() -> Validity {
+    Validity::starting(SystemNet.unix_time(), Duration::from_secs(3600)).unwrap()
+}
+
+/// Returns sockets that never answer, and their addresses.
+fn silent<const COUNT: usize>() -> ([UdpSocket; COUNT], [SocketAddr; COUNT]) {
+    let sockets = [(); COUNT].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+    let addrs = sockets
+        .each_ref()
+        .map(|socket| socket.local_addr().unwrap());
+    (sockets, addrs)
+}
+
+#[tokio::test]
+async fn nodes_that_start_one_after_the_other_become_ready_and_stay_so() {
+    let nodes = Nodes::new();
+    let ([one, two], addrs) = silent();
+    drop(one);
+    let first = nodes.start("n1", addrs[0], &addrs).await;
+    until("the first node is ready", || first.is_ready()).await;
+    let reason = format!("{}: no answer", addrs[1]);
+    until("it says why it is alone", || {
+        first.alone() == Some(reason.clone())
+    })
+    .await;
+
+    drop(two);
+    let second = nodes.start("n2", addrs[1], &addrs).await;
+    until("the second node has joined", || {
+        second.is_ready() && second.alone().is_none() && first.alone().is_none()
+    })
+    .await;
+
+    second.leave().await;
+    until("the first node is alone again", || first.alone().is_some()).await;
+    assert!(first.is_ready());
+}
+
+#[tokio::test]
+async fn node_whose_only_seed_is_itself_is_ready_at_once() {
+    let nodes = Nodes::new();
+    let (socket, [addr]) = silent();
+    drop(socket);
+    let node = nodes.start("n1", addr, &[addr]).await;
+    assert!(node.is_ready());
+}

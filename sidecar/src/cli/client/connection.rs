@@ -1,0 +1,469 @@
+use std::collections::VecDeque;
+use std::fmt::{self, Debug};
+use std::io;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use bytes::BytesMut;
+use serde::Deserialize;
+use serde_json::Value;
+use tidings::{Message, Metadata, Pattern, QueueGroup, Topic};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
+
+use crate::cli::client::protocol::{Operation, take_operation};
+use crate::cli::client::retry::temporary;
+use crate::cli::client::tls;
+
+/// A stream of bytes to a node, with or without TLS.
+pub(super) trait Stream: AsyncRead + AsyncWrite + Debug + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Debug + Send + Unpin> Stream for S {}
+
+/// A connection to a node.
+///
+/// After an error of any call, the connection is unusable.
+#[derive(Debug)]
+pub(crate) struct Client {
+    stream: Box<dyn Stream>,
+    /// Bytes that have arrived and are not parsed yet.
+    input: BytesMut,
+    /// Bytes that are not sent yet.
+    output: BytesMut,
+    info: Info,
+    subscriptions: u64,
+    unanswered_pings: usize,
+    /// Messages that arrived while the client waited for an answer of the node.
+    early: VecDeque<Message>,
+}
+
+/// The part of INFO, the node's first message, that this client uses.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Info {
+    /// The largest payload that the node accepts.
+    max_payload: usize,
+    pub(super) tls_required: bool,
+    pub(super) tls_available: bool,
+    /// The addresses of all nodes that take clients.
+    pub(super) connect_urls: Vec<String>,
+}
+
+/// The result of a subscription barrier: the other nodes that have this
+/// client's subscriptions in their routes, and those that may not.
+#[derive(Debug, Deserialize)]
+pub(crate) struct BarrierReport {
+    /// The nodes that have confirmed.
+    nodes: Vec<String>,
+    /// The nodes that have not confirmed in time.
+    #[serde(default)]
+    lacking: Vec<UnconfirmedNode>,
+}
+
+/// A node that has not confirmed, and the reason.
+#[derive(Debug, Deserialize)]
+struct UnconfirmedNode {
+    node: String,
+    why: String,
+}
+
+/// How long the node may take to answer.
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// After this time without a message, the client checks whether the node still answers.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// How many bytes to gather before they are sent.
+const OUTPUT_BYTES: usize = 64 << 10;
+/// How many bytes to read at once.
+const INPUT_BYTES: usize = 16 << 10;
+
+/// The errors of a node that may pass. All others concern what the client is or does.
+const PASSING_ERRORS: [&str; 4] = [
+    "Authentication Timeout",
+    "maximum connections exceeded",
+    "Slow Consumer",
+    "Stale Connection",
+];
+
+impl Client {
+    /// Reads the node's INFO from a new stream.
+    pub(super) async fn open(stream: impl Stream + 'static) -> anyhow::Result<Self> {
+        let mut client = Self {
+            stream: Box::new(stream),
+            input: BytesMut::new(),
+            output: BytesMut::new(),
+            info: Info::default(),
+            subscriptions: 0,
+            unanswered_pings: 0,
+            early: VecDeque::new(),
+        };
+        match client.read().await? {
+            Operation::Info(json) => client.learn(&json)?,
+            Operation::Error(reason) => return Err(refusal(&reason)),
+            _ => bail!("the server is not a client gateway"),
+        }
+        Ok(client)
+    }
+
+    /// Encrypts the connection from now on, and checks that the node's certificate is for `host`.
+    pub(super) async fn start_tls(mut self, host: &str) -> anyhow::Result<Self> {
+        self.stream = Box::new(tls::connect(self.stream, host).await?);
+        Ok(self)
+    }
+
+    /// Introduces the client to the node.
+    pub(super) async fn introduce(&mut self, options: &Value) -> anyhow::Result<()> {
+        self.write(format!("CONNECT {options}\r\n")).await?;
+        self.send().await
+    }
+
+    /// Returns what the node last said about itself.
+    pub(super) fn info(&self) -> &Info {
+        &self.info
+    }
+
+    /// Publishes a message. It may stay in this client's
+    /// buffer until the connection is [flushed](Self::flush).
+    pub(crate) async fn publish(&mut self, message: &Message) -> anyhow::Result<()> {
+        let (bytes, max) = (message.size_bytes(), self.info.max_payload);
+        ensure!(
+            bytes <= max,
+            "payload and headers have {bytes} bytes, the node's limit is {max}"
+        );
+        let subject = match &message.reply_to {
+            Some(reply_to) => format!("{} {reply_to}", message.topic),
+            None => message.topic.to_string(),
+        };
+        let block = message.headers.as_block();
+        self.write(match block.len() {
+            0 => format!("PUB {subject} {bytes}\r\n"),
+            length => format!("HPUB {subject} {length} {bytes}\r\n"),
+        })
+        .await?;
+        self.write(block).await?;
+        self.write(&message.payload).await?;
+        self.write("\r\n").await
+    }
+
+    /// Subscribes, optionally in a queue group. The subscription
+    /// is active once the connection is [flushed](Self::flush).
+    pub(crate) async fn subscribe(
+        &mut self,
+        pattern: &Pattern,
+        queue: Option<&QueueGroup>,
+    ) -> anyhow::Result<()> {
+        self.subscriptions += 1;
+        let sid = self.subscriptions;
+        self.write(match queue {
+            None => format!("SUB {pattern} {sid}\r\n"),
+            Some(queue) => format!("SUB {pattern} {queue} {sid}\r\n"),
+        })
+        .await
+    }
+
+    /// Subscribes to a new unique subject for answers.
+    pub(crate) async fn open_inbox(&mut self) -> anyhow::Result<Topic> {
+        let inbox = format!("_INBOX.{:032x}", rand::random::<u128>());
+        let inbox = Topic::parse(&inbox).expect("it has letters, digits and dots");
+        self.subscribe(&Pattern::from(&inbox), None).await?;
+        Ok(inbox)
+    }
+
+    /// Sets the metadata of all this client's subscriptions to this topic or
+    /// pattern. The change is done once the connection is [flushed](Self::flush).
+    pub(crate) async fn update(
+        &mut self,
+        pattern: &Pattern,
+        metadata: &Metadata,
+    ) -> anyhow::Result<()> {
+        let json = metadata.as_json();
+        let bytes = json.len();
+        self.write(format!(
+            "PUB $TIDINGS.presence.{pattern} {bytes}\r\n{json}\r\n"
+        ))
+        .await
+    }
+
+    /// Waits until the node has processed everything that was sent so far.
+    /// If the node refused something, the error contains its reason.
+    pub(crate) async fn flush(&mut self) -> anyhow::Result<()> {
+        self.ping().await?;
+        let answered = timeout(ANSWER_TIMEOUT, async {
+            while self.unanswered_pings > 0 {
+                if let Some(message) = self.receive().await? {
+                    self.early.push_back(message);
+                }
+            }
+            anyhow::Ok(())
+        });
+        answered.await.unwrap_or_else(|_| Err(silent()))
+    }
+
+    /// Waits until all nodes have this client's subscriptions in their routes, for up to `limit`.
+    pub(crate) async fn barrier(&mut self, limit: Duration) -> anyhow::Result<BarrierReport> {
+        let reply = self.open_inbox().await?;
+        let sid = self.subscriptions;
+        let wait = humantime::format_duration(limit).to_string();
+        let bytes = wait.len();
+        self.write(format!(
+            "PUB $TIDINGS.barrier {reply} {bytes}\r\n{wait}\r\n"
+        ))
+        .await?;
+        self.send().await?;
+        let answer = self.answer(&reply, limit).await?;
+        self.write(format!("UNSUB {sid}\r\n")).await?;
+        self.send().await?;
+        serde_json::from_slice(&answer.payload).context("cannot parse the node's answer")
+    }
+
+    /// Waits for the next message on this topic. Allows
+    /// [`ANSWER_TIMEOUT`] in addition to `wait_max`.
+    pub(crate) async fn answer(
+        &mut self,
+        on: &Topic,
+        wait_max: Duration,
+    ) -> anyhow::Result<Message> {
+        let mut others = VecDeque::new();
+        let answered = timeout(wait_max.saturating_add(ANSWER_TIMEOUT), async {
+            loop {
+                let message = self.next().await?;
+                if message.topic == *on {
+                    return anyhow::Ok(message);
+                }
+                others.push_back(message);
+            }
+        });
+        let answer = answered.await.unwrap_or_else(|_| Err(silent()))?;
+        others.append(&mut self.early);
+        self.early = others;
+        Ok(answer)
+    }
+
+    /// Waits for the next message, and answers the node's PINGs in the
+    /// meantime. Dropping the future before it is done loses nothing.
+    pub(crate) async fn next(&mut self) -> anyhow::Result<Message> {
+        if let Some(message) = self.early.pop_front() {
+            return Ok(message);
+        }
+        loop {
+            match timeout(SILENCE_MAX, self.receive()).await {
+                Ok(received) => {
+                    if let Some(message) = received? {
+                        return Ok(message);
+                    }
+                }
+                Err(_) if self.unanswered_pings > 0 => return Err(silent()),
+                Err(_) => self.ping().await?,
+            }
+        }
+    }
+
+    /// Returns the messages that have arrived and were not taken.
+    pub(super) fn into_early(self) -> VecDeque<Message> {
+        self.early
+    }
+
+    async fn ping(&mut self) -> anyhow::Result<()> {
+        self.unanswered_pings += 1;
+        self.write("PING\r\n").await?;
+        self.send().await
+    }
+
+    /// Reads and handles the next operation. Returns it if it is a message.
+    async fn receive(&mut self) -> anyhow::Result<Option<Message>> {
+        match self.read().await? {
+            Operation::Message(message) => return Ok(Some(message)),
+            Operation::Ping => {
+                self.write("PONG\r\n").await?;
+                self.send().await?;
+            }
+            Operation::Pong => {
+                self.unanswered_pings = self.unanswered_pings.saturating_sub(1);
+            }
+            Operation::Info(json) => self.learn(&json)?,
+            Operation::Error(reason) => return Err(refusal(&reason)),
+            Operation::Other => {}
+        }
+        Ok(None)
+    }
+
+    fn learn(&mut self, json: &str) -> anyhow::Result<()> {
+        self.info = serde_json::from_str(json).context("cannot parse the server's INFO")?;
+        Ok(())
+    }
+
+    async fn read(&mut self) -> anyhow::Result<Operation> {
+        loop {
+            if let Some(operation) = take_operation(&mut self.input)? {
+                return Ok(operation);
+            }
+            self.input.reserve(INPUT_BYTES);
+            match self.stream.read_buf(&mut self.input).await {
+                Ok(0) if self.input.is_empty() => {
+                    return Err(temporary(anyhow!("the node closed the connection")));
+                }
+                Ok(0) => return Err(temporary(anyhow!("the connection ended within a message"))),
+                Ok(_) => {}
+                Err(error) => return Err(broken(error)),
+            }
+        }
+    }
+
+    async fn write(&mut self, bytes: impl AsRef<[u8]>) -> anyhow::Result<()> {
+        self.output.extend_from_slice(bytes.as_ref());
+        match self.output.len() < OUTPUT_BYTES {
+            true => Ok(()),
+            false => self.send().await,
+        }
+    }
+
+    /// Sends the bytes that were gathered.
+    async fn send(&mut self) -> anyhow::Result<()> {
+        let sent = self.stream.write_all_buf(&mut self.output).await;
+        sent.map_err(broken)?;
+        self.stream.flush().await.map_err(broken)
+    }
+}
+
+/// Returns the error for a node that takes too long.
+pub(super) fn silent() -> anyhow::Error {
+    temporary(anyhow!("the node does not answer"))
+}
+
+/// Returns the error for a stream that cannot be read or written.
+fn broken(error: io::Error) -> anyhow::Error {
+    match tls::is_refusal(&error) {
+        true => anyhow!(error).context("TLS"),
+        false => temporary(anyhow!(error).context("the connection broke")),
+    }
+}
+
+fn refusal(reason: &str) -> anyhow::Error {
+    let error = anyhow!("the node refuses: {reason}");
+    let mut passing = PASSING_ERRORS.iter();
+    match passing.any(|passing| passing.eq_ignore_ascii_case(reason)) {
+        true => temporary(error),
+        false => error,
+    }
+}
+
+/// Whether this message is the status 503, which means
+/// that nobody is subscribed to a request's topic.
+pub(crate) fn is_no_responders(message: &Message) -> bool {
+    message.payload.is_empty() && message.headers.status() == Some("503")
+}
+
+impl fmt::Display for BarrierReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { nodes, lacking } = self;
+        let lacking = lacking.iter();
+        let lacking = lacking.map(|UnconfirmedNode { node, why }| format!("{node} ({why})"));
+        let lacking: Vec<_> = lacking.collect();
+        match (&nodes[..], &lacking[..]) {
+            ([], []) => f.write_str("subscribed everywhere"),
+            (nodes, []) => write!(f, "subscribed everywhere ({})", nodes.join(", ")),
+            (_, lacking) => write!(f, "subscribed, but perhaps not on {}", lacking.join(", ")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{DuplexStream, duplex};
+
+    use super::*;
+    use crate::cli::client::retry::is_temporary;
+
+    const INFO: &str = "INFO {\"max_payload\": 10}\r\n";
+
+    /// Connects to a node that has sent this text. Returns the node's end of the connection.
+    async fn client_of(says: &str) -> (anyhow::Result<Client>, DuplexStream) {
+        let (near, mut far) = duplex(1 << 20);
+        far.write_all(says.as_bytes()).await.unwrap();
+        (Client::open(near).await, far)
+    }
+
+    /// Returns the error of a client whose node says this and then closes.
+    async fn error_after(says: &str) -> anyhow::Error {
+        let (client, node) = client_of(&format!("{INFO}{says}")).await;
+        drop(node);
+        client.unwrap().next().await.unwrap_err()
+    }
+
+    #[tokio::test]
+    async fn an_error_says_how_the_connection_ended_and_whether_it_may_pass() {
+        for (says, expected, may_pass) in [
+            ("", "the node closed the connection", true),
+            ("MS", "the connection ended within a message", true),
+            (
+                "MSG a 1 5\r\nsun",
+                "the connection ended within a message",
+                true,
+            ),
+            (
+                "-ERR 'Slow Consumer'\r\n",
+                "the node refuses: Slow Consumer",
+                true,
+            ),
+            (
+                "-ERR 'Authorization Violation'\r\n",
+                "the node refuses: Authorization Violation",
+                false,
+            ),
+        ] {
+            let error = error_after(says).await;
+            assert_eq!(error.to_string(), expected);
+            assert_eq!(is_temporary(&error), may_pass, "{error}");
+        }
+        let refused = client_of("-ERR 'Maximum Connections Exceeded'\r\n").await.0;
+        assert!(is_temporary(&refused.unwrap_err()));
+        let refused = client_of("HTTP/1.1 400 Bad Request\r\n").await.0;
+        assert!(!is_temporary(&refused.unwrap_err()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_node_is_asked_before_it_counts_as_gone() {
+        let (client, mut node) = client_of(INFO).await;
+        let mut client = client.unwrap();
+        let answer_once = async {
+            let mut asked = [0; 6];
+            node.read_exact(&mut asked).await.unwrap();
+            assert_eq!(&asked, b"PING\r\n");
+            node.write_all(b"PONG\r\n").await.unwrap();
+            node.read_exact(&mut asked).await.unwrap();
+        };
+        let (received, ()) = tokio::join!(client.next(), answer_once);
+        let error = received.unwrap_err();
+        assert_eq!(error.to_string(), "the node does not answer");
+        assert!(is_temporary(&error));
+    }
+
+    #[tokio::test]
+    async fn a_payload_over_the_nodes_limit_is_not_sent() {
+        let mut client = client_of(INFO).await.0.unwrap();
+        let message = Message::new(Topic::parse("a").unwrap(), "eleven bytes");
+        let error = client.publish(&message).await.unwrap_err().to_string();
+        assert_eq!(
+            error,
+            "payload and headers have 12 bytes, the node's limit is 10"
+        );
+    }
+
+    #[test]
+    fn barrier_result_names_nodes_without_the_subscription() {
+        let told = |answer: &str| {
+            let report: BarrierReport = serde_json::from_str(answer).unwrap();
+            report.to_string()
+        };
+        assert_eq!(
+            told(r#"{"everywhere": true, "nodes": ["n2", "n3"]}"#),
+            "subscribed everywhere (n2, n3)"
+        );
+        assert_eq!(
+            told(r#"{"everywhere": true, "nodes": []}"#),
+            "subscribed everywhere"
+        );
+        let lacking = r#"{"everywhere": false, "nodes": ["n2"],
+            "lacking": [{"node": "n3", "why": "no link"}]}"#;
+        assert_eq!(told(lacking), "subscribed, but perhaps not on n3 (no link)");
+    }
+}

@@ -1,0 +1,385 @@
+//! Subscriptions that outlive their connections, as those of NATS clients do.
+//!
+//! A subscriber waits for a node that does not answer yet. When it loses its connection, it
+//! subscribes again, at its own node or at another one that this node has named. Messages that
+//! are published in between are lost to it, and it says so.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::time::Duration;
+
+use rand::seq::IndexedRandom;
+use tidings::{Message, Metadata, Pattern, QueueGroup};
+use tidings_sidecar::address::Address;
+
+use crate::cli::client::connection::Client;
+use crate::cli::client::nats::ClientArgs;
+use crate::cli::client::retry::{Retry, is_temporary};
+use crate::cli::client::servers::named_by;
+use crate::cli::output;
+
+/// What to subscribe to at each node.
+#[derive(Debug)]
+pub(crate) struct Subscription {
+    pub(crate) patterns: Vec<Pattern>,
+    pub(crate) queue: Option<QueueGroup>,
+    /// The metadata of the memberships.
+    pub(crate) metadata: Metadata,
+    /// How long to wait until all nodes know the subscription, if at all.
+    pub(crate) barrier: Option<Duration>,
+    /// Tells the user that the subscription is active, unless the barrier has more to say.
+    pub(crate) ready: &'static str,
+}
+
+/// A subscription at one node at a time.
+#[derive(Debug)]
+pub(crate) struct Subscriber {
+    args: ClientArgs,
+    subscription: Subscription,
+    /// `None` while there is no connection.
+    connection: Option<(Address, Client)>,
+    /// The addresses that the last node has named. They are tried after the user's.
+    others: Vec<Address>,
+    retry: Retry,
+    was_subscribed: bool,
+    /// Messages that arrived before they were asked for, up to about [`WAITING_BYTES_MAX`].
+    waiting: VecDeque<Message>,
+}
+
+/// While so many bytes wait here, no more are read. Then they wait at the node. If its
+/// mailbox for this client gets full, it ends the connection or drops messages.
+const WAITING_BYTES_MAX: usize = 64 << 20;
+/// What a waiting message takes in addition to its payload and headers.
+const MESSAGE_OVERHEAD_BYTES: usize = 256;
+
+impl Subscriber {
+    /// Subscribes as soon as a node answers.
+    pub(crate) async fn start(
+        args: ClientArgs,
+        subscription: Subscription,
+    ) -> anyhow::Result<Self> {
+        let mut subscriber = Self {
+            args,
+            subscription,
+            connection: None,
+            others: Vec::new(),
+            retry: Retry::default(),
+            was_subscribed: false,
+            waiting: VecDeque::new(),
+        };
+        subscriber.client().await?;
+        Ok(subscriber)
+    }
+
+    /// Waits for the next message.
+    pub(crate) async fn next(&mut self) -> anyhow::Result<Message> {
+        loop {
+            if let Some(message) = self.waiting.pop_front() {
+                return Ok(message);
+            }
+            match self.client().await?.next().await {
+                Ok(message) => return Ok(message),
+                Err(error) => self.lose(error)?,
+            }
+        }
+    }
+
+    /// Publishes a message and waits until a node has taken it. If the
+    /// connection ends before the node confirms that, the message is sent again.
+    pub(crate) async fn publish(&mut self, message: &Message) -> anyhow::Result<()> {
+        loop {
+            let client = self.client().await?;
+            let published = match client.publish(message).await {
+                Ok(()) => client.flush().await,
+                failed => failed,
+            };
+            match published {
+                Ok(()) => return Ok(()),
+                Err(error) => self.lose(error)?,
+            }
+        }
+    }
+
+    /// Waits until `work` is done. In the meantime, keeps the connection alive and arriving
+    /// messages for later. If the subscription fails for good, `work` is still completed.
+    pub(crate) async fn during<T>(&mut self, work: impl Future<Output = T>) -> anyhow::Result<T> {
+        let mut work = pin!(work);
+        tokio::select! {
+            result = &mut work => Ok(result),
+            Err(error) = self.gather() => {
+                work.await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Keeps arriving messages. Returns when there is no more room, or if the subscription fails.
+    async fn gather(&mut self) -> anyhow::Result<()> {
+        let size = |message: &Message| message.size_bytes() + MESSAGE_OVERHEAD_BYTES;
+        let mut bytes: usize = self.waiting.iter().map(size).sum();
+        while bytes < WAITING_BYTES_MAX {
+            match self.client().await?.next().await {
+                Ok(message) => {
+                    bytes += size(&message);
+                    self.waiting.push_back(message);
+                }
+                Err(error) => self.lose(error)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives up the connection after an error. Returns the error if no other connection can help.
+    fn lose(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
+        let Some((server, client)) = self.connection.take().filter(|_| is_temporary(&error)) else {
+            return Err(error);
+        };
+        self.others = named_by(&server, &client.info().connect_urls);
+        self.waiting.extend(client.into_early());
+        let what = format!("the connection to {server} is lost");
+        self.retry.failed(error.context(what))
+    }
+
+    /// Returns the connection. If there is none, tries all nodes until one takes the subscription.
+    async fn client(&mut self) -> anyhow::Result<&mut Client> {
+        let connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.connect().await?,
+        };
+        Ok(&mut self.connection.insert(connection).1)
+    }
+
+    async fn connect(&mut self) -> anyhow::Result<(Address, Client)> {
+        loop {
+            self.retry.pause().await;
+            match self.try_servers().await {
+                Ok((server, client, report)) => {
+                    self.retry.succeeded();
+                    match std::mem::replace(&mut self.was_subscribed, true) {
+                        true => output::write_stderr(format_args!(
+                            "{report}, now at {server}; messages published in between may be missing"
+                        )),
+                        false => output::write_stderr(format_args!("{report}")),
+                    }
+                    return Ok((server, client));
+                }
+                Err(error) => self.retry.failed(error)?,
+            }
+        }
+    }
+
+    /// Tries the user's servers, then one of those that a node has named.
+    async fn try_servers(&mut self) -> anyhow::Result<(Address, Client, String)> {
+        let (args, subscription, others) = (&self.args, &self.subscription, &mut self.others);
+        let subscribe = async |server: &Address| subscription.open(args, server, others).await;
+        let error = match args.server.first_working(subscribe).await {
+            Err(error) if is_temporary(&error) => error,
+            result => return result,
+        };
+        let Some(other) = others.choose(&mut rand::rng()).cloned() else {
+            return Err(error);
+        };
+        // The user has not chosen this node, so its refusal does not matter.
+        let subscribed = subscription.open(args, &other, others).await;
+        subscribed.map_err(|_| error)
+    }
+}
+
+impl Subscription {
+    /// Subscribes at this server, and stores which others it names.
+    /// Returns the connection, and what to tell the user.
+    async fn open(
+        &self,
+        args: &ClientArgs,
+        server: &Address,
+        others: &mut Vec<Address>,
+    ) -> anyhow::Result<(Address, Client, String)> {
+        let mut client = args.connect_to(server).await?;
+        // A node that is full names others before it refuses.
+        *others = named_by(server, &client.info().connect_urls);
+        for pattern in &self.patterns {
+            client.subscribe(pattern, self.queue.as_ref()).await?;
+        }
+        if !self.metadata.is_empty() {
+            for pattern in &self.patterns {
+                client.update(pattern, &self.metadata).await?;
+            }
+        }
+        client.flush().await?;
+        let report = match self.barrier {
+            Some(limit) => client.barrier(limit).await?.to_string(),
+            None => self.ready.to_owned(),
+        };
+        Ok((server.clone(), client, report))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use tidings::Topic;
+    use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::cli::client::connection::ANSWER_TIMEOUT;
+
+    /// A node that a test plays. It accepts one client after the other.
+    struct FakeNode {
+        listener: TcpListener,
+        /// The addresses that it names in INFO.
+        others: Vec<SocketAddr>,
+    }
+
+    /// The node's end of a connection.
+    struct FakeConnection(BufReader<TcpStream>);
+
+    impl FakeNode {
+        async fn start(others: &[SocketAddr]) -> Self {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let others = others.to_vec();
+            Self { listener, others }
+        }
+
+        fn addr(&self) -> SocketAddr {
+            self.listener.local_addr().unwrap()
+        }
+
+        /// Accepts a client and names the other nodes.
+        async fn greet(&self) -> FakeConnection {
+            let (stream, _) = self.listener.accept().await.unwrap();
+            let mut connection = FakeConnection(BufReader::new(stream));
+            let info = serde_json::json!({ "max_payload": 99, "connect_urls": self.others });
+            connection.say(&format!("INFO {info}\r\n")).await;
+            connection
+        }
+
+        /// Accepts a client and its subscriptions.
+        async fn accept(&self) -> FakeConnection {
+            let mut connection = self.greet().await;
+            connection.expect("PING").await;
+            connection.say("PONG\r\n").await;
+            connection
+        }
+    }
+
+    impl FakeConnection {
+        async fn say(&mut self, text: &str) {
+            self.0.write_all(text.as_bytes()).await.unwrap();
+        }
+
+        /// Reads until a line that begins with this text.
+        async fn expect(&mut self, text: &str) {
+            let mut line = String::new();
+            while !line.starts_with(text) {
+                line.clear();
+                assert!(self.0.read_line(&mut line).await.unwrap() > 0, "no {text}");
+            }
+        }
+    }
+
+    fn subscriber(server: SocketAddr) -> impl Future<Output = anyhow::Result<Subscriber>> {
+        let subscription = Subscription {
+            patterns: vec![Pattern::parse("a").unwrap()],
+            queue: None,
+            metadata: Metadata::default(),
+            barrier: None,
+            ready: "subscribed",
+        };
+        Subscriber::start(ClientArgs::for_test(&server.to_string()), subscription)
+    }
+
+    async fn payload(subscriber: &mut Subscriber) -> String {
+        let message = subscriber.next().await.unwrap();
+        String::from_utf8(message.payload.to_vec()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_lost_subscriber_goes_to_another_node_that_its_node_has_named() {
+        let second = FakeNode::start(&[]).await;
+        let first = FakeNode::start(&[second.addr()]).await;
+        let (subscriber, mut connection) = tokio::join!(subscriber(first.addr()), first.accept());
+        let mut subscriber = subscriber.unwrap();
+        connection.say("MSG a 1 3\r\none\r\n").await;
+        drop(connection);
+        assert_eq!(payload(&mut subscriber).await, "one");
+        let serve = async {
+            drop(first.listener.accept().await);
+            let mut connection = second.accept().await;
+            connection.say("MSG a 1 3\r\ntwo\r\n").await;
+            connection
+        };
+        let (two, mut connection) = tokio::join!(payload(&mut subscriber), serve);
+        assert_eq!(two, "two");
+        connection.say("-ERR 'Authorization Violation'\r\n").await;
+        let error = subscriber.next().await.unwrap_err().to_string();
+        assert_eq!(error, "the node refuses: Authorization Violation");
+    }
+
+    #[tokio::test]
+    async fn a_full_node_sends_its_subscriber_to_another_one() {
+        let second = FakeNode::start(&[]).await;
+        let first = FakeNode::start(&[second.addr()]).await;
+        let serve = async {
+            let mut connection = first.greet().await;
+            let full = "-ERR 'maximum connections exceeded'\r\n";
+            connection.say(full).await;
+            second.accept().await
+        };
+        let (subscriber, _connection) = tokio::join!(subscriber(first.addr()), serve);
+        assert_eq!(
+            subscriber.unwrap().connection.unwrap().0.port,
+            second.addr().port()
+        );
+    }
+
+    #[tokio::test]
+    async fn a_subscriber_at_work_answers_pings_and_keeps_messages_in_order() {
+        let node = FakeNode::start(&[]).await;
+        let (subscriber, mut connection) = tokio::join!(subscriber(node.addr()), node.accept());
+        let mut subscriber = subscriber.unwrap();
+        // The work is done only when the node has its answer, and then again on a new connection.
+        let work = async {
+            connection.say("MSG a 1 1\r\n1\r\nPING\r\n").await;
+            connection.expect("PONG").await;
+            drop(connection);
+            let mut connection = node.accept().await;
+            connection.say("MSG a 1 1\r\n2\r\nPING\r\n").await;
+            connection.expect("PONG").await;
+            connection
+        };
+        let worked = timeout(3 * ANSWER_TIMEOUT, subscriber.during(work)).await;
+        let mut connection = worked.expect("pings are answered").unwrap();
+        connection.say("MSG a 1 1\r\n3\r\n").await;
+        for expected in ["1", "2", "3"] {
+            assert_eq!(payload(&mut subscriber).await, expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_answer_that_no_node_has_confirmed_is_sent_again() {
+        let node = FakeNode::start(&[]).await;
+        let (subscriber, mut connection) = tokio::join!(subscriber(node.addr()), node.accept());
+        let mut subscriber = subscriber.unwrap();
+        let answer = Message::new(Topic::parse("back").unwrap(), "sunny");
+        let serve = async {
+            connection.expect("PUB back 5").await;
+            drop(connection);
+            let mut connection = node.accept().await;
+            connection.expect("PUB back 5").await;
+            connection.expect("PING").await;
+            connection.say("PONG\r\n").await;
+            connection
+        };
+        let (published, mut connection) = tokio::join!(subscriber.publish(&answer), serve);
+        published.unwrap();
+        drop(subscriber);
+        assert_eq!(
+            connection.0.read(&mut [0; 9]).await.unwrap(),
+            0,
+            "it is sent once"
+        );
+    }
+}

@@ -1,0 +1,61 @@
+use std::error::Error;
+use std::io;
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use rustls::crypto::ring;
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, RootCertStore};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use crate::cli::client::retry::temporary;
+
+/// The context of an error that another authority may solve.
+const REFUSED: &str = "no TLS connection (SSL_CERT_FILE can name a file of trusted authorities)";
+
+/// Starts TLS with a server, whose certificate must be for `host`. Trusts the authorities
+/// of the system, or those in the files that SSL_CERT_FILE and SSL_CERT_DIR name.
+pub(super) async fn connect<S>(stream: S, host: &str) -> anyhow::Result<TlsStream<S>>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let name = ServerName::try_from(host.to_owned());
+    let name = name.with_context(|| format!("no certificate can be for {host}"))?;
+    let connector = TlsConnector::from(Arc::new(config()?));
+    connector
+        .connect(name, stream)
+        .await
+        .map_err(|error| match is_refusal(&error) {
+            true => anyhow::Error::from(error).context(REFUSED),
+            false => temporary(anyhow::Error::from(error).context("TLS")),
+        })
+}
+
+/// Whether one side refused the other, and not just the network failed.
+pub(super) fn is_refusal(error: &(dyn Error + 'static)) -> bool {
+    // `source` of an I/O error skips the error that it contains.
+    let inner = error
+        .downcast_ref::<io::Error>()
+        .and_then(io::Error::get_ref);
+    error.is::<rustls::Error>()
+        || inner.is_some_and(|inner| is_refusal(inner))
+        || error.source().is_some_and(is_refusal)
+}
+
+/// Returns the settings of a client that trusts these authorities.
+pub(super) fn config() -> anyhow::Result<ClientConfig> {
+    let found = rustls_native_certs::load_native_certs();
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(found.certs);
+    let problems: Vec<_> = found.errors.iter().map(ToString::to_string).collect();
+    ensure!(
+        !roots.is_empty(),
+        "there is no trusted authority for TLS; name a file of them in SSL_CERT_FILE {}",
+        problems.join(", ")
+    );
+    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let config = config.with_safe_default_protocol_versions()?;
+    Ok(config.with_root_certificates(roots).with_no_client_auth())
+}

@@ -1,0 +1,194 @@
+use std::path::Path;
+
+use anyhow::{Context, anyhow};
+use serde_json::{Value as Json, json};
+use tidings_sidecar::auth::{Identities, IdentitiesConfig};
+
+use super::layer::Layer;
+
+/// Reads a settings file. The identities and roles in it
+/// are returned apart, because no other source has any.
+///
+/// # Errors
+/// The file is unreadable, or its identities are invalid. Other settings are not checked.
+pub(crate) fn read(path: &Path) -> anyhow::Result<(Layer, IdentitiesConfig)> {
+    let source = path.display().to_string();
+    let bytes = std::fs::read(path).with_context(|| format!("cannot read {source}"))?;
+    let in_file = |problem: String| anyhow!("in {source}: {problem}");
+    let text = decode(&bytes).map_err(in_file)?;
+    let mut values: Json = toml::from_str(&text).map_err(|error| {
+        let start = error.span().map_or(0, |span| span.start);
+        let line = 1 + text[..start].matches('\n').count();
+        let hint = hint(text.lines().nth(line - 1).unwrap_or_default());
+        anyhow!("in {source} line {line}: {}{hint}", error.message())
+    })?;
+    expand_short_forms(&mut values);
+    let access: IdentitiesConfig = serde_path_to_error::deserialize(&values)
+        .map_err(|error| in_file(format!("{}: {}", error.path(), error.inner())))?;
+    Identities::new(&access).map_err(|error| in_file(error.to_string()))?;
+    if let Json::Object(table) = &mut values {
+        table.retain(|key, _| !["identities", "roles"].contains(&key.as_str()));
+    }
+    Ok((Layer { source, values }, access))
+}
+
+/// Decodes UTF-8, and UTF-16 with a byte-order mark. All kinds of line ends become `\n`.
+fn decode(bytes: &[u8]) -> Result<String, String> {
+    let utf_16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units = bytes.chunks(2);
+        let units = units.map(|pair| unit([pair[0], pair.get(1).copied().unwrap_or(0)]));
+        char::decode_utf16(units)
+            .collect::<Result<String, _>>()
+            .ok()
+    };
+    let text = match bytes {
+        [0xff, 0xfe, rest @ ..] => utf_16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf_16(rest, u16::from_be_bytes),
+        bytes => String::from_utf8(bytes.to_vec()).ok(),
+    };
+    // UTF-16 without a byte-order mark has a zero beside each letter.
+    match text.filter(|text| !text.contains('\0')) {
+        Some(text) => Ok(text.replace("\r\n", "\n").replace('\r', "\n")),
+        None => {
+            let valid = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+            let line = 1 + valid.matches('\n').count();
+            Err(format!("line {line} is not UTF-8; save the file as UTF-8"))
+        }
+    }
+}
+
+/// Names a frequent cause of an error in this line: a character that word processors and
+/// web pages put in place of a plain blank or quote, or a text without quotes.
+fn hint(line: &str) -> String {
+    let is_lookalike = |char: &char| {
+        let is_blank = char.is_whitespace() && !char.is_ascii();
+        is_blank || matches!(char, '\u{200b}' | '\u{feff}' | '“' | '”' | '‘' | '’' | '„')
+    };
+    if let Some(char) = line.chars().find(is_lookalike) {
+        let code = char.escape_unicode();
+        return format!("; the line has the character {code}, which only looks like a plain one");
+    }
+    match line.split_once('=') {
+        Some((_, value)) if !value.contains(['"', '\'']) => "; a text needs quotes".to_owned(),
+        _ => String::new(),
+    }
+}
+
+/// Makes `publish = ["kb.>"]` mean `publish = { allow = ["kb.>"] }`, as in settings of the
+/// NATS server. Serde would read a list as the fields of the table, and `[]` as its default,
+/// which allows everything. Also makes `[identities]` mean a list of one identity.
+fn expand_short_forms(values: &mut Json) {
+    if let Some(identity @ Json::Object(_)) = values.get_mut("identities") {
+        *identity = json!([identity]);
+    }
+    let roles = values.get_mut("roles").and_then(Json::as_object_mut);
+    for role in roles.into_iter().flat_map(|roles| roles.values_mut()) {
+        for key in ["publish", "subscribe"] {
+            match role.get_mut(key) {
+                Some(rule @ Json::String(_)) => *rule = json!({ "allow": [rule] }),
+                Some(rule @ Json::Array(_)) => *rule = json!({ "allow": rule }),
+                _ => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    fn read_bytes(bytes: &[u8]) -> Result<Json, String> {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.write_all(bytes).unwrap();
+        let path = file.path().display().to_string();
+        let read = read(file.path()).map(|(layer, _)| layer.values);
+        read.map_err(|error| error.to_string().replace(&path, "FILE"))
+    }
+
+    fn utf_16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(bytes).collect()
+    }
+
+    #[test]
+    fn a_file_means_the_same_however_an_editor_saves_it() {
+        let text = "name = 'n1'\n\n[gossip]\ninterval = '1s' # größer\n";
+        let expected = read_bytes(text.as_bytes()).unwrap();
+        assert_eq!(expected["gossip"]["interval"], "1s");
+        let marked = format!("\u{feff}{text}");
+        for (kind, bytes) in [
+            ("byte-order mark", marked.clone().into_bytes()),
+            ("UTF-16, little endian", utf_16(&marked, u16::to_le_bytes)),
+            ("UTF-16, big endian", utf_16(&marked, u16::to_be_bytes)),
+            ("CRLF", text.replace('\n', "\r\n").into_bytes()),
+            ("CR", text.replace('\n', "\r").into_bytes()),
+            ("tabs", text.replace(' ', "\t").into_bytes()),
+            ("no last line end", text.trim_end().as_bytes().to_vec()),
+        ] {
+            assert_eq!(read_bytes(&bytes), Ok(expected.clone()), "{kind}");
+        }
+    }
+
+    #[test]
+    fn a_file_in_another_encoding_is_refused_with_the_right_one() {
+        let latin_1 = b"name = 'n1'\n# gr\xf6\xdfer\n";
+        let expected = "in FILE: line 2 is not UTF-8; save the file as UTF-8";
+        assert_eq!(read_bytes(latin_1), Err(expected.to_owned()));
+        let unmarked = read_bytes(&utf_16("name = 'n1'\n", u16::to_le_bytes));
+        assert!(unmarked.unwrap_err().ends_with("save the file as UTF-8"));
+    }
+
+    #[test]
+    fn a_character_that_only_looks_right_is_named() {
+        for (text, code) in [("name =\u{a0}'n1'", "a0"), ("\nname = “n1”", "201c")] {
+            let told = read_bytes(text.as_bytes()).unwrap_err();
+            let expected = format!("the character \\u{{{code}}}, which only looks");
+            assert!(told.contains(&expected), "{told}");
+        }
+    }
+
+    #[test]
+    fn a_text_without_quotes_is_named() {
+        let told = read_bytes(b"client = none").unwrap_err();
+        assert!(told.ends_with("; a text needs quotes"), "{told}");
+    }
+
+    #[test]
+    fn one_identity_needs_no_list() {
+        let read = |text: &str| {
+            let mut file = tempfile::NamedTempFile::new().unwrap();
+            file.write_all(text.as_bytes()).unwrap();
+            read(file.path()).unwrap().1
+        };
+        let identity = "name = 'a'\nrole = 'r'\nanonymous = true\n[roles.r]";
+        let listed = read(&format!("[[identities]]\n{identity}"));
+        assert_eq!(listed.identities.len(), 1);
+        assert_eq!(read(&format!("[identities]\n{identity}")), listed);
+    }
+
+    #[test]
+    fn a_list_of_topics_allows_these_and_no_others() {
+        let rules = |text: &str| {
+            let mut file = tempfile::NamedTempFile::new().unwrap();
+            file.write_all(text.as_bytes()).unwrap();
+            read(file.path()).unwrap().1.roles["r"]
+                .publish
+                .allow
+                .clone()
+        };
+        let expected = rules("roles.r.publish = { allow = ['kb.>'] }");
+        assert_eq!(expected.as_ref().map(Vec::len), Some(1));
+        assert_eq!(rules("roles.r.publish = ['kb.>']"), expected);
+        assert_eq!(rules("roles.r.publish = 'kb.>'"), expected);
+        assert_eq!(rules("roles.r.publish = []"), Some(Vec::new()));
+    }
+
+    #[test]
+    fn an_invalid_identity_is_named() {
+        let told = read_bytes(b"[[identities]]\nname = 'a'\nrole = 'r'\npasword = 'x'");
+        let expected = "in FILE: identities[0]";
+        assert!(told.as_ref().unwrap_err().starts_with(expected), "{told:?}");
+        assert!(told.unwrap_err().contains("`password`"));
+    }
+}

@@ -1,0 +1,106 @@
+//! `tidings ready`, and what a node without its cluster says of itself.
+
+use std::net::UdpSocket;
+
+use rustix::process::Signal;
+use tempfile::TempDir;
+use tokio::time::Instant;
+
+use super::process::{Node, complaint, output, path, printed, text, tidings};
+
+use crate::DEADLINE;
+
+/// Issues a certificate for node `n1`. Returns the directory with it.
+fn certificate(directory: &TempDir) -> String {
+    let (ca, dir) = (path(directory, "ca"), path(directory, "n1"));
+    printed(&["tls", "ca", "create", "--dir", &ca]);
+    printed(&[
+        "tls", "cert", "create", "--node", "n1", "--ca-dir", &ca, "--dir", &dir,
+    ]);
+    dir
+}
+
+#[tokio::test]
+async fn node_without_its_seeds_becomes_ready_and_says_that_it_is_alone() {
+    let directory = tempfile::tempdir().unwrap();
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let seed = silent.local_addr().unwrap().to_string();
+    let tls = certificate(&directory);
+    let arguments = [
+        "--listen",
+        "127.0.0.1:0",
+        "--tls-dir",
+        &tls,
+        "--seed",
+        &seed,
+    ];
+    let node = Node::start(&arguments);
+
+    let deadline = Instant::now() + DEADLINE;
+    let ready = loop {
+        let asked = output(&["ready", "--http", &node.http]);
+        let problem = text(&asked.stderr);
+        if asked.status.success() {
+            break text(&asked.stdout);
+        }
+        assert_eq!(
+            (asked.status.code(), text(&asked.stdout)),
+            (Some(1), String::new())
+        );
+        assert!(problem.contains("looking for its cluster"), "{problem}");
+        assert!(Instant::now() < deadline, "never ready");
+    };
+    assert_eq!(ready, "ready, alone\n");
+    let get = async |path| {
+        let answer = reqwest::get(format!("http://{}{path}", node.http)).await;
+        answer.unwrap().text().await.unwrap()
+    };
+    assert_eq!(get("/readyz").await, r#"{"status":"ready","alone":true}"#);
+    let metrics = get("/metrics").await;
+    assert!(metrics.contains("\ntidings_alone 1\n"), "{metrics}");
+
+    let reason = format!("{seed}: no answer");
+    assert!(node.running.says("this node is alone").contains(&reason));
+    let nodes = printed(&["nodes", "--http", &node.http]);
+    assert!(nodes.contains("alone, this node"), "{nodes}");
+    assert!(
+        nodes.ends_with(&format!("n1 is alone: {reason}\n")),
+        "{nodes}"
+    );
+}
+
+#[test]
+fn ready_succeeds_only_while_a_node_serves() {
+    let node = Node::start(&[]);
+    let ready = || tidings(&["ready", "--http", &node.http]);
+    let asked = ready().output().unwrap();
+    assert_eq!(
+        (asked.status.code(), text(&asked.stdout)),
+        (Some(0), "ready\n".to_owned())
+    );
+    let mut by_variable = tidings(&["ready"]);
+    by_variable.env("TIDINGS_HTTP_SERVER", &node.http);
+    assert!(by_variable.output().unwrap().status.success());
+    let http = node.http.clone();
+    node.running.signal(Signal::TERM);
+    node.running.end();
+    let problem = complaint(tidings(&["ready", "--http", &http]));
+    assert!(problem.contains("cannot ask the node"), "{problem}");
+}
+
+#[test]
+fn certificates_need_no_address_to_advertise() {
+    let directory = tempfile::tempdir().unwrap();
+    let tls = certificate(&directory);
+    printed(&["config", "check", "--tls-dir", &tls]);
+    let wrong = [
+        "config",
+        "check",
+        "--tls-dir",
+        &tls,
+        "--advertise",
+        "0.0.0.0:7946",
+    ];
+    let problem = complaint(tidings(&wrong));
+    assert!(problem.contains("--advertise"), "{problem}");
+}

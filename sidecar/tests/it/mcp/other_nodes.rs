@@ -1,0 +1,139 @@
+//! Agents whose requests arrive at another node than the one with their inbox, as behind a balancer.
+
+use super::*;
+
+/// Two joined nodes that serve MCP.
+struct Cluster {
+    local: LocalCluster,
+    servers: Vec<TestServer>,
+}
+
+impl Cluster {
+    async fn start(change: impl Fn(&mut Config)) -> Self {
+        let local = LocalCluster::start(2).await.unwrap();
+        local.joined(DEADLINE).await.unwrap();
+        let mut servers = Vec::new();
+        for node in local.nodes() {
+            servers.push(TestServer::open(node.clone(), &change).await);
+        }
+        Self { local, servers }
+    }
+
+    fn agents(&self, token: Option<&'static str>) -> [Agent; 2] {
+        [0, 1].map(|number| self.servers[number].agent_with(token))
+    }
+}
+
+async fn publish(agent: &Agent, topic: &str, payload: &str) {
+    let message = json!({ "topic": topic, "payload": payload });
+    agent.tool("publish", message).await.unwrap();
+}
+
+#[tokio::test]
+async fn agent_receives_at_every_node_what_waits_in_its_inbox() {
+    let _clock = SteadyClock::start();
+    let cluster = Cluster::start(|_| ()).await;
+    let [home, other] = cluster.agents(None);
+    let inbox = home.subscribe("news").await;
+    assert!(payloads(&other.receive(&inbox, 0).await.unwrap()).is_empty());
+
+    // More than one answer between nodes can carry, also after escaping.
+    let long = "\"ä\n".repeat(100_000);
+    publish(&home, "news", "first").await;
+    publish(&other, "news", &long).await;
+    let mut received = Vec::new();
+    while received.len() < 2 {
+        let some = other.receive(&inbox, 30).await.unwrap();
+        received.extend(payloads(&some).into_iter().map(str::to_owned));
+    }
+    received.sort_unstable();
+    assert!(received == [long, "first".to_owned()], "{}", received.len());
+
+    let waiting = other.receive(&inbox, 30);
+    let later = async {
+        sleep(QUIET).await;
+        publish(&home, "news", "later").await;
+    };
+    let (received, ()) = tokio::join!(waiting, later);
+    assert_eq!(payloads(&received.unwrap()), ["later"]);
+    assert!(payloads(&home.receive(&inbox, 0).await.unwrap()).is_empty());
+    cluster.local.leave().await;
+}
+
+#[tokio::test]
+async fn agent_publishes_from_its_inbox_and_ends_it_at_every_node() {
+    let cluster = Cluster::start(|config| config.access = identities()).await;
+    let [home, other] = cluster.agents(Some("worker"));
+    let [_, boss] = cluster.agents(Some("boss"));
+    let inbox = home.subscribe("work.a").await;
+
+    // The permission to answer belongs to the inbox that has received the request.
+    let question = json!({ "topic": "work.a", "payload": "?" });
+    let answering = async {
+        let received = other.receive(&inbox, 30).await.unwrap();
+        let long = "\"x\" ".repeat(50_000);
+        let answer = json!({ "topic": received["messages"][0]["reply_to"], "payload": long });
+        let denied = other.tool("publish", answer.clone()).await.unwrap_err();
+        assert!(denied.starts_with("Denied: "), "{denied}");
+        let mut answer = answer;
+        answer["inbox"] = inbox.clone().into();
+        other.tool("publish", answer).await.unwrap();
+        long
+    };
+    let (answer, long) = tokio::join!(boss.tool("request", question), answering);
+    assert!(answer.unwrap()["answer"]["payload"] == long);
+
+    // An agent does not receive what it publishes from its own inbox.
+    let own = json!({ "topic": "work.a", "payload": "own", "inbox": inbox });
+    other.tool("publish", own.clone()).await.unwrap();
+    assert!(payloads(&other.receive(&inbox, 0).await.unwrap()).is_empty());
+
+    // For another identity the inbox does not exist.
+    let unknown = boss.receive("nonsense", 0).await.unwrap_err();
+    assert_eq!(boss.receive(&inbox, 0).await.unwrap_err(), unknown);
+    assert_eq!(boss.tool("publish", own).await.unwrap_err(), unknown);
+    let ended = json!({ "inbox": inbox });
+    assert_eq!(
+        boss.tool("unsubscribe", ended.clone()).await.unwrap_err(),
+        unknown
+    );
+    other.tool("unsubscribe", ended).await.unwrap();
+    assert_eq!(home.receive(&inbox, 0).await.unwrap_err(), unknown);
+    assert_eq!(other.receive(&inbox, 0).await.unwrap_err(), unknown);
+    cluster.local.leave().await;
+}
+
+#[tokio::test]
+async fn message_that_no_agent_has_taken_returns_to_its_inbox() {
+    let _clock = SteadyClock::start();
+    let cluster = Cluster::start(|_| ()).await;
+    let [home, other] = cluster.agents(None);
+    let inbox = home.subscribe("news").await;
+    // The other node still asks for messages when its client has gone.
+    let given_up = timeout(QUIET, other.receive(&inbox, 30)).await;
+    assert!(given_up.is_err(), "{given_up:?}");
+    for payload in ["first", "second"] {
+        publish(&home, "news", payload).await;
+    }
+    let mut received = Vec::new();
+    while received.len() < 2 {
+        let some = home.receive(&inbox, 30).await.unwrap();
+        received.extend(payloads(&some).into_iter().map(str::to_owned));
+    }
+    assert_eq!(received, ["first", "second"]);
+    cluster.local.leave().await;
+}
+
+#[tokio::test]
+async fn inbox_of_a_node_that_is_gone_is_reported_at_once() {
+    let cluster = Cluster::start(|_| ()).await;
+    let [home, other] = cluster.agents(None);
+    let inbox = home.subscribe("news").await;
+    cluster.servers[0].node().leave().await;
+    let left = async {
+        let gone = other.receive(&inbox, 30).await.unwrap_err();
+        assert!(gone.contains("Call subscribe for a new one"), "{gone}");
+    };
+    timeout(DEADLINE, left).await.unwrap();
+    cluster.local.leave().await;
+}
