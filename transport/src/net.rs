@@ -15,7 +15,7 @@ use rustls::time_provider::TimeProvider;
 ///
 /// It is the only seam: the rest of the transport runs unchanged with another `Net`.
 pub trait Net: Debug + Send + Sync + 'static {
-    /// Opens the one UDP socket of a node. Port 0 selects any free port.
+    /// Opens a UDP socket for a node. Port 0 selects any free port.
     ///
     /// # Errors
     /// Returns the system's error if the address cannot be bound. Nothing is left open.

@@ -1,10 +1,10 @@
 //! The keys of a node's gossip state.
 //!
 //! `cert` is the node's certificate, `delegates` says that the node accepts delegated keys, `pulse`
-//! has the anchors of its heartbeats and `buckets` the number of its buckets. `b/<index>` is the text of a bucket, `a/<index>` a page of agent names, and
-//! `t/<number>` the description of a topic; the numbers are hexadecimal. `clients` lists the client
-//! listeners, and `left` marks a node that has left. No key is ever deleted, because a deleted key
-//! can come back after a long partition.
+//! has the anchors of its heartbeats and `buckets` the number of its buckets. `b/<index>` is the
+//! text of a bucket, `a/<index>` a page of agent names, and `t/<number>` the description of a topic;
+//! the numbers are hexadecimal. `clients` lists the client listeners, and `left` marks a node that
+//! has left. No key is ever deleted, because a deleted key can come back after a long partition.
 //!
 //! To add a key, add it to [`KeyKind`]. `record_signer.rs` writes the first keys of a node, and
 //! `written_state.rs` those that change. `peers/peer.rs` reads them. Older nodes reject the whole

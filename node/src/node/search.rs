@@ -235,11 +235,12 @@ impl Search {
         Ok(found)
     }
 
-    /// Returns whether the address is one of this node itself.
+    /// Returns whether the address surely leads to this node itself. Another address that the
+    /// machine can bind may still lead to a peer: hosts of balancers can bind any address.
     fn is_own(&self, addr: SocketAddr) -> bool {
         let [listen, _] = self.own;
         let is_everywhere = listen.ip().is_unspecified() && listen.port() == addr.port();
-        self.own.contains(&addr) || is_everywhere && self.net.has_addr(addr)
+        self.own.contains(&addr) || is_everywhere && addr.ip().is_loopback()
     }
 }
 
@@ -373,7 +374,7 @@ mod tests {
         let used = |listen, seeds: &[&str]| search(listen, seeds).addrs().borrow().clone();
         let seeds = ["127.0.0.1:1", "127.0.0.1:2"];
         assert_eq!(used("127.0.0.1:1", &seeds), addrs(&seeds[1..]));
-        // All addresses of this machine lead to a node that listens everywhere.
+        // Loopback leads to a node that listens everywhere.
         assert_eq!(used("0.0.0.0:1", &seeds), addrs(&seeds[1..]));
     }
 
@@ -386,5 +387,12 @@ mod tests {
             problem.contains("192.0.2.1") && problem.contains("0.0.0.0:7946"),
             "{problem}"
         );
+    }
+
+    #[test]
+    fn a_seed_is_sought_even_if_this_machine_can_bind_its_address() {
+        // Every machine can bind a multicast address, as some can bind all others.
+        let seeds = ["224.0.0.1:1"];
+        assert_eq!(*search("0.0.0.0:1", &seeds).addrs().borrow(), addrs(&seeds));
     }
 }
