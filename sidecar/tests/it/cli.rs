@@ -3,6 +3,7 @@
 mod certificates;
 mod clusters;
 mod draining;
+mod failover;
 mod identities;
 mod kubernetes;
 mod messages;

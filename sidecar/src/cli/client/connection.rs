@@ -31,6 +31,8 @@ pub(crate) struct Client {
     /// Bytes that are not sent yet.
     output: BytesMut,
     info: Info,
+    /// The host that the node's certificate was checked for. `None` without TLS.
+    tls_name: Option<String>,
     subscriptions: u64,
     unanswered_pings: usize,
     /// Messages that arrived while the client waited for an answer of the node.
@@ -92,6 +94,7 @@ impl Client {
             input: BytesMut::new(),
             output: BytesMut::new(),
             info: Info::default(),
+            tls_name: None,
             subscriptions: 0,
             unanswered_pings: 0,
             early: VecDeque::new(),
@@ -106,8 +109,16 @@ impl Client {
 
     /// Encrypts the connection from now on, and checks that the node's certificate is for `host`.
     pub(super) async fn start_tls(mut self, host: &str) -> anyhow::Result<Self> {
+        // Anybody on the way may have written the bytes so far. The node repeats its INFO.
+        self.input.clear();
+        self.info.connect_urls.clear();
         self.stream = Box::new(tls::connect(self.stream, host).await?);
+        self.tls_name = Some(host.to_owned());
         Ok(self)
+    }
+
+    pub(super) fn tls_name(&self) -> Option<&str> {
+        self.tls_name.as_deref()
     }
 
     /// Introduces the client to the node.

@@ -44,29 +44,39 @@ pub(crate) struct ClientArgs {
 impl ClientArgs {
     /// Connects to the first node that works.
     pub(crate) async fn connect(&self) -> anyhow::Result<Client> {
-        let connect = async |server: &Address| self.connect_to(server).await;
+        let connect = async |server: &Address| {
+            let mut client = self.connect_to(server, None).await?;
+            // A full node refuses only after CONNECT.
+            client.flush().await?;
+            Ok(client)
+        };
         self.server.first_working(connect).await
     }
 
-    pub(super) async fn connect_to(&self, server: &Address) -> anyhow::Result<Client> {
-        let greeted = timeout(ANSWER_TIMEOUT, self.greet(server)).await;
+    /// Connects to one node. A `tls_name` requires TLS, with a certificate for that host.
+    pub(super) async fn connect_to(
+        &self,
+        server: &Address,
+        tls_name: Option<&str>,
+    ) -> anyhow::Result<Client> {
+        let greeted = timeout(ANSWER_TIMEOUT, self.greet(server, tls_name)).await;
         let client = greeted.unwrap_or_else(|_| Err(silent()));
         client.with_context(|| format!("cannot connect to {server}"))
     }
 
-    async fn greet(&self, server: &Address) -> anyhow::Result<Client> {
+    async fn greet(&self, server: &Address, tls_name: Option<&str>) -> anyhow::Result<Client> {
         let stream = TcpStream::connect((&server.host[..], server.port)).await;
         let stream = stream.map_err(temporary)?;
         stream.set_nodelay(true)?;
         let mut client = Client::open(stream).await?;
-        let is_tls = server.scheme.is_some_and(Scheme::is_tls);
+        let is_tls = tls_name.is_some() || server.scheme.is_some_and(Scheme::is_tls);
         let (is_required, is_offered) = (client.info().tls_required, client.info().tls_available);
         ensure!(
             !is_tls || is_required || is_offered,
             "the node does not offer TLS"
         );
         if is_tls || is_required {
-            client = client.start_tls(&server.host).await?;
+            client = client.start_tls(tls_name.unwrap_or(&server.host)).await?;
         }
         let mut options = json!({
             "verbose": false, "pedantic": false, "echo": true, "headers": true, "protocol": 1,

@@ -13,7 +13,7 @@ use crate::cli::client::retry::is_temporary;
 pub(crate) struct Servers(Result<Vec<Address>, String>);
 
 /// How the address of a client gateway is read.
-const CLIENT_RULES: AddressRules = AddressRules {
+pub(super) const CLIENT_RULES: AddressRules = AddressRules {
     schemes: &[Scheme::Nats, Scheme::Tls],
     host: Some("127.0.0.1"),
     port: Some(4222),
@@ -84,19 +84,6 @@ impl Servers {
         }
         Err(first.context("there is no address to connect to")?)
     }
-}
-
-/// Returns the addresses that a server has named. They have its scheme and credentials.
-pub(super) fn named_by(server: &Address, urls: &[String]) -> Vec<Address> {
-    let named = urls.iter().filter_map(|url| {
-        let named = Address::parse(url, &CLIENT_RULES).ok()?;
-        Some(Address {
-            host: named.host,
-            port: named.port,
-            ..server.clone()
-        })
-    });
-    named.filter(|named| named != server).collect()
 }
 
 #[cfg(test)]

@@ -8,14 +8,14 @@ use std::collections::VecDeque;
 use std::pin::pin;
 use std::time::Duration;
 
-use rand::seq::IndexedRandom;
 use tidings::{Message, Metadata, Pattern, QueueGroup};
 use tidings_sidecar::address::Address;
+use tracing::debug;
 
 use crate::cli::client::connection::Client;
+use crate::cli::client::discovered::Discovered;
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::client::retry::{Retry, is_temporary};
-use crate::cli::client::servers::named_by;
 use crate::cli::output;
 
 /// What to subscribe to at each node.
@@ -39,7 +39,7 @@ pub(crate) struct Subscriber {
     /// `None` while there is no connection.
     connection: Option<(Address, Client)>,
     /// The addresses that the last node has named. They are tried after the user's.
-    others: Vec<Address>,
+    others: Discovered,
     retry: Retry,
     was_subscribed: bool,
     /// Messages that arrived before they were asked for, up to about [`WAITING_BYTES_MAX`].
@@ -62,7 +62,7 @@ impl Subscriber {
             args,
             subscription,
             connection: None,
-            others: Vec::new(),
+            others: Discovered::default(),
             retry: Retry::default(),
             was_subscribed: false,
             waiting: VecDeque::new(),
@@ -134,7 +134,7 @@ impl Subscriber {
         let Some((server, client)) = self.connection.take().filter(|_| is_temporary(&error)) else {
             return Err(error);
         };
-        self.others = named_by(&server, &client.info().connect_urls);
+        self.others.learn(&server, &client);
         self.waiting.extend(client.into_early());
         let what = format!("the connection to {server} is lost");
         self.retry.failed(error.context(what))
@@ -171,17 +171,21 @@ impl Subscriber {
     /// Tries the user's servers, then one of those that a node has named.
     async fn try_servers(&mut self) -> anyhow::Result<(Address, Client, String)> {
         let (args, subscription, others) = (&self.args, &self.subscription, &mut self.others);
-        let subscribe = async |server: &Address| subscription.open(args, server, others).await;
+        let subscribe =
+            async |server: &Address| subscription.open(args, server, None, others).await;
         let error = match args.server.first_working(subscribe).await {
             Err(error) if is_temporary(&error) => error,
             result => return result,
         };
-        let Some(other) = others.choose(&mut rand::rng()).cloned() else {
+        let Some((other, tls_name)) = others.choose() else {
             return Err(error);
         };
         // The user has not chosen this node, so its refusal does not matter.
-        let subscribed = subscription.open(args, &other, others).await;
-        subscribed.map_err(|_| error)
+        let subscribed = subscription.open(args, &other, tls_name.as_deref(), others);
+        subscribed.await.map_err(|refusal| {
+            debug!("{refusal:#}");
+            error
+        })
     }
 }
 
@@ -192,11 +196,12 @@ impl Subscription {
         &self,
         args: &ClientArgs,
         server: &Address,
-        others: &mut Vec<Address>,
+        tls_name: Option<&str>,
+        others: &mut Discovered,
     ) -> anyhow::Result<(Address, Client, String)> {
-        let mut client = args.connect_to(server).await?;
+        let mut client = args.connect_to(server, tls_name).await?;
         // A node that is full names others before it refuses.
-        *others = named_by(server, &client.info().connect_urls);
+        others.learn(server, &client);
         for pattern in &self.patterns {
             client.subscribe(pattern, self.queue.as_ref()).await?;
         }

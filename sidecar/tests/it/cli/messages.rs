@@ -1,17 +1,11 @@
 use std::fs;
 use std::io::{BufRead, Write};
 use std::process::Stdio;
-use std::sync::Arc;
 
 use rustix::process::Signal;
-use rustls::ServerConfig;
-use rustls::crypto::ring;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
-use tokio_rustls::TlsAcceptor;
 
 use super::process::{
     Node, Running, complaint, lines, output, own_ip, path, printed, text, tidings,
@@ -474,13 +468,7 @@ async fn http_commands_reach_a_node_behind_tls() {
         "https://localhost:{}",
         listener.local_addr().unwrap().port()
     );
-    let (cert, key) = authority.issue("server");
-    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
-    let config = config.with_safe_default_protocol_versions().unwrap();
-    let cert = vec![CertificateDer::from_pem_file(cert).unwrap()];
-    let key = PrivateKeyDer::from_pem_file(key).unwrap();
-    let config = config.with_no_client_auth().with_single_cert(cert, key);
-    let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
+    let acceptor = authority.acceptor();
     let serve = async {
         loop {
             let (stream, _) = listener.accept().await.unwrap();

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tempfile::TempDir;
 use tidings_sidecar::TlsConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// A certificate authority, and the files with the certificates that it has issued.
 pub(crate) struct Authority {
@@ -64,6 +64,18 @@ impl Authority {
             key: Some(key),
             ..TlsConfig::default()
         }
+    }
+
+    /// Returns the TLS of a server that a test plays.
+    pub(crate) fn acceptor(&self) -> TlsAcceptor {
+        let (cert, key) = self.issue("server");
+        let cert = vec![CertificateDer::from_pem_file(cert).unwrap()];
+        let key = PrivateKeyDer::from_pem_file(key).unwrap();
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let config = ServerConfig::builder_with_provider(provider);
+        let config = config.with_safe_default_protocol_versions().unwrap();
+        let config = config.with_no_client_auth().with_single_cert(cert, key);
+        TlsAcceptor::from(Arc::new(config.unwrap()))
     }
 
     pub(crate) fn certificate(&self) -> CertificateDer<'static> {
