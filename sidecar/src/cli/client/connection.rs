@@ -22,7 +22,7 @@ impl<S: AsyncRead + AsyncWrite + Debug + Send + Unpin> Stream for S {}
 
 /// A connection to a node.
 ///
-/// After an error of any call, the connection is unusable.
+/// After any error but [a denial](is_denial), the connection is unusable.
 #[derive(Debug)]
 pub(crate) struct Client {
     stream: Box<dyn Stream>,
@@ -68,6 +68,11 @@ struct UnconfirmedNode {
     node: String,
     why: String,
 }
+
+/// An `-ERR` of the node.
+#[derive(Debug, thiserror::Error)]
+#[error("the node refuses: {0}")]
+struct Refusal(String);
 
 /// How long the node may take to answer.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -349,12 +354,18 @@ fn broken(error: io::Error) -> anyhow::Error {
 }
 
 fn refusal(reason: &str) -> anyhow::Error {
-    let error = anyhow!("the node refuses: {reason}");
+    let error = anyhow!(Refusal(reason.to_owned()));
     let mut passing = PASSING_ERRORS.iter();
     match passing.any(|passing| passing.eq_ignore_ascii_case(reason)) {
         true => temporary(error),
         false => error,
     }
+}
+
+/// Whether the node has denied one message and keeps the connection.
+pub(super) fn is_denial(error: &anyhow::Error) -> bool {
+    let refusal = error.downcast_ref();
+    refusal.is_some_and(|Refusal(reason)| reason.starts_with("Permissions Violation for Publish"))
 }
 
 /// Whether this message is the status 503, which means

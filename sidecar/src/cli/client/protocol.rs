@@ -1,7 +1,7 @@
 //! The operations that a node sends to a client. The parser only takes them from bytes.
 
 use anyhow::{Context, bail, ensure};
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use memchr::memchr;
 use tidings::{Headers, Message, Topic};
 
@@ -66,8 +66,9 @@ pub(super) fn take_operation(input: &mut BytesMut) -> anyhow::Result<Option<Oper
     let topic = Topic::parse(topic)?;
     let reply_to = reply_to.map(Topic::parse).transpose()?;
     input.advance(end + 1);
-    let mut payload = input.split_to(size).freeze();
-    input.advance("\r\n".len());
+    // Without a copy, each waiting message would hold on to a whole read buffer.
+    let mut payload = Bytes::copy_from_slice(&input[..size]);
+    input.advance(size + "\r\n".len());
     let headers = Headers::from_block(payload.split_to(block));
     let mut message = Message::new(topic, payload).with_headers(headers);
     message.reply_to = reply_to;
@@ -140,5 +141,12 @@ mod tests {
         ] {
             assert!(operations(wrong, 0).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_message_does_not_hold_on_to_the_read_buffer() {
+        let mut input = BytesMut::from("MSG a 1 1\r\nx\r\nPI");
+        let _message = take_operation(&mut input).unwrap().unwrap();
+        assert!(input.freeze().is_unique());
     }
 }

@@ -12,7 +12,7 @@ use tidings::{Message, Metadata, Pattern, QueueGroup};
 use tidings_sidecar::address::Address;
 use tracing::debug;
 
-use crate::cli::client::connection::Client;
+use crate::cli::client::connection::{Client, is_denial};
 use crate::cli::client::discovered::Discovered;
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::client::retry::{Retry, is_temporary};
@@ -41,7 +41,8 @@ pub(crate) struct Subscriber {
     /// The addresses that the last node has named. They are tried after the user's.
     others: Discovered,
     retry: Retry,
-    was_subscribed: bool,
+    /// The number of connections so far.
+    connections: u64,
     /// Messages that arrived before they were asked for, up to about [`WAITING_BYTES_MAX`].
     waiting: VecDeque<Message>,
 }
@@ -64,7 +65,7 @@ impl Subscriber {
             connection: None,
             others: Discovered::default(),
             retry: Retry::default(),
-            was_subscribed: false,
+            connections: 0,
             waiting: VecDeque::new(),
         };
         subscriber.client().await?;
@@ -95,6 +96,11 @@ impl Subscriber {
             };
             match published {
                 Ok(()) => return Ok(()),
+                // The right to answer a request ends with the connection that brought it.
+                Err(error) if self.connections > 1 && is_denial(&error) => {
+                    output::write_stderr(format_args!("an answer is lost: {error:#}"));
+                    return Ok(());
+                }
                 Err(error) => self.lose(error)?,
             }
         }
@@ -155,7 +161,8 @@ impl Subscriber {
             match self.try_servers().await {
                 Ok((server, client, report)) => {
                     self.retry.succeeded();
-                    match std::mem::replace(&mut self.was_subscribed, true) {
+                    self.connections += 1;
+                    match self.connections > 1 {
                         true => output::write_stderr(format_args!(
                             "{report}, now at {server}; messages published in between may be missing"
                         )),
@@ -386,5 +393,25 @@ mod tests {
             0,
             "it is sent once"
         );
+    }
+
+    #[tokio::test]
+    async fn an_answer_that_the_next_connection_may_not_send_ends_nothing() {
+        let node = FakeNode::start(&[]).await;
+        let (subscriber, connection) = tokio::join!(subscriber(node.addr()), node.accept());
+        let mut subscriber = subscriber.unwrap();
+        drop(connection);
+        let answer = Message::new(Topic::parse("back").unwrap(), "late");
+        let serve = async {
+            let mut connection = node.accept().await;
+            connection.expect("PING").await;
+            let denial = "-ERR 'Permissions Violation for Publish to \"back\"'\r\n";
+            connection.say(denial).await;
+            connection.say("PONG\r\nMSG a 1 4\r\nnext\r\n").await;
+            connection
+        };
+        let (published, _connection) = tokio::join!(subscriber.publish(&answer), serve);
+        published.unwrap();
+        assert_eq!(payload(&mut subscriber).await, "next");
     }
 }
