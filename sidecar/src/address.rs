@@ -37,8 +37,6 @@ pub enum Scheme {
     Https,
     /// `ws://`
     Ws,
-    /// `wss://`
-    Wss,
 }
 
 /// An address, taken apart. Its text form leaves out the credentials.
@@ -109,6 +107,9 @@ pub enum AddressProblem {
     /// Credentials contain a character that ends them in a URL.
     #[error("has credentials with a '/', '?' or '#', which must be written as %2F, %3F or %23")]
     Credentials,
+    /// Credentials in a list may begin before the comma in front of them.
+    #[error("needs a URL scheme in front, or %2C for the comma in its credentials")]
+    Comma,
     /// The place cannot use credentials or a path.
     #[error("contains more than a host and a port")]
     Extras,
@@ -120,7 +121,7 @@ impl Address {
     /// # Errors
     /// The text is not an address, or the place cannot use it.
     pub fn parse(text: &str, rules: &AddressRules) -> Result<Self, AddressError> {
-        parse(unquoted(text), rules).map_err(|problem| error(text, rules, problem))
+        parse(unquoted(text), rules, None).map_err(|problem| error(text, rules, problem))
     }
 
     /// Parses addresses separated by commas. An address without a scheme has
@@ -129,11 +130,17 @@ impl Address {
     /// # Errors
     /// One of them is not an address, or there is none.
     pub fn parse_list(text: &str, rules: &AddressRules) -> Result<Vec<Self>, AddressError> {
+        // A comma in a password would turn the first part of it into a host.
+        for (before, part) in list_items(text).zip(list_items(text).skip(1)) {
+            if !before.contains('@') && part.contains('@') && !part.contains("://") {
+                return Err(error(part, rules, AddressProblem::Comma));
+            }
+        }
         let (mut addresses, mut scheme) = (Vec::new(), None);
         for part in list_items(text) {
-            let mut address = Self::parse(part, rules)?;
-            scheme = address.scheme.or(scheme);
-            address.scheme = scheme;
+            let address = parse(part, rules, scheme);
+            let address = address.map_err(|problem| error(part, rules, problem))?;
+            scheme = address.scheme;
             addresses.push(address);
         }
         match addresses.is_empty() {
@@ -175,14 +182,7 @@ impl fmt::Display for Address {
 }
 
 impl Scheme {
-    const ALL: [Self; 6] = [
-        Self::Nats,
-        Self::Tls,
-        Self::Http,
-        Self::Https,
-        Self::Ws,
-        Self::Wss,
-    ];
+    const ALL: [Self; 5] = [Self::Nats, Self::Tls, Self::Http, Self::Https, Self::Ws];
 
     /// Returns the scheme in lower case, without `://`.
     pub fn name(self) -> &'static str {
@@ -192,13 +192,12 @@ impl Scheme {
             Self::Http => "http",
             Self::Https => "https",
             Self::Ws => "ws",
-            Self::Wss => "wss",
         }
     }
 
     /// Whether the scheme asks for TLS.
     pub fn is_tls(self) -> bool {
-        matches!(self, Self::Tls | Self::Https | Self::Wss)
+        matches!(self, Self::Tls | Self::Https)
     }
 
     /// Returns the port that the scheme stands for in every URL.
@@ -206,7 +205,7 @@ impl Scheme {
         match self {
             Self::Nats | Self::Tls => None,
             Self::Http | Self::Ws => Some(80),
-            Self::Https | Self::Wss => Some(443),
+            Self::Https => Some(443),
         }
     }
 }
@@ -234,7 +233,11 @@ pub fn list_items(text: &str) -> impl Iterator<Item = &str> {
     items.filter(|item| !item.is_empty())
 }
 
-fn parse(text: &str, rules: &AddressRules) -> Result<Address, AddressProblem> {
+fn parse(
+    text: &str,
+    rules: &AddressRules,
+    default_scheme: Option<Scheme>,
+) -> Result<Address, AddressProblem> {
     let (scheme, rest) = match text.split_once("://") {
         Some((name, rest)) => {
             let is_it = |scheme: &Scheme| scheme.name().eq_ignore_ascii_case(name);
@@ -242,7 +245,7 @@ fn parse(text: &str, rules: &AddressRules) -> Result<Address, AddressProblem> {
             let scheme = scheme.filter(|scheme| rules.schemes.contains(scheme));
             (Some(scheme.ok_or(AddressProblem::Scheme)?), rest)
         }
-        None => (None, text),
+        None => (default_scheme, text),
     };
     let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     if path.contains('@') {
@@ -510,6 +513,22 @@ mod tests {
         assert_eq!(read("tls://n1, n2:5,nats://n3,").unwrap(), expected);
         assert_eq!(read("'n1', 'n2'").unwrap(), ["n1:4222", "n2:4222"]);
         assert!(read(" , ").is_err());
+        let https = Address::parse_list("https://n1,n2", &HTTP).unwrap();
+        assert_eq!(https[1].to_string(), "https://n2:443");
+    }
+
+    #[test]
+    fn a_comma_in_a_password_makes_no_host_of_it() {
+        for text in ["nats://secret,x@n1", "u:1,secret@n1", "secret!,a,b@n1"] {
+            let error = Address::parse_list(text, &NATS).unwrap_err();
+            assert_eq!(
+                (&*error.text, error.problem),
+                ("…@n1", AddressProblem::Comma)
+            );
+        }
+        for text in ["u:a%2Cb@n1", "a@n1,b@n2", "n1,nats://b@n2"] {
+            assert!(Address::parse_list(text, &NATS).is_ok(), "{text}");
+        }
     }
 
     #[test]

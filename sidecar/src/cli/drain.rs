@@ -28,6 +28,7 @@ pub(crate) struct DrainArgs {
 
 /// Asks the node to drain, and waits for its end if the user wants that.
 pub(crate) async fn drain(args: &DrainArgs) -> anyhow::Result<()> {
+    args.http.require_one_node()?;
     let path = ["v1", "drain"];
     let answer = args.http.one(Method::POST, &path, &[], None).await?;
     let line = |DrainAnswer { node, clients, .. }: &DrainAnswer| {

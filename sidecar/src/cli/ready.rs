@@ -16,6 +16,7 @@ pub(crate) struct ReadyArgs {
 
 /// Asks the node whether it is ready. An error means that it is not.
 pub(crate) async fn ready(args: &ReadyArgs) -> anyhow::Result<()> {
+    args.http.require_one_node()?;
     let answer = args.http.one(Method::GET, &["readyz"], &[], None).await?;
     let line = |ReadyAnswer { status, alone }: &ReadyAnswer| match alone {
         true => format!("{status}, alone\n"),

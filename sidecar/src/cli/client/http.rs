@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use reqwest::header::LINK;
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
@@ -49,8 +49,19 @@ pub(crate) struct Answer<T> {
 
 /// How long the node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The part of that time for the connection. A firewall may drop the attempt without an answer.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl HttpArgs {
+    /// Refuses a list of nodes, for commands in which no node can stand in for another.
+    pub(crate) fn require_one_node(&self) -> anyhow::Result<()> {
+        ensure!(
+            !self.http.are_several(),
+            "--http (or TIDINGS_HTTP_SERVER) names several nodes; this command needs exactly one"
+        );
+        Ok(())
+    }
+
     /// Gets a list, with all its pages. The parts of the path may contain any characters.
     pub(crate) async fn list<T: DeserializeOwned>(
         &self,
@@ -197,7 +208,8 @@ fn url(node: &Address, path: &[&str], query: &[(&str, &str)]) -> anyhow::Result<
 }
 
 fn client(node: &Address) -> anyhow::Result<reqwest::Client> {
-    let mut client = reqwest::Client::builder().no_proxy();
+    let client = reqwest::Client::builder().no_proxy();
+    let mut client = client.connect_timeout(CONNECT_TIMEOUT);
     if node.scheme.is_some_and(Scheme::is_tls) {
         client = client.use_preconfigured_tls(tls::config()?);
     }

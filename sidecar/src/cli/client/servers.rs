@@ -10,7 +10,15 @@ use crate::cli::client::retry::is_temporary;
 /// It also holds a text that is no address, until it is used. If
 /// the parser refused it, clap would print it with its password.
 #[derive(Debug, Clone)]
-pub(crate) struct Servers(Result<Vec<Address>, String>);
+pub(crate) struct Servers(Result<Vec<Server>, String>);
+
+/// One item of the list.
+#[derive(Debug, Clone)]
+struct Server {
+    address: Address,
+    /// Another port of the host, tried only if nothing listens at the address.
+    proxy: Option<Address>,
+}
 
 /// How the address of a client gateway is read.
 pub(super) const CLIENT_RULES: AddressRules = AddressRules {
@@ -49,9 +57,11 @@ impl Servers {
         };
         let servers = parse(&HTTP_RULES).and_then(|nodes| {
             let pairs = nodes.into_iter().zip(parse(&proxy_rules)?);
-            let mut servers: Vec<_> = pairs.flat_map(<[Address; 2]>::from).collect();
-            servers.dedup();
-            Ok(servers)
+            let servers = pairs.map(|(Server { address, .. }, proxy)| Server {
+                proxy: Some(proxy.address).filter(|proxy| *proxy != address),
+                address,
+            });
+            Ok(servers.collect())
         });
         Ok(Self(servers))
     }
@@ -63,7 +73,17 @@ impl Servers {
             text => text,
         };
         let parsed = Address::parse_list(text, rules);
-        Self(parsed.map_err(|error| format!("{source}: {error}")))
+        let server = |address| Server {
+            address,
+            proxy: None,
+        };
+        let servers = parsed.map(|addresses| addresses.into_iter().map(server).collect());
+        Self(servers.map_err(|error| format!("{source}: {error}")))
+    }
+
+    /// Whether the list names more than one node.
+    pub(super) fn are_several(&self) -> bool {
+        self.0.as_ref().is_ok_and(|servers| servers.len() > 1)
     }
 
     /// Calls `attempt` with each address until it succeeds, or fails for good.
@@ -74,16 +94,28 @@ impl Servers {
     ) -> anyhow::Result<T> {
         let servers = self.0.as_ref().map_err(|error| anyhow!("{error}"))?;
         let mut first = None;
-        for server in servers {
-            match attempt(server).await {
-                Err(error) if is_temporary(&error) => {
-                    first.get_or_insert(error);
+        for Server { address, proxy } in servers {
+            let mut next = Some(address);
+            while let Some(server) = next {
+                match attempt(server).await {
+                    Err(error) if is_temporary(&error) => {
+                        next = proxy
+                            .as_ref()
+                            .filter(|proxy| *proxy != server && is_closed(&error));
+                        first.get_or_insert(error);
+                    }
+                    result => return result,
                 }
-                result => return result,
             }
         }
         Err(first.context("there is no address to connect to")?)
     }
+}
+
+/// Whether an HTTP request found no listener.
+fn is_closed(error: &anyhow::Error) -> bool {
+    let mut causes = error.chain().filter_map(|cause| cause.downcast_ref());
+    causes.any(reqwest::Error::is_connect)
 }
 
 #[cfg(test)]
@@ -96,18 +128,13 @@ mod tests {
     #[test]
     fn a_number_is_a_port_of_this_machine_and_nothing_is_the_usual_address() {
         let first = |Ok(servers): Result<Servers, Infallible>| match servers.0 {
-            Ok(servers) => servers[0].to_string(),
+            Ok(servers) => servers[0].address.to_string(),
             Err(error) => error,
         };
         assert_eq!(first(Servers::parse_http("28222")), "127.0.0.1:28222");
         assert_eq!(first(Servers::parse_http(" ")), "127.0.0.1:8222");
         assert_eq!(first(Servers::parse_client("28222")), "127.0.0.1:28222");
         assert_eq!(first(Servers::parse_client("")), "127.0.0.1:4222");
-        let Ok(Servers(Ok(servers))) = Servers::parse_http("n1, n2:1") else {
-            panic!("both are addresses");
-        };
-        let servers: Vec<_> = servers.iter().map(Address::to_string).collect();
-        assert_eq!(servers, ["n1:8222", "n1:80", "n2:1"]);
         let refused = first(Servers::parse_client("http://n1"));
         assert!(
             refused.starts_with("--server (or TIDINGS_SERVER): "),
@@ -132,5 +159,26 @@ mod tests {
         let gone = servers.first_working(&mut attempt).await;
         assert_eq!(gone.unwrap_err().to_string(), "gone");
         assert_eq!(tried, ["n1", "n2", "n1"]);
+    }
+
+    #[tokio::test]
+    async fn port_80_is_tried_only_if_the_usual_port_is_closed() {
+        // The socket holds the port and does not listen.
+        let closed = tokio::net::TcpSocket::new_v4().unwrap();
+        closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let url = format!("http://{}", closed.local_addr().unwrap());
+        let client = reqwest::Client::builder().no_proxy().build().unwrap();
+        let Ok(servers) = Servers::parse_http("busy, n2, n3:1");
+        let mut tried = Vec::new();
+        let attempt = async |server: &Address| {
+            tried.push(server.to_string());
+            let error = match &server.host[..] {
+                "busy" => anyhow!("503"),
+                _ => client.get(&url).send().await.unwrap_err().into(),
+            };
+            Err::<(), _>(temporary(error.context("cannot ask")))
+        };
+        servers.first_working(attempt).await.unwrap_err();
+        assert_eq!(tried, ["busy:8222", "n2:8222", "n2:80", "n3:1"]);
     }
 }

@@ -7,7 +7,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::process::{Node, Running, lines, path, printed, tidings};
+use super::process::{Node, Running, complaint, lines, path, printed, tidings};
 use crate::DEADLINE;
 use crate::transports::authority::Authority;
 
@@ -115,4 +115,14 @@ fn publisher_passes_over_a_full_node() {
     let both = format!("{},{}", full.client, other.client);
     printed(&["pub", "--server", &both, "t", "x"]);
     assert_eq!(lines(subscriber.stdout()), ["x"]);
+}
+
+#[test]
+fn drain_and_ready_never_move_to_another_node() {
+    let (first, second) = (Node::start(&[]), Node::start(&[]));
+    let both = format!("{},{}", first.http, second.http);
+    for command in ["ready", "drain"] {
+        let refused = complaint(tidings(&[command, "--http", &both]));
+        assert!(refused.contains("names several nodes"), "{refused}");
+    }
 }
