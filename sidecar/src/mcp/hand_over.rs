@@ -1,3 +1,4 @@
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,14 +22,17 @@ pub(super) struct HandOver {
 struct State {
     /// The number of the call, and its result in JSON.
     open: Option<(u64, Bytes)>,
-    /// The last call that was confirmed. Its node may confirm again, if it got no answer.
-    confirmed: Option<u64>,
+    /// The last [`RETURNED_MAX`] calls whose messages returned to the inbox. All other calls count
+    /// as confirmed: a node that got no answer confirms again, after any number of other calls.
+    returned: VecDeque<u64>,
 }
 
 impl HandOver {
     /// Keeps the result of a call for the node that asked.
     pub(super) fn begin(&self, call: u64, result: Bytes) {
-        self.state.lock().open = Some((call, result));
+        let mut state = self.state.lock();
+        state.returned.retain(|returned| *returned != call);
+        state.open = Some((call, result));
     }
 
     /// Returns the result of this call, if it is still kept.
@@ -45,10 +49,9 @@ impl HandOver {
         let mut state = self.state.lock();
         if state.open.as_ref().is_some_and(|(own, _)| *own == call) {
             state.open = None;
-            state.confirmed = Some(call);
             self.asked.notify_one();
         }
-        state.confirmed == Some(call)
+        !state.returned.contains(&call)
     }
 
     /// Waits until the other node confirms a call. Returns false, and forgets the result, if that
@@ -56,16 +59,23 @@ impl HandOver {
     pub(super) async fn is_confirmed(&self, call: u64) -> bool {
         while self.state.lock().open.is_some() {
             if timeout(SILENCE_MAX, self.asked.notified()).await.is_err() {
+                let mut state = self.state.lock();
                 // It may have been confirmed in this moment.
-                return self.state.lock().open.take().is_none();
+                if state.open.take().is_some() {
+                    state.returned.push_front(call);
+                    state.returned.truncate(RETURNED_MAX);
+                    return false;
+                }
             }
         }
-        self.state.lock().confirmed == Some(call)
+        true
     }
 }
 
 /// How long the other node may be silent: longer than a new link takes.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// Each return takes [`SILENCE_MAX`], so these cover minutes. The other node gives up in seconds.
+const RETURNED_MAX: usize = 64;
 
 #[cfg(test)]
 mod tests {
@@ -76,12 +86,21 @@ mod tests {
         let hand_over = HandOver::default();
         hand_over.begin(1, Bytes::new());
         assert!(hand_over.result(1).is_some() && hand_over.result(2).is_none());
-        assert!(!hand_over.confirm(2));
         assert!(hand_over.confirm(1) && hand_over.confirm(1), "asked twice");
         assert!(hand_over.is_confirmed(1).await);
 
         hand_over.begin(3, Bytes::new());
         assert!(!hand_over.is_confirmed(3).await, "nobody confirms it");
         assert!(hand_over.result(3).is_none() && !hand_over.confirm(3));
+    }
+
+    #[test]
+    fn a_confirmation_holds_when_other_calls_come_before_its_repetition() {
+        let hand_over = HandOver::default();
+        for call in 0..1_000 {
+            hand_over.begin(call, Bytes::new());
+            assert!(hand_over.confirm(call));
+        }
+        assert!(hand_over.confirm(0));
     }
 }
