@@ -25,7 +25,6 @@ mod tls;
 mod topics;
 mod watch;
 
-use std::ffi::OsStr;
 use std::process::ExitCode;
 
 use anyhow::Context;
@@ -92,22 +91,28 @@ pub(crate) enum ConfigCommand {
 impl Cli {
     /// Reads the command line and the environment. Prints a problem, and then ends the process.
     pub(crate) fn read() -> Self {
-        let matches = without_empty_variables(Self::command()).get_matches();
+        let matches = with_plain_variables(Self::command()).get_matches();
         Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
     }
 }
 
-/// Makes an empty variable count as not set. Clap would take the empty text for a value.
-fn without_empty_variables(command: clap::Command) -> clap::Command {
-    let is_empty = |name: &OsStr| {
-        let value = std::env::var_os(name);
-        value.is_some_and(|value| unquoted(&value.to_string_lossy()).is_empty())
-    };
-    let command = command.mut_args(|arg| match arg.get_env() {
-        Some(name) if is_empty(name) => arg.env(Resettable::Reset),
-        _ => arg,
+/// Makes an empty variable count as not set, and removes the quotes around the value of another.
+fn with_plain_variables(command: clap::Command) -> clap::Command {
+    let command = command.mut_args(|arg| {
+        let Some(value) = arg.get_env().and_then(|name| std::env::var(name).ok()) else {
+            return arg;
+        };
+        match unquoted(&value) {
+            "" => arg.env(Resettable::Reset),
+            plain if plain == value => arg,
+            // Clap cannot change the value of a variable, but a flag wins over a default too.
+            plain => arg
+                .env(Resettable::Reset)
+                .default_value(&*plain.to_owned().leak())
+                .hide_default_value(true),
+        }
     });
-    command.mut_subcommands(without_empty_variables)
+    command.mut_subcommands(with_plain_variables)
 }
 
 impl Command {

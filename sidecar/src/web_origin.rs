@@ -3,7 +3,7 @@
 //! People write them with or without scheme, port and slash, and in any case. Both sides of each
 //! comparison get one form here. Nothing here decides what a page may do.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use axum::http::header::ORIGIN;
 use axum::http::{HeaderMap, HeaderValue};
@@ -121,6 +121,7 @@ fn parse_host(text: &str) -> Result<String, WebNameError> {
     let with_scheme = match local_port(text) {
         Some(_) => "http://localhost".to_owned(),
         None if text.contains("://") => text.to_owned(),
+        None if text.parse::<Ipv6Addr>().is_ok() => format!("http://[{text}]"),
         None => format!("http://{text}"),
     };
     let origin = WebOrigin::parse(&with_scheme);
@@ -293,5 +294,11 @@ mod tests {
             let known = has_host(&["*".to_owned()], "evil.example", &identities);
             assert_eq!(known, counts);
         }
+    }
+
+    #[test]
+    fn a_printed_ipv6_host_can_be_read_again() {
+        let printed = parse_host("[::1]:8222").unwrap();
+        assert_eq!(parse_host(&printed), Ok(printed));
     }
 }

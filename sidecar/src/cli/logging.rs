@@ -136,7 +136,8 @@ fn directive(text: &str) -> anyhow::Result<String> {
         _ => level.to_owned(),
     };
     let is_library = |name: &str| {
-        name.starts_with("tidings") || name.contains("::") || QUIET.contains(&format!("{name}="))
+        let is_quiet = QUIET.split([',', '=']).any(|word| word == name);
+        is_quiet || name.starts_with("tidings") || name.contains("::")
     };
     // Brackets select spans and their fields.
     let is_known = level.parse::<LevelFilter>().is_ok() || text.contains('[');
@@ -176,7 +177,7 @@ mod tests {
 
     #[test]
     fn an_unknown_level_is_refused() {
-        for asked in ["loud", "info,wran", "tidings=loud", "loud=very"] {
+        for asked in ["loud", "t", "info,wran", "tidings=loud", "loud=very"] {
             let told = filter(asked).unwrap_err().to_string();
             assert!(told.contains("is not a level: use error, warn"), "{told}");
         }

@@ -44,7 +44,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => utf_16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf_16(rest, u16::from_be_bytes),
-        bytes => String::from_utf8(bytes.to_vec()).ok(),
+        [0xef, 0xbb, 0xbf, bytes @ ..] | bytes => String::from_utf8(bytes.to_vec()).ok(),
     };
     // UTF-16 without a byte-order mark has a zero beside each letter.
     match text.filter(|text| !text.contains('\0')) {
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_text_without_quotes_is_named() {
-        let told = read_bytes(b"client = none").unwrap_err();
+        let told = read_bytes("\u{feff}client = none".as_bytes()).unwrap_err();
         assert!(told.ends_with("; a text needs quotes"), "{told}");
     }
 

@@ -118,3 +118,18 @@ fn no_color_turns_colors_off() {
         assert!(!plain.is_empty() && !plain.contains(colors), "{plain}");
     }
 }
+
+#[test]
+fn variables_may_keep_the_quotes_of_an_environment_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = path(&directory, "tidings.toml");
+    fs::write(&config, "name = 'quoted'").unwrap();
+    let mut check = tidings(&["config", "check"]);
+    check.env("TIDINGS_CONFIG", format!("'{config}'"));
+    let checked = check
+        .env("TIDINGS_LOG_FORMAT", "\"json\"")
+        .output()
+        .unwrap();
+    let problem = text(&checked.stderr);
+    assert!(text(&checked.stdout).contains("quoted"), "{problem}");
+}
