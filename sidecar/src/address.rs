@@ -93,7 +93,7 @@ pub enum AddressProblem {
     #[error("has a host of digits that is not an IP address")]
     Number,
     /// The host is a name, and the place needs an IP address.
-    #[error("is a name, not an IP address")]
+    #[error("is neither an IP address nor a name with a port")]
     Name,
     /// The last part of an IPv6 address could be a port.
     #[error("needs brackets around the IPv6 address, as in [::1]:4222")]

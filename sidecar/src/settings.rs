@@ -11,6 +11,7 @@
 mod convert;
 mod environment;
 mod file;
+mod host_names;
 mod known;
 mod layer;
 
@@ -105,6 +106,8 @@ impl SettingsArgs {
         let file = self.config.as_deref().map(file::read).transpose()?;
         let (file, access) = file.unzip();
         let layers = file.into_iter().chain(variables).chain(self.flags()?);
+        let mut layers: Vec<_> = layers.collect();
+        host_names::resolve(&mut layers, host_names::system_lookup)?;
         let (mut config, identity) = combine(layers)?;
         config.access = access.unwrap_or_default();
         Ok(Settings {
@@ -129,7 +132,7 @@ impl SettingsArgs {
 
 /// Combines the layers one at a time, so that an error names the layer that
 /// caused it. An invalid value is no error if a later layer replaces it.
-fn combine(layers: impl Iterator<Item = Layer>) -> anyhow::Result<(Config, Option<Identity>)> {
+fn combine(layers: Vec<Layer>) -> anyhow::Result<(Config, Option<Identity>)> {
     let mut merged = known::defaults();
     let (mut result, mut from) = (evaluate(&merged), "the defaults".to_owned());
     for Layer { source, values } in layers {

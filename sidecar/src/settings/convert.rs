@@ -60,7 +60,7 @@ fn convert_table(
 
 /// Returns what the setting with this key expects, if it is an address. A port alone opens
 /// a listener where its default does: for clients on this machine, for peers on all interfaces.
-fn address_rules(key: &str) -> Option<AddressRules> {
+pub(crate) fn address_rules(key: &str) -> Option<AddressRules> {
     const CLIENT: AddressRules = AddressRules {
         schemes: &[Scheme::Nats],
         host: Some("127.0.0.1"),

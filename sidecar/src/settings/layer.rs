@@ -34,7 +34,7 @@ pub(crate) fn merge(below: &mut Json, above: &Json) {
     }
 }
 
-fn is_empty(value: &Json) -> bool {
+pub(crate) fn is_empty(value: &Json) -> bool {
     match value {
         Json::String(text) => unquoted(text).is_empty(),
         Json::Array(items) => items.iter().all(is_empty),
