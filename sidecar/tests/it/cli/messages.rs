@@ -270,7 +270,7 @@ fn mcp_notify_publishes_the_documented_notifications() {
 #[test]
 fn subscriber_waits_for_its_node_and_subscribes_again_after_a_restart() {
     let ip = own_ip();
-    let server = format!("{ip}:4222");
+    let server = format!("{ip}:24222");
     let subscribe = ["sub", "--server", &server, "--count", "2", "t"];
     let mut subscriber = Running::start(tidings(&subscribe));
     let waiting = subscriber.says("");
@@ -300,7 +300,7 @@ fn subscriber_waits_for_its_node_and_subscribes_again_after_a_restart() {
 #[test]
 fn watch_waits_for_its_node_and_shows_the_state_again_after_a_restart() {
     let ip = own_ip();
-    let mut watch = Running::start(tidings(&["watch", "--http", &format!("{ip}:8222")]));
+    let mut watch = Running::start(tidings(&["watch", "--http", &format!("{ip}:28222")]));
     let mut out = watch.stdout();
     for _ in 0..2 {
         let lost = watch.says("");
@@ -317,11 +317,11 @@ fn watch_waits_for_its_node_and_shows_the_state_again_after_a_restart() {
 
 #[test]
 fn command_that_waits_for_a_node_ends_at_once_on_an_interrupt() {
-    let ip = own_ip();
+    let closed = format!("{}:24222", own_ip());
     for command in [
-        &["sub", "--server", &ip, "t"][..],
-        &["reply", "--server", &ip, "t", "x"],
-        &["watch", "--http", &ip],
+        &["sub", "--server", &closed, "t"][..],
+        &["reply", "--server", &closed, "t", "x"],
+        &["watch", "--http", &closed],
     ] {
         let waiting = Running::start(tidings(command));
         waiting.says("trying until a node answers");
@@ -345,7 +345,7 @@ fn addresses_are_read_as_people_type_them() {
     for server in [
         &http,
         &format!("http://127.0.0.1:{http}/"),
-        &format!("{},{http}", own_ip()),
+        &format!("{}:28222,{http}", own_ip()),
     ] {
         printed(&["nodes", "--http", server]);
     }

@@ -158,9 +158,9 @@ impl Node {
         Self::of(change(command))
     }
 
-    /// Starts a node with the usual ports of this IP address.
+    /// Starts a node with the ports 24222 and 28222 of this IP address.
     pub(crate) fn start_at(ip: &str) -> Self {
-        let (client, http) = (format!("{ip}:4222"), format!("{ip}:8222"));
+        let (client, http) = (format!("{ip}:24222"), format!("{ip}:28222"));
         Self::of(tidings(&["run", "--client", &client, "--http", &http]))
     }
 
