@@ -72,8 +72,15 @@ impl Cluster {
     }
 
     async fn converge(&self) {
-        let live = |node: &Node| node.nodes().iter().filter(|n| n.live).count();
-        let all = self.nodes.len();
+        let live = |node: &Node| {
+            let live = node.nodes().into_iter().filter(|n| n.live);
+            BTreeMap::from_iter(live.map(|n| (n.run.node, n.run.incarnation)))
+        };
+        let all = self
+            .nodes
+            .iter()
+            .map(|n| (n.name().clone(), n.incarnation()));
+        let all = BTreeMap::from_iter(all);
         until("all nodes see each other", || {
             self.nodes.iter().all(|n| live(n) == all)
         })

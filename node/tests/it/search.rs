@@ -1,11 +1,10 @@
 //! How nodes find their cluster, and what they say while they are alone.
 
 use std::net::{SocketAddr, UdpSocket};
-use std::time::Duration;
 
-use tidings::{Authority, Config, Identity, Net, Node, Seed, SystemNet, Validity};
+use tidings::{Authority, Config, Node, Seed};
 
-use crate::support::until;
+use crate::support::{hour, identity, until};
 
 struct Nodes(Authority);
 
@@ -15,9 +14,7 @@ impl Nodes {
     }
 
     async fn start(&self, name: &str, listen: SocketAddr, seeds: &[SocketAddr]) -> Node {
-        let issued = self.0.issue(&name.parse().unwrap(), hour()).unwrap();
-        let ca = self.0.certificate_pem();
-        let identity = Identity::from_pem(ca, &issued.certificate_pem, &issued.key_pem).unwrap();
+        let identity = identity(&self.0, name);
         let config = Config {
             listen,
             seeds: seeds.iter().copied().map(Seed::from).collect(),
@@ -25,10 +22,6 @@ impl Nodes {
         };
         Node::start(config, Some(identity)).await.unwrap()
     }
-}
-
-fn hour() -> Validity {
-    Validity::starting(SystemNet.unix_time(), Duration::from_secs(3600)).unwrap()
 }
 
 /// Returns sockets that never answer, and their addresses.
