@@ -27,6 +27,8 @@ async fn first_request_on_a_new_node_is_not_told_that_nobody_listens() {
     let old = start_node(&authority, "n1", None).await;
     let (service, mut questions) = old.session(SessionOptions::default()).unwrap();
     service.subscribe(&"time".parse().unwrap()).unwrap();
+    // Otherwise the new node may get a state from before the subscription.
+    service.everywhere(DEADLINE).await.unwrap();
     let new = start_node(&authority, "n2", Some(&old)).await;
     let gateway = TestGateway::of(&new, GatewayConfig::default()).await;
     let asks = r#"{"verbose":false,"headers":true,"no_responders":true}"#;
