@@ -64,7 +64,9 @@ pub async fn run(
                 client.wait_for_close().await?;
             }
             Action::Close => {
-                clients.remove(&step.client);
+                if let Some(client) = clients.remove(&step.client) {
+                    client.close().await?;
+                }
                 transcript.push(BTreeMap::new());
                 continue;
             }
@@ -102,6 +104,8 @@ pub async fn run(
             break;
         }
     }
+    // Otherwise members of queue groups could take messages of the next run.
+    try_join_all(clients.into_values().map(ScriptClient::close)).await?;
     Ok(transcript)
 }
 

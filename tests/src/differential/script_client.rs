@@ -22,6 +22,13 @@ pub(super) struct ScriptClient {
 }
 
 impl ScriptClient {
+    /// Ends the connection, and waits until the server has noticed it.
+    pub(super) async fn close(mut self) -> Result<()> {
+        // The server may have closed first.
+        let _ = self.stream.shutdown().await;
+        self.wait_for_close().await
+    }
+
     /// Connects and waits for the greeting.
     pub(super) async fn connect(addr: &str) -> Result<Self> {
         let mut client = Self {
