@@ -552,7 +552,7 @@ impl Node {
         self.spawn(self.inner.draining.track_future(task));
     }
 
-    /// What the sessions of the node share.
+    /// The state that the sessions of the node share.
     pub(crate) fn sessions(&self) -> &Arc<Sessions> {
         &self.inner.sessions
     }

@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use percent_encoding::percent_decode_str;
 
-/// What a place expects of an address, and what the parts mean that are left out.
+/// The forms of an address that a place accepts, and the defaults for missing parts.
 #[derive(Debug, Clone, Copy)]
 pub struct AddressRules {
     /// The URL schemes that the place understands. An address needs none.

@@ -51,7 +51,7 @@ impl SchemaCost {
     }
 }
 
-/// What a value in a schema holds.
+/// The kind of a value in a schema.
 #[derive(Debug, Clone, Copy)]
 enum Content {
     /// A schema of this draft, or a list of them.

@@ -1,4 +1,4 @@
-//! What a node that has just started can do before the others show it.
+//! Requests of a node that has just started, before the others show it.
 
 use std::sync::Arc;
 

@@ -42,7 +42,7 @@ pub(super) struct Upload {
     held: BudgetShare,
 }
 
-/// What has not reached another node. It comes before everything in the inbox.
+/// Messages that have not reached another node. They come before everything in the inbox.
 #[derive(Debug)]
 struct Returned {
     items: VecDeque<Item>,

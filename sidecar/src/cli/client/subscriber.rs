@@ -18,7 +18,7 @@ use crate::cli::client::nats::ClientArgs;
 use crate::cli::client::retry::{Retry, is_temporary};
 use crate::cli::output;
 
-/// What to subscribe to at each node.
+/// The subscription to make at each node.
 #[derive(Debug)]
 pub(crate) struct Subscription {
     pub(crate) patterns: Vec<Pattern>,
@@ -50,7 +50,7 @@ pub(crate) struct Subscriber {
 /// While so many bytes wait here, no more are read. Then they wait at the node. If its
 /// mailbox for this client gets full, it ends the connection or drops messages.
 const WAITING_BYTES_MAX: usize = 64 << 20;
-/// What a waiting message takes in addition to its payload and headers.
+/// The memory that a waiting message takes in addition to its payload and headers.
 const MESSAGE_OVERHEAD_BYTES: usize = 256;
 
 impl Subscriber {

@@ -34,7 +34,7 @@ fn one<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Err
     number(deserializer).map(Some)
 }
 
-/// What to list of the subscriptions of each connection.
+/// The level of detail for the subscriptions of each connection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Listed {
     #[default]
