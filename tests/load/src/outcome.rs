@@ -1,10 +1,14 @@
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::counters::Counters;
+use crate::usage::ProcessUsage;
 
-/// The outcome of one workload on one server.
+/// Counters that are not 0, by name.
+pub(crate) type Counters = BTreeMap<String, u64>;
+
+/// The outcome of one run of a row on one contender.
 ///
 /// The counts `delivered`, `lost` and `cut_off` leave out the deliberately slow subscriber. Its
 /// outcome is in `slow`.
@@ -31,6 +35,9 @@ pub(crate) struct Outcome {
     pub(crate) memory_peak_kib: Vec<u64>,
     /// The processor time of all nodes together.
     pub(crate) cpu_seconds: f64,
+    /// The measured times, in rows that measure latency.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) latency: Option<Latency>,
     pub(crate) bystander: Bystander,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) slow: Option<Slow>,
@@ -69,6 +76,31 @@ pub(crate) struct Latency {
     pub(crate) p99_ms: f64,
     /// The maximum.
     pub(crate) max_ms: f64,
+}
+
+impl Outcome {
+    /// Records how long the run took, and derives the rates from the counts.
+    pub(crate) fn set_rates(&mut self, took: Duration, payload_bytes: usize) {
+        self.seconds = took.as_secs_f64();
+        self.published_per_second = rate(self.published, took);
+        self.delivered_per_second = rate(self.delivered, took);
+        self.megabytes_per_second = self.delivered_per_second * payload_bytes as f64 / 1e6;
+    }
+
+    /// Records what the measured processes used between two readings.
+    pub(crate) fn set_usage(&mut self, before: &[ProcessUsage], after: &[ProcessUsage]) {
+        let cpu = |usages: &[ProcessUsage]| usages.iter().map(|usage| usage.cpu_ms).sum::<u64>();
+        self.cpu_seconds = cpu(after).saturating_sub(cpu(before)) as f64 / 1e3;
+        self.memory_peak_kib = after.iter().map(|usage| usage.memory_peak_kib).collect();
+    }
+}
+
+/// Returns a count per second, or 0 if no time has passed.
+pub(crate) fn rate(count: u64, took: Duration) -> f64 {
+    match took.is_zero() {
+        true => 0.0,
+        false => count as f64 / took.as_secs_f64(),
+    }
 }
 
 impl Latency {

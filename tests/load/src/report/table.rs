@@ -1,8 +1,8 @@
-//! The report for people: one line for each server, and one with the ratios.
+//! The details of a row: one line for each contender, and one with the ratios.
 
 use std::fmt::Write;
 
-use crate::summary::{Ratios, Summary};
+use crate::report::summary::{Ratios, Summary};
 
 /// Returns the heads of the columns.
 pub(crate) fn head() -> String {
@@ -31,12 +31,12 @@ pub(crate) fn head() -> String {
 
 /// Explains the columns.
 pub(crate) const LEGEND: &str = "\
-cut: subscribers cut off, the one that is slow on purpose aside · pub/s: published · msg/s, MB/s: delivered ·
-MiB: memory peak of the server that took most · cpu s, us/msg: time of processors of all servers, and for each
-message delivered · p50, p99, max, lost: what a bystander notices, a pair of clients on a topic of its own ·
-published, delivered, lost, cut: of all rounds together; all else: medians of the rounds, but for max";
+cut: subscribers cut off, except the deliberately slow one · pub/s: published · msg/s, MB/s: delivered ·
+MiB: peak memory of the largest node · cpu s, us/msg: processor time of all nodes, and for each delivery ·
+p50, p99, max, lost: the row's latency, or under a flood that of a bystander client on a topic of its own ·
+published, delivered, lost and cut are sums of all rounds; the rest are medians, except max";
 
-/// Returns the line of a server, with remarks below it.
+/// Returns the line of a contender, with remarks below it.
 pub(crate) fn program(name: &str, summary: &Summary) -> String {
     let some = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), short);
     let mut text = line(
@@ -53,8 +53,8 @@ pub(crate) fn program(name: &str, summary: &Summary) -> String {
             short(summary.memory_peak_mib),
             format!("{:.2}", summary.cpu_seconds),
             some(summary.cpu_micros),
-            some(summary.bystander_p50_ms),
-            some(summary.bystander_p99_ms),
+            some(summary.p50_ms.or(summary.bystander_p50_ms)),
+            some(summary.p99_ms.or(summary.bystander_p99_ms)),
             some(summary.bystander_max_ms),
             short(summary.bystander_lost as f64),
         ],
@@ -77,8 +77,8 @@ pub(crate) fn ratios(ratios: &Ratios) -> String {
     cells.push(some(ratios.memory_peak));
     cells.push(String::new());
     cells.push(some(ratios.cpu_per_message));
-    cells.push(some(ratios.bystander_p50));
-    cells.push(some(ratios.bystander_p99));
+    cells.push(some(ratios.p50.or(ratios.bystander_p50)));
+    cells.push(some(ratios.p99.or(ratios.bystander_p99)));
     cells.push(some(ratios.bystander_max));
     let mut text = line("ratio", &cells);
     if let Some(ratio) = ratios.kib_per_idle_client {
@@ -104,7 +104,7 @@ fn line(name: &str, cells: &[String]) -> String {
 }
 
 /// Formats a number with about three digits, and with k or M.
-fn short(value: f64) -> String {
+pub(crate) fn short(value: f64) -> String {
     let (value, unit) = match value {
         value if value >= 999_500.0 => (value / 1e6, "M"),
         value if value >= 9_999.5 => (value / 1e3, "k"),
@@ -114,7 +114,8 @@ fn short(value: f64) -> String {
         value if value.fract() == 0.0 && unit.is_empty() => 0,
         value if value >= 99.95 => 0,
         value if value >= 9.995 => 1,
-        _ => 2,
+        value if value >= 0.0995 => 2,
+        _ => 3,
     };
     format!("{value:.digits$}{unit}")
 }
@@ -127,6 +128,7 @@ mod tests {
     fn numbers_are_short() {
         let cases = [
             (0.0, "0"),
+            (0.0123, "0.012"),
             (0.123, "0.12"),
             (7.0, "7"),
             (12.34, "12.3"),

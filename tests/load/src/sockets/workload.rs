@@ -10,6 +10,18 @@ pub(crate) struct Workload {
     pub(crate) subscribers: Vec<Subscriber>,
     /// The number of idle clients on the first node. Each has one subscription, to an unused topic.
     pub(crate) idle: usize,
+    pub(crate) pattern: Pattern,
+}
+
+/// How messages are spread over the subscribers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pattern {
+    /// Each subscriber gets all messages of its topic.
+    Topics,
+    /// Many subscribers get all messages of the only publisher, which bounds its backlog.
+    FanOut,
+    /// One of the subscribers gets each message.
+    QueueGroup,
 }
 
 /// The node of a client, counted from 0, and its topic.
@@ -42,7 +54,7 @@ const SLOW_BYTES_PER_SECOND: usize = 1 << 20;
 const IDLE_CLIENTS: usize = 2_000;
 
 impl Workload {
-    /// Returns all workloads in the order in which they run.
+    /// Returns all workloads.
     pub(crate) fn all() -> Vec<Self> {
         let mut all = Vec::new();
         for remote in [false, true] {
@@ -86,22 +98,23 @@ impl Workload {
             stuck.listen(to, "load", Pace::Stops);
             all.push(stuck);
         }
+        for (name, to, subscribers, pattern) in [
+            ("fan-out-10", 0, 10, Pattern::FanOut),
+            ("fan-out-100", 0, 100, Pattern::FanOut),
+            ("remote-queue-group-64", 1, 4, Pattern::QueueGroup),
+        ] {
+            let mut workload = Self::new(name.to_owned(), to + 1, 64);
+            workload.publishers.push(Place::at(0, "load"));
+            (0..subscribers).for_each(|_| workload.listen(to, "load", Pace::Full));
+            all.push(Self {
+                pattern,
+                ..workload
+            });
+        }
         let mut idle = Self::new("idle-clients".to_owned(), 1, 64);
         idle.idle = IDLE_CLIENTS;
         all.push(idle);
         all
-    }
-
-    /// Returns the workload with this name, or else those whose names begin with it.
-    pub(crate) fn named(name: &str) -> Vec<Self> {
-        let mut all = Self::all();
-        match all.iter().position(|workload| workload.name == name) {
-            Some(exact) => vec![all.swap_remove(exact)],
-            None => {
-                all.retain(|workload| workload.name.starts_with(name));
-                all
-            }
-        }
     }
 
     /// Returns the numbers of the publishers on this topic.
@@ -120,6 +133,7 @@ impl Workload {
             publishers: Vec::new(),
             subscribers: Vec::new(),
             idle: 0,
+            pattern: Pattern::Topics,
         }
     }
 
@@ -148,25 +162,9 @@ impl Place {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::HashSet;
-
-    use crate::stamp::Stamp;
+    use crate::sockets::stamp::Stamp;
 
     use super::*;
-
-    #[test]
-    fn workloads_are_selected_by_name_or_prefix() {
-        let names = |name| Workload::named(name).into_iter().map(|w| w.name);
-        assert_eq!(
-            names("one-to-one-64").collect::<Vec<_>>(),
-            ["one-to-one-64"]
-        );
-        assert_eq!(names("remote-four-to-all").count(), 3);
-        assert_eq!(names("no-such").count(), 0);
-        let all = Workload::all();
-        let distinct: HashSet<_> = all.iter().map(|w| &w.name).collect();
-        assert_eq!(distinct.len(), all.len());
-    }
 
     #[test]
     fn every_publisher_has_a_subscriber_and_every_client_an_existing_node() {

@@ -3,9 +3,10 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use crate::client::Client;
-use crate::progress::RunProgress;
-use crate::stamp::Stamp;
+use crate::library::job::DELIVERIES_IN_FLIGHT_MAX;
+use crate::sockets::client::Client;
+use crate::sockets::progress::RunProgress;
+use crate::sockets::stamp::Stamp;
 
 /// The size of one write, which has at least one message.
 const BATCH_BYTES: usize = 256 << 10;
@@ -15,6 +16,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(5);
 const OPEN_MAX: Duration = Duration::from_secs(15);
 /// The time between messages of the bystander.
 const BYSTANDER_INTERVAL: Duration = Duration::from_millis(2);
+/// How long a publisher pauses while too many deliveries are in flight.
+const BACKLOG_PAUSE: Duration = Duration::from_millis(1);
 
 /// Publishes on one topic.
 #[derive(Debug)]
@@ -47,10 +50,20 @@ impl Publisher {
     }
 
     /// Waits until all paths are open. Then it publishes as fast as the server
-    /// reads, for `duration`.
-    pub(crate) fn flood(self, progress: &RunProgress, duration: Duration) -> Published {
+    /// reads, for `duration`. With `fan_out` subscribers it also bounds the deliveries in flight.
+    pub(crate) fn flood(
+        self,
+        progress: &RunProgress,
+        duration: Duration,
+        fan_out: Option<u64>,
+    ) -> Published {
         self.run(progress, |publisher, started, sent| {
             while progress.clock.now() < started + duration {
+                let allowed = progress.delivered() + DELIVERIES_IN_FLIGHT_MAX;
+                if fan_out.is_some_and(|subscribers| *sent * subscribers > allowed) {
+                    sleep(BACKLOG_PAUSE);
+                    continue;
+                }
                 let messages = publisher.batch.messages;
                 publisher.send(messages, *sent, 0)?;
                 *sent += messages as u64;
@@ -105,7 +118,8 @@ impl Publisher {
         Ok(())
     }
 
-    fn send(&mut self, messages: usize, sequence: u64, sent_nanos: u64) -> Result<()> {
+    /// Writes messages with consecutive numbers, starting at `sequence`.
+    pub(crate) fn send(&mut self, messages: usize, sequence: u64, sent_nanos: u64) -> Result<()> {
         let stamp = Stamp {
             publisher: self.number,
             sequence,

@@ -1,5 +1,5 @@
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -14,6 +14,8 @@ pub(crate) struct RunProgress {
     open: AtomicUsize,
     /// The number of messages of each publisher. Set when all have finished.
     pub(crate) published: OnceLock<Vec<u64>>,
+    /// The deliveries to all subscribers but the bystander.
+    delivered: AtomicU64,
     drained: AtomicBool,
     /// The number of messages of the bystander. Set when it has finished.
     pub(crate) bystander_sent: OnceLock<u64>,
@@ -27,6 +29,7 @@ impl RunProgress {
             paths,
             open: AtomicUsize::new(0),
             published: OnceLock::new(),
+            delivered: AtomicU64::new(0),
             drained: AtomicBool::new(false),
             bystander_sent: OnceLock::new(),
         }
@@ -41,6 +44,16 @@ impl RunProgress {
     /// missing message is a loss.
     pub(crate) fn is_open(&self) -> bool {
         self.open.load(Ordering::Relaxed) >= self.paths
+    }
+
+    /// Counts deliveries.
+    pub(crate) fn deliver(&self, messages: u64) {
+        self.delivered.fetch_add(messages, Ordering::Relaxed);
+    }
+
+    /// Returns the deliveries so far.
+    pub(crate) fn delivered(&self) -> u64 {
+        self.delivered.load(Ordering::Relaxed)
     }
 
     /// Records that the subscribers have finished reading.
@@ -60,7 +73,7 @@ impl RunProgress {
     }
 }
 
-/// Measures the time since the start of the program. Stamps use this time.
+/// Measures the time since the start of a run. Stamps use this time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock {
     start: Instant,

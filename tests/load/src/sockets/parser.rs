@@ -5,7 +5,7 @@
 
 use memchr::{memchr, memrchr};
 
-use crate::stamp::Stamp;
+use crate::sockets::stamp::Stamp;
 
 /// The longest accepted line. The `INFO` of a server with many routes is long.
 const LINE_BYTES_MAX: usize = 64 << 10;
@@ -33,6 +33,8 @@ pub(crate) struct Parser {
     /// The beginning of an incomplete line.
     line: Vec<u8>,
     message: Option<Partial>,
+    /// The line of an earlier message and its payload size. Most messages repeat that line.
+    usual: Option<(Vec<u8>, usize)>,
 }
 
 /// A message whose payload is incomplete.
@@ -65,6 +67,19 @@ impl Parser {
                 }
                 continue;
             }
+            if self.line.is_empty()
+                && let Some((line, payload_bytes)) = &self.usual
+                && let Some(body) = bytes.strip_prefix(&line[..])
+                && let Some(rest) = body.get(payload_bytes + 2..)
+                && let Some(stamp) = body.first_chunk()
+            {
+                on(Event::Message {
+                    stamp: Stamp::read(stamp),
+                    payload_bytes: *payload_bytes,
+                });
+                bytes = rest;
+                continue;
+            }
             let Some(end) = memchr(b'\n', bytes) else {
                 self.line.extend_from_slice(bytes);
                 if self.line.len() > LINE_BYTES_MAX {
@@ -76,6 +91,9 @@ impl Parser {
             bytes = rest;
             if self.line.is_empty() {
                 self.message = operation(line, &mut on)?;
+                if let (None, Some(message)) = (&self.usual, &self.message) {
+                    self.usual = Some(([line, b"\n"].concat(), message.payload_bytes));
+                }
             } else {
                 self.line.extend_from_slice(line);
                 self.message = operation(&self.line, &mut on)?;
@@ -109,7 +127,8 @@ impl Partial {
 fn operation(line: &[u8], on: &mut impl FnMut(Event<'_>)) -> Result<Option<Partial>, Malformed> {
     let line = line.strip_suffix(b"\r").unwrap_or(line);
     let malformed = || Malformed(String::from_utf8_lossy(line).into_owned());
-    if line.starts_with(b"MSG ") {
+    // The relay passes `PUB` on unchanged.
+    if line.starts_with(b"MSG ") || line.starts_with(b"PUB ") {
         let size = &line[memrchr(b' ', line).unwrap_or(0) + 1..];
         let payload_bytes = str::from_utf8(size).ok().and_then(|size| size.parse().ok());
         return match payload_bytes {
@@ -157,6 +176,7 @@ mod tests {
         let mut stream = b"INFO {\"x\":1}\r\nPING\r\n".to_vec();
         stream.extend(message(1, 20));
         stream.extend(message(2, 100));
+        stream.extend(message(3, 20));
         stream.extend(b"+OK\r\n-ERR 'Slow Consumer'\r\nPONG\r\n");
         stream
     }
@@ -184,7 +204,10 @@ mod tests {
         let stream = stream();
         let whole = told(&mut std::iter::once(&stream[..]));
         let error = "Error(\"-ERR 'Slow Consumer'\")";
-        assert_eq!(whole, ["Ping", "7/1 20", "7/2 100", error, "Pong"]);
+        assert_eq!(
+            whole,
+            ["Ping", "7/1 20", "7/2 100", "7/3 20", error, "Pong"]
+        );
         for size in 1..=stream.len() {
             assert_eq!(told(&mut stream.chunks(size)), whole, "pieces of {size}");
         }

@@ -1,6 +1,5 @@
 //! Losses and disconnects that a server itself counts.
 
-use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
@@ -8,19 +7,18 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
-use crate::server_program::Kind;
+use crate::contender::Contender;
+use crate::outcome::Counters;
 
 const PATIENCE: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: u64 = 16 << 20;
 
-/// Counters that are not 0, by name.
-pub(crate) type Counters = BTreeMap<String, u64>;
-
 /// Reads the counters of a node over HTTP.
-pub(crate) fn ask(kind: Kind, http: SocketAddr) -> Result<Counters> {
-    Ok(match kind {
-        Kind::Tidings => dropped(&get(http, "/metrics")?),
-        Kind::NatsServer => slow_consumers(&get(http, "/varz")?),
+pub(crate) fn ask(contender: Contender, http: SocketAddr) -> Result<Counters> {
+    Ok(match contender {
+        Contender::Tidings => dropped(&get(http, "/metrics")?),
+        Contender::NatsServer => slow_consumers(&get(http, "/varz")?),
+        _ => Counters::new(),
     })
 }
 

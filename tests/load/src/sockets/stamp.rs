@@ -5,7 +5,7 @@ pub(crate) struct Stamp {
     pub(crate) publisher: u32,
     /// The position in the publisher's messages, from 0. Probes have [`Stamp::PROBE`] instead.
     pub(crate) sequence: u64,
-    /// The time of sending, in nanoseconds since the start of the program.
+    /// The time of sending, in nanoseconds since the start of the run.
     pub(crate) sent_nanos: u64,
 }
 

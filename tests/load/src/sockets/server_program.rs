@@ -1,76 +1,30 @@
-//! The two servers that are compared, and the commands that run them: alone, or as one of two nodes
+//! The servers that are compared, and the commands that run them: alone, or as one of two nodes
 //! of a cluster on loopback.
 
 use std::fmt::Write;
 use std::fs;
-use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, bail};
 
-/// The kind of a server.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
-    Tidings,
-    NatsServer,
-}
+use crate::addresses::Addresses;
+use crate::certificates::node_name;
+use crate::contender::Contender;
 
 /// A server to measure, and the path of its program.
 #[derive(Debug, Clone)]
 pub(crate) struct ServerProgram {
-    pub(crate) kind: Kind,
+    pub(crate) contender: Contender,
     pub(crate) program: PathBuf,
     /// Whether two nats-servers encrypt their connection. Tidings nodes always do.
     pub(crate) tls: bool,
 }
 
-/// The addresses of a node.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Addresses {
-    pub(crate) client: SocketAddr,
-    pub(crate) http: SocketAddr,
-    peer: SocketAddr,
-}
-
-impl Kind {
-    /// Returns the name in reports.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Tidings => "tidings",
-            Self::NatsServer => "nats-server",
-        }
-    }
-}
-
-impl Addresses {
-    /// Chooses free ports on loopback.
-    pub(crate) fn free() -> Result<Self> {
-        let listen = || TcpListener::bind("127.0.0.1:0");
-        let (client, http) = (listen()?, listen()?);
-        // Peers of Tidings connect by UDP, those of nats-server by TCP. So the port
-        // must be free for both.
-        let (peer, _udp) = loop {
-            let peer = listen()?;
-            match UdpSocket::bind(peer.local_addr()?) {
-                Ok(udp) => break (peer, udp),
-                Err(error) if error.kind() == ErrorKind::AddrInUse => {}
-                Err(error) => return Err(error.into()),
-            }
-        };
-        Ok(Self {
-            client: client.local_addr()?,
-            http: http.local_addr()?,
-            peer: peer.local_addr()?,
-        })
-    }
-}
-
 impl ServerProgram {
     /// Returns the command that runs one of the nodes with these addresses.
     ///
-    /// `dir` contains the certificates of [`certify`]. The node's configuration is written there.
+    /// `dir` contains the certificates. The node's configuration is written there.
     pub(crate) fn command(
         &self,
         number: usize,
@@ -79,8 +33,8 @@ impl ServerProgram {
     ) -> Result<Command> {
         let mine = addresses[number];
         let others = || addresses.iter().map(|a| a.peer).filter(|p| *p != mine.peer);
-        match self.kind {
-            Kind::Tidings => {
+        match self.contender {
+            Contender::Tidings => {
                 let mut command = without_settings(&self.program);
                 command
                     .args(["run", "--log", "warn", "--name", &node_name(number)])
@@ -96,7 +50,7 @@ impl ServerProgram {
                 }
                 Ok(command)
             }
-            Kind::NatsServer => {
+            Contender::NatsServer => {
                 let mut settings = format!(
                     "server_name: {}\nlisten: \"{}\"\nhttp: \"{}\"\n",
                     node_name(number),
@@ -118,6 +72,12 @@ impl ServerProgram {
                 command.arg("--config").arg(file);
                 Ok(command)
             }
+            Contender::Relay => {
+                let mut command = Command::new(&self.program);
+                command.args(["relay", &mine.client.port().to_string()]);
+                Ok(command)
+            }
+            other => bail!("{} is not a server", other.name()),
         }
     }
 
@@ -135,34 +95,6 @@ impl ServerProgram {
             file("ca.pem")
         )
     }
-}
-
-/// Creates certificates for two nodes, each in a directory of `dir` that has the node's name.
-pub(crate) fn certify(tidings: &Path, dir: &Path) -> Result<()> {
-    let ca = dir.join("ca");
-    run(without_settings(tidings)
-        .args(["tls", "ca", "create", "--cluster", "load", "--dir"])
-        .arg(&ca))?;
-    for node in [0, 1].map(node_name) {
-        run(without_settings(tidings)
-            .args(["tls", "cert", "create", "--node", &node, "--ca-dir"])
-            .arg(&ca)
-            .arg("--dir")
-            .arg(dir.join(&node)))?;
-    }
-    Ok(())
-}
-
-/// Returns the name of the node with this number, counted from 0.
-pub(crate) fn node_name(number: usize) -> String {
-    format!("n{}", number + 1)
-}
-
-fn run(command: &mut Command) -> Result<()> {
-    let output = command.output().with_context(|| format!("{command:?}"))?;
-    let errors = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?} failed: {errors}");
-    Ok(())
 }
 
 /// Returns a command that does not inherit settings from our environment.
@@ -183,7 +115,7 @@ mod tests {
     fn settings(tls: bool, nodes: usize) -> String {
         let dir = tempfile::tempdir().unwrap();
         let nats = ServerProgram {
-            kind: Kind::NatsServer,
+            contender: Contender::NatsServer,
             program: "nats-server".into(),
             tls,
         };

@@ -3,12 +3,13 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use tokio::time::Instant;
 
-use crate::parser::{Event, Parser};
+use crate::sockets::parser::{Event, Parser};
 
 /// How long a read waits. So a client notices the end of its workload within this time.
 const POLL: Duration = Duration::from_millis(50);
@@ -18,7 +19,7 @@ const WRITE_MAX: Duration = Duration::from_secs(20);
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 const READ_BYTES: usize = 256 << 10;
 
-/// A client of either server.
+/// A client of any server.
 #[derive(Debug)]
 pub(crate) struct Client {
     stream: TcpStream,
@@ -32,7 +33,8 @@ impl Client {
         Self::connect_with(address, "")
     }
 
-    /// Connects, subscribes, and waits until the server has processed both.
+    /// Connects, subscribes, and waits until the server has processed both. A queue group may follow
+    /// the topic, after a space.
     pub(crate) fn subscribe(address: SocketAddr, topic: &str) -> Result<Self> {
         Self::connect_with(address, &format!("SUB {topic} 1\r\n"))
     }
@@ -128,6 +130,12 @@ impl Client {
             }
         }
         error
+    }
+}
+
+impl AsFd for Client {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.stream.as_fd()
     }
 }
 

@@ -1,11 +1,10 @@
-//! Combines the rounds of one workload on one server.
+//! Combines the rounds of one row on one contender.
 
 use std::collections::BTreeSet;
 
 use serde::Serialize;
 
-use crate::counters::Counters;
-use crate::outcome::{Outcome, percentile};
+use crate::outcome::{Counters, Outcome, percentile};
 
 /// Measured values are medians, counts are sums, and the longest wait is the maximum of all rounds.
 #[derive(Debug, Clone, Default, Serialize)]
@@ -23,6 +22,9 @@ pub(crate) struct Summary {
     pub(crate) cpu_seconds: f64,
     /// The processor time for each delivered message.
     pub(crate) cpu_micros: Option<f64>,
+    /// The percentiles of a row that measures latency.
+    pub(crate) p50_ms: Option<f64>,
+    pub(crate) p99_ms: Option<f64>,
     pub(crate) bystander_p50_ms: Option<f64>,
     pub(crate) bystander_p99_ms: Option<f64>,
     pub(crate) bystander_max_ms: Option<f64>,
@@ -32,12 +34,14 @@ pub(crate) struct Summary {
     pub(crate) remarks: BTreeSet<String>,
 }
 
-/// The values of Tidings divided by those of nats-server.
+/// The values of Tidings divided by those of a rival.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Ratios {
     pub(crate) delivered_per_second: Option<f64>,
     pub(crate) memory_peak: Option<f64>,
     pub(crate) cpu_per_message: Option<f64>,
+    pub(crate) p50: Option<f64>,
+    pub(crate) p99: Option<f64>,
     pub(crate) bystander_p50: Option<f64>,
     pub(crate) bystander_p99: Option<f64>,
     pub(crate) bystander_max: Option<f64>,
@@ -67,6 +71,8 @@ impl Summary {
             memory_peak_mib: median(mebibytes),
             cpu_seconds: median(|round| round.cpu_seconds),
             cpu_micros: self::median(rounds.iter().filter_map(cpu)),
+            p50_ms: self::median(rounds.iter().filter_map(|r| Some(r.latency?.p50_ms))),
+            p99_ms: self::median(rounds.iter().filter_map(|r| Some(r.latency?.p99_ms))),
             bystander_p50_ms: self::median(latencies().map(|latency| latency.p50_ms)),
             bystander_p99_ms: self::median(latencies().map(|latency| latency.p99_ms)),
             bystander_max_ms: latencies().map(|latency| latency.max_ms).reduce(f64::max),
@@ -82,16 +88,18 @@ impl Summary {
 }
 
 impl Ratios {
-    /// Divides the values of Tidings by those of nats-server.
-    pub(crate) fn of(tidings: &Summary, nats: &Summary) -> Self {
+    /// Divides the values of Tidings by those of a rival.
+    pub(crate) fn of(tidings: &Summary, rival: &Summary) -> Self {
         let ratio = |value: fn(&Summary) -> Option<f64>| {
-            let ratio = value(tidings)? / value(nats)?;
+            let ratio = value(tidings)? / value(rival)?;
             ratio.is_finite().then_some(ratio)
         };
         Self {
             delivered_per_second: ratio(|summary| Some(summary.delivered_per_second)),
             memory_peak: ratio(|summary| Some(summary.memory_peak_mib)),
             cpu_per_message: ratio(|summary| summary.cpu_micros),
+            p50: ratio(|summary| summary.p50_ms),
+            p99: ratio(|summary| summary.p99_ms),
             bystander_p50: ratio(|summary| summary.bystander_p50_ms),
             bystander_p99: ratio(|summary| summary.bystander_p99_ms),
             bystander_max: ratio(|summary| summary.bystander_max_ms),

@@ -1,37 +1,23 @@
-//! Runs one workload on one server and evaluates the outcome.
+//! Floods one server with a workload and evaluates the outcome.
 
 use std::net::TcpStream;
-use std::path::Path;
 use std::thread::{self, Scope, ScopedJoinHandle, sleep};
 use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::client::Client;
-use crate::outcome::{Bystander, Latency, Outcome, Slow};
-use crate::processes::Processes;
-use crate::progress::{Clock, RunProgress};
-use crate::publisher::{Published, Publisher};
-use crate::running_servers::RunningServers;
-use crate::server_program::ServerProgram;
-use crate::subscriber::{Received, Subscriber};
+use crate::outcome::{Bystander, Latency, Outcome, Slow, rate};
+use crate::sockets::client::Client;
+use crate::sockets::progress::{Clock, RunProgress};
+use crate::sockets::publisher::{Published, Publisher};
+use crate::sockets::running_servers::RunningServers;
+use crate::sockets::subscriber::{Received, Subscriber};
+use crate::sockets::workload::{Pace, Pattern, Workload};
 use crate::usage::ProcessUsage;
-use crate::workload::{Pace, Workload};
 
 const BYSTANDER: u32 = u32::MAX;
 const BYSTANDER_TOPIC: &str = "bystander";
 const BYSTANDER_PAYLOAD_BYTES: usize = 64;
-
-/// The common settings of all runs.
-#[derive(Debug)]
-pub(crate) struct RunConfig<'a> {
-    pub(crate) processes: &'a Processes,
-    /// The directory for files of the servers.
-    pub(crate) dir: &'a Path,
-    pub(crate) clock: Clock,
-    /// How long publishers publish.
-    pub(crate) duration: Duration,
-}
 
 /// The connected and subscribed clients of a run.
 struct Clients {
@@ -52,19 +38,19 @@ struct RunResults {
 /// Runs a workload on a server.
 pub(crate) fn run(
     workload: &Workload,
-    program: &ServerProgram,
-    config: &RunConfig<'_>,
+    servers: &RunningServers,
+    duration: Duration,
 ) -> Result<Outcome> {
-    let servers = RunningServers::start(program, config.processes, workload.nodes, config.dir)?;
-    let clients = connect(workload, &servers)?;
+    let clients = connect(workload, servers)?;
     let before = servers.usage()?;
-    let results = load(workload, clients, &servers, config)?;
+    let results = load(workload, clients, servers, duration)?;
     let after = servers.usage()?;
     let mut outcome = evaluate(&results);
-    outcome.memory_peak_kib = after.iter().map(|usage| usage.memory_peak_kib).collect();
-    let cpu = |usages: &[ProcessUsage]| usages.iter().map(|usage| usage.cpu_ms).sum::<u64>();
-    let cpu_ms = cpu(&after).saturating_sub(cpu(&before));
-    outcome.cpu_seconds = cpu_ms as f64 / 1e3;
+    outcome.set_usage(&before, &after);
+    if workload.pattern == Pattern::QueueGroup {
+        outcome.lost = outcome.published.saturating_sub(outcome.delivered);
+        outcome.duplicated += outcome.delivered.saturating_sub(outcome.published);
+    }
     if !results.idle.is_empty() {
         let memory =
             |usages: &[ProcessUsage]| usages.iter().map(|usage| usage.memory_kib).sum::<u64>();
@@ -83,9 +69,16 @@ fn connect(workload: &Workload, servers: &RunningServers) -> Result<Clients> {
     let mut subscribers = Vec::new();
     for subscriber in &workload.subscribers {
         let topic = &subscriber.place.topic;
-        let client = Client::subscribe(servers.client(subscriber.place.node), topic)?;
-        let publishers = workload.publishers_of(topic);
-        subscribers.push(Subscriber::new(client, publishers, subscriber.pace));
+        let shares = workload.pattern == Pattern::QueueGroup;
+        let group = if shares { " workers" } else { "" };
+        let address = servers.client(subscriber.place.node);
+        let client = Client::subscribe(address, &format!("{topic}{group}"))?;
+        let mut subscriber =
+            Subscriber::new(client, workload.publishers_of(topic), subscriber.pace);
+        if shares {
+            subscriber.expect_share();
+        }
+        subscribers.push(subscriber);
     }
     let client = Client::subscribe(servers.client(last), BYSTANDER_TOPIC)?;
     let listener = Subscriber::new(client, vec![BYSTANDER], Pace::Full).with_latencies();
@@ -109,18 +102,19 @@ fn load(
     workload: &Workload,
     clients: Clients,
     servers: &RunningServers,
-    config: &RunConfig<'_>,
+    duration: Duration,
 ) -> Result<RunResults> {
     let publisher_count =
-        |s: &crate::workload::Subscriber| workload.publishers_of(&s.place.topic).len();
+        |s: &crate::sockets::workload::Subscriber| workload.publishers_of(&s.place.topic).len();
     let paths = workload
         .subscribers
         .iter()
         .map(publisher_count)
         .sum::<usize>()
         + 1;
-    let progress = &RunProgress::new(config.clock, paths);
-    let duration = config.duration;
+    let progress = &RunProgress::new(Clock::start(), paths);
+    let fan_out =
+        (workload.pattern == Pattern::FanOut).then_some(workload.subscribers.len() as u64);
     let (bystander, listener) = clients.bystanders;
     thread::scope(|scope| {
         let subscribers = start(scope, clients.subscribers, |subscriber| {
@@ -133,7 +127,7 @@ fn load(
             publisher.stand_by(progress)
         });
         let publishers = start(scope, clients.publishers, |publisher| {
-            publisher.flood(progress, duration)
+            publisher.flood(progress, duration, fan_out)
         });
         let published: Vec<Published> = join(publishers);
         let messages = published.iter().map(|p| p.messages).collect();
@@ -191,7 +185,7 @@ fn evaluate(results: &RunResults) -> Outcome {
         ended = ended.max(published.ended);
         outcome.troubles.extend(published.trouble.clone());
     }
-    let publishing = ended.saturating_sub(started).as_secs_f64();
+    let publishing = ended.saturating_sub(started);
     let mut payload_bytes = 0;
     for received in &results.received {
         outcome.duplicated += received.tally.duplicated;
@@ -216,17 +210,11 @@ fn evaluate(results: &RunResults) -> Outcome {
             outcome.troubles.push(format!("subscriber: {words}"));
         }
     }
-    outcome.seconds = ended.saturating_sub(started).as_secs_f64();
-    let rate = |count: u64, seconds: f64| {
-        if seconds > 0.0 {
-            count as f64 / seconds
-        } else {
-            0.0
-        }
-    };
+    let took = ended.saturating_sub(started);
+    outcome.seconds = took.as_secs_f64();
     outcome.published_per_second = rate(outcome.published, publishing);
-    outcome.delivered_per_second = rate(outcome.delivered, outcome.seconds);
-    outcome.megabytes_per_second = rate(payload_bytes, outcome.seconds) / 1e6;
+    outcome.delivered_per_second = rate(outcome.delivered, took);
+    outcome.megabytes_per_second = rate(payload_bytes, took) / 1e6;
     let alone = results.published.is_empty();
     let (published, received) = &results.bystanders;
     let trouble = published.trouble.iter().map(|t| format!("bystander's {t}"));

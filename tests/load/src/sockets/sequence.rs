@@ -27,6 +27,7 @@ struct Sequence {
     next: u64,
     /// The missing numbers below `next`: the start of each gap, with its exclusive end.
     gaps: BTreeMap<u64, u64>,
+    ignores_gaps: bool,
     tally: Tally,
 }
 
@@ -37,6 +38,14 @@ impl Sequences {
         Self {
             publishers: publishers.iter().map(new).collect(),
             misdelivered: 0,
+        }
+    }
+
+    /// Stops recording gaps, because a member of a queue group has one before most messages. A late
+    /// message then counts as a repetition.
+    pub(crate) fn ignore_gaps(&mut self) {
+        for (_, sequence) in &mut self.publishers {
+            sequence.ignores_gaps = true;
         }
     }
 
@@ -67,7 +76,7 @@ impl Sequences {
 impl Sequence {
     fn note(&mut self, sequence: u64) {
         if sequence >= self.next {
-            if sequence > self.next {
+            if sequence > self.next && !self.ignores_gaps {
                 self.gaps.insert(self.next, sequence);
             }
             self.next = sequence + 1;

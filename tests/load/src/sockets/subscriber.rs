@@ -3,12 +3,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::client::Client;
-use crate::parser::Event;
-use crate::progress::RunProgress;
-use crate::sequence::{Sequences, Tally};
-use crate::stamp::Stamp;
-use crate::workload::Pace;
+use crate::sockets::client::Client;
+use crate::sockets::parser::Event;
+use crate::sockets::progress::RunProgress;
+use crate::sockets::sequence::{Sequences, Tally};
+use crate::sockets::stamp::Stamp;
+use crate::sockets::workload::Pace;
 
 /// After publishers have finished, missing messages are lost once nothing has come for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
@@ -26,6 +26,7 @@ pub(crate) struct Subscriber {
     /// The publishers whose probes have arrived.
     opened: Vec<u32>,
     sequences: Sequences,
+    in_queue_group: bool,
     payload_bytes: u64,
     last: Duration,
     latencies: Option<Vec<Transit>>,
@@ -63,10 +64,17 @@ impl Subscriber {
             sequences: Sequences::of(&publishers),
             publishers,
             pace,
+            in_queue_group: false,
             payload_bytes: 0,
             last: Duration::ZERO,
             latencies: None,
         }
+    }
+
+    /// Expects only a share of the messages. The other subscribers get the rest.
+    pub(crate) fn expect_share(&mut self) {
+        self.in_queue_group = true;
+        self.sequences.ignore_gaps();
     }
 
     /// Enables the measurement of latencies.
@@ -116,7 +124,10 @@ impl Subscriber {
             if let Some(expected) = expected {
                 let now = progress.clock.now();
                 let ended = *ended.get_or_insert(now);
-                let missing = self.sequences.tally().distinct < expected;
+                let missing = match self.in_queue_group {
+                    true => progress.delivered() < expected,
+                    false => self.sequences.tally().distinct < expected,
+                };
                 let silence = now.saturating_sub(last_read.max(ended));
                 if !missing || silence > SILENCE_MAX || now - ended > DRAIN_MAX {
                     return Ok(());
@@ -148,7 +159,7 @@ impl Subscriber {
     }
 
     fn read(&mut self, progress: &RunProgress, bytes_max: usize) -> Result<usize> {
-        let mut last = None;
+        let (mut last, before) = (None, self.sequences.tally().distinct);
         let on = |event: Event<'_>| {
             let Event::Message {
                 stamp,
@@ -176,6 +187,10 @@ impl Subscriber {
             }
         };
         let result = self.client.read(bytes_max, on);
+        // Only the bystander measures latencies.
+        if self.latencies.is_none() {
+            progress.deliver(self.sequences.tally().distinct - before);
+        }
         self.last = last.unwrap_or(self.last);
         result
     }

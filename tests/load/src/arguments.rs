@@ -1,0 +1,79 @@
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use clap::{Parser, Subcommand};
+
+use crate::contender::Contender;
+
+/// Measure Tidings beside nats-server, zenoh and Erlang pg
+///
+/// Compare figures within one run only. On a machine with other load, repeat the rounds as well.
+#[derive(Debug, Parser)]
+#[command(name = "tidings-load", version, args_override_self = true)]
+pub(crate) struct Arguments {
+    /// A workload, or the common beginning of several names; may be repeated [default: all]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) workload: Vec<String>,
+    /// Without --workload, run only the workloads that have a goal, and the idle clients
+    #[arg(long)]
+    pub(crate) goals: bool,
+    /// Print the names of the workloads and exit
+    #[arg(long)]
+    pub(crate) list: bool,
+    /// How many seconds each workload is published, from 0.01 to 60
+    #[arg(long, value_name = "N", default_value = "2", value_parser = seconds)]
+    pub(crate) seconds: Duration,
+    /// How often each workload runs on each contender, in alternating order
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
+    pub(crate) rounds: u32,
+    /// The program of Tidings, for workloads over sockets; the others use the library in this
+    /// program [default: the `dist` binary of this repository, built first]
+    #[arg(long, value_name = "PATH")]
+    pub(crate) tidings: Option<PathBuf>,
+    /// The program of nats-server [default: searched in PATH]
+    #[arg(long, value_name = "PATH")]
+    pub(crate) nats: Option<PathBuf>,
+    /// The program built from tests/load/zenoh [default: zenoh is left out]
+    #[arg(long, value_name = "PATH")]
+    pub(crate) zenoh: Option<PathBuf>,
+    /// The program of Erlang/OTP 25.1 or newer [default: searched in PATH]
+    #[arg(long, value_name = "PATH")]
+    pub(crate) erl: Option<PathBuf>,
+    /// Run only this contender; may be repeated
+    #[arg(long, value_name = "CONTENDER")]
+    pub(crate) only: Vec<Contender>,
+    /// Encrypt the connection between two nats-servers, too, with certificates
+    /// like those of Tidings
+    #[arg(long)]
+    pub(crate) nats_tls: bool,
+    /// Print all rounds and ratios as JSON at the end, and the names of workloads to standard error
+    #[arg(long)]
+    pub(crate) json: bool,
+    /// Rewrite the generated part of this Markdown page, and write plots and JSON into a directory
+    /// that has the page's name
+    #[arg(long, value_name = "PATH")]
+    pub(crate) page: Option<PathBuf>,
+    #[command(subcommand)]
+    pub(crate) child: Option<Child>,
+}
+
+/// The measured processes that this program provides itself.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Child {
+    #[command(hide = true)]
+    Relay { port: u16 },
+    #[command(hide = true)]
+    Tidings { job: String },
+    #[command(hide = true)]
+    Quinn { job: String },
+}
+
+fn seconds(text: &str) -> Result<Duration> {
+    let seconds = text.parse()?;
+    ensure!(
+        (0.01..=60.0).contains(&seconds),
+        "give a number from 0.01 to 60"
+    );
+    Ok(Duration::from_secs_f64(seconds))
+}

@@ -1,0 +1,123 @@
+//! The final tables. Their columns are aligned, so they suit both a terminal and a page.
+
+use crate::contender::Contender;
+use crate::report::row_result::{Comparison, RowResult};
+use crate::report::scaling;
+use crate::report::summary::Summary;
+use crate::report::table::short;
+use crate::rows::Goal;
+
+/// Returns the sections on goals, floors and scaling.
+pub(crate) fn verdicts(results: &[RowResult]) -> String {
+    let (mut goals, mut floors) = (Vec::new(), Vec::new());
+    for result in results {
+        for comparison in result.comparisons() {
+            let mut line = compared(result, &comparison);
+            line.push(comparison.goal.map(goal).unwrap_or_default());
+            line.push(comparison.met.map(verdict).unwrap_or_default());
+            goals.push(line);
+        }
+        floors.extend(result.floor().map(|floor| compared(result, &floor)));
+    }
+    let series = scaling::check(results).into_iter().map(|check| {
+        let figures: Vec<_> = check.figures.into_iter().map(short).collect();
+        vec![
+            check.series.to_owned(),
+            check.unit.to_owned(),
+            figures.join(", "),
+            verdict(check.met),
+        ]
+    });
+    let heads = [
+        "Row", "Beside", "Unit", "Tidings", "Other", "Ratio", "Goal", "Verdict",
+    ];
+    section("Goals", &heads, goals)
+        + &section("Distance to the floor", &heads[..6], floors)
+        + &section(
+            "Scaling",
+            &["Series", "Unit", "Tidings", "Verdict"],
+            series.collect(),
+        )
+}
+
+/// Returns the section on losses, resources and percentiles.
+pub(crate) fn costs(results: &[RowResult]) -> String {
+    let columns: [fn(&Summary) -> Option<f64>; 5] = [
+        |summary| Some(summary.lost as f64),
+        |summary| Some(summary.cpu_seconds),
+        |summary| Some(summary.memory_peak_mib),
+        |summary| summary.p50_ms.or(summary.bystander_p50_ms),
+        |summary| summary.p99_ms.or(summary.bystander_p99_ms),
+    ];
+    let line = |result: &RowResult, rival: Contender| {
+        let both = [result.summary(Contender::Tidings)?, result.summary(rival)?];
+        let mut line = vec![format!("`{}`", result.row.name), rival.name().to_owned()];
+        for column in columns {
+            let figures: Vec<_> = both.iter().filter_map(column).map(short).collect();
+            line.push(figures.join(" / "));
+        }
+        Some(line)
+    };
+    let lines = results.iter().flat_map(|result| {
+        let rivals = result.row.rivals.iter();
+        rivals.filter_map(move |(rival, _)| line(result, *rival))
+    });
+    let heads = [
+        "Row", "Beside", "Lost", "CPU s", "Peak MiB", "p50 ms", "p99 ms",
+    ];
+    section("Losses and costs: Tidings / other", &heads, lines.collect())
+}
+
+fn compared(result: &RowResult, comparison: &Comparison) -> Vec<String> {
+    vec![
+        format!("`{}`", result.row.name),
+        comparison.beside.to_owned(),
+        comparison.unit.to_owned(),
+        short(comparison.tidings),
+        short(comparison.other),
+        format!("{:.2}", comparison.ratio),
+    ]
+}
+
+fn goal(goal: Goal) -> String {
+    match goal {
+        Goal::RatioAtLeast(ratio) => format!("≥ {ratio}"),
+        Goal::RatioAtMost(ratio) => format!("≤ {ratio}"),
+        Goal::MicrosAtMost(micros) => format!("≤ {micros} µs"),
+    }
+}
+
+fn verdict(met: bool) -> String {
+    if met { "met" } else { "short" }.to_owned()
+}
+
+/// Returns a table under a heading, or nothing if it has no lines.
+fn section(title: &str, heads: &[&str], mut lines: Vec<Vec<String>>) -> String {
+    if lines.is_empty() {
+        return String::new();
+    }
+    lines.insert(0, heads.iter().map(|head| (*head).to_owned()).collect());
+    lines.insert(1, vec!["---".to_owned(); heads.len()]);
+    let mut text = format!("### {title}\n\n");
+    for line in &lines {
+        for (column, cell) in line.iter().enumerate() {
+            let widths = lines.iter().map(|line| line[column].chars().count());
+            let width = widths.max().unwrap_or(0);
+            text += &format!("| {cell:width$} ");
+        }
+        text += "|\n";
+    }
+    text + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_are_aligned_and_empty_tables_are_left_out() {
+        let text = section("T", &["a"], vec![vec!["4 µs".to_owned()]]);
+        assert_eq!(text, "### T\n\n| a    |\n| ---  |\n| 4 µs |\n\n");
+        assert_eq!(verdicts(&[]), "");
+    }
+}

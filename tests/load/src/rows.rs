@@ -1,0 +1,206 @@
+//! The rows of the benchmark: the work, the rivals with the goal beside each, and the floor.
+
+use anyhow::{Result, ensure};
+use serde::Serialize;
+
+use crate::contender::Contender::{self, NatsServer, Pg, Quinn, Relay, Tidings, Zenoh, ZenohTls};
+use crate::library::job::{Load, Mode};
+use crate::sockets::latency;
+use crate::sockets::workload::Workload;
+
+const SUBSCRIBERS: [usize; 4] = [1, 10, 100, 1000];
+
+/// One comparison.
+#[derive(Debug, Clone)]
+pub(crate) struct Row {
+    pub(crate) name: String,
+    pub(crate) work: Work,
+    pub(crate) rivals: Vec<(Contender, Option<Goal>)>,
+    pub(crate) floor: Option<Contender>,
+}
+
+/// The work that each contender of a row does.
+#[derive(Debug, Clone)]
+pub(crate) enum Work {
+    /// Clients publish over sockets as fast as the server reads.
+    Flood(Workload),
+    /// A client publishes over a socket, one message at a time.
+    Latency { subscribers: usize },
+    /// Programs that embed the contender.
+    Library(Load),
+}
+
+/// The figure that a row compares.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Measure {
+    Deliveries,
+    Bytes,
+    Latency,
+    IdleMemory,
+    Cpu,
+}
+
+/// The result that Tidings aims at. A ratio is its figure divided by the rival's.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Goal {
+    RatioAtLeast(f64),
+    RatioAtMost(f64),
+    MicrosAtMost(f64),
+}
+
+impl Row {
+    /// Returns Tidings, the rivals and the floor.
+    pub(crate) fn contenders(&self) -> Vec<Contender> {
+        let rivals = self.rivals.iter().map(|(rival, _)| *rival);
+        [Tidings]
+            .into_iter()
+            .chain(rivals)
+            .chain(self.floor)
+            .collect()
+    }
+
+    pub(crate) fn measure(&self) -> Measure {
+        match &self.work {
+            Work::Flood(workload) if workload.idle > 0 => Measure::IdleMemory,
+            Work::Flood(_) => Measure::Deliveries,
+            Work::Latency { .. } => Measure::Latency,
+            Work::Library(load) if load.mode.is_flood() => Measure::Deliveries,
+            Work::Library(_) => Measure::Latency,
+        }
+    }
+
+    pub(crate) fn payload_bytes(&self) -> usize {
+        match &self.work {
+            Work::Flood(workload) => workload.payload_bytes,
+            Work::Latency { .. } => latency::PAYLOAD_BYTES,
+            Work::Library(load) => load.payload_bytes,
+        }
+    }
+}
+
+/// Returns for each name the row that has it, or else the rows whose names begin with it. Without
+/// names it returns all rows, or with `goals` those of the published table.
+pub(crate) fn select(names: &[String], goals: bool) -> Result<Vec<Row>> {
+    let mut all = [socket_rows(), library_rows()].concat();
+    if names.is_empty() {
+        let has_goal = |row: &Row| row.rivals.iter().any(|(_, goal)| goal.is_some());
+        all.retain(|row| !goals || has_goal(row) || row.measure() == Measure::IdleMemory);
+        return Ok(all);
+    }
+    let mut rows = Vec::new();
+    for name in names {
+        let before = rows.len();
+        match all.iter().find(|row| row.name == *name) {
+            Some(exact) => rows.push(exact.clone()),
+            None => rows.extend(all.iter().filter(|row| row.name.starts_with(name)).cloned()),
+        }
+        ensure!(
+            rows.len() > before,
+            "no workload is named {name:?} or starts with it; --list prints all"
+        );
+    }
+    Ok(rows)
+}
+
+fn socket_rows() -> Vec<Row> {
+    let floods = Workload::all().into_iter().map(|workload| {
+        let goal = match workload.name.as_str() {
+            "one-to-one-64" | "one-to-one-64k" | "four-to-four-64" => Some(2.0),
+            "fan-out-10" | "fan-out-100" => Some(2.0),
+            "one-to-one-1k" => Some(1.5),
+            "remote-one-to-one-64" => Some(1.3),
+            "remote-one-to-one-1k" | "remote-one-to-one-64k" => Some(1.0),
+            "remote-queue-group-64" => Some(1.2),
+            _ => None,
+        };
+        Row {
+            name: workload.name.clone(),
+            rivals: vec![(NatsServer, goal.map(Goal::RatioAtLeast))],
+            floor: goal.map(|_| if workload.nodes == 1 { Relay } else { Quinn }),
+            work: Work::Flood(workload),
+        }
+    });
+    let latencies = SUBSCRIBERS.map(|subscribers| Row {
+        name: format!("latency-{subscribers}"),
+        work: Work::Latency { subscribers },
+        rivals: vec![(NatsServer, Some(Goal::RatioAtMost(0.5)))],
+        floor: Some(Relay),
+    });
+    floods.chain(latencies).collect()
+}
+
+fn library_rows() -> Vec<Row> {
+    let mut rows = Vec::new();
+    let mut add = |name, mode, subscribers, payload_bytes, goals: &[(Contender, Goal)]| {
+        let is_one_stream = subscribers == 1 && matches!(mode, Mode::Flood | Mode::RoundTrip);
+        rows.push(Row {
+            name,
+            work: Work::Library(Load {
+                mode,
+                subscribers,
+                payload_bytes,
+            }),
+            rivals: goals
+                .iter()
+                .map(|&(rival, goal)| (rival, Some(goal)))
+                .collect(),
+            floor: is_one_stream.then_some(Quinn),
+        });
+    };
+    for n in SUBSCRIBERS {
+        let goals = [(Zenoh, Goal::RatioAtLeast(1.2))];
+        add(format!("library-fan-out-{n}"), Mode::Flood, n, 64, &goals);
+    }
+    for kib in [1, 64] {
+        let goals = [
+            (Zenoh, Goal::RatioAtLeast(0.8)),
+            (ZenohTls, Goal::RatioAtLeast(1.5)),
+        ];
+        add(format!("library-{kib}k"), Mode::Flood, 1, kib << 10, &goals);
+    }
+    for n in SUBSCRIBERS {
+        let goals = [(Zenoh, Goal::RatioAtMost(0.8))];
+        add(
+            format!("library-round-trip-{n}"),
+            Mode::RoundTrip,
+            n,
+            64,
+            &goals,
+        );
+    }
+    let goals = [(Pg, Goal::MicrosAtMost(400.0))];
+    add("join".to_owned(), Mode::Join, 1, 0, &goals);
+    for (n, ratio) in SUBSCRIBERS.into_iter().zip([3.0, 5.0, 8.0, 8.0]) {
+        let goals = [(Pg, Goal::RatioAtLeast(ratio))];
+        add(format!("in-process-{n}"), Mode::InProcess, n, 64, &goals);
+    }
+    rows
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    #[test]
+    fn workloads_are_selected_by_name_or_prefix() {
+        let count = |name: &str| {
+            select(&[name.to_owned()], false)
+                .ok()
+                .map(|rows| rows.len())
+        };
+        assert_eq!(count("one-to-one-64"), Some(1));
+        assert_eq!(count("remote-four-to-all"), Some(3));
+        assert_eq!(count("no-such"), None);
+        let all = select(&[], false).unwrap();
+        let distinct: HashSet<_> = all.iter().map(|row| &row.name).collect();
+        assert_eq!(distinct.len(), all.len());
+    }
+
+    #[test]
+    fn every_goal_finds_its_workload() {
+        assert_eq!(select(&[], true).unwrap().len(), 30);
+    }
+}

@@ -1,0 +1,94 @@
+//! Runs a row on its contenders by turns, each time in new processes.
+
+use std::io::{IsTerminal, stderr};
+use std::path::Path;
+
+use anyhow::Result;
+
+use crate::arguments::Arguments;
+use crate::contender::Contender;
+use crate::library::bare_quinn;
+use crate::library::peers::Peers;
+use crate::outcome::Outcome;
+use crate::processes::Processes;
+use crate::programs::Programs;
+use crate::report::row_result::RowResult;
+use crate::rows::{Measure, Row, Work};
+use crate::sockets::running_servers::RunningServers;
+use crate::sockets::server_program::ServerProgram;
+use crate::sockets::{flood, latency};
+
+/// The common settings of all runs.
+#[derive(Debug)]
+pub(crate) struct Runner<'a> {
+    pub(crate) arguments: &'a Arguments,
+    pub(crate) programs: &'a Programs,
+    pub(crate) processes: &'a Processes,
+    /// The directory for certificates, settings and logs.
+    pub(crate) dir: &'a Path,
+}
+
+impl Runner<'_> {
+    /// Runs all rounds of a row. `number` is its position among all `rows`, counted from 0.
+    pub(crate) fn measure(&self, row: &Row, number: usize, rows: usize) -> RowResult {
+        let (mut result, rounds) = (RowResult::new(row.clone()), self.arguments.rounds);
+        let mut turns = row.contenders();
+        turns.retain(|contender| self.programs.of(*contender).is_ok());
+        // The order alternates, so that no contender profits from it.
+        if number % 2 == 1 {
+            turns.reverse();
+        }
+        for round in 1..=rounds {
+            for &contender in &turns {
+                let (position, name) = (number + 1, contender.name());
+                show_progress(&format!(
+                    "  row {position}/{rows}, round {round}/{rounds}: {name}"
+                ));
+                let outcome = self.run(row, contender);
+                show_progress("");
+                // A failed run must not lose the results of the others.
+                match outcome {
+                    Ok(outcome) => result.add(contender, outcome),
+                    Err(error) => {
+                        eprintln!("{} on {name}: {error:#}", row.name);
+                        result.failures += 1;
+                    }
+                }
+            }
+            turns.reverse();
+        }
+        result
+    }
+
+    fn run(&self, row: &Row, contender: Contender) -> Result<Outcome> {
+        let (program, duration) = (self.programs.of(contender)?, self.arguments.seconds);
+        let Self { processes, dir, .. } = *self;
+        let server = ServerProgram {
+            contender,
+            program: program.clone(),
+            tls: self.arguments.nats_tls,
+        };
+        let servers = |nodes| RunningServers::start(&server, processes, nodes, dir);
+        let peers = Peers {
+            contender,
+            program,
+            processes,
+            dir,
+        };
+        if contender == Contender::Quinn && row.measure() == Measure::Deliveries {
+            return peers.run(bare_quinn::BULK, duration);
+        }
+        match &row.work {
+            Work::Flood(workload) => flood::run(workload, &servers(workload.nodes)?, duration),
+            Work::Latency { subscribers } => latency::run(*subscribers, &servers(1)?, duration),
+            Work::Library(load) => peers.run(*load, duration),
+        }
+    }
+}
+
+/// Replaces the last line of a terminal.
+fn show_progress(text: &str) {
+    if stderr().is_terminal() {
+        eprint!("\r\x1b[K{text}");
+    }
+}

@@ -1,0 +1,17 @@
+//! Measures servers through the NATS protocol. The clients are threads of this program, and the same
+//! for every server. They never use a client library, which would cost more than the server.
+
+mod client;
+mod counters;
+pub(crate) mod flood;
+pub(crate) mod latency;
+mod parser;
+mod progress;
+mod publisher;
+pub(crate) mod relay;
+pub(crate) mod running_servers;
+mod sequence;
+pub(crate) mod server_program;
+mod stamp;
+mod subscriber;
+pub(crate) mod workload;
