@@ -17,6 +17,7 @@ use zenoh::{Config, Session, pubsub};
 use crate::driver::{Header, Library, Publisher, Subscriber, drive};
 use crate::job::{Job, Role};
 
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
