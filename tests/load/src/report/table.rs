@@ -33,7 +33,7 @@ pub(crate) fn head() -> String {
 pub(crate) const LEGEND: &str = "\
 cut: subscribers cut off, except the deliberately slow one · pub/s: published · msg/s, MB/s: delivered ·
 MiB: peak memory of the largest node · cpu s, us/msg: processor time of all nodes, and for each delivery ·
-p50, p99, max, lost: the row's latency, or under a flood that of a bystander client on a topic of its own ·
+p50, p99, max, lost: of a bystander client on a topic of its own; latency rows show their own p50 and p99 ·
 published, delivered, lost and cut are sums of all rounds; the rest are medians, except max";
 
 /// Returns the line of a contender, with remarks below it.
