@@ -37,8 +37,8 @@ pub struct Config {
     /// of failure detection: a dead node is gone after about eight intervals. Default 250 ms, 10 ms
     /// to 10 s. A shorter interval finds failures sooner and costs traffic.
     pub interval: Time<10, 10_000>,
-    /// How long a node gathers its changes before it sends them to its peers. Default 1 ms, up to
-    /// 1 s. A longer time costs less when many agents come and go, but peers learn of changes
+    /// How long a node gathers further changes after it has sent one to its peers. Default 1 ms, up
+    /// to 1 s. A longer time costs less when many agents come and go, but peers learn of changes
     /// later. While a bucket keeps changing, the time doubles with each update, up to `interval`.
     pub coalesce: Time<0, 1_000>,
     /// How long a node must be silent before it can count as down. Default 1 s, from

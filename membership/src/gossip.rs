@@ -435,6 +435,8 @@ fn every(period: Duration) -> tokio::time::Interval {
 
 async fn at(time: Option<Instant>) {
     match time {
+        // A timer would wait for the next full millisecond.
+        Some(time) if time <= Instant::now() => {}
         Some(time) => sleep_until(time).await,
         None => pending().await,
     }

@@ -7,9 +7,10 @@ use crate::view::topic_records::RECORDS_MAX;
 
 /// Schedules when changed buckets are sent to peers.
 ///
-/// The cost depends on time, not on the number of changes. A quiet bucket is sent `coalesce` after
-/// its first change. If it keeps changing, each delay is twice the last one, up to `interval`; a
-/// bucket that was not sent for one second is quiet again. All buckets together stay within
+/// The cost depends on time, not on the number of changes. The first change of a quiet bucket is
+/// sent at once, or `coalesce` after the node's last update if that is later. If the bucket keeps
+/// changing, the delay doubles from `coalesce` with each update, up to `interval`. A bucket that
+/// was not sent for one second is quiet again. All buckets together stay within
 /// `change_bytes_per_second_max`. Beyond it, buckets wait, and the one that was sent longest ago
 /// goes first. So an agent that changes much mostly delays its own changes. Waiting loses nothing,
 /// because an update has the current content of the bucket. Waiting changes take one entry for each
@@ -29,6 +30,8 @@ pub(crate) struct PublishSchedule {
     /// was longer than the rest of the budget.
     budget: isize,
     refilled: Instant,
+    /// The earliest time for the next update of quiet buckets.
+    gathers_until: Instant,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -52,6 +55,7 @@ impl PublishSchedule {
             first_due: None,
             budget: bytes_per_second.cast_signed(),
             refilled: now,
+            gathers_until: now,
         }
     }
 
@@ -68,7 +72,10 @@ impl PublishSchedule {
             let longer = (bucket.wait * 2).max(WAIT_MIN);
             longer.min(self.interval).max(self.coalesce)
         };
-        let due = now + bucket.wait;
+        let due = match is_quiet {
+            true => now.max(self.gathers_until),
+            false => now + bucket.wait,
+        };
         bucket.due = Some(due);
         self.first_due = Some(self.first_due.map_or(due, |first| first.min(due)));
     }
@@ -76,7 +83,7 @@ impl PublishSchedule {
     /// Schedules all current changes as early as those of quiet buckets,
     /// because a caller waits for them.
     pub(crate) fn hurry(&mut self, now: Instant) {
-        let soon = now + self.coalesce;
+        let soon = now.max(self.gathers_until);
         for due in self.buckets.iter_mut().filter_map(|one| one.due.as_mut()) {
             *due = soon.min(*due);
         }
@@ -101,6 +108,7 @@ impl PublishSchedule {
     /// Returns the buckets to send now. `bytes` returns the cost of a bucket.
     pub(crate) fn take(&mut self, now: Instant, bytes: impl Fn(usize) -> usize) -> Vec<usize> {
         self.refill(now);
+        self.gathers_until = now + self.coalesce;
         let is_due = |index: &usize| self.buckets[*index].due.is_some_and(|due| due <= now);
         let mut due: Vec<usize> = (0..self.buckets.len()).filter(is_due).collect();
         due.sort_by_key(|&index| self.buckets[index].sent);
@@ -201,7 +209,7 @@ mod tests {
         let sent = churn(&mut schedule, start, &[3], 1_500);
         let gaps = sent.windows(2).map(|two| (two[1].0 - two[0].0).as_millis());
         let gaps: Vec<_> = gaps.collect();
-        assert_eq!(sent[0].0.as_millis(), 1);
+        assert_eq!(sent[0].0.as_millis(), 0);
         // The next change comes a millisecond later.
         assert_eq!(gaps[..8], [2, 4, 8, 16, 32, 64, 128, 250].map(|ms| ms + 1));
         assert!(gaps[8..].iter().all(|gap| *gap == 251), "{gaps:?}");
@@ -210,7 +218,7 @@ mod tests {
         assert_eq!(schedule.take(later, |_| 1), [3]);
         let later = later + QUIET;
         schedule.changed(3, later);
-        assert_eq!(schedule.next(), Some(later + Duration::from_millis(1)));
+        assert_eq!(schedule.next(), Some(later));
     }
 
     #[test]
@@ -220,9 +228,9 @@ mod tests {
         let now = start + Duration::from_millis(700);
         assert!(schedule.next().unwrap() > now + Duration::from_millis(10));
         schedule.hurry(now);
-        assert_eq!(schedule.next(), Some(now + Duration::from_millis(1)));
+        assert_eq!(schedule.next(), Some(now));
         schedule.hurry(now + Duration::from_millis(1));
-        assert_eq!(schedule.next(), Some(now + Duration::from_millis(1)));
+        assert_eq!(schedule.next(), Some(now));
     }
 
     #[test]
@@ -250,5 +258,17 @@ mod tests {
             let times = sent.iter().filter(|(_, own)| *own == index).count();
             assert!(times >= 3, "bucket {index} was sent {times} times");
         }
+    }
+
+    #[test]
+    fn a_burst_over_quiet_buckets_is_gathered_after_its_first_change() {
+        let (mut schedule, start) = schedule(100_000);
+        schedule.changed(0, start);
+        assert_eq!(schedule.take(start, |_| 1), [0]);
+        schedule.changed(1, start + Duration::from_micros(100));
+        schedule.changed(2, start + Duration::from_micros(900));
+        let next = start + Duration::from_millis(1);
+        assert_eq!(schedule.next(), Some(next));
+        assert_eq!(schedule.take(next, |_| 1), [1, 2]);
     }
 }

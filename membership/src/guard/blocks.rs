@@ -75,8 +75,14 @@ thread_local! {
     static DECOMPRESSOR: RefCell<Decompressor<'static>> = RefCell::default();
 }
 
-/// Appends this content in compressed blocks, as chitchat does.
+/// Shorter content is mostly a signature. Compression would save few bytes, and delay a join.
+const COMPRESSED_BYTES_MIN: usize = 512;
+
+/// Appends this content in compressed blocks as chitchat does, unless it is short.
 pub(crate) fn pack(bytes: &[u8], to: &mut Vec<u8>) {
+    if bytes.len() < COMPRESSED_BYTES_MIN {
+        return pack_plain(bytes, to);
+    }
     for block in bytes.chunks(BLOCK_BYTES_MAX) {
         match zstd::bulk::compress(block, 0) {
             Ok(frame) if frame.len() < block.len() => append(FRAME, &frame, to),
