@@ -5,35 +5,38 @@
 //! has no member left of the queue group that the message is for.
 
 mod answers;
+pub(crate) mod batch_limit;
 mod broadcast_assured;
 pub(crate) mod envelope;
+mod groups;
 mod incoming;
 pub(crate) mod outgoing;
 
+use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_identity::{Incarnation, NodeId};
-use tidings_membership::{MemberId, QueueGroup, Scope};
+use tidings_membership::{MemberId, Scope};
 use tidings_transport::{Budget, Peer};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use self::envelope::{Origin, Recipients};
+use self::envelope::Recipients;
 use self::outgoing::{Outgoing, Publisher};
 use crate::assured::control::AssuredControl;
 use crate::assured::ended_members::EndedMembers;
 use crate::assured::receiver::{AssuredReceiver, PeerReceiver};
 use crate::assured::tracker::AssuredTracker;
+use crate::batch::Batch;
 use crate::changes::Changes;
 use crate::flow::congestion::Congestion;
 use crate::flow::credit_gate::CreditGate;
 use crate::mailbox::Subscriber;
 use crate::mailbox::local_delivery::{Arrival, LocalDelivery, SessionTask, ignore};
-use crate::mailbox::publisher_id::PublisherId;
 use crate::message::Message;
 use crate::questions::question_server::PeerQuestion;
-use crate::routing::inbox_locations::{InboxLocation, InboxLocations, is_inbox};
+use crate::routing::inbox_locations::{InboxLocations, is_inbox};
 use crate::routing::peer_handle::PeerHandle;
 use crate::routing::queue_groups::ChosenPeers;
 use crate::routing::routes::{Matching, Routes};
@@ -148,21 +151,24 @@ impl Broker {
         }
     }
 
-    /// Delivers a message to all subscribers within reach.
+    /// Delivers a batch to all `matching` subscribers within reach. A batch of several messages must
+    /// be within the [limit](batch_limit::BatchLimit).
     pub(crate) fn broadcast(
         &self,
-        routes: &Routes,
+        (routes, matching): (&Routes, &Matching),
         publisher: Publisher,
         reach: Reach,
-        message: &Arc<Message>,
+        batch: &Batch<'_>,
     ) -> Dispatch {
-        let started = Instant::now();
-        let matching = routes.matching(&message.topic);
+        let started = self.counters.traffic().start(batch.len());
         let mut dispatch = Dispatch::default();
-        let arrival = Arrival::local(publisher, message);
+        let (mailboxes, topic) = (&self.mailboxes, &batch.first.topic);
+        let arrival = || Arrival::local(publisher, batch.messages());
         let wanted = |own: &&Arc<Subscriber>| !publisher.skips(own.session);
-        let (mailboxes, here) = (&self.mailboxes, matching.local().filter(wanted));
-        mailboxes.deliver(&arrival, here, ignore, &mut dispatch);
+        if matching.has_local() {
+            let here = matching.local().filter(wanted);
+            mailboxes.deliver(&arrival(), here, ignore, &mut dispatch);
+        }
         let is_everywhere = matches!(reach, Reach::Everywhere);
         let drops_for = |remote: &PeerHandle| {
             let window = || remote.window(publisher.session);
@@ -174,23 +180,27 @@ impl Broker {
             let here = || group.local().filter(wanted);
             let skipped = publisher.skips_itself.then_some(publisher.session);
             let peer = group.peer(group.local_count(skipped), has_room);
-            if peer.is_none() && mailboxes.deliver_to_one(&arrival, here(), &mut dispatch) {
+            if batch.len() > 1 && group.is_local() {
+                self.deliver_to_group(&group, &arrival(), wanted, &mut dispatch);
+                continue;
+            }
+            if peer.is_none() && mailboxes.deliver_to_one(&arrival(), here(), &mut dispatch) {
                 continue;
             }
             match peer.or_else(|| group.peer(0, |_| is_everywhere)) {
                 Some(remote) => chosen.add(remote, group.name),
                 None => {
-                    self.deliver_to_full(&arrival, here(), &mut dispatch);
+                    self.deliver_to_full(&arrival(), here(), &mut dispatch);
                 }
             }
         }
         let is_elsewhere = || matching.peers().next().is_some() || !chosen.0.is_empty();
-        if is_everywhere && (is_elsewhere() || is_inbox(&message.topic)) {
-            let mut outgoing = self.outgoing(routes, publisher, Recipients::Topic, message);
-            let mut inbox_peers = self.inbox_peers(routes, &matching, &message.topic);
+        if is_everywhere && (is_elsewhere() || is_inbox(topic)) {
+            let mut outgoing = self.outgoing(routes, publisher, Recipients::Topic, batch);
+            let mut inbox_peers = self.inbox_peers(routes, matching, topic);
             // A peer that was chosen for a queue group gets the message in that frame.
             inbox_peers.live.retain(|remote| !chosen.has(remote));
-            self.send(&matching, |_| true, chosen, &mut outgoing, &mut dispatch);
+            self.send(matching, |_| true, chosen, &mut outgoing, &mut dispatch);
             for remote in inbox_peers.live {
                 outgoing.send(&remote, &mut dispatch);
             }
@@ -198,7 +208,7 @@ impl Broker {
                 outgoing.send_back(&peer, &mut dispatch);
             }
         }
-        self.finish(publisher, dispatch, started)
+        self.finish(publisher, batch.len(), dispatch, started)
     }
 
     /// Delivers a message to one member of its topic on this node.
@@ -209,14 +219,14 @@ impl Broker {
         member: MemberId,
         message: &Arc<Message>,
     ) -> Dispatch {
-        let started = Instant::now();
+        let started = self.counters.traffic().start(1);
         let mut dispatch = Dispatch::default();
         let matching = routes.matching(&message.topic);
-        let arrival = Arrival::local(publisher, message);
+        let arrival = Arrival::local(publisher, slice::from_ref(message));
         let here = matching.all_local().filter(|own| own.member == member);
         self.mailboxes
             .deliver(&arrival, here, ignore, &mut dispatch);
-        self.finish(publisher, dispatch, started)
+        self.finish(publisher, 1, dispatch, started)
     }
 
     /// Delivers a message to these recipients on one peer, even if this node knows of none there.
@@ -226,126 +236,52 @@ impl Broker {
         publisher: Publisher,
         remote: &PeerHandle,
         recipients: Recipients,
-        message: &Message,
+        message: &Arc<Message>,
     ) -> Dispatch {
-        let started = Instant::now();
+        let started = self.counters.traffic().start(1);
         let mut dispatch = Dispatch::default();
-        let mut outgoing = self.outgoing(routes, publisher, recipients, message);
+        let batch = Batch::single(message);
+        let mut outgoing = self.outgoing(routes, publisher, recipients, &batch);
         outgoing.send(remote, &mut dispatch);
-        self.finish(publisher, dispatch, started)
+        self.finish(publisher, 1, dispatch, started)
     }
 
-    /// Prepares a message for peers.
+    /// Prepares a batch for peers.
     fn outgoing<'a>(
         &self,
         routes: &'a Routes,
         publisher: Publisher,
         recipients: Recipients,
-        message: &'a Message,
+        batch: &'a Batch<'a>,
     ) -> Outgoing<'a> {
         Outgoing {
             publisher,
             recipients,
             scope: &routes.scope,
-            inbox_location: self.inbox_location(routes, message),
-            message,
-            frame: None,
+            inbox_location: self.inbox_location(routes, batch.first),
+            batch,
+            header: None,
         }
     }
 
-    /// Counts a message that was handed to its recipients, and decides whether its publisher should
-    /// wait before the next one.
-    fn finish(&self, publisher: Publisher, mut dispatch: Dispatch, started: Instant) -> Dispatch {
+    /// Counts messages that were handed to their recipients, and decides whether their publisher
+    /// should wait before the next one.
+    fn finish(
+        &self,
+        publisher: Publisher,
+        messages: usize,
+        mut dispatch: Dispatch,
+        started: Option<Instant>,
+    ) -> Dispatch {
         if publisher.congestion == Congestion::Drop {
             dispatch.full_queues.clear();
         }
         dispatch.receipt.pressing = !dispatch.full_queues.is_empty();
         let Receipt { local, nodes, .. } = dispatch.receipt;
-        if dispatch.peers > 0 {
-            let sent_remote = &self.counters.sent_remote;
-            sent_remote.fetch_add(dispatch.peers, Relaxed);
-        }
-        self.counters.broadcast(local + nodes, started.elapsed());
+        let traffic = self.counters.traffic();
+        traffic.sent_remote.fetch_add(dispatch.peers, Relaxed);
+        traffic.finish(started, messages, local + nodes);
         dispatch
-    }
-
-    /// Delivers a message to the first of these members of a queue group that may have it, although
-    /// none has room: the overflow policy of its mailbox decides. Returns false if there is none.
-    fn deliver_to_full<'s>(
-        &self,
-        arrival: &Arrival<'_>,
-        mut members: impl Iterator<Item = &'s Arc<Subscriber>>,
-        dispatch: &mut Dispatch,
-    ) -> bool {
-        let first = members.find(|own| own.may_have(arrival.topic()));
-        self.mailboxes
-            .deliver(arrival, first.into_iter(), ignore, dispatch);
-        first.is_some()
-    }
-
-    /// Gives a message that a member of a queue group did not receive to another member. Counts it
-    /// as lost if no member has room.
-    pub(crate) fn hand_over(
-        &self,
-        routes: &Routes,
-        from: SessionId,
-        queue: &QueueGroup,
-        message: &Arc<Message>,
-    ) {
-        let counted = match self.give_to_another(routes, from, queue, message) {
-            true => &self.counters.handed_over,
-            false => &self.counters.dropped_session_ended,
-        };
-        counted.fetch_add(1, Relaxed);
-    }
-
-    /// Gives a message to another member of a queue group. Returns false if
-    /// no known member has room.
-    pub(crate) fn give_to_another(
-        &self,
-        routes: &Routes,
-        from: SessionId,
-        queue: &QueueGroup,
-        message: &Arc<Message>,
-    ) -> bool {
-        let matching = routes.matching(&message.topic);
-        let groups = matching.groups();
-        let Some(group) = groups.iter().find(|group| group.name == queue) else {
-            return false;
-        };
-        let arrival = Arrival::remote(PublisherId::local(from), message);
-        // No publisher waits for room after this delivery.
-        let mut dispatch = Dispatch::default();
-        let (mailboxes, here) = (&self.mailboxes, group.local());
-        if mailboxes.deliver_to_one(&arrival, here, &mut dispatch) {
-            return true;
-        }
-        let Some(remote) = group.peer(0, |_| true) else {
-            return false;
-        };
-        let inbox_location = self.inbox_location(routes, message);
-        let passed = Recipients::Passed {
-            queue: queue.clone(),
-            times: 1,
-        };
-        let (scope, from) = (&routes.scope, from.number());
-        self.pass_on(remote, from, &passed, scope, &inbox_location, message)
-    }
-
-    /// Passes a message for a queue group on to a peer. Returns whether its lane had room.
-    fn pass_on(
-        &self,
-        remote: &PeerHandle,
-        publisher: u64,
-        recipients: &Recipients,
-        scope: &Scope,
-        inbox_location: &InboxLocation,
-        message: &Message,
-    ) -> bool {
-        let origin = Origin::passing_on(publisher);
-        let frame = envelope::encode(origin, recipients, scope, inbox_location, message);
-        self.counters.sent_remote.fetch_add(1, Relaxed);
-        remote.peer.send(origin.publisher, &frame).is_ok()
     }
 
     /// Sends a message to all `wanted` peers that have subscribers, and to those that were

@@ -69,9 +69,14 @@ impl Changes {
     }
 }
 
+/// Returns whether messages on this topic may be changes, each with its own number.
+pub(crate) fn is_change(topic: &Topic) -> bool {
+    topic.as_str().starts_with(PREFIX)
+}
+
 /// Removes the change number of a peer's message, unless this incarnation of the peer gave it.
 pub(crate) fn check_number(message: &mut Message, node: &NodeId, incarnation: Incarnation) {
-    if !message.topic.as_str().starts_with(PREFIX) {
+    if !is_change(&message.topic) {
         return;
     }
     let is_own = ChangeNumber::of(message)

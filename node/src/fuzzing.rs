@@ -23,7 +23,7 @@ pub fn envelope(body: &[u8]) {
     } = &read;
     let mut again = envelope::encode_header(*origin, recipients, scope, inbox_location, message);
     again.extend_from_slice(&message.payload);
-    let same = envelope::decode(again.into());
+    let same = envelope::decode(again.into_vec().into());
     assert_eq!(same.ok(), Some(read));
 }
 

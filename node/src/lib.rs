@@ -7,6 +7,7 @@
 
 mod access;
 mod assured;
+mod batch;
 mod broker;
 mod changes;
 mod config;

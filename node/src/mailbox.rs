@@ -4,7 +4,7 @@
 //! in never waits. When a mailbox is full, its overflow policy decides what is lost, and the
 //! subscriber learns of it.
 
-mod budget_charge;
+pub(crate) mod budget_charge;
 pub(crate) mod delivery;
 mod fair_queue;
 pub(crate) mod inbox;
@@ -30,6 +30,7 @@ use self::delivery::{Delivery, RecvError};
 use self::fair_queue::{FairPop, FairQueue};
 use self::publisher_id::PublisherId;
 use crate::access::grant::Grant;
+use crate::batch::BATCHES_IN_QUEUE_MIN;
 use crate::flow::backpressure::{Backpressure, QueueFill};
 use crate::flow::full_queues::BlockingQueue;
 use crate::message::Message;
@@ -148,7 +149,7 @@ pub(crate) struct Mailbox {
 
 #[derive(Debug)]
 struct State {
-    queue: FairQueue<(Arc<Subscriber>, Arc<Message>)>,
+    queue: FairQueue<Delivery>,
     charge: BudgetCharge,
     closed: Option<RecvError>,
     /// Undelivered messages for queue groups after an overflow or the drop of the inbox, until they
@@ -189,7 +190,7 @@ impl Mailbox {
             return PushOutcome::Closed;
         }
         let mut lost = 0;
-        while !state.has_room(&self.config, message) {
+        while !state.has_room(&self.config, 1, message.size_bytes()) {
             match self.config.overflow {
                 // The mailbox is empty, so others have used up the budget. Its session is not
                 // cut off for that.
@@ -219,39 +220,69 @@ impl Mailbox {
                 }
             }
         }
-        self.put(state, source, subscriber, message, lost)
+        self.put(
+            state,
+            source,
+            subscriber,
+            std::slice::from_ref(message),
+            lost,
+        )
     }
 
-    /// Puts a message in if there is room for it and the mailbox is no fuller than `fill_max`.
+    /// Puts messages in if there is room for all and the mailbox is no fuller than `fill_max`.
     /// Otherwise, or if the mailbox is closed, it returns none: nothing has changed then, and no
     /// loss is reported.
     pub(crate) fn offer(
         &self,
         source: PublisherId,
         subscriber: &Arc<Subscriber>,
-        message: &Arc<Message>,
+        messages: &[Arc<Message>],
         fill_max: QueueFill,
     ) -> Option<PushOutcome> {
+        let bytes = messages.iter().map(|message| message.size_bytes()).sum();
         let state = self.state.lock();
-        let takes = state.closed.is_none()
-            && state.has_room(&self.config, message)
-            && state.fill(&self.config) <= fill_max;
-        takes.then(|| self.put(state, source, subscriber, message, 0))
+        let takes = state.takes(&self.config, messages.len(), bytes, fill_max);
+        takes.then(|| self.put(state, source, subscriber, messages, 0))
     }
 
-    /// Puts in a message for which there is room, after `lost` older ones were dropped for it.
+    /// Returns how many bytes a publisher may add at once, with the fixed cost of each message.
+    pub(crate) fn batch_bytes_max(&self) -> usize {
+        let state = self.state.lock();
+        if state.backpressure.is_active() {
+            return 0;
+        }
+        let messages = self.config.messages_max.get().saturating_mul(MESSAGE_BYTES);
+        let share = state.charge.share(state.own());
+        messages.min(self.config.bytes_max.get()).min(share) / BATCHES_IN_QUEUE_MIN
+    }
+
+    /// Returns whether the mailbox is at most a quarter full, and takes this many messages with
+    /// these bytes in all.
+    pub(crate) fn keeps_up(&self, count: usize, bytes: usize) -> bool {
+        self.state
+            .lock()
+            .takes(&self.config, count, bytes, QueueFill::Low)
+    }
+
+    /// Puts in messages for which there is room, after `lost` older ones were dropped for them.
     fn put(
         &self,
         mut state: MutexGuard<'_, State>,
         source: PublisherId,
         subscriber: &Arc<Subscriber>,
-        message: &Arc<Message>,
+        messages: &[Arc<Message>],
         lost: u64,
     ) -> PushOutcome {
         let was_empty = state.queue.is_empty();
-        let entry = (Arc::clone(subscriber), Arc::clone(message));
-        state.charge.add(message);
-        state.queue.push(source, message.size_bytes(), entry);
+        let entry = |message| Delivery::Message {
+            member: subscriber.member,
+            tag: subscriber.tag,
+            queue: subscriber.queue.clone(),
+            message: Arc::clone(message),
+        };
+        let entries = messages.iter().map(|own| (own.size_bytes(), entry(own)));
+        state.queue.extend(source, entries);
+        state.charge.add(messages.iter().map(Arc::as_ref));
         // A mailbox that drops the oldest never asks publishers to wait: its subscriber
         // wants the present.
         let wants_all = self.config.overflow != Overflow::DropOldest;
@@ -287,6 +318,9 @@ impl Mailbox {
     /// the queue is empty.
     pub(crate) fn take(&self, into: &mut VecDeque<Delivery>, max: usize) -> Result<(), RecvError> {
         let mut state = self.state.lock();
+        if !state.queue.has_next() {
+            return state.closed.map_or(Ok(()), Err);
+        }
         let before = into.len();
         // A message counts as read when it is taken. Small batches keep that accurate while
         // publishers wait for it.
@@ -298,31 +332,24 @@ impl Mailbox {
         let mut bytes = 0;
         while into.len() - before < max && bytes < TAKEN_BYTES_MAX {
             let delivery = match state.queue.pop() {
-                Some(FairPop::Message((subscriber, message), message_bytes)) => {
-                    state.charge.remove(&message);
+                Some(FairPop::Message(delivery, message_bytes)) => {
                     bytes += message_bytes;
-                    Delivery::Message {
-                        member: subscriber.member,
-                        tag: subscriber.tag,
-                        queue: subscriber.queue.clone(),
-                        message,
-                    }
+                    delivery
                 }
                 Some(FairPop::Missed(count)) => Delivery::Missed(count),
                 None => break,
             };
             into.push_back(delivery);
         }
+        state
+            .charge
+            .remove(into.range(before..).filter_map(Delivery::message));
         state.queue.shrink();
-        let taken = into.len() - before;
         let fill = state.fill(&self.config);
-        if taken > 0 && state.backpressure.took(fill, Instant::now) {
+        if state.backpressure.took(fill, Instant::now) {
             self.room.notify_waiters();
         }
-        match state.closed {
-            Some(closed) if taken == 0 => Err(closed),
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     /// Ready when there is something to take, or nothing more will come. Wakes only the
@@ -418,11 +445,27 @@ impl State {
         messages.max(bytes).max(share)
     }
 
-    fn has_room(&self, config: &MailboxConfig, message: &Message) -> bool {
-        let is_within = self.queue.is_empty()
-            || (self.queue.len() < config.messages_max.get()
-                && self.queue.bytes() + message.size_bytes() <= config.bytes_max.get());
-        is_within && self.charge.admits(self.own(), message)
+    fn takes(
+        &self,
+        config: &MailboxConfig,
+        count: usize,
+        bytes: usize,
+        fill_max: QueueFill,
+    ) -> bool {
+        self.closed.is_none()
+            && self.has_room(config, count, bytes)
+            && self.fill(config) <= fill_max
+    }
+
+    /// Returns whether there is room for this many messages with these bytes in all.
+    fn has_room(&self, config: &MailboxConfig, count: usize, bytes: usize) -> bool {
+        let len = self.queue.len() + count;
+        let is_within = len == 1
+            || (len <= config.messages_max.get()
+                && self.queue.bytes() + bytes <= config.bytes_max.get());
+        // Only the first message may use the reserve of the budget for empty mailboxes.
+        let own = self.own() + (count - 1) * MESSAGE_BYTES;
+        is_within && self.charge.admits(own, bytes + count * MESSAGE_BYTES)
     }
 
     /// Returns the bytes that the waiting messages would take of the budget if they
@@ -432,8 +475,8 @@ impl State {
     }
 
     fn lose_oldest(&mut self) {
-        if let Some((_, message)) = self.queue.lose_oldest() {
-            self.charge.remove(&message);
+        if let Some(lost) = self.queue.lose_oldest() {
+            self.charge.remove(lost.message());
         }
     }
 
@@ -441,11 +484,15 @@ impl State {
     /// number of lost messages.
     fn clear(&mut self) -> u64 {
         let mut lost = 0;
-        for (subscriber, message) in self.queue.clear() {
-            self.charge.remove(&message);
-            match &subscriber.queue {
-                Some(queue) if can_be_handed_over(&message) => {
-                    self.undelivered.push((queue.clone(), message));
+        for delivery in self.queue.clear() {
+            self.charge.remove(delivery.message());
+            match delivery {
+                Delivery::Message {
+                    queue: Some(queue),
+                    message,
+                    ..
+                } if can_be_handed_over(&message) => {
+                    self.undelivered.push((queue, message));
                 }
                 _ => lost += 1,
             }

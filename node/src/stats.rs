@@ -2,6 +2,7 @@
 
 pub(crate) mod counters;
 pub(crate) mod histogram;
+mod traffic;
 
 use self::histogram::Distribution;
 

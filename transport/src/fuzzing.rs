@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tidings_identity::RevocationList;
 
 use crate::control::Control;
-use crate::lane::frame::{Frame, FrameDecoder, FrameTooLargeError, LaneItem};
+use crate::lane::frame::{FrameDecoder, FrameTooLargeError, LaneItem, put_head};
 
 #[cfg(test)]
 #[path = "../../fuzz/mutations.rs"]
@@ -32,9 +32,8 @@ pub fn frames(input: &[u8]) {
         };
         assert!(body.len() <= FRAME_BYTES_MAX);
         let (header, payload) = body.split_at(body.len() / 2);
-        let frame = Frame::new(header, Bytes::copy_from_slice(payload));
-        wire.extend_from_slice(frame.head());
-        wire.extend_from_slice(frame.payload());
+        put_head(&mut wire, header, payload.len());
+        wire.extend_from_slice(payload);
     }
     assert!(lane.starts_with(&wire), "the frames are not what was read");
 }

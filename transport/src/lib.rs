@@ -39,7 +39,7 @@ pub use control::gossip_inbox::GossipReceiver;
 pub use control::gossip_queue::Gossiped;
 pub use control::questions::{Answering, AskError};
 pub use gap::{Direction, Gap};
-pub use lane::frame::Frame;
+pub use lane::frame::{Frame, Frames};
 pub use lane::queue::{Headroom, SendError};
 pub use link::close::CloseCode;
 pub use link::link_info::{Carried, LinkInfo, LinkNumber, LinkUp};

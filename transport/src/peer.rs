@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use crate::config::LANES_MAX;
 use crate::control::report_queue::ReportQueue;
 use crate::gap::{Direction, Gaps};
-use crate::lane::frame::Frame;
+use crate::lane::frame::{Frame, Frames};
 use crate::lane::queue::{Headroom, LaneQueue, SendError};
 use crate::lane::receive_position::{MissingFrames, ReceivePosition};
 use crate::stats::Counters;
@@ -115,12 +115,20 @@ impl Peer {
     /// # Errors
     /// Returns an error if the frame was dropped.
     pub fn send(&self, publisher: u64, frame: &Frame) -> Result<Headroom, SendError> {
-        let bytes = frame.bytes();
+        self.send_all(publisher, frame.into())
+    }
+
+    /// Queues frames like [`send`](Self::send): all of them or none.
+    ///
+    /// # Errors
+    /// Returns an error if the frames were dropped.
+    pub fn send_all(&self, publisher: u64, frames: Frames<'_>) -> Result<Headroom, SendError> {
+        let (count, bytes) = (frames.count(), frames.bytes_max());
         let lane = self.lane(publisher);
         if bytes > self.frame_bytes_max {
-            lane.queue.lock().withhold();
+            lane.queue.lock().withhold(count);
             lane.filled.notify_one();
-            self.count_dropped(&self.counters.dropped_too_large, 1);
+            self.count_dropped(&self.counters.dropped_too_large, count);
             return Err(SendError::TooLarge {
                 bytes,
                 bytes_max: self.frame_bytes_max,
@@ -128,27 +136,32 @@ impl Peer {
         }
         let mut queue = lane.queue.lock();
         let was_empty = queue.bytes == 0;
-        let sent = queue.push(publisher, frame);
+        let sent = queue.push(publisher, frames);
         drop(queue);
         match sent {
             Ok(_) if !was_empty => {}
             Ok(_) => lane.filled.notify_one(),
             Err(SendError::Forgotten) => {
-                self.count_dropped(&self.counters.dropped_peer_forgotten, 1);
+                self.count_dropped(&self.counters.dropped_peer_forgotten, count);
             }
             Err(_) => {
                 lane.filled.notify_one();
-                self.count_dropped(&self.counters.dropped_outbound_full, 1);
+                self.count_dropped(&self.counters.dropped_outbound_full, count);
             }
         }
         sent
+    }
+
+    /// Returns the bytes that a publisher's lane can still take, of all its publishers together.
+    pub fn free_bytes(&self, publisher: u64) -> usize {
+        self.lane(publisher).queue.lock().free_bytes()
     }
 
     /// Drops a frame of a publisher that would have to wait for room. The frame is counted, and the
     /// peer learns that it is missing.
     pub fn withhold(&self, publisher: u64) {
         let lane = self.lane(publisher);
-        lane.queue.lock().withhold();
+        lane.queue.lock().withhold(1);
         lane.filled.notify_one();
         self.count_dropped(&self.counters.dropped_congested, 1);
     }

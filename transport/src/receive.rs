@@ -1,4 +1,5 @@
 use std::error::Error;
+use std::slice::Iter;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -25,6 +26,21 @@ pub trait Receive: Send + Sync + 'static {
         incarnation: Incarnation,
         frame: Bytes,
     ) -> Result<(), Violation>;
+
+    /// Receives frames that have arrived together on one lane, like [`frame`](Self::frame). It must
+    /// take at least one, and may leave the others to bound its work. They come again after other
+    /// tasks have run. By default it calls `frame` for each.
+    ///
+    /// # Errors
+    /// As [`frame`](Self::frame).
+    fn frames(
+        &self,
+        from: &Arc<Peer>,
+        incarnation: Incarnation,
+        frames: &mut Iter<'_, Bytes>,
+    ) -> Result<(), Violation> {
+        frames.try_for_each(|frame| self.frame(from, incarnation, frame.clone()))
+    }
 
     /// Receives credit from this incarnation of a peer: it has room again for the messages of a
     /// publisher on this node. It must not block: the node reads no more of the control stream

@@ -58,6 +58,13 @@ impl Grant {
         self.check(publishes, counter, Denied::Publish, topic.as_str())
     }
 
+    /// Returns whether the session may publish any number of messages on this topic.
+    pub(crate) fn publishes(&self, topic: &Topic) -> bool {
+        self.access
+            .rules()
+            .is_none_or(|rules| rules.publishes(topic))
+    }
+
     /// Checks whether the session may publish on every topic that the pattern matches.
     pub(crate) fn publish_all(&self, pattern: &Pattern) -> Result<(), Denied> {
         let rules = self.access.rules();

@@ -81,7 +81,7 @@ impl PendingAssured {
             let frame = encode(origin, &recipients, scope, inbox_location, &assured.message);
             let link = remote.peer.carrier(publisher);
             delivery.sent(remote.peer.send(publisher, &frame).is_ok(), link, now);
-            counters.sent_remote.fetch_add(1, Relaxed);
+            counters.traffic().sent_remote.fetch_add(1, Relaxed);
             counters.assured_repeated.fetch_add(1, Relaxed);
         }
         Predecessor {

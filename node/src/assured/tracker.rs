@@ -156,7 +156,7 @@ impl AssuredTracker {
                     let after = before.map(|(number, _)| number);
                     let recipients = open.recipients(node, open.header(number, after, now));
                     delivery.sent(send(&open.assured, &remote, recipients), over, now);
-                    self.counters.sent_remote.fetch_add(1, Relaxed);
+                    self.counters.traffic().sent_remote.fetch_add(1, Relaxed);
                 }
             }
             open.deliveries.push(Some(delivery));

@@ -1,9 +1,9 @@
 use std::collections::{HashMap, HashSet};
+use std::slice;
 use std::sync::Arc;
 
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::{Member, MemberId, View};
-use tokio::time::Instant;
 
 use super::Broker;
 use super::envelope::Recipients;
@@ -12,6 +12,7 @@ use crate::assured::node_delivery::Destination;
 use crate::assured::outcome::AssuredOptions;
 use crate::assured::pending::AssuredMessage;
 use crate::assured::tracker::{Accepted, AssuredRefusal};
+use crate::batch::Batch;
 use crate::limits::CHOSEN_MAX;
 use crate::mailbox::Subscriber;
 use crate::mailbox::local_delivery::{Arrival, ignore};
@@ -32,7 +33,7 @@ impl Broker {
         options: AssuredOptions,
         (members, view): (Vec<Member>, &View),
     ) -> Result<(Accepted, Dispatch), AssuredRefusal> {
-        let started = Instant::now();
+        let started = self.counters.traffic().start(1);
         let matching = routes.matching(&message.topic);
         let mut dispatch = Dispatch::default();
         let shown = view.nodes().into_iter().filter(|node| node.live);
@@ -56,7 +57,8 @@ impl Broker {
             return Err(AssuredRefusal::Groups { groups, max });
         }
         let nodes: HashSet<NodeId> = members.iter().map(|m| m.node.clone()).collect();
-        let mut outgoing = self.outgoing(routes, publisher, Recipients::Topic, message);
+        let batch = Batch::single(message);
+        let mut outgoing = self.outgoing(routes, publisher, Recipients::Topic, &batch);
         let assured = AssuredMessage {
             publisher,
             scope: routes.scope.clone(),
@@ -87,16 +89,16 @@ impl Broker {
                         ticket,
                         ..Message::clone(message)
                     });
-                    let arrival = Arrival::local(publisher, &message);
+                    let arrival = Arrival::local(publisher, slice::from_ref(&message));
                     mailboxes.deliver(&arrival, here, pushed, &mut dispatch);
                 })
             }
             None => {
-                let arrival = Arrival::local(publisher, message);
+                let arrival = Arrival::local(publisher, batch.messages());
                 mailboxes.deliver(&arrival, here, ignore, &mut dispatch);
             }
         }
-        Ok((accepted, self.finish(publisher, dispatch, started)))
+        Ok((accepted, self.finish(publisher, 1, dispatch, started)))
     }
 }
 

@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 use tidings_identity::{NameError, NodeId};
 use tidings_membership::{
     MemberId, QueueGroup, QueueGroupError, Scope, ScopeError, Topic, TopicError,
@@ -115,8 +116,10 @@ enum Reply<'a> {
     At(&'a str, &'a str),
 }
 
-/// Encodes a message as a frame. All peers can get the same frame, except those that are
-/// asked for credit.
+/// An encoded header. Most are short enough to need no allocation.
+pub(crate) type HeaderBytes = SmallVec<[u8; 96]>;
+
+/// Encodes a message as a frame.
 pub(crate) fn encode(
     origin: Origin,
     recipients: &Recipients,
@@ -134,7 +137,7 @@ pub(crate) fn encode_header(
     scope: &Scope,
     inbox_location: &InboxLocation,
     message: &Message,
-) -> Vec<u8> {
+) -> HeaderBytes {
     let reply = match (&message.reply_to, inbox_location) {
         (None, _) => Reply::None,
         (Some(topic), InboxLocation::Unknown) => Reply::To(topic.as_str()),
@@ -149,7 +152,13 @@ pub(crate) fn encode_header(
         reply,
         headers: message.headers.as_block(),
     };
-    postcard::to_stdvec(&header).expect("strings and bytes always have a postcard form")
+    let mut short = [0; _];
+    match postcard::to_slice(&header, &mut short).map(|used| used.len()) {
+        Ok(len) => HeaderBytes::from_buf_and_len(short, len),
+        Err(_) => postcard::to_stdvec(&header)
+            .expect("strings and bytes always have a postcard form")
+            .into(),
+    }
 }
 
 /// Decodes the body of a frame.

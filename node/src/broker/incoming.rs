@@ -1,4 +1,5 @@
 use std::collections::HashMap;
+use std::slice::Iter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -7,8 +8,10 @@ use tidings_identity::Incarnation;
 use tidings_transport::{Answering, Credit, Peer, Receive, Violation};
 
 use super::Broker;
-use super::envelope::{self, Envelope, Recipients};
+use super::batch_limit::BatchLimit;
+use super::envelope::{self, Envelope, Origin, Recipients};
 use crate::assured::control::AssuredControl;
+use crate::batch::{BATCH_DELIVERIES_MAX, Batch};
 use crate::changes;
 use crate::mailbox::local_delivery::{Arrival, ignore};
 use crate::mailbox::publisher_id::PublisherId;
@@ -16,37 +19,37 @@ use crate::mailbox::{PushOutcome, Subscriber};
 use crate::questions::question_server::PeerQuestion;
 use crate::routing::inbox_locations::{InboxLocation, is_inbox};
 use crate::routing::peer_handle::PeerHandle;
-use crate::routing::queue_groups::GroupMatch;
-use crate::session::receipt::Dispatch;
+use crate::routing::routes::Matching;
+use crate::session::receipt::{Dispatch, Receipt};
 use crate::session::registry::SessionId;
 
 /// How many times nodes without a member of the queue group may pass a message on.
 const PASSED_MAX: u8 = 3;
 
 impl Receive for Broker {
-    /// Ends the link at the first malformed frame. A peer that sends one is broken or of another
-    /// version, and would go on sending them.
     fn frame(
         &self,
         from: &Arc<Peer>,
         incarnation: Incarnation,
         frame: Bytes,
     ) -> Result<(), Violation> {
-        self.counters.received.fetch_add(1, Relaxed);
-        let decoded = envelope::decode(frame).map_err(|error| {
-            self.counters.dropped_malformed.fetch_add(1, Relaxed);
-            Violation::new(error)
-        });
-        let mut envelope = decoded?;
-        changes::check_number(&mut envelope.message, from.name(), incarnation);
-        self.learn_inbox_location(from, &mut envelope);
-        let mut dispatch = Dispatch::default();
-        let origin = envelope.origin;
-        self.deliver(from, incarnation, envelope, &mut dispatch);
-        if !dispatch.full_queues.is_empty() || origin.credit_request.is_some() {
-            let (publisher, credit_request) = (origin.publisher, origin.credit_request);
-            self.credit_gate
-                .received(from, publisher, dispatch.full_queues, credit_request);
+        self.frames(from, incarnation, &mut [frame].iter())
+    }
+
+    /// Ends the link at the first malformed frame. A peer that sends one is broken or of another
+    /// version, and would go on sending them.
+    fn frames(
+        &self,
+        from: &Arc<Peer>,
+        incarnation: Incarnation,
+        frames: &mut Iter<'_, Bytes>,
+    ) -> Result<(), Violation> {
+        let mut deliveries = 0;
+        while deliveries < BATCH_DELIVERIES_MAX
+            && let Some(frame) = frames.next()
+        {
+            let receipt = self.receive(from, incarnation, frame, frames)?;
+            deliveries += receipt.local + receipt.dropped;
         }
         Ok(())
     }
@@ -97,6 +100,61 @@ impl Receive for Broker {
 }
 
 impl Broker {
+    /// Delivers a frame, in one batch with the next frames that have the same header.
+    fn receive(
+        &self,
+        from: &Arc<Peer>,
+        incarnation: Incarnation,
+        frame: &Bytes,
+        next: &mut Iter<'_, Bytes>,
+    ) -> Result<Receipt, Violation> {
+        let received = &self.counters.traffic().received;
+        received.fetch_add(1, Relaxed);
+        let mut envelope = envelope::decode(frame.clone()).map_err(|error| {
+            self.counters.dropped_malformed.fetch_add(1, Relaxed);
+            Violation::new(error)
+        })?;
+        changes::check_number(&mut envelope.message, from.name(), incarnation);
+        self.learn_inbox_location(from, &mut envelope);
+        let Envelope { scope, message, .. } = &envelope;
+        // A scope that is not known has no subscribers here.
+        let matching = self
+            .scopes
+            .matching(scope, &message.topic)
+            .unwrap_or_default();
+
+        let header = &frame[..frame.len() - message.payload.len()];
+        let mut alike = next
+            .clone()
+            .map_while(|frame| frame.strip_prefix(header))
+            .peekable();
+        let is_assured = matches!(envelope.recipients, Recipients::Assured { .. });
+        let more = match alike.peek() {
+            Some(_) if !is_assured => BatchLimit::of_peer(&matching).take(message, alike),
+            _ => Vec::new(),
+        };
+        *next = next.as_slice()[more.len()..].iter();
+        received.fetch_add(more.len() as u64, Relaxed);
+
+        let mut dispatch = Dispatch::default();
+        let Origin {
+            publisher,
+            credit_request,
+        } = envelope.origin;
+        self.deliver(
+            from,
+            incarnation,
+            (envelope, &more),
+            &matching,
+            &mut dispatch,
+        );
+        if !dispatch.full_queues.is_empty() || credit_request.is_some() {
+            self.credit_gate
+                .received(from, publisher, dispatch.full_queues, credit_request);
+        }
+        Ok(dispatch.receipt)
+    }
+
     /// Records the node on which the message's reply inbox lives, as the sender names it.
     fn learn_inbox_location(&self, from: &Arc<Peer>, envelope: &mut Envelope) {
         let reply_to = envelope.message.reply_to.as_ref();
@@ -117,12 +175,13 @@ impl Broker {
         }
     }
 
-    /// Delivers a peer's message to the members on this node that it is for.
+    /// Delivers a peer's message, and more with these payloads, to their members on this node.
     fn deliver(
         &self,
         from: &Arc<Peer>,
         incarnation: Incarnation,
-        envelope: Envelope,
+        (envelope, more): (Envelope, &[&[u8]]),
+        matching: &Matching,
         dispatch: &mut Dispatch,
     ) {
         let Envelope {
@@ -133,7 +192,6 @@ impl Broker {
             mut message,
         } = envelope;
         let source = PublisherId::remote(from, origin.publisher);
-        let matching = self.scopes.matching(&scope, &message.topic);
         let mailboxes = &self.mailboxes;
         if let Recipients::Assured { header, chosen } = &recipients {
             let is_chosen = |own: &&Arc<Subscriber>| match own.queue {
@@ -142,20 +200,18 @@ impl Broker {
             };
             let deliver = |ticket, pushed: &mut dyn FnMut(&Arc<Subscriber>, PushOutcome)| {
                 message.ticket = ticket;
-                let message = Arc::new(message);
-                let arrival = Arrival::remote(source, &message);
-                if let Some(matching) = &matching {
-                    let here = matching.all_local().filter(is_chosen);
-                    mailboxes.deliver(&arrival, here, pushed, dispatch);
-                }
+                let messages = [Arc::new(message)];
+                let here = matching.all_local().filter(is_chosen);
+                mailboxes.deliver(&Arrival::remote(source, &messages), here, pushed, dispatch);
             };
             let received = self.assured_receiver.of_peer(from);
             received.receive(incarnation, header, deliver);
             return;
         }
         let message = Arc::new(message);
-        let arrival = Arrival::remote(source, &message);
-        if let (Recipients::Member(member), Some(matching)) = (&recipients, &matching) {
+        let batch = Batch::new(&message, more);
+        let arrival = Arrival::remote(source, batch.messages());
+        if let Recipients::Member(member) = &recipients {
             let here = matching.all_local().filter(|own| own.member == *member);
             return mailboxes.deliver(&arrival, here, ignore, dispatch);
         }
@@ -170,12 +226,6 @@ impl Broker {
             Recipients::Passed { queue, times } => (vec![queue], Some(times)),
             _ => (Vec::new(), None),
         };
-        // A scope that is not known has no subscribers here.
-        let Some(matching) = matching else {
-            let lost = queues.len() as u64;
-            self.counters.dropped_queue_empty.fetch_add(lost, Relaxed);
-            return;
-        };
         if times.is_none() {
             mailboxes.deliver(&arrival, matching.local(), ignore, dispatch);
         }
@@ -185,50 +235,41 @@ impl Broker {
         let groups = matching.groups();
         if is_for_node {
             for group in &groups {
-                self.deliver_to_group(group, &arrival, dispatch);
+                self.deliver_to_group(group, &arrival, |_| true, dispatch);
             }
             return;
         }
         let by_name: HashMap<_, _> = groups.iter().map(|group| (group.name, group)).collect();
         for queue in queues {
             let group = by_name.get(&queue).copied();
-            if group.is_some_and(|own| self.deliver_to_group(own, &arrival, dispatch)) {
-                continue;
-            }
-            let others = |remote: &PeerHandle| remote.node != *from.name();
-            let peer = group.and_then(|group| group.peer(0, others));
-            let times = times.unwrap_or(0);
-            let Some(remote) = peer.filter(|_| times < PASSED_MAX) else {
-                self.counters.dropped_queue_empty.fetch_add(1, Relaxed);
-                continue;
+            let left = match group {
+                Some(group) => self.deliver_to_group(group, &arrival, |_| true, dispatch),
+                None => arrival.messages.to_vec(),
             };
+            let times = times.unwrap_or(0);
             let passed = Recipients::Passed {
                 queue,
-                times: times + 1,
+                times: times.saturating_add(1),
             };
-            // The transport counts the message if its lane has no room.
-            self.pass_on(
-                remote,
-                origin.publisher,
-                &passed,
-                &scope,
-                &inbox_location,
-                &message,
-            );
-            self.counters.passed_on.fetch_add(1, Relaxed);
+            for message in left {
+                let others = |remote: &PeerHandle| remote.node != *from.name();
+                let peer = group.and_then(|group| group.peer(0, others));
+                let Some(remote) = peer.filter(|_| times < PASSED_MAX) else {
+                    self.counters.dropped_queue_empty.fetch_add(1, Relaxed);
+                    continue;
+                };
+                // The transport counts the message if its lane has no room.
+                let publisher = origin.publisher;
+                self.pass_on(
+                    remote,
+                    publisher,
+                    &passed,
+                    &scope,
+                    &inbox_location,
+                    &message,
+                );
+                self.counters.passed_on.fetch_add(1, Relaxed);
+            }
         }
-    }
-
-    /// Delivers a message to one member of a queue group on this node. Returns
-    /// false if it has none here.
-    fn deliver_to_group(
-        &self,
-        group: &GroupMatch<'_>,
-        arrival: &Arrival<'_>,
-        dispatch: &mut Dispatch,
-    ) -> bool {
-        let (mailboxes, here) = (&self.mailboxes, group.local());
-        mailboxes.deliver_to_one(arrival, here.clone(), dispatch)
-            || self.deliver_to_full(arrival, here, dispatch)
     }
 }

@@ -1,14 +1,14 @@
 use std::time::Duration;
 
 use tidings_membership::{QueueGroup, Scope};
-use tidings_transport::{Frame, Peer};
+use tidings_transport::{Frames, Headroom, Peer, SendError};
 use tokio::time::Instant;
 
-use super::envelope::{self, Origin, Recipients};
+use super::envelope::{self, HeaderBytes, Origin, Recipients};
+use crate::batch::Batch;
 use crate::flow::congestion::Congestion;
 use crate::flow::full_queues::BlockingQueue;
 use crate::limits::QUEUES_BYTES_MAX;
-use crate::message::Message;
 use crate::routing::inbox_locations::InboxLocation;
 use crate::routing::peer_handle::PeerHandle;
 use crate::session::receipt::Dispatch;
@@ -25,15 +25,15 @@ pub(crate) struct Publisher {
     pub(crate) wait_max: Duration,
 }
 
-/// A message on its way to peers, with the encoded frame that most of them share.
+/// A batch on its way to peers, with the encoded header that most of them share.
 pub(super) struct Outgoing<'a> {
     pub(super) publisher: Publisher,
     pub(super) recipients: Recipients,
     pub(super) scope: &'a Scope,
     /// The node that has the message's reply inbox.
     pub(super) inbox_location: InboxLocation,
-    pub(super) message: &'a Message,
-    pub(super) frame: Option<Frame>,
+    pub(super) batch: &'a Batch<'a>,
+    pub(super) header: Option<HeaderBytes>,
 }
 
 impl Publisher {
@@ -53,25 +53,16 @@ impl Outgoing<'_> {
     /// Sends the message to a peer. Adds the peer's window to `dispatch` if the
     /// publisher should wait for room in it.
     pub(super) fn send(&mut self, remote: &PeerHandle, dispatch: &mut Dispatch) {
-        dispatch.peers += 1;
+        dispatch.peers += self.batch.len() as u64;
         self.send_as(remote, None, dispatch);
     }
 
     /// Sends an answer to a peer that is not in the view yet, over the link of the question. The
     /// publisher has no window there, because credit for it would not arrive.
     pub(super) fn send_back(&mut self, peer: &Peer, dispatch: &mut Dispatch) {
-        dispatch.peers += 1;
-        let origin = Origin {
-            publisher: self.publisher.session.number(),
-            credit_request: None,
-        };
-        let (recipients, scope, inbox) = (&self.recipients, self.scope, &self.inbox_location);
-        let encode = || envelope::encode(origin, recipients, scope, inbox, self.message);
-        let frame = self.frame.get_or_insert_with(encode);
-        match peer.send(origin.publisher, frame) {
-            Ok(_) => dispatch.receipt.nodes += 1,
-            Err(_) => dispatch.receipt.dropped += 1,
-        }
+        dispatch.peers += self.batch.len() as u64;
+        let is_kept = self.queue(peer, None, None).is_ok();
+        self.count(is_kept, dispatch);
     }
 
     /// Sends the message to a peer like [`send`](Self::send), and for these queue groups. One
@@ -82,7 +73,7 @@ impl Outgoing<'_> {
         mut queues: Vec<QueueGroup>,
         dispatch: &mut Dispatch,
     ) {
-        dispatch.peers += 1;
+        dispatch.peers += self.batch.len() as u64;
         let mut bytes = 0;
         let mut fits = |queue: &QueueGroup| {
             bytes += queue.as_str().len() + size_of::<u16>();
@@ -109,37 +100,54 @@ impl Outgoing<'_> {
         dispatch: &mut Dispatch,
     ) -> bool {
         let window = remote.window(self.publisher.session);
-        let publisher = self.publisher.session.number();
         if self.publisher.drops_for(&*window) {
-            remote.peer.withhold(publisher);
-            dispatch.receipt.dropped += 1;
+            for _ in 0..self.batch.len() {
+                remote.peer.withhold(self.publisher.session.number());
+            }
+            self.count(false, dispatch);
             return false;
         }
-        let recipients = other.unwrap_or(&self.recipients);
-        let sent = window.send(self.message.size_bytes(), |credit_request| {
-            let origin = Origin {
-                publisher,
-                credit_request,
-            };
-            let (scope, inbox_location) = (self.scope, &self.inbox_location);
-            let encode =
-                || envelope::encode(origin, recipients, scope, inbox_location, self.message);
-            match credit_request {
-                None if other.is_none() => {
-                    let frame = self.frame.get_or_insert_with(encode);
-                    remote.peer.send(publisher, frame)
-                }
-                _ => remote.peer.send(publisher, &encode()),
-            }
+        let (frames, bytes) = (self.batch.len(), self.batch.size_bytes());
+        let sent = window.send(frames, bytes, |credit| {
+            self.queue(&remote.peer, other, credit)
         });
-        if sent.is_kept {
-            dispatch.receipt.nodes += 1;
-        } else {
-            dispatch.receipt.dropped += 1;
-        }
+        self.count(sent.is_kept, dispatch);
         if sent.must_wait {
             dispatch.full_queues.push(window);
         }
         sent.is_kept
+    }
+
+    /// Puts a frame for each message into the publisher's lane.
+    fn queue(
+        &mut self,
+        peer: &Peer,
+        other: Option<&Recipients>,
+        credit_request: Option<u64>,
+    ) -> Result<Headroom, SendError> {
+        let origin = Origin {
+            publisher: self.publisher.session.number(),
+            credit_request,
+        };
+        let (recipients, first) = (other.unwrap_or(&self.recipients), self.batch.first);
+        let (scope, inbox_location) = (self.scope, &self.inbox_location);
+        let encode = || envelope::encode_header(origin, recipients, scope, inbox_location, first);
+        let header: &HeaderBytes = match (other, credit_request) {
+            (None, None) => self.header.get_or_insert_with(encode),
+            _ => &encode(),
+        };
+        let frames = Frames {
+            header,
+            payload: &first.payload,
+            more: self.batch.more,
+        };
+        peer.send_all(origin.publisher, frames)
+    }
+
+    fn count(&self, is_kept: bool, dispatch: &mut Dispatch) {
+        match is_kept {
+            true => dispatch.receipt.nodes += self.batch.len(),
+            false => dispatch.receipt.dropped += self.batch.len(),
+        }
     }
 }

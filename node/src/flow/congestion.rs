@@ -22,6 +22,7 @@ impl Congestion {
     /// Returns what applies to this message of a session.
     pub(crate) fn of(self, message: &Message) -> Self {
         match self {
+            own if message.headers.is_empty() => own,
             Self::Ask if message.headers.get(Self::HEADER) == Some("drop") => Self::Drop,
             own => own,
         }

@@ -89,15 +89,29 @@ impl SendWindow {
         }
     }
 
-    /// Sends a frame for a message of this size. `send` receives the position for which
-    /// the frame should ask for credit, if any.
+    /// Returns how far the position can move before a frame has to ask for credit or its publisher
+    /// has to wait.
+    pub(crate) fn batch_bytes_max(&self) -> usize {
+        let flow = self.flow.lock();
+        if flow.is_scarce || flow.backpressure.is_active() {
+            return 0;
+        }
+        let asks_at = flow.asked + flow.ask_after();
+        let waits_at = flow.credited.saturating_add(flow.allowed() as u64 / 2);
+        let bytes = asks_at.min(waits_at).saturating_sub(flow.sent + 1);
+        usize::try_from(bytes).unwrap_or(0)
+    }
+
+    /// Sends frames for messages of this total size. `send` receives the position for which
+    /// they should ask for credit, if any.
     pub(crate) fn send(
         &self,
+        frames: usize,
         bytes: usize,
         send: impl FnOnce(Option<u64>) -> Result<Headroom, SendError>,
     ) -> SendOutcome {
         let mut flow = self.flow.lock();
-        let position = flow.sent + (bytes + FRAME_BYTES) as u64;
+        let position = flow.sent + (bytes + frames * FRAME_BYTES) as u64;
         if flow.stuck_at.is_some_and(|at| at != (self.lane)()) {
             flow.stuck_at = None;
         }
@@ -110,8 +124,7 @@ impl SendWindow {
             false => QueueFill::of(flow.under_way(position), flow.allowed()),
         };
         let begins = fill == QueueFill::High && !flow.backpressure.is_active();
-        let ask_after = (flow.bytes / ASKS).min(ASK_BYTES_MAX) as u64;
-        let asks = begins || flow.is_scarce || position - flow.asked >= ask_after;
+        let asks = begins || flow.is_scarce || position - flow.asked >= flow.ask_after();
         let (fill, is_kept) = match send(asks.then_some(position)) {
             Ok(room) => {
                 flow.sent = position;
@@ -196,6 +209,10 @@ impl fmt::Debug for SendWindow {
 }
 
 impl FlowState {
+    fn ask_after(&self) -> u64 {
+        (self.bytes / ASKS).min(ASK_BYTES_MAX) as u64
+    }
+
     fn allowed(&self) -> usize {
         self.bytes.saturating_mul(1 << self.vain.min(DOUBLINGS_MAX))
     }
@@ -260,7 +277,7 @@ mod tests {
     }
 
     fn send(window: &SendWindow, bytes: usize, asked: &mut VecDeque<u64>) -> SendOutcome {
-        window.send(bytes, |credit_at| {
+        window.send(1, bytes, |credit_at| {
             asked.extend(credit_at);
             Ok(Headroom::Plenty)
         })
@@ -325,7 +342,7 @@ mod tests {
     fn frames_that_were_never_sent_are_not_in_flight() {
         let window = window();
         for _ in 0..1_000 {
-            let lost = window.send(1_000, |_| Err(SendError::Full));
+            let lost = window.send(1, 1_000, |_| Err(SendError::Full));
             assert_eq!(lost, LOST);
         }
         assert_eq!(send(&window, 1_000, &mut VecDeque::new()), KEPT);
@@ -334,15 +351,15 @@ mod tests {
     #[test]
     fn a_publisher_on_a_nearly_full_lane_waits_for_credit_of_its_next_frame() {
         let window = window();
-        assert_eq!(window.send(1, |_| Ok(Headroom::Scarce)), KEPT);
+        assert_eq!(window.send(1, 1, |_| Ok(Headroom::Scarce)), KEPT);
         let mut asked = None;
-        let next = window.send(1, |credit_at| {
+        let next = window.send(1, 1, |credit_at| {
             asked = credit_at;
             Ok(Headroom::Plenty)
         });
         assert_eq!(next, KEPT_BUT_WAIT);
         window.credit(asked.expect("it asks"));
-        assert_eq!(window.send(1, |_| Ok(Headroom::Plenty)), KEPT);
+        assert_eq!(window.send(1, 1, |_| Ok(Headroom::Plenty)), KEPT);
     }
 
     #[test]
@@ -359,7 +376,7 @@ mod tests {
     fn a_publisher_that_loses_a_frame_waits_for_the_kept_ones() {
         let window = window();
         let mut asked = VecDeque::new();
-        let lose = || window.send(1, |_| Err(SendError::Full));
+        let lose = || window.send(1, 1, |_| Err(SendError::Full));
         assert_eq!(lose(), LOST);
         while asked.is_empty() {
             send(&window, 100, &mut asked);
@@ -381,7 +398,7 @@ mod tests {
         for _ in 0..1_000 {
             assert_eq!(send(&window, 1_000, &mut asked), KEPT);
         }
-        assert_eq!(window.send(1, |_| Err(SendError::Full)), LOST);
+        assert_eq!(window.send(1, 1, |_| Err(SendError::Full)), LOST);
         // The bytes under way count again as soon as the link moves.
         lane.fetch_add(1, Relaxed);
         assert_eq!(send(&window, 1_000, &mut asked), KEPT_BUT_WAIT);
@@ -467,5 +484,18 @@ mod tests {
             window.credit(last);
             prop_assert_eq!(send(&window, 1_000, &mut asked), KEPT);
         }
+    }
+
+    #[test]
+    fn the_largest_batch_ends_before_the_next_request_for_credit() {
+        let (window, mut asked) = (window(), VecDeque::new());
+        grow(&window);
+        let bytes = window.batch_bytes_max();
+        assert_eq!(send(&window, bytes - FRAME_BYTES, &mut asked), KEPT);
+        assert!(asked.is_empty());
+        send(&window, 0, &mut asked);
+        assert_eq!(asked.len(), 1);
+        while !send(&window, 0, &mut asked).must_wait {}
+        assert_eq!(window.batch_bytes_max(), 0);
     }
 }

@@ -23,9 +23,8 @@ impl BudgetCharge {
         }
     }
 
-    /// Returns whether a mailbox that holds `own` bytes may take this message, too.
-    pub(crate) fn admits(&self, own: usize, message: &Message) -> bool {
-        let bytes = message.size_bytes() + MESSAGE_BYTES;
+    /// Returns whether a mailbox that holds `own` bytes may take `bytes` more.
+    pub(crate) fn admits(&self, own: usize, bytes: usize) -> bool {
         self.budget.admits(own, bytes)
     }
 
@@ -34,22 +33,30 @@ impl BudgetCharge {
         self.budget.share(own)
     }
 
-    /// Counts a message that was put into the mailbox.
-    pub(crate) fn add(&mut self, message: &Message) {
-        let (own, shared) = split_cost(message);
-        self.held.set(self.held.bytes() + own);
-        if shared > 0 && message.mailboxes.enter() {
-            self.budget.take(shared);
+    /// Counts messages that were put into the mailbox.
+    pub(crate) fn add<'a>(&mut self, messages: impl IntoIterator<Item = &'a Message>) {
+        let mut held = self.held.bytes();
+        for message in messages {
+            let (own, shared) = split_cost(message);
+            held += own;
+            if shared > 0 && message.mailboxes.enter() {
+                self.budget.take(shared);
+            }
         }
+        self.held.set(held);
     }
 
-    /// Stops counting a message that was added before.
-    pub(crate) fn remove(&mut self, message: &Message) {
-        let (own, shared) = split_cost(message);
-        self.held.set(self.held.bytes() - own);
-        if shared > 0 && message.mailboxes.leave() {
-            self.budget.give_back(shared);
+    /// Stops counting messages that were added before.
+    pub(crate) fn remove<'a>(&mut self, messages: impl IntoIterator<Item = &'a Message>) {
+        let mut held = self.held.bytes();
+        for message in messages {
+            let (own, shared) = split_cost(message);
+            held -= own;
+            if shared > 0 && message.mailboxes.leave() {
+                self.budget.give_back(shared);
+            }
         }
+        self.held.set(held);
     }
 }
 
@@ -76,12 +83,12 @@ mod tests {
             (0..100).map(|_| BudgetCharge::new(&budget)).collect();
         let message = Message::new("t".parse().unwrap(), vec![0; 100_000]);
         for (count, mailbox) in (1..).zip(&mut mailboxes) {
-            mailbox.add(&message);
+            mailbox.add([&message]);
             assert!((100_000..100_000 + count * 5_000).contains(&budget.held()));
         }
         for mailbox in &mut mailboxes {
             assert!(budget.held() >= 100_000);
-            mailbox.remove(&message);
+            mailbox.remove([&message]);
         }
         assert!(budget.held() <= 100 * 12_000, "it is over");
         drop(mailboxes);

@@ -26,6 +26,13 @@ pub enum Delivery {
 }
 
 impl Delivery {
+    pub(crate) fn message(&self) -> Option<&Message> {
+        match self {
+            Self::Message { message, .. } => Some(message),
+            Self::Missed(_) => None,
+        }
+    }
+
     /// Returns the handle with which the agent acknowledges the message, if its publisher waits for
     /// that ([`WaitFor::Acknowledged`](crate::WaitFor::Acknowledged)).
     pub fn acknowledger(&self) -> Option<Acknowledger> {

@@ -19,6 +19,10 @@ use super::publisher_id::PublisherId;
 /// Messages in the order of delivery. The queue itself has no bounds; the mailbox sets them.
 #[derive(Debug)]
 pub(crate) struct FairQueue<T> {
+    /// All waiting messages, as long as they are of one publisher. That is the usual case. It
+    /// needs no turns, so the threads of publisher and subscriber share few cache lines.
+    sole: VecDeque<Waiting<T>>,
+    sole_source: Option<PublisherId>,
     /// The backlogs of publishers with waiting messages, and a few empty ones, because
     /// most publishers come back.
     backlogs: Slab<Backlog<T>>,
@@ -100,8 +104,35 @@ impl<T> FairQueue<T> {
         self.missed > 0 || !self.is_empty()
     }
 
-    /// Adds a message to the backlog of its publisher.
-    pub(crate) fn push(&mut self, source: PublisherId, bytes: usize, item: T) {
+    /// Adds one or more messages, each with its bytes, to the backlog of their publisher.
+    pub(crate) fn extend(&mut self, source: PublisherId, items: impl Iterator<Item = (usize, T)>) {
+        if self.is_empty() {
+            self.sole_source = Some(source);
+        } else if let Some(other) = self.sole_source.take_if(|sole| *sole != source) {
+            let waiting = std::mem::take(&mut self.sole);
+            self.append(other, waiting);
+        }
+        let (mut count, mut all_bytes) = (0, 0);
+        let items = items.zip(self.pushed..).map(|((bytes, item), number)| {
+            count += 1;
+            all_bytes += bytes;
+            Waiting {
+                item,
+                bytes,
+                number,
+                missed_after: 0,
+            }
+        });
+        match self.sole_source {
+            Some(_) => self.sole.extend(items),
+            None => self.append(source, items),
+        }
+        self.pushed += count as u64;
+        self.messages += count;
+        self.bytes += all_bytes;
+    }
+
+    fn append(&mut self, source: PublisherId, items: impl IntoIterator<Item = Waiting<T>>) {
         let place = match self.find(source) {
             Some(place) => place,
             None => self.add(source),
@@ -109,16 +140,10 @@ impl<T> FairQueue<T> {
         self.last = place;
         let backlog = &mut self.backlogs[place];
         let was_empty = backlog.waiting.is_empty();
-        backlog.waiting.push_back(Waiting {
-            item,
-            bytes,
-            number: self.pushed,
-            missed_after: 0,
-        });
-        backlog.cost += cost(bytes);
-        self.pushed += 1;
-        self.messages += 1;
-        self.bytes += bytes;
+        let items = items
+            .into_iter()
+            .inspect(|own| backlog.cost += cost(own.bytes));
+        backlog.waiting.extend(items);
         self.longest.grown(place, was_empty, backlog.cost);
         if !backlog.is_in_turns {
             self.enqueue(place);
@@ -127,24 +152,33 @@ impl<T> FairQueue<T> {
 
     /// Records that a message of this publisher was refused.
     pub(crate) fn lose(&mut self, source: PublisherId) {
-        let place = self.find(source);
-        let newest = place.and_then(|place| self.backlogs[place].waiting.back_mut());
+        let newest = match self.find(source) {
+            _ if self.sole_source == Some(source) => self.sole.back_mut(),
+            place => place.and_then(|place| self.backlogs[place].waiting.back_mut()),
+        };
         let missed = newest.map(|newest| &mut newest.missed_after);
         *missed.unwrap_or(&mut self.missed) += 1;
     }
 
     /// Drops the oldest message of the longest backlog, if there is one.
     pub(crate) fn lose_oldest(&mut self) -> Option<T> {
-        let place = self.longest.first()?;
-        let lost = self.take_first(place)?;
+        let lost = match self.longest.first() {
+            Some(place) => self.take_first(place)?,
+            None => self.take_sole()?,
+        };
         self.missed += 1;
         Some(lost.item)
     }
 
     /// Removes and returns what comes next.
+    #[inline]
     pub(crate) fn pop(&mut self) -> Option<FairPop<T>> {
         if self.missed > 0 {
             return Some(FairPop::Missed(std::mem::take(&mut self.missed)));
+        }
+        if self.sole_source.is_some() {
+            let Waiting { item, bytes, .. } = self.take_sole()?;
+            return Some(FairPop::Message(item, bytes));
         }
         let place = self.next_turn()?;
         let Waiting { item, bytes, .. } = self.take_first(place)?;
@@ -160,9 +194,11 @@ impl<T> FairQueue<T> {
     /// Removes everything, including unreported losses. Returns the messages in no
     /// particular order.
     pub(crate) fn clear(&mut self) -> impl Iterator<Item = T> + use<T> {
-        let backlogs = std::mem::take(self).backlogs.into_iter();
-        let waiting = backlogs.flat_map(|(_, backlog)| backlog.waiting);
-        waiting.map(|waiting| waiting.item)
+        let Self { sole, backlogs, .. } = std::mem::take(self);
+        let waiting = backlogs
+            .into_iter()
+            .flat_map(|(_, backlog)| backlog.waiting);
+        waiting.chain(sole).map(|waiting| waiting.item)
     }
 
     /// Marks the messages that wait now, in place of the previous mark.
@@ -179,6 +215,9 @@ impl<T> FairQueue<T> {
     /// Frees memory that a burst has left behind.
     pub(crate) fn shrink(&mut self) {
         self.remove_empty();
+        if self.is_empty() {
+            self.sole.shrink_to(MESSAGES_KEPT);
+        }
         if self.is_empty() && self.backlogs.capacity() > PUBLISHERS_KEPT {
             self.backlogs = Slab::new();
             self.places = HashMap::new();
@@ -261,23 +300,34 @@ impl<T> FairQueue<T> {
         let first = backlog.waiting.pop_front()?;
         backlog.cost -= cost(first.bytes);
         self.longest.shrunk(place, backlog.cost);
-        self.messages -= 1;
-        self.bytes -= first.bytes;
-        self.missed += first.missed_after;
-        self.marked -= usize::from(first.number < self.mark);
         if backlog.waiting.is_empty() && backlog.waiting.capacity() > MESSAGES_KEPT {
             backlog.waiting.shrink_to(MESSAGES_KEPT);
         }
+        self.count_out(&first);
         if self.messages == 0 {
             self.round += ROUNDS_WHEN_EMPTY;
         }
         Some(first)
+    }
+
+    #[inline]
+    fn take_sole(&mut self) -> Option<Waiting<T>> {
+        self.sole.pop_front().inspect(|first| self.count_out(first))
+    }
+
+    fn count_out(&mut self, taken: &Waiting<T>) {
+        self.messages -= 1;
+        self.bytes -= taken.bytes;
+        self.missed += taken.missed_after;
+        self.marked -= usize::from(taken.number < self.mark);
     }
 }
 
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
         Self {
+            sole: VecDeque::new(),
+            sole_source: None,
             backlogs: Slab::new(),
             places: HashMap::new(),
             last: 0,
@@ -324,6 +374,12 @@ mod tests {
 
     /// Messages that consist of their publisher and its number.
     type Numbered = FairQueue<(usize, u64)>;
+
+    impl<T> FairQueue<T> {
+        fn push(&mut self, source: PublisherId, bytes: usize, item: T) {
+            self.extend(source, [(bytes, item)].into_iter());
+        }
+    }
 
     /// The messages that publishers have sent, and their outcomes.
     #[derive(Default)]
@@ -388,6 +444,8 @@ mod tests {
                         let (publisher, number) = backlog.waiting[0].item;
                         turns.lose_oldest();
                         told.lost.entry(publisher).or_default().push(number);
+                    } else if let Some((publisher, number)) = turns.lose_oldest() {
+                        told.lost.entry(publisher).or_default().push(number);
                     }
                     5 => {
                         turns.shrink();
@@ -398,7 +456,7 @@ mod tests {
                     }
                 }
                 let waiting = turns.backlogs.iter().flat_map(|(_, backlog)| &backlog.waiting);
-                let bytes: usize = waiting.map(|waiting| waiting.bytes).sum();
+                let bytes: usize = waiting.chain(&turns.sole).map(|waiting| waiting.bytes).sum();
                 prop_assert_eq!(turns.bytes(), bytes);
             }
             while told.pop(&mut turns) {}

@@ -74,13 +74,18 @@ impl Inbox {
     }
 
     /// Returns the next delivery, if there is one.
+    #[inline]
     pub fn try_recv(&mut self) -> Result<Option<Delivery>, RecvError> {
         if self.batch.is_empty() {
             self.mailbox.take(&mut self.batch, BATCH)?;
         }
         let delivery = self.batch.pop_front();
         if let Some(Delivery::Message { message, .. }) = &delivery {
-            self.broker.counters.delivered.fetch_add(1, Relaxed);
+            self.broker
+                .counters
+                .traffic()
+                .delivered
+                .fetch_add(1, Relaxed);
             if let (Some(grant), Some(reply_to)) = (&self.grant, &message.reply_to) {
                 grant.received(reply_to);
             }
@@ -89,6 +94,7 @@ impl Inbox {
     }
 
     /// Returns the next delivery, or wakes the task when there may be one.
+    #[inline]
     pub fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Delivery, RecvError>> {
         loop {
             if let Some(delivery) = self.try_recv()? {

@@ -30,12 +30,13 @@ pub(crate) enum SessionTask {
     InboxDropped(SessionId),
 }
 
-/// A message to put into mailboxes.
+/// One or more messages on one topic, to put into mailboxes.
+#[derive(Clone, Copy)]
 pub(crate) struct Arrival<'a> {
     source: PublisherId,
     /// The publisher, if it is on this node.
     publisher: Option<Publisher>,
-    message: &'a Arc<Message>,
+    pub(crate) messages: &'a [Arc<Message>],
 }
 
 impl LocalDelivery {
@@ -53,7 +54,7 @@ impl LocalDelivery {
         let _ = self.tasks.send(SessionTask::InboxDropped(session));
     }
 
-    /// Puts a message into the mailboxes of these subscribers, and passes each outcome to `pushed`.
+    /// Puts messages into the mailboxes of these subscribers, and passes the outcomes to `pushed`.
     pub(crate) fn deliver<'s>(
         &self,
         arrival: &Arrival<'_>,
@@ -61,30 +62,40 @@ impl LocalDelivery {
         mut pushed: impl FnMut(&Arc<Subscriber>, PushOutcome),
         dispatch: &mut Dispatch,
     ) {
-        let (source, message) = (arrival.source, arrival.message);
+        let (source, messages) = (arrival.source, arrival.messages);
         let mut sent = 0;
         for subscriber in subscribers {
             let mailbox = &subscriber.mailbox;
-            let outcome = if !subscriber.may_receive(&message.topic) {
-                PushOutcome::Denied
-            } else if arrival.drops_for(mailbox) {
-                mailbox.refuse(source)
-            } else {
-                mailbox.push(source, subscriber, message)
+            let mut settle = |outcome, count| {
+                pushed(subscriber, outcome);
+                if !matches!(outcome, PushOutcome::Closed | PushOutcome::Denied) {
+                    sent += count;
+                }
+                self.settle(subscriber, outcome, count, dispatch);
             };
-            pushed(subscriber, outcome);
-            sent += u64::from(!matches!(
-                outcome,
-                PushOutcome::Closed | PushOutcome::Denied
-            ));
-            self.settle(subscriber, outcome, dispatch);
+            if !subscriber.may_receive(arrival.topic()) {
+                settle(PushOutcome::Denied, messages.len());
+            } else if arrival.drops_for(mailbox) {
+                messages
+                    .iter()
+                    .for_each(|_| settle(mailbox.refuse(source), 1));
+            } else if messages.len() > 1
+                && let Some(outcome) = mailbox.offer(source, subscriber, messages, QueueFill::High)
+            {
+                settle(outcome, messages.len());
+            } else {
+                for message in messages {
+                    settle(mailbox.push(source, subscriber, message), 1);
+                }
+            }
         }
-        if sent > 0 {
-            self.counters.sent_local.fetch_add(sent, Relaxed);
-        }
+        self.counters
+            .traffic()
+            .sent_local
+            .fetch_add(sent as u64, Relaxed);
     }
 
-    /// Puts a message into the mailbox of the first of these subscribers that has room for it.
+    /// Puts messages into the mailbox of the first of these subscribers that has room for all.
     /// Mailboxes over a quarter full come last. Returns false if none has room; nothing has
     /// changed then.
     pub(crate) fn deliver_to_one<'s>(
@@ -93,29 +104,37 @@ impl LocalDelivery {
         subscribers: impl Iterator<Item = &'s Arc<Subscriber>> + Clone,
         dispatch: &mut Dispatch,
     ) -> bool {
-        let (source, message) = (arrival.source, arrival.message);
+        let (source, messages) = (arrival.source, arrival.messages);
         let first = subscribers.clone().take(SPARED_MAX);
         let first = first.map(|own| (own, QueueFill::Low));
         let all = subscribers.map(|own| (own, QueueFill::High));
         for (subscriber, fill_max) in first.chain(all) {
             let mailbox = &subscriber.mailbox;
-            if !subscriber.may_receive(&message.topic) || arrival.drops_for(mailbox) {
+            if !subscriber.may_receive(arrival.topic()) || arrival.drops_for(mailbox) {
                 continue;
             }
-            if let Some(outcome) = mailbox.offer(source, subscriber, message, fill_max) {
-                self.settle(subscriber, outcome, dispatch);
-                self.counters.sent_local.fetch_add(1, Relaxed);
+            if let Some(outcome) = mailbox.offer(source, subscriber, messages, fill_max) {
+                self.settle(subscriber, outcome, messages.len(), dispatch);
+                let sent = &self.counters.traffic().sent_local;
+                sent.fetch_add(messages.len() as u64, Relaxed);
                 return true;
             }
         }
         false
     }
 
-    /// Counts the outcome with a subscriber, and leaves a session that was cut off to the task.
-    fn settle(&self, subscriber: &Subscriber, outcome: PushOutcome, dispatch: &mut Dispatch) {
+    /// Counts the outcome of `count` messages, and leaves a session that was cut off to the task.
+    /// Only single messages cause losses.
+    fn settle(
+        &self,
+        subscriber: &Subscriber,
+        outcome: PushOutcome,
+        count: usize,
+        dispatch: &mut Dispatch,
+    ) {
         let (receipt, counters) = (&mut dispatch.receipt, &self.counters);
         match outcome {
-            PushOutcome::Kept | PushOutcome::KeptWithBackpressure => receipt.local += 1,
+            PushOutcome::Kept | PushOutcome::KeptWithBackpressure => receipt.local += count,
             PushOutcome::KeptLosing(lost) => {
                 receipt.local += 1;
                 counters.dropped_mailbox_full.fetch_add(lost, Relaxed);
@@ -142,7 +161,16 @@ impl LocalDelivery {
 
 impl<'a> Arrival<'a> {
     pub(crate) fn topic(&self) -> &'a Topic {
-        &self.message.topic
+        &self.messages[0].topic
+    }
+
+    /// Returns the arrival of some of the messages.
+    pub(crate) fn of<'m>(&self, messages: &'m [Arc<Message>]) -> Arrival<'m> {
+        Arrival {
+            source: self.source,
+            publisher: self.publisher,
+            messages,
+        }
     }
 
     /// Whether the publisher drops the message because this mailbox applies backpressure.
@@ -150,19 +178,19 @@ impl<'a> Arrival<'a> {
         self.publisher.is_some_and(|own| own.drops_for(mailbox))
     }
 
-    pub(crate) fn local(publisher: Publisher, message: &'a Arc<Message>) -> Self {
+    pub(crate) fn local(publisher: Publisher, messages: &'a [Arc<Message>]) -> Self {
         Self {
             source: PublisherId::local(publisher.session),
             publisher: Some(publisher),
-            message,
+            messages,
         }
     }
 
-    pub(crate) fn remote(source: PublisherId, message: &'a Arc<Message>) -> Self {
+    pub(crate) fn remote(source: PublisherId, messages: &'a [Arc<Message>]) -> Self {
         Self {
             source,
             publisher: None,
-            message,
+            messages,
         }
     }
 }

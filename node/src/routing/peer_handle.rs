@@ -1,6 +1,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use rustc_hash::FxBuildHasher;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_transport::Peer;
 
@@ -18,7 +19,7 @@ pub(crate) struct PeerHandle {
     window_bytes: usize,
     /// The windows of this node's sessions that have sent something to the peer: one for each open
     /// session, so at most `sessions_max`.
-    pub(crate) windows: papaya::HashMap<SessionId, Arc<SendWindow>>,
+    pub(crate) windows: papaya::HashMap<SessionId, Arc<SendWindow>, FxBuildHasher>,
 }
 
 impl PeerHandle {
@@ -30,7 +31,7 @@ impl PeerHandle {
             peer,
             is_draining: AtomicBool::new(false),
             window_bytes,
-            windows: papaya::HashMap::new(),
+            windows: papaya::HashMap::default(),
         }
     }
 

@@ -45,10 +45,33 @@ impl<'a> GroupMatch<'a> {
         }
     }
 
+    /// Whether all members are on this node.
+    pub(crate) fn is_local(&self) -> bool {
+        self.parts.iter().all(|part| part.members.remote.is_empty())
+    }
+
+    /// The peer that has all members, if there is one.
+    pub(crate) fn only_peer(&self) -> Option<&'a Arc<PeerHandle>> {
+        let mut peers = self.parts.iter().flat_map(|part| &part.members.remote);
+        let (first, _) = peers.next()?;
+        let is_alone = peers.all(|(peer, _)| peer.node == first.node);
+        (is_alone && self.local_count(None) == 0).then_some(first)
+    }
+
+    /// All members on this node, by their places.
+    pub(crate) fn members(&self) -> impl Iterator<Item = &'a Arc<Subscriber>> {
+        self.parts.iter().flat_map(|part| part.members.local.iter())
+    }
+
+    /// Returns the place of the member whose turn it is, among the `count` members on this node.
+    pub(crate) fn next_place(&self, count: usize) -> usize {
+        self.parts[0].local.next(count)
+    }
+
     /// All members on this node, beginning with the one whose turn it is.
     pub(crate) fn local(&self) -> impl Iterator<Item = &'a Arc<Subscriber>> + Clone {
         let count = |part: &GroupTargets| part.members.local.len();
-        let mut place = self.parts[0].local.next(self.local_count(None));
+        let mut place = self.next_place(self.local_count(None));
         let mut first = 0;
         while first + 1 < self.parts.len() && place >= count(self.parts[first]) {
             place -= count(self.parts[first]);

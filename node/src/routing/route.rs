@@ -131,6 +131,10 @@ impl RouteTargets {
 }
 
 impl LocalSubscribers {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.0.iter().map(|piece| piece.len()).sum()
     }

@@ -11,6 +11,7 @@ use super::pattern_tree::PatternTree;
 use super::peer_handle::PeerHandle;
 use super::queue_groups::GroupMatch;
 use super::route::{Route, RouteChange, RouteTargets};
+use crate::batch::BATCH_DELIVERIES_MAX;
 use crate::mailbox::Subscriber;
 
 /// The routes of one scope. A lookup takes no lock. A change builds the next version
@@ -86,6 +87,7 @@ impl Routes {
 }
 
 /// The routes of one message.
+#[derive(Default)]
 pub(crate) struct Matching {
     literal: Option<Arc<Route>>,
     wildcards: Vec<Arc<Route>>,
@@ -116,6 +118,28 @@ impl Matching {
     /// Whether a subscription on this node is for the inboxes of one client.
     pub(crate) fn has_inbox(&self) -> bool {
         self.local().any(|own| own.is_private)
+    }
+
+    /// Whether a subscriber on this node is in no queue group.
+    pub(crate) fn has_local(&self) -> bool {
+        self.ungrouped().any(|targets| !targets.local.is_empty())
+    }
+
+    /// Returns how many messages may be delivered as one batch.
+    ///
+    /// It is 1 if a session subscribes twice. A batch would reach its second subscription only
+    /// after the first, so the session would see messages out of order. It is also 1 for large
+    /// queue groups, where this check would cost more than the deliveries.
+    pub(crate) fn batch_len_max(&self) -> usize {
+        let checked_max = self.local().count() + BATCHED_MEMBERS_MAX;
+        let sessions = self.all_local().map(|own| own.session.number());
+        let mut sessions: Vec<_> = sessions.take(checked_max + 1).collect();
+        sessions.sort_unstable();
+        if sessions.len() > checked_max || sessions.windows(2).any(|two| two[0] == two[1]) {
+            return 1;
+        }
+        let recipients = sessions.len() + self.peers().count();
+        BATCH_DELIVERIES_MAX.div_ceil(recipients.max(1))
     }
 
     /// The subscribers on this node that are in no queue group.
@@ -164,6 +188,9 @@ impl Matching {
         self.wildcards.len() + usize::from(self.literal.is_some()) <= 1
     }
 }
+
+/// Messages go one by one to topics with more members of queue groups on this node.
+const BATCHED_MEMBERS_MAX: usize = 32;
 
 /// A hasher that is fast for topics. Its seeds come from the standard library's
 /// `RandomState`, so they repeat in a simulated run; ahash's own seeds would not.

@@ -11,9 +11,12 @@ use super::session_error::BroadcastError;
 use super::{Session, SessionState};
 use crate::assured::Assured;
 use crate::assured::outcome::AssuredOptions;
+use crate::batch::Batch;
 use crate::broker::Reach;
+use crate::broker::batch_limit::BatchLimit;
 use crate::broker::envelope::Recipients;
 use crate::broker::outgoing::Publisher;
+use crate::changes::is_change;
 use crate::flow::congestion::Congestion;
 use crate::message::Message;
 use crate::routing::peer_handle::PeerHandle;
@@ -72,6 +75,53 @@ impl Session {
         }
     }
 
+    /// Publishes a message like [`broadcast_with`](Self::broadcast_with), followed by copies of it
+    /// with other payloads. This is several times as fast as a call for each.
+    ///
+    /// Returns the sum of the receipts, and how many payloads of `more` it has published. It stops
+    /// before a payload that would be refused or that might find no room, and after 64 KiB. It may
+    /// publish none of them. Call it again for the rest, after waiting for [room](Self::room).
+    ///
+    /// # Errors
+    /// As [`broadcast_with`](Self::broadcast_with) for `first`; nothing is published then.
+    pub fn broadcast_batch<'a>(
+        &self,
+        first: Message,
+        more: impl IntoIterator<Item = &'a [u8]>,
+        options: BroadcastOptions,
+    ) -> Result<(Receipt, usize), BroadcastError> {
+        let state = &*self.state;
+        let mut more = more.into_iter().peekable();
+        if more.peek().is_none()
+            || options.to != Audience::Everyone
+            || is_change(&first.topic)
+            || state
+                .grant
+                .as_ref()
+                .is_some_and(|own| !own.publishes(&first.topic))
+        {
+            return Ok((self.broadcast_with(first, options)?, 0));
+        }
+        state.check(&first)?;
+        let first = Arc::new(first);
+        let (node, routes, topic) = (&state.node, &*state.routes, &first.topic);
+        let (headers, bytes_max) = (first.headers.as_block().len(), state.payload_bytes_max());
+        let more = more.take_while(|payload| {
+            headers + payload.len() <= bytes_max
+                && node.schemas.check(&routes.scope, topic, payload).is_ok()
+        });
+        let (publisher, matching) = (
+            state.publisher(&first, options.skip_own),
+            routes.matching(topic),
+        );
+        let more = BatchLimit::of_publisher(&matching, publisher, &first).take(&first, more);
+        let (routes, batch) = ((routes, &matching), Batch::new(&first, &more));
+        let dispatch = node
+            .broker
+            .broadcast(routes, publisher, Reach::Everywhere, &batch);
+        Ok((state.settle(dispatch), more.len()))
+    }
+
     /// [`broadcast_with`](Self::broadcast_with) and `skip_own`.
     #[doc(hidden)]
     pub fn broadcast_from(&self, message: Message) -> Result<Receipt, BroadcastError> {
@@ -120,8 +170,10 @@ impl Session {
         {
             grant.publish(&answer.topic)?;
         }
-        let answer = self.state.check(answer)?;
-        Ok(self.state.deliver(answer, false, Reach::ThisNode))
+        self.state.check(&answer)?;
+        Ok(self
+            .state
+            .deliver(&Arc::new(answer), false, Reach::ThisNode))
     }
 
     fn publish_to(
@@ -133,7 +185,8 @@ impl Session {
         if *to == self.state.node.node {
             return self.state.publish(message, skips_itself, Reach::ThisNode);
         }
-        let message = self.state.accept(message)?;
+        self.state.accept(&message)?;
+        let message = Arc::new(message);
         let remote = self.state.node.broker.remote(to);
         let remote = remote.ok_or_else(|| BroadcastError::UnknownNode { node: to.clone() })?;
         Ok(self.state.send(&message, &remote, Recipients::Node))
@@ -144,7 +197,8 @@ impl Session {
         member: MemberId,
         message: Message,
     ) -> Result<Receipt, BroadcastError> {
-        let message = Arc::new(self.state.accept(message)?);
+        self.state.accept(&message)?;
+        let message = Arc::new(message);
         let SessionState { node, routes, .. } = &*self.state;
         let shown = node.membership.view();
         let shown = shown.member(&routes.scope, &message.topic, member);
@@ -188,7 +242,8 @@ impl Session {
         message: Message,
         options: AssuredOptions,
     ) -> Result<Assured, BroadcastError> {
-        let message = Arc::new(self.state.number(self.state.accept(message)?));
+        self.state.accept(&message)?;
+        let message = Arc::new(self.state.number(message));
         let SessionState { node, routes, .. } = &*self.state;
         let publisher = Publisher {
             congestion: Congestion::Ask,
@@ -241,22 +296,23 @@ impl SessionState {
         skips_itself: bool,
         reach: Reach,
     ) -> Result<Receipt, BroadcastError> {
-        let message = self.accept(message)?;
+        self.accept(&message)?;
         let message = match reach {
-            Reach::Everywhere => self.number(message),
-            Reach::ThisNode => message,
+            Reach::Everywhere if is_change(&message.topic) => Arc::new(self.number(message)),
+            _ => Arc::new(message),
         };
-        Ok(self.deliver(message, skips_itself, reach))
+        Ok(self.deliver(&message, skips_itself, reach))
     }
 
-    fn deliver(&self, message: Message, skips_itself: bool, reach: Reach) -> Receipt {
-        let publisher = self.publisher(&message, skips_itself);
-        let (broker, message) = (&self.node.broker, Arc::new(message));
-        self.settle(broker.broadcast(&self.routes, publisher, reach, &message))
+    fn deliver(&self, message: &Arc<Message>, skips_itself: bool, reach: Reach) -> Receipt {
+        let publisher = self.publisher(message, skips_itself);
+        let broker = &self.node.broker;
+        let routes = (&*self.routes, &self.routes.matching(&message.topic));
+        self.settle(broker.broadcast(routes, publisher, reach, &Batch::single(message)))
     }
 
     /// Sends a message to these recipients on one peer.
-    fn send(&self, message: &Message, remote: &PeerHandle, recipients: Recipients) -> Receipt {
+    fn send(&self, message: &Arc<Message>, remote: &PeerHandle, recipients: Recipients) -> Receipt {
         let publisher = self.publisher(message, false);
         let (broker, routes) = (&self.node.broker, &self.routes);
         self.settle(broker.send_to_peer(routes, publisher, remote, recipients, message))
@@ -268,7 +324,7 @@ impl SessionState {
         dispatch.receipt
     }
 
-    fn accept(&self, message: Message) -> Result<Message, BroadcastError> {
+    fn accept(&self, message: &Message) -> Result<(), BroadcastError> {
         if let Some(grant) = &self.grant {
             grant.publish(&message.topic)?;
         }
@@ -282,7 +338,7 @@ impl SessionState {
     }
 
     /// Checks a message against the limits and the schema of its topic.
-    fn check(&self, message: Message) -> Result<Message, BroadcastError> {
+    fn check(&self, message: &Message) -> Result<(), BroadcastError> {
         let (bytes, max) = (message.size_bytes(), self.payload_bytes_max());
         if bytes > max {
             return Err(BroadcastError::PayloadTooLarge { bytes, max });
@@ -298,7 +354,7 @@ impl SessionState {
         if node.has_stopped() || self.ended.load(Relaxed) {
             return Err(BroadcastError::Ended);
         }
-        Ok(message)
+        Ok(())
     }
 
     /// Adds a change number if the message is on a topic of MCP server changes.

@@ -1,22 +1,14 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
 
 use super::Stats;
-use super::histogram::Histogram;
+use super::traffic::{Traffic, TrafficShards};
 
 /// The counters of the broker. They only grow.
 ///
 /// The transport counts what is lost on the way to a peer or from it.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    /// Messages handed to mailboxes here, including those that a full mailbox drops.
-    pub(crate) sent_local: AtomicU64,
-    /// Messages handed to links.
-    pub(crate) sent_remote: AtomicU64,
-    /// Frames received from peers.
-    pub(crate) received: AtomicU64,
-    /// Messages that agents have received.
-    pub(crate) delivered: AtomicU64,
+    traffic: TrafficShards,
     /// Messages lost to a full mailbox that drops the newest or the oldest.
     pub(crate) dropped_mailbox_full: AtomicU64,
     /// Messages that waited in a full mailbox when its session was cut off for it.
@@ -43,29 +35,17 @@ pub(crate) struct Counters {
     pub(crate) denied_view: AtomicU64,
     /// Frames of peers that were no messages.
     pub(crate) dropped_malformed: AtomicU64,
-    /// In nanoseconds. The bounds of the buckets are 1 µs to 1 s.
-    duration: Histogram<12, 1_000>,
-    /// The bounds of the buckets are 1 to 16,384.
-    recipients: Histogram<9, 1>,
 }
 
 impl Counters {
-    /// Counts a broadcast, its local subscribers and peers, and the time that it took.
-    pub(crate) fn broadcast(&self, recipients: usize, took: Duration) {
-        let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        self.duration.observe(nanos);
-        self.recipients.observe(recipients as u64);
+    /// Returns this thread's part of the counters that every message changes.
+    pub(crate) fn traffic(&self) -> &Traffic {
+        self.traffic.own()
     }
 
     /// Returns the counters of the broker, without those of other parts of the node.
     pub(crate) fn snapshot(&self) -> Stats {
-        const NANOS_PER_SECOND: f64 = 1e9;
         Stats {
-            broadcasts: self.duration.count(),
-            sent_local: self.sent_local.load(Relaxed),
-            sent_remote: self.sent_remote.load(Relaxed),
-            received: self.received.load(Relaxed),
-            delivered: self.delivered.load(Relaxed),
             dropped_mailbox_full: self.dropped_mailbox_full.load(Relaxed),
             dropped_slow_subscriber: self.dropped_slow_subscriber.load(Relaxed),
             dropped_session_ended: self.dropped_session_ended.load(Relaxed),
@@ -78,9 +58,7 @@ impl Counters {
             denied_subscribe: self.denied_subscribe.load(Relaxed),
             denied_view: self.denied_view.load(Relaxed),
             dropped_malformed: self.dropped_malformed.load(Relaxed),
-            broadcast_seconds: self.duration.snapshot(NANOS_PER_SECOND),
-            broadcast_recipients: self.recipients.snapshot(1.0),
-            ..Stats::default()
+            ..self.traffic.snapshot()
         }
     }
 }

@@ -31,11 +31,20 @@ impl<const BUCKETS: usize, const FIRST: u64> Default for Histogram<BUCKETS, FIRS
 }
 
 impl<const BUCKETS: usize, const FIRST: u64> Histogram<BUCKETS, FIRST> {
-    pub(crate) fn observe(&self, value: u64) {
+    /// Counts `count` equal values with this sum.
+    pub(crate) fn observe(&self, sum: u64, count: u64) {
         let bounds = (0..BUCKETS - 1).map(Self::bound);
-        let bucket = bounds.take_while(|bound| value > *bound).count();
-        self.counts[bucket].fetch_add(1, Relaxed);
-        self.sum.fetch_add(value, Relaxed);
+        let bucket = bounds.take_while(|bound| sum > bound * count).count();
+        self.counts[bucket].fetch_add(count, Relaxed);
+        self.sum.fetch_add(sum, Relaxed);
+    }
+
+    /// Adds the values of another histogram.
+    pub(crate) fn merge(&self, other: &Self) {
+        for (own, other) in self.counts.iter().zip(&other.counts) {
+            own.fetch_add(other.load(Relaxed), Relaxed);
+        }
+        self.sum.fetch_add(other.sum.load(Relaxed), Relaxed);
     }
 
     /// Returns the number of values.
@@ -69,7 +78,7 @@ mod tests {
     fn each_value_is_in_the_bucket_of_the_next_larger_bound() {
         let histogram = Histogram::<4, 1>::default();
         for value in [0, 1, 2, 4, 5, 16, 17, 1_000] {
-            histogram.observe(value);
+            histogram.observe(value, 1);
         }
         let Distribution { buckets, sum } = histogram.snapshot(1.0);
         let expected = [(1.0, 2), (4.0, 2), (16.0, 2), (f64::INFINITY, 2)];

@@ -16,6 +16,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use rustc_hash::FxHashMap;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tracing::debug;
@@ -24,6 +25,7 @@ use super::context::GatewayContext;
 use super::protocol::client_error::ClientError;
 use super::protocol::connect_options::ConnectOptions;
 use super::protocol::op::{Op, Publication, SERVICE_PREFIX};
+use super::protocol::repeats::Repeats;
 use super::protocol::reply;
 use crate::audience;
 use acks::PendingAcks;
@@ -41,7 +43,7 @@ pub(super) struct Client {
     options: ConnectOptions,
     /// Subscriptions by tag, which comes back with every delivery. No tag is used twice. So a late
     /// delivery for an ended subscription does not count for a new one with the same `sid`.
-    pub(super) subscriptions: HashMap<u64, Subscription>,
+    pub(super) subscriptions: FxHashMap<u64, Subscription>,
     /// Tags by `sid`, the client's own name for a subscription.
     tags: HashMap<Box<str>, u64>,
     last_tag: u64,
@@ -78,7 +80,7 @@ impl Client {
         Self {
             session,
             options,
-            subscriptions: HashMap::new(),
+            subscriptions: FxHashMap::default(),
             tags: HashMap::new(),
             last_tag: 0,
             is_first_ping_answered: false,
@@ -97,7 +99,14 @@ impl Client {
     /// Applies an operation. Returns the number of recipients if it published
     /// a message. An error ends the connection. An error that concerns only
     /// this operation goes to the client, which stays connected.
-    pub(super) fn apply(&mut self, op: &Op<'_>) -> Result<usize, ClientError> {
+    ///
+    /// It may also publish some `repeats` of the operation, and sets `repeated` to their number.
+    pub(super) fn apply(
+        &mut self,
+        op: &Op<'_>,
+        repeats: Repeats<'_>,
+        repeated: &mut usize,
+    ) -> Result<usize, ClientError> {
         let outcome = match op {
             Op::Ping => {
                 self.out.extend_from_slice(b"PONG\r\n");
@@ -106,7 +115,7 @@ impl Client {
             }
             Op::Pong | Op::Ignored => return Ok(0),
             Op::Connect(json) => self.connect(json).map(|()| 0),
-            Op::Publish(publication) => self.publish(publication),
+            Op::Publish(publication) => self.publish(publication, repeats, repeated),
             Op::Subscribe {
                 subject,
                 queue,
@@ -182,7 +191,12 @@ impl Client {
     }
 
     /// Publishes a message. Returns the number of its recipients: subscriptions here, and nodes.
-    fn publish(&mut self, publication: &Publication<'_>) -> Result<usize, ClientError> {
+    fn publish(
+        &mut self,
+        publication: &Publication<'_>,
+        repeats: Repeats<'_>,
+        repeated: &mut usize,
+    ) -> Result<usize, ClientError> {
         let subject = publication.subject;
         if let Some(request) = subject.strip_prefix(SERVICE_PREFIX) {
             return self.serve_request(request, publication);
@@ -222,8 +236,21 @@ impl Client {
             to,
             skip_own: !self.options.echo,
         };
-        match self.session.broadcast_with(message, options) {
-            Ok(receipt) => {
+        // Confirmations and reports of no responders concern single messages.
+        let is_answered = self.options.verbose || message.reply_to.is_some();
+        let repeats = if is_answered {
+            Repeats::default()
+        } else {
+            repeats
+        };
+        match self.session.broadcast_batch(message, repeats, options) {
+            Ok((receipt, count)) => {
+                *repeated = count;
+                if count > 0 {
+                    // Otherwise the subscribers of this batch contend with the next one for the
+                    // reference count of the topic.
+                    self.last_topic = None;
+                }
                 self.has_backpressure |= receipt.must_wait();
                 if receipt == Receipt::default()
                     && let Some(reply_to) = asks.flatten()

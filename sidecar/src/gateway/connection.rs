@@ -16,12 +16,18 @@ use super::close_reason::CloseReason;
 use super::context::GatewayContext;
 use super::protocol::client_error::ClientError;
 use super::protocol::parser::Parsed;
+use super::protocol::repeats::Repeats;
 use super::work_budget::WorkBudget;
 use tidings::{BudgetShare, Inbox};
 
 /// Above this many bytes of unwritten output, nothing more is taken from the inbox. Messages then
 /// wait in the mailbox, whose overflow policy applies to them.
 const OUT_BYTES_SOFT: usize = 256 << 10;
+
+/// The size of a read from a client that sends without a pause, while the node has room for
+/// [`BULK_READERS`] such buffers. Fewer system calls make large messages a fifth faster.
+const BULK_READ_BYTES: usize = 256 << 10;
+const BULK_READERS: usize = 256;
 
 /// How long a connection waits before it checks again whether the node has memory to spare.
 const MEMORY_RETRY: Duration = Duration::from_millis(50);
@@ -311,9 +317,14 @@ impl Connection {
                 Parsed::Op(op, op_bytes) => {
                     self.barrier = DeliveryBarrier::Open;
                     self.registration.count_in(&op);
-                    let recipients = self.client.apply(&op)?;
-                    self.work.count_operation(&op, recipients);
-                    taken += op_bytes;
+                    let FramedStream { parser, input, .. } = &self.framed;
+                    let mut repeats = Repeats::new(parser, &input[taken..], op_bytes);
+                    let mut repeated = 0;
+                    let recipients = self.client.apply(&op, repeats.clone(), &mut repeated)?;
+                    self.work.count_operation(&op, recipients + repeated);
+                    self.registration
+                        .count_repeats(repeats.by_ref().take(repeated));
+                    taken = input.len() - repeats.bytes_left();
                 }
                 Parsed::Incomplete(missing) => {
                     self.read_bytes = self.read_bytes.max(missing);
@@ -322,6 +333,7 @@ impl Connection {
             }
         }
         self.framed.input.advance(taken);
+        self.work.count_input(taken);
         Ok(is_input_used_up)
     }
 
@@ -351,7 +363,12 @@ impl Connection {
 
     fn read(&mut self) -> Result<(), CloseReason> {
         let FramedStream { stream, input, .. } = &mut self.framed;
-        input.reserve(self.read_bytes);
+        let is_bulk =
+            self.read_bytes >= READ_BYTES.1 && self.held.share() >= BULK_READERS * BULK_READ_BYTES;
+        input.reserve(
+            self.read_bytes
+                .max(if is_bulk { BULK_READ_BYTES } else { 0 }),
+        );
         match stream.try_read_buf(input) {
             Ok(0) => return Err(CloseReason::Disconnected(io::ErrorKind::UnexpectedEof)),
             Ok(bytes) => {

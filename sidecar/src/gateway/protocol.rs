@@ -10,4 +10,5 @@ pub mod fuzzing;
 pub(crate) mod info;
 pub(crate) mod op;
 pub(crate) mod parser;
+pub(crate) mod repeats;
 pub(crate) mod reply;

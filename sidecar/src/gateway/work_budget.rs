@@ -9,6 +9,7 @@ use super::protocol::op::Op;
 #[derive(Debug, Default)]
 pub(super) struct WorkBudget {
     work: usize,
+    received_bytes: usize,
     delivered_bytes: usize,
 }
 
@@ -23,6 +24,11 @@ impl WorkBudget {
         self.work = self.work.saturating_add(work).saturating_add(recipients);
     }
 
+    /// Counts input from the client.
+    pub(super) fn count_input(&mut self, bytes: usize) {
+        self.received_bytes = self.received_bytes.saturating_add(bytes);
+    }
+
     /// Counts output for the client.
     pub(super) fn count_output(&mut self, bytes: usize) {
         self.delivered_bytes = self.delivered_bytes.saturating_add(bytes);
@@ -30,7 +36,9 @@ impl WorkBudget {
 
     /// Whether other connections have to run first.
     pub(super) fn is_spent(&self) -> bool {
-        self.work >= WORK_MAX || self.delivered_bytes >= DELIVERED_BYTES_MAX
+        self.work >= WORK_MAX
+            || self.received_bytes >= RECEIVED_BYTES_MAX
+            || self.delivered_bytes >= DELIVERED_BYTES_MAX
     }
 }
 
@@ -40,6 +48,8 @@ const WORK_MAX: usize = 32_768;
 /// SUB, UNSUB and requests to the node change the routes
 /// and the view, which costs far more than a message.
 const MEMBERSHIP_WORK: usize = 128;
+/// The total input, in bytes. Subscribers then find it in the cache of the processor.
+const RECEIVED_BYTES_MAX: usize = 256 << 10;
 /// The total output, in bytes.
 const DELIVERED_BYTES_MAX: usize = 1 << 20;
 

@@ -7,9 +7,19 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 /// payload as one piece, so the header must show where it ends.
 #[derive(Debug, Clone)]
 pub struct Frame {
-    /// The length and the header.
-    head: Bytes,
+    header: Bytes,
     payload: Bytes,
+}
+
+/// One or more frames with the same header, which a lane takes or drops together.
+#[derive(Debug, Clone, Copy)]
+pub struct Frames<'a> {
+    /// The header of each frame.
+    pub header: &'a [u8],
+    /// The payload of the first frame. The lane shares it if it is large.
+    pub payload: &'a Bytes,
+    /// The payloads of the other frames. The lane copies them.
+    pub more: &'a [&'a [u8]],
 }
 
 /// Splits the bytes of a lane into frames, wherever the chunks were cut.
@@ -78,35 +88,53 @@ impl Frame {
     ///
     /// The size is only checked when the frame is sent.
     pub fn new(header: &[u8], payload: Bytes) -> Self {
-        let bytes = header.len() + payload.len();
-        let mut head = BytesMut::with_capacity(LENGTH_BYTES + header.len());
-        // A length that does not fit exceeds every limit, so the frame is refused
-        // before it is sent.
-        head.put_u32(u32::try_from(bytes).unwrap_or(u32::MAX));
-        head.put_slice(header);
         Self {
-            head: head.freeze(),
+            header: Bytes::copy_from_slice(header),
             payload,
         }
     }
 
     /// Returns the size of header and payload in bytes.
     pub fn bytes(&self) -> usize {
-        self.bytes_encoded() - LENGTH_BYTES
+        self.header.len() + self.payload.len()
+    }
+}
+
+impl<'a> From<&'a Frame> for Frames<'a> {
+    fn from(frame: &'a Frame) -> Self {
+        Self {
+            header: &frame.header,
+            payload: &frame.payload,
+            more: &[],
+        }
+    }
+}
+
+impl Frames<'_> {
+    pub(crate) fn count(&self) -> u64 {
+        1 + self.more.len() as u64
     }
 
-    /// Returns the number of bytes that the frame takes in a buffer and on the wire.
+    /// Returns the size of the largest frame: its header and payload.
+    pub(crate) fn bytes_max(&self) -> usize {
+        let more = self.more.iter().map(|payload| payload.len());
+        self.header.len() + more.fold(self.payload.len(), usize::max)
+    }
+
+    /// Returns the number of bytes that the frames take in a buffer and on the wire.
     pub(crate) fn bytes_encoded(&self) -> usize {
-        self.head.len() + self.payload.len()
+        let head = LENGTH_BYTES + self.header.len();
+        let more = self.more.iter().map(|payload| head + payload.len());
+        head + self.payload.len() + more.sum::<usize>()
     }
+}
 
-    pub(crate) fn head(&self) -> &Bytes {
-        &self.head
-    }
-
-    pub(crate) fn payload(&self) -> &Bytes {
-        &self.payload
-    }
+/// Appends the part of a frame that precedes its payload.
+pub(crate) fn put_head(to: &mut Vec<u8>, header: &[u8], payload_bytes: usize) {
+    // A length that does not fit exceeds every limit, so such a frame was refused before.
+    let length = u32::try_from(header.len() + payload_bytes).unwrap_or(u32::MAX);
+    to.extend_from_slice(&length.to_be_bytes());
+    to.extend_from_slice(header);
 }
 
 impl FrameDecoder {
@@ -115,6 +143,25 @@ impl FrameDecoder {
             frame_bytes_max,
             chunk: Bytes::new(),
             partial: Partial::START,
+        }
+    }
+
+    /// Appends frames until the chunks are used up, or until a report of withheld frames, whose
+    /// number it returns.
+    pub(crate) fn read(
+        &mut self,
+        chunks: &mut impl Iterator<Item = Bytes>,
+        frames: &mut Vec<Bytes>,
+    ) -> Result<Option<u32>, FrameTooLargeError> {
+        loop {
+            match self.next()? {
+                Some(LaneItem::Frame(frame)) => frames.push(frame),
+                Some(LaneItem::Withheld(count)) => return Ok(Some(count)),
+                None => match chunks.next() {
+                    Some(chunk) => self.feed(chunk),
+                    None => return Ok(None),
+                },
+            }
         }
     }
 
@@ -130,8 +177,11 @@ impl FrameDecoder {
             match &mut self.partial {
                 Partial::Length { bytes, filled } => {
                     let taken = self.chunk.len().min(LENGTH_BYTES - *filled);
-                    self.chunk
-                        .copy_to_slice(&mut bytes[*filled..*filled + taken]);
+                    match self.chunk.first_chunk() {
+                        Some(whole) if *filled == 0 => *bytes = *whole,
+                        _ => bytes[*filled..][..taken].copy_from_slice(&self.chunk[..taken]),
+                    }
+                    self.chunk.advance(taken);
                     *filled += taken;
                     if *filled < LENGTH_BYTES {
                         return Ok(None);
@@ -153,7 +203,8 @@ impl FrameDecoder {
                 }
                 Partial::Body { bytes, missing } => {
                     let taken = self.chunk.len().min(*missing);
-                    bytes.put(self.chunk.split_to(taken));
+                    bytes.extend_from_slice(&self.chunk[..taken]);
+                    self.chunk.advance(taken);
                     *missing -= taken;
                     if *missing > 0 {
                         return Ok(None);
@@ -237,9 +288,8 @@ mod tests {
         let mut bytes = Vec::new();
         for body in frames {
             let (header, payload) = body.split_at(body.len() / 3);
-            let frame = Frame::new(header, Bytes::copy_from_slice(payload));
-            bytes.extend_from_slice(frame.head());
-            bytes.extend_from_slice(frame.payload());
+            put_head(&mut bytes, header, payload.len());
+            bytes.extend_from_slice(payload);
         }
         bytes
     }

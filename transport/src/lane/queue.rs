@@ -6,13 +6,15 @@
 //! is exactly what the previous link lost. Frames that are dropped instead of sent take no number.
 //! They are *withheld*, and the lane reports how many there were.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::LinkNumber;
-use crate::lane::frame::{Frame, LaneHeader, LaneItem, WITHHELD_MAX, Withheld};
+use crate::lane::frame::{
+    Frames, LENGTH_BYTES, LaneHeader, LaneItem, WITHHELD_MAX, Withheld, put_head,
+};
 use crate::{Budget, BudgetShare};
 
 /// The frames that wait for the writer of a lane: at most `outbound_bytes_max` bytes (16 MiB by
@@ -33,7 +35,7 @@ pub(crate) struct LaneQueue {
     /// The number of queued frames.
     pub(crate) frames: u64,
     /// The queues by publisher. An empty one stays only while its allowance is negative.
-    publishers: HashMap<u64, PublisherQueue>,
+    publishers: BTreeMap<u64, PublisherQueue>,
     /// The publishers that have a backlog, in the order of their turns.
     ready: VecDeque<u64>,
     /// The number of frames taken for this incarnation of the peer, which is the number of the next
@@ -57,7 +59,7 @@ struct PublisherQueue {
     bytes: usize,
     sealed: VecDeque<Chunk>,
     /// The chunk that small frames are being packed into.
-    open: BytesMut,
+    open: Vec<u8>,
     open_frames: u64,
     /// The bytes that the publisher may still send in this turn. A chunk that is longer than that
     /// makes it negative, and the next turns make up for it.
@@ -123,7 +125,7 @@ impl LaneQueue {
             bytes: 0,
             budget: budget.part(),
             frames: 0,
-            publishers: HashMap::new(),
+            publishers: BTreeMap::new(),
             ready: VecDeque::new(),
             taken: 0,
             withheld: Withheld::default(),
@@ -133,23 +135,28 @@ impl LaneQueue {
         }
     }
 
-    /// Queues a frame behind those of its publisher, or withholds it.
-    pub(crate) fn push(&mut self, publisher: u64, frame: &Frame) -> Result<Headroom, SendError> {
+    /// Queues frames behind those of their publisher, or withholds them.
+    pub(crate) fn push<'a>(
+        &mut self,
+        publisher: u64,
+        frames: impl Into<Frames<'a>>,
+    ) -> Result<Headroom, SendError> {
+        let frames = frames.into();
         if self.shut {
-            self.withhold();
+            self.withhold(frames.count());
             return Err(SendError::Forgotten);
         }
-        let bytes = frame.bytes_encoded();
+        let bytes = frames.bytes_encoded();
         let free = self.bytes_max - self.bytes;
         let own = self.publishers.get(&publisher).map_or(0, |own| own.bytes);
         if bytes > free || own > free || !self.budget.admits(bytes) {
-            self.withhold();
+            self.withhold(frames.count());
             return Err(SendError::Full);
         }
         let share = self.budget.share();
         self.bytes += bytes;
         self.budget.set(self.bytes);
-        self.frames += 1;
+        self.frames += frames.count();
         if own == 0 {
             let last = self.ready.back().and_then(|last| self.publishers.get(last));
             let turns = last.map_or(0, |last| last.turns);
@@ -157,16 +164,22 @@ impl LaneQueue {
             self.ready.push_back(publisher);
         }
         let queue = self.publishers.entry(publisher).or_default();
-        queue.push(frame, bytes);
+        queue.push(frames, bytes);
         if own + bytes > (free - bytes) / 2 || self.bytes > share / 2 {
             return Ok(Headroom::Scarce);
         }
         Ok(Headroom::Plenty)
     }
 
-    /// Counts a frame that is dropped instead of sent.
-    pub(crate) fn withhold(&mut self) {
-        self.withheld.frames += 1;
+    /// Returns the bytes that the queue can still take, of all publishers together.
+    pub(crate) fn free_bytes(&self) -> usize {
+        let bytes_max = self.bytes_max.min(self.budget.share());
+        bytes_max.saturating_sub(self.bytes)
+    }
+
+    /// Counts frames that are dropped instead of sent.
+    pub(crate) fn withhold(&mut self, frames: u64) {
+        self.withheld.frames += frames;
     }
 
     /// Makes `writer` the only link that may take frames. Returns how the lane begins on it.
@@ -266,10 +279,8 @@ impl LaneQueue {
     /// Drops empty queues that are kept for their negative allowance. It matters only while other
     /// publishers wait, and the number of such queues must stay bounded.
     fn drop_debts(&mut self) {
-        if self.bytes == 0 && self.ready.capacity() > PUBLISHERS_KEPT_MAX {
-            self.ready = VecDeque::new();
-            self.publishers = HashMap::new();
-        } else if self.bytes == 0 {
+        if self.bytes == 0 {
+            self.ready.shrink_to(PUBLISHERS_KEPT_MAX);
             self.publishers.clear();
         } else if self.publishers.len() > 2 * self.ready.len() + PUBLISHERS_KEPT_MAX {
             self.publishers.retain(|_, queue| queue.bytes > 0);
@@ -279,7 +290,7 @@ impl LaneQueue {
     fn clear(&mut self) -> u64 {
         self.bytes = 0;
         self.budget.set(0);
-        self.publishers = HashMap::new();
+        self.publishers = BTreeMap::new();
         self.ready = VecDeque::new();
         std::mem::take(&mut self.frames)
     }
@@ -295,23 +306,42 @@ impl PublisherQueue {
         self.turns = turns;
     }
 
-    fn push(&mut self, frame: &Frame, bytes: usize) {
+    fn push(&mut self, frames: Frames<'_>, bytes: usize) {
         self.bytes += bytes;
-        if frame.payload().len() >= SHARED_BYTES_MIN {
+        let Frames {
+            header,
+            payload,
+            more,
+        } = frames;
+        if payload.len() >= SHARED_BYTES_MIN {
             self.seal();
+            let mut head = Vec::with_capacity(LENGTH_BYTES + header.len());
+            put_head(&mut head, header, payload.len());
             self.sealed.push_back(Chunk {
-                head: frame.head().clone(),
-                payload: frame.payload().clone(),
+                head: head.into(),
+                payload: payload.clone(),
                 frames: 1,
             });
         } else {
-            if self.open.len() + bytes > CHUNK_BYTES {
-                self.seal();
-            }
-            self.open.extend_from_slice(frame.head());
-            self.open.extend_from_slice(frame.payload());
-            self.open_frames += 1;
+            self.open
+                .reserve(bytes.min(CHUNK_BYTES - self.open.len().min(CHUNK_BYTES)));
+            self.pack(header, payload);
         }
+        for payload in more {
+            self.pack(header, payload);
+        }
+    }
+
+    fn pack(&mut self, header: &[u8], payload: &[u8]) {
+        let bytes = LENGTH_BYTES + header.len() + payload.len();
+        if self.open.len() + bytes > CHUNK_BYTES {
+            self.seal();
+            // A publisher that has filled one chunk is likely to fill the next.
+            self.open.reserve(CHUNK_BYTES);
+        }
+        put_head(&mut self.open, header, payload.len());
+        self.open.extend_from_slice(payload);
+        self.open_frames += 1;
     }
 
     fn pop(&mut self) -> Option<Chunk> {
@@ -328,7 +358,7 @@ impl PublisherQueue {
         if self.open_frames > 0 {
             // Handing over the buffer, instead of splitting it, leaves an idle lane without one.
             self.sealed.push_back(Chunk {
-                head: std::mem::take(&mut self.open).freeze(),
+                head: std::mem::take(&mut self.open).into(),
                 payload: Bytes::new(),
                 frames: std::mem::take(&mut self.open_frames),
             });
@@ -383,7 +413,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::lane::frame::{FrameDecoder, LENGTH_BYTES};
+    use crate::lane::frame::{Frame, FrameDecoder};
 
     fn frame(bytes: usize) -> Frame {
         Frame::new(&[], vec![bytes as u8; bytes].into())
@@ -599,7 +629,7 @@ mod tests {
         let large = frame(SHARED_BYTES_MIN);
         queue.push(1, &large).unwrap();
         let (_, batch) = drain(&mut queue, number(1));
-        assert_eq!(batch[1].as_ptr(), large.payload().as_ptr());
+        assert_eq!(batch[1].as_ptr(), Frames::from(&large).payload.as_ptr());
     }
 
     #[test]
@@ -651,7 +681,7 @@ mod tests {
         queue.push(1, &frame(6)).unwrap();
         queue.push(1, &frame(6)).unwrap();
         queue.push(1, &frame(6)).unwrap_err();
-        queue.withhold();
+        queue.withhold(1);
         assert_eq!(reported(&mut queue)[0], LaneItem::Withheld(2));
         assert_eq!(reported(&mut queue), []);
 
@@ -661,7 +691,7 @@ mod tests {
         assert_eq!(reported(&mut queue), [LaneItem::Withheld(2)]);
         queue.note_absence();
         assert_eq!(reported(&mut queue), [LaneItem::Withheld(0)]);
-        queue.withhold();
+        queue.withhold(1);
         let header = queue.attach(number(1), 3);
         let withheld = Withheld {
             frames: 6,
@@ -690,5 +720,23 @@ mod tests {
                 withheld: Withheld::default()
             }
         );
+    }
+
+    #[test]
+    fn frames_with_one_header_are_queued_or_withheld_together() {
+        let mut queue = queue(30);
+        queue.attach(number(1), 0);
+        let frames = Frames {
+            header: b"h",
+            payload: &Bytes::from_static(b"a"),
+            more: &[b"", b"bc"],
+        };
+        queue.push(1, frames).unwrap();
+        let (count, batch) = drain(&mut queue, number(1));
+        assert_eq!(count, 3);
+        assert_eq!(decoded(batch), ["ha", "h", "hbc"]);
+        queue.push(1, frames).unwrap();
+        assert_eq!(queue.push(2, frames), Err(SendError::Full));
+        assert_eq!((queue.frames, queue.withheld.frames), (3, 3));
     }
 }

@@ -1,17 +1,19 @@
 //! The receiving end of the lanes of a link: a task for each lane.
 //!
-//! The tasks hand over each frame as it arrives, and wait for nothing else.
+//! The tasks hand over frames as they arrive, and wait for nothing else.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use parking_lot::MutexGuard;
 use quinn::{ReadError, ReadExactError, RecvStream};
 use tokio::task::coop::consume_budget;
+use tokio::task::yield_now;
 use tracing::{debug, warn};
 
 use crate::Violation;
-use crate::lane::frame::{FrameDecoder, FrameTooLargeError, LaneHeader, LaneItem};
-use crate::lane::receive_position::MissingFrames;
+use crate::lane::frame::{FrameDecoder, FrameTooLargeError, LaneHeader};
+use crate::lane::receive_position::{MissingFrames, ReceivePosition};
 use crate::link::link_reader::LinkReader;
 
 /// Why a lane cannot be read any further.
@@ -23,6 +25,8 @@ enum LaneError {
     Read(#[from] ReadError),
     #[error("lane {0} does not exist or is open already")]
     Lane(u8),
+    #[error("a newer link carries lane {0}")]
+    Replaced(u8),
     #[error("lane {lane} claims that {lost} frames were lost")]
     Jump { lane: u8, lost: u64 },
     #[error(transparent)]
@@ -38,6 +42,7 @@ impl LinkReader {
             Ok(()) => {}
             // The task that supervises the link logs why the connection ended.
             Err(LaneError::Header(_) | LaneError::Read(_)) => {}
+            Err(error @ LaneError::Replaced(_)) => debug!(peer = %self.link.run.node, "{error}"),
             Err(error) => self.links.handle_violation(&self.link, &error),
         }
     }
@@ -80,70 +85,97 @@ impl LinkReader {
         mut stream: RecvStream,
         header: &LaneHeader,
     ) -> Result<(), LaneError> {
-        let link = &*self.link;
         let (lane, mut number) = (header.lane, header.first);
         let mut decoder = FrameDecoder::new(self.links.local.frame_bytes_max);
         let mut chunks = [const { Bytes::new() }; CHUNKS_MAX];
         while let Some(count) = stream.read_chunks(&mut chunks).await? {
-            let chunks = chunks[..count].iter_mut().map(std::mem::take);
-            if !self.deliver(lane, &mut number, &mut decoder, chunks)? {
-                debug!(peer = %link.run.node, lane, "a newer link carries the lane");
-                return Ok(());
+            let mut chunks = chunks[..count].iter_mut().map(std::mem::take);
+            let mut frames = Vec::new();
+            loop {
+                let withheld = decoder.read(&mut chunks, &mut frames);
+                self.deliver(lane, &mut number, &frames).await?;
+                frames.clear();
+                match withheld? {
+                    Some(count) => self.count_withheld(lane, count)?,
+                    None => break,
+                }
             }
             // A peer that sends without a pause must not keep other tasks from running.
-            consume_budget().await;
+            if count == CHUNKS_MAX {
+                yield_now().await;
+            } else {
+                consume_budget().await;
+            }
         }
         Ok(())
     }
 
-    /// Delivers the frames that `chunks` complete. `number` is the number of the next frame.
-    /// Returns false if another link carries the lane now.
-    fn deliver(
+    /// Delivers frames. `number` is the number of the next one.
+    async fn deliver(
         &self,
         lane: u8,
         number: &mut u64,
-        decoder: &mut FrameDecoder,
-        chunks: impl Iterator<Item = Bytes>,
-    ) -> Result<bool, LaneError> {
-        let (link, counters) = (&*self.link, &*self.links.counters);
-        let (peer, run) = (&link.peer, link.run.incarnation);
-        let mut position = peer.receive_position(lane);
-        if !position.is_read_from(link.number) {
-            return Ok(false);
-        }
-        for chunk in chunks {
-            decoder.feed(chunk);
-            while let Some(item) = decoder.next()? {
-                let frame = match item {
-                    LaneItem::Frame(frame) => frame,
-                    LaneItem::Withheld(frames) => {
-                        position.withheld(frames);
-                        peer.count_missing(MissingFrames {
-                            withheld: frames.into(),
-                            unknown: frames == 0,
-                            ..MissingFrames::default()
-                        });
-                        continue;
-                    }
-                };
-                let admitted = position.admit(*number);
-                *number = number.saturating_add(1);
-                if !admitted {
-                    // The frame's number is below an earlier one. Only a node that runs twice under
-                    // one name sends such frames.
-                    peer.count_missing(MissingFrames {
-                        lost: 1,
-                        ..MissingFrames::default()
-                    });
-                    continue;
-                }
-                let bytes = frame.len() as u64;
-                counters.frames_received.fetch_add(1, Relaxed);
-                counters.frame_bytes_received.fetch_add(bytes, Relaxed);
-                self.receiver.frame(peer, run, frame)?;
+        mut frames: &[Bytes],
+    ) -> Result<(), LaneError> {
+        loop {
+            let taken = self.deliver_some(lane, *number, frames)?;
+            *number = number.saturating_add(taken as u64);
+            frames = &frames[taken..];
+            if frames.is_empty() {
+                return Ok(());
             }
+            yield_now().await;
         }
-        Ok(true)
+    }
+
+    /// Delivers as many frames as the receiver takes at a time, and returns how many are done.
+    fn deliver_some(&self, lane: u8, first: u64, frames: &[Bytes]) -> Result<usize, LaneError> {
+        let (peer, counters) = (&self.link.peer, &*self.links.counters);
+        let mut position = self.position(lane)?;
+        let stale = position.stale(first, frames.len());
+        if stale > 0 {
+            // Only a node that runs twice under one name sends such frames.
+            peer.count_missing(MissingFrames {
+                lost: stale as u64,
+                ..MissingFrames::default()
+            });
+        }
+        if stale > 0 || frames.is_empty() {
+            return Ok(stale);
+        }
+        let mut left = frames.iter();
+        let received = self
+            .receiver
+            .frames(peer, self.link.run.incarnation, &mut left);
+        let taken = frames.len() - left.len();
+        position.advance(taken as u64);
+        let bytes: usize = frames[..taken].iter().map(Bytes::len).sum();
+        counters.frames_received.fetch_add(taken as u64, Relaxed);
+        counters
+            .frame_bytes_received
+            .fetch_add(bytes as u64, Relaxed);
+        received?;
+        Ok(taken)
+    }
+
+    fn count_withheld(&self, lane: u8, frames: u32) -> Result<(), LaneError> {
+        let mut position = self.position(lane)?;
+        position.withheld(frames);
+        self.link.peer.count_missing(MissingFrames {
+            withheld: frames.into(),
+            unknown: frames == 0,
+            ..MissingFrames::default()
+        });
+        Ok(())
+    }
+
+    /// Returns the position of a lane that this link still carries.
+    fn position(&self, lane: u8) -> Result<MutexGuard<'_, ReceivePosition>, LaneError> {
+        let position = self.link.peer.receive_position(lane);
+        match position.is_read_from(self.link.number) {
+            true => Ok(position),
+            false => Err(LaneError::Replaced(lane)),
+        }
     }
 }
 

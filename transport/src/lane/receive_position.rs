@@ -116,21 +116,32 @@ impl ReceivePosition {
         self.link == link
     }
 
-    /// Returns whether frame `number` is to be delivered. If so, it counts as received.
-    pub(crate) fn admit(&mut self, number: u64) -> bool {
-        let new = number >= self.next;
-        if new {
-            // A peer may send any number, so this must not overflow.
-            self.next = number.saturating_add(1);
-            self.received += 1;
-        }
-        new
+    /// Returns how many of `count` frames from number `first` on have a number that was used before.
+    pub(crate) fn stale(&self, first: u64, count: usize) -> usize {
+        let stale = self.next.saturating_sub(first);
+        usize::try_from(stale).map_or(count, |stale| stale.min(count))
+    }
+
+    /// Counts the next frames as received.
+    pub(crate) fn advance(&mut self, frames: u64) {
+        // A peer may begin with any number, so this must not overflow.
+        self.next = self.next.saturating_add(frames);
+        self.received += frames;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl ReceivePosition {
+        /// Receives one frame, unless it is stale.
+        fn admit(&mut self, number: u64) -> bool {
+            let is_new = self.stale(number, 1) == 0;
+            self.advance(is_new.into());
+            is_new
+        }
+    }
 
     fn number(counter: u64) -> LinkNumber {
         LinkNumber::new(1.into(), counter)

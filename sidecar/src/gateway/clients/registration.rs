@@ -170,6 +170,10 @@ impl ClientRegistration {
         }
     }
 
+    pub(crate) fn count_repeats<'a>(&self, payloads: impl Iterator<Item = &'a [u8]>) {
+        payloads.for_each(|payload| self.record.traffic.count_in(payload.len()));
+    }
+
     /// Records the current state of the connection.
     pub(crate) fn update(&mut self, subscriptions: usize, out_bytes: usize, now: Instant) {
         self.record.update(subscriptions, out_bytes);

@@ -69,8 +69,11 @@ impl<'a> Op<'a> {
     }
 }
 
-/// Parses a number of at most nine digits, so that the sum of two never overflows.
+/// The most digits of a number, so that the sum of two never overflows.
+pub(super) const DIGITS_MAX: usize = 9;
+
+/// Parses a number without a sign.
 pub(crate) fn number<N: FromStr>(field: &str) -> Option<N> {
-    let is_number = field.len() <= 9 && field.bytes().all(|byte| byte.is_ascii_digit());
+    let is_number = field.len() <= DIGITS_MAX && field.bytes().all(|byte| byte.is_ascii_digit());
     if is_number { field.parse().ok() } else { None }
 }

@@ -1,8 +1,10 @@
 use std::io::{self, IoSlice};
 
 use bytes::BytesMut;
-use tokio::io::{AsyncWriteExt, Interest, Ready};
+use futures::FutureExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest, Ready};
 use tokio::net::{TcpStream, UnixStream};
+use tokio::task::unconstrained;
 
 /// A socket of the operating system. Callers wait until it is ready and then try. No call blocks.
 #[derive(Debug)]
@@ -19,11 +21,14 @@ impl Socket {
         }
     }
 
-    pub(crate) fn try_read_buf(&self, buffer: &mut BytesMut) -> io::Result<usize> {
-        match self {
-            Self::Tcp(stream) => stream.try_read_buf(buffer),
-            Self::Unix(stream) => stream.try_read_buf(buffer),
-        }
+    /// Unlike tokio's `try_read_buf`, it takes a short read to mean that the socket is empty. That
+    /// saves a system call between a message and its subscribers.
+    pub(crate) fn try_read_buf(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
+        let read = match self {
+            Self::Tcp(stream) => unconstrained(stream.read_buf(buffer)).now_or_never(),
+            Self::Unix(stream) => unconstrained(stream.read_buf(buffer)).now_or_never(),
+        };
+        read.unwrap_or(Err(io::ErrorKind::WouldBlock.into()))
     }
 
     /// Closes the sending side.

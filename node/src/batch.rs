@@ -1,0 +1,70 @@
+use std::cell::OnceCell;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::message::Message;
+
+/// Successive messages of one publisher that differ only in their payloads. Most batches have one.
+///
+/// A batch costs one lookup of the routes, and takes the lock of each mailbox and lane once.
+#[derive(Debug)]
+pub(crate) struct Batch<'a> {
+    pub(crate) first: &'a Arc<Message>,
+    /// The payloads of the other messages.
+    pub(crate) more: &'a [&'a [u8]],
+    /// Built only for mailboxes, because lanes need nothing but the payloads.
+    messages: OnceCell<Vec<Arc<Message>>>,
+}
+
+impl<'a> Batch<'a> {
+    pub(crate) fn new(first: &'a Arc<Message>, more: &'a [&'a [u8]]) -> Self {
+        Self {
+            first,
+            more,
+            messages: OnceCell::new(),
+        }
+    }
+
+    pub(crate) fn single(message: &'a Arc<Message>) -> Self {
+        Self::new(message, &[])
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        1 + self.more.len()
+    }
+
+    /// Returns the bytes of all payloads and headers.
+    pub(crate) fn size_bytes(&self) -> usize {
+        let headers = self.first.headers.as_block().len();
+        let more = self.more.iter().map(|payload| headers + payload.len());
+        self.first.size_bytes() + more.sum::<usize>()
+    }
+
+    /// Returns all messages in order.
+    pub(crate) fn messages(&self) -> &[Arc<Message>] {
+        if self.more.is_empty() {
+            return std::slice::from_ref(self.first);
+        }
+        self.messages.get_or_init(|| {
+            let first = self.first;
+            let more = self.more.iter().map(|payload| {
+                Arc::new(Message {
+                    reply_to: first.reply_to.clone(),
+                    headers: first.headers.clone(),
+                    ..Message::new(first.topic.clone(), Bytes::copy_from_slice(payload))
+                })
+            });
+            std::iter::once(Arc::clone(first)).chain(more).collect()
+        })
+    }
+}
+
+/// The most bytes in a batch, with the fixed cost of each message. It is one turn of a publisher in
+/// a mailbox or lane, and fits into the processor's cache.
+pub(crate) const BATCH_BYTES_MAX: usize = 64 << 10;
+/// The most deliveries that one batch causes: about a millisecond of work.
+pub(crate) const BATCH_DELIVERIES_MAX: usize = 32 << 10;
+/// A batch takes at most one part in this many of a queue. So several threads can each add one
+/// before they learn that they should wait.
+pub(crate) const BATCHES_IN_QUEUE_MIN: usize = 64;

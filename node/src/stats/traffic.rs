@@ -1,0 +1,96 @@
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+
+use tokio::time::Instant;
+
+use super::Stats;
+use super::histogram::Histogram;
+
+/// The counters that every message changes. Each thread uses one shard, because a counter that
+/// moves between processors costs more than a delivery.
+#[derive(Debug, Default)]
+pub(super) struct TrafficShards([Traffic; SHARDS]);
+
+/// One shard, on cache lines of its own.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+pub(crate) struct Traffic {
+    /// Messages handed to mailboxes here, including those that a full mailbox drops.
+    pub(crate) sent_local: AtomicU64,
+    /// Messages handed to links.
+    pub(crate) sent_remote: AtomicU64,
+    /// Frames received from peers.
+    pub(crate) received: AtomicU64,
+    /// Messages that agents have received.
+    pub(crate) delivered: AtomicU64,
+    /// The number of single messages that were broadcast.
+    singles: AtomicU64,
+    /// The time that the last sampled one took.
+    last_nanos: AtomicU64,
+    /// In nanoseconds. The bounds of the buckets are 1 µs to 1 s.
+    duration: Histogram<12, 1_000>,
+    /// The bounds of the buckets are 1 to 16,384.
+    recipients: Histogram<9, 1>,
+}
+
+impl TrafficShards {
+    /// Returns the shard of this thread.
+    pub(super) fn own(&self) -> &Traffic {
+        static THREADS: AtomicUsize = AtomicUsize::new(0);
+        thread_local! {
+            static NUMBER: usize = THREADS.fetch_add(1, Relaxed);
+        }
+        &self.0[NUMBER.with(|number| number % SHARDS)]
+    }
+
+    /// Returns the sums of all shards.
+    pub(super) fn snapshot(&self) -> Stats {
+        const NANOS_PER_SECOND: f64 = 1e9;
+        let mut stats = Stats::default();
+        let (duration, recipients) = (Histogram::default(), Histogram::default());
+        for shard in &self.0 {
+            stats.sent_local += shard.sent_local.load(Relaxed);
+            stats.sent_remote += shard.sent_remote.load(Relaxed);
+            stats.received += shard.received.load(Relaxed);
+            stats.delivered += shard.delivered.load(Relaxed);
+            duration.merge(&shard.duration);
+            recipients.merge(&shard.recipients);
+        }
+        Stats {
+            broadcasts: duration.count(),
+            broadcast_seconds: duration.snapshot(NANOS_PER_SECOND),
+            broadcast_recipients: recipients.snapshot(1.0),
+            ..stats
+        }
+    }
+}
+
+impl Traffic {
+    /// Starts to broadcast a batch. Returns the time if the batch is timed. Two readings of the
+    /// clock would add a third to the cost of a single message, so those are only sampled.
+    pub(crate) fn start(&self, messages: usize) -> Option<Instant> {
+        let is_sampled = || {
+            self.singles
+                .fetch_add(1, Relaxed)
+                .is_multiple_of(SAMPLED_EVERY)
+        };
+        (messages > 1 || is_sampled()).then(Instant::now)
+    }
+
+    /// Counts broadcast messages, and all their local subscribers and peers. A message that was not
+    /// timed counts with the time of the last sample.
+    pub(crate) fn finish(&self, started: Option<Instant>, messages: usize, recipients: usize) {
+        let nanos = match started {
+            Some(started) => u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX),
+            None => self.last_nanos.load(Relaxed),
+        };
+        if messages == 1 {
+            self.last_nanos.store(nanos, Relaxed);
+        }
+        self.duration.observe(nanos, messages as u64);
+        self.recipients.observe(recipients as u64, messages as u64);
+    }
+}
+
+const SHARDS: usize = 16;
+/// A prime, so that publishers that take turns are all sampled.
+const SAMPLED_EVERY: u64 = 17;
