@@ -4,6 +4,7 @@
 
 mod access;
 mod assured;
+mod batches;
 mod changes;
 mod clock;
 mod cluster;
