@@ -1,16 +1,33 @@
 //! The configuration of QUIC: both roles of an endpoint, and the limits of every link.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::{ClientConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt};
+use quinn::{
+    AsyncUdpSocket, ClientConfig, Endpoint, IdleTimeout, MtuDiscoveryConfig, ServerConfig,
+    TransportConfig, VarInt,
+};
 use tidings_bounds::Count;
 
 use crate::Config;
 use crate::config::LANES_MAX;
-use crate::net::WallClock;
+use crate::net::{Net, WallClock};
+
+/// Creates an endpoint on a socket of this network. Without `server` it only dials.
+pub(crate) fn endpoint(
+    net: &dyn Net,
+    server: Option<ServerConfig>,
+    socket: Arc<dyn AsyncUdpSocket>,
+) -> io::Result<Endpoint> {
+    let mut config = net.endpoint_config();
+    config
+        .max_udp_payload_size(PACKET_BYTES_MAX)
+        .map_err(io::Error::other)?;
+    Endpoint::new_with_abstract_socket(config, server, socket, net.runtime())
+}
 
 /// Returns the configuration for accepting connections.
 pub(crate) fn server(
@@ -54,9 +71,13 @@ fn limits(config: &Config) -> TransportConfig {
     // measured, and sets how soon a lost first packet is sent again.
     limits.initial_rtt(INITIAL_ROUND_TRIP);
     // Send few large packets instead of many small ones where the path allows it.
-    limits.mtu_discovery_config(Some(MtuDiscoveryConfig::default()));
+    let mut discovery = MtuDiscoveryConfig::default();
+    discovery.upper_bound(PACKET_BYTES_MAX);
+    limits.mtu_discovery_config(Some(discovery));
     limits.datagram_receive_buffer_size(None);
-    limits.congestion_controller_factory(Arc::new(CubicConfig::default()));
+    let mut cubic = CubicConfig::default();
+    cubic.initial_window(INITIAL_WINDOW_BYTES);
+    limits.congestion_controller_factory(Arc::new(cubic));
     limits
 }
 
@@ -64,6 +85,12 @@ fn window<const MIN: usize, const MAX: usize>(bytes: Count<MIN, MAX>) -> VarInt 
     VarInt::try_from(u64::from(bytes)).expect("a window within its bounds is at most 1 GiB")
 }
 
+/// The largest UDP payload. quinn sends up to ten packets with one system call, and Linux takes
+/// less than 64 KiB in one.
+const PACKET_BYTES_MAX: u16 = 6_500;
+/// quinn's default holds ten small packets, but not two large ones. One MTU probe would then block
+/// everything else until it is acknowledged, and a close would never be sent.
+const INITIAL_WINDOW_BYTES: u64 = 10 * PACKET_BYTES_MAX as u64;
 const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(20);
 /// The number of connection attempts that may wait for the acceptor. quinn ignores further ones.
 const INCOMING_MAX: usize = 1024;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quinn::Endpoint;
 use tidings_bounds::{Count, CountError};
 use tidings_identity::{Identity, Incarnation, NodeId, NodeRun, Revocations, Validity};
 use tokio::time::{Instant, timeout_at};
@@ -22,7 +21,7 @@ use crate::link::links::Links;
 use crate::tasks::Tasks;
 use crate::{
     AskError, CloseCode, Config, ConfigError, Gap, GossipReceiver, Gossiped, LinkInfo, Local, Net,
-    Peer, Receive, Stats,
+    Peer, Receive, Stats, quic,
 };
 
 /// A node's end of all its links.
@@ -99,13 +98,7 @@ impl Transport {
         if advertise.port() == 0 {
             advertise.set_port(listen.port());
         }
-        let endpoint = Endpoint::new_with_abstract_socket(
-            net.endpoint_config(),
-            Some(credentials.server()),
-            socket,
-            net.runtime(),
-        )
-        .map_err(failed)?;
+        let endpoint = quic::endpoint(&*net, Some(credentials.server()), socket).map_err(failed)?;
 
         let run = NodeRun::new(identity.name().clone(), local.incarnation, advertise);
         let local = Local { listen, ..local };

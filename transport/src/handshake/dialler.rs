@@ -17,7 +17,7 @@ use crate::handshake::Handshake;
 use crate::handshake::refusal::Refusal;
 use crate::link::links::{DialRequest, Links};
 use crate::mesh::{DialOutcome, DialStep, Target};
-use crate::{CloseCode, Config};
+use crate::{CloseCode, Config, quic};
 
 /// A node that answered at an address, but with which there can be no link now: a peer suspended
 /// for a violation, or this node itself. It is not dialled there again before `until`.
@@ -175,7 +175,7 @@ async fn attempt(
 fn endpoint_on_another_port(links: &Links) -> io::Result<Endpoint> {
     let net = links.tasks.net();
     let socket = net.open((links.local.listen.ip(), 0).into())?;
-    Endpoint::new_with_abstract_socket(net.endpoint_config(), None, socket, net.runtime())
+    quic::endpoint(net, None, socket)
 }
 
 /// Returns the wait after this many failures in a row: a random 50 to 100 % of the longest.
