@@ -60,11 +60,14 @@ impl<'a> Batch<'a> {
     }
 }
 
+/// Returns the size of the largest batch for this many `queues` that share their `room`. Several
+/// threads can each add such a batch before they learn that they should wait.
+pub(crate) fn part_of(room: usize, queues: usize) -> usize {
+    room / (8 * queues).max(64)
+}
+
 /// The most bytes in a batch, with the fixed cost of each message. It is one turn of a publisher in
 /// a mailbox or lane, and fits into the processor's cache.
 pub(crate) const BATCH_BYTES_MAX: usize = 64 << 10;
 /// The most deliveries that one batch causes: about a millisecond of work.
 pub(crate) const BATCH_DELIVERIES_MAX: usize = 32 << 10;
-/// A batch takes at most one part in this many of a queue. So several threads can each add one
-/// before they learn that they should wait.
-pub(crate) const BATCHES_IN_QUEUE_MIN: usize = 64;

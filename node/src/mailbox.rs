@@ -30,7 +30,7 @@ use self::delivery::{Delivery, RecvError};
 use self::fair_queue::{FairPop, FairQueue};
 use self::publisher_id::PublisherId;
 use crate::access::grant::Grant;
-use crate::batch::BATCHES_IN_QUEUE_MIN;
+use crate::batch;
 use crate::flow::backpressure::{Backpressure, QueueFill};
 use crate::flow::full_queues::BlockingQueue;
 use crate::message::Message;
@@ -245,15 +245,32 @@ impl Mailbox {
         takes.then(|| self.put(state, source, subscriber, messages, 0))
     }
 
-    /// Returns how many bytes a publisher may add at once, with the fixed cost of each message.
-    pub(crate) fn batch_bytes_max(&self) -> usize {
+    /// Puts in messages for which [`keeps_up`](Self::keeps_up) has just found room. If another
+    /// thread has filled the mailbox since, they exceed its bounds, by less than one batch.
+    pub(crate) fn push_promised(
+        &self,
+        source: PublisherId,
+        subscriber: &Arc<Subscriber>,
+        messages: &[Arc<Message>],
+    ) -> PushOutcome {
+        let state = self.state.lock();
+        match state.closed {
+            Some(_) => PushOutcome::Closed,
+            None => self.put(state, source, subscriber, messages, 0),
+        }
+    }
+
+    /// Returns how many bytes a publisher may add at once, with the fixed cost of each message. The
+    /// batch goes to this many `queues` in all.
+    pub(crate) fn batch_bytes_max(&self, queues: usize) -> usize {
         let state = self.state.lock();
         if state.backpressure.is_active() {
             return 0;
         }
         let messages = self.config.messages_max.get().saturating_mul(MESSAGE_BYTES);
         let share = state.charge.share(state.own());
-        messages.min(self.config.bytes_max.get()).min(share) / BATCHES_IN_QUEUE_MIN
+        let bound = messages.min(self.config.bytes_max.get());
+        batch::part_of(bound, 1).min(batch::part_of(share, queues))
     }
 
     /// Returns whether the mailbox is at most a quarter full, and takes this many messages with

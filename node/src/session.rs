@@ -70,8 +70,7 @@ pub struct SubscribeOptions {
     /// The queue group of the membership. By default it is in none and receives every message.
     ///
     /// Of all members in groups of this name, whatever their patterns, one receives each
-    /// message. Members on the publisher's node that have room come first. Otherwise the
-    /// message goes to another node, chosen at random by its number of members.
+    /// message. Members take turns over all nodes.
     pub queue: Option<QueueGroup>,
     /// The metadata of the membership, which other nodes see from the start.
     pub metadata: Metadata,

@@ -1,7 +1,7 @@
 //! Decides how many messages form a batch, so that no subscriber can tell it from single messages.
 
 use super::outgoing::Publisher;
-use crate::batch::{BATCH_BYTES_MAX, BATCHES_IN_QUEUE_MIN};
+use crate::batch::{self, BATCH_BYTES_MAX};
 use crate::flow::congestion::Congestion;
 use crate::mailbox::budget_charge::MESSAGE_BYTES;
 use crate::message::Message;
@@ -30,9 +30,11 @@ impl BatchLimit {
     pub(crate) fn of_publisher(matching: &Matching, publisher: Publisher, first: &Message) -> Self {
         let groups = matching.groups();
         let mut elsewhere = groups.iter().filter(|group| !group.is_local());
+        let names = elsewhere.clone().map(|group| group.name.as_str().len());
         // The routes do not show where answers go. Nodes take turns in a group for each message.
         if publisher.congestion == Congestion::Drop
             || is_inbox(&first.topic)
+            || names.sum::<usize>() > GROUP_NAMES_BYTES_MAX
             || elsewhere.any(|group| group.only_peer().is_none())
         {
             return Self::default();
@@ -41,16 +43,18 @@ impl BatchLimit {
         if messages == 1 {
             return Self::default();
         }
+        // All mailboxes and lanes draw on the budget of the node.
+        let queues = matching.local().count() + matching.peers().count() + groups.len();
         let peers = matching
             .peers()
             .chain(groups.iter().filter_map(|group| group.only_peer()));
         let peers = peers.map(|remote| {
-            let lane = remote.peer.free_bytes(publisher.session.number()) / BATCHES_IN_QUEUE_MIN;
+            let lane = batch::part_of(remote.peer.free_bytes(publisher.session.number()), queues);
             lane.min(remote.window(publisher.session).batch_bytes_max())
         });
         let mailboxes = matching
             .all_local()
-            .map(|own| own.mailbox.batch_bytes_max());
+            .map(|own| own.mailbox.batch_bytes_max(queues));
         let bytes = peers.chain(mailboxes).fold(BATCH_BYTES_MAX, usize::min);
         Self { messages, bytes }
     }
@@ -74,3 +78,6 @@ impl BatchLimit {
             .collect()
     }
 }
+
+/// Each frame repeats the names of its queue groups, and the size of a batch leaves them out.
+const GROUP_NAMES_BYTES_MAX: usize = 256;

@@ -73,9 +73,10 @@ impl Broker {
             .zip(parts)
             .filter(|(_, part)| !part.is_empty())
         {
+            // Another member would get this part after later messages.
             if !self
                 .mailboxes
-                .deliver_to_one(&arrival.of(&part), [member].into_iter(), dispatch)
+                .deliver_promised(&arrival.of(&part), member, dispatch)
             {
                 left.extend(part);
             }

@@ -123,6 +123,27 @@ impl LocalDelivery {
         false
     }
 
+    /// Puts messages into a mailbox that has [promised](Mailbox::push_promised) room. Returns false
+    /// if it is closed.
+    pub(crate) fn deliver_promised(
+        &self,
+        arrival: &Arrival<'_>,
+        subscriber: &Arc<Subscriber>,
+        dispatch: &mut Dispatch,
+    ) -> bool {
+        let (source, messages) = (arrival.source, arrival.messages);
+        let outcome = subscriber
+            .mailbox
+            .push_promised(source, subscriber, messages);
+        if outcome == PushOutcome::Closed {
+            return false;
+        }
+        self.settle(subscriber, outcome, messages.len(), dispatch);
+        let sent = &self.counters.traffic().sent_local;
+        sent.fetch_add(messages.len() as u64, Relaxed);
+        true
+    }
+
     /// Counts the outcome of `count` messages, and leaves a session that was cut off to the task.
     /// Only single messages cause losses.
     fn settle(

@@ -23,8 +23,7 @@ fn publish_from(session: &Session, first: u16) -> (Receipt, u16) {
     (receipt, first + 1 + u16::try_from(more).unwrap())
 }
 
-/// Publishes all numbers once the node shows this many members. Returns the number of calls.
-async fn publish_all(node: &Node, members: usize) -> u16 {
+async fn wait_for_members(node: &Node, members: usize) {
     let (_, mut watch) = node.watch();
     while node
         .members(&Scope::default(), &"a.b".parse().unwrap())
@@ -33,6 +32,11 @@ async fn publish_all(node: &Node, members: usize) -> u16 {
     {
         timeout(DEADLINE, watch.next()).await.unwrap().unwrap();
     }
+}
+
+/// Publishes all numbers once the node shows this many members. Returns the number of calls.
+async fn publish_all(node: &Node, members: usize) -> u16 {
+    wait_for_members(node, members).await;
     let (session, _inbox) = open(node);
     let (mut next, mut calls) = (0, 0);
     while next < COUNT {
@@ -142,6 +146,41 @@ async fn publishers_are_asked_to_wait_before_their_batches_overflow_a_mailbox() 
         while !publish_from(&publisher, 0).0.must_wait() {}
     }
     assert_eq!(node.stats().dropped_mailbox_full, 0);
+}
+
+#[tokio::test]
+async fn batches_for_many_subscribers_stay_within_the_budget_of_the_node() {
+    for count in [100, 200, 300] {
+        let mut config = Config::default();
+        config.limits.waiting_bytes_max = (32_usize << 20).try_into().unwrap();
+        let node = Node::start(config, None).await.unwrap();
+        let subscribers: Vec<_> = (0..count).map(|_| open(&node)).collect();
+        for (session, _) in &subscribers {
+            session.subscribe(&"a.b".parse().unwrap()).unwrap();
+        }
+        let (publisher, _) = open(&node);
+        while !publish_from(&publisher, 0).0.must_wait() {}
+        assert_eq!(node.stats().dropped_mailbox_full, 0, "{count}");
+    }
+}
+
+#[tokio::test]
+async fn a_batch_for_many_queue_groups_does_not_overflow_the_lane() {
+    const GROUPS: usize = 500;
+    let cluster = LocalCluster::start(2).await.unwrap();
+    let (members, _inbox) = open(&cluster.nodes()[1]);
+    for group in 0..GROUPS {
+        let options = SubscribeOptions {
+            queue: Some(format!("{group:0200}").parse().unwrap()),
+            ..SubscribeOptions::default()
+        };
+        members
+            .subscribe_with(&"a.b".parse().unwrap(), options)
+            .unwrap();
+    }
+    wait_for_members(&cluster.nodes()[0], GROUPS).await;
+    let (publisher, _) = open(&cluster.nodes()[0]);
+    assert_eq!(publish_from(&publisher, 0).0.dropped, 0);
 }
 
 #[tokio::test]
