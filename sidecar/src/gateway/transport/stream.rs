@@ -18,7 +18,7 @@ pub(crate) type TcpConnection = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 /// socket, and TLS, WebSocket frames or both around the protocol.
 ///
 /// It works like a socket of tokio: callers wait until it is [ready](Self::ready) and then try. The
-/// layers hold back no received bytes, so readiness of the socket is all that callers need to know.
+/// layers hold back no received bytes.
 #[derive(Debug)]
 pub(crate) struct Stream {
     socket: Socket,
@@ -68,9 +68,16 @@ impl Stream {
         stream
     }
 
-    /// Waits until the socket is ready.
-    pub(crate) fn ready(&self, interest: Interest) -> impl Future<Output = io::Result<Ready>> {
-        self.socket.ready(interest)
+    /// Waits until the socket is ready, or the end of the input can be read.
+    pub(crate) async fn ready(&self, interest: Interest) -> io::Result<Ready> {
+        let codec = self
+            .layers
+            .as_ref()
+            .and_then(|layers| layers.codec.as_ref());
+        if interest.is_readable() && codec.is_some_and(|codec| codec.is_closed) {
+            return Ok(Ready::READABLE);
+        }
+        self.socket.ready(interest).await
     }
 
     /// Appends the received payload. Returns 0 at the end. The error `WouldBlock` means that there
@@ -189,7 +196,7 @@ impl Stream {
                 Ok(0) => return Ok(()),
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    self.ready(Interest::READABLE).await?;
+                    self.socket.ready(Interest::READABLE).await?;
                 }
                 Err(error) => return Err(error),
             }

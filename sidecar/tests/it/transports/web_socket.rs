@@ -236,6 +236,17 @@ async fn only_configured_origins_may_open_a_websocket() {
 }
 
 #[tokio::test]
+async fn websocket_close_that_arrives_with_a_message_is_answered() {
+    let gate = gate().await;
+    let mut client = Socket::open(gate.web_socket().await, "/").await;
+    client.expect_served().await;
+    let message = frame(FINAL | BINARY, "PUB last 0\r\n\r\n");
+    let close = frame(FINAL | CLOSE, 1001_u16.to_be_bytes());
+    client.raw([message, close].concat()).await;
+    client.expect_closed(1001).await;
+}
+
+#[tokio::test]
 async fn websocket_close_is_answered_and_a_violation_ends_only_its_own_connection() {
     let gate = gate().await;
     let addr = gate.web_socket().await;
