@@ -110,6 +110,8 @@ struct Connection {
     held: BudgetShare,
     /// How many bytes the next read asks for.
     read_bytes: usize,
+    /// The size of the input buffer after a bulk read, or 0. Its capacity leaves out the used part.
+    bulk_bytes: usize,
     /// Above this many bytes of unwritten output, no operation is read. So a client that sends
     /// requests and does not read the answers blocks only itself.
     out_bytes_max: usize,
@@ -154,6 +156,7 @@ impl Connection {
             client,
             inbox,
             read_bytes: READ_BYTES.0,
+            bulk_bytes: 0,
             // The last message may exceed the soft limit. That
             // alone must not keep the connection from reading.
             out_bytes_max: 2 * OUT_BYTES_SOFT + limits.payload_bytes_max.get(),
@@ -203,8 +206,8 @@ impl Connection {
 
         // Most clients are idle most of the time.
         self.free_buffers(READ_BYTES.0);
-        self.held
-            .set(self.framed.input.capacity() + self.client.out.capacity());
+        let input_bytes = self.framed.input.capacity().max(self.bulk_bytes);
+        self.held.set(input_bytes + self.client.out.capacity());
         let now = Instant::now();
         let (subscriptions, out_bytes) = (self.client.subscriptions.len(), self.client.out.len());
         self.registration.update(subscriptions, out_bytes, now);
@@ -365,9 +368,12 @@ impl Connection {
         let FramedStream { stream, input, .. } = &mut self.framed;
         let is_bulk =
             self.read_bytes >= READ_BYTES.1 && self.held.share() >= BULK_READERS * BULK_READ_BYTES;
+        if is_bulk {
+            self.bulk_bytes = BULK_READ_BYTES;
+        }
         input.reserve(
             self.read_bytes
-                .max(if is_bulk { BULK_READ_BYTES } else { 0 }),
+                .max(self.bulk_bytes.saturating_sub(input.len())),
         );
         match stream.try_read_buf(input) {
             Ok(0) => return Err(CloseReason::Disconnected(io::ErrorKind::UnexpectedEof)),
@@ -385,8 +391,11 @@ impl Connection {
         Ok(())
     }
 
-    /// Frees the empty buffers of at most this capacity.
+    /// Frees the empty buffers of at most this capacity, and an empty one for bulk reads.
     fn free_buffers(&mut self, capacity_max: usize) {
+        if self.bulk_bytes > 0 && self.framed.input.is_empty() {
+            (self.framed.input, self.bulk_bytes) = (BytesMut::new(), 0);
+        }
         for buffer in [&mut self.framed.input, &mut self.client.out] {
             if buffer.is_empty() && buffer.capacity() <= capacity_max {
                 *buffer = BytesMut::new();
