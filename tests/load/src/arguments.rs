@@ -15,7 +15,7 @@ pub(crate) struct Arguments {
     /// A workload, or the common beginning of several names; may be repeated [default: all]
     #[arg(long, value_name = "NAME")]
     pub(crate) workload: Vec<String>,
-    /// Without --workload, run only the workloads that have a goal, and the idle clients
+    /// Without --workload, run only the workloads of docs/performance.md
     #[arg(long)]
     pub(crate) goals: bool,
     /// Print the names of the workloads and exit
@@ -67,6 +67,8 @@ pub(crate) enum Child {
     Tidings { job: String },
     #[command(hide = true)]
     Quinn { job: String },
+    #[command(hide = true)]
+    Channels { job: String },
 }
 
 fn seconds(text: &str) -> Result<Duration> {

@@ -10,6 +10,7 @@ pub(crate) enum Contender {
     Pg,
     Relay,
     Quinn,
+    Channels,
 }
 
 impl Contender {
@@ -23,6 +24,7 @@ impl Contender {
             Self::Pg => "pg",
             Self::Relay => "relay",
             Self::Quinn => "quinn",
+            Self::Channels => "channels",
         }
     }
 }

@@ -5,6 +5,7 @@
 //! `tests/load/zenoh` includes `driver` and `job`, so these two use nothing else of this crate.
 
 pub(crate) mod bare_quinn;
+pub(crate) mod channels;
 mod driver;
 pub(crate) mod embedded;
 pub(crate) mod job;

@@ -42,6 +42,7 @@ fn main() -> Result<()> {
         Some(Child::Relay { port }) => return sockets::relay::serve(*port),
         Some(Child::Tidings { job }) => return library::embedded::serve(job),
         Some(Child::Quinn { job }) => return library::bare_quinn::serve(job),
+        Some(Child::Channels { job }) => return library::channels::serve(job),
         None => {}
     }
     let rows = rows::select(&arguments.workload, arguments.goals)?;

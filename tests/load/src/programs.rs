@@ -25,7 +25,7 @@ impl Programs {
         for contender in wanted {
             let program = match contender {
                 Contender::Tidings if needs_server => Some(tidings(arguments)?),
-                Contender::Tidings | Contender::Relay | Contender::Quinn => {
+                Contender::Tidings | Contender::Relay | Contender::Quinn | Contender::Channels => {
                     Some(std::env::current_exe()?)
                 }
                 Contender::NatsServer => arguments.nats.clone().or_else(|| in_path("nats-server")),
@@ -59,7 +59,9 @@ impl Programs {
             let arguments: &[&str] = match contender {
                 Contender::Tidings | Contender::NatsServer | Contender::Zenoh => &["--version"],
                 Contender::Pg => &["-noshell", "-eval", OTP],
-                Contender::ZenohTls | Contender::Relay | Contender::Quinn => return None,
+                Contender::ZenohTls | Contender::Relay | Contender::Quinn | Contender::Channels => {
+                    return None;
+                }
             };
             Some(output(Command::new(program).args(arguments)))
         };

@@ -3,12 +3,16 @@
 use anyhow::{Result, ensure};
 use serde::Serialize;
 
-use crate::contender::Contender::{self, NatsServer, Pg, Quinn, Relay, Tidings, Zenoh, ZenohTls};
+use crate::contender::Contender::{
+    self, Channels, NatsServer, Pg, Quinn, Relay, Tidings, Zenoh, ZenohTls,
+};
 use crate::library::job::{Load, Mode};
 use crate::sockets::latency;
 use crate::sockets::workload::Workload;
 
 const SUBSCRIBERS: [usize; 4] = [1, 10, 100, 1000];
+/// These rows show whether the goals cost something elsewhere.
+const SHOWN_WITHOUT_GOAL: [&str; 3] = ["unbatched-64", "remote-unbatched-64", "idle-clients"];
 
 /// One comparison.
 #[derive(Debug, Clone)]
@@ -85,7 +89,7 @@ pub(crate) fn select(names: &[String], goals: bool) -> Result<Vec<Row>> {
     let mut all = [socket_rows(), library_rows()].concat();
     if names.is_empty() {
         let has_goal = |row: &Row| row.rivals.iter().any(|(_, goal)| goal.is_some());
-        all.retain(|row| !goals || has_goal(row) || row.measure() == Measure::IdleMemory);
+        all.retain(|row| !goals || has_goal(row) || SHOWN_WITHOUT_GOAL.contains(&&*row.name));
         return Ok(all);
     }
     let mut rows = Vec::new();
@@ -133,7 +137,10 @@ fn socket_rows() -> Vec<Row> {
 fn library_rows() -> Vec<Row> {
     let mut rows = Vec::new();
     let mut add = |name, mode, subscribers, payload_bytes, goals: &[(Contender, Goal)]| {
-        let is_one_stream = subscribers == 1 && matches!(mode, Mode::Flood | Mode::RoundTrip);
+        let floor = match mode {
+            Mode::InProcess => Some(Channels),
+            _ => (subscribers == 1).then_some(Quinn),
+        };
         rows.push(Row {
             name,
             work: Work::Library(Load {
@@ -145,7 +152,7 @@ fn library_rows() -> Vec<Row> {
                 .iter()
                 .map(|&(rival, goal)| (rival, Some(goal)))
                 .collect(),
-            floor: is_one_stream.then_some(Quinn),
+            floor,
         });
     };
     for n in SUBSCRIBERS {
@@ -201,6 +208,6 @@ mod tests {
 
     #[test]
     fn every_goal_finds_its_workload() {
-        assert_eq!(select(&[], true).unwrap().len(), 30);
+        assert_eq!(select(&[], true).unwrap().len(), 32);
     }
 }

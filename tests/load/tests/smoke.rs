@@ -5,7 +5,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
-const ROWS: [&str; 7] = [
+const ROWS: [&str; 8] = [
+    "unbatched-64",
     "latency-10",
     "fan-out-10",
     "remote-queue-group-64",
@@ -24,7 +25,12 @@ fn every_kind_of_benchmark_row_runs_and_loses_nothing() {
     let output = Command::new(load)
         .args(["--json", "--seconds", "0.02", "--tidings"])
         .arg(tidings)
-        .args(["--only=tidings", "--only=relay", "--only=quinn"])
+        .args([
+            "--only=tidings",
+            "--only=relay",
+            "--only=quinn",
+            "--only=channels",
+        ])
         .args(ROWS.map(|row| format!("--workload={row}")))
         .output()
         .unwrap();
@@ -34,7 +40,10 @@ fn every_kind_of_benchmark_row_runs_and_loses_nothing() {
     let rows: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(rows.len(), ROWS.len());
     for row in &rows {
-        let floor = row.get("relay").or(row.get("quinn"));
+        let floor = row
+            .get("relay")
+            .or(row.get("quinn"))
+            .or(row.get("channels"));
         for contender in floor.into_iter().chain([&row["tidings"]]) {
             let summary = &contender["summary"];
             assert!(summary["delivered"].as_u64().unwrap() > 0, "{row}");

@@ -12,10 +12,13 @@ use quinn::{
     ClientConfig, Connection, Endpoint, EndpointConfig, MtuDiscoveryConfig, RecvStream, SendStream,
     ServerConfig, TokioRuntime, TransportConfig,
 };
+use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use tokio::sync::OnceCell;
+use tokio::time::sleep;
 
 use crate::library::driver::{Header, Library, Publisher, Subscriber, drive};
-use crate::library::job::{self, Job, Load, Mode, Role};
+use crate::library::embedded::{JOIN_PAUSE, JOINS};
+use crate::library::job::{self, Job, Load, Mode, Report, Role, now};
 
 /// The load that shows the stream's capacity. A perfect node would batch small messages like this.
 pub(crate) const BULK: Load = Load {
@@ -56,7 +59,10 @@ pub(crate) fn serve(job: &str) -> Result<()> {
             endpoint: endpoint(&job)?,
             connection: OnceCell::new(),
         };
-        drive(quinn, &job).await
+        match job.load.mode {
+            Mode::Join => quinn.announce().await,
+            _ => drive(quinn, &job).await,
+        }
     })
 }
 
@@ -101,6 +107,38 @@ impl BareQuinn {
             })
         };
         self.connection.get_or_try_init(connect).await
+    }
+
+    /// Does the least that a join needs: one peer signs a record, and the other verifies it.
+    async fn announce(&self) -> Result<()> {
+        const RECORD: &[u8] = b"a topic and its member";
+        let key = Ed25519KeyPair::from_seed_unchecked(&[1; 32])?;
+        let public = UnparsedPublicKey::new(&ED25519, key.public_key());
+        job::listening();
+        let (connection, mut report) = (self.connection().await?, Report::default());
+        if self.job.role == Role::Sender {
+            let mut stream = connection.open_uni().await?;
+            job::ready().await?;
+            for _ in 0..JOINS {
+                sleep(JOIN_PAUSE).await;
+                report.started.push(now());
+                stream.write_all(key.sign(RECORD).as_ref()).await?;
+                report.published += 1;
+            }
+        } else {
+            let verifying = async {
+                let (mut stream, mut signature) = (connection.accept_uni().await?, [0; 64]);
+                for _ in 0..JOINS {
+                    stream.read_exact(&mut signature).await?;
+                    public.verify(RECORD, &signature)?;
+                    report.ended.push(now());
+                    report.delivered += 1;
+                }
+                Ok(())
+            };
+            tokio::try_join!(verifying, job::ready())?;
+        }
+        job::finish(&report).await
     }
 }
 

@@ -110,7 +110,7 @@ impl RowResult {
         };
         let is_faultless = self.rounds[&Contender::Tidings].iter().all(|round| {
             let faults = round.lost + round.duplicated + round.disordered + round.misdelivered;
-            faults == 0 && round.troubles.is_empty()
+            faults + round.bystander.lost == 0 && round.troubles.is_empty()
         });
         ratio.is_finite().then(|| Comparison {
             beside: beside.name(),

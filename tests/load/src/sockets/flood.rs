@@ -86,11 +86,16 @@ fn connect(workload: &Workload, servers: &RunningServers) -> Result<Clients> {
     for (place, number) in workload.publishers.iter().zip(0..) {
         let client = Client::connect(servers.client(place.node))?;
         let bytes = workload.payload_bytes;
-        publishers.push(Publisher::new(client, number, &place.topic, bytes));
+        let topic = &place.topic;
+        let subjects: &[&str] = match workload.pattern {
+            Pattern::Unbatched => &[&format!("{topic} a"), &format!("{topic} b")],
+            _ => &[topic],
+        };
+        publishers.push(Publisher::new(client, number, subjects, bytes));
     }
     let client = Client::connect(servers.client(0))?;
     let bytes = BYSTANDER_PAYLOAD_BYTES;
-    let bystander = Publisher::new(client, BYSTANDER, BYSTANDER_TOPIC, bytes);
+    let bystander = Publisher::new(client, BYSTANDER, &[BYSTANDER_TOPIC], bytes);
     Ok(Clients {
         publishers,
         subscribers,

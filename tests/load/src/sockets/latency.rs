@@ -38,7 +38,7 @@ pub(crate) fn run(
         epoll::add(&poller, &client, key, epoll::EventFlags::IN)?;
         clients.push(client);
     }
-    let mut publisher = Publisher::new(Client::connect(address)?, 0, TOPIC, PAYLOAD_BYTES);
+    let mut publisher = Publisher::new(Client::connect(address)?, 0, &[TOPIC], PAYLOAD_BYTES);
     let (mut outcome, mut times) = (Outcome::default(), Vec::new());
     let mut readable = Vec::with_capacity(subscribers);
     let (before, start) = (servers.usage()?, Instant::now());

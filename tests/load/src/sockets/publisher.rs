@@ -40,12 +40,18 @@ pub(crate) struct Published {
 }
 
 impl Publisher {
-    /// Creates the publisher with this number and payload size.
-    pub(crate) fn new(client: Client, number: u32, topic: &str, payload_bytes: usize) -> Self {
+    /// Creates the publisher with this number and payload size. Its messages use the `subjects` in
+    /// turn: each is a topic and any reply subject, and all have one length.
+    pub(crate) fn new(
+        client: Client,
+        number: u32,
+        subjects: &[&str],
+        payload_bytes: usize,
+    ) -> Self {
         Self {
             client,
             number,
-            batch: Batch::new(topic, payload_bytes),
+            batch: Batch::new(subjects, payload_bytes),
         }
     }
 
@@ -140,16 +146,18 @@ struct Batch {
 }
 
 impl Batch {
-    fn new(topic: &str, payload_bytes: usize) -> Self {
-        let mut message = format!("PUB {topic} {payload_bytes}\r\n").into_bytes();
-        let line_bytes = message.len();
-        message.resize(line_bytes + payload_bytes, b'x');
-        message.extend(b"\r\n");
-        let messages = (BATCH_BYTES / message.len()).max(1);
+    fn new(subjects: &[&str], payload_bytes: usize) -> Self {
+        let line = |subject: &str| format!("PUB {subject} {payload_bytes}\r\n");
+        let payload = "x".repeat(payload_bytes) + "\r\n";
+        let line_bytes = line(subjects[0]).len();
+        let message_bytes = line_bytes + payload.len();
+        let messages = (BATCH_BYTES / message_bytes).max(1);
+        let subjects = subjects.iter().cycle().take(messages);
+        let text: String = subjects.map(|subject| line(subject) + &payload).collect();
         Self {
-            bytes: message.repeat(messages),
+            bytes: text.into(),
             messages,
-            message_bytes: message.len(),
+            message_bytes,
             line_bytes,
         }
     }
@@ -171,7 +179,7 @@ mod tests {
 
     #[test]
     fn batch_holds_whole_messages_with_consecutive_numbers() {
-        let mut batch = Batch::new("a.b", 64);
+        let mut batch = Batch::new(&["a.b"], 64);
         assert!(batch.messages > 1000 && batch.bytes.len() <= BATCH_BYTES);
         let first = Stamp {
             publisher: 2,
@@ -186,6 +194,6 @@ mod tests {
             rest = rest[64..].strip_prefix(b"\r\n").unwrap();
         }
         assert!(rest.is_empty());
-        assert_eq!(Batch::new("a", 1 << 20).messages, 1);
+        assert_eq!(Batch::new(&["a"], 1 << 20).messages, 1);
     }
 }

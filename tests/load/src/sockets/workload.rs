@@ -18,6 +18,8 @@ pub(crate) struct Workload {
 pub(crate) enum Pattern {
     /// Each subscriber gets all messages of its topic.
     Topics,
+    /// The same, but successive messages differ in their reply subjects, so they form no batch.
+    Unbatched,
     /// Many subscribers get all messages of the only publisher, which bounds its backlog.
     FanOut,
     /// One of the subscribers gets each message.
@@ -99,6 +101,8 @@ impl Workload {
             all.push(stuck);
         }
         for (name, to, subscribers, pattern) in [
+            ("unbatched-64", 0, 1, Pattern::Unbatched),
+            ("remote-unbatched-64", 1, 1, Pattern::Unbatched),
             ("fan-out-10", 0, 10, Pattern::FanOut),
             ("fan-out-100", 0, 100, Pattern::FanOut),
             ("remote-queue-group-64", 1, 4, Pattern::QueueGroup),
