@@ -279,7 +279,9 @@ impl Broker {
         dispatch.receipt.pressing = !dispatch.full_queues.is_empty();
         let Receipt { local, nodes, .. } = dispatch.receipt;
         let traffic = self.counters.traffic();
-        traffic.sent_remote.fetch_add(dispatch.peers, Relaxed);
+        if dispatch.peers > 0 {
+            traffic.sent_remote.fetch_add(dispatch.peers, Relaxed);
+        }
         traffic.finish(started, messages, local + nodes);
         dispatch
     }

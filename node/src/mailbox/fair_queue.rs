@@ -216,6 +216,8 @@ impl<T> FairQueue<T> {
     pub(crate) fn shrink(&mut self) {
         self.remove_empty();
         if self.is_empty() {
+            // Restarts the ring at its front, which is still in the cache.
+            self.sole.clear();
             self.sole.shrink_to(MESSAGES_KEPT);
         }
         if self.is_empty() && self.backlogs.capacity() > PUBLISHERS_KEPT {

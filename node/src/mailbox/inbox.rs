@@ -77,6 +77,8 @@ impl Inbox {
     #[inline]
     pub fn try_recv(&mut self) -> Result<Option<Delivery>, RecvError> {
         if self.batch.is_empty() {
+            // Restarts the ring at its front, which is still in the cache.
+            self.batch.clear();
             self.mailbox.take(&mut self.batch, BATCH)?;
         }
         let delivery = self.batch.pop_front();

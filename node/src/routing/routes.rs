@@ -111,8 +111,7 @@ impl Matching {
 
     /// Whether the message has any subscriber, here or elsewhere.
     pub(crate) fn has_any(&self) -> bool {
-        let has_groups = || self.routes().any(|route| route.queues.is_some());
-        self.peers().next().is_some() || has_groups() || self.local().next().is_some()
+        self.peers().next().is_some() || self.has_groups() || self.local().next().is_some()
     }
 
     /// Whether a subscription on this node is for the inboxes of one client.
@@ -156,7 +155,19 @@ impl Matching {
     }
 
     /// Returns the queue groups, each of which should receive the message once.
+    #[inline]
     pub(crate) fn groups(&self) -> Vec<GroupMatch<'_>> {
+        match self.has_groups() {
+            true => self.collect_groups(),
+            false => Vec::new(),
+        }
+    }
+
+    fn has_groups(&self) -> bool {
+        self.routes().any(|route| route.queues.is_some())
+    }
+
+    fn collect_groups(&self) -> Vec<GroupMatch<'_>> {
         let mut with_queues = self.routes().filter_map(|route| route.queues.as_ref());
         let Some(first) = with_queues.next() else {
             return Vec::new();

@@ -69,9 +69,10 @@ impl Traffic {
     /// clock would add a third to the cost of a single message, so those are only sampled.
     pub(crate) fn start(&self, messages: usize) -> Option<Instant> {
         let is_sampled = || {
-            self.singles
-                .fetch_add(1, Relaxed)
-                .is_multiple_of(SAMPLED_EVERY)
+            // Threads that share the shard may lose a count, which only moves a sample.
+            let singles = self.singles.load(Relaxed);
+            self.singles.store(singles + 1, Relaxed);
+            singles.is_multiple_of(SAMPLED_EVERY)
         };
         (messages > 1 || is_sampled()).then(Instant::now)
     }
