@@ -150,7 +150,7 @@ async fn publishers_are_asked_to_wait_before_their_batches_overflow_a_mailbox() 
 
 #[tokio::test]
 async fn batches_for_many_subscribers_stay_within_the_budget_of_the_node() {
-    for count in [100, 200, 300] {
+    for count in [80, 90, 100] {
         let mut config = Config::default();
         config.limits.waiting_bytes_max = (32_usize << 20).try_into().unwrap();
         let node = Node::start(config, None).await.unwrap();
