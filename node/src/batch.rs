@@ -4,6 +4,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::message::Message;
+use crate::sender::Sender;
 
 /// Successive messages of one publisher that differ only in their payloads. Most batches have one.
 ///
@@ -13,6 +14,8 @@ pub(crate) struct Batch<'a> {
     pub(crate) first: &'a Arc<Message>,
     /// The payloads of the other messages.
     pub(crate) more: &'a [&'a [u8]],
+    /// The sender for frames. The messages themselves may lack it while no session here asks.
+    pub(crate) sender: Option<&'a Sender>,
     /// Built only for mailboxes, because lanes need nothing but the payloads.
     messages: OnceCell<Vec<Arc<Message>>>,
 }
@@ -22,12 +25,20 @@ impl<'a> Batch<'a> {
         Self {
             first,
             more,
+            sender: first.sender(),
             messages: OnceCell::new(),
         }
     }
 
     pub(crate) fn single(message: &'a Arc<Message>) -> Self {
         Self::new(message, &[])
+    }
+
+    pub(crate) fn sent_by(self, sender: &'a Sender) -> Self {
+        Self {
+            sender: Some(sender),
+            ..self
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -52,6 +63,7 @@ impl<'a> Batch<'a> {
                 Arc::new(Message {
                     reply_to: first.reply_to.clone(),
                     headers: first.headers.clone(),
+                    sender: first.sender.clone(),
                     ..Message::new(first.topic.clone(), Bytes::copy_from_slice(payload))
                 })
             });

@@ -14,6 +14,7 @@ pub(crate) mod outgoing;
 
 use std::slice;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_identity::{Incarnation, NodeId};
@@ -64,6 +65,8 @@ pub(crate) struct Broker {
     /// Recent members whose sessions have ended.
     pub(crate) ended_members: Arc<EndedMembers>,
     pub(crate) mailboxes: LocalDelivery,
+    /// The number of sessions that want to know the senders of messages.
+    pub(crate) sender_askers: AtomicUsize,
     /// The changes of MCP servers that were published here.
     pub(crate) changes: Arc<Changes>,
     /// The nodes on which the reply inboxes of other nodes live.
@@ -126,6 +129,7 @@ impl Broker {
             assured_receiver,
             ended_members,
             mailboxes,
+            sender_askers: AtomicUsize::new(0),
             changes: Arc::new(changes),
             inbox_locations: InboxLocations::default(),
             askers: papaya::HashMap::new(),
@@ -142,6 +146,11 @@ impl Broker {
     /// Returns the live peer of this name.
     pub(crate) fn remote(&self, node: &NodeId) -> Option<Arc<PeerHandle>> {
         self.remotes.pin().get(node).map(Arc::clone)
+    }
+
+    /// Whether messages in mailboxes need their senders.
+    pub(crate) fn shows_senders(&self) -> bool {
+        self.sender_askers.load(Relaxed) > 0
     }
 
     /// Forgets the flow control of a session that has ended.

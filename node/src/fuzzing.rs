@@ -11,7 +11,8 @@ mod mutations;
 /// Decodes the body of a frame. A message that can be decoded has to survive another encoding and
 /// decoding unchanged.
 pub fn envelope(body: &[u8]) {
-    let Ok(read) = envelope::decode(Bytes::copy_from_slice(body)) else {
+    let from = "n1".parse().ok();
+    let Ok(read) = envelope::decode(Bytes::copy_from_slice(body), from.as_ref()) else {
         return;
     };
     let Envelope {
@@ -21,10 +22,21 @@ pub fn envelope(body: &[u8]) {
         inbox_location,
         message,
     } = &read;
-    let mut again = envelope::encode_header(*origin, recipients, scope, inbox_location, message);
+    let mut again = envelope::encode_header(
+        *origin,
+        message.sender(),
+        recipients,
+        scope,
+        inbox_location,
+        message,
+    );
     again.extend_from_slice(&message.payload);
-    let same = envelope::decode(again.into_vec().into());
-    assert_eq!(same.ok(), Some(read));
+    let same = envelope::decode(again.into_vec().into(), from.as_ref()).ok();
+    assert_eq!(
+        same.as_ref().and_then(|same| same.message.sender()),
+        message.sender()
+    );
+    assert_eq!(same, Some(read));
 }
 
 #[cfg(test)]

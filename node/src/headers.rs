@@ -193,7 +193,7 @@ pub enum HeadersError {
 }
 
 /// The beginning of a block.
-const VERSION: &str = "NATS/1.0";
+pub(crate) const VERSION: &str = "NATS/1.0";
 /// The end of a block: the end of its last line, and an empty line.
 const END: &[u8] = b"\r\n\r\n";
 /// A block without status and pairs.

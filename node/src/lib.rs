@@ -23,6 +23,7 @@ mod node;
 mod questions;
 mod routing;
 mod schemas;
+mod sender;
 mod session;
 mod stats;
 mod streams;
@@ -59,6 +60,7 @@ pub use questions::explanation::{
 pub use questions::gateway_questions::{
     GATEWAY_ANSWER_BYTES_MAX, GatewayQuestion, GatewayQuestions,
 };
+pub use sender::Sender;
 pub use session::publishing::{Audience, BroadcastOptions};
 pub use session::receipt::Receipt;
 pub use session::registry::OpenError;

@@ -6,11 +6,12 @@ use tidings_membership::Topic;
 
 use crate::assured::acknowledger::AckTicket;
 use crate::headers::Headers;
+use crate::sender::{Sender, SenderSlot};
 
 /// A message to publish: a topic, a payload, and headers.
 ///
 /// Delivery is at most once. Every subscriber of the topic gets the topic, headers and payload
-/// exactly as they were published.
+/// as they were published, except for headers that claim a [sender](Sender::HEADERS).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
     /// The topic to publish on.
@@ -25,6 +26,7 @@ pub struct Message {
     pub(crate) mailboxes: MailboxCount,
     /// Acknowledges the message, if its publisher waits for that.
     pub(crate) ticket: AckTicket,
+    pub(crate) sender: SenderSlot,
 }
 
 impl Message {
@@ -37,12 +39,20 @@ impl Message {
             payload: payload.into(),
             mailboxes: MailboxCount::default(),
             ticket: AckTicket::default(),
+            sender: SenderSlot::default(),
         }
     }
 
     /// Returns the message with these headers instead of its own.
     pub fn with_headers(self, headers: Headers) -> Self {
         Self { headers, ..self }
+    }
+
+    /// Returns the publisher of a received message, for sessions that have called
+    /// [`show_senders`](crate::Session::show_senders). Returns none if another node has passed the
+    /// message on within a queue group, because no node may speak for another.
+    pub fn sender(&self) -> Option<&Sender> {
+        self.sender.0.as_deref()
     }
 
     /// Returns the bytes that the message counts for in limits: payload and headers.

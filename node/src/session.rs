@@ -12,6 +12,7 @@ pub(crate) mod publishing;
 pub(crate) mod receipt;
 pub(crate) mod registry;
 pub(crate) mod requests;
+mod senders;
 pub(crate) mod session_error;
 mod subscriptions;
 
@@ -20,6 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tidings_identity::NodeId;
 use tidings_membership::{
@@ -32,7 +34,7 @@ use tokio::time::{Instant, sleep};
 
 use self::registry::{OpenError, Registry, SessionId};
 use crate::access::grant::Grant;
-use crate::access::handle::{Access, SessionSlot};
+use crate::access::handle::{Access, Holder, SessionSlot};
 use crate::broker::Broker;
 use crate::flow::congestion::Congestion;
 use crate::flow::full_queues::FullQueues;
@@ -44,6 +46,7 @@ use crate::node::clock::Clock;
 use crate::questions::gateway_questions::Gateways;
 use crate::routing::scopes::HeldRoutes;
 use crate::schemas::Schemas;
+use crate::sender::Sender;
 use crate::streams::local_streams::SharedStreams;
 
 /// How a session is opened.
@@ -156,6 +159,9 @@ pub(crate) struct SessionState {
     pub(crate) node: Arc<Sessions>,
     pub(crate) routes: HeldRoutes,
     agent: Option<AgentName>,
+    sender: ArcSwap<Sender>,
+    /// Whether the broker counts it among the sessions that ask for senders.
+    shows_senders: AtomicBool,
     mailbox: Arc<Mailbox>,
     pub(crate) congestion: Congestion,
     /// Whether it has ended. It subscribes to nothing and publishes nothing from then on.
@@ -202,6 +208,10 @@ impl Sessions {
             id,
             node: Arc::clone(self),
             routes: self.broker.routes(&options.scope),
+            sender: ArcSwap::from_pointee(
+                options.access.sender(&self.node, options.agent.as_ref()),
+            ),
+            shows_senders: AtomicBool::new(false),
             agent: options.agent,
             mailbox: Arc::clone(&mailbox),
             congestion: options.congestion,
@@ -224,6 +234,8 @@ impl Sessions {
             state.end(RecvError::Withdrawn);
             return Err(OpenError::Withdrawn);
         }
+        // The role may have changed before the access knew of this session.
+        state.update_sender();
         let inbox = Inbox::new(mailbox, &self.broker, (state.id, options.scope), grant);
         Ok((Session { state }, inbox))
     }

@@ -70,6 +70,9 @@ pub struct Credit {
 /// A node's introduction on a new connection. Its name is in its certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
+    /// The newest protocol version that the node speaks. It is encoded in front of the other fields.
+    #[serde(skip)]
+    pub(crate) version: u16,
     pub(crate) incarnation: Incarnation,
     pub(crate) advertised: SocketAddr,
     /// The number of lanes that the node will open.
@@ -111,7 +114,7 @@ pub(crate) enum ControlError {
 impl Control {
     pub(crate) fn encode(&self) -> Bytes {
         match self {
-            Self::Hello(hello) => encode(HELLO, &VERSION.to_be_bytes(), &to_postcard(hello)),
+            Self::Hello(hello) => encode(HELLO, &hello.version.to_be_bytes(), &to_postcard(hello)),
             Self::Ready => encode(READY, &[], &[]),
             Self::Gossip(message) => encode(GOSSIP, &[], message),
             Self::Credit(credit) => encode(CREDIT, &[], &to_postcard(credit)),
@@ -202,7 +205,7 @@ impl Hello {
         if hello.advertised.ip().is_unspecified() || hello.advertised.port() == 0 {
             return Err(ControlError::Hello("advertised address cannot be dialled"));
         }
-        Ok(hello)
+        Ok(Self { version, ..hello })
     }
 }
 
@@ -229,7 +232,7 @@ fn take_question(mut body: Bytes, bytes_max: usize) -> Result<(u64, Bytes), Cont
 }
 
 /// The newest protocol version that this node speaks.
-const VERSION: u16 = 5;
+pub(crate) const VERSION: u16 = 6;
 /// The oldest protocol version that this node still speaks. Versions 3 and 4 were never released.
 const OLDEST: u16 = 5;
 /// The bytes that encoding adds to gossip or a revocation list, without the length.
@@ -261,6 +264,7 @@ mod tests {
 
     fn hello() -> Hello {
         Hello {
+            version: VERSION,
             incarnation: 1_700_000_000_000.into(),
             advertised: ([10, 0, 0, 1], 7400).into(),
             lanes: 4,
@@ -328,7 +332,10 @@ mod tests {
     #[test]
     fn peers_speak_a_protocol_version_that_both_know() {
         for version in OLDEST..=VERSION {
-            assert_eq!(hello_of(version, &[]).unwrap(), Control::Hello(hello()));
+            assert_eq!(
+                hello_of(version, &[]).unwrap(),
+                Control::Hello(Hello { version, ..hello() })
+            );
             assert!(matches!(
                 hello_of(version, &[1]),
                 Err(ControlError::Hello("trailing bytes"))
@@ -336,7 +343,13 @@ mod tests {
         }
         // A newer node speaks this version, or refuses the link itself.
         let newer = hello_of(VERSION + 1, &[1, 2, 3]);
-        assert_eq!(newer.unwrap(), Control::Hello(hello()));
+        assert_eq!(
+            newer.unwrap(),
+            Control::Hello(Hello {
+                version: VERSION + 1,
+                ..hello()
+            })
+        );
         let refusal = hello_of(OLDEST - 1, &[]).unwrap_err().to_string();
         for version in [OLDEST - 1, VERSION] {
             assert!(refusal.contains(&version.to_string()), "{refusal}");

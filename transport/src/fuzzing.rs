@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tidings_identity::RevocationList;
 
-use crate::control::Control;
+use crate::control::{Control, VERSION};
 use crate::lane::frame::{FrameDecoder, FrameTooLargeError, LaneItem, put_head};
 
 #[cfg(test)]
@@ -50,7 +50,7 @@ pub fn control(input: &[u8]) {
         return;
     };
     let again = message.encode().slice(size_of::<u32>()..);
-    let is_newer = matches!(message, Control::Hello(_)) && again[1..3] != input[1..3];
+    let is_newer = matches!(message, Control::Hello(hello) if hello.version > VERSION);
     // The decoder ignores fields of a later version, so encoding does not restore them.
     if is_newer {
         assert_eq!(Control::decode(again).ok(), Some(message));

@@ -20,7 +20,7 @@ use tidings_identity::{NodeId, Validity};
 use tracing::debug;
 
 use crate::auth::tls;
-use crate::control::{Control, ControlError, Hello};
+use crate::control::{Control, ControlError, Hello, VERSION};
 use crate::handshake::refusal::Refusal;
 use crate::handshake::suspensions::SUSPENSION_MAX;
 use crate::link::Link;
@@ -203,6 +203,7 @@ impl Handshake {
         let _ = stream.set_priority(CONTROL_PRIORITY);
         let Links { run, config, .. } = &*self.links;
         let hello = Control::Hello(Hello {
+            version: VERSION,
             incarnation: run.incarnation,
             advertised: run.addr,
             lanes: config.lane_count(),
@@ -237,6 +238,8 @@ impl Handshake {
         if !self.links.up(guard.id, &link, dialled) {
             return Err(HandshakeError::Refused(CloseCode::Replaced));
         }
+        // Only now, because a link to a new incarnation makes the peer forget its version.
+        link.peer.record_version(hello.version);
         let reader = LinkReader {
             link,
             links: self.links.clone(),

@@ -1,7 +1,7 @@
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{
-    AtomicBool, AtomicU8, AtomicU64, AtomicUsize,
+    AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize,
     Ordering::{Relaxed, SeqCst},
 };
 
@@ -47,6 +47,7 @@ pub struct Peer {
     unknown_gaps: AtomicU64,
     /// The number of lanes that the peer opens, from its last Hello. 0 before the first one.
     lanes: AtomicU8,
+    version: AtomicU16,
     /// The number of links to the peer that are up. It exceeds one only for a moment.
     links: AtomicUsize,
     /// Whether membership called the peer gone, and it is not [known](Self::know) again yet.
@@ -93,6 +94,7 @@ impl Peer {
             lost_there_in_run: AtomicU64::new(0),
             unknown_gaps: AtomicU64::new(0),
             lanes: AtomicU8::new(0),
+            version: AtomicU16::new(0),
             links: AtomicUsize::new(0),
             is_absent: AtomicBool::new(false),
             has_left: AtomicBool::new(false),
@@ -104,6 +106,12 @@ impl Peer {
     /// Returns the peer's name.
     pub fn name(&self) -> &NodeId {
         &self.name
+    }
+
+    /// Returns the newest protocol version that the peer speaks, or 0 before the first link to its
+    /// present incarnation.
+    pub fn version(&self) -> u16 {
+        self.version.load(SeqCst)
     }
 
     /// Queues a frame for the peer, and never waits. Without a link the frame stays queued
@@ -300,6 +308,10 @@ impl Peer {
         self.links.fetch_add(1, Relaxed);
     }
 
+    pub(crate) fn record_version(&self, version: u16) {
+        self.version.store(version, SeqCst);
+    }
+
     /// Records that a link to the peer has ended.
     pub(crate) fn record_link_down(&self) {
         self.links.fetch_sub(1, Relaxed);
@@ -360,6 +372,7 @@ impl Peer {
 
     /// Drops the frames for the previous incarnation of the peer. Another one has taken its place.
     pub(crate) fn restart(&self) {
+        self.version.store(0, SeqCst);
         self.reports.clear();
         self.lost_there_in_run.store(0, Relaxed);
         self.is_absent.store(false, SeqCst);

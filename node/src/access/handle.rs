@@ -5,11 +5,13 @@ use std::sync::{Arc, Weak};
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
-use tidings_membership::{Scope, Topic};
+use tidings_identity::NodeId;
+use tidings_membership::{AgentName, Scope, Topic};
 use tracing::info;
 
 use super::compiled_permissions::CompiledPermissions;
 use super::permissions::{Denied, Permissions, Visibility};
+use crate::sender::Sender;
 use crate::session::registry::OpenError;
 use crate::stats::counters::Counters;
 
@@ -46,6 +48,7 @@ pub struct Access(Option<Arc<AccessState>>);
 #[derive(Debug)]
 struct AccessState {
     name: Box<str>,
+    role: Mutex<Box<str>>,
     /// None allows everything.
     rules: Option<ArcSwap<CompiledPermissions>>,
     holders: Mutex<Holders>,
@@ -63,6 +66,8 @@ struct Holders {
 pub(crate) trait Holder: fmt::Debug + Send + Sync {
     /// Ends the memberships that are no longer allowed.
     fn review(&self);
+    /// Makes further messages name the present role.
+    fn update_sender(&self);
     /// Ends the session, because its access was withdrawn.
     fn withdraw(self: Arc<Self>);
 }
@@ -75,7 +80,9 @@ pub(crate) struct SessionSlot {
 }
 
 impl Access {
-    /// Creates an identity with these permissions. The name is for the log.
+    /// Creates an identity with these permissions. The name is for the log, and for the
+    /// [`Sender`] of its messages. There it needs 1 to 128 bytes, without control
+    /// characters and without white space around them.
     pub fn new(name: &str, permissions: Permissions) -> Self {
         Self::of(name, Some(permissions))
     }
@@ -90,6 +97,7 @@ impl Access {
         let rules = permissions.map(|own| ArcSwap::from_pointee(CompiledPermissions::new(own)));
         Self(Some(Arc::new(AccessState {
             name: name.into(),
+            role: Mutex::default(),
             rules,
             holders: Mutex::default(),
         })))
@@ -108,6 +116,27 @@ impl Access {
         for holder in identity.holders() {
             holder.review();
         }
+    }
+
+    /// Names the role that the [`Sender`] of further messages shows. It changes no
+    /// permissions. The default access has no role.
+    pub fn set_role(&self, role: &str) {
+        let Some(identity) = &self.0 else { return };
+        *identity.role.lock() = role.into();
+        for holder in identity.holders() {
+            holder.update_sender();
+        }
+    }
+
+    /// Returns the sender of the messages that an agent with this access publishes now.
+    pub(crate) fn sender(&self, node: &NodeId, agent: Option<&AgentName>) -> Sender {
+        let role = self.0.as_ref().map(|identity| identity.role.lock().clone());
+        let names = [
+            agent.map_or("", AgentName::as_str),
+            self.name(),
+            &role.unwrap_or_default(),
+        ];
+        Sender::new(node, names.map(str::as_bytes))
     }
 
     /// Ends all sessions of the identity ([`RecvError::Withdrawn`](crate::RecvError::Withdrawn))

@@ -1,9 +1,11 @@
 //! The encoding of a message that goes to another node.
 //!
 //! The body of a frame on a lane is a `postcard` header, followed by the payload as it is. The
-//! header has the publisher, the recipients with any request for credit, the scope, the topic, the
-//! reply topic with the node of its inbox, and the headers. Its encoding shows where it ends, so
-//! nothing separates it from the payload.
+//! header has the publisher with any names, the recipients with any request for credit, the scope,
+//! the topic, the reply topic with the node of its inbox, and the headers. Its encoding shows where
+//! it ends, so nothing separates it from the payload.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,12 +14,13 @@ use tidings_identity::{NameError, NodeId};
 use tidings_membership::{
     MemberId, QueueGroup, QueueGroupError, Scope, ScopeError, Topic, TopicError,
 };
-use tidings_transport::Frame;
+use tidings_transport::{Frame, Peer};
 
 use crate::assured::control::{AssuredHeader, MemberIdBytes};
 use crate::headers::Headers;
 use crate::message::Message;
 use crate::routing::inbox_locations::InboxLocation;
+use crate::sender::{Sender, SenderNames, SenderSlot};
 
 /// Payloads up to this size are copied out of the frame. A slice would keep a whole received chunk
 /// of many messages in memory while it waits in a mailbox.
@@ -80,9 +83,17 @@ pub(crate) struct Envelope {
     pub(crate) message: Message,
 }
 
+/// Announces the names of the sender. It stands where [`Extra`] would, which has no such variant.
+const NAMED: u8 = 7;
+
+/// Whether a peer is known to read and write the names of senders.
+pub(crate) fn knows_senders(peer: &Peer) -> bool {
+    peer.version() >= 6
+}
+
+/// The part of a header after the publisher and its names.
 #[derive(Serialize, Deserialize)]
 struct Header<'a> {
-    publisher: u64,
     #[serde(borrow)]
     extra: Extra<'a>,
     scope: &'a str,
@@ -122,17 +133,19 @@ pub(crate) type HeaderBytes = SmallVec<[u8; 96]>;
 /// Encodes a message as a frame.
 pub(crate) fn encode(
     origin: Origin,
+    sender: Option<&Sender>,
     recipients: &Recipients,
     scope: &Scope,
     inbox_location: &InboxLocation,
     message: &Message,
 ) -> Frame {
-    let header = encode_header(origin, recipients, scope, inbox_location, message);
+    let header = encode_header(origin, sender, recipients, scope, inbox_location, message);
     Frame::new(&header, message.payload.clone())
 }
 
 pub(crate) fn encode_header(
     origin: Origin,
+    sender: Option<&Sender>,
     recipients: &Recipients,
     scope: &Scope,
     inbox_location: &InboxLocation,
@@ -145,25 +158,37 @@ pub(crate) fn encode_header(
         (Some(topic), InboxLocation::Node(node)) => Reply::At(topic.as_str(), node.as_str()),
     };
     let header = Header {
-        publisher: origin.publisher,
         extra: Extra::new(origin.credit_request, recipients),
         scope: scope.as_str(),
         topic: message.topic.as_str(),
         reply,
         headers: message.headers.as_block(),
     };
+    match sender.and_then(Sender::names) {
+        Some(names) => to_bytes(&(origin.publisher, NAMED, names, header)),
+        None => to_bytes(&(origin.publisher, header)),
+    }
+}
+
+fn to_bytes(header: &impl Serialize) -> HeaderBytes {
     let mut short = [0; _];
-    match postcard::to_slice(&header, &mut short).map(|used| used.len()) {
+    match postcard::to_slice(header, &mut short).map(|used| used.len()) {
         Ok(len) => HeaderBytes::from_buf_and_len(short, len),
-        Err(_) => postcard::to_stdvec(&header)
+        Err(_) => postcard::to_stdvec(header)
             .expect("strings and bytes always have a postcard form")
             .into(),
     }
 }
 
-/// Decodes the body of a frame.
-pub(crate) fn decode(body: Bytes) -> Result<Envelope, EnvelopeError> {
-    let (header, payload) = postcard::take_from_bytes::<Header<'_>>(&body)?;
+/// Decodes the body of a frame. The message gets a sender if the caller says `from` which node it is.
+pub(crate) fn decode(body: Bytes, from: Option<&NodeId>) -> Result<Envelope, EnvelopeError> {
+    let (publisher, rest) = postcard::take_from_bytes::<u64>(&body)?;
+    let (names, rest) = match rest {
+        [NAMED, rest @ ..] => postcard::take_from_bytes(rest)?,
+        _ => (SenderNames::default(), rest),
+    };
+    let from = from.filter(|_| publisher & PASSED_ON == 0);
+    let (header, payload) = postcard::take_from_bytes::<Header<'_>>(rest)?;
     let payload = match payload.len() {
         ..=COPIED_BYTES_MAX => Bytes::copy_from_slice(payload),
         _ => body.slice_ref(payload),
@@ -177,12 +202,13 @@ pub(crate) fn decode(body: Bytes) -> Result<Envelope, EnvelopeError> {
     let message = Message {
         reply_to: reply_to.map(Topic::parse).transpose()?,
         headers: Headers::from_block(Bytes::copy_from_slice(header.headers)),
+        sender: SenderSlot(from.map(|node| Arc::new(Sender::new(node, names)))),
         ..Message::new(Topic::parse(header.topic)?, payload)
     };
     let (credit_request, recipients) = header.extra.parts()?;
     Ok(Envelope {
         origin: Origin {
-            publisher: header.publisher,
+            publisher,
             credit_request,
         },
         recipients,
@@ -267,7 +293,7 @@ mod tests {
             message,
         } = envelope;
         [
-            encode_header(*origin, recipients, scope, inbox_location, message).as_slice(),
+            encode_header(*origin, None, recipients, scope, inbox_location, message).as_slice(),
             message.payload.as_ref(),
         ]
         .concat()
@@ -319,7 +345,7 @@ mod tests {
                     inbox_location,
                     message: message.clone(),
                 };
-                assert_eq!(decode(body(&envelope)).unwrap(), envelope);
+                assert_eq!(decode(body(&envelope), None).unwrap(), envelope);
             }
             let envelope = Envelope {
                 origin: Origin {
@@ -334,7 +360,7 @@ mod tests {
                 inbox_location: InboxLocation::Unknown,
                 message,
             };
-            assert_eq!(decode(body(&envelope)).unwrap(), envelope);
+            assert_eq!(decode(body(&envelope), None).unwrap(), envelope);
         }
     }
 
@@ -348,6 +374,7 @@ mod tests {
             };
             encode_header(
                 origin,
+                None,
                 &recipients,
                 &Scope::default(),
                 &InboxLocation::Unknown,
@@ -366,7 +393,7 @@ mod tests {
     proptest! {
         #[test]
         fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
-            let _ = decode(bytes.into());
+            let _ = decode(bytes.into(), None);
         }
     }
 }

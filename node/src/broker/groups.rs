@@ -158,7 +158,7 @@ impl Broker {
         message: &Message,
     ) -> bool {
         let origin = Origin::passing_on(publisher);
-        let frame = envelope::encode(origin, recipients, scope, inbox_location, message);
+        let frame = envelope::encode(origin, None, recipients, scope, inbox_location, message);
         self.counters.traffic().sent_remote.fetch_add(1, Relaxed);
         remote.peer.send(origin.publisher, &frame).is_ok()
     }

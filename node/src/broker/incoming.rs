@@ -110,25 +110,36 @@ impl Broker {
     ) -> Result<Receipt, Violation> {
         let received = &self.counters.traffic().received;
         received.fetch_add(1, Relaxed);
-        let mut envelope = envelope::decode(frame.clone()).map_err(|error| {
+        let shown = self.shows_senders().then(|| from.name());
+        let mut envelope = envelope::decode(frame.clone(), shown).map_err(|error| {
             self.counters.dropped_malformed.fetch_add(1, Relaxed);
             Violation::new(error)
         })?;
+        if !envelope::knows_senders(from) {
+            envelope.message.headers.remove_claims();
+        }
         changes::check_number(&mut envelope.message, from.name(), incarnation);
         self.learn_inbox_location(from, &mut envelope);
-        let Envelope { scope, message, .. } = &envelope;
+        let is_assured = matches!(envelope.recipients, Recipients::Assured { .. });
+        let Envelope { scope, message, .. } = &mut envelope;
         // A scope that is not known has no subscribers here.
         let matching = self
             .scopes
             .matching(scope, &message.topic)
             .unwrap_or_default();
+        // The first session to ask for senders may have subscribed just now.
+        if shown.is_none()
+            && self.shows_senders()
+            && let Ok(again) = envelope::decode(frame.clone(), Some(from.name()))
+        {
+            message.sender = again.message.sender;
+        }
 
         let header = &frame[..frame.len() - message.payload.len()];
         let mut alike = next
             .clone()
             .map_while(|frame| frame.strip_prefix(header))
             .peekable();
-        let is_assured = matches!(envelope.recipients, Recipients::Assured { .. });
         let more = match alike.peek() {
             Some(_) if !is_assured => BatchLimit::of_peer(&matching).take(message, alike),
             _ => Vec::new(),

@@ -131,9 +131,12 @@ impl Outgoing<'_> {
         };
         let (recipients, first) = (other.unwrap_or(&self.recipients), self.batch.first);
         let (scope, inbox_location) = (self.scope, &self.inbox_location);
-        let encode = || envelope::encode_header(origin, recipients, scope, inbox_location, first);
+        let knows_senders = envelope::knows_senders(peer);
+        let sender = self.batch.sender.filter(|_| knows_senders);
+        let encode =
+            || envelope::encode_header(origin, sender, recipients, scope, inbox_location, first);
         let header: &HeaderBytes = match (other, credit_request) {
-            (None, None) => self.header.get_or_insert_with(encode),
+            (None, None) if knows_senders => self.header.get_or_insert_with(encode),
             _ => &encode(),
         };
         let frames = Frames {

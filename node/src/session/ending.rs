@@ -204,6 +204,9 @@ impl SessionState {
 
 impl Drop for SessionState {
     fn drop(&mut self) {
+        if *self.shows_senders.get_mut() {
+            self.node.broker.sender_askers.fetch_sub(1, Relaxed);
+        }
         self.node.broker.forget_publisher(self.id);
     }
 }

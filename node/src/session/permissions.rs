@@ -95,6 +95,11 @@ impl Holder for SessionState {
         }));
     }
 
+    fn update_sender(&self) {
+        self.sender
+            .rcu(|_| self.access.sender(&self.node.node, self.agent.as_ref()));
+    }
+
     fn withdraw(self: Arc<Self>) {
         self.end(RecvError::Withdrawn);
     }

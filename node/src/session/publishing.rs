@@ -103,19 +103,23 @@ impl Session {
             return Ok((self.broadcast_with(first, options)?, 0));
         }
         state.check(&first)?;
-        let first = Arc::new(first);
-        let (node, routes, topic) = (&state.node, &*state.routes, &first.topic);
+        let (node, routes) = (&state.node, &*state.routes);
+        let matching = routes.matching(&first.topic);
+        let (first, sender) = (state.stamp_if_asked(first), state.sender.load());
         let (headers, bytes_max) = (first.headers.as_block().len(), state.payload_bytes_max());
         let more = more.take_while(|payload| {
             headers + payload.len() <= bytes_max
-                && node.schemas.check(&routes.scope, topic, payload).is_ok()
+                && node
+                    .schemas
+                    .check(&routes.scope, &first.topic, payload)
+                    .is_ok()
         });
-        let (publisher, matching) = (
-            state.publisher(&first, options.skip_own),
-            routes.matching(topic),
-        );
+        let publisher = state.publisher(&first, options.skip_own);
         let more = BatchLimit::of_publisher(&matching, publisher, &first).take(&first, more);
-        let (routes, batch) = ((routes, &matching), Batch::new(&first, &more));
+        let (routes, batch) = (
+            (routes, &matching),
+            Batch::new(&first, &more).sent_by(&sender),
+        );
         let dispatch = node
             .broker
             .broadcast(routes, publisher, Reach::Everywhere, &batch);
@@ -171,9 +175,7 @@ impl Session {
             grant.publish(&answer.topic)?;
         }
         self.state.check(&answer)?;
-        Ok(self
-            .state
-            .deliver(&Arc::new(answer), false, Reach::ThisNode))
+        Ok(self.state.deliver(answer, false, Reach::ThisNode))
     }
 
     fn publish_to(
@@ -186,7 +188,7 @@ impl Session {
             return self.state.publish(message, skips_itself, Reach::ThisNode);
         }
         self.state.accept(&message)?;
-        let message = Arc::new(message);
+        let message = self.state.stamp(message);
         let remote = self.state.node.broker.remote(to);
         let remote = remote.ok_or_else(|| BroadcastError::UnknownNode { node: to.clone() })?;
         Ok(self.state.send(&message, &remote, Recipients::Node))
@@ -198,7 +200,7 @@ impl Session {
         message: Message,
     ) -> Result<Receipt, BroadcastError> {
         self.state.accept(&message)?;
-        let message = Arc::new(message);
+        let message = self.state.stamp(message);
         let SessionState { node, routes, .. } = &*self.state;
         let shown = node.membership.view();
         let shown = shown.member(&routes.scope, &message.topic, member);
@@ -243,7 +245,7 @@ impl Session {
         options: AssuredOptions,
     ) -> Result<Assured, BroadcastError> {
         self.state.accept(&message)?;
-        let message = Arc::new(self.state.number(message));
+        let message = self.state.stamp(self.state.number(message));
         let SessionState { node, routes, .. } = &*self.state;
         let publisher = Publisher {
             congestion: Congestion::Ask,
@@ -298,17 +300,20 @@ impl SessionState {
     ) -> Result<Receipt, BroadcastError> {
         self.accept(&message)?;
         let message = match reach {
-            Reach::Everywhere if is_change(&message.topic) => Arc::new(self.number(message)),
-            _ => Arc::new(message),
+            Reach::Everywhere if is_change(&message.topic) => self.number(message),
+            _ => message,
         };
-        Ok(self.deliver(&message, skips_itself, reach))
+        Ok(self.deliver(message, skips_itself, reach))
     }
 
-    fn deliver(&self, message: &Arc<Message>, skips_itself: bool, reach: Reach) -> Receipt {
-        let publisher = self.publisher(message, skips_itself);
+    fn deliver(&self, message: Message, skips_itself: bool, reach: Reach) -> Receipt {
+        let publisher = self.publisher(&message, skips_itself);
         let broker = &self.node.broker;
         let routes = (&*self.routes, &self.routes.matching(&message.topic));
-        self.settle(broker.broadcast(routes, publisher, reach, &Batch::single(message)))
+        // After the lookup, so that every subscriber in the routes has had time to ask.
+        let (message, sender) = (self.stamp_if_asked(message), self.sender.load());
+        let batch = Batch::single(&message).sent_by(&sender);
+        self.settle(broker.broadcast(routes, publisher, reach, &batch))
     }
 
     /// Sends a message to these recipients on one peer.

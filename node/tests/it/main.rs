@@ -19,6 +19,7 @@ mod presence;
 mod queues;
 mod schemas;
 mod search;
+mod senders;
 mod session_end;
 mod streams;
 mod support;

@@ -186,10 +186,10 @@ async fn another_protocol_version_is_refused_with_its_own_code() {
     let cluster = Cluster::new("c");
     let a = cluster.start("a");
     let raw = Raw::new(&cluster, Some(&cluster.certificate("b")), "tidings/1");
-    let newer = [0, 0, 0, 4, 1, 0, 6, 99];
+    let newer = [0, 0, 0, 4, 1, 0, 200, 99];
     assert_eq!(raw.send(&a, &newer).await, Some(CloseCode::Version));
     assert_eq!(log.lines_with("unknown protocol version"), 1);
-    assert_eq!(log.lines_with("peer speaks protocol version 6"), 1);
+    assert_eq!(log.lines_with("peer speaks protocol version 200"), 1);
 }
 
 #[tokio::test]

@@ -288,6 +288,7 @@ impl World {
             }
             Message::Hello(run, number) => {
                 let info = Hello {
+                    version: crate::control::VERSION,
                     incarnation: run.incarnation,
                     advertised: run.addr,
                     lanes: 1,

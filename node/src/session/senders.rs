@@ -1,0 +1,59 @@
+//! The sender that a session puts on its messages, and its wish to see the senders of others.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::{Session, SessionState};
+use crate::message::Message;
+use crate::sender::{Sender, SenderSlot};
+
+impl Session {
+    /// Makes messages that arrive from now on name their [sender](Message::sender). Call it before
+    /// subscribing. A node saves this work while none of its sessions asks for it.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// use tidings::{Access, Config, Delivery, Message, Node, SessionOptions};
+    ///
+    /// let node = Node::start(Config::default(), None).await?;
+    /// let (worker, mut inbox) = node.session(SessionOptions::default())?;
+    /// worker.show_senders();
+    /// worker.subscribe(&"orders".parse()?)?;
+    ///
+    /// let access = Access::everything("supervisor");
+    /// let (supervisor, _) = node.session(SessionOptions { access, ..Default::default() })?;
+    /// supervisor.broadcast(Message::new("orders".parse()?, "stop"))?;
+    /// if let Delivery::Message { message, .. } = inbox.recv().await? {
+    ///     let identity = message.sender().and_then(|sender| sender.identity.as_deref());
+    ///     assert_eq!(identity, Some("supervisor"));
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn show_senders(&self) {
+        if !self.state.shows_senders.swap(true, Relaxed) {
+            self.state.node.broker.sender_askers.fetch_add(1, Relaxed);
+        }
+    }
+}
+
+impl SessionState {
+    /// Makes a message this session's own, whatever it claims and wherever it was received.
+    pub(super) fn stamp(&self, message: Message) -> Arc<Message> {
+        with_sender(message, Some(self.sender.load_full()))
+    }
+
+    /// Like [`stamp`](Self::stamp), but leaves the sender out while no session here asks for it.
+    /// Publisher and subscribers would contend for its reference count.
+    pub(super) fn stamp_if_asked(&self, message: Message) -> Arc<Message> {
+        let is_asked = self.node.broker.shows_senders();
+        with_sender(message, is_asked.then(|| self.sender.load_full()))
+    }
+}
+
+fn with_sender(mut message: Message, sender: Option<Arc<Sender>>) -> Arc<Message> {
+    message.headers.remove_claims();
+    message.sender = SenderSlot(sender);
+    Arc::new(message)
+}
