@@ -11,6 +11,7 @@
 
 mod caller;
 mod error;
+mod feeds;
 mod host_policy;
 mod monitor;
 mod routes;
@@ -33,6 +34,7 @@ use crate::long_requests::LongRequestSlots;
 use crate::mcp::Mcp;
 use crate::publishers::PublisherSessions;
 use error::Error;
+use feeds::Feeds;
 use host_policy::HostPolicy;
 use state::HttpState;
 use tidings::Node;
@@ -46,6 +48,7 @@ use tidings::Node;
 ///   the description.
 /// - `GET /v1/topics/{topic}/explain` (`?scope=`, `?timeout=`): whether the nodes agree about a
 ///   topic.
+/// - `GET /v1/topics/{pattern}/messages` (`?scope=`): messages, as server-sent events.
 /// - `GET /v1/watch` (`?topic=`, `?scope=`, `?nodes=true`): changes, as server-sent events.
 /// - `POST /v1/streams` (`?scope=`): writes the body to a new stream as it arrives.
 ///   `GET /v1/streams/{id}` (`?scope=`, `?from=`): the chunks of a stream, as server-sent events.
@@ -102,6 +105,7 @@ fn serve_all(
         explainer: LongAnswerPool::new(),
         publishers,
         watchers,
+        feeds: Feeds::start(node),
         clients: clients.clone(),
         gateway,
         listens,

@@ -47,6 +47,7 @@ pub use config::McpConfig;
 use inboxes::Inboxes;
 pub(crate) use json_size::parsed_bytes;
 use pending_receives::PendingReceives;
+pub(crate) use results::MessageResult;
 use server::Handler;
 use shared::Shared;
 

@@ -31,6 +31,7 @@ pub(super) struct Identity {
     pub(super) name: Box<str>,
     pub(super) scope: Option<Scope>,
     pub(super) access: Access,
+    role: String,
     permissions: Permissions,
     method: AuthMethod,
     /// An HMAC of the last correct password or slow token, with a key of this
@@ -119,7 +120,8 @@ impl IdentityIndex {
     /// Creates the state without identities, in which everybody may do everything.
     pub(super) fn open() -> Self {
         Self {
-            open_access: Some(Access::everything("everybody")),
+            // Without a name, its messages are unverified.
+            open_access: Some(Access::everything("")),
             ..Self::default()
         }
     }
@@ -175,6 +177,9 @@ impl IdentityIndex {
         for (name, old) in &before.by_name {
             match self.by_name.get(name) {
                 Some(new) if new.access.is_same(&old.access) => {
+                    if new.role != old.role {
+                        new.access.set_role(&new.role);
+                    }
                     if new.permissions != old.permissions {
                         new.access.change(new.permissions.clone());
                     }
@@ -240,12 +245,17 @@ impl Identity {
         let known = known.filter(|old| old.method == method && old.scope == role.scope);
         let (access, verified_password_mac) = match known {
             Some(old) => (old.access.clone(), Arc::clone(&old.verified_password_mac)),
-            None => (Access::new(name, permissions.clone()), Arc::default()),
+            None => {
+                let access = Access::new(name, permissions.clone());
+                access.set_role(&config.role);
+                (access, Arc::default())
+            }
         };
         Ok(Self {
             name: name.into(),
             scope: role.scope.clone(),
             access,
+            role: config.role.clone(),
             permissions,
             method,
             verified_password_mac,

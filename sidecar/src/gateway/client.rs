@@ -61,6 +61,8 @@ pub(super) struct Client {
     acks: PendingAcks,
     /// The `sid` of the subscription to gap reports, if there is one.
     gaps: Option<Box<str>>,
+    /// The `sid` of each subscription that asks for senders. There are few.
+    senders: Vec<Box<str>>,
     context: Arc<GatewayContext>,
     /// Whether backpressure applies: the client may have to wait before its next operation, because
     /// a mailbox or a publish window is too full.
@@ -89,6 +91,7 @@ impl Client {
             stream_writers: StreamWriters::default(),
             acks: PendingAcks::default(),
             gaps: None,
+            senders: Vec::new(),
             context: Arc::clone(context),
             has_backpressure: false,
             assured: JoinSet::new(),
@@ -170,6 +173,12 @@ impl Client {
             &subscription.sid,
             ack.as_deref().or(own).unwrap_or_default(),
         );
+        let message = match self.senders.is_empty() {
+            true => &**message,
+            false => {
+                &Message::clone(message).with_headers(message.headers.with_sender(message.sender()))
+            }
+        };
         reply::message(&mut self.out, sid, message, reply_to, self.options.headers);
         if subscription.is_used_up() {
             self.end_subscription(*tag);
@@ -303,6 +312,9 @@ impl Client {
 
 /// The subject on which clients receive reports of lost messages.
 const GAPS: &str = "$TIDINGS.gaps";
+/// A subscription to this subject makes all messages of the connection name their senders. Unlike a
+/// request, every client library repeats it on a new connection.
+const SENDERS: &str = "$TIDINGS.senders";
 
 /// The header that makes a message assured. Its value is the publisher's timeout.
 const ASSURED: &str = "Tidings-Assured";

@@ -9,6 +9,7 @@ mod events;
 mod explain;
 mod json_body;
 mod mcp;
+mod messages;
 mod page;
 mod publish;
 mod stream_read;
@@ -30,6 +31,7 @@ pub(super) fn routes() -> Router<HttpState> {
         .route("/v1/topics", get(view::topics))
         .route("/v1/topics/{topic}", topic::routes())
         .route("/v1/topics/{topic}/members", get(view::members))
+        .route("/v1/topics/{topic}/messages", get(messages::follow))
         .route("/v1/topics/{topic}/explain", get(explain::explain))
         .route("/v1/watch", get(watch::watch))
         .route("/v1/streams", post(stream_write::write))

@@ -3,6 +3,7 @@ use std::sync::Arc;
 
 use tidings::{Node, Scope};
 
+use super::feeds::Feeds;
 use super::monitor::process_usage::ProcessUsage;
 use crate::auth::Identities;
 use crate::gateway::{Clients, Gateway};
@@ -20,6 +21,7 @@ pub(super) struct HttpState {
     pub(super) explainer: LongAnswerPool,
     pub(super) publishers: Arc<PublisherSessions>,
     pub(super) watchers: LongRequestSlots,
+    pub(super) feeds: Arc<Feeds>,
     /// The node as an MCP server.
     pub(super) mcp: Mcp,
     pub(super) clients: Clients,

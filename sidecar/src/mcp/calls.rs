@@ -171,6 +171,7 @@ impl Call<'_> {
                 "The request was not sent: {error}. Try again later."
             ))
         })?;
+        session.show_senders();
         let _place = self.shared.long_requests.acquire()?;
         let limit = Duration::from_secs(seconds);
         let answer = self

@@ -130,7 +130,9 @@ impl Inboxes {
             return Err(InboxError::TooManyOfIdentity { max });
         }
         let access = caller.access.clone();
-        Ok(self.node.session(SessionOptions { access, ..options })?)
+        let (session, inbox) = self.node.session(SessionOptions { access, ..options })?;
+        session.show_senders();
+        Ok((session, inbox))
     }
 
     /// Ends unused inboxes until the node stops.

@@ -1,5 +1,7 @@
 //! Permissions, checked through every listener and through the library.
 
+mod feeds;
+mod senders;
 mod table;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -90,6 +90,16 @@ async fn nats_py_authenticates_and_receives_permission_errors() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn nats_py_sees_the_true_sender_of_a_forged_message() -> Result<()> {
+    let server = ServerUnderTest::with_config(IDENTITIES).await?;
+    let mut client = Python.command("senders")?;
+    client.args(server.addrs());
+    let output = Program::start(client)?.finish()?;
+    ensure!(output.contains("the forger is unmasked"), "{output}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn nats_py_is_in_the_scope_that_it_names() -> Result<()> {
     let server = ServerUnderTest::with_config("").await?;
     let mut client = Python.command("scopes")?;

@@ -14,6 +14,7 @@ mod mcp;
 mod metrics;
 mod rogue;
 mod rolling_upgrade;
+mod senders;
 mod slow_link;
 mod streams;
 mod untrusted_nodes;

@@ -6,7 +6,7 @@ use std::ops::Range;
 use tidings::{Disallowed, Pattern, QueueGroup, SubscribeError, SubscribeOptions, TopicError};
 
 use super::subscription::Subscription;
-use super::{Client, GAPS};
+use super::{Client, GAPS, SENDERS};
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::Op;
 use crate::gateway::protocol::reply;
@@ -18,11 +18,15 @@ impl Client {
         queue: Option<&str>,
         sid: &str,
     ) -> Result<(), ClientError> {
-        if self.tags.contains_key(sid) || self.gaps.as_deref() == Some(sid) {
+        let asks_for_senders = self.senders.iter().any(|own| **own == *sid);
+        if self.tags.contains_key(sid) || self.gaps.as_deref() == Some(sid) || asks_for_senders {
             return self.subscribe_again(subject, queue);
         }
         if subject == GAPS {
             return self.subscribe_to_gaps(queue, sid);
+        }
+        if subject == SENDERS {
+            return self.subscribe_to_senders(queue, sid);
         }
         let pattern = Pattern::parse(subject).map_err(|error| match error {
             TopicError::EmptyToken(_) | TopicError::RestNotLast => ClientError::InvalidSubject,
@@ -55,6 +59,21 @@ impl Client {
         }
     }
 
+    fn subscribe_to_senders(&mut self, queue: Option<&str>, sid: &str) -> Result<(), ClientError> {
+        const SUBSCRIPTIONS_MAX: usize = 16;
+        if !self.options.headers {
+            let reason = "it needs `headers` in CONNECT";
+            return Err(ClientError::subscribe(SENDERS, queue, reason));
+        }
+        if self.senders.len() == SUBSCRIPTIONS_MAX {
+            let reason = "the connection has enough of them: one is all that it needs";
+            return Err(ClientError::subscribe(SENDERS, queue, reason));
+        }
+        self.session.show_senders();
+        self.senders.push(sid.into());
+        Ok(())
+    }
+
     /// Handles a SUB whose `sid` is in use. As in the NATS server, the first subscription stays,
     /// but the client learns if it may not make another one like this.
     fn subscribe_again(&self, subject: &str, queue: Option<&str>) -> Result<(), ClientError> {
@@ -72,6 +91,7 @@ impl Client {
         if self.gaps.as_deref() == Some(sid) {
             self.end_gaps();
         }
+        self.senders.retain(|own| **own != *sid);
         if let Some(&tag) = self.tags.get(sid)
             && let Some(subscription) = self.subscriptions.get_mut(&tag)
         {

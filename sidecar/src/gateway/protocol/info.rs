@@ -26,6 +26,8 @@ pub(crate) struct Info<'a> {
     version: &'a str,
     /// The version of Tidings.
     tidings: &'a str,
+    /// The node names senders. An older one would pass on forged headers.
+    tidings_senders: bool,
     proto: u8,
     /// The Go version of the NATS server. Some clients require this field.
     go: &'a str,
@@ -99,6 +101,7 @@ impl<'a> Info<'a> {
             server_name: node.name().as_str(),
             version: NATS_VERSION,
             tidings: env!("CARGO_PKG_VERSION"),
+            tidings_senders: true,
             proto: 1,
             go: "none",
             host: local.ip().to_string(),

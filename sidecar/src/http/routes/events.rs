@@ -30,3 +30,5 @@ pub(super) fn response(events: impl Stream<Item = String> + Send + 'static) -> R
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(10);
 /// A comment, which readers ignore.
 pub(super) const HEARTBEAT_TEXT: &str = ":\n\n";
+/// The header with the ID of the last event that a reconnecting browser has received.
+pub(super) const LAST_EVENT_ID: &str = "last-event-id";

@@ -17,7 +17,7 @@ use tidings::{FollowError, Followed, Following, Node, Scope, Session, StreamEnd,
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
-use super::events::{self, HEARTBEAT, HEARTBEAT_TEXT};
+use super::events::{self, HEARTBEAT, HEARTBEAT_TEXT, LAST_EVENT_ID};
 use crate::caller::Caller;
 use crate::http::error::Error;
 use crate::http::state::HttpState;
@@ -151,8 +151,6 @@ fn refusal(error: FollowError) -> Error {
     Error::new(status, error.to_string())
 }
 
-/// The header with the ID of the last event that a reconnecting browser has received.
-const LAST_EVENT_ID: &str = "last-event-id";
 /// The ID of the last event of a stream.
 const END: &str = "end";
 /// How long the status of the answer may wait for the first event.

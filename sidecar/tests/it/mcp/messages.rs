@@ -55,11 +55,12 @@ async fn agents_of_two_nodes_find_each_other_and_talk() {
         let received = first.receive(inbox, 10).await.unwrap();
         messages.extend(received["messages"].as_array().unwrap().clone());
     }
+    let sender = json!({ "identity": "unverified", "node": "n2" });
     assert_eq!(
         messages,
         [
-            json!({ "topic": "builds.ui", "payload": "größe", "encoding": "utf-8", "headers": [{ "name": "content-type", "value": "text/plain" }] }),
-            json!({ "topic": "news", "payload": "AP8=", "encoding": "base64", "reply_to": "answers" }),
+            json!({ "topic": "builds.ui", "payload": "größe", "encoding": "utf-8", "headers": [{ "name": "content-type", "value": "text/plain" }], "sender": sender }),
+            json!({ "topic": "news", "payload": "AP8=", "encoding": "base64", "reply_to": "answers", "sender": sender }),
         ]
     );
 

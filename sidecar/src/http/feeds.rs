@@ -1,0 +1,219 @@
+//! Subscriptions of HTTP callers. Each outlives its connection for a while, so that a caller can
+//! come back and miss nothing.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidings::{BudgetShare, Delivery, Inbox, Node, Pattern, Session};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+/// The feeds of a node, by their random ids. The places for long requests bound those that have a
+/// reader. Of the others, the node keeps the [`IDLE_MAX`] newest, each for [`IDLE_TIME_MAX`].
+#[derive(Debug, Default)]
+pub(super) struct Feeds(Mutex<HashMap<u128, Arc<Feed>>>);
+
+/// One subscription, with its deliveries numbered from 1.
+#[derive(Debug)]
+pub(super) struct Feed {
+    pub(super) id: u128,
+    pub(super) session: Session,
+    pub(super) pattern: Pattern,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    inbox: Inbox,
+    /// The last deliveries, which a broken connection may have swallowed. The oldest go beyond
+    /// [`SENT_BYTES_MAX`], or when the budget of the node is short.
+    sent: VecDeque<Delivery>,
+    /// The number of deliveries before those.
+    forgotten: u64,
+    held: BudgetShare,
+    /// Ends the present reader.
+    replaced: CancellationToken,
+    idle_since: Option<Instant>,
+}
+
+/// Reads a feed, until another reader replaces it.
+#[derive(Debug)]
+pub(super) struct FeedReader {
+    pub(super) feed: Arc<Feed>,
+    /// The number of the last delivery that it has read.
+    pub(super) position: u64,
+    pub(super) replaced: CancellationToken,
+}
+
+impl Feeds {
+    pub(super) fn start(node: &Node) -> Arc<Self> {
+        let feeds = Arc::<Self>::default();
+        let own = Arc::clone(&feeds);
+        node.spawn(async move {
+            loop {
+                sleep(IDLE_TIME_MAX / 6).await;
+                own.trim();
+            }
+        });
+        feeds
+    }
+
+    /// Adds the feed of a session that has subscribed to this pattern.
+    pub(super) fn add(&self, session: Session, inbox: Inbox, pattern: Pattern) -> FeedReader {
+        self.trim();
+        let state = Mutex::new(State {
+            inbox,
+            sent: VecDeque::new(),
+            forgotten: 0,
+            held: session.hold(),
+            replaced: CancellationToken::new(),
+            idle_since: None,
+        });
+        let id = rand::random();
+        let feed = Arc::new(Feed {
+            id,
+            session,
+            pattern,
+            state,
+        });
+        self.0.lock().insert(id, Arc::clone(&feed));
+        feed.read_after(0)
+    }
+
+    pub(super) fn find(&self, id: u128) -> Option<Arc<Feed>> {
+        self.0.lock().get(&id).cloned()
+    }
+
+    pub(super) fn remove(&self, feed: &Feed) {
+        self.0.lock().remove(&feed.id);
+    }
+
+    /// Applies the bounds for feeds without a reader.
+    fn trim(&self) {
+        self.end_idle(|_, since| since.elapsed() >= IDLE_TIME_MAX);
+        let mut idle: Vec<_> = self
+            .0
+            .lock()
+            .values()
+            .filter_map(|feed| feed.idle_since())
+            .collect();
+        idle.sort_unstable();
+        if let Some(&too_old) = idle.iter().nth_back(IDLE_MAX) {
+            self.end_idle(|_, since| since <= too_old);
+        }
+    }
+
+    /// Ends feeds that have no reader. `ends` also gets the time since when they have none.
+    pub(super) fn end_idle(&self, ends: impl Fn(&Feed, Instant) -> bool) {
+        let ends = |_: &u128, feed: &mut Arc<Feed>| {
+            feed.idle_since().is_some_and(|since| ends(feed, since))
+        };
+        // Ending a session takes time, so the lock is free again by then.
+        let _ended: Vec<_> = self.0.lock().extract_if(ends).collect();
+    }
+}
+
+impl Feed {
+    /// Replaces the reader. The new one continues after `position`, or as near to it as it can.
+    pub(super) fn read_after(self: Arc<Self>, position: u64) -> FeedReader {
+        let replaced = CancellationToken::new();
+        let mut state = self.state.lock();
+        std::mem::replace(&mut state.replaced, replaced.clone()).cancel();
+        state.idle_since = None;
+        let position = position.clamp(state.forgotten, state.forgotten + state.sent.len() as u64);
+        drop(state);
+        FeedReader {
+            feed: self,
+            position,
+            replaced,
+        }
+    }
+
+    fn idle_since(&self) -> Option<Instant> {
+        self.state.lock().idle_since
+    }
+}
+
+impl FeedReader {
+    /// Returns the next delivery; none if this reader gets no more.
+    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Delivery>> {
+        let mut state = self.feed.state.lock();
+        if self.replaced.is_cancelled() {
+            return Poll::Ready(None);
+        }
+        let next = match state.sent.get((self.position - state.forgotten) as usize) {
+            Some(again) => Some(again.clone()),
+            None => ready!(state.inbox.poll_recv(cx))
+                .ok()
+                .inspect(|new| state.remember(new)),
+        };
+        self.position += u64::from(next.is_some());
+        Poll::Ready(next)
+    }
+}
+
+impl Drop for FeedReader {
+    fn drop(&mut self) {
+        let mut state = self.feed.state.lock();
+        if !self.replaced.is_cancelled() {
+            state.idle_since = Some(Instant::now());
+        }
+    }
+}
+
+impl State {
+    fn remember(&mut self, delivery: &Delivery) {
+        let mut bytes = self.held.bytes() + cost(delivery);
+        self.sent.push_back(delivery.clone());
+        let bytes_max = SENT_BYTES_MAX.min(self.held.share() / IDLE_MAX);
+        while bytes > bytes_max
+            && let Some(oldest) = self.sent.pop_front()
+        {
+            bytes -= cost(&oldest);
+            self.forgotten += 1;
+        }
+        self.held.set(bytes);
+    }
+}
+
+fn cost(delivery: &Delivery) -> usize {
+    match delivery {
+        Delivery::Message { message, .. } => DELIVERY_BYTES + message.size_bytes(),
+        Delivery::Missed(_) => DELIVERY_BYTES,
+    }
+}
+
+const IDLE_MAX: usize = 64;
+const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
+const SENT_BYTES_MAX: usize = 1 << 20;
+/// The memory of a delivery besides its payload and headers.
+const DELIVERY_BYTES: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use tidings::{Config, SessionOptions};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn feeds_without_a_reader_are_bounded_in_number_and_time() {
+        let node = Node::start(Config::default(), None).await.unwrap();
+        let feeds = Feeds::start(&node);
+        let add = || {
+            let (session, inbox) = node.session(SessionOptions::default()).unwrap();
+            feeds.add(session, inbox, "a".parse().unwrap())
+        };
+        for _ in 0..2 * IDLE_MAX {
+            add();
+            sleep(Duration::from_millis(1)).await;
+        }
+        let reader = add();
+        assert_eq!(node.stats().sessions, IDLE_MAX + 1);
+        sleep(2 * IDLE_TIME_MAX).await;
+        assert_eq!(node.stats().sessions, 1);
+        assert!(feeds.find(reader.feed.id).is_some());
+    }
+}
