@@ -14,12 +14,14 @@ mod nodes;
 mod notify;
 pub(crate) mod output;
 mod passwd;
+mod program;
 mod publish;
 mod ready;
 mod reply;
 mod request;
 mod run;
 mod signals;
+mod stream;
 mod subscribe;
 mod tls;
 mod topics;
@@ -56,6 +58,9 @@ pub(crate) enum Command {
     Subscribe(subscribe::SubscribeArgs),
     Request(request::RequestArgs),
     Reply(reply::ReplyArgs),
+    /// Write and follow streams: output that others read while it grows
+    #[command(subcommand)]
+    Stream(stream::StreamCommand),
     Nodes(nodes::NodesArgs),
     Topics(topics::TopicsArgs),
     Members(members::MembersArgs),
@@ -135,6 +140,7 @@ impl Command {
             Self::Subscribe(args) => block_on(client(), subscribe::subscribe(args)).map(done),
             Self::Request(args) => block_on(client(), request::request(args)).map(done),
             Self::Reply(args) => block_on(client(), reply::reply(args)).map(done),
+            Self::Stream(command) => block_on(client(), command.execute()).map(done),
             Self::Nodes(args) => block_on(client(), nodes::nodes(&args)).map(done),
             Self::Topics(args) => block_on(client(), topics::topics(&args)).map(done),
             Self::Members(args) => block_on(client(), members::members(&args)).map(done),

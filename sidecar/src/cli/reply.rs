@@ -1,15 +1,9 @@
-use std::process::{Output, Stdio};
-
-use anyhow::Context;
-use bytes::Bytes;
 use clap::Args;
-use tidings::{Headers, Message, Metadata, Pattern, QueueGroup};
-use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
+use tidings::{Metadata, Pattern, QueueGroup};
 
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::client::subscriber::{Subscriber, Subscription};
-use crate::cli::output;
+use crate::cli::{output, program};
 
 /// Answer requests with a text or with the output of a program
 ///
@@ -45,6 +39,7 @@ pub(crate) async fn reply(args: ReplyArgs) -> anyhow::Result<()> {
         patterns: vec![args.topic],
         queue: args.queue,
         metadata: Metadata::default(),
+        senders: false,
         barrier: None,
         ready: "answering",
     };
@@ -55,43 +50,21 @@ pub(crate) async fn reply(args: ReplyArgs) -> anyhow::Result<()> {
         let Some(reply_to) = question.reply_to.clone() else {
             continue;
         };
-        let (payload, headers) = match &args.run {
-            Some(command) => subscriber.during(run(command, &question)).await??,
-            None => {
-                let text = args.answer.clone().unwrap_or_default();
-                (text.into(), Headers::default())
+        let result = match &args.run {
+            Some(command) => {
+                let result = subscriber
+                    .during(program::run(command, &question, &[]))
+                    .await??;
+                result.inspect_err(|problem| {
+                    output::write_stderr(format_args!("{command}: {problem}"))
+                })
             }
+            None => Ok(args.answer.clone().unwrap_or_default().into()),
         };
-        let answer = Message::new(reply_to, payload).with_headers(headers);
-        subscriber.publish(&answer).await?;
+        subscriber
+            .publish(&program::answer(reply_to, result)?)
+            .await?;
         answered += 1;
     }
     Ok(())
-}
-
-/// Runs the program for a request and returns its answer.
-async fn run(command: &str, question: &Message) -> anyhow::Result<(Bytes, Headers)> {
-    let mut program = Command::new("sh");
-    program.args(["-c", command]);
-    program.env("TIDINGS_TOPIC", question.topic.as_str());
-    program.stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut program = program.spawn().context("cannot run sh")?;
-    let input = program.stdin.take();
-    let payload = question.payload.clone();
-    let writing = async move {
-        if let Some(mut input) = input {
-            // The program may exit without reading its input.
-            let _ = input.write_all(&payload).await;
-        }
-    };
-    let (output, ()) = tokio::join!(program.wait_with_output(), writing);
-    let Output { status, stdout, .. } = output.with_context(|| format!("cannot run {command}"))?;
-    if status.success() {
-        return Ok((stdout.into(), Headers::default()));
-    }
-    output::write_stderr(format_args!("{command}: {status}"));
-    let headers = Headers::default()
-        .with("Nats-Service-Error-Code", "500")?
-        .with("Nats-Service-Error", &status.to_string())?;
-    Ok((Bytes::new(), headers))
 }

@@ -1,3 +1,5 @@
+mod worker;
+
 use std::collections::BTreeMap;
 
 use base64::Engine;
@@ -6,11 +8,12 @@ use clap::Args;
 use serde_json::{Value, json};
 use tidings::{Message, Metadata, Pattern, QueueGroup, Time, Topic};
 
+use self::worker::WorkerArgs;
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::client::subscriber::{Subscriber, Subscription};
 use crate::cli::output;
 
-/// Subscribe to topics and print each message on a line
+/// Subscribe to topics and print each message on a line, or run a program for it
 ///
 /// Messages of one publisher are printed in the order in which they were published,
 /// over all topics. Standard output contains nothing else. Standard error reports
@@ -32,6 +35,16 @@ pub(crate) struct SubscribeArgs {
     /// (payload_base64 if it is not text), headers, reply_to
     #[arg(long)]
     json: bool,
+    /// Add the headers Tidings-Identity, -Role, -Agent and -Node, which name the sender
+    #[arg(long, requires = "json")]
+    senders: bool,
+    /// A shell command to run for each message. It reads the payload from standard input, and finds
+    /// TIDINGS_TOPIC and TIDINGS_SENDER_IDENTITY, _ROLE, _AGENT and _NODE in its environment. If the
+    /// message asks for an answer, its output is the answer
+    #[arg(long, value_name = "COMMAND", conflicts_with = "json")]
+    run: Option<String>,
+    #[command(flatten)]
+    worker: WorkerArgs,
     /// Metadata to show with each membership; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_metadata)]
     meta: Vec<(String, Value)>,
@@ -53,11 +66,16 @@ pub(crate) async fn subscribe(args: SubscribeArgs) -> anyhow::Result<()> {
         patterns: args.topics,
         queue: args.queue,
         metadata,
+        senders: args.senders || args.run.is_some(),
         barrier: args.barrier.then_some(args.timeout.get()),
         ready: "subscribed",
     };
     let mut subscriber = Subscriber::start(args.client, subscription).await?;
-    for _ in 0..args.count.unwrap_or(usize::MAX) {
+    let count = args.count.unwrap_or(usize::MAX);
+    if let Some(command) = args.run {
+        return args.worker.work(command.into(), subscriber, count).await;
+    }
+    for _ in 0..count {
         let message = subscriber.next().await?;
         output::write_stdout(format_line(&message, args.json))?;
     }

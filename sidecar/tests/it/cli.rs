@@ -12,3 +12,5 @@ mod overload;
 mod process;
 mod ready;
 mod settings;
+mod streams;
+mod workers;

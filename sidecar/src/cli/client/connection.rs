@@ -45,6 +45,7 @@ pub(crate) struct Client {
 pub(super) struct Info {
     /// The largest payload that the node accepts.
     max_payload: usize,
+    tidings_senders: bool,
     pub(super) tls_required: bool,
     pub(super) tls_available: bool,
     /// The addresses of all nodes that take clients.
@@ -137,6 +138,11 @@ impl Client {
         &self.info
     }
 
+    /// Returns the size of the largest message that the node takes.
+    pub(crate) fn payload_bytes_max(&self) -> usize {
+        self.info.max_payload
+    }
+
     /// Publishes a message. It may stay in this client's
     /// buffer until the connection is [flushed](Self::flush).
     pub(crate) async fn publish(&mut self, message: &Message) -> anyhow::Result<()> {
@@ -174,6 +180,16 @@ impl Client {
             Some(queue) => format!("SUB {pattern} {queue} {sid}\r\n"),
         })
         .await
+    }
+
+    /// Makes the headers of all further messages name their senders.
+    pub(super) async fn ask_for_senders(&mut self) -> anyhow::Result<()> {
+        ensure!(
+            self.info.tidings_senders,
+            "this node is too old to name the senders of messages: upgrade it"
+        );
+        self.subscribe(&Pattern::parse("$TIDINGS.senders")?, None)
+            .await
     }
 
     /// Subscribes to a new unique subject for answers.
@@ -333,7 +349,7 @@ impl Client {
     }
 
     /// Sends the bytes that were gathered.
-    async fn send(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn send(&mut self) -> anyhow::Result<()> {
         let sent = self.stream.write_all_buf(&mut self.output).await;
         sent.map_err(broken)?;
         self.stream.flush().await.map_err(broken)

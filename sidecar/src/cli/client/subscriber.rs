@@ -25,6 +25,8 @@ pub(crate) struct Subscription {
     pub(crate) queue: Option<QueueGroup>,
     /// The metadata of the memberships.
     pub(crate) metadata: Metadata,
+    /// Whether the headers of each message name its sender.
+    pub(crate) senders: bool,
     /// How long to wait until all nodes know the subscription, if at all.
     pub(crate) barrier: Option<Duration>,
     /// Tells the user that the subscription is active, unless the barrier has more to say.
@@ -80,7 +82,7 @@ impl Subscriber {
             }
             match self.client().await?.next().await {
                 Ok(message) => return Ok(message),
-                Err(error) => self.lose(error)?,
+                Err(error) => self.recover(error)?,
             }
         }
     }
@@ -106,6 +108,30 @@ impl Subscriber {
         }
     }
 
+    /// Sends an answer once, and reports if it is lost. Waiting for a confirmation would move all
+    /// messages that wait at the node into this process.
+    pub(crate) async fn answer(&mut self, message: &Message) -> anyhow::Result<()> {
+        let client = self.client().await?;
+        let sent = match client.publish(message).await {
+            Ok(()) => client.send().await,
+            failed => failed,
+        };
+        sent.or_else(|error| self.lose(error.context("an answer is lost")))
+    }
+
+    /// Waits until the node has all [answers](Self::answer).
+    pub(crate) async fn finish(mut self) -> anyhow::Result<()> {
+        match &mut self.connection {
+            Some((_, client)) => client.flush().await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the size of the largest message that the node takes.
+    pub(crate) async fn payload_bytes_max(&mut self) -> anyhow::Result<usize> {
+        Ok(self.client().await?.payload_bytes_max())
+    }
+
     /// Waits until `work` is done. In the meantime, keeps the connection alive and arriving
     /// messages for later. If the subscription fails for good, `work` is still completed.
     pub(crate) async fn during<T>(&mut self, work: impl Future<Output = T>) -> anyhow::Result<T> {
@@ -129,9 +155,18 @@ impl Subscriber {
                     bytes += size(&message);
                     self.waiting.push_back(message);
                 }
-                Err(error) => self.lose(error)?,
+                Err(error) => self.recover(error)?,
             }
         }
+        Ok(())
+    }
+
+    /// Handles an error among the messages. A denied answer leaves the connection usable.
+    fn recover(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
+        if !is_denial(&error) {
+            return self.lose(error);
+        }
+        output::write_stderr(format_args!("an answer is lost: {error:#}"));
         Ok(())
     }
 
@@ -209,6 +244,9 @@ impl Subscription {
         let mut client = args.connect_to(server, tls_name).await?;
         // A node that is full names others before it refuses.
         others.learn(server, &client);
+        if self.senders {
+            client.ask_for_senders().await?;
+        }
         for pattern in &self.patterns {
             client.subscribe(pattern, self.queue.as_ref()).await?;
         }
@@ -297,6 +335,7 @@ mod tests {
             patterns: vec![Pattern::parse("a").unwrap()],
             queue: None,
             metadata: Metadata::default(),
+            senders: false,
             barrier: None,
             ready: "subscribed",
         };
