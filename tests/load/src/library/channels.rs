@@ -12,16 +12,17 @@ use crate::library::driver::{Header, Library, Publisher, Subscriber, drive};
 use crate::library::job;
 
 type Payload = Arc<Vec<u8>>;
+type Subscribers = Vec<Sender<Payload>>;
 
 /// The subscribers of each topic.
 #[derive(Clone, Default)]
-struct Channels(Arc<Mutex<HashMap<&'static str, Vec<Sender<Payload>>>>>);
+struct Channels(Arc<Mutex<HashMap<&'static str, Subscribers>>>);
 
 struct FanOut {
     channels: Channels,
     topic: &'static str,
     /// The driver subscribes before it publishes, so one lookup is enough.
-    subscribers: OnceLock<Vec<Sender<Payload>>>,
+    subscribers: OnceLock<Subscribers>,
 }
 
 /// Runs the peer process.
