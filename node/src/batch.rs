@@ -1,6 +1,7 @@
 use std::cell::OnceCell;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 
 use crate::message::Message;
@@ -14,8 +15,8 @@ pub(crate) struct Batch<'a> {
     pub(crate) first: &'a Arc<Message>,
     /// The payloads of the other messages.
     pub(crate) more: &'a [&'a [u8]],
-    /// The sender for frames. The messages themselves may lack it while no session here asks.
-    pub(crate) sender: Option<&'a Sender>,
+    /// The sender for frames, if the messages lack it because no session here asks.
+    pub(crate) sender: Option<&'a ArcSwap<Sender>>,
     /// Built only for mailboxes, because lanes need nothing but the payloads.
     messages: OnceCell<Vec<Arc<Message>>>,
 }
@@ -25,7 +26,7 @@ impl<'a> Batch<'a> {
         Self {
             first,
             more,
-            sender: first.sender(),
+            sender: None,
             messages: OnceCell::new(),
         }
     }
@@ -34,7 +35,7 @@ impl<'a> Batch<'a> {
         Self::new(message, &[])
     }
 
-    pub(crate) fn sent_by(self, sender: &'a Sender) -> Self {
+    pub(crate) fn sent_by(self, sender: &'a ArcSwap<Sender>) -> Self {
         Self {
             sender: Some(sender),
             ..self
@@ -63,7 +64,7 @@ impl<'a> Batch<'a> {
                 Arc::new(Message {
                     reply_to: first.reply_to.clone(),
                     headers: first.headers.clone(),
-                    sender: first.sender.clone(),
+                    extras: first.extras.clone(),
                     ..Message::new(first.topic.clone(), Bytes::copy_from_slice(payload))
                 })
             });

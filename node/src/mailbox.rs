@@ -521,7 +521,7 @@ impl State {
 /// Returns whether another member of a queue group can get a message. A message to be acknowledged
 /// cannot be handed over: its publisher learns that the member has died.
 pub(crate) fn can_be_handed_over(message: &Message) -> bool {
-    message.ticket.0.is_none()
+    message.ticket().0.is_none()
 }
 
 /// How long nothing may be taken from a mailbox before publishers stop waiting for it.

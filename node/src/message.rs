@@ -1,3 +1,4 @@
+use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -6,7 +7,7 @@ use tidings_membership::Topic;
 
 use crate::assured::acknowledger::AckTicket;
 use crate::headers::Headers;
-use crate::sender::{Sender, SenderSlot};
+use crate::sender::Sender;
 
 /// A message to publish: a topic, a payload, and headers.
 ///
@@ -24,9 +25,21 @@ pub struct Message {
     pub payload: Bytes,
     /// The number of mailboxes in which the message waits, for the memory budget of this node.
     pub(crate) mailboxes: MailboxCount,
+    pub(crate) extras: ExtrasSlot,
+}
+
+/// The parts that few messages have. They share one pointer, so that a message with its reference
+/// counts fits two cache lines. They do not count when messages are compared.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ExtrasSlot(Option<Box<Extras>>);
+
+const _: () = assert!(size_of::<Message>() + 2 * size_of::<usize>() <= 128);
+
+#[derive(Debug, Clone, Default)]
+struct Extras {
     /// Acknowledges the message, if its publisher waits for that.
-    pub(crate) ticket: AckTicket,
-    pub(crate) sender: SenderSlot,
+    ticket: AckTicket,
+    sender: Option<Arc<Sender>>,
 }
 
 impl Message {
@@ -38,8 +51,7 @@ impl Message {
             headers: Headers::default(),
             payload: payload.into(),
             mailboxes: MailboxCount::default(),
-            ticket: AckTicket::default(),
-            sender: SenderSlot::default(),
+            extras: ExtrasSlot::default(),
         }
     }
 
@@ -52,7 +64,25 @@ impl Message {
     /// [`show_senders`](crate::Session::show_senders). Returns none if another node has passed the
     /// message on within a queue group, because no node may speak for another.
     pub fn sender(&self) -> Option<&Sender> {
-        self.sender.0.as_deref()
+        self.extras.0.as_ref()?.sender.as_deref()
+    }
+
+    #[inline]
+    pub(crate) fn set_sender(&mut self, sender: Option<Arc<Sender>>) {
+        if sender.is_some() || self.extras.0.is_some() {
+            self.extras.0.get_or_insert_default().sender = sender;
+        }
+    }
+
+    pub(crate) fn ticket(&self) -> &AckTicket {
+        self.extras
+            .0
+            .as_ref()
+            .map_or(&AckTicket(None), |own| &own.ticket)
+    }
+
+    pub(crate) fn set_ticket(&mut self, ticket: AckTicket) {
+        self.extras.0.get_or_insert_default().ticket = ticket;
     }
 
     /// Returns the bytes that the message counts for in limits: payload and headers.
@@ -91,3 +121,11 @@ impl PartialEq for MailboxCount {
 }
 
 impl Eq for MailboxCount {}
+
+impl PartialEq for ExtrasSlot {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for ExtrasSlot {}

@@ -5,8 +5,6 @@
 
 pub(crate) mod headers;
 
-use std::sync::Arc;
-
 use tidings_identity::NodeId;
 use tidings_membership::AgentName;
 
@@ -23,10 +21,6 @@ pub struct Sender {
     /// The [role](crate::Access::set_role) that the identity had when it published.
     pub role: Option<String>,
 }
-
-/// The sender of a message, if it is known. It does not count when messages are compared.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct SenderSlot(pub(crate) Option<Arc<Sender>>);
 
 /// The agent, identity and role of a sender. A missing name is empty.
 pub(crate) type SenderNames<'a> = [&'a [u8]; 3];
@@ -60,14 +54,6 @@ impl Sender {
         has_any.then(|| names.map(Option::unwrap_or_default))
     }
 }
-
-impl PartialEq for SenderSlot {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for SenderSlot {}
 
 const NAME_BYTES_MAX: usize = 128;
 

@@ -8,8 +8,8 @@ pub(crate) trait Acknowledge: Debug + Send + Sync {
     fn acknowledge(&self, member: MemberId);
 }
 
-/// The means to acknowledge a message, if its publisher waits for that. It does not
-/// count when messages are compared, and a clone of a message has none.
+/// The means to acknowledge a message, if its publisher waits for that. A clone of a message has
+/// none.
 #[derive(Debug, Default)]
 pub(crate) struct AckTicket(pub(crate) Option<Arc<dyn Acknowledge>>);
 
@@ -18,14 +18,6 @@ impl Clone for AckTicket {
         Self(None)
     }
 }
-
-impl PartialEq for AckTicket {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for AckTicket {}
 
 /// Acknowledges a message for one membership of the agent.
 /// [`Delivery::acknowledger`](crate::Delivery::acknowledger) returns it.

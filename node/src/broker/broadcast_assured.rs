@@ -85,10 +85,9 @@ impl Broker {
         match &accepted.here {
             Some((from, header)) => {
                 from.receive(Incarnation::default(), header, |ticket, pushed| {
-                    let message = Arc::new(Message {
-                        ticket,
-                        ..Message::clone(message)
-                    });
+                    let mut message = Message::clone(message);
+                    message.set_ticket(ticket);
+                    let message = Arc::new(message);
                     let arrival = Arrival::local(publisher, slice::from_ref(&message));
                     mailboxes.deliver(&arrival, here, pushed, &mut dispatch);
                 })

@@ -20,7 +20,7 @@ use crate::assured::control::{AssuredHeader, MemberIdBytes};
 use crate::headers::Headers;
 use crate::message::Message;
 use crate::routing::inbox_locations::InboxLocation;
-use crate::sender::{Sender, SenderNames, SenderSlot};
+use crate::sender::{Sender, SenderNames};
 
 /// Payloads up to this size are copied out of the frame. A slice would keep a whole received chunk
 /// of many messages in memory while it waits in a mailbox.
@@ -199,12 +199,12 @@ pub(crate) fn decode(body: Bytes, from: Option<&NodeId>) -> Result<Envelope, Env
         Reply::Here(topic) => (Some(topic), InboxLocation::Sender),
         Reply::At(topic, node) => (Some(topic), InboxLocation::Node(NodeId::parse(node)?)),
     };
-    let message = Message {
+    let mut message = Message {
         reply_to: reply_to.map(Topic::parse).transpose()?,
         headers: Headers::from_block(Bytes::copy_from_slice(header.headers)),
-        sender: SenderSlot(from.map(|node| Arc::new(Sender::new(node, names)))),
         ..Message::new(Topic::parse(header.topic)?, payload)
     };
+    message.set_sender(from.map(|node| Arc::new(Sender::new(node, names))));
     let (credit_request, recipients) = header.extra.parts()?;
     Ok(Envelope {
         origin: Origin {

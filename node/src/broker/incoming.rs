@@ -132,7 +132,7 @@ impl Broker {
             && self.shows_senders()
             && let Ok(again) = envelope::decode(frame.clone(), Some(from.name()))
         {
-            message.sender = again.message.sender;
+            message.extras = again.message.extras;
         }
 
         let header = &frame[..frame.len() - message.payload.len()];
@@ -210,7 +210,7 @@ impl Broker {
                 Some(_) => chosen.contains(&own.member),
             };
             let deliver = |ticket, pushed: &mut dyn FnMut(&Arc<Subscriber>, PushOutcome)| {
-                message.ticket = ticket;
+                message.set_ticket(ticket);
                 let messages = [Arc::new(message)];
                 let here = matching.all_local().filter(is_chosen);
                 mailboxes.deliver(&Arrival::remote(source, &messages), here, pushed, dispatch);

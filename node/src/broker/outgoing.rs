@@ -132,7 +132,9 @@ impl Outgoing<'_> {
         let (recipients, first) = (other.unwrap_or(&self.recipients), self.batch.first);
         let (scope, inbox_location) = (self.scope, &self.inbox_location);
         let knows_senders = envelope::knows_senders(peer);
-        let sender = self.batch.sender.filter(|_| knows_senders);
+        let session = self.batch.sender.map(|sender| sender.load());
+        let sender = first.sender().or(session.as_deref().map(AsRef::as_ref));
+        let sender = sender.filter(|_| knows_senders);
         let encode =
             || envelope::encode_header(origin, sender, recipients, scope, inbox_location, first);
         let header: &HeaderBytes = match (other, credit_request) {

@@ -40,7 +40,7 @@ impl Delivery {
             Self::Message {
                 member, message, ..
             } => Some(Acknowledger {
-                ticket: Arc::clone(message.ticket.0.as_ref()?),
+                ticket: Arc::clone(message.ticket().0.as_ref()?),
                 member: *member,
             }),
             Self::Missed(_) => None,

@@ -105,7 +105,7 @@ impl Session {
         state.check(&first)?;
         let (node, routes) = (&state.node, &*state.routes);
         let matching = routes.matching(&first.topic);
-        let (first, sender) = (state.stamp_if_asked(first), state.sender.load());
+        let first = state.stamp_if_asked(first);
         let (headers, bytes_max) = (first.headers.as_block().len(), state.payload_bytes_max());
         let more = more.take_while(|payload| {
             headers + payload.len() <= bytes_max
@@ -118,7 +118,7 @@ impl Session {
         let more = BatchLimit::of_publisher(&matching, publisher, &first).take(&first, more);
         let (routes, batch) = (
             (routes, &matching),
-            Batch::new(&first, &more).sent_by(&sender),
+            Batch::new(&first, &more).sent_by(&state.sender),
         );
         let dispatch = node
             .broker
@@ -306,13 +306,14 @@ impl SessionState {
         Ok(self.deliver(message, skips_itself, reach))
     }
 
+    #[inline]
     fn deliver(&self, message: Message, skips_itself: bool, reach: Reach) -> Receipt {
         let publisher = self.publisher(&message, skips_itself);
         let broker = &self.node.broker;
         let routes = (&*self.routes, &self.routes.matching(&message.topic));
         // After the lookup, so that every subscriber in the routes has had time to ask.
-        let (message, sender) = (self.stamp_if_asked(message), self.sender.load());
-        let batch = Batch::single(&message).sent_by(&sender);
+        let message = self.stamp_if_asked(message);
+        let batch = Batch::single(&message).sent_by(&self.sender);
         self.settle(broker.broadcast(routes, publisher, reach, &batch))
     }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Session, SessionState};
 use crate::message::Message;
-use crate::sender::{Sender, SenderSlot};
+use crate::sender::Sender;
 
 impl Session {
     /// Makes messages that arrive from now on name their [sender](Message::sender). Call it before
@@ -46,14 +46,18 @@ impl SessionState {
 
     /// Like [`stamp`](Self::stamp), but leaves the sender out while no session here asks for it.
     /// Publisher and subscribers would contend for its reference count.
+    #[inline]
     pub(super) fn stamp_if_asked(&self, message: Message) -> Arc<Message> {
         let is_asked = self.node.broker.shows_senders();
         with_sender(message, is_asked.then(|| self.sender.load_full()))
     }
 }
 
+#[inline]
 fn with_sender(mut message: Message, sender: Option<Arc<Sender>>) -> Arc<Message> {
-    message.headers.remove_claims();
-    message.sender = SenderSlot(sender);
+    if !message.headers.is_empty() {
+        message.headers.remove_claims();
+    }
+    message.set_sender(sender);
     Arc::new(message)
 }
