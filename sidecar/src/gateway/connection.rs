@@ -324,7 +324,8 @@ impl Connection {
                     let mut repeats = Repeats::new(parser, &input[taken..], op_bytes);
                     let mut repeated = 0;
                     let recipients = self.client.apply(&op, repeats.clone(), &mut repeated)?;
-                    self.work.count_operation(&op, recipients + repeated);
+                    self.work.count_operation(&op, recipients);
+                    self.work.count_repeats(repeated);
                     self.registration
                         .count_repeats(repeats.by_ref().take(repeated));
                     taken = input.len() - repeats.bytes_left();

@@ -24,6 +24,11 @@ impl WorkBudget {
         self.work = self.work.saturating_add(work).saturating_add(recipients);
     }
 
+    /// Counts the further messages of a batch.
+    pub(super) fn count_repeats(&mut self, messages: usize) {
+        self.work = self.work.saturating_add(messages * REPEAT_WORK);
+    }
+
     /// Counts input from the client.
     pub(super) fn count_input(&mut self, bytes: usize) {
         self.received_bytes = self.received_bytes.saturating_add(bytes);
@@ -48,6 +53,9 @@ const WORK_MAX: usize = 32_768;
 /// SUB, UNSUB and requests to the node change the routes
 /// and the view, which costs far more than a message.
 const MEMBERSHIP_WORK: usize = 128;
+/// Batches need no long turns to be cheap. So a turn ends after a thousand of their messages, and
+/// other clients wait less.
+const REPEAT_WORK: usize = 32;
 /// The total input, in bytes. Subscribers then find it in the cache of the processor.
 const RECEIVED_BYTES_MAX: usize = 256 << 10;
 /// The total output, in bytes.
