@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::pem_file::normalized;
+use crate::signed_policy::SignedPolicy;
 use crate::subject::{self, SubjectError};
 use crate::{AuthorityKey, ClusterName, NodeId, RevocationList, Validity};
 use rcgen::{
@@ -71,6 +72,21 @@ pub enum RevokeError {
     /// Signing failed.
     #[error("cannot sign the revocation list")]
     Sign(#[source] rcgen::Error),
+}
+
+/// Why a policy was not signed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SignPolicyError {
+    /// The authority's key is of another kind.
+    #[error("only an authority with an Ed25519 key can sign a policy")]
+    Key,
+    /// The text has this many bytes, which are too many.
+    #[error("the policy has {0} bytes, the limit is {max}", max = SignedPolicy::TEXT_BYTES_MAX)]
+    TooLong(usize),
+    /// The signature could not be made.
+    #[error("cannot sign the policy")]
+    Sign(#[from] rcgen::Error),
 }
 
 impl Authority {
@@ -219,6 +235,32 @@ impl Authority {
         let sign = |list: &[u8]| self.sign(list);
         let list = RevocationList::signed(key, &self.cluster, sequence, revoked, sign);
         list.map_err(RevokeError::Sign)
+    }
+
+    /// Signs a policy that replaces `before`, also if the clock has stepped back since.
+    ///
+    /// # Errors
+    /// See [`SignPolicyError`].
+    pub fn sign_policy(
+        &self,
+        before: Option<&SignedPolicy>,
+        text: &str,
+        unix_time: Duration,
+    ) -> Result<SignedPolicy, SignPolicyError> {
+        let key = self.public_key().ok_or(SignPolicyError::Key)?;
+        if text.len() > SignedPolicy::TEXT_BYTES_MAX {
+            return Err(SignPolicyError::TooLong(text.len()));
+        }
+        let next = before.map_or(0, SignedPolicy::version).saturating_add(1);
+        let version = next.max(unix_time.as_secs());
+        let sign = |policy: &[u8]| self.sign(policy);
+        Ok(SignedPolicy::signed(
+            key,
+            &self.cluster,
+            version,
+            text,
+            sign,
+        )?)
     }
 
     /// Returns the public key if it is Ed25519, as in every authority made here.

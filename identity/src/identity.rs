@@ -10,6 +10,7 @@ use rustls_pki_types::pem;
 
 use crate::certificate_facts::{is_self_signed, unsupported_key};
 use crate::pem_file::{self, ReadError, UnusableFile};
+use crate::signed_policy::SignedPolicy;
 use crate::subject::{Subject, SubjectError};
 use crate::{
     AuthoritiesError, AuthorityKey, ClusterName, ForeignListError, NodeId, RevocationList,
@@ -28,6 +29,7 @@ pub struct Identity {
     roots: Arc<RootCertStore>,
     authorities: Vec<AuthorityKey>,
     revoked: Vec<RevocationList>,
+    policies: Vec<SignedPolicy>,
     chain: Vec<CertificateDer<'static>>,
     /// Its debug output is without the key.
     key: PrivateKeyDer<'static>,
@@ -97,7 +99,7 @@ pub enum IdentityError {
         #[source]
         source: RevocationListError,
     },
-    /// A revocation list and the certificate name different clusters.
+    /// A revocation list or policy and the certificate name different clusters.
     #[error("{what} is for another cluster")]
     Foreign {
         /// The name of the text or file.
@@ -139,11 +141,12 @@ impl Identity {
 
     /// Reads an identity from `ca.pem`, `node.pem` and `node-key.pem` in `directory`.
     ///
-    /// If `revoked.list` exists, it holds revocation lists to start with.
+    /// `revoked.list` and `policy.signed`, if they exist, hold revocation lists and a policy to
+    /// start with.
     ///
     /// # Errors
-    /// As [`Identity::from_pem`], and when `revoked.list` contains anything but revocation lists of
-    /// this cluster. Every error names its file.
+    /// As [`Identity::from_pem`], and when one of these two files has other content, or is for
+    /// another cluster. Every error names its file.
     pub fn load(directory: &Path) -> Result<Self, IdentityError> {
         let read = |file: &str| {
             let path = directory.join(file);
@@ -156,7 +159,8 @@ impl Identity {
         let files = [read("ca.pem")?, read("node.pem")?, read("node-key.pem")?];
         let files = files.each_ref();
         let identity = Self::read(files.map(|(name, bytes)| PemFile(name, bytes)))?;
-        let path = directory.join("revoked.list");
+        let identity = identity.with_policy_in(directory)?;
+        let path = directory.join(RevocationList::FILE);
         let lists = match std::fs::read(&path) {
             Ok(bytes) => RevocationList::parse_all(&bytes),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(identity),
@@ -178,10 +182,38 @@ impl Identity {
     /// When a list is for another cluster.
     pub fn with_revoked(mut self, lists: Vec<RevocationList>) -> Result<Self, ForeignListError> {
         for list in &lists {
-            list.check_cluster(self.cluster())?;
+            ForeignListError::check(list.cluster(), self.cluster())?;
         }
         self.revoked.extend(lists);
         Ok(self)
+    }
+
+    /// Adds the policy in the file `policy.signed` of a directory, if there is one. A policy of an
+    /// authority that this identity does not trust has no effect.
+    ///
+    /// # Errors
+    /// When the file is unreadable, has other content, or is for another cluster.
+    pub fn with_policy_in(mut self, directory: &Path) -> Result<Self, IdentityError> {
+        let path = directory.join(SignedPolicy::FILE);
+        let what = path.display().to_string();
+        let policy = match std::fs::read(&path) {
+            Ok(bytes) => SignedPolicy::parse(&bytes),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(self),
+            Err(source) => return Err(IdentityError::File { path, source }),
+        };
+        let policy = policy.map_err(|source| IdentityError::Unusable {
+            what: what.clone(),
+            problem: UnusableFile::Policy(source),
+        })?;
+        ForeignListError::check(&policy.cluster, self.cluster())
+            .map_err(|source| IdentityError::Foreign { what, source })?;
+        self.policies.push(policy);
+        Ok(self)
+    }
+
+    /// Returns the policies to start with.
+    pub fn policies(&self) -> &[SignedPolicy] {
+        &self.policies
     }
 
     /// Returns the node's name.
@@ -264,6 +296,7 @@ impl Identity {
             roots: Arc::new(roots),
             authorities,
             revoked: Vec::new(),
+            policies: Vec::new(),
             chain,
             key: der,
             signing: certified.key,

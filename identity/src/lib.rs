@@ -5,31 +5,37 @@
 //!
 //! A running node needs an [`Identity`]. Only the machine that makes certificates needs an
 //! [`Authority`]. A node signs its records with a [`Signer`], and other nodes check the signature
-//! through their [`Trust`]. An authority revokes nodes with a [`RevocationList`], and
-//! [`Revocations`] holds the newest lists that a node has received.
+//! through their [`Trust`]. An authority revokes nodes with a [`RevocationList`], and sets rules
+//! with a [`SignedPolicy`]. [`Documents`] holds the newest of either kind that a node has received.
 
 mod authority;
 mod authority_key;
 mod certificate_facts;
+mod documents;
 mod identity;
 mod names;
 mod pem_file;
+mod policies;
 mod revocation_list;
 mod revocations;
+mod signed_policy;
 mod signer;
 mod subject;
 mod trust;
 mod validity;
 
-pub use authority::{Authority, AuthorityError, NodeCertificate, RevokeError};
+pub use authority::{Authority, AuthorityError, NodeCertificate, RevokeError, SignPolicyError};
 pub use authority_key::AuthorityKey;
+pub use documents::{Document, DocumentWatch, Documents, LearnOutcome};
 pub use identity::{Identity, IdentityError};
 pub use names::{
     CLUSTER_NAME_BYTES_MAX, ClusterName, Incarnation, LABEL_BYTES_MAX, NameError, NodeId, NodeRun,
 };
 pub use pem_file::UnusableFile;
+pub use policies::Policies;
 pub use revocation_list::{ForeignListError, RevocationList, RevocationListError};
-pub use revocations::{LearnOutcome, RevocationWatch, Revocations};
+pub use revocations::{RevocationWatch, Revocations};
+pub use signed_policy::{SignedPolicy, SignedPolicyError};
 pub use signer::{SignError, Signature, Signer};
 pub use subject::{Subject, SubjectError};
 pub use trust::{AuthoritiesError, Trust, TrustError, VerifiedCertificate};

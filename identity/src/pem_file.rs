@@ -5,6 +5,8 @@ use std::borrow::Cow;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls_pki_types::pem::{Error, PemObject};
 
+use crate::signed_policy::SignedPolicyError;
+
 /// Why a node cannot use a text or file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -18,6 +20,9 @@ pub enum UnusableFile {
     /// The private key needs a password.
     #[error("is encrypted: decrypt it with `openssl pkey`")]
     Encrypted,
+    /// It should be a signed policy.
+    #[error("cannot be used: {0}")]
+    Policy(SignedPolicyError),
     /// There is no private key in it.
     #[error("contains no private key")]
     NoKey,

@@ -70,17 +70,32 @@ pub enum RevocationListError {
     Signature,
 }
 
-/// A revocation list is for another cluster. Nothing has changed.
+/// A revocation list or a policy is for another cluster. Nothing has changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the revocation list is for cluster {listed}, not for {cluster}")]
+#[error("it is signed for cluster {listed}, not for {cluster}")]
 pub struct ForeignListError {
-    /// The cluster in the list.
+    /// The cluster in the list or policy.
     pub listed: ClusterName,
     /// The cluster that was expected.
     pub cluster: ClusterName,
 }
 
+impl ForeignListError {
+    pub(crate) fn check(listed: &ClusterName, cluster: &ClusterName) -> Result<(), Self> {
+        if listed == cluster {
+            return Ok(());
+        }
+        Err(Self {
+            listed: listed.clone(),
+            cluster: cluster.clone(),
+        })
+    }
+}
+
 impl RevocationList {
+    /// The name of its file, in the directories of authorities and nodes.
+    pub const FILE: &str = "revoked.list";
+
     /// The largest number of nodes in a list.
     pub const ENTRIES_MAX: usize = 500;
 
@@ -166,16 +181,6 @@ impl RevocationList {
         (self.sequence, &self.bytes) > (other.sequence, &other.bytes)
     }
 
-    pub(crate) fn check_cluster(&self, cluster: &ClusterName) -> Result<(), ForeignListError> {
-        if self.cluster == *cluster {
-            return Ok(());
-        }
-        Err(ForeignListError {
-            listed: self.cluster.clone(),
-            cluster: cluster.clone(),
-        })
-    }
-
     /// Builds a list with these entries. `sign` returns the signature of the bytes before it.
     pub(crate) fn signed<E>(
         authority: AuthorityKey,
@@ -255,7 +260,7 @@ impl fmt::Debug for RevocationList {
 }
 
 /// Appends a name after its length. Names are much shorter than 256 bytes.
-fn put_text(bytes: &mut Vec<u8>, name: &str) {
+pub(crate) fn put_text(bytes: &mut Vec<u8>, name: &str) {
     bytes.push(u8::try_from(name.len()).expect("names have at most 100 bytes"));
     bytes.extend_from_slice(name.as_bytes());
 }
@@ -277,7 +282,7 @@ fn text<'a>(rest: &mut &'a [u8]) -> Result<&'a str, RevocationListError> {
 
 /// A prefix that no other text signed by an authority has, and the format number.
 const MAGIC: &[u8] = b"tidings-revoked\x01";
-const SIGNATURE_BYTES: usize = 64;
+pub(crate) const SIGNATURE_BYTES: usize = 64;
 
 #[cfg(test)]
 mod tests {

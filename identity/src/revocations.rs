@@ -1,64 +1,15 @@
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
-use tokio::sync::watch;
-
-use crate::{AuthorityKey, ClusterName, ForeignListError, Identity, NodeId, RevocationList};
+use crate::documents::{Document, DocumentWatch, Documents};
+use crate::{AuthorityKey, ClusterName, Identity, NodeId, RevocationList};
 
 /// The revocations that a node knows: the newest list of each authority that it trusts.
-///
-/// All clones share one state, and reads take no lock. A new list is readable before
-/// [watches](Self::watch) report it.
-#[derive(Debug, Clone)]
-pub struct Revocations {
-    inner: Arc<Inner>,
-}
-
-#[derive(Debug)]
-struct Inner {
-    cluster: ClusterName,
-    known: ArcSwap<NewestLists>,
-    /// Its lock serialises all changes of `known`.
-    changes: watch::Sender<()>,
-}
-
-/// The trusted authorities, each with its newest list if there is one.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct NewestLists(BTreeMap<AuthorityKey, Option<RevocationList>>);
+pub type Revocations = Documents<RevocationList>;
 
 /// Reports changes of [`Revocations`].
-#[derive(Debug, Clone)]
-pub struct RevocationWatch(watch::Receiver<()>);
-
-/// The effect of a received revocation list.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LearnOutcome {
-    /// The list is the newest one now.
-    New,
-    /// The list is the newest one now, but its predecessor had the same sequence number. Two copies
-    /// of the authority are in use, and revocations that only one of them made are lost.
-    Conflict,
-    /// This list or a newer one was known already.
-    Known,
-    /// This node does not trust the list's authority. Nothing has changed.
-    Stranger,
-}
+pub type RevocationWatch = DocumentWatch;
 
 impl Revocations {
-    /// Starts with the revocation lists in `identity`.
-    pub fn new(identity: &Identity) -> Self {
-        let inner = Arc::new(Inner {
-            cluster: identity.cluster().clone(),
-            known: ArcSwap::default(),
-            changes: watch::Sender::new(()),
-        });
-        let revocations = Self { inner };
-        revocations.trust(identity);
-        revocations
-    }
-
     /// Returns whether a certificate of `node` that begins at `not_before`, since the
     /// Unix epoch, is void.
     pub fn is_revoked(&self, node: &NodeId, not_before: Duration) -> bool {
@@ -69,109 +20,42 @@ impl Revocations {
     /// Returns when `node` was last revoked, since the Unix epoch. Certificates that begin at that
     /// time or earlier are void.
     pub fn revoked_at(&self, node: &NodeId) -> Option<Duration> {
-        let known = self.inner.known.load();
-        let lists = known.0.values().flatten();
+        let lists = self.lists().into_iter();
         lists.filter_map(|list| list.revoked_at(node)).max()
     }
-
-    /// Stores a list if it is newer than the known one of its authority.
-    ///
-    /// # Errors
-    /// When a trusted authority signed the list for another cluster.
-    pub fn learn(&self, list: &RevocationList) -> Result<LearnOutcome, ForeignListError> {
-        let mut learnt = Ok(LearnOutcome::Known);
-        self.update(|known| learnt = known.learn(list, &self.inner.cluster));
-        learnt
-    }
-
-    /// Returns the newest list of each authority, in the order of their keys.
-    pub fn lists(&self) -> Vec<RevocationList> {
-        let known = self.inner.known.load();
-        known.0.values().flatten().cloned().collect()
-    }
-
-    /// Returns whether these bytes are the newest list of an authority. It does not parse them.
-    pub fn is_known(&self, bytes: &[u8]) -> bool {
-        let known = self.inner.known.load();
-        let mut lists = known.0.values().flatten();
-        lists.any(|list| list.as_bytes() == bytes)
-    }
-
-    /// Trusts the authorities of `identity` and no others.
-    ///
-    /// The lists of all other authorities are dropped, and the lists in `identity` are added. The
-    /// cluster must stay the same.
-    pub fn trust(&self, identity: &Identity) {
-        self.update(|known| {
-            let mut before = std::mem::take(&mut known.0);
-            for key in identity.authorities() {
-                known.0.insert(*key, before.remove(key).flatten());
-            }
-            for list in identity.revoked() {
-                // An identity has only lists of its own cluster, so this cannot fail.
-                let _ = known.learn(list, &self.inner.cluster);
-            }
-        });
-    }
-
-    /// Returns a watch that reports every change from now on.
-    pub fn watch(&self) -> RevocationWatch {
-        RevocationWatch(self.inner.changes.subscribe())
-    }
-
-    fn update(&self, update: impl FnOnce(&mut NewestLists)) {
-        self.inner.changes.send_if_modified(|()| {
-            let before = self.inner.known.load_full();
-            let mut known = (*before).clone();
-            update(&mut known);
-            let is_changed = known != *before;
-            if is_changed {
-                self.inner.known.store(Arc::new(known));
-            }
-            is_changed
-        });
-    }
 }
 
-impl RevocationWatch {
-    /// Returns whether something has changed since the last call, or since the watch was made.
-    pub fn has_changed(&mut self) -> bool {
-        self.0.borrow_and_update().has_changed()
+impl Document for RevocationList {
+    const KIND: &str = "revocation list";
+    const FILE: &str = Self::FILE;
+
+    fn authority(&self) -> &AuthorityKey {
+        self.authority()
     }
 
-    /// Waits for a change since the last call, or since the watch was made.
-    ///
-    /// If no further change is possible, it never returns. Cancelling the call loses nothing.
-    pub async fn changed(&mut self) {
-        if self.0.changed().await.is_err() {
-            std::future::pending::<()>().await;
-        }
+    fn cluster(&self) -> &ClusterName {
+        self.cluster()
     }
-}
 
-impl NewestLists {
-    fn learn(
-        &mut self,
-        list: &RevocationList,
-        cluster: &ClusterName,
-    ) -> Result<LearnOutcome, ForeignListError> {
-        let Some(newest) = self.0.get_mut(list.authority()) else {
-            return Ok(LearnOutcome::Stranger);
-        };
-        list.check_cluster(cluster)?;
-        let learnt = match newest {
-            Some(known) if !list.is_newer_than(known) => return Ok(LearnOutcome::Known),
-            Some(known) if known.sequence() == list.sequence() => LearnOutcome::Conflict,
-            _ => LearnOutcome::New,
-        };
-        *newest = Some(list.clone());
-        Ok(learnt)
+    fn sequence(&self) -> u64 {
+        self.sequence()
+    }
+
+    fn as_bytes(&self) -> &[u8] {
+        self.as_bytes()
+    }
+
+    fn of(identity: &Identity) -> &[Self] {
+        identity.revoked()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
+    use crate::LearnOutcome;
     use crate::{Authority, Validity};
 
     const MOMENT: Duration = Duration::from_secs(1_800_000_000);

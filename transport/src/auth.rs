@@ -6,6 +6,6 @@
 
 pub(crate) mod certificate_monitor;
 pub(crate) mod credentials;
+pub(crate) mod document_outbox;
 mod own_certificate;
-pub(crate) mod revocation_outbox;
 pub(crate) mod tls;

@@ -1,5 +1,5 @@
 //! The control stream of a link, which carries everything but frames: gossip, credit, reports,
-//! revocation lists and questions.
+//! revocation lists, policies and questions.
 //!
 //! This file has the messages and their encoding. The files of this folder queue, send and receive
 //! them. They never interpret gossip, questions or answers.
@@ -49,6 +49,8 @@ pub(crate) enum Control {
     /// A revocation list that is not parsed yet. Comparing it with the known lists is cheaper than
     /// checking its signature.
     Revoked(Bytes),
+    /// A signed policy that is not parsed yet.
+    Policy(Bytes),
     /// A question. The asking end chooses the number.
     Ask { number: u64, body: Bytes },
     /// The answer to the question with this number. An empty one means that nobody answers it.
@@ -121,6 +123,7 @@ impl Control {
             Self::Lost(frames) => encode(LOST, &frames.to_be_bytes(), &[]),
             Self::Assurance(message) => encode(ASSURANCE, &[], message),
             Self::Revoked(list) => encode(REVOKED, &[], list),
+            Self::Policy(policy) => encode(POLICY, &[], policy),
             Self::Ask { number, body } => encode(ASK, &number.to_be_bytes(), body),
             Self::Answer { number, body } => encode(ANSWER, &number.to_be_bytes(), body),
         }
@@ -150,6 +153,7 @@ impl Control {
             READY if body.is_empty() => Ok(Self::Ready),
             GOSSIP => Ok(Self::Gossip(body)),
             REVOKED => Ok(Self::Revoked(body)),
+            POLICY => Ok(Self::Policy(body)),
             ASSURANCE => Ok(Self::Assurance(body)),
             CREDIT => match postcard::take_from_bytes(&body) {
                 Ok((credit, [])) => Ok(Self::Credit(credit)),
@@ -175,6 +179,7 @@ impl Control {
             Self::Credit(_) => "credit",
             Self::Lost(_) => "lost",
             Self::Revoked(_) => "revoked",
+            Self::Policy(_) => "policy",
             Self::Ask { .. } => "ask",
             Self::Answer { .. } => "answer",
             Self::Assurance(_) => "assurance",
@@ -233,6 +238,8 @@ fn take_question(mut body: Bytes, bytes_max: usize) -> Result<(u64, Bytes), Cont
 
 /// The newest protocol version that this node speaks.
 pub(crate) const VERSION: u16 = 6;
+/// The first protocol version with policies.
+pub(crate) const POLICY_VERSION: u16 = 6;
 /// The oldest protocol version that this node still speaks. Versions 3 and 4 were never released.
 const OLDEST: u16 = 5;
 /// The bytes that encoding adds to gossip or a revocation list, without the length.
@@ -254,6 +261,7 @@ const LOST: u8 = 5;
 const REVOKED: u8 = 6;
 const ASK: u8 = 7;
 const ANSWER: u8 = 8;
+const POLICY: u8 = 9;
 const ASSURANCE: u8 = 20;
 
 #[cfg(test)]
@@ -392,7 +400,7 @@ mod tests {
         fn arbitrary_bytes_never_panic(body in proptest::collection::vec(any::<u8>(), 1..64)) {
             let decoded = Control::decode(body.clone().into());
             if let Ok(message) = decoded {
-                let is_known = (HELLO..=ANSWER).contains(&body[0]) || body[0] == ASSURANCE;
+                let is_known = (HELLO..=POLICY).contains(&body[0]) || body[0] == ASSURANCE;
                 prop_assert!(is_known, "{}", message.name());
             }
         }

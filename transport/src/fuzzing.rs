@@ -1,7 +1,7 @@
 //! Properties that must hold for any bytes that a peer sends. Only compiled for tests and fuzzing.
 
 use bytes::Bytes;
-use tidings_identity::RevocationList;
+use tidings_identity::{Document, RevocationList, SignedPolicy};
 
 use crate::control::{Control, VERSION};
 use crate::lane::frame::{FrameDecoder, FrameTooLargeError, LaneItem, put_head};
@@ -53,6 +53,11 @@ pub fn control(input: &[u8]) {
     let is_newer = matches!(message, Control::Hello(hello) if hello.version > VERSION);
     // The decoder ignores fields of a later version, so encoding does not restore them.
     if is_newer {
+        if let Control::Policy(bytes) = &message
+            && let Ok(policy) = SignedPolicy::parse(bytes)
+        {
+            assert_eq!(policy.as_bytes(), bytes);
+        }
         assert_eq!(Control::decode(again).ok(), Some(message));
         return;
     }
@@ -63,6 +68,7 @@ pub fn control(input: &[u8]) {
         message,
         Control::Gossip(_)
             | Control::Revoked(_)
+            | Control::Policy(_)
             | Control::Assurance(_)
             | Control::Ask { .. }
             | Control::Answer { .. }

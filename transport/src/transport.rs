@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidings_bounds::{Count, CountError};
-use tidings_identity::{Identity, Incarnation, NodeId, NodeRun, Revocations, Validity};
+use tidings_identity::{Identity, Incarnation, NodeId, NodeRun, Policies, Revocations, Validity};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -240,6 +240,11 @@ impl Transport {
     /// its peers at once, and closes its links to revoked nodes.
     pub fn revocations(&self) -> &Revocations {
         &self.links.credentials.revocations
+    }
+
+    /// Returns the policies that this node knows. It sends a new one to its peers at once.
+    pub fn policies(&self) -> &Policies {
+        &self.links.credentials.policies
     }
 
     /// Returns the period in which this node's certificate is valid.

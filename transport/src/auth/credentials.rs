@@ -3,7 +3,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quinn::{ClientConfig, ServerConfig};
 use rustls::time_provider::TimeProvider;
-use tidings_identity::{ClusterName, Identity, NodeId, Revocations, Validity};
+use tidings_identity::{ClusterName, Identity, NodeId, Policies, Revocations, Validity};
 use tokio::sync::Notify;
 use tracing::warn;
 
@@ -21,6 +21,7 @@ pub(crate) struct Credentials {
     clock: Arc<WallClock>,
     /// The revocations that the node knows.
     pub(crate) revocations: Revocations,
+    pub(crate) policies: Policies,
     present: Mutex<Present>,
     /// Wakes the monitor of the certificates after a renewal.
     pub(crate) renewed: Notify,
@@ -86,6 +87,7 @@ impl Credentials {
             cluster: identity.cluster().clone(),
             clock,
             revocations,
+            policies: Policies::new(identity),
             present: Mutex::new(present),
             renewed: Notify::new(),
         })
@@ -117,6 +119,7 @@ impl Credentials {
         present.verifier = tls.verifier;
         drop(present);
         self.revocations.trust(identity);
+        self.policies.trust(identity);
         self.renewed.notify_one();
         Ok(())
     }

@@ -7,7 +7,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use quinn::RecvStream;
-use tidings_identity::{ForeignListError, LearnOutcome, RevocationList, RevocationListError};
+use tidings_identity::{
+    Document, Documents, ForeignListError, LearnOutcome, RevocationList, RevocationListError,
+    SignedPolicy, SignedPolicyError,
+};
 use tokio::task::coop::consume_budget;
 use tracing::{debug, info, warn};
 
@@ -24,6 +27,8 @@ enum MessageError {
     Control(#[from] ControlError),
     #[error("malformed revocation list: {0}")]
     RevocationList(#[from] RevocationListError),
+    #[error("malformed policy: {0}")]
+    Policy(#[from] SignedPolicyError),
     #[error(transparent)]
     ForeignList(#[from] ForeignListError),
     #[error(transparent)]
@@ -52,12 +57,14 @@ impl LinkReader {
     async fn handle(&self, message: Control) -> Result<(), MessageError> {
         let (link, receiver) = (&*self.link, &self.receiver);
         let (peer, incarnation) = (&link.peer, link.run.incarnation);
+        let own = &self.links.credentials;
         match message {
             Control::Gossip(message) => self.deliver_gossip(message).await,
             Control::Credit(credit) => receiver.credit(peer, incarnation, credit),
             Control::Assurance(message) => receiver.assurance(peer, incarnation, message)?,
             Control::Lost(frames) => peer.record_lost_there(frames),
-            Control::Revoked(list) => self.learn_revocations(&list)?,
+            Control::Revoked(list) => self.learn(&own.revocations, &list, RevocationList::parse)?,
+            Control::Policy(policy) => self.learn(&own.policies, &policy, SignedPolicy::parse)?,
             Control::Ask { number, body } => {
                 let answering = link.questions.accept_question(number)?;
                 receiver.question(peer, incarnation, body, answering);
@@ -70,29 +77,30 @@ impl LinkReader {
         Ok(())
     }
 
-    /// Takes in a revocation list. A new one applies at once, also to this link.
-    fn learn_revocations(&self, bytes: &[u8]) -> Result<(), MessageError> {
-        let revocations = &self.links.credentials.revocations;
-        if revocations.is_known(bytes) {
+    /// Takes in a revocation list or a policy. A new one applies at once, also to this link.
+    fn learn<D: Document, E: Into<MessageError>>(
+        &self,
+        known: &Documents<D>,
+        bytes: &[u8],
+        parse: fn(&[u8]) -> Result<D, E>,
+    ) -> Result<(), MessageError> {
+        if known.is_known(bytes) {
             return Ok(());
         }
-        let list = RevocationList::parse(bytes)?;
-        let learnt = revocations.learn(&list)?;
-        let (peer, sequence) = (&self.link.run.node, list.sequence());
+        let document = parse(bytes).map_err(Into::into)?;
+        let learnt = known.learn(&document)?;
+        let (peer, sequence, kind) = (&self.link.run.node, document.sequence(), D::KIND);
         match learnt {
-            LearnOutcome::New => {
-                let nodes = list.entries().count();
-                info!(%peer, sequence, nodes, "received a newer revocation list from a peer");
-            }
+            LearnOutcome::New => info!(%peer, sequence, "received a newer {kind} from a peer"),
             LearnOutcome::Conflict => warn!(
                 %peer,
                 sequence,
-                "two revocation lists have the same number: revoke with one copy of the authority \
-                 only, and repeat the revocations that the newest list lacks"
+                "a {kind} has the number of another: sign with one copy of the authority only, and \
+                 repeat the changes that the newest one lacks"
             ),
             // One of the two nodes is behind, or is changing from one authority to another.
             LearnOutcome::Known | LearnOutcome::Stranger => {
-                debug!(%peer, sequence, ?learnt, "received a revocation list that changes nothing");
+                debug!(%peer, sequence, ?learnt, "received a {kind} that changes nothing");
             }
         }
         Ok(())
@@ -118,7 +126,8 @@ impl LinkReader {
     }
 }
 
-/// The length of the longest message with an answer. No message with a revocation list is longer. A
+/// The length of the longest message with an answer. No message with a document is longer. A
 /// peer may send both, whatever the settings.
 const BYTES_LEAST: usize = ANSWER_BYTES_MAX + QUESTION_OVERHEAD_BYTES;
 const _: () = assert!(RevocationList::BYTES_MAX + KIND_BYTES <= BYTES_LEAST);
+const _: () = assert!(SignedPolicy::BYTES_MAX + KIND_BYTES <= BYTES_LEAST);

@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use quinn::{SendStream, WriteError};
 use tracing::debug;
 
-use crate::auth::revocation_outbox::RevocationOutbox;
-use crate::control::Control;
+use crate::auth::document_outbox::DocumentOutbox;
+use crate::control::{Control, POLICY_VERSION};
 use crate::link::Link;
 use crate::link::links::Links;
 use crate::link::send_stream::{abandon, finish, wait_until_filled};
 
-/// Sends everything on the control stream of one link: revocations, gossip, reports and questions.
+/// Sends everything on the control stream of one link: documents, gossip, reports and questions.
 pub(crate) async fn write_control(link: Arc<Link>, links: Arc<Links>, stream: SendStream) {
     if let Err(error) = send(&link, &links, stream).await {
         debug!(peer = %link.run.node, %error, "control stream ended");
@@ -23,11 +23,15 @@ pub(crate) async fn write_control(link: Arc<Link>, links: Arc<Links>, stream: Se
 async fn send(link: &Link, links: &Links, mut stream: SendStream) -> Result<(), WriteError> {
     let (gossip, reports, questions) = (&link.gossip, &link.peer.reports, &link.questions);
     let (counters, draining) = (&links.counters, links.tasks.draining());
-    let mut revocations = RevocationOutbox::new(&links.credentials.revocations);
+    let mut revocations = DocumentOutbox::new(&links.credentials.revocations);
+    let mut policies = DocumentOutbox::new(&links.credentials.policies);
+    let takes_policies = link.peer.version() >= POLICY_VERSION;
     loop {
-        // Revocation lists go first: there are few, and there may always be more gossip.
+        // Documents go first, so that a joining node has them when it hears of this one.
         if let Some(list) = revocations.next() {
             stream.write_chunk(Control::Revoked(list).encode()).await?;
+        } else if takes_policies && let Some(policy) = policies.next() {
+            stream.write_chunk(Control::Policy(policy).encode()).await?;
         } else if let Some(message) = gossip.pop() {
             let bytes = message.len() as u64;
             stream
@@ -48,6 +52,7 @@ async fn send(link: &Link, links: &Links, mut stream: SendStream) -> Result<(), 
                 () = reports.filled.notified() => {}
                 () = questions.filled.notified() => {}
                 () = revocations.changed() => {}
+                () = policies.changed() => {}
             }
         }
     }

@@ -1,48 +1,51 @@
 use bytes::Bytes;
-use tidings_identity::{RevocationList, RevocationWatch, Revocations};
+use tidings_identity::{Document, DocumentWatch, Documents};
 
-/// The revocation lists that are still to be sent over one link: the newest list of each authority
-/// when the link comes up, and each newer one later. So at most one list of each authority waits,
-/// and there is always room.
+/// The revocation lists or policies that are still to be sent over one link: the newest of each
+/// authority when the link comes up, and each newer one later. So at most one of each authority
+/// waits, and there is always room.
 #[derive(Debug)]
-pub(crate) struct RevocationOutbox {
-    revocations: Revocations,
-    watch: RevocationWatch,
-    sent: Vec<RevocationList>,
-    unsent: Vec<RevocationList>,
+pub(crate) struct DocumentOutbox<D> {
+    documents: Documents<D>,
+    watch: DocumentWatch,
+    sent: Vec<D>,
+    unsent: Vec<D>,
 }
 
-impl RevocationOutbox {
-    pub(crate) fn new(revocations: &Revocations) -> Self {
-        // Watch before reading the lists. A change in between is then seen twice, and not missed.
-        let watch = revocations.watch();
+impl<D: Document> DocumentOutbox<D> {
+    pub(crate) fn new(documents: &Documents<D>) -> Self {
+        // Watch before reading. A change in between is then seen twice, and not missed.
+        let watch = documents.watch();
         Self {
-            revocations: revocations.clone(),
+            documents: documents.clone(),
             watch,
             sent: Vec::new(),
-            unsent: revocations.lists(),
+            unsent: documents.lists(),
         }
     }
 
-    /// Returns the next list to send, if there is one.
+    /// Returns the next document to send, if there is one.
     pub(crate) fn next(&mut self) -> Option<Bytes> {
         if self.watch.has_changed() {
-            self.unsent = self.revocations.lists();
-            self.unsent.retain(|list| !self.sent.contains(list));
+            self.refill();
         }
-        let list = self.unsent.pop()?;
+        let document = self.unsent.pop()?;
         self.sent
-            .retain(|sent| sent.authority() != list.authority());
-        let bytes = Bytes::copy_from_slice(list.as_bytes());
-        self.sent.push(list);
+            .retain(|sent| sent.authority() != document.authority());
+        let bytes = Bytes::copy_from_slice(document.as_bytes());
+        self.sent.push(document);
         Some(bytes)
     }
 
-    /// Waits until there may be another list. Cancelling the call loses nothing.
+    /// Waits until there may be another document. Cancelling the call loses nothing.
     pub(crate) async fn changed(&mut self) {
         self.watch.changed().await;
-        self.unsent = self.revocations.lists();
-        self.unsent.retain(|list| !self.sent.contains(list));
+        self.refill();
+    }
+
+    fn refill(&mut self) {
+        self.unsent = self.documents.lists();
+        self.unsent.retain(|own| !self.sent.contains(own));
     }
 }
 
@@ -50,7 +53,7 @@ impl RevocationOutbox {
 mod tests {
     use std::time::Duration;
 
-    use tidings_identity::{Authority, Identity, Validity};
+    use tidings_identity::{Authority, Identity, Revocations, Validity};
 
     use super::*;
 
@@ -63,7 +66,7 @@ mod tests {
         let ca = authority.certificate_pem();
         let identity = Identity::from_pem(ca, &node.certificate_pem, &node.key_pem).unwrap();
         let revocations = Revocations::new(&identity);
-        let mut before = RevocationOutbox::new(&revocations);
+        let mut before = DocumentOutbox::new(&revocations);
         assert_eq!(before.next(), None);
 
         let mut list = None;
@@ -75,7 +78,7 @@ mod tests {
         }
         let newest = list.map(|list| Bytes::copy_from_slice(list.as_bytes()));
         assert_eq!([before.next(), before.next()], [newest.clone(), None]);
-        let mut after = RevocationOutbox::new(&revocations);
+        let mut after = DocumentOutbox::new(&revocations);
         assert_eq!([after.next(), after.next()], [newest, None]);
     }
 }
