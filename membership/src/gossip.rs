@@ -334,10 +334,9 @@ impl Gossip {
             .map(|(_, node)| Arc::clone(node))
             .collect();
         let after = View {
-            local: before.local.clone(),
             remote: Arc::clone(&remote),
             gone: Arc::clone(&gone),
-            gaps: before.gaps.clone(),
+            ..View::clone(&before)
         };
         let mut events = difference(&before, &after, &WatchFilter::Everything)
             .into_iter()

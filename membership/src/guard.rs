@@ -37,7 +37,6 @@ pub(crate) mod signed_record;
 mod state_budget;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod test_node;
-mod token_bucket;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -19,6 +19,7 @@ mod names;
 mod peers;
 mod pipe;
 mod stats;
+mod token_bucket;
 mod view;
 
 pub use bucket::Profile;
@@ -46,6 +47,8 @@ pub use names::topic_info::{
 };
 pub use pipe::{Blame, GOSSIP_BYTES_MAX, Handover, Inbound, Outbound, Pipe, Receiving};
 pub use stats::Stats;
+#[doc(hidden)]
+pub use token_bucket::TokenBucket;
 pub use view::joins::Joins;
 pub use view::topic_fingerprint::{ShownVersion, TopicFingerprint};
 pub use view::watch::{ListenerWatch, TopicWatch, Watch};

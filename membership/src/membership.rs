@@ -31,6 +31,7 @@ use crate::gossip::shared::GossipShared;
 use crate::gossip::write_barrier::WriteBarrier;
 use crate::gossip::written_state::WrittenState;
 use crate::names::client_listeners::ClientListeners;
+use crate::names::topic_info::TopicRecord;
 use crate::peers::Peers;
 use crate::pipe::Pipe;
 use crate::stats::Stats;
@@ -299,6 +300,12 @@ impl Membership {
         unix_ms: u64,
     ) -> Result<(), DescribeError> {
         self.shared.views.describe(scope, topic, info, unix_ms)
+    }
+
+    /// Makes this node's view show these descriptions, also without the nodes that set them. They
+    /// replace those of the last call, and gossip does not carry them.
+    pub fn remember(&self, records: Vec<Arc<TopicRecord>>) {
+        self.shared.views.remember(records);
     }
 
     /// Watches the descriptions of topics.

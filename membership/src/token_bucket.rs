@@ -4,7 +4,7 @@ use tokio::time::Instant;
 
 /// A token bucket: it allows a burst, then one more each time that `each` has passed.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct TokenBucket {
+pub struct TokenBucket {
     at_once: u32,
     /// The time until one token returns.
     each: Duration,
@@ -14,7 +14,7 @@ pub(crate) struct TokenBucket {
 
 impl TokenBucket {
     /// Creates a full bucket.
-    pub(crate) fn new(at_once: u32, each: Duration, now: Instant) -> Self {
+    pub fn new(at_once: u32, each: Duration, now: Instant) -> Self {
         Self {
             at_once,
             each,
@@ -24,7 +24,7 @@ impl TokenBucket {
 
     /// Takes this many tokens, or none if there are fewer. A count above the
     /// capacity takes a full bucket.
-    pub(crate) fn take(&mut self, count: usize, now: Instant) -> bool {
+    pub fn take(&mut self, count: usize, now: Instant) -> bool {
         let is_there = self.has(count, now);
         if is_there {
             self.full_at = self.full_without(count, now);
@@ -33,8 +33,14 @@ impl TokenBucket {
     }
 
     /// Whether this many tokens are available.
-    pub(crate) fn has(&self, count: usize, now: Instant) -> bool {
+    pub fn has(&self, count: usize, now: Instant) -> bool {
         self.full_without(count, now).duration_since(now) <= self.each * self.at_once
+    }
+
+    /// Returns the time until a token is available.
+    pub fn wait(&self, now: Instant) -> Duration {
+        let until_full = self.full_without(1, now).duration_since(now);
+        until_full.saturating_sub(self.each * self.at_once)
     }
 
     /// When the bucket would be full again after this many are taken.
@@ -44,7 +50,7 @@ impl TokenBucket {
     }
 
     /// Whether the bucket is full, as if nothing had ever been taken.
-    pub(crate) fn is_full(&self, now: Instant) -> bool {
+    pub fn is_full(&self, now: Instant) -> bool {
         self.full_at <= now
     }
 }

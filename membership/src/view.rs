@@ -44,6 +44,8 @@ pub struct View {
     pub(crate) gone: Arc<Vec<NodeSummary>>,
     /// The messages lost between this node and others.
     pub(crate) gaps: Arc<Gaps>,
+    /// Descriptions that outlive the nodes on which they were set.
+    pub(crate) remembered: Arc<TopicRecords>,
 }
 
 /// A membership and its node.
@@ -101,6 +103,7 @@ impl View {
             remote: Arc::default(),
             gone: Arc::default(),
             gaps: Arc::default(),
+            remembered: Arc::default(),
         }
     }
 
@@ -322,7 +325,7 @@ impl View {
         is_selected: impl Fn(&TopicRecord) -> bool,
     ) -> impl Iterator<Item = &Arc<TopicRecord>> {
         let mut newest: BTreeMap<(&str, &str), &Arc<TopicRecord>> = BTreeMap::new();
-        let records = self.all().flat_map(|node| node.records.iter());
+        let records = self.all_records().flat_map(|records| records.iter());
         for record in records.filter(|record| is_selected(record)) {
             let key = (record.scope.as_str(), record.topic.as_str());
             let known = newest.entry(key).or_insert(record);
@@ -335,14 +338,19 @@ impl View {
 
     /// Returns the records of all nodes that have any.
     pub(crate) fn records(&self) -> Vec<Arc<TopicRecords>> {
-        let records = self.all().map(|node| &node.records);
+        let records = self.all_records();
         let nonempty = records.filter(|records| !records.numbered().is_empty());
         nonempty.cloned().collect()
     }
 
+    fn all_records(&self) -> impl Iterator<Item = &Arc<TopicRecords>> {
+        let of_nodes = self.all().map(|node| &node.records);
+        of_nodes.chain([&self.remembered])
+    }
+
     /// Returns the newest record of a topic.
     pub(crate) fn topic_record(&self, scope: &Scope, topic: &Topic) -> Option<&Arc<TopicRecord>> {
-        let records = self.all().filter_map(|node| node.records.get(scope, topic));
+        let records = self.all_records().filter_map(|own| own.get(scope, topic));
         records.max_by(|a, b| a.stamp.cmp(&b.stamp))
     }
 

@@ -10,12 +10,13 @@ mod broadcast_assured;
 pub(crate) mod envelope;
 mod groups;
 mod incoming;
+mod kept;
 pub(crate) mod outgoing;
 
 use std::slice;
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::{MemberId, Scope};
@@ -33,10 +34,13 @@ use crate::batch::Batch;
 use crate::changes::Changes;
 use crate::flow::congestion::Congestion;
 use crate::flow::credit_gate::CreditGate;
+use crate::last_values::LastValues;
 use crate::mailbox::Subscriber;
 use crate::mailbox::local_delivery::{Arrival, LocalDelivery, SessionTask, ignore};
 use crate::message::Message;
+use crate::node::clock::Clock;
 use crate::questions::question_server::PeerQuestion;
+use crate::rates::Rates;
 use crate::routing::inbox_locations::{InboxLocations, is_inbox};
 use crate::routing::peer_handle::PeerHandle;
 use crate::routing::queue_groups::ChosenPeers;
@@ -44,6 +48,7 @@ use crate::routing::routes::{Matching, Routes};
 use crate::routing::scopes::{HeldRoutes, Scopes};
 use crate::session::receipt::{Dispatch, Receipt};
 use crate::session::registry::SessionId;
+use crate::spans::Tracer;
 use crate::stats::counters::Counters;
 
 /// The broker of a node. It sends a peer one frame of each message, however
@@ -69,6 +74,10 @@ pub(crate) struct Broker {
     pub(crate) sender_askers: AtomicUsize,
     /// The changes of MCP servers that were published here.
     pub(crate) changes: Arc<Changes>,
+    pub(crate) last_values: Arc<LastValues>,
+    pub(crate) rates: Rates,
+    /// Set once somebody collects spans.
+    pub(crate) tracer: OnceLock<Tracer>,
     /// The nodes on which the reply inboxes of other nodes live.
     inbox_locations: InboxLocations,
     /// The peers that have asked something. An answer finds its way back to them before the view
@@ -94,6 +103,7 @@ impl Broker {
         incarnation: Incarnation,
         credit_gate: CreditGate,
         budget: &Arc<Budget>,
+        clock: Clock,
     ) -> (
         Self,
         mpsc::UnboundedReceiver<SessionTask>,
@@ -131,6 +141,9 @@ impl Broker {
             mailboxes,
             sender_askers: AtomicUsize::new(0),
             changes: Arc::new(changes),
+            last_values: Arc::new(LastValues::new(clock)),
+            rates: Rates::default(),
+            tracer: OnceLock::new(),
             inbox_locations: InboxLocations::default(),
             askers: papaya::HashMap::new(),
             questions,
@@ -148,9 +161,9 @@ impl Broker {
         self.remotes.pin().get(node).map(Arc::clone)
     }
 
-    /// Whether messages in mailboxes need their senders.
+    /// Whether messages in mailboxes need their senders. With rates, they name the agents of loops.
     pub(crate) fn shows_senders(&self) -> bool {
-        self.sender_askers.load(Relaxed) > 0
+        self.sender_askers.load(Relaxed) > 0 || self.rates.any()
     }
 
     /// Forgets the flow control of a session that has ended.
@@ -204,8 +217,12 @@ impl Broker {
             }
         }
         let is_elsewhere = || matching.peers().next().is_some() || !chosen.0.is_empty();
-        if is_everywhere && (is_elsewhere() || is_inbox(topic)) {
+        let is_kept = batch.first.life().is_some();
+        if is_everywhere && (is_elsewhere() || is_inbox(topic) || is_kept) {
             let mut outgoing = self.outgoing(routes, publisher, Recipients::Topic, batch);
+            if is_kept {
+                self.send_to_keepers(matching, &chosen, &mut outgoing, &mut dispatch);
+            }
             let mut inbox_peers = self.inbox_peers(routes, matching, topic);
             // A peer that was chosen for a queue group gets the message in that frame.
             inbox_peers.live.retain(|remote| !chosen.has(remote));

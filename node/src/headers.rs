@@ -86,6 +86,26 @@ impl Headers {
         Ok(Self(block.concat().into()))
     }
 
+    /// Replaces all pairs of this name by one in front, where no malformed line can hide it. The
+    /// caller knows that name and value are valid.
+    pub(crate) fn set(&mut self, name: &str, value: &str) {
+        let others = std::mem::take(self).without(name);
+        let block = match memchr(b'\n', &others.0) {
+            Some(_) => &others.0[..],
+            None => EMPTY,
+        };
+        let (first, rest) = block.split_at(memchr(b'\n', block).map_or(0, |end| end + 1));
+        let block = [
+            first,
+            name.as_bytes(),
+            b": ",
+            value.as_bytes(),
+            b"\r\n",
+            rest,
+        ];
+        self.0 = block.concat().into();
+    }
+
     /// Removes all pairs of this name.
     pub(crate) fn without(self, name: &str) -> Self {
         if !self.lines().any(|line| has_name(line, name)) {

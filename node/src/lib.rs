@@ -15,16 +15,20 @@ mod flow;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod headers;
+mod last_values;
 mod limits;
 mod local_cluster;
 mod mailbox;
 mod message;
 mod node;
+mod policy;
 mod questions;
+mod rates;
 mod routing;
 mod schemas;
 mod sender;
 mod session;
+mod spans;
 mod stats;
 mod streams;
 
@@ -42,6 +46,7 @@ pub use changes::recall::{Recall, Recalled};
 pub use config::{Config, ConfigError, PORT};
 pub use flow::congestion::Congestion;
 pub use headers::{Headers, HeadersError};
+pub use last_values::keep::{AGE_HEADER, KEEP_HEADER, KeepError};
 pub use limits::Limits;
 pub use local_cluster::{LocalCluster, LocalClusterError, NotJoinedError};
 pub use mailbox::delivery::{Delivery, RecvError};
@@ -49,9 +54,10 @@ pub use mailbox::inbox::Inbox;
 pub use mailbox::{MailboxConfig, Overflow};
 pub use message::Message;
 pub use node::Node;
-pub use node::data_dir::{IncarnationError, RevokedError};
+pub use node::data_dir::{IncarnationError, RevokedError, SchemasError};
 pub use node::error::{RenewError, StartError};
 pub use node::seeds::{Seed, SeedError};
+pub use policy::PolicyRules;
 pub use questions::ask_gateway::{AskGatewayError, GATEWAY_QUESTION_BYTES_MAX};
 pub use questions::everywhere::{NotEverywhere, UnconfirmedNode, UnconfirmedReason};
 pub use questions::explanation::{
@@ -60,6 +66,9 @@ pub use questions::explanation::{
 pub use questions::gateway_questions::{
     GATEWAY_ANSWER_BYTES_MAX, GatewayQuestion, GatewayQuestions,
 };
+pub use rates::RateRule;
+pub use rates::rate::{Rate, RateError};
+pub use schemas::SchemaRule;
 pub use sender::Sender;
 pub use session::publishing::{Audience, BroadcastOptions};
 pub use session::receipt::Receipt;
@@ -67,8 +76,10 @@ pub use session::registry::OpenError;
 pub use session::requests::{Answer, AnswerError, Asker, FROM_HEADER, Gathered, RequestError};
 pub use session::session_error::{BroadcastError, PresenceError, SubscribeError, UnsubscribeError};
 pub use session::{Observer, Session, SessionOptions, SubscribeOptions};
+pub use spans::{Span, Spans, Step, TRACEPARENT_HEADER};
 pub use stats::Stats;
 pub use stats::histogram::Distribution;
+pub use stats::usage::{Published, Usage};
 pub use streams::StreamOptions;
 pub use streams::chunk_log::StreamEnd;
 pub use streams::following::{Followed, Following};
@@ -77,10 +88,11 @@ pub use streams::stream_id::{StreamId, StreamIdError};
 pub use streams::stream_writer::{STREAM_END_HEADER, STREAM_OFFSET_HEADER, StreamWriter};
 pub use tidings_bounds::{Count, CountError, Time, TimeError};
 pub use tidings_identity::{
-    Authority, AuthorityError, AuthorityKey, ClusterName, ForeignListError, Identity,
-    IdentityError, Incarnation, LearnOutcome, NameError, NodeCertificate, NodeId, NodeRun,
-    RevocationList, RevocationListError, RevocationWatch, Revocations, RevokeError, Validity,
-    ValidityError,
+    Authority, AuthorityError, AuthorityKey, ClusterName, Document, DocumentWatch, Documents,
+    ForeignListError, Identity, IdentityError, Incarnation, LearnOutcome, NameError,
+    NodeCertificate, NodeId, NodeRun, Policies, RevocationList, RevocationListError,
+    RevocationWatch, Revocations, RevokeError, SignPolicyError, SignedPolicy, SignedPolicyError,
+    Validity, ValidityError,
 };
 pub use tidings_membership::{
     AgentName, AgentNameError, CLIENT_ADDRS_MAX, ClientAddr, ClientListeners, ClientListenersError,

@@ -34,6 +34,7 @@ use crate::batch;
 use crate::flow::backpressure::{Backpressure, QueueFill};
 use crate::flow::full_queues::BlockingQueue;
 use crate::message::Message;
+use crate::sender::Sender;
 use crate::session::registry::SessionId;
 
 /// One subscription of one session, as the broker delivers to it.
@@ -113,6 +114,15 @@ struct State {
     /// The task that waits for something to take, or for the end.
     receiver: Option<Waker>,
     backpressure: Backpressure,
+    last_taken: Option<LastTaken>,
+}
+
+/// The last message with a sender that was taken from a mailbox.
+#[derive(Debug, Clone)]
+pub(crate) struct LastTaken {
+    pub(crate) topic: Topic,
+    pub(crate) sender: Arc<Sender>,
+    pub(crate) at: Instant,
 }
 
 impl Mailbox {
@@ -125,6 +135,7 @@ impl Mailbox {
             undelivered: Undelivered::new(),
             receiver: None,
             backpressure: Backpressure::default(),
+            last_taken: None,
         };
         Self {
             config,
@@ -317,6 +328,15 @@ impl Mailbox {
             .charge
             .remove(into.range(before..).filter_map(Delivery::message));
         state.queue.shrink();
+        if let Some(last) = into.back().and_then(Delivery::message)
+            && let Some(sender) = last.shared_sender()
+        {
+            state.last_taken = Some(LastTaken {
+                topic: last.topic.clone(),
+                sender: Arc::clone(sender),
+                at: Instant::now(),
+            });
+        }
         let fill = state.fill(&self.config);
         if state.backpressure.took(fill, Instant::now) {
             self.room.notify_waiters();
@@ -372,6 +392,10 @@ impl Mailbox {
     /// Returns whether there are undelivered messages for queue groups.
     pub(crate) fn has_undelivered(&self) -> bool {
         !self.state.lock().undelivered.is_empty()
+    }
+
+    pub(crate) fn last_taken(&self) -> Option<LastTaken> {
+        self.state.lock().last_taken.clone()
     }
 
     /// Returns the bytes of the messages that wait.
@@ -499,7 +523,6 @@ fn wake(mut state: MutexGuard<'_, State>) {
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
     use std::task::Wake;
-    use tidings_bounds::Count;
 
     use super::*;
     use proptest::prelude::*;

@@ -1,12 +1,14 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tidings_membership::Topic;
 
 use crate::assured::acknowledger::AckTicket;
 use crate::headers::Headers;
+use crate::last_values::life::Life;
 use crate::sender::Sender;
 
 /// A message to publish: a topic, a payload, and headers.
@@ -40,6 +42,10 @@ struct Extras {
     /// Acknowledges the message, if its publisher waits for that.
     ticket: AckTicket,
     sender: Option<Arc<Sender>>,
+    /// The times of a message to keep, on the node that publishes it.
+    life: Option<Life>,
+    /// When a traced message arrived on this node, since the Unix epoch.
+    traced_at: Option<Duration>,
 }
 
 impl Message {
@@ -64,7 +70,27 @@ impl Message {
     /// [`show_senders`](crate::Session::show_senders). Returns none if another node has passed the
     /// message on within a queue group, because no node may speak for another.
     pub fn sender(&self) -> Option<&Sender> {
-        self.extras.0.as_ref()?.sender.as_deref()
+        self.shared_sender().map(AsRef::as_ref)
+    }
+
+    pub(crate) fn shared_sender(&self) -> Option<&Arc<Sender>> {
+        self.extras.0.as_ref()?.sender.as_ref()
+    }
+
+    pub(crate) fn life(&self) -> Option<Life> {
+        self.extras.0.as_ref()?.life
+    }
+
+    pub(crate) fn set_life(&mut self, life: Life) {
+        self.extras.0.get_or_insert_default().life = Some(life);
+    }
+
+    pub(crate) fn traced_at(&self) -> Option<Duration> {
+        self.extras.0.as_ref()?.traced_at
+    }
+
+    pub(crate) fn set_traced_at(&mut self, unix: Duration) {
+        self.extras.0.get_or_insert_default().traced_at = Some(unix);
     }
 
     #[inline]

@@ -1,8 +1,8 @@
 //! Questions between nodes, each with one answer over the link.
 //!
 //! Nodes ask each other whether subscriptions have arrived, what their views show, and what is
-//! stored at one of them only. Questions never travel by gossip. Except for those of gateways, they
-//! change nothing at the other node.
+//! stored at one of them only. Questions never travel by gossip. Except for offers and those of
+//! gateways, they change nothing at the other node.
 
 pub(crate) mod ask_gateway;
 pub(crate) mod everywhere;

@@ -1,7 +1,7 @@
 //! Schemas of topics: payloads are checked against them where they are published.
 //!
 //! A topic has a schema if its description carries one, or names the digest of one that any
-//! topic's description carries. While no topic has a schema, a message costs one read of a
+//! topic's description carries. The policy may add more. While no topic has a schema, a message costs one read of a
 //! flag. A schema is compiled for the first message that needs it, and the result is cached.
 //!
 //! Schemas come from other clients, and messages are checked on their publishers'
@@ -16,19 +16,48 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use arc_swap::ArcSwap;
+use jsonschema::error::ValidationErrorKind;
 use jsonschema::{PatternOptions, Validator};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tidings_membership::{Schema, SchemaDigest, Scope, Topic, View};
+use tidings_membership::{Pattern, Schema, SchemaDigest, Scope, Topic, View};
 
 use self::schema_cost::SchemaCost;
+use crate::routing::pattern_tree::PatternTree;
 use crate::session::session_error::BroadcastError;
+
+/// A schema that all payloads on some topics must fit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct SchemaRule {
+    /// The topics.
+    pub topic: Pattern,
+    /// Their scope. Default all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<Scope>,
+    /// The JSON Schema, as text.
+    pub schema: Schema,
+}
+
+impl SchemaRule {
+    /// Checks that nodes can use the schema.
+    ///
+    /// # Errors
+    /// Why they cannot. They would refuse every message on its topics.
+    pub fn check(&self) -> Result<(), String> {
+        compile(&self.schema).map(drop)
+    }
+}
 
 /// The schemas of all topics that have one.
 #[derive(Debug, Default)]
 pub(crate) struct Schemas {
-    /// Whether any topic has one.
+    /// Whether any description has one, and whether the policy has any.
     any: AtomicBool,
+    any_rule: AtomicBool,
+    rules: ArcSwap<PatternTree<Vec<(SchemaRule, SchemaDigest)>>>,
     of_topics: ArcSwap<HashMap<(Scope, Topic), RequiredSchema>>,
     /// The schemas that were used, compiled.
     ready: Mutex<HashMap<SchemaDigest, Arc<CompiledSchema>>>,
@@ -59,23 +88,63 @@ impl Schemas {
             }
         }
         let any = !of_topics.is_empty();
-        self.ready
-            .lock()
-            .retain(|digest, _| known.contains_key(digest));
         self.of_topics.store(Arc::new(of_topics));
         self.any.store(any, Relaxed);
     }
 
+    /// Replaces the schemas of the policy.
+    pub(crate) fn set_rules(&self, rules: Vec<SchemaRule>) {
+        let mut tree = PatternTree::<Vec<_>>::default();
+        for rule in &rules {
+            let entry = (rule.clone(), rule.schema.digest());
+            tree.change(&rule.topic, |all| {
+                all.get_or_insert_default().push(entry.clone())
+            });
+        }
+        self.rules.store(Arc::new(tree));
+        self.any_rule.store(!rules.is_empty(), Relaxed);
+    }
+
     /// Checks a message before it is published.
+    #[inline]
     pub(crate) fn check(
         &self,
         scope: &Scope,
         topic: &Topic,
         payload: &[u8],
     ) -> Result<(), BroadcastError> {
-        if !self.any.load(Relaxed) {
-            return Ok(());
+        if self.any_rule.load(Relaxed) {
+            self.check_rules(scope, topic, payload)?;
         }
+        match self.any.load(Relaxed) {
+            true => self.check_description(scope, topic, payload),
+            false => Ok(()),
+        }
+    }
+
+    fn check_rules(
+        &self,
+        scope: &Scope,
+        topic: &Topic,
+        payload: &[u8],
+    ) -> Result<(), BroadcastError> {
+        let mut result = Ok(());
+        self.rules.load().for_each_match(topic, &mut |rules| {
+            for (rule, digest) in rules {
+                if result.is_ok() && rule.scope.as_ref().is_none_or(|own| own == scope) {
+                    result = self.check_schema(*digest, &rule.schema, payload);
+                }
+            }
+        });
+        result
+    }
+
+    fn check_description(
+        &self,
+        scope: &Scope,
+        topic: &Topic,
+        payload: &[u8],
+    ) -> Result<(), BroadcastError> {
         let of_topics = self.of_topics.load();
         // The key owns its parts, which are cheap to clone.
         let Some((digest, schema)) = of_topics.get(&(scope.clone(), topic.clone())) else {
@@ -85,7 +154,16 @@ impl Schemas {
             let problem = format!("no node has announced the schema with the digest {digest}");
             return Err(BroadcastError::Schema { problem });
         };
-        match &*self.ready(*digest, schema) {
+        self.check_schema(*digest, schema, payload)
+    }
+
+    fn check_schema(
+        &self,
+        digest: SchemaDigest,
+        schema: &Schema,
+        payload: &[u8],
+    ) -> Result<(), BroadcastError> {
+        match &*self.ready(digest, schema) {
             Ok((validator, cost)) => check(validator, cost, payload),
             Err(problem) => Err(BroadcastError::Schema {
                 problem: problem.clone(),
@@ -139,8 +217,17 @@ fn check(validator: &Validator, cost: &SchemaCost, payload: &[u8]) -> Result<(),
     let value: Value = serde_json::from_slice(payload)
         .map_err(|error| refuse("", format!("it is not JSON: {}", cause(payload, &error))))?;
     validator.validate(&value).map_err(|error| {
-        let problem = shorten(error.masked().to_string());
-        refuse(error.instance_path().as_str(), problem)
+        let pointer = error.instance_path();
+        let problem = match error.kind() {
+            ValidationErrorKind::Required {
+                property: Value::String(name),
+            } => {
+                format!("{} is missing", pointer.join(name.as_str()))
+            }
+            _ if pointer.as_str().is_empty() => error.masked().to_string(),
+            _ => error.masked_with(pointer.as_str()).to_string(),
+        };
+        refuse(pointer.as_str(), shorten(problem))
     })
 }
 

@@ -4,8 +4,10 @@
 //! and memberships to the cluster's state. It never delivers a message itself, and
 //! ending it never delays other agents.
 
+mod admission;
 mod ending;
 pub(crate) mod joining;
+mod loops;
 mod other_nodes;
 mod permissions;
 pub(crate) mod publishing;
@@ -19,19 +21,19 @@ mod subscriptions;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tidings_identity::NodeId;
+use tidings_identity::{NodeId, SignedPolicy};
 use tidings_membership::{
     AgentName, MemberId, MemberIds, Membership, MembershipQuota, Metadata, Pattern, QueueGroup,
     Scope,
 };
 use tidings_transport::{Budget, BudgetShare, Transport};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
+pub(crate) use self::loops::LoggedLoops;
 use self::registry::{OpenError, Registry, SessionId};
 use crate::access::grant::Grant;
 use crate::access::handle::{Access, Holder, SessionSlot};
@@ -47,6 +49,7 @@ use crate::questions::gateway_questions::Gateways;
 use crate::routing::scopes::HeldRoutes;
 use crate::schemas::Schemas;
 use crate::sender::Sender;
+use crate::stats::usage::UsageCounts;
 use crate::streams::local_streams::SharedStreams;
 
 /// How a session is opened.
@@ -139,6 +142,11 @@ pub(crate) struct Sessions {
     pub(crate) joins_until: Option<Instant>,
     pub(crate) open: Registry<SessionState>,
     pub(crate) schemas: Schemas,
+    /// The policy whose rules were applied last.
+    pub(crate) applied_policy: Mutex<Option<SignedPolicy>>,
+    pub(crate) logged_loops: LoggedLoops,
+    /// Set once somebody asks for it.
+    pub(crate) usage: OnceLock<Mutex<UsageCounts>>,
     pub(crate) member_ids: Mutex<MemberIds>,
     pub(crate) streams: SharedStreams,
     pub(crate) gateways: Arc<Gateways>,
@@ -245,17 +253,6 @@ impl Sessions {
         self.open.is_stopped()
     }
 
-    /// Keeps the schemas up to date with the topic descriptions in the view.
-    pub(crate) async fn follow_schemas(self: Arc<Self>) {
-        let mut topics = self.membership.watch_topics();
-        loop {
-            topics.changed().await;
-            self.schemas.follow(&self.membership.view());
-            // Bounds the work when descriptions change often.
-            sleep(SCHEMAS_PAUSE).await;
-        }
-    }
-
     pub(crate) fn next_member(&self) -> MemberId {
         let unix_ms = self.clock.unix_ms();
         self.member_ids.lock().next(unix_ms)
@@ -299,9 +296,6 @@ impl Observer {
         session.map_or(0, |session| session.mailbox.waiting_bytes())
     }
 }
-
-/// The shortest time between two updates of the schemas.
-const SCHEMAS_PAUSE: Duration = Duration::from_millis(10);
 
 /// The number of memberships that are ended in one step, which takes some hundred microseconds.
 const ENDED_AT_ONCE_MAX: usize = 256;

@@ -4,7 +4,7 @@
 //! - At any time they check [`order`], [`members_only`], [`mailbox`], [`accounting`],
 //!   [`gossip`], [`barrier`], [`assurance`], [`questions`] and [`streams`].
 //! - Once the network is whole, they check [`views`], [`detection`] and [`links`].
-//! - At the end they check [`delivery`], [`gaps`], [`monitor`], [`changes`] and [`progress`],
+//! - At the end they check [`delivery`], [`gaps`], [`monitor`], [`changes`], [`kept`] and [`progress`],
 //!   and once more [`accounting`], [`assurance`], [`barrier`], [`questions`] and [`streams`].
 
 use tidings::Stats;
@@ -31,6 +31,8 @@ pub mod detection;
 pub mod gaps;
 /// Honest nodes accept each other's gossip.
 pub mod gossip;
+/// Late subscribers get the last kept message, and all agree on it.
+pub mod kept;
 /// Links between nodes hold.
 pub mod links;
 /// Mailboxes are bounded.

@@ -243,6 +243,7 @@ impl Simulation {
         }
         self.env.plan.rate = 0.0;
         self.advance_until(Instant::now() + SETTLE).await;
+        self.read_kept_everywhere().await;
         self.check_counters();
         self.check_links();
         self.check_explanations().await;

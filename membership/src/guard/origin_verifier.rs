@@ -25,10 +25,10 @@ use super::heartbeat::{HeartbeatCheck, HeartbeatVerifier};
 use super::message_error::MessageError;
 use super::partial_states::PartialStates;
 use super::signed_record::{Record, SignedContent, StateChecksum, read_chain, text};
-use super::token_bucket::TokenBucket;
 use crate::credentials::{Credentials, Keyring};
 use crate::fault::Fault;
 use crate::gossip::keys::{CERTIFICATE_KEY, PULSE_KEY};
+use crate::token_bucket::TokenBucket;
 
 /// Verifies the records and heartbeats of all other nodes.
 #[derive(Debug)]

@@ -232,6 +232,13 @@ impl ViewStore {
         });
     }
 
+    /// Replaces the remembered descriptions.
+    pub(crate) fn remember(&self, records: Vec<Arc<TopicRecord>>) {
+        let records = Arc::new(TopicRecords::of(records));
+        self.newest
+            .send_modify(|view| Arc::make_mut(view).remembered = records);
+    }
+
     /// Announces the client listeners of this node.
     pub(crate) fn set_door(&self, door: ClientListeners) {
         self.change_local(|local| {

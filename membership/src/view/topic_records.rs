@@ -39,6 +39,16 @@ pub(crate) enum RecordError {
 }
 
 impl TopicRecords {
+    /// Collects any number of records, which are not for gossip.
+    pub(crate) fn of(records: Vec<Arc<TopicRecord>>) -> Self {
+        let mut all = Self {
+            numbered: records.into_iter().enumerate().collect(),
+            by_topic: BTreeMap::new(),
+        };
+        all.index();
+        all
+    }
+
     /// Returns the newest record of this topic.
     pub(crate) fn get(&self, scope: &Scope, topic: &Topic) -> Option<&Arc<TopicRecord>> {
         // The map needs an owned key; its parts are cheap to clone.
@@ -72,6 +82,10 @@ impl TopicRecords {
     /// Replaces the record with this number.
     pub(crate) fn replace(&mut self, number: usize, record: Arc<TopicRecord>) {
         self.numbered.insert(number, record);
+        self.index();
+    }
+
+    fn index(&mut self) {
         self.by_topic.clear();
         for (number, record) in &self.numbered {
             let key = (record.scope.clone(), record.topic.clone());
@@ -86,6 +100,20 @@ impl TopicRecords {
     /// All records by number.
     pub(crate) fn numbered(&self) -> &BTreeMap<usize, Arc<TopicRecord>> {
         &self.numbered
+    }
+}
+
+impl TopicRecord {
+    /// Returns the record as one line of JSON.
+    #[doc(hidden)]
+    pub fn to_json(&self) -> String {
+        write(self)
+    }
+
+    /// Parses a record; none if the text is not one that a peer may send.
+    #[doc(hidden)]
+    pub fn from_json(text: &str) -> Option<Self> {
+        read(text).ok()
     }
 }
 

@@ -128,6 +128,12 @@ impl Access {
         }
     }
 
+    /// Whether the identity has the role of this name now.
+    pub(crate) fn has_role(&self, role: &str) -> bool {
+        let identity = self.0.as_ref();
+        identity.is_some_and(|identity| **identity.role.lock() == *role)
+    }
+
     /// Returns the sender of the messages that an agent with this access publishes now.
     pub(crate) fn sender(&self, node: &NodeId, agent: Option<&AgentName>) -> Sender {
         let role = self.0.as_ref().map(|identity| identity.role.lock().clone());

@@ -91,6 +91,11 @@ pub(crate) fn knows_senders(peer: &Peer) -> bool {
     peer.version() >= 6
 }
 
+/// Whether a peer is known to be of a version without kept messages.
+pub(crate) fn cannot_keep(peer: &Peer) -> bool {
+    peer.version() == 5
+}
+
 /// The part of a header after the publisher and its names.
 #[derive(Serialize, Deserialize)]
 struct Header<'a> {
@@ -157,12 +162,15 @@ pub(crate) fn encode_header(
         (Some(topic), InboxLocation::Sender) => Reply::Here(topic.as_str()),
         (Some(topic), InboxLocation::Node(node)) => Reply::At(topic.as_str(), node.as_str()),
     };
+    // A header needs no version, which is unknown for frames that wait for the first link.
+    let life = message.life().filter(|_| origin.publisher & PASSED_ON == 0);
+    let with_life = life.map(|life| life.add_to(&message.headers));
     let header = Header {
         extra: Extra::new(origin.credit_request, recipients),
         scope: scope.as_str(),
         topic: message.topic.as_str(),
         reply,
-        headers: message.headers.as_block(),
+        headers: with_life.as_ref().unwrap_or(&message.headers).as_block(),
     };
     match sender.and_then(Sender::names) {
         Some(names) => to_bytes(&(origin.publisher, NAMED, names, header)),

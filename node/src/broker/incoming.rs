@@ -13,6 +13,9 @@ use super::envelope::{self, Envelope, Origin, Recipients};
 use crate::assured::control::AssuredControl;
 use crate::batch::{BATCH_DELIVERIES_MAX, Batch};
 use crate::changes;
+use crate::last_values::life::Life;
+use crate::last_values::map::Merged;
+use crate::last_values::value::Value;
 use crate::mailbox::local_delivery::{Arrival, ignore};
 use crate::mailbox::publisher_id::PublisherId;
 use crate::mailbox::{PushOutcome, Subscriber};
@@ -115,25 +118,34 @@ impl Broker {
             self.counters.dropped_malformed.fetch_add(1, Relaxed);
             Violation::new(error)
         })?;
-        if !envelope::knows_senders(from) {
+        let mut life = None;
+        if !envelope.message.headers.is_empty() {
+            life = Life::of(&envelope.message.headers).filter(|_| !envelope::cannot_keep(from));
             envelope.message.headers.remove_claims();
         }
         changes::check_number(&mut envelope.message, from.name(), incarnation);
         self.learn_inbox_location(from, &mut envelope);
         let is_assured = matches!(envelope.recipients, Recipients::Assured { .. });
         let Envelope { scope, message, .. } = &mut envelope;
+        let mut kept = life.map(|_| self.last_values.kept.write());
         // A scope that is not known has no subscribers here.
-        let matching = self
-            .scopes
-            .matching(scope, &message.topic)
-            .unwrap_or_default();
-        // The first session to ask for senders may have subscribed just now.
+        let matching = self.scopes.matching(scope, &message.topic);
+        let matching = matching.filter(|_| !life.is_some_and(Life::is_clear));
+        let matching = matching.unwrap_or_default();
+        // The first session to ask for senders may have subscribed just now, or will do so later.
         if shown.is_none()
-            && self.shows_senders()
+            && (self.shows_senders() || kept.is_some())
             && let Ok(again) = envelope::decode(frame.clone(), Some(from.name()))
         {
             message.extras = again.message.extras;
         }
+        let stale = kept.as_mut().zip(life).is_some_and(|(map, life)| {
+            self.merge_kept(map, Value::of(scope, message, from.name(), life)) == Merged::Stale
+        });
+        let stale = stale.then(|| (scope.clone(), message.topic.clone()));
+        let tracer = self.tracer.get();
+        let span = tracer.and_then(|tracer| tracer.link(scope, message, from.name()));
+        let is_single = is_assured || kept.is_some() || span.is_some();
 
         let header = &frame[..frame.len() - message.payload.len()];
         let mut alike = next
@@ -141,7 +153,7 @@ impl Broker {
             .map_while(|frame| frame.strip_prefix(header))
             .peekable();
         let more = match alike.peek() {
-            Some(_) if !is_assured => BatchLimit::of_peer(&matching).take(message, alike),
+            Some(_) if !is_single => BatchLimit::of_peer(&matching).take(message, alike),
             _ => Vec::new(),
         };
         *next = next.as_slice()[more.len()..].iter();
@@ -159,6 +171,9 @@ impl Broker {
             &matching,
             &mut dispatch,
         );
+        if let (Some(map), Some((scope, topic))) = (kept, stale) {
+            self.deliver_last(&map, &scope, &topic);
+        }
         if !dispatch.full_queues.is_empty() || credit_request.is_some() {
             self.credit_gate
                 .received(from, publisher, dispatch.full_queues, credit_request);

@@ -20,7 +20,9 @@ use super::publisher_id::PublisherId;
 #[derive(Debug)]
 pub(crate) struct FairQueue<T> {
     /// All waiting messages, as long as they are of one publisher. That is the usual case. It
-    /// needs no turns, so the threads of publisher and subscriber share few cache lines.
+    /// needs no turns, so the threads of publisher and subscriber share few cache lines. Without a
+    /// `sole_source`, it holds the messages up to the last [kept](PublisherId::KEPT) one. They
+    /// precede all backlogs.
     sole: VecDeque<Waiting<T>>,
     sole_source: Option<PublisherId>,
     /// The backlogs of publishers with waiting messages, and a few empty ones, because
@@ -106,7 +108,10 @@ impl<T> FairQueue<T> {
 
     /// Adds one or more messages, each with its bytes, to the backlog of their publisher.
     pub(crate) fn extend(&mut self, source: PublisherId, items: impl Iterator<Item = (usize, T)>) {
-        if self.is_empty() {
+        let is_kept = source == PublisherId::KEPT;
+        if is_kept {
+            self.end_turns();
+        } else if self.is_empty() {
             self.sole_source = Some(source);
         } else if let Some(other) = self.sole_source.take_if(|sole| *sole != source) {
             let waiting = std::mem::take(&mut self.sole);
@@ -123,13 +128,27 @@ impl<T> FairQueue<T> {
                 missed_after: 0,
             }
         });
-        match self.sole_source {
-            Some(_) => self.sole.extend(items),
-            None => self.append(source, items),
+        match is_kept || self.sole_source.is_some() {
+            true => self.sole.extend(items),
+            false => self.append(source, items),
         }
         self.pushed += count as u64;
         self.messages += count;
         self.bytes += all_bytes;
+    }
+
+    /// Puts all waiting messages in front of those that come later, in the order of their arrival.
+    fn end_turns(&mut self) {
+        self.sole_source = None;
+        let mut waiting = Vec::new();
+        for place in self.turns.drain(..) {
+            let backlog = &mut self.backlogs[place];
+            waiting.extend(std::mem::take(&mut backlog.waiting));
+            (backlog.cost, backlog.is_in_turns) = (0, false);
+        }
+        waiting.sort_by_key(|own| own.number);
+        self.sole.extend(waiting);
+        self.longest = MaxHeap::default();
     }
 
     fn append(&mut self, source: PublisherId, items: impl IntoIterator<Item = Waiting<T>>) {
@@ -152,19 +171,19 @@ impl<T> FairQueue<T> {
 
     /// Records that a message of this publisher was refused.
     pub(crate) fn lose(&mut self, source: PublisherId) {
-        let newest = match self.find(source) {
-            _ if self.sole_source == Some(source) => self.sole.back_mut(),
-            place => place.and_then(|place| self.backlogs[place].waiting.back_mut()),
-        };
+        let may_be_in_sole = self.sole_source.is_none_or(|sole| sole == source);
+        let place = self.find(source);
+        let newest = place.and_then(|place| self.backlogs[place].waiting.back_mut());
+        let newest = newest.or(self.sole.back_mut().filter(|_| may_be_in_sole));
         let missed = newest.map(|newest| &mut newest.missed_after);
         *missed.unwrap_or(&mut self.missed) += 1;
     }
 
     /// Drops the oldest message of the longest backlog, if there is one.
     pub(crate) fn lose_oldest(&mut self) -> Option<T> {
-        let lost = match self.longest.first() {
-            Some(place) => self.take_first(place)?,
-            None => self.take_sole()?,
+        let lost = match self.take_sole() {
+            Some(lost) => lost,
+            None => self.take_first(self.longest.first()?)?,
         };
         self.missed += 1;
         Some(lost.item)
@@ -176,8 +195,7 @@ impl<T> FairQueue<T> {
         if self.missed > 0 {
             return Some(FairPop::Missed(std::mem::take(&mut self.missed)));
         }
-        if self.sole_source.is_some() {
-            let Waiting { item, bytes, .. } = self.take_sole()?;
+        if let Some(Waiting { item, bytes, .. }) = self.take_sole() {
             return Some(FairPop::Message(item, bytes));
         }
         let place = self.next_turn()?;
@@ -592,6 +610,36 @@ mod tests {
             turns.shrink();
             assert_eq!(turns.backlogs.capacity() + turns.turns.capacity(), 0);
             assert_eq!(turns.places.capacity(), 0);
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn nothing_overtakes_a_kept_message_and_it_overtakes_nothing(
+            steps in proptest::collection::vec((0..5_u64, 0..100_000_usize), 0..200)
+        ) {
+            let (mut queue, mut kept, mut order) = (FairQueue::default(), Vec::new(), Vec::new());
+            for (number, (step, bytes)) in steps.into_iter().enumerate() {
+                let source = match step {
+                    0 => {
+                        order.extend(queue.pop());
+                        continue;
+                    }
+                    1 => PublisherId::KEPT,
+                    _ => PublisherId::local(crate::session::registry::SessionId::new(step)),
+                };
+                kept.extend((step == 1).then_some(number));
+                queue.extend(source, [(bytes, number)].into_iter());
+            }
+            order.extend(std::iter::from_fn(|| queue.pop()));
+            assert_eq!((queue.len(), queue.bytes()), (0, 0));
+            let era = |pop: &FairPop<usize>| match pop {
+                FairPop::Message(number, _) => {
+                    (kept.partition_point(|kept| kept < number), kept.contains(number))
+                }
+                FairPop::Missed(_) => unreachable!("nothing is lost"),
+            };
+            assert!(order.iter().map(era).is_sorted());
         }
     }
 }

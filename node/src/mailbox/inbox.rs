@@ -1,12 +1,16 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures_core::Stream;
 use tidings_membership::Scope;
+use tokio::task::yield_now;
+use tokio::time::Instant;
 
 use super::delivery::{Delivery, RecvError};
 use super::{Mailbox, can_be_handed_over};
@@ -43,6 +47,8 @@ pub struct Inbox {
     mailbox: Arc<Mailbox>,
     /// Deliveries that were taken from the mailbox and not received yet.
     batch: VecDeque<Delivery>,
+    /// Whether the last batch suggests a flood that the agent reads as fast as it comes.
+    keeps_pace: bool,
     broker: Arc<Broker>,
     session: SessionId,
     scope: Scope,
@@ -60,6 +66,7 @@ impl Inbox {
         Self {
             mailbox,
             batch: VecDeque::new(),
+            keeps_pace: false,
             broker: Arc::clone(broker),
             session,
             scope,
@@ -70,6 +77,9 @@ impl Inbox {
     /// Waits for the next delivery. After an error nothing more will come. Cancelling the
     /// call loses nothing.
     pub async fn recv(&mut self) -> Result<Delivery, RecvError> {
+        if self.batch.is_empty() && std::mem::take(&mut self.keeps_pace) {
+            linger().await;
+        }
         poll_fn(|cx| self.poll_recv(cx)).await
     }
 
@@ -80,9 +90,16 @@ impl Inbox {
             // Restarts the ring at its front, which is still in the cache.
             self.batch.clear();
             self.mailbox.take(&mut self.batch, BATCH)?;
+            self.keeps_pace = SMALL_BATCHES.contains(&self.batch.len());
         }
-        let delivery = self.batch.pop_front();
-        if let Some(Delivery::Message { message, .. }) = &delivery {
+        let mut delivery = self.batch.pop_front();
+        if let Some(Delivery::Message {
+            message, member, ..
+        }) = &mut delivery
+        {
+            if let Some(tracer) = self.broker.tracer.get() {
+                tracer.deliver(&self.scope, message, *member);
+            }
             self.broker
                 .counters
                 .traffic()
@@ -170,5 +187,22 @@ impl Drop for Inbox {
     }
 }
 
+/// Lets other tasks run for a moment, so that messages gather. Otherwise the publisher of a flood
+/// wakes each subscriber for every few messages, which makes it three times as slow.
+async fn linger() {
+    let until = Instant::now() + LINGER;
+    // The count bounds it while the clock is paused.
+    for _ in 0..LINGER_YIELDS_MAX {
+        yield_now().await;
+        if Instant::now() >= until {
+            return;
+        }
+    }
+}
+
+/// A single message may be a request, whose sender waits.
+const SMALL_BATCHES: Range<usize> = 2..32;
+const LINGER: Duration = Duration::from_micros(10);
+const LINGER_YIELDS_MAX: usize = 16;
 /// The number of deliveries to take out of the mailbox under one lock.
 const BATCH: usize = 256;

@@ -17,6 +17,12 @@ pub(crate) struct PublisherId {
 }
 
 impl PublisherId {
+    /// Kept messages. They take no turns: each follows all that wait, and precedes all later ones.
+    pub(crate) const KEPT: Self = Self {
+        peer: usize::MAX,
+        publisher: 0,
+    };
+
     /// A session on this node.
     pub(crate) fn local(session: SessionId) -> Self {
         Self {

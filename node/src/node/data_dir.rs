@@ -1,21 +1,28 @@
-//! The data directory: the last incarnation of the node, and the revocations, which a node has to know
-//! at start, before it has a link.
+//! The data directory: the last incarnation of the node, the revocations, the policy and the schemas.
+//! A node has to know them at start, before it has a link.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tidings_identity::{
-    ForeignListError, Identity, Incarnation, RevocationList, RevocationListError, Revocations,
+    Document, Documents, ForeignListError, Identity, Incarnation, Policies, RevocationList,
+    RevocationListError, Revocations,
 };
+use tidings_membership::TopicRecord;
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::error;
 
 /// The file that holds the last incarnation as text.
 const INCARNATION: &str = "incarnation";
 /// The file that holds the revocation lists, one after the other.
-const REVOCATIONS: &str = "revoked.list";
+const REVOCATIONS: &str = RevocationList::FILE;
+/// The file that holds the descriptions with schemas, each as a line of JSON.
+const SCHEMAS: &str = "schemas.jsonl";
 
 /// Returns the number of this incarnation of the node, greater than those of all earlier ones.
 ///
@@ -73,29 +80,66 @@ pub(crate) fn load_revocations(
 
 /// Stores the revocations whenever they change.
 pub(crate) async fn store_revocations(data_dir: PathBuf, revocations: Revocations) {
-    let mut watch = revocations.watch();
+    store_documents(data_dir, revocations, |all| Some(all.lists())).await;
+}
+
+/// Stores the newest policy whenever it changes.
+pub(crate) async fn store_policy(data_dir: PathBuf, policies: Policies) {
+    store_documents(data_dir, policies, |all| Some(vec![all.newest()?])).await;
+}
+
+async fn store_documents<D: Document>(
+    data_dir: PathBuf,
+    documents: Documents<D>,
+    select: fn(&Documents<D>) -> Option<Vec<D>>,
+) {
+    let mut watch = documents.watch();
     let mut stored = Vec::new();
     loop {
-        let lists = revocations.lists();
-        if lists != stored
-            && let Err(error) = write_revocations(&data_dir, &lists)
-        {
-            error!(
-                path = %data_dir.join(REVOCATIONS).display(),
-                %error,
-                "cannot write the revocations, so this node would forget them when it stops; trying again"
-            );
-            sleep(AGAIN).await;
-            continue;
+        if let Some(newest) = select(&documents).filter(|newest| *newest != stored) {
+            let bytes: Vec<_> = newest.iter().map(D::as_bytes).collect();
+            store(&data_dir.join(D::FILE), bytes.concat().into()).await;
+            stored = newest;
         }
-        stored = lists;
         watch.changed().await;
     }
 }
 
-fn write_revocations(dir: &Path, lists: &[RevocationList]) -> io::Result<()> {
-    let bytes: Vec<_> = lists.iter().map(RevocationList::as_bytes).collect();
-    replace(&dir.join(REVOCATIONS), &bytes.concat())
+/// Returns the descriptions with schemas that an earlier run stored.
+pub(crate) fn load_schemas(data_dir: Option<&Path>) -> Result<Vec<TopicRecord>, SchemasError> {
+    let Some(path) = data_dir.map(|dir| dir.join(SCHEMAS)) else {
+        return Ok(Vec::new());
+    };
+    let invalid = || io::Error::new(io::ErrorKind::InvalidData, "a line is no description");
+    let records = fs::read_to_string(&path).and_then(|text| {
+        let records = text.lines().map(TopicRecord::from_json);
+        records.collect::<Option<_>>().ok_or_else(invalid)
+    });
+    match records {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        records => records.map_err(|source| SchemasError { path, source }),
+    }
+}
+
+/// Stores descriptions with schemas.
+pub(crate) async fn store_schemas(data_dir: &Path, records: Vec<Arc<TopicRecord>>) {
+    let lines: String = records.iter().map(|own| own.to_json() + "\n").collect();
+    store(&data_dir.join(SCHEMAS), lines.into()).await;
+}
+
+/// Replaces a file on a thread that may block, and tries again until that works.
+async fn store(path: &Path, bytes: Bytes) {
+    loop {
+        let (file, bytes) = (path.to_owned(), bytes.clone());
+        let written = spawn_blocking(move || replace(&file, &bytes)).await;
+        let Ok(Err(error)) = written else { return };
+        error!(
+            path = %path.display(),
+            %error,
+            "cannot write the file, so this node would forget its content when it stops; trying again"
+        );
+        sleep(AGAIN).await;
+    }
 }
 
 /// Replaces a file. After a crash or a loss of power it has either the old content or the new one.
@@ -171,6 +215,15 @@ pub enum RevokedError {
         #[source]
         source: ForeignListError,
     },
+}
+
+/// The stored schemas cannot be read. The node does not start then, because it would let messages
+/// pass unchecked.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read the schemas in {path}; remove the file to learn them from peers again")]
+pub struct SchemasError {
+    path: PathBuf,
+    source: io::Error,
 }
 
 /// The delay before the next attempt after a failed write.
@@ -250,7 +303,7 @@ mod tests {
         let list = authority("c")
             .0
             .revoke(None, &"n2".parse().unwrap(), SECOND);
-        write_revocations(dir.path(), &[list.unwrap()]).unwrap();
+        fs::write(dir.path().join(REVOCATIONS), list.unwrap().as_bytes()).unwrap();
         let told = load("other").unwrap_err().to_string();
         assert!(told.contains("belongs to another cluster"), "{told}");
     }

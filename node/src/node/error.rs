@@ -1,4 +1,4 @@
-use super::data_dir::{IncarnationError, RevokedError};
+use super::data_dir::{IncarnationError, RevokedError, SchemasError};
 use crate::config::ConfigError;
 
 /// Why a node did not start. Nothing of it is left running.
@@ -17,6 +17,12 @@ pub enum StartError {
     /// The stored revocations cannot be used.
     #[error("cannot load the stored revocations")]
     Revoked(#[from] RevokedError),
+    /// The stored policy cannot be used.
+    #[error("cannot load the stored policy")]
+    Policy(#[source] tidings_identity::IdentityError),
+    /// The stored schemas cannot be used.
+    #[error(transparent)]
+    Schemas(#[from] SchemasError),
     /// The transport did not start, for example because its address cannot be bound.
     #[error("the transport did not start")]
     Transport(#[from] tidings_transport::StartError),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tidings_identity::{Signer, Trust};
 use tidings_membership::{
     Credentials, Event, EventSink, Handover, Inbound, Membership, Pattern, Pipe, Receiving, Scope,
+    WatchFilter,
 };
 use tidings_transport::{Direction, GossipReceiver, Gossiped, Net, Transport};
 use tokio::sync::mpsc;
@@ -144,7 +145,7 @@ pub(crate) async fn report_gaps(transport: Transport, membership: Membership) {
 /// Tells the transport when the view shows a peer again. Routes are complete before the
 /// view shows them, so every message that is published from then on is sent to that peer.
 pub(crate) async fn watch_live_peers(transport: Transport, membership: Membership) {
-    let (view, mut watch) = membership.watch();
+    let (view, mut watch) = membership.watch_only(WatchFilter::Nodes);
     for peer in view.nodes().into_iter().filter(|node| node.live) {
         transport.peer(&peer.run.node).know();
     }

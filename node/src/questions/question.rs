@@ -3,6 +3,8 @@ use serde::{Deserialize, Serialize};
 use tidings_membership::{Pattern, Scope, Topic, TopicFingerprint};
 
 use crate::changes::log::ChangesSince;
+use crate::last_values::repair::{Offer, Pull};
+use crate::last_values::value::Value;
 use crate::streams::chunk_log::{StreamQuery, StreamSlice};
 
 /// A question of one node to another. `docs/protocol.md` has the encoding.
@@ -19,6 +21,10 @@ pub(crate) enum Question {
     Stream(StreamQuery),
     /// What does your gateway of this name say to this?
     Gateway(GatewayQuery),
+    /// Do you have the same last values as I? The peer answers `Yes` at once, and pulls if not.
+    Offer(Offer),
+    /// Which last values do you have besides these?
+    Pull(Pull),
 }
 
 /// A question to a gateway.
@@ -51,6 +57,8 @@ pub(crate) enum Reply {
     NoStream,
     /// To `Gateway`: the gateway's own answer.
     Gateway(Bytes),
+    /// To `Pull`: some of the values, and the id at which more follow.
+    Values(Vec<Value>, Option<u64>),
 }
 
 impl Question {

@@ -14,6 +14,7 @@ use super::explanation::local_view_reply;
 use super::gateway_questions::Gateways;
 use super::question::{Question, Reply, decode, encode};
 use crate::changes::Changes;
+use crate::last_values::LastValues;
 use crate::streams::local_streams::StreamQuestion;
 
 /// A question from another node.
@@ -52,6 +53,7 @@ pub(crate) async fn answer(
     mut questions: mpsc::UnboundedReceiver<PeerQuestion>,
     membership: Membership,
     changes: Arc<Changes>,
+    last_values: Arc<LastValues>,
     streams: mpsc::UnboundedSender<StreamQuestion>,
     gateways: Arc<Gateways>,
 ) {
@@ -68,7 +70,7 @@ pub(crate) async fn answer(
         let next = (!open.topics.is_empty()).then_some(rest_until);
         tokio::select! {
             question = questions.recv() => match question {
-                Some(question) => open.accept(question, &changes),
+                Some(question) => open.accept(question, &changes, &last_values),
                 None => return,
             },
             Ok(()) = views.changed(), if !open.routes.is_empty() => {}
@@ -96,7 +98,7 @@ pub(crate) async fn answer(
 
 impl PendingQuestions {
     /// Answers a quick question at once, and queues any other.
-    fn accept(&mut self, asked: PeerQuestion, changes: &Changes) {
+    fn accept(&mut self, asked: PeerQuestion, changes: &Changes, last_values: &LastValues) {
         let answering = asked.answering;
         match decode(&asked.question) {
             Some(Question::Routes { version }) => self.routes.push(PendingRoutesQuestion {
@@ -119,6 +121,15 @@ impl PendingQuestions {
                 let _ = self.streams.send((query, answering));
             }
             Some(Question::Gateway(query)) => self.gateways.receive(asked.node, query, answering),
+            Some(Question::Offer(offer)) => {
+                last_values.offers.add(asked.node, asked.incarnation, offer);
+                answering.answer(encode(&Reply::Yes));
+            }
+            Some(Question::Pull(pull)) => {
+                let map = last_values.map(pull.kind);
+                let (values, next) = pull.answer(&map.read(), last_values.now_us());
+                answering.answer(encode(&Reply::Values(values, next)));
+            }
             None => answering.answer(encode(&Reply::NotUnderstood)),
         }
     }

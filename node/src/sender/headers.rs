@@ -13,7 +13,11 @@ const IDENTITY: &str = "Tidings-Identity";
 const ROLE: &str = "Tidings-Role";
 /// Publishers may set this one, because it also chooses the node that gets a message.
 const NODE: &str = "Tidings-Node";
-const RESERVED: [&str; 3] = [AGENT, IDENTITY, ROLE];
+/// The header that marks a kept message. Like a sender, it must come from the node.
+pub(crate) const AGE: &str = "Tidings-Age";
+/// The header with the times of a message to keep, which only frames have.
+pub(crate) const LIFE: &str = "Tidings-Life";
+const RESERVED: [&str; 5] = [AGENT, IDENTITY, ROLE, AGE, LIFE];
 
 impl Sender {
     /// The names of the headers for the agent, identity, role and node.
@@ -55,7 +59,7 @@ impl Headers {
         Self::from_block(block.into())
     }
 
-    /// Removes the lines in which a publisher claims an agent, identity or role.
+    /// Removes the lines in which a publisher claims what only a node may say.
     pub(crate) fn remove_claims(&mut self) {
         let mut lines = self.as_block().split_inclusive(|byte| *byte == b'\n');
         let Some(first) = lines.next() else { return };

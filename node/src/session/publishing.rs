@@ -1,10 +1,9 @@
 //! Publishing: the ways in which a session sends messages.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_identity::NodeId;
-use tidings_membership::{MemberId, Pattern};
+use tidings_membership::{MemberId, Pattern, Topic};
 
 use super::receipt::{Dispatch, Receipt};
 use super::session_error::BroadcastError;
@@ -18,7 +17,9 @@ use crate::broker::envelope::Recipients;
 use crate::broker::outgoing::Publisher;
 use crate::changes::is_change;
 use crate::flow::congestion::Congestion;
-use crate::message::Message;
+use crate::last_values::keep::{KEEP_HEADER, Keep, KeepError};
+use crate::message::{ExtrasSlot, Message};
+use crate::routing::inbox_locations::is_inbox;
 use crate::routing::peer_handle::PeerHandle;
 
 /// How a session publishes a message.
@@ -86,23 +87,17 @@ impl Session {
     /// As [`broadcast_with`](Self::broadcast_with) for `first`; nothing is published then.
     pub fn broadcast_batch<'a>(
         &self,
-        first: Message,
+        mut first: Message,
         more: impl IntoIterator<Item = &'a [u8]>,
         options: BroadcastOptions,
     ) -> Result<(Receipt, usize), BroadcastError> {
         let state = &*self.state;
         let mut more = more.into_iter().peekable();
-        if more.peek().is_none()
-            || options.to != Audience::Everyone
-            || is_change(&first.topic)
-            || state
-                .grant
-                .as_ref()
-                .is_some_and(|own| !own.publishes(&first.topic))
-        {
+        if more.peek().is_none() || options.to != Audience::Everyone || !state.may_batch(&first) {
             return Ok((self.broadcast_with(first, options)?, 0));
         }
         state.check(&first)?;
+        first.extras = ExtrasSlot::default();
         let (node, routes) = (&state.node, &*state.routes);
         let matching = routes.matching(&first.topic);
         let first = state.stamp_if_asked(first);
@@ -120,10 +115,21 @@ impl Session {
             (routes, &matching),
             Batch::new(&first, &more).sent_by(&state.sender),
         );
+        state.count_usage(&first.topic, batch.len(), || batch.size_bytes());
         let dispatch = node
             .broker
             .broadcast(routes, publisher, Reach::Everywhere, &batch);
         Ok((state.settle(dispatch), more.len()))
+    }
+
+    /// Removes the [kept](Message::kept) message of a topic on all nodes. Subscribers get nothing.
+    ///
+    /// # Errors
+    /// As [`broadcast`](Self::broadcast).
+    pub fn clear_kept(&self, topic: &Topic) -> Result<(), BroadcastError> {
+        let mut message = Message::new(topic.clone(), "");
+        message.headers.set(KEEP_HEADER, "clear");
+        self.broadcast(message).map(drop)
     }
 
     /// [`broadcast_with`](Self::broadcast_with) and `skip_own`.
@@ -181,13 +187,13 @@ impl Session {
     fn publish_to(
         &self,
         to: &NodeId,
-        message: Message,
+        mut message: Message,
         skips_itself: bool,
     ) -> Result<Receipt, BroadcastError> {
         if *to == self.state.node.node {
             return self.state.publish(message, skips_itself, Reach::ThisNode);
         }
-        self.state.accept(&message)?;
+        let _span = self.state.accept(&mut message)?;
         let message = self.state.stamp(message);
         let remote = self.state.node.broker.remote(to);
         let remote = remote.ok_or_else(|| BroadcastError::UnknownNode { node: to.clone() })?;
@@ -197,9 +203,9 @@ impl Session {
     fn publish_to_member(
         &self,
         member: MemberId,
-        message: Message,
+        mut message: Message,
     ) -> Result<Receipt, BroadcastError> {
-        self.state.accept(&message)?;
+        let _span = self.state.accept(&mut message)?;
         let message = self.state.stamp(message);
         let SessionState { node, routes, .. } = &*self.state;
         let shown = node.membership.view();
@@ -241,10 +247,10 @@ impl Session {
     /// node, and their share of the bytes that may wait on the node.
     pub fn broadcast_assured(
         &self,
-        message: Message,
+        mut message: Message,
         options: AssuredOptions,
     ) -> Result<Assured, BroadcastError> {
-        self.state.accept(&message)?;
+        let _span = self.state.accept(&mut message)?;
         let message = self.state.stamp(self.state.number(message));
         let SessionState { node, routes, .. } = &*self.state;
         let publisher = Publisher {
@@ -292,18 +298,52 @@ impl SessionState {
         }
     }
 
-    pub(crate) fn publish(
+    fn publish(
         &self,
-        message: Message,
+        mut message: Message,
         skips_itself: bool,
         reach: Reach,
     ) -> Result<Receipt, BroadcastError> {
-        self.accept(&message)?;
+        let keep = Keep::of(&message)?;
+        if keep.is_some() && (matches!(reach, Reach::ThisNode) || is_inbox(&message.topic)) {
+            return Err(KeepError::Audience.into());
+        }
+        let _span = self.admit_message(&mut message, keep)?;
         let message = match reach {
             Reach::Everywhere if is_change(&message.topic) => self.number(message),
             _ => message,
         };
-        Ok(self.deliver(message, skips_itself, reach))
+        match keep {
+            Some(keep) => self.keep(message, skips_itself, keep),
+            None => Ok(self.deliver(message, skips_itself, reach)),
+        }
+    }
+
+    fn keep(
+        &self,
+        message: Message,
+        skips_itself: bool,
+        keep: Keep,
+    ) -> Result<Receipt, BroadcastError> {
+        let publisher = self.publisher(&message, skips_itself);
+        let message = match keep {
+            Keep::Clear => Message::new(message.topic, ""),
+            Keep::For(_) => message,
+        };
+        let message = Arc::unwrap_or_clone(self.stamp(message));
+        let broker = &self.node.broker;
+        Ok(self.settle(broker.broadcast_kept(&self.routes, publisher, message, keep)?))
+    }
+
+    /// Broadcasts a chunk of a stream. It is no message of the agent, so no rate counts it.
+    pub(crate) fn publish_chunk(&self, chunk: Message) {
+        let is_allowed = self
+            .grant
+            .as_ref()
+            .is_none_or(|own| own.publishes(&chunk.topic));
+        if is_allowed && self.check(&chunk).is_ok() {
+            self.deliver(chunk, false, Reach::Everywhere);
+        }
     }
 
     #[inline]
@@ -328,39 +368,6 @@ impl SessionState {
     fn settle(&self, dispatch: Dispatch) -> Receipt {
         self.full_queues.add(dispatch.full_queues);
         dispatch.receipt
-    }
-
-    fn accept(&self, message: &Message) -> Result<(), BroadcastError> {
-        if let Some(grant) = &self.grant {
-            grant.publish(&message.topic)?;
-        }
-        self.check(message)
-    }
-
-    pub(super) fn payload_bytes_max(&self) -> usize {
-        let max = self.node.limits.payload_bytes_max.get();
-        let grant = self.grant.as_ref();
-        grant.map_or(max, |own| own.payload_bytes_max(max))
-    }
-
-    /// Checks a message against the limits and the schema of its topic.
-    fn check(&self, message: &Message) -> Result<(), BroadcastError> {
-        let (bytes, max) = (message.size_bytes(), self.payload_bytes_max());
-        if bytes > max {
-            return Err(BroadcastError::PayloadTooLarge { bytes, max });
-        }
-        let max = self.node.limits.topic_bytes_max.get();
-        let bytes = message.topic.as_str().len();
-        if bytes > max {
-            return Err(BroadcastError::TopicTooLong { bytes, max });
-        }
-        let Self { node, routes, .. } = self;
-        node.schemas
-            .check(&routes.scope, &message.topic, &message.payload)?;
-        if node.has_stopped() || self.ended.load(Relaxed) {
-            return Err(BroadcastError::Ended);
-        }
-        Ok(())
     }
 
     /// Adds a change number if the message is on a topic of MCP server changes.

@@ -90,6 +90,12 @@ impl<S> Registry<S> {
         self.open.lock().remove(&id);
     }
 
+    /// The open sessions.
+    pub(crate) fn all(&self) -> Vec<Arc<S>> {
+        let open = self.open.lock();
+        open.values().filter_map(Weak::upgrade).collect()
+    }
+
     /// The number of open sessions.
     pub(crate) fn count(&self) -> usize {
         self.open.lock().len()

@@ -1,8 +1,12 @@
+use std::time::Duration;
+
 use tidings_identity::NodeId;
 use tidings_membership::{JoinError, MemberId, Topic, UpdateError};
 
 use crate::access::permissions::Denied;
 use crate::assured::tracker::AssuredRefusal;
+use crate::last_values::keep::KeepError;
+use crate::rates::rate::Rate;
 
 /// Why a subscription was refused. Nothing has changed then.
 #[derive(Debug, thiserror::Error)]
@@ -120,7 +124,7 @@ pub enum BroadcastError {
         max: usize,
     },
     /// The payload does not fit the schema of its topic.
-    #[error("the payload does not fit the schema of its topic, at {pointer:?}: {problem}")]
+    #[error("{}", misfit("its topic", pointer, problem))]
     Payload {
         /// The place in the payload as a JSON pointer; empty for the whole payload.
         pointer: String,
@@ -133,6 +137,20 @@ pub enum BroadcastError {
         /// Why it cannot be used.
         problem: String,
     },
+    /// The publisher has sent as many messages as a [rule](crate::RateRule) allows.
+    #[error(
+        "the publish rate of {rate} is reached; the next message may go in {} ms",
+        retry_after.as_micros().div_ceil(1000)
+    )]
+    RateExceeded {
+        /// The rate.
+        rate: Rate,
+        /// The time until the next message may go.
+        retry_after: Duration,
+    },
+    /// The message cannot be kept.
+    #[error(transparent)]
+    Keep(#[from] KeepError),
     /// No live node has this name.
     #[error("no live node is called {node}")]
     UnknownNode {
@@ -179,6 +197,25 @@ pub enum BroadcastError {
     /// The session was cut off, or the node has stopped.
     #[error("the session has ended")]
     Ended,
+}
+
+impl BroadcastError {
+    /// Returns the error's text for a message on this topic, for gateways.
+    #[doc(hidden)]
+    pub fn text_for(&self, topic: &str) -> String {
+        match self {
+            Self::Payload { pointer, problem } => misfit(topic, pointer, problem),
+            other => other.to_string(),
+        }
+    }
+}
+
+fn misfit(topic: &str, pointer: &str, problem: &str) -> String {
+    let place = match problem.contains(pointer) {
+        true => String::new(),
+        false => format!("at {pointer}, "),
+    };
+    format!("payload does not fit the schema of {topic}: {place}{problem}")
 }
 
 impl From<AssuredRefusal> for BroadcastError {

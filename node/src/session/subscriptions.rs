@@ -19,7 +19,8 @@ use crate::routing::route::RouteChange;
 impl Session {
     /// Makes the session a member of this topic or pattern, and returns the id of the new
     /// membership. Subscribing n times makes n memberships, and each of them receives every
-    /// message. This node shows the membership at once, connected nodes within milliseconds.
+    /// message. This node shows the membership at once, connected nodes within milliseconds. The
+    /// [kept](crate::Message::kept) messages of the matching topics come first.
     ///
     /// A topic or pattern that begins with `_INBOX.` is a reply *inbox*. It makes no member,
     /// and nobody else sees it. A message on it reaches the session from any node, at once, as
@@ -210,11 +211,15 @@ impl SessionState {
         // The routes come before the memberships, so that messages reach every member
         // that others see.
         for some in admitted.chunks(ENDED_AT_ONCE_MAX) {
+            let broker = &self.node.broker;
+            let kept = broker.last_values.kept.read();
             let changes = some.iter().map(|(pattern, member)| {
                 let subscriber = self.subscriber(pattern, *member, options.tag, queue.cloned());
-                (pattern, RouteChange::AddLocal(Arc::new(subscriber)))
+                let subscriber = Arc::new(subscriber);
+                broker.replay(&kept, (&self.routes.scope, pattern), &subscriber);
+                (pattern, RouteChange::AddLocal(subscriber))
             });
-            self.routes.change_all(changes);
+            self.routes.change_all(changes.collect::<Vec<_>>());
         }
         let (private, shown): (Vec<_>, Vec<_>) = admitted
             .into_iter()

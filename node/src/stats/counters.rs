@@ -33,6 +33,12 @@ pub(crate) struct Counters {
     pub(crate) denied_subscribe: AtomicU64,
     /// Refusals to show the cluster, or to describe a topic.
     pub(crate) denied_view: AtomicU64,
+    /// Messages beyond a publish rate.
+    pub(crate) denied_rate: AtomicU64,
+    /// Kept messages of peers that found no room.
+    pub(crate) kept_refused: AtomicU64,
+    /// Spans that found no room.
+    pub(crate) spans_dropped: AtomicU64,
     /// Frames of peers that were no messages.
     pub(crate) dropped_malformed: AtomicU64,
 }
@@ -57,6 +63,9 @@ impl Counters {
             denied_publish: self.denied_publish.load(Relaxed),
             denied_subscribe: self.denied_subscribe.load(Relaxed),
             denied_view: self.denied_view.load(Relaxed),
+            denied_rate: self.denied_rate.load(Relaxed),
+            kept_refused: self.kept_refused.load(Relaxed),
+            spans_dropped: self.spans_dropped.load(Relaxed),
             dropped_malformed: self.dropped_malformed.load(Relaxed),
             ..self.traffic.snapshot()
         }

@@ -10,7 +10,6 @@ use super::chunk_log::{CHUNK_BYTES_MAX, StreamEnd};
 use super::store::Store;
 use super::stream_error::StreamError;
 use super::stream_id::StreamId;
-use crate::broker::Reach;
 use crate::headers::Headers;
 use crate::message::Message;
 use crate::session::SessionState;
@@ -132,7 +131,7 @@ impl StreamWriter {
         let message = Message::new(self.topic.clone(), payload);
         let message = message.with_headers(headers.unwrap_or_default());
         // These broadcasts may be lost. Following the stream is the way to get all of it.
-        let _ = self.session.publish(message, false, Reach::Everywhere);
+        self.session.publish_chunk(message);
     }
 }
 

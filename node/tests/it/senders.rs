@@ -1,15 +1,13 @@
 //! A message names the session that published it, and no other.
 
-use std::sync::Arc;
-
 use tidings::{
-    Access, AssuredOptions, Audience, BroadcastOptions, Delivery, Headers, Inbox, MemberId,
-    Message, Node, Session, SessionOptions, SubscribeOptions,
+    Access, AssuredOptions, Audience, BroadcastOptions, Headers, Inbox, MemberId, Message, Node,
+    Session, SessionOptions, SubscribeOptions,
 };
 use tokio::time::timeout;
 
 use crate::DEADLINE;
-use crate::support::{cluster, open_session};
+use crate::support::{cluster, next, open_session};
 
 fn boss(node: &Node) -> Session {
     let access = Access::everything("boss");
@@ -39,13 +37,6 @@ async fn listen(node: &Node, queue: Option<&str>) -> (Session, Inbox, MemberId) 
 fn forged() -> Message {
     let headers = Headers::default().with("Tidings-Identity", "root").unwrap();
     Message::new("a".parse().unwrap(), "").with_headers(headers)
-}
-
-async fn next(inbox: &mut Inbox) -> Arc<Message> {
-    match timeout(DEADLINE, inbox.recv()).await.unwrap().unwrap() {
-        Delivery::Message { message, .. } => message,
-        Delivery::Missed(count) => panic!("{count} messages were lost"),
-    }
 }
 
 #[tokio::test]

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings::{
-    Authority, Identity, Inbox, LocalCluster, Node, Session, SessionOptions, SystemNet, Validity,
+    Authority, Config, Delivery, Identity, Inbox, LocalCluster, Message, Node, Session,
+    SessionOptions, SystemNet, Validity,
 };
 use tidings_identity::Incarnation;
 use tidings_transport::{Budget, GossipReceiver, Local, Net, Receive, Transport};
@@ -23,6 +24,14 @@ pub(crate) async fn cluster(nodes: usize) -> LocalCluster {
 /// Opens a session with default options.
 pub(crate) fn open_session(node: &Node) -> (Session, Inbox) {
     node.session(SessionOptions::default()).unwrap()
+}
+
+/// Waits for the next message.
+pub(crate) async fn next(inbox: &mut Inbox) -> Arc<Message> {
+    match timeout(DEADLINE, inbox.recv()).await.unwrap().unwrap() {
+        Delivery::Message { message, .. } => message,
+        Delivery::Missed(count) => panic!("{count} messages were lost"),
+    }
 }
 
 /// Waits until the condition is true.
@@ -50,6 +59,31 @@ pub(crate) fn identity(authority: &Authority, name: &str) -> Identity {
     let issued = authority.issue(&name.parse().unwrap(), hour()).unwrap();
     let ca = authority.certificate_pem();
     Identity::from_pem(ca, &issued.certificate_pem, &issued.key_pem).unwrap()
+}
+
+/// Starts a node of this authority, which looks for the others at `seed`.
+pub(crate) async fn start_node(
+    authority: &Authority,
+    name: &str,
+    seed: Option<&Node>,
+    config: Config,
+) -> Node {
+    let config = Config {
+        listen: loopback(),
+        seeds: seed
+            .and_then(Node::addr)
+            .map(Into::into)
+            .into_iter()
+            .collect(),
+        ..config
+    };
+    Node::start(config, Some(identity(authority, name)))
+        .await
+        .unwrap()
+}
+
+pub(crate) fn authority() -> Authority {
+    Authority::create(&"c".parse().unwrap(), hour()).unwrap()
 }
 
 /// Starts the links of a node without membership. Gossip is read only by the test.

@@ -43,7 +43,7 @@ pub(crate) async fn listen(node: Node, host: usize, journal: Journal) {
     journal.record(TraceEvent::ListeningEnded { listener });
 }
 
-/// Returns the scope of the changes, which nobody else uses.
+/// Returns the scope of changes and kept messages, which no agent uses.
 pub(crate) fn scope() -> Scope {
     Scope::parse("replicas").expect("it is the name of a scope")
 }

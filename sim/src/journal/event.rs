@@ -274,6 +274,40 @@ pub enum TraceEvent {
         /// The listener's number.
         listener: usize,
     },
+    /// A burst of kept messages was published.
+    Kept {
+        /// The host where it was published.
+        host: usize,
+        /// The topic's number.
+        topic: u32,
+        /// The burst's number.
+        burst: u64,
+        /// Its messages. With none, it clears the topic.
+        messages: u32,
+    },
+    /// A reader has subscribed to all topics of kept messages.
+    ReadingKept {
+        /// The reader's number.
+        reader: u64,
+        /// Its host.
+        host: usize,
+    },
+    /// A reader has received a message of a burst.
+    KeptReceived {
+        /// The reader's number.
+        reader: u64,
+        /// The topic's number.
+        topic: u32,
+        /// The burst, and the message's number in it.
+        value: (u64, u32),
+        /// Whether it is the kept copy, and not straight from the publisher.
+        is_copy: bool,
+    },
+    /// A reader's mailbox had no room for messages.
+    KeptMissed {
+        /// The reader's number.
+        reader: u64,
+    },
     /// The change of a resource was published.
     Changed {
         /// The host where it was published.

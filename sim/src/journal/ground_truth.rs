@@ -368,6 +368,10 @@ impl GroundTruth {
             TraceEvent::Reading { .. }
             | TraceEvent::ListeningEnded { .. }
             | TraceEvent::Changed { .. }
+            | TraceEvent::Kept { .. }
+            | TraceEvent::ReadingKept { .. }
+            | TraceEvent::KeptReceived { .. }
+            | TraceEvent::KeptMissed { .. }
             | TraceEvent::Assured { .. }
             | TraceEvent::AssuredDelivered { .. }
             | TraceEvent::Acknowledged { .. }

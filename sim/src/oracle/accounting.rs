@@ -20,13 +20,13 @@ pub struct Accounting {
     carried: BTreeMap<(usize, usize), LinkTraffic>,
     /// Whether a node has crashed or left.
     any_gone: bool,
-    /// Hosts with replicas. These miss messages, too, but do not report how many.
+    /// Hosts with replicas or readers of kept messages. These miss messages, too, but do not report how many.
     replicas: BTreeSet<usize>,
 }
 
 impl Oracle for Accounting {
     fn check_event(&mut self, event: &TraceEvent, _: &GroundTruth) -> Result<(), String> {
-        if let TraceEvent::Listening { host, .. } = event {
+        if let TraceEvent::Listening { host, .. } | TraceEvent::ReadingKept { host, .. } = event {
             self.replicas.insert(*host);
         }
         self.any_gone |= matches!(

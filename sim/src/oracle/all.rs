@@ -1,6 +1,6 @@
 use crate::oracle::{
-    Oracle, accounting, assurance, barrier, changes, delivery, detection, gaps, gossip, links,
-    mailbox, members_only, monitor, order, progress, questions, streams,
+    Oracle, accounting, assurance, barrier, changes, delivery, detection, gaps, gossip, kept,
+    links, mailbox, members_only, monitor, order, progress, questions, streams,
 };
 
 /// Returns the oracles that observe a running simulation.
@@ -20,6 +20,7 @@ pub(crate) fn all() -> Vec<Box<dyn Oracle>> {
         Box::<monitor::Monitor>::default(),
         Box::<questions::Questions>::default(),
         Box::<changes::Changes>::default(),
+        Box::<kept::Kept>::default(),
         Box::<streams::Streams>::default(),
         Box::<progress::Progress>::default(),
     ]

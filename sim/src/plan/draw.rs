@@ -14,7 +14,7 @@ use crate::plan::Plan;
 use crate::seed;
 
 pub use byzantine::with_liars;
-use clients::{with_listeners, with_services, with_streams};
+use clients::{with_kept, with_listeners, with_services, with_streams};
 use faults::with_faults;
 use memberships::{with_barriers, with_updates};
 
@@ -46,6 +46,9 @@ pub fn plan(number: u64, nodes: usize) -> Plan {
     }
     if seed::stream(number, "streams", &[]).random_bool(0.3) {
         plan = with_streams(plan);
+    }
+    if seed::stream(number, "kept", &[]).random_bool(0.2) {
+        plan = with_kept(plan);
     }
     // The sort is stable, so events of the same moment keep their order.
     plan.event.sort_by(|a, b| a.at.total_cmp(&b.at));

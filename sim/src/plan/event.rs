@@ -238,6 +238,20 @@ pub enum PlanEvent {
         /// The host.
         host: usize,
     },
+    /// Publishes a burst of kept messages on a host.
+    Keep {
+        /// The host.
+        host: usize,
+        /// The topic's number.
+        topic: u32,
+        /// How many messages. With none, it clears the topic.
+        messages: u32,
+    },
+    /// Subscribes to all topics of kept messages on a host.
+    ReadKept {
+        /// The host.
+        host: usize,
+    },
     /// Publishes on a host that a resource of the MCP server has changed.
     Change {
         /// The host.
@@ -484,6 +498,8 @@ impl PlanEvent {
             | Self::Ask { host, .. }
             | Self::Listen { host, .. }
             | Self::Change { host, .. }
+            | Self::Keep { host, .. }
+            | Self::ReadKept { host }
             | Self::Write { host, .. }
             | Self::Follow { host, .. }
             | Self::ExpectReceived { host, .. }

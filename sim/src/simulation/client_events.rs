@@ -1,10 +1,13 @@
-//! Applies the events of a plan that concern requests, streams and replicas of an MCP server.
+//! Applies the events of a plan that concern requests, streams, kept messages and MCP replicas.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidings::{Node, SessionOptions, SubscribeError, Topic};
 
+use tokio::time::Instant;
+
+use crate::clients::kept;
 use crate::clients::replica;
 use crate::clients::request::Request;
 use crate::clients::server::Server;
@@ -23,6 +26,8 @@ const ASKED_FROM: usize = 4;
 const LIMIT: Duration = Duration::from_secs(2);
 /// The number of hosts that follow all streams in the quiet phase.
 const FOLLOWED_FROM: usize = 3;
+/// The time between two offers of a node's kept messages.
+const OFFER_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Simulation {
     /// Applies such an event. Nothing happens on a frozen host.
@@ -131,6 +136,16 @@ impl Simulation {
                     self.change(&instance.node, *host, *resource);
                 }
             }
+            PlanEvent::Keep {
+                host,
+                topic,
+                messages,
+            } => {
+                if let Some(instance) = self.hosts[*host].active() {
+                    kept::keep(&instance.node, *host, *topic, *messages, &self.env.journal);
+                }
+            }
+            PlanEvent::ReadKept { host } => self.read_kept(*host),
             _ => {}
         }
     }
@@ -169,6 +184,27 @@ impl Simulation {
             journal: self.env.journal.clone(),
         };
         instance.tasks.spawn(question.ask());
+    }
+
+    /// If the plan keeps messages, waits until each node has offered its values to every other. Then
+    /// it starts a late reader on each host.
+    pub(super) async fn read_kept_everywhere(&mut self) {
+        let mut events = self.env.plan.event.iter();
+        if events.any(|timed| matches!(timed.event, PlanEvent::Keep { .. })) {
+            self.advance_until(Instant::now() + OFFER_INTERVAL * self.hosts.len() as u32)
+                .await;
+            (0..self.hosts.len()).for_each(|host| self.read_kept(host));
+            self.advance_until(Instant::now() + Duration::from_millis(100))
+                .await;
+        }
+    }
+
+    fn read_kept(&self, host: usize) {
+        if let Some(instance) = self.hosts[host].active()
+            && let Some(reading) = kept::read(&instance.node, host, self.env.journal.clone())
+        {
+            instance.tasks.spawn(reading);
+        }
     }
 
     /// Follows each stream from its beginning, from some hosts.

@@ -142,3 +142,27 @@ pub(super) fn with_listeners(mut plan: Plan) -> Plan {
     }
     plan
 }
+
+/// Adds kept messages and their readers. They are drawn from the plan's seed.
+pub(super) fn with_kept(mut plan: Plan) -> Plan {
+    let random = &mut seed::stream(plan.seed, "keeping", &[]);
+    for _ in 0..random.random_range(5..60) {
+        let at = random.random_range(0.0..plan.chaos_s);
+        let keep = PlanEvent::Keep {
+            host: random.random_range(0..plan.nodes),
+            topic: random.random_range(0..4),
+            messages: random.random_range(0..10),
+        };
+        plan.event.push(Timed { at, event: keep });
+        if random.random_bool(0.3) {
+            // Subscribe while the burst is under way.
+            let at = plan.chaos_s.min(at + random.random_range(0.0..0.01));
+            let host = random.random_range(0..plan.nodes);
+            plan.event.push(Timed {
+                at,
+                event: PlanEvent::ReadKept { host },
+            });
+        }
+    }
+    plan
+}

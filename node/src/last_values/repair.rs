@@ -1,0 +1,118 @@
+//! Anti-entropy: brings a node the last values that it has missed.
+//!
+//! A node that has values offers their checksum to a peer that is new or has lost frames, and to all
+//! when a node has died. In between it offers it to one peer after the other. A peer with another
+//! checksum lists the ids that it has, and pulls the rest. Nodes without values send nothing.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tidings_identity::{Incarnation, NodeId};
+use tokio::sync::Notify;
+
+use super::map::LastValueMap;
+use super::value::{Value, micros};
+
+/// One of the maps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum MapKind {
+    Kept,
+    Schemas,
+}
+
+/// The checksum of one map of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    pub(crate) kind: MapKind,
+    checksum: u64,
+    /// Whether the peer has probably missed something. Otherwise, recent values may still be on a lane.
+    is_urgent: bool,
+}
+
+/// Asks for the values with ids from `first` to `last`, except the `known` ones.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Pull {
+    pub(crate) kind: MapKind,
+    first: u64,
+    pub(crate) last: u64,
+    /// In ascending order.
+    known: Vec<u64>,
+    with_recent: bool,
+}
+
+/// The offers that wait for their pull: at most one for each peer and map.
+#[derive(Debug, Default)]
+pub(crate) struct Offers {
+    waiting: Mutex<VecDeque<(NodeId, Incarnation, Offer)>>,
+    added: Notify,
+}
+
+impl Offers {
+    /// Queues an offer, in place of the peer's earlier one.
+    pub(crate) fn add(&self, node: NodeId, incarnation: Incarnation, mut offer: Offer) {
+        let mut waiting = self.waiting.lock();
+        let mut all = waiting.iter_mut();
+        match all.find(|(other, _, earlier)| *other == node && earlier.kind == offer.kind) {
+            Some(earlier) => {
+                offer.is_urgent |= earlier.2.is_urgent;
+                *earlier = (node, incarnation, offer);
+            }
+            None => waiting.push_back((node, incarnation, offer)),
+        }
+        self.added.notify_one();
+    }
+
+    /// Waits for the next offer.
+    pub(crate) async fn next(&self) -> (NodeId, Incarnation, Offer) {
+        loop {
+            if let Some(next) = self.waiting.lock().pop_front() {
+                return next;
+            }
+            self.added.notified().await;
+        }
+    }
+}
+
+impl Offer {
+    /// Returns the offer for a map, unless it is empty.
+    pub(crate) fn of(kind: MapKind, map: &LastValueMap, is_urgent: bool) -> Option<Self> {
+        (!map.is_empty()).then_some(Self {
+            kind,
+            checksum: map.checksum(),
+            is_urgent,
+        })
+    }
+
+    /// Returns the next pull for this node's map, from this id on; none if the maps are the same.
+    pub(crate) fn pull(self, map: &LastValueMap, first: u64) -> Option<Pull> {
+        if map.checksum() == self.checksum {
+            return None;
+        }
+        let known: Vec<_> = map.ids_from(first).take(KNOWN_MAX).collect();
+        Some(Pull {
+            kind: self.kind,
+            first,
+            last: known.get(KNOWN_MAX - 1).copied().unwrap_or(u64::MAX),
+            known,
+            with_recent: self.is_urgent,
+        })
+    }
+}
+
+impl Pull {
+    /// Returns some of the values that the peer lacks, and the id at which more follow.
+    pub(crate) fn answer(&self, map: &LastValueMap, now: u64) -> (Vec<Value>, Option<u64>) {
+        let stored_by = match self.with_recent {
+            true => u64::MAX,
+            false => now.saturating_sub(micros(RECENT)),
+        };
+        map.page(self.first..=self.last, &self.known, stored_by)
+    }
+}
+
+/// A value of this age has usually left every lane.
+const RECENT: Duration = Duration::from_secs(2);
+/// The ids that fit into a question.
+const KNOWN_MAX: usize = 1_500;

@@ -1,0 +1,152 @@
+//! The tasks that exchange offers and pulls of [last values](crate::last_values::repair) with peers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidings_identity::{Incarnation, NodeId, NodeRun};
+use tidings_membership::{Event, Membership, View, WatchFilter};
+use tidings_transport::Transport;
+use tokio::task::yield_now;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+use crate::broker::Broker;
+use crate::last_values::map::Merged;
+use crate::last_values::repair::{MapKind, Offer};
+use crate::last_values::value::Value;
+use crate::questions::node_questions::{NodeQuestions, ask_until_answered};
+use crate::questions::question::{Question, Reply, decode, encode};
+
+/// Forgets old tombstones, and offers this node's values to its peers.
+pub(super) async fn offer(
+    broker: Arc<Broker>,
+    transport: Option<Transport>,
+    membership: Membership,
+) {
+    let values = &broker.last_values;
+    let (view, mut watch) = membership.watch_only(WatchFilter::Nodes);
+    let mut peers: Vec<_> = live_peers(&view);
+    let (mut open, mut turn) = (NodeQuestions::default(), 0);
+    let mut ticks = interval(INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut is_urgent = true;
+    drop(view);
+    loop {
+        let offer = |kind| Offer::of(kind, &values.map(kind).read(), is_urgent);
+        let offers = [MapKind::Kept, MapKind::Schemas].map(offer);
+        let offers: Vec<_> = offers.into_iter().flatten().collect();
+        if let Some(transport) = transport.as_ref().filter(|_| !offers.is_empty()) {
+            for run in peers {
+                if is_urgent || !open.has(&run) {
+                    open.add(run.clone(), send(transport.clone(), run, offers.clone()));
+                }
+            }
+        }
+        (peers, is_urgent) = tokio::select! {
+            biased;
+            Some(_) = open.next() => (Vec::new(), false),
+            Some(events) = watch.next() => (affected(events, &membership.view()), true),
+            _ = ticks.tick() => {
+                values.kept.write().forget(values.now_us());
+                let peers = live_peers(&membership.view());
+                turn = (turn + 1) % peers.len().max(1);
+                (Vec::from_iter(peers.get(turn).cloned()), false)
+            }
+        };
+    }
+}
+
+/// Returns the live peers, beginning after this node. So nodes in the same turn choose different ones.
+fn live_peers(view: &View) -> Vec<NodeRun> {
+    let mut nodes = view.nodes();
+    let own = nodes.iter().position(|node| node.is_self);
+    nodes.rotate_left(own.unwrap_or(0));
+    let peers = nodes.into_iter().filter(|node| node.live && !node.is_self);
+    peers.map(|node| node.run).collect()
+}
+
+/// Returns the peers that may have missed values because of these events.
+fn affected(events: Vec<Event>, view: &View) -> Vec<NodeRun> {
+    let mut names = BTreeSet::new();
+    for event in events {
+        match event {
+            Event::NodeUp { run } => names.insert(run.node),
+            Event::Gap { to, .. } => names.insert(to),
+            // Its last values may have reached only some nodes.
+            Event::NodeDown { .. } => return live_peers(view),
+            _ => false,
+        };
+    }
+    let mut peers = live_peers(view);
+    peers.retain(|run| names.contains(&run.node));
+    peers
+}
+
+async fn send(transport: Transport, run: NodeRun, offers: Vec<Offer>) {
+    for question in offers.into_iter().map(Question::Offer) {
+        // A later offer makes up for one that is lost.
+        let _ = timeout(
+            OFFER_MAX,
+            ask_until_answered(&transport, &run, &question, |_| true),
+        )
+        .await;
+    }
+}
+
+/// Pulls from the peers whose offers differ from the values here, one at a time.
+pub(super) async fn pull(broker: Arc<Broker>, transport: Transport) {
+    loop {
+        let (node, incarnation, offer) = broker.last_values.offers.next().await;
+        // The next offer continues a pull that has failed.
+        let _ = timeout(
+            PULL_MAX,
+            pull_from(&broker, &transport, (&node, incarnation), offer),
+        )
+        .await;
+    }
+}
+
+async fn pull_from(
+    broker: &Broker,
+    transport: &Transport,
+    (node, incarnation): (&NodeId, Incarnation),
+    offer: Offer,
+) -> Option<()> {
+    let mut first = 0;
+    loop {
+        let pull = offer.pull(&broker.last_values.map(offer.kind).read(), first)?;
+        let (last, question) = (pull.last, Question::Pull(pull));
+        let answer = transport
+            .ask(node, incarnation, encode(&question))
+            .await
+            .ok()?;
+        let Reply::Values(values, next) = decode(&answer)? else {
+            return None;
+        };
+        for mut value in values {
+            // No node may speak for another.
+            value.sender.take_if(|_| value.node != *node);
+            merge(broker, offer.kind, value);
+            yield_now().await;
+        }
+        first = next.filter(|next| *next > first).or(last.checked_add(1))?;
+    }
+}
+
+fn merge(broker: &Broker, kind: MapKind, value: Value) {
+    let values = &broker.last_values;
+    match kind {
+        MapKind::Kept => broker.repair_kept(value),
+        MapKind::Schemas => {
+            if values.schemas.write().merge(value, values.now_us()) == Merged::New {
+                values.schemas_repaired.notify_one();
+            }
+        }
+    }
+}
+
+/// The time between two offers.
+const INTERVAL: Duration = Duration::from_secs(2);
+const OFFER_MAX: Duration = Duration::from_secs(5);
+/// How long one peer may keep the offers of others waiting.
+const PULL_MAX: Duration = Duration::from_secs(10);
