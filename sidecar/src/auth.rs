@@ -8,7 +8,9 @@
 mod backoff;
 mod config;
 mod index;
+mod merge;
 mod nkey;
+mod policy;
 mod secret;
 
 use std::net::IpAddr;
@@ -19,8 +21,8 @@ use std::thread::available_parallelism;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use ring::hmac;
-use tidings::{Access, Scope};
-use tokio::sync::Semaphore;
+use tidings::{Access, RateRule, Scope};
+use tokio::sync::{Semaphore, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 use tracing::info;
@@ -31,6 +33,7 @@ pub(crate) use index::ClientCredentials;
 pub use index::{IdentitiesError, IdentityProblem};
 use index::{Identity, IdentityIndex};
 pub use nkey::UserKeyError;
+pub use policy::Policy;
 pub use secret::{SecretError, hash_password, hash_token};
 
 /// The identities that may connect to a node. Clones share them.
@@ -48,14 +51,23 @@ pub struct Identities {
 #[derive(Debug)]
 struct Shared {
     index: ArcSwap<IdentityIndex>,
-    /// Held while the identities are replaced.
-    replacing: Mutex<()>,
+    /// Locked while the identities are replaced.
+    sources: Mutex<Sources>,
+    rates: watch::Sender<Vec<RateRule>>,
     backoff: Mutex<FailureBackoff>,
     /// Slots for password checks.
     check_slots: Arc<Semaphore>,
     /// The random key of the HMAC by which a password that was checked before is recognised.
     key: hmac::Key,
     failures: AtomicU64,
+}
+
+/// The rules that the identities are made from.
+#[derive(Debug, Clone, Default)]
+struct Sources {
+    own: IdentitiesConfig,
+    policy: Option<Policy>,
+    needs_policy: bool,
 }
 
 /// An authenticated client.
@@ -69,10 +81,15 @@ pub(crate) struct AuthenticatedClient {
     pub(crate) is_open_access: bool,
 }
 
-/// The client could not be authenticated. It does not learn why.
+/// The client could not be authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the credentials match no identity")]
-pub(crate) struct NotAuthenticated;
+pub(crate) enum NotAuthenticated {
+    /// The client does not learn which part is wrong.
+    #[error("the credentials match no identity")]
+    Credentials,
+    #[error("this node serves nobody until it knows the policy of its cluster")]
+    NoPolicy,
+}
 
 impl Identities {
     /// Creates the identities that the settings name.
@@ -80,10 +97,9 @@ impl Identities {
     /// # Errors
     /// See [`IdentitiesError`].
     pub fn new(config: &IdentitiesConfig) -> Result<Self, IdentitiesError> {
-        Ok(Self::of(IdentityIndex::new(
-            config,
-            &IdentityIndex::default(),
-        )?))
+        let identities = Self::default();
+        identities.replace(config)?;
+        Ok(identities)
     }
 
     fn of(index: IdentityIndex) -> Self {
@@ -91,7 +107,8 @@ impl Identities {
         let cores = available_parallelism().map_or(1, usize::from);
         let shared = Shared {
             index: ArcSwap::from_pointee(index),
-            replacing: Mutex::default(),
+            sources: Mutex::default(),
+            rates: watch::Sender::default(),
             backoff: Mutex::default(),
             check_slots: Arc::new(Semaphore::new((cores / 2).clamp(1, CHECKS_MAX))),
             key,
@@ -102,23 +119,64 @@ impl Identities {
         }
     }
 
-    /// Replaces all identities. An identity whose name, secret and scope are unchanged keeps its
+    /// Replaces the node's own identities and rates. Those of the cluster's policy stay.
+    ///
+    /// An identity whose name, secret and scope are unchanged keeps its
     /// sessions, with its new permissions. All other sessions end. Every session ends when the
     /// first identity is added or the last one is removed. This takes time for each subscription.
     ///
     /// # Errors
     /// See [`IdentitiesError`]. Nothing has changed then.
     pub fn replace(&self, config: &IdentitiesConfig) -> Result<(), IdentitiesError> {
+        self.change(|sources| sources.own = config.clone())
+    }
+
+    /// Adds the identities of a policy, in place of those of the former one.
+    pub(crate) fn apply_policy(&self, policy: Policy) -> Result<(), IdentitiesError> {
+        self.change(|sources| sources.policy = Some(policy))
+    }
+
+    /// Refuses everybody for as long as no policy is applied.
+    pub(crate) fn require_policy(&self) {
+        // Only identities can be invalid, and they stay the same.
+        let _ = self.change(|sources| sources.needs_policy = true);
+    }
+
+    /// Whether everybody is refused for want of a policy.
+    pub(crate) fn lacks_policy(&self) -> bool {
+        self.shared.index.load().is_empty()
+    }
+
+    /// Returns the present publish rates, and reports later ones.
+    pub(crate) fn watch_rates(&self) -> watch::Receiver<Vec<RateRule>> {
+        self.shared.rates.subscribe()
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Sources)) -> Result<(), IdentitiesError> {
         let shared = &*self.shared;
-        let _replacing = shared.replacing.lock();
+        let mut present = shared.sources.lock();
+        let mut sources = present.clone();
+        change(&mut sources);
         let before = shared.index.load_full();
-        let index = IdentityIndex::new(config, &before)?;
-        if index.open_access.is_some() && before.open_access.is_some() {
-            return Ok(());
+        let own = IdentityIndex::new(&sources.own, &before)?;
+        let index = match &sources.policy {
+            Some(policy) => merge::merge(policy, &sources.own, &before)?,
+            None if sources.needs_policy => IdentityIndex::default(),
+            None => own,
+        };
+        let of_policy = sources
+            .policy
+            .iter()
+            .flat_map(|own| own.access.rate_rules());
+        shared
+            .rates
+            .send_replace(of_policy.chain(sources.own.rate_rules()).collect());
+        *present = sources;
+        if index.open_access.is_none() || before.open_access.is_none() {
+            let index = Arc::new(index);
+            shared.index.store(Arc::clone(&index));
+            index.update_sessions(&before);
         }
-        let index = Arc::new(index);
-        shared.index.store(Arc::clone(&index));
-        index.update_sessions(&before);
         Ok(())
     }
 
@@ -178,6 +236,9 @@ impl Identities {
                 is_open_access: true,
             });
         }
+        if index.is_empty() {
+            return Err(NotAuthenticated::NoPolicy);
+        }
         let named = index.find(&credentials);
         let name = named.map(|identity| &*identity.name);
         let source = FailureSource::new(from, name);
@@ -187,7 +248,7 @@ impl Identities {
             let now = Instant::now();
             self.shared.backoff.lock().record_failure(&source, now);
             info!(%from, identity = name, "authentication failed");
-            return Err(NotAuthenticated);
+            return Err(NotAuthenticated::Credentials);
         };
         Ok(AuthenticatedClient {
             scope: identity.scope.clone(),

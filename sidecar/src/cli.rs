@@ -14,6 +14,7 @@ mod nodes;
 mod notify;
 pub(crate) mod output;
 mod passwd;
+mod policy;
 mod program;
 mod publish;
 mod ready;
@@ -75,6 +76,9 @@ pub(crate) enum Command {
     /// Create the certificates with which the nodes of a cluster authenticate each other
     #[command(subcommand)]
     Tls(tls::TlsCommand),
+    /// Check, sign and show the rules that hold on all nodes of a cluster
+    #[command(subcommand)]
+    Policy(policy::PolicyCommand),
     /// Check configurations
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -153,6 +157,7 @@ impl Command {
             }
             Self::Passwd(args) => passwd::passwd(&args).map(done),
             Self::Tls(command) => command.execute().map(done),
+            Self::Policy(command) => block_on(client(), command.execute()).map(done),
             Self::Config(ConfigCommand::Check(args)) => check::check(&args).map(done),
             Self::Completions(args) => completions::completions(&args, Cli::command()).map(done),
         }

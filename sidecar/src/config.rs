@@ -16,6 +16,7 @@ use tidings::{ConfigError, Count, Identity, IdentityError, MailboxConfig, Overfl
 use crate::auth::{Identities, IdentitiesConfig};
 use crate::gateway::Advertise;
 use crate::mcp::McpConfig;
+use crate::otlp::TracingConfig;
 use crate::web_origin;
 pub use file_mode::FileMode;
 pub use tls::TlsConfig;
@@ -39,9 +40,13 @@ pub struct Config {
     /// Settings of the HTTP server. In a file they stand next to `http`.
     #[serde(flatten)]
     pub http_server: HttpConfig,
-    /// The directory with `ca.pem`, `node.pem`, `node-key.pem` and optionally `revoked.list`.
-    /// The node reads it again after a change. Default none: the node runs alone.
+    /// The directory with `ca.pem`, `node.pem`, `node-key.pem` and optionally `revoked.list` and
+    /// `policy.signed`. The node reads it again after a change. Default none: the node runs alone.
     pub tls_dir: Option<PathBuf>,
+    /// Whether the node serves clients while it knows no policy of its cluster. Default `optional`.
+    pub policy: PolicyNeed,
+    /// Settings of tracing.
+    pub tracing: TracingConfig,
     /// Settings of the client gateway.
     pub gateway: GatewayConfig,
     /// The identities that may connect, and their roles.
@@ -51,6 +56,26 @@ pub struct Config {
     /// Settings of the node. In a file they stand next to the settings above.
     #[serde(flatten)]
     pub node: tidings::Config,
+}
+
+/// Whether a node needs the cluster's policy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PolicyNeed {
+    /// Without a policy, the node's own settings decide alone.
+    Optional,
+    /// Without a policy, the node refuses clients and is not ready.
+    Required,
+}
+
+/// The metrics whose labels are names. They cost time for each message, so the default is none.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct MetricsConfig {
+    /// How many of the busiest topics have metrics. Default 0, at most 1,000.
+    pub topics_max: Count<0, 1_000>,
+    /// How many of the busiest identities have metrics. Default 0, at most 1,000.
+    pub identities_max: Count<0, 1_000>,
 }
 
 /// The configuration of the HTTP server. Unknown keys are
@@ -71,6 +96,8 @@ pub struct HttpConfig {
     pub http_hosts: Vec<String>,
     /// The node's MCP server, at `/mcp`.
     pub mcp: McpConfig,
+    /// Metrics by topic and identity, at `/metrics`.
+    pub metrics: MetricsConfig,
     /// The scope of identities whose role names none. Not a setting: it is the gateway's scope.
     #[serde(skip)]
     pub scope: Scope,
@@ -159,6 +186,8 @@ impl Default for Config {
             http: Some((Ipv4Addr::LOCALHOST, 8222).into()),
             http_server: HttpConfig::default(),
             tls_dir: None,
+            policy: PolicyNeed::Optional,
+            tracing: TracingConfig::default(),
             gateway: GatewayConfig::default(),
             access: IdentitiesConfig::default(),
             node: tidings::Config::default(),
@@ -190,12 +219,29 @@ fn read_listener<'de, D: Deserializer<'de>>(
     }
 }
 
+impl MetricsConfig {
+    /// Whether the node has to count its usage.
+    pub(crate) fn has_names(&self) -> bool {
+        *self != Self::default()
+    }
+}
+
+impl Default for MetricsConfig {
+    fn default() -> Self {
+        Self {
+            topics_max: Count::of::<0>(),
+            identities_max: Count::of::<0>(),
+        }
+    }
+}
+
 impl Default for HttpConfig {
     fn default() -> Self {
         Self {
             http_connections_max: Count::of::<64>(),
             http_hosts: Vec::new(),
             mcp: McpConfig::default(),
+            metrics: MetricsConfig::default(),
             scope: Scope::default(),
             identities: Identities::default(),
         }

@@ -53,6 +53,7 @@ use tidings::Node;
 /// - `POST /v1/streams` (`?scope=`): writes the body to a new stream as it arrives.
 ///   `GET /v1/streams/{id}` (`?scope=`, `?from=`): the chunks of a stream, as server-sent events.
 /// - `POST /v1/topics/{topic}` (`?scope=`, `?reach=local`, `?node=`): publishes the body.
+/// - `GET /v1/policy`: the cluster's policy, without secrets.
 /// - `GET /livez`: whether the node runs. `GET /readyz`: whether it has found the cluster.
 /// - `GET /metrics`: the metrics of the node.
 /// - `GET /varz`, `/connz`, `/subsz`, `/routez`, `/healthz`: data for the tools of NATS, as far as
@@ -98,6 +99,10 @@ fn serve_all(
     let builder = LongAnswerPool::new();
     let publishers = Arc::<PublisherSessions>::default();
     let watchers = LongRequestSlots::among(connections);
+    if config.metrics.has_names() {
+        // The first call starts the counting.
+        node.usage();
+    }
     let state = HttpState {
         node: node.clone(),
         mcp: Mcp::new(node, config.mcp, &publishers, &watchers, &builder),
@@ -112,6 +117,7 @@ fn serve_all(
         usage: Arc::default(),
         identities: config.identities,
         scope: config.scope,
+        metrics: config.metrics,
     };
     node.spawn(server::run(node.clone(), acceptor, router(state), hosts));
 }

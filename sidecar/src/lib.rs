@@ -24,13 +24,19 @@ pub mod log;
 mod long_answers;
 mod long_requests;
 mod mcp;
+mod otlp;
+pub mod policy;
 mod publishers;
 mod sidecar;
+pub mod tls_client;
 mod tls_dir;
 mod watch_feed;
 mod web_origin;
 
-pub use config::{Config, FileMode, GatewayConfig, HttpConfig, TlsConfig};
+pub use config::{
+    Config, FileMode, GatewayConfig, HttpConfig, MetricsConfig, PolicyNeed, TlsConfig,
+};
 pub use mcp::McpConfig;
+pub use otlp::{Endpoint, TracingConfig};
 pub use sidecar::{Sidecar, SidecarError};
 pub use tls_dir::ReloadError;

@@ -10,7 +10,7 @@
 
 mod convert;
 mod environment;
-mod file;
+pub(crate) mod file;
 mod host_names;
 mod known;
 mod layer;

@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 use crate::auth::{Identities, IdentitiesError};
 use crate::gateway::{self, Clients, Gateway, TlsError, UnixSocketListener};
 use crate::tls_dir::{self, ReloadError};
-use crate::{Config, GatewayConfig, HttpConfig, http, listeners};
+use crate::{Config, GatewayConfig, HttpConfig, http, listeners, otlp, policy};
 
 /// A node with its listeners for clients: the client
 /// gateway and HTTP. The `tidings` program runs one.
@@ -41,7 +41,8 @@ impl Sidecar {
     /// it again within a few seconds after a change.
     ///
     /// The listeners are bound before the node joins. So an address
-    /// in use is found before other nodes know of this one.
+    /// in use is found before other nodes know of this one. Clients wait
+    /// until the first peer has sent the cluster's policy, for at most a second.
     ///
     /// # Errors
     /// See [`SidecarError`]. Nothing is left running then.
@@ -52,7 +53,7 @@ impl Sidecar {
         // Find a bad certificate before other nodes know of this one.
         gateway::check_tls(&config.gateway)?;
         let node = Node::start(config.node.clone(), identity).await?;
-        let mut sidecar = listeners.open(node, &config, identities)?;
+        let mut sidecar = listeners.open(node, &config, identities).await?;
         if let Some(dir) = config.tls_dir.clone() {
             let node = &sidecar.node;
             node.spawn(tls_dir::reload_on_change(dir, node.clone()));
@@ -71,6 +72,7 @@ impl Sidecar {
         BoundListeners::bind(config)
             .await?
             .open(node, config, identities)
+            .await
     }
 
     /// The identities that may connect. Use [`Identities::replace`] to change them.
@@ -138,12 +140,14 @@ impl BoundListeners {
         })
     }
 
-    fn open(
+    async fn open(
         self,
         node: Node,
         config: &Config,
         identities: Identities,
     ) -> Result<Sidecar, SidecarError> {
+        let collector =
+            otlp::client(&config.tracing).map_err(|error| SidecarError::Tracing(error.into()))?;
         let addr = |listener: &Option<TcpListener>| {
             listener
                 .as_ref()
@@ -160,6 +164,10 @@ impl BoundListeners {
         };
         let gateway = is_open.then(|| Gateway::new(&node, gateway_config.clone(), client_addr));
         let gateway = gateway.transpose()?;
+        policy::follow(&node, &identities, config.policy).await;
+        if let Some(client) = collector {
+            otlp::export(&node, &config.tracing, client);
+        }
         if let Some(gateway) = &gateway {
             if let Some(listener) = self.client {
                 gateway.serve(listener);
@@ -251,6 +259,9 @@ pub enum SidecarError {
     /// The identities or roles are invalid.
     #[error("invalid configuration")]
     Identities(#[from] IdentitiesError),
+    /// Spans cannot be exported.
+    #[error("cannot export spans to `tracing.endpoint`")]
+    Tracing(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The node did not start.
     #[error("the node did not start")]
     Node(#[from] StartError),

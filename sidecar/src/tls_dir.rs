@@ -78,6 +78,12 @@ async fn stamps(dir: &Path) -> [FileStamp; FILES.len()] {
     stamps.await.unwrap_or_default()
 }
 
-const FILES: [&str; 4] = ["ca.pem", "node.pem", "node-key.pem", "revoked.list"];
+const FILES: [&str; 5] = [
+    "ca.pem",
+    "node.pem",
+    "node-key.pem",
+    "revoked.list",
+    "policy.signed",
+];
 /// How often the files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

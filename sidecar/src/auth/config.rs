@@ -1,7 +1,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize};
-use tidings::{Count, Pattern, Permissions, Responses, Rules, Scope, Sight, SubscribeRule};
+use tidings::{
+    Count, Pattern, Permissions, Rate, RateRule, Responses, Rules, Scope, Sight, SubscribeRule,
+};
 
 /// The identities that may connect to a node, and their
 /// roles. Without identities everybody may do everything.
@@ -14,6 +16,9 @@ pub struct IdentitiesConfig {
     /// Named sets of permissions.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub roles: BTreeMap<String, RoleConfig>,
+    /// Publish rates by topic and agent.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rates: Vec<RateRule>,
 }
 
 /// An identity: a person, a program or a tenant, with exactly one way to authenticate.
@@ -76,6 +81,21 @@ pub struct RoleConfig {
     /// The largest payload, in bytes. Default: the value in the node's `limits`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload_bytes_max: Option<Count<0, { 64 << 20 }>>,
+    /// The rate at which each identity may publish on a node. Default unlimited.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub publish_rate: Option<Rate>,
+}
+
+impl IdentitiesConfig {
+    /// Returns all publish rates, including those of the roles.
+    pub(super) fn rate_rules(&self) -> impl Iterator<Item = RateRule> {
+        let of_roles = self.roles.iter().filter_map(|(name, role)| {
+            let mut rule = RateRule::new(role.publish_rate?);
+            rule.role = Some(name.clone());
+            Some(rule)
+        });
+        self.rates.iter().cloned().chain(of_roles)
+    }
 }
 
 impl Default for RoleConfig {
@@ -90,6 +110,7 @@ impl Default for RoleConfig {
             sessions_max: None,
             subscriptions_max: None,
             payload_bytes_max: None,
+            publish_rate: None,
         }
     }
 }

@@ -134,8 +134,7 @@ impl IdentityIndex {
         }
         let mut index = Self::default();
         for one in &config.identities {
-            let identity = Identity::new(one, &config.roles, before);
-            let added = identity.and_then(|identity| index.add(Arc::new(identity)));
+            let added = index.insert(one, &config.roles, before);
             added.map_err(|problem| IdentitiesError {
                 name: one.name.clone(),
                 problem,
@@ -144,28 +143,44 @@ impl IdentityIndex {
         Ok(index)
     }
 
-    fn add(&mut self, identity: Arc<Identity>) -> Result<(), IdentityProblem> {
-        let own = Arc::clone(&identity);
-        let other = match &identity.method {
-            AuthMethod::Password(secret) => {
-                self.decoy.get_or_insert_with(|| secret.clone());
-                None
+    /// Adds an identity. After an error nothing has changed.
+    pub(super) fn insert(
+        &mut self,
+        config: &IdentityConfig,
+        roles: &BTreeMap<String, RoleConfig>,
+        before: &Self,
+    ) -> Result<(), IdentityProblem> {
+        let identity = Arc::new(Identity::new(config, roles, before)?);
+        let is_shared = match &identity.method {
+            AuthMethod::Password(_) => false,
+            AuthMethod::Token(secret) => self.by_token.contains_key(secret),
+            AuthMethod::SlowToken(_) if self.by_slow_token.is_some() => {
+                return Err(IdentityProblem::SlowTokens);
             }
-            AuthMethod::Token(secret) => self.by_token.insert(*secret, own),
-            AuthMethod::SlowToken(_) => match self.by_slow_token.replace(own) {
-                Some(_) => return Err(IdentityProblem::SlowTokens),
-                None => None,
-            },
-            AuthMethod::Nkey(key) => self.by_key.insert(*key, own),
-            AuthMethod::Anonymous => self.anonymous.replace(own),
+            AuthMethod::SlowToken(_) => false,
+            AuthMethod::Nkey(key) => self.by_key.contains_key(key),
+            AuthMethod::Anonymous => self.anonymous.is_some(),
         };
-        if other.is_some() {
+        if is_shared {
             return Err(IdentityProblem::Shared);
+        } else if self.by_name.contains_key(&identity.name) {
+            return Err(IdentityProblem::Twice);
         }
-        match self.by_name.insert(identity.name.clone(), identity) {
-            Some(_) => Err(IdentityProblem::Twice),
-            None => Ok(()),
+        let own = Arc::clone(&identity);
+        match &identity.method {
+            AuthMethod::Password(secret) => _ = self.decoy.get_or_insert_with(|| secret.clone()),
+            AuthMethod::Token(secret) => _ = self.by_token.insert(*secret, own),
+            AuthMethod::SlowToken(_) => self.by_slow_token = Some(own),
+            AuthMethod::Nkey(key) => _ = self.by_key.insert(*key, own),
+            AuthMethod::Anonymous => self.anonymous = Some(own),
         }
+        self.by_name.insert(identity.name.clone(), identity);
+        Ok(())
+    }
+
+    /// Whether nobody may connect, because the node waits for a policy.
+    pub(super) fn is_empty(&self) -> bool {
+        self.open_access.is_none() && self.by_name.is_empty()
     }
 
     /// Ends the sessions of identities in `before` that are

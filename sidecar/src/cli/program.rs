@@ -4,12 +4,32 @@ use std::process::Stdio;
 
 use anyhow::Context;
 use bytes::Bytes;
-use tidings::{Headers, Message, Topic};
+use tidings::{Headers, Message, Pattern, TRACEPARENT_HEADER, Topic};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
+use crate::cli::output;
+
+/// The variable in which OpenTelemetry passes the context of a trace to a program.
+pub(crate) const TRACEPARENT_VARIABLE: &str = "TRACEPARENT";
+
 /// The output of a program, or why it has failed.
 pub(crate) type ProgramResult = Result<Bytes, String>;
+
+/// Whether the node made this reply topic, to learn that the message is done.
+pub(crate) fn is_acknowledgement(reply_to: &Topic) -> bool {
+    reply_to.as_str().starts_with("$TIDINGS.ack.")
+}
+
+/// Removes a reply topic that is not `allowed`, and says so.
+pub(crate) fn restrict_reply(message: &mut Message, allowed: &Pattern) {
+    let is_refused = |topic: &mut Topic| !allowed.matches(topic) && !is_acknowledgement(topic);
+    if let Some(topic) = message.reply_to.take_if(is_refused) {
+        output::write_stderr(format_args!(
+            "not answering on {topic}, which is outside --answer-on"
+        ));
+    }
+}
 
 /// Runs the command with the payload as its input. If the message asks for no answer, the program
 /// writes to standard output.
@@ -22,6 +42,10 @@ pub(crate) async fn run(
     program.args(["-c", command]).stdin(Stdio::piped());
     program
         .env("TIDINGS_TOPIC", message.topic.as_str())
+        .env(
+            TRACEPARENT_VARIABLE,
+            traceparent(message).unwrap_or_default(),
+        )
         .envs(variables.iter().copied());
     if message.reply_to.is_some() {
         program.stdout(Stdio::piped());
@@ -54,18 +78,33 @@ pub(crate) async fn run(
     })
 }
 
-/// Returns the answer for a result. It reports a failure as the services of NATS do.
-pub(crate) fn answer(reply_to: Topic, result: ProgramResult) -> anyhow::Result<Message> {
-    Ok(match result {
-        Ok(output) => Message::new(reply_to, output),
-        Err(problem) => {
-            let headers = Headers::default()
-                .with("Nats-Service-Error-Code", "500")?
-                .with("Nats-Service-Error", &problem)?;
-            Message::new(reply_to, "").with_headers(headers)
-        }
-    })
+/// Returns the answer to a question, in its trace. It reports a failure as the services of NATS do.
+pub(crate) fn answer(
+    question: &Message,
+    reply_to: Topic,
+    result: ProgramResult,
+) -> anyhow::Result<Message> {
+    let mut headers = Headers::default();
+    if let Some(parent) = traceparent(question) {
+        headers = headers.with(TRACEPARENT_HEADER, parent)?;
+    }
+    if let Err(problem) = &result {
+        headers = headers
+            .with("Nats-Service-Error-Code", "500")?
+            .with("Nats-Service-Error", problem)?;
+    }
+    Ok(Message::new(reply_to, result.unwrap_or_default()).with_headers(headers))
 }
 
+/// Returns the context of a message's trace, unless it could not stand in a variable or an answer.
+fn traceparent(message: &Message) -> Option<&str> {
+    let parent = message.headers.get(TRACEPARENT_HEADER)?;
+    let is_plain = parent
+        .bytes()
+        .all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
+    (is_plain && parent.len() <= TRACEPARENT_BYTES).then_some(parent)
+}
+
+const TRACEPARENT_BYTES: usize = 55;
 /// No node takes a larger message.
 const OUTPUT_BYTES_MAX: u64 = 64 << 20;

@@ -3,12 +3,15 @@ use std::io::{IsTerminal, Read};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
-use tidings::{Headers, MemberId, Message, NodeId, Outcome, Time, Topic};
+use tidings::{
+    Headers, KEEP_HEADER, MemberId, Message, NodeId, Outcome, TRACEPARENT_HEADER, Time, Topic,
+};
 use tidings_sidecar::api::{AssuredAnswer, ErrorAnswer, OutcomeAnswer};
 
 use crate::cli::client::connection::Client;
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::output::{self, or_dash, table};
+use crate::cli::program::TRACEPARENT_VARIABLE;
 
 /// Publish a message, and return once the node has
 /// taken it, or with --assured once all members have
@@ -25,6 +28,12 @@ pub(crate) struct PublishArgs {
     /// Send only to the member with this id, on any node; `tidings members` shows the ids
     #[arg(long, value_name = "ID", conflicts_with_all = ["local", "node"])]
     member: Option<MemberId>,
+    /// Keep the message for subscribers that come later: for a day, or as in --keep=1h
+    #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "1day", conflicts_with_all = ["assured", "local", "node", "member"])]
+    keep: Option<Time<1, 2_592_000_000>>,
+    /// Publish nothing, and remove the kept message of the topic
+    #[arg(long, conflicts_with_all = ["payload", "keep", "assured", "local", "node", "member"])]
+    clear: bool,
     /// How many times to publish the message
     #[arg(long, value_name = "N", default_value_t = 1)]
     count: u64,
@@ -60,6 +69,13 @@ impl MessageArgs {
         for (name, value) in self.header {
             headers = headers.with(&name, &value)?;
         }
+        // A script that `tidings sub --run` has started continues the trace of its message.
+        if let Ok(parent) = std::env::var(TRACEPARENT_VARIABLE)
+            && !parent.is_empty()
+            && headers.get(TRACEPARENT_HEADER).is_none()
+        {
+            headers = headers.with(TRACEPARENT_HEADER, &parent)?;
+        }
         Ok(Message::new(self.topic, read_payload(self.payload)?).with_headers(headers))
     }
 }
@@ -72,7 +88,12 @@ pub(crate) async fn publish(mut args: PublishArgs) -> anyhow::Result<()> {
             .map(|node| ("Tidings-Node".into(), node.to_string())),
         args.member
             .map(|id| ("Tidings-Member".into(), id.to_string())),
+        args.keep.map(|time| (KEEP_HEADER.into(), time.to_string())),
+        args.clear.then(|| (KEEP_HEADER.into(), "clear".into())),
     ];
+    if args.clear {
+        args.message.payload = Some(String::new());
+    }
     // These headers come first, because the first header of a name counts.
     let target = target.into_iter().flatten();
     args.message.header.splice(..0, target);

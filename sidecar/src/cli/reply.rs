@@ -26,6 +26,9 @@ pub(crate) struct ReplyArgs {
     /// The queue group to join: each request goes to one of its members
     #[arg(long, value_name = "NAME", value_parser = QueueGroup::parse)]
     queue: Option<QueueGroup>,
+    /// The reply topics on which to answer. Askers choose them, and answers carry your identity
+    #[arg(long, value_name = "PATTERN", default_value = ">", value_parser = Pattern::parse)]
+    answer_on: Pattern,
     /// Exit after this many answers
     #[arg(long, value_name = "N")]
     count: Option<u64>,
@@ -46,7 +49,8 @@ pub(crate) async fn reply(args: ReplyArgs) -> anyhow::Result<()> {
     let mut subscriber = Subscriber::start(args.client, subscription).await?;
     let mut answered = 0;
     while args.count.is_none_or(|count| answered < count) {
-        let question = subscriber.next().await?;
+        let mut question = subscriber.next().await?;
+        program::restrict_reply(&mut question, &args.answer_on);
         let Some(reply_to) = question.reply_to.clone() else {
             continue;
         };
@@ -62,7 +66,7 @@ pub(crate) async fn reply(args: ReplyArgs) -> anyhow::Result<()> {
             None => Ok(args.answer.clone().unwrap_or_default().into()),
         };
         subscriber
-            .publish(&program::answer(reply_to, result)?)
+            .publish(&program::answer(&question, reply_to, result)?)
             .await?;
         answered += 1;
     }

@@ -18,9 +18,8 @@ use crate::settings::{Settings, SettingsArgs};
 ///
 /// On SIGUSR2 or `tidings drain`, the node sends its clients to other nodes before it leaves.
 ///
-/// On SIGHUP, the node reads its certificates and revocation list again, and
-/// the identities and roles in its settings. It also reads the certificates
-/// and the revocation list by itself, some seconds after a change.
+/// On SIGHUP, the node reads its TLS directory again, and the identities, roles and
+/// rates in its settings. It also reads that directory by itself, some seconds after a change.
 ///
 /// Flags override the environment, the environment overrides the file, and the
 /// file overrides the defaults. In the environment, a setting such as

@@ -3,7 +3,7 @@
 
 mod ca_create;
 mod cert_create;
-mod files;
+pub(super) mod files;
 mod revoke;
 
 use clap::Subcommand;

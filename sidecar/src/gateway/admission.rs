@@ -17,6 +17,7 @@ use super::protocol::connect_options::{ConnectOptions, ShownCredentials};
 use super::protocol::op::Op;
 use super::protocol::parser::{Parsed, Parser};
 use super::transport::stream::Stream;
+use crate::auth::NotAuthenticated;
 
 /// How many bytes one read asks for, at least and at most. It doubles
 /// while the client fills it, so an idle client costs little.
@@ -98,7 +99,10 @@ async fn open_session(
     let from = registration.peer.addr().map(|addr| addr.ip());
     let from = from.unwrap_or(Ipv4Addr::LOCALHOST.into());
     let admitted = identities.authenticate(claim, from).await;
-    let admitted = admitted.map_err(|_| ClientError::NotAuthorized)?;
+    let admitted = admitted.map_err(|error| match error {
+        NotAuthenticated::Credentials => ClientError::NotAuthorized,
+        NotAuthenticated::NoPolicy => ClientError::NoPolicy,
+    })?;
     // With identities, the role decides the scope. Without them, a client may name one.
     let scope = match admitted.is_open_access {
         true => credentials.scope()?,

@@ -168,7 +168,9 @@ impl Client {
         };
         subscription.delivered += 1;
         let ack = self.acks.offer(delivery);
+        // A publisher could otherwise make the client acknowledge another publisher's message.
         let own = message.reply_to.as_ref().map(Topic::as_str);
+        let own = own.filter(|subject| !acks::is_ack_subject(subject));
         let (sid, reply_to) = (
             &subscription.sid,
             ack.as_deref().or(own).unwrap_or_default(),
@@ -353,7 +355,7 @@ fn not_published(subject: &str, error: BroadcastError) -> Result<usize, ClientEr
         BroadcastError::PayloadTooLarge { .. } => Err(ClientError::PayloadTooLarge),
         // The inbox reports why the session ended.
         BroadcastError::Ended => Ok(0),
-        error => Err(ClientError::publish(subject, error)),
+        error => Err(ClientError::publish(subject, error.text_for(subject))),
     }
 }
 

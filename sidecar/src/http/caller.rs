@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::error::Error;
 use super::server::{Connection, RemoteAddr};
 use super::state::HttpState;
-use crate::auth::ClientCredentials;
+use crate::auth::{ClientCredentials, NotAuthenticated};
 use crate::caller::Caller;
 
 /// A caller that may see everything the node knows, in all scopes.
@@ -46,9 +46,7 @@ impl FromRequestParts<HttpState> for Caller {
         // While the caller waits, its connection may be closed for another one.
         let admitting = state.identities.authenticate(claim, addr.ip());
         let admitting = connection.wait_for_caller(timeout(ADMIT_MAX, admitting));
-        let Ok(Ok(admitted)) = admitting.await else {
-            return Err(unauthorized());
-        };
+        let admitted = admitting.await.map_err(|_| unauthorized())??;
         Ok(Self {
             own: match admitted.is_open_access {
                 true => Scope::default(),
@@ -83,6 +81,15 @@ fn credentials<'a>(header: &'a HeaderValue, decoded: &'a mut String) -> ClientCr
 fn unauthorized() -> Error {
     let problem = "the credentials match no identity: send a name with its password, or a token";
     Error::new(StatusCode::UNAUTHORIZED, problem)
+}
+
+impl From<NotAuthenticated> for Error {
+    fn from(error: NotAuthenticated) -> Self {
+        match error {
+            NotAuthenticated::Credentials => unauthorized(),
+            NotAuthenticated::NoPolicy => Self::unavailable(error.to_string()),
+        }
+    }
 }
 
 impl From<Denied> for Error {

@@ -1,6 +1,8 @@
+use std::time::Duration;
+
 use axum::Json;
 use axum::extract::rejection::{PathRejection, QueryRejection};
-use axum::http::header::WWW_AUTHENTICATE;
+use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 
@@ -14,6 +16,7 @@ use crate::publishers::PublisherError;
 pub(super) struct Error {
     status: StatusCode,
     problem: String,
+    retry_after: Option<Duration>,
 }
 
 impl Error {
@@ -21,6 +24,15 @@ impl Error {
         Self {
             status,
             problem: problem.into(),
+            retry_after: None,
+        }
+    }
+
+    /// Creates an error for a request that comes too early.
+    pub(super) fn too_early(problem: String, retry_after: Duration) -> Self {
+        Self {
+            retry_after: Some(retry_after),
+            ..Self::new(StatusCode::TOO_MANY_REQUESTS, problem)
         }
     }
 
@@ -76,6 +88,10 @@ impl IntoResponse for Error {
         if self.status == StatusCode::UNAUTHORIZED {
             let schemes = HeaderValue::from_static(SCHEMES);
             response.headers_mut().insert(WWW_AUTHENTICATE, schemes);
+        }
+        if let Some(time) = self.retry_after {
+            let seconds = time.as_secs() + u64::from(time.subsec_nanos() > 0);
+            response.headers_mut().insert(RETRY_AFTER, seconds.into());
         }
         response
     }

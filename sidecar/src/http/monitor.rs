@@ -29,6 +29,7 @@ use super::caller::ClusterObserver;
 use super::error::Error;
 use super::state::HttpState;
 use crate::api::ReadyAnswer;
+use crate::auth::NotAuthenticated;
 
 pub(super) fn routes() -> Router<HttpState> {
     Router::new()
@@ -61,6 +62,7 @@ async fn ready(State(state): State<HttpState>) -> Result<Json<ReadyAnswer>, Erro
     match departure(&state) {
         Some(problem) => Err(Error::unavailable(problem)),
         None if !state.node.is_ready() => Err(Error::unavailable(searches)),
+        None if state.identities.lacks_policy() => Err(NotAuthenticated::NoPolicy.into()),
         None => Ok(Json(ReadyAnswer::of(&state.node))),
     }
 }

@@ -11,6 +11,7 @@ mod json_body;
 mod mcp;
 mod messages;
 mod page;
+mod policy;
 mod publish;
 mod stream_read;
 mod stream_write;
@@ -33,6 +34,7 @@ pub(super) fn routes() -> Router<HttpState> {
         .route("/v1/topics/{topic}/members", get(view::members))
         .route("/v1/topics/{topic}/messages", get(messages::follow))
         .route("/v1/topics/{topic}/explain", get(explain::explain))
+        .route("/v1/policy", get(policy::show))
         .route("/v1/watch", get(watch::watch))
         .route("/v1/streams", post(stream_write::write))
         .route("/v1/streams/{id}", get(stream_read::follow))

@@ -6,6 +6,7 @@ use tidings::{Node, Scope};
 use super::feeds::Feeds;
 use super::monitor::process_usage::ProcessUsage;
 use crate::auth::Identities;
+use crate::config::MetricsConfig;
 use crate::gateway::{Clients, Gateway};
 use crate::long_answers::LongAnswerPool;
 use crate::long_requests::LongRequestSlots;
@@ -34,6 +35,7 @@ pub(super) struct HttpState {
     pub(super) identities: Identities,
     /// The scope of callers whose role names none.
     pub(super) scope: Scope,
+    pub(super) metrics: MetricsConfig,
 }
 
 impl HttpState {

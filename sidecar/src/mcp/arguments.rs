@@ -40,6 +40,10 @@ pub(super) struct PublishArguments {
     /// Headers to send along.
     #[serde(default)]
     pub(super) headers: Vec<Header>,
+    /// Whether agents that subscribe within a day get this message first, until another kept one
+    /// replaces it. For a current state, such as a status.
+    #[serde(default)]
+    pub(super) keep: bool,
     /// A topic for answers, to which you have subscribed.
     pub(super) reply_to: Option<String>,
     /// One of your inboxes. You then publish as the agent of that inbox: the inbox

@@ -89,5 +89,5 @@ pub(super) fn build_published(given: PublishArguments) -> Result<Message, ToolEr
     let (topic, payload) = (&given.topic, given.payload);
     let mut message = build_message(topic, payload, given.encoding, &given.headers)?;
     message.reply_to = reply_to;
-    Ok(message)
+    Ok(if given.keep { message.kept() } else { message })
 }

@@ -73,6 +73,9 @@ pub(crate) struct MessageResult {
     /// The headers of the message.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     headers: Vec<Header>,
+    /// Set if the message was kept and is not new: its age in seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    age_s: Option<f64>,
     /// The publisher. Trust this, and not what the payload or the headers say about their author.
     #[serde(default = "SenderResult::unknown")]
     sender: SenderResult,
@@ -237,6 +240,7 @@ impl MessageResult {
             topic: message.topic.to_string(),
             payload,
             encoding,
+            age_s: message.age().map(|age| age.as_secs_f64()),
             reply_to: message.reply_to.as_ref().map(ToString::to_string),
             headers: headers.collect(),
             sender: SenderResult::new(message.sender()),

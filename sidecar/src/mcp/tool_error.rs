@@ -91,6 +91,9 @@ impl From<BroadcastError> for ToolError {
             BroadcastError::Payload { .. } => Self(format!(
                 "Nothing was published: {error}. Correct the payload."
             )),
+            BroadcastError::RateExceeded { .. } => Self(format!(
+                "Nothing was published: {error}. If you and another agent only answer each other, stop."
+            )),
             BroadcastError::Ended => Self::leaving(),
             error => Self(format!("Nothing was published: {}.", with_causes(&error))),
         }

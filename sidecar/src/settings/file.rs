@@ -1,21 +1,38 @@
 use std::path::Path;
 
 use anyhow::{Context, anyhow};
+use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 use tidings_sidecar::auth::{Identities, IdentitiesConfig};
 
+use super::known::WITHOUT_DEFAULT;
 use super::layer::Layer;
 
-/// Reads a settings file. The identities and roles in it
+/// Reads a settings file. The identities, roles and rates in it
 /// are returned apart, because no other source has any.
 ///
 /// # Errors
 /// The file is unreadable, or its identities are invalid. Other settings are not checked.
 pub(crate) fn read(path: &Path) -> anyhow::Result<(Layer, IdentitiesConfig)> {
+    let mut values = read_toml(path)?;
+    let access = read_identities(path, &values)?;
+    if let Json::Object(table) = &mut values {
+        table.retain(|key, _| !WITHOUT_DEFAULT.contains(&key.as_str()));
+    }
     let source = path.display().to_string();
+    Ok((Layer { source, values }, access))
+}
+
+/// Reads a text in any of the encodings that editors use.
+pub(crate) fn read_text(path: &Path) -> anyhow::Result<String> {
+    let source = path.display();
     let bytes = std::fs::read(path).with_context(|| format!("cannot read {source}"))?;
-    let in_file = |problem: String| anyhow!("in {source}: {problem}");
-    let text = decode(&bytes).map_err(in_file)?;
+    decode(&bytes).map_err(|problem| anyhow!("in {source}: {problem}"))
+}
+
+/// Reads a file of settings or a policy.
+pub(crate) fn read_toml(path: &Path) -> anyhow::Result<Json> {
+    let (source, text) = (path.display(), read_text(path)?);
     let mut values: Json = toml::from_str(&text).map_err(|error| {
         let start = error.span().map_or(0, |span| span.start);
         let line = 1 + text[..start].matches('\n').count();
@@ -23,13 +40,20 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<(Layer, IdentitiesConfig)> {
         anyhow!("in {source} line {line}: {}{hint}", error.message())
     })?;
     expand_short_forms(&mut values);
-    let access: IdentitiesConfig = serde_path_to_error::deserialize(&values)
-        .map_err(|error| in_file(format!("{}: {}", error.path(), error.inner())))?;
-    Identities::new(&access).map_err(|error| in_file(error.to_string()))?;
-    if let Json::Object(table) = &mut values {
-        table.retain(|key, _| !["identities", "roles"].contains(&key.as_str()));
-    }
-    Ok((Layer { source, values }, access))
+    Ok(values)
+}
+
+/// Returns the identities, roles and rates among the values of a file, if they are valid.
+pub(crate) fn read_identities(path: &Path, values: &Json) -> anyhow::Result<IdentitiesConfig> {
+    let access = convert(path, values)?;
+    Identities::new(&access).map_err(|error| anyhow!("in {}: {error}", path.display()))?;
+    Ok(access)
+}
+
+/// Converts the values of a file. An error names the file and the key.
+pub(crate) fn convert<T: DeserializeOwned>(path: &Path, values: &Json) -> anyhow::Result<T> {
+    serde_path_to_error::deserialize(values)
+        .map_err(|error| anyhow!("in {}: {}: {}", path.display(), error.path(), error.inner()))
 }
 
 /// Decodes UTF-8, and UTF-16 with a byte-order mark. All kinds of line ends become `\n`.
@@ -76,10 +100,12 @@ fn hint(line: &str) -> String {
 
 /// Makes `publish = ["kb.>"]` mean `publish = { allow = ["kb.>"] }`, as in settings of the
 /// NATS server. Serde would read a list as the fields of the table, and `[]` as its default,
-/// which allows everything. Also makes `[identities]` mean a list of one identity.
+/// which allows everything. Also makes `[identities]` and the like mean a list of one.
 fn expand_short_forms(values: &mut Json) {
-    if let Some(identity @ Json::Object(_)) = values.get_mut("identities") {
-        *identity = json!([identity]);
+    for list in ["identities", "rates", "schemas"] {
+        if let Some(entry @ Json::Object(_)) = values.get_mut(list) {
+            *entry = json!([entry]);
+        }
     }
     let roles = values.get_mut("roles").and_then(Json::as_object_mut);
     for role in roles.into_iter().flat_map(|roles| roles.values_mut()) {

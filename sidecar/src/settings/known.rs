@@ -68,7 +68,7 @@ fn collect_keys(table: &str, settings: &Json, keys: &mut Vec<String>) {
 }
 
 /// Keys of a settings file that are no settings with a default.
-const WITHOUT_DEFAULT: [&str; 2] = ["identities", "roles"];
+pub(super) const WITHOUT_DEFAULT: [&str; 3] = ["identities", "roles", "rates"];
 /// The least likeness of a suggestion, where 1 is the same text.
 const LIKENESS_MIN: f64 = 0.85;
 const SUGGESTIONS_MAX: usize = 3;

@@ -72,8 +72,18 @@ struct UnconfirmedNode {
 
 /// An `-ERR` of the node.
 #[derive(Debug, thiserror::Error)]
-#[error("the node refuses: {0}")]
+#[error("the node refuses{}", Self::in_words(.0))]
 struct Refusal(String);
+
+impl Refusal {
+    /// Leaves out the words that only keep NATS clients connected, if a reason follows them.
+    fn in_words(text: &str) -> String {
+        match text.strip_prefix("Permissions Violation for Publish to ") {
+            Some(rest) if rest.contains(": ") => format!(" the message to {rest}"),
+            _ => format!(": {text}"),
+        }
+    }
+}
 
 /// How long the node may take to answer.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,8 +95,9 @@ const OUTPUT_BYTES: usize = 64 << 10;
 const INPUT_BYTES: usize = 16 << 10;
 
 /// The errors of a node that may pass. All others concern what the client is or does.
-const PASSING_ERRORS: [&str; 4] = [
+const PASSING_ERRORS: [&str; 5] = [
     "Authentication Timeout",
+    "Policy Required",
     "maximum connections exceeded",
     "Slow Consumer",
     "Stale Connection",
@@ -371,11 +382,18 @@ fn broken(error: io::Error) -> anyhow::Error {
 
 fn refusal(reason: &str) -> anyhow::Error {
     let error = anyhow!(Refusal(reason.to_owned()));
+    let name = reason.split(':').next().unwrap_or(reason);
     let mut passing = PASSING_ERRORS.iter();
-    match passing.any(|passing| passing.eq_ignore_ascii_case(reason)) {
+    match passing.any(|passing| passing.eq_ignore_ascii_case(name)) {
         true => temporary(error),
         false => error,
     }
+}
+
+/// Whether the node has closed the connection, because a line was too long for it.
+pub(super) fn is_line_too_long(error: &anyhow::Error) -> bool {
+    let refusal = error.downcast_ref();
+    refusal.is_some_and(|Refusal(reason)| reason == "maximum control line exceeded")
 }
 
 /// Whether the node has denied one message and keeps the connection.

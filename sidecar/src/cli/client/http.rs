@@ -211,7 +211,7 @@ fn client(node: &Address) -> anyhow::Result<reqwest::Client> {
     let client = reqwest::Client::builder().no_proxy();
     let mut client = client.connect_timeout(CONNECT_TIMEOUT);
     if node.scheme.is_some_and(Scheme::is_tls) {
-        client = client.use_preconfigured_tls(tls::config()?);
+        client = client.use_preconfigured_tls(tidings_sidecar::tls_client::config()?);
     }
     Ok(client.build()?)
 }

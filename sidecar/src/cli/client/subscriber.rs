@@ -12,10 +12,10 @@ use tidings::{Message, Metadata, Pattern, QueueGroup};
 use tidings_sidecar::address::Address;
 use tracing::debug;
 
-use crate::cli::client::connection::{Client, is_denial};
+use crate::cli::client::connection::{Client, is_denial, is_line_too_long};
 use crate::cli::client::discovered::Discovered;
 use crate::cli::client::nats::ClientArgs;
-use crate::cli::client::retry::{Retry, is_temporary};
+use crate::cli::client::retry::{Retry, is_temporary, temporary};
 use crate::cli::output;
 
 /// The subscription to make at each node.
@@ -161,8 +161,12 @@ impl Subscriber {
         Ok(())
     }
 
-    /// Handles an error among the messages. A denied answer leaves the connection usable.
+    /// Handles an error among the messages. A denied answer leaves the connection usable. An answer
+    /// on an overlong reply topic ends it, but the asker's choice must not end the command.
     fn recover(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
+        if is_line_too_long(&error) {
+            return self.lose(temporary(error));
+        }
         if !is_denial(&error) {
             return self.lose(error);
         }

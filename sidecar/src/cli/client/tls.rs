@@ -2,10 +2,9 @@ use std::error::Error;
 use std::io;
 use std::sync::Arc;
 
-use anyhow::{Context, ensure};
-use rustls::crypto::ring;
+use anyhow::Context;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
+use tidings_sidecar::tls_client;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -23,7 +22,7 @@ where
 {
     let name = ServerName::try_from(host.to_owned());
     let name = name.with_context(|| format!("no certificate can be for {host}"))?;
-    let connector = TlsConnector::from(Arc::new(config()?));
+    let connector = TlsConnector::from(Arc::new(tls_client::config()?));
     connector
         .connect(name, stream)
         .await
@@ -42,20 +41,4 @@ pub(super) fn is_refusal(error: &(dyn Error + 'static)) -> bool {
     error.is::<rustls::Error>()
         || inner.is_some_and(|inner| is_refusal(inner))
         || error.source().is_some_and(is_refusal)
-}
-
-/// Returns the settings of a client that trusts these authorities.
-pub(super) fn config() -> anyhow::Result<ClientConfig> {
-    let found = rustls_native_certs::load_native_certs();
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found.certs);
-    let problems: Vec<_> = found.errors.iter().map(ToString::to_string).collect();
-    ensure!(
-        !roots.is_empty(),
-        "there is no trusted authority for TLS; name a file of them in SSL_CERT_FILE {}",
-        problems.join(", ")
-    );
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-    let config = config.with_safe_default_protocol_versions()?;
-    Ok(config.with_root_certificates(roots).with_no_client_auth())
 }

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use clap::{Args, value_parser};
-use tidings::{Message, Pattern, Sender, Time, Topic};
+use tidings::{Message, Pattern, Sender, Time};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -54,10 +55,12 @@ impl WorkerArgs {
             let Some(ended) = ended else {
                 return subscriber.finish().await;
             };
-            if let (Some(reply_to), mut result) = ended?? {
+            let (question, mut result) = ended??;
+            if let Some(reply_to) = question.reply_to.clone() {
                 let max = subscriber.payload_bytes_max().await?;
+                let empty = program::answer(&question, reply_to.clone(), Ok(Bytes::new()))?;
                 if let Ok(output) = &result
-                    && output.len() > max
+                    && output.len() + empty.size_bytes() > max
                 {
                     let problem = format!(
                         "the output has {} bytes, the node's limit is {max}",
@@ -66,27 +69,22 @@ impl WorkerArgs {
                     output::write_stderr(format_args!("{command}: {problem}"));
                     result = Err(problem);
                 }
-                subscriber
-                    .answer(&program::answer(reply_to, result)?)
-                    .await?;
+                // Any answer there would acknowledge the message.
+                if result.is_ok() || !program::is_acknowledgement(&reply_to) {
+                    let answer = program::answer(&question, reply_to, result)?;
+                    subscriber.answer(&answer).await?;
+                }
             }
         }
     }
 
-    /// Runs the command until it succeeds or has no retries left. Also returns the reply topic.
+    /// Runs the command until it succeeds or has no retries left. Also returns the message.
     async fn run(
         mut self,
         command: Arc<str>,
         mut message: Message,
-    ) -> anyhow::Result<(Option<Topic>, ProgramResult)> {
-        let is_allowed = |topic: &Topic| {
-            self.answer_on.matches(topic) || topic.as_str().starts_with("$TIDINGS.ack.")
-        };
-        if let Some(topic) = message.reply_to.take_if(|topic| !is_allowed(topic)) {
-            output::write_stderr(format_args!(
-                "not answering on {topic}, which is outside --answer-on"
-            ));
-        }
+    ) -> anyhow::Result<(Message, ProgramResult)> {
+        program::restrict_reply(&mut message, &self.answer_on);
         // A missing name is set as empty, because the program would inherit this process's own.
         let names = Sender::HEADERS.map(|name| message.headers.get(name).unwrap_or_default());
         let variables: Vec<_> = SENDER_VARIABLES.into_iter().zip(names).collect();
@@ -104,7 +102,7 @@ impl WorkerArgs {
                 ));
             }
             if result.is_ok() || self.retries == 0 {
-                return Ok((message.reply_to, result));
+                return Ok((message, result));
             }
             sleep(pause).await;
             pause = (2 * pause).min(Duration::from_millis(PAUSE_MS_MAX));

@@ -12,7 +12,8 @@ use crate::cli::client::http::HttpArgs;
 ///
 /// Parts that are not given stay as they are. An empty text clears a
 /// part. All nodes learn the description. It lasts as long as any node
-/// runs on which this topic was described. The topic needs no members.
+/// runs on which this topic was described. With a schema it outlives
+/// those nodes. The topic needs no members.
 #[derive(Debug, Args)]
 pub(crate) struct DescribeArgs {
     /// The topic

@@ -22,6 +22,8 @@ pub(crate) enum ClientError {
     ConnectTimeout,
     #[error("Authorization Violation")]
     NotAuthorized,
+    #[error("Policy Required: this node does not know the policy of its cluster yet")]
+    NoPolicy,
     #[error("Secure Connection - TLS Required")]
     TlsRequired,
     #[error("invalid client protocol")]
@@ -87,7 +89,7 @@ impl ClientError {
     /// The NATS server's name for the end of a connection with this error.
     pub(crate) fn close_reason(&self) -> &'static str {
         match self {
-            Self::NotAuthorized => "Authentication Failure",
+            Self::NotAuthorized | Self::NoPolicy => "Authentication Failure",
             Self::TlsRequired => "TLS Handshake Failure",
             Self::InvalidProtocol => "Bad Client Protocol Version",
             Self::NoRespondersWithoutHeaders => "No Responders Requires Headers",

@@ -12,10 +12,11 @@ use prometheus_client::registry::{Registry, Unit};
 use super::metrics_format::MetricsFormat;
 use crate::http::state::HttpState;
 use crate::log::LostLines;
-use tidings::{Distribution, GossipFault};
+use tidings::{Distribution, GossipFault, Published};
 
 /// Returns the metrics of a node in this format. Each name gets the prefix `tidings_`, and a
-/// counter the suffix `_total`. Labels are few and fixed, and none holds a topic.
+/// counter the suffix `_total`. Labels are few and fixed, unless the settings ask for topics or
+/// identities.
 pub(super) fn text(state: HttpState, format: MetricsFormat) -> Result<String, fmt::Error> {
     let mut registry = Registry::with_prefix("tidings");
     let version = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
@@ -106,6 +107,41 @@ impl Collector for HttpState {
         ];
         let help = "What was refused because permissions do not allow it";
         to.counters("denied", help, "what", &denied)?;
+        let help = "Messages refused because their publisher had reached its rate";
+        to.counter("rate_limited", help, stats.denied_rate)?;
+        let policy = self.node.policies().and_then(|all| all.newest());
+        let help = "The version of the cluster's policy, or 0 if the node knows none";
+        to.gauge(
+            "policy_version",
+            help,
+            policy.map_or(0, |own| own.version()),
+        )?;
+        to.gauge("kept_messages", "Messages that are kept now", stats.kept)?;
+        let help = "Kept messages of other nodes for which this node had no room";
+        to.counter("kept_refused", help, stats.kept_refused)?;
+        let help = "Spans that did not reach the collector";
+        to.counter("spans_dropped", help, stats.spans_dropped)?;
+        if self.metrics.has_names() {
+            let usage = self.node.usage();
+            let topics = usage.topics.iter().take(self.metrics.topics_max.get());
+            to.usage(
+                "topic",
+                topics.map(|((scope, topic), counts)| {
+                    (
+                        [("scope", scope.as_str()), ("topic", topic.as_str())],
+                        counts,
+                    )
+                }),
+            )?;
+            let identities = usage
+                .identities
+                .iter()
+                .take(self.metrics.identities_max.get());
+            to.usage(
+                "identity",
+                identities.map(|(name, counts)| ([("identity", name.as_str())], counts)),
+            )?;
+        }
         let help = "Clients and callers that did not show who they are";
         let failures = self.identities.failures();
         to.counter("authentication_failures", help, failures)?;
@@ -225,6 +261,29 @@ impl Writer<'_> {
         let mut metric = self.encoder.encode_descriptor(name, help, unit, kind)?;
         let count = values.buckets.iter().map(|(_, count)| count).sum();
         metric.encode_histogram::<NoLabelSet>(values.sum, count, &values.buckets, None)
+    }
+
+    /// Writes the messages and bytes that were published, by topic or by identity.
+    fn usage<'a, const LABELS: usize>(
+        &mut self,
+        by: &str,
+        rows: impl Iterator<Item = ([(&'a str, &'a str); LABELS], &'a Published)> + Clone,
+    ) -> fmt::Result {
+        for (what, is_bytes) in [("messages", false), ("bytes", true)] {
+            let name = format!("{by}_{what}");
+            let help = format!("The {what} published on this node, for each busy {by}");
+            let kind = MetricType::Counter;
+            let mut family = self.encoder.encode_descriptor(&name, &help, None, kind)?;
+            for (labels, counts) in rows.clone() {
+                let count = if is_bytes {
+                    counts.bytes
+                } else {
+                    counts.messages
+                };
+                ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
+            }
+        }
+        Ok(())
     }
 
     fn counters(

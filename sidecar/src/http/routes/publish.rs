@@ -9,8 +9,8 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use serde::Deserialize;
 use tidings::{
-    AssuredOptions, Audience, BroadcastError, BroadcastOptions, Headers, Message, Scope, Time,
-    Topic,
+    AssuredOptions, Audience, BroadcastError, BroadcastOptions, Headers, KeepError, Message, Scope,
+    Time, Topic,
 };
 use tokio::time::timeout;
 
@@ -66,7 +66,8 @@ pub(super) async fn publish(
     let limits = &state.node.config().limits;
     let bytes_max = limits.payload_bytes_max.get();
     let (payload, held) = body::read(&connection, session.hold(), body, bytes_max).await?;
-    let message = Message::new(topic, payload).with_headers(headers);
+    let refusal = |error| refusal(&error, &topic);
+    let message = Message::new(topic.clone(), payload).with_headers(headers);
     if let Some(timeout) = query.assured {
         let options = AssuredOptions {
             timeout,
@@ -93,11 +94,13 @@ pub(super) async fn publish(
     Ok(Json(ReceiptAnswer::from(receipt)).into_response())
 }
 
-/// Returns the headers that go with the message: those that say how to read the payload, and headers
-/// of Tidings.
+/// Returns the headers that go with the message: those that say how to read the payload, the context
+/// of a trace, and headers of Tidings.
 fn message_headers(headers: &HeaderMap) -> Result<Headers, String> {
     let is_carried = |name: &HeaderName| {
-        [CONTENT_TYPE, CONTENT_ENCODING].contains(name) || name.as_str().starts_with(OURS)
+        [CONTENT_TYPE, CONTENT_ENCODING].contains(name)
+            || matches!(name.as_str(), "traceparent" | "tracestate")
+            || name.as_str().starts_with(OURS)
     };
     let mut carried = Headers::default();
     for (name, value) in headers.iter().filter(|(name, _)| is_carried(name)) {
@@ -113,10 +116,17 @@ fn message_headers(headers: &HeaderMap) -> Result<Headers, String> {
     Ok(carried)
 }
 
-fn refusal(error: BroadcastError) -> Error {
+fn refusal(error: &BroadcastError, topic: &Topic) -> Error {
+    let text = error.text_for(topic.as_str());
     let status = match error {
+        BroadcastError::RateExceeded { retry_after, .. } => {
+            return Error::too_early(text, *retry_after);
+        }
+        BroadcastError::Keep(KeepError::Full) => StatusCode::INSUFFICIENT_STORAGE,
         BroadcastError::Denied(_) => StatusCode::FORBIDDEN,
-        BroadcastError::PayloadTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+        BroadcastError::PayloadTooLarge { .. } | BroadcastError::Keep(KeepError::TooLarge(_)) => {
+            StatusCode::PAYLOAD_TOO_LARGE
+        }
         BroadcastError::UnknownNode { .. } | BroadcastError::UnknownMember { .. } => {
             StatusCode::NOT_FOUND
         }
@@ -127,7 +137,7 @@ fn refusal(error: BroadcastError) -> Error {
         | BroadcastError::NoRoom => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::BAD_REQUEST,
     };
-    Error::new(status, error.to_string())
+    Error::new(status, text)
 }
 
 /// The prefix of headers of Tidings.

@@ -14,10 +14,10 @@ use super::process::{Node, complaint, path, printed, tidings};
 use crate::DEADLINE;
 
 /// A certificate authority, and a directory for each node that it certifies.
-struct Ca(TempDir);
+pub(super) struct Ca(TempDir);
 
 impl Ca {
-    fn create() -> Self {
+    pub(super) fn create() -> Self {
         let ca = Self(tempfile::tempdir().unwrap());
         printed(&[
             "tls",
@@ -31,16 +31,16 @@ impl Ca {
         ca
     }
 
-    fn at(&self, name: &str) -> String {
+    pub(super) fn at(&self, name: &str) -> String {
         path(&self.0, name)
     }
 
-    fn file(&self, directory: &str, name: &str) -> PathBuf {
+    pub(super) fn file(&self, directory: &str, name: &str) -> PathBuf {
         self.0.path().join(directory).join(name)
     }
 
     /// Issues a certificate for a node, in the directory with its name.
-    fn certify(&self, node: &str, more: &[&str]) {
+    pub(super) fn certify(&self, node: &str, more: &[&str]) {
         let (ca, dir) = (self.at("ca"), self.at(node));
         let create = [
             "tls", "cert", "create", "--node", node, "--ca-dir", &ca, "--dir", &dir, "--force",
@@ -52,7 +52,7 @@ impl Ca {
         printed(&["tls", "revoke", "--node", node, "--ca-dir", &self.at("ca")])
     }
 
-    fn start(&self, node: &str, more: &[&str]) -> Node {
+    pub(super) fn start(&self, node: &str, more: &[&str]) -> Node {
         let (tls, data) = (self.at(node), self.at(&format!("{node}-data")));
         let arguments = [
             "--listen",
@@ -66,14 +66,14 @@ impl Ca {
     }
 }
 
-fn addr(node: &Node) -> String {
+pub(super) fn addr(node: &Node) -> String {
     let nodes = node.nodes();
     let own = nodes.iter().find(|node| node["self"] == true).unwrap();
     own["addr"].as_str().unwrap().to_owned()
 }
 
 /// Waits until a node has this number of links.
-fn has_links(node: &Node, count: usize) {
+pub(super) fn has_links(node: &Node, count: usize) {
     let deadline = Instant::now() + DEADLINE;
     let up = || {
         let nodes = node.nodes();
@@ -94,7 +94,7 @@ fn expiry(node: &Node) -> f64 {
 }
 
 /// Returns a metric of a node by its name and labels.
-fn metric(node: &Node, series: &str) -> f64 {
+pub(super) fn metric(node: &Node, series: &str) -> f64 {
     let mut stream = TcpStream::connect(&node.http).unwrap();
     let request = format!(
         "GET /metrics HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n",

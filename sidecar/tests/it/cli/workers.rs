@@ -1,6 +1,6 @@
 //! `tidings sub --run`.
 
-use super::process::{Node, lines, path, printed};
+use super::process::{Node, lines, output, path, printed, text};
 use crate::client::Client;
 
 #[test]
@@ -85,4 +85,40 @@ async fn publisher_cannot_make_a_worker_publish_on_other_topics() {
     worker.says("not answering on orders");
     client.send("PING\r\n").await;
     client.expect(&["PONG"]).await;
+}
+
+#[test]
+fn only_a_program_that_succeeds_acknowledges_its_message() {
+    let node = Node::start(&[]);
+    let _worker = node.subscriber(&["a", "--run", "exit $(cat)"]);
+    let outcome = |code, timeout| {
+        let wait_for = "--header=Tidings-Wait-For:acknowledged";
+        let publish = ["pub", "a", code, "--assured", wait_for, timeout];
+        text(&output(&[&publish[..], &["--server", &node.client]].concat()).stdout)
+    };
+    assert!(outcome("1", "--timeout=1s").contains("timed out"));
+    assert!(outcome("0", "--timeout=60s").contains("acknowledged"));
+}
+
+#[tokio::test]
+async fn publisher_cannot_name_a_subject_for_acknowledgements() {
+    let node = Node::start(&[]);
+    let mut client = Client::open(node.client.parse().unwrap()).await;
+    client.info().await;
+    let input = "CONNECT {\"verbose\":false}\r\nSUB a 1\r\nPUB a $TIDINGS.ack.1 1\r\nx\r\n";
+    client.send(input).await;
+    client.expect(&["MSG a 1 1", "x"]).await;
+}
+
+#[tokio::test]
+async fn overlong_reply_topic_does_not_end_a_worker() {
+    let node = Node::start(&[]);
+    let worker = node.subscriber(&["a", "--run", "yes | head -c 100000"]);
+    let mut client = Client::open(node.client.parse().unwrap()).await;
+    client.info().await;
+    let long = "x".repeat(4096 - "PUB a _INBOX. 0".len());
+    let input = format!("CONNECT {{\"verbose\":false}}\r\nPUB a _INBOX.{long} 0\r\n\r\n");
+    client.tell(input).await;
+    worker.says("is lost");
+    worker.says("subscribed");
 }

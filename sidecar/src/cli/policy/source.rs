@@ -1,0 +1,99 @@
+//! Reads a policy as people write it.
+
+use std::path::Path;
+
+use anyhow::{anyhow, bail, ensure};
+use serde::Deserialize;
+use serde_json::Value as Json;
+use tidings::{SchemaRule, SignedPolicy};
+use tidings_sidecar::auth::Policy;
+
+use crate::settings::file;
+
+/// The keys besides those that settings have, too.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct OwnKeys {
+    node_roles: Vec<String>,
+    schemas: Vec<SchemaRule>,
+}
+
+/// Returns a policy that every node can apply, and the text to sign.
+pub(super) fn read(path: &Path) -> anyhow::Result<(Policy, String)> {
+    let source = path.display();
+    let mut values = file::read_toml(path)?;
+    let mut keys = values
+        .as_object()
+        .into_iter()
+        .flat_map(|table| table.keys());
+    if let Some(key) = keys.find(|key| !KEYS.contains(&key.as_str())) {
+        bail!(
+            "in {source}: {key}: unknown key; a policy has {}",
+            KEYS.join(", ")
+        );
+    }
+    let rules = values.get_mut("schemas").and_then(Json::as_array_mut);
+    for rule in rules.into_iter().flatten() {
+        inline_schema(rule, path)?;
+    }
+    let access = file::read_identities(path, &values)?;
+    let OwnKeys {
+        node_roles,
+        schemas,
+    } = file::convert(path, &values)?;
+    let of_rates = access.rates.iter().filter_map(|rule| rule.role.as_ref());
+    if let Some(role) = of_rates
+        .chain(&node_roles)
+        .find(|role| !access.roles.contains_key(*role))
+    {
+        bail!("in {source}: there is no [roles.{role}]");
+    }
+    for rule in &schemas {
+        let unusable = |problem| {
+            anyhow!(
+                "in {source}: the schema of {} cannot be used: {problem}",
+                rule.topic
+            )
+        };
+        rule.check().map_err(unusable)?;
+    }
+    let policy = Policy {
+        node_roles: node_roles.into_iter().collect(),
+        access,
+        schemas,
+    };
+    let text = serde_json::to_string(&policy)?;
+    let (bytes, max) = (text.len(), SignedPolicy::TEXT_BYTES_MAX);
+    ensure!(
+        bytes <= max,
+        "in {source}: the policy has {bytes} bytes, the limit is {max}"
+    );
+    Ok((policy, text))
+}
+
+/// Replaces the `file` of a rule by its content, and a table by its JSON. Drops white space, which
+/// would count towards the limit.
+fn inline_schema(rule: &mut Json, policy: &Path) -> anyhow::Result<()> {
+    let Some(rule) = rule.as_object_mut() else {
+        return Ok(());
+    };
+    if !rule.contains_key("schema")
+        && let Some(Json::String(name)) = rule.remove("file")
+    {
+        let path = policy.with_file_name("").join(name);
+        let schema: Json = serde_json::from_str(&file::read_text(&path)?)
+            .map_err(|error| anyhow!("{} is not JSON: {error}", path.display()))?;
+        rule.insert("schema".into(), schema);
+    }
+    if let Some(schema) = rule.get_mut("schema") {
+        let parsed = schema
+            .as_str()
+            .map_or(Ok(schema.clone()), serde_json::from_str);
+        if let Ok(parsed) = parsed {
+            *schema = parsed.to_string().into();
+        }
+    }
+    Ok(())
+}
+
+const KEYS: [&str; 5] = ["identities", "roles", "node_roles", "rates", "schemas"];

@@ -1,0 +1,27 @@
+//! TLS for the connections that the program itself opens, to nodes and collectors.
+
+use std::sync::Arc;
+
+use anyhow::ensure;
+use rustls::crypto::ring;
+use rustls::{ClientConfig, RootCertStore};
+
+/// Returns the settings of a client that trusts the authorities of the system, or those in the files
+/// that `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
+///
+/// # Errors
+/// When there is no such authority.
+pub fn config() -> anyhow::Result<ClientConfig> {
+    let found = rustls_native_certs::load_native_certs();
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(found.certs);
+    let problems: Vec<_> = found.errors.iter().map(ToString::to_string).collect();
+    ensure!(
+        !roots.is_empty(),
+        "there is no trusted authority for TLS; name a file of them in SSL_CERT_FILE {}",
+        problems.join(", ")
+    );
+    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let config = config.with_safe_default_protocol_versions()?;
+    Ok(config.with_root_certificates(roots).with_no_client_auth())
+}

@@ -1,0 +1,162 @@
+//! `tidings policy`, and nodes whose own settings lack its rules.
+
+use std::fs;
+
+use tidings_sidecar::auth::hash_token;
+
+use super::certificates::{Ca, addr, has_links};
+use super::process::{Node, complaint, output, printed, text, tidings};
+
+fn identity(name: &str, role: &str) -> String {
+    let hash = hash_token(name);
+    format!("[[identities]]\nname = '{name}'\nrole = '{role}'\ntoken = '{hash}'\n")
+}
+
+/// Signs a policy, and gives it to n1.
+fn sign(ca: &Ca, policy: &str) {
+    let source = ca.at("policy.toml");
+    fs::write(&source, policy).unwrap();
+    printed(&["policy", "sign", &source, "--ca-dir", &ca.at("ca")]);
+    fs::copy(
+        ca.file("ca", "policy.signed"),
+        ca.file("n1", "policy.signed"),
+    )
+    .unwrap();
+}
+
+/// Publishes as the identity whose token is its name. Returns the complaint, which may be empty.
+fn publish(node: &Node, identity: &str, topic: &str) -> String {
+    let mut command = tidings(&["pub", topic, "{}", "--server", &node.client]);
+    text(
+        &command
+            .env("TIDINGS_TOKEN", identity)
+            .output()
+            .unwrap()
+            .stderr,
+    )
+}
+
+fn two_nodes() -> Ca {
+    let ca = Ca::create();
+    ca.certify("n1", &[]);
+    ca.certify("n2", &[]);
+    ca
+}
+
+#[test]
+fn settings_add_to_the_policy_and_never_weaken_it() {
+    let ca = two_nodes();
+    fs::write(
+        ca.at("weather.json"),
+        "\u{feff}{\r\n \"required\": [\"temp\"]\r\n}",
+    )
+    .unwrap();
+    let policy = "node_roles = ['workers']\n\
+        [roles.leads]\npublish = { deny = ['secret'] }\nview = 'everything'\n\
+        [roles.workers]\npublish = ['jobs.>']\n\
+        [[schemas]]\ntopic = 'weather.*'\nfile = 'weather.json'\n";
+    sign(&ca, &(policy.to_owned() + &identity("boss", "leads")));
+    let first = ca.start("n1", &[]);
+    let own = [
+        "policy = 'required'\n[roles.all]\n[roles.workers]\n".to_owned(),
+        "[roles.leads]\npublish = { deny = ['local'] }\nview = 'everything'\n".to_owned(),
+        identity("helper", "workers"),
+        identity("intruder", "all"),
+        identity("boss", "workers"),
+    ];
+    fs::write(ca.at("n2.toml"), own.concat()).unwrap();
+    let mut nodes = tidings(&["nodes", "--json", "--http", &first.http]);
+    let nodes = nodes.env("TIDINGS_TOKEN", "boss").output().unwrap().stdout;
+    let nodes: serde_json::Value = serde_json::from_slice(&nodes).unwrap();
+    let seed = nodes[0]["addr"].as_str().unwrap();
+    let second = ca.start("n2", &["--config", &ca.at("n2.toml"), "--seed", seed]);
+    second
+        .running
+        .has_said("clients are served by the cluster's policy");
+    second.running.has_said("intruder");
+
+    for (identity, topic, complaint) in [
+        ("boss", "open", ""),
+        ("boss", "secret", "Permissions Violation"),
+        ("boss", "local", "Permissions Violation"),
+        ("helper", "jobs.1", ""),
+        ("helper", "open", "Permissions Violation"),
+        ("intruder", "open", "Authorization Violation"),
+    ] {
+        let said = publish(&second, identity, topic);
+        assert!(
+            said.contains(complaint) && said.is_empty() == complaint.is_empty(),
+            "{identity} {topic}: {said}"
+        );
+    }
+    assert_eq!(
+        publish(&second, "boss", "weather.sf"),
+        "error: the node refuses the message to \"weather.sf\": payload does not fit the schema of \
+         weather.sf: /temp is missing\n"
+    );
+    let mut show = tidings(&["policy", "show", "--http", &second.http]);
+    let shown = text(&show.env("TIDINGS_TOKEN", "boss").output().unwrap().stdout);
+    assert!(
+        shown.contains("token = \"hidden\"") && !shown.contains("sha256"),
+        "{shown}"
+    );
+    assert_eq!(
+        shown,
+        printed(&["policy", "show", &ca.at("ca/policy.signed")])
+    );
+}
+
+#[test]
+fn node_that_requires_a_policy_refuses_clients_until_one_arrives() {
+    let ca = two_nodes();
+    let first = ca.start("n1", &[]);
+    fs::write(ca.at("n2.toml"), "policy = 'required'").unwrap();
+    let second = ca.start(
+        "n2",
+        &["--config", &ca.at("n2.toml"), "--seed", &addr(&first)],
+    );
+    second.running.has_said("refuses clients until");
+    has_links(&first, 1);
+    assert!(publish(&second, "", "a").contains("Policy Required"));
+    let ready = || output(&["ready", "--http", &second.http]);
+    assert!(text(&ready().stderr).contains("policy"));
+
+    sign(&ca, "");
+    second
+        .running
+        .says("clients are served by the cluster's policy");
+    assert_eq!(publish(&second, "", "a"), "");
+    assert!(ready().status.success());
+}
+
+#[test]
+fn policy_that_nodes_could_not_apply_is_refused_with_its_cause() {
+    let ca = Ca::create();
+    let source = ca.at("policy.toml");
+    let long = format!("[roles.a]\npublish = [{}]", "'some.topic',".repeat(6_000));
+    for (policy, cause) in [
+        ("[role.a]", "role: unknown key"),
+        ("node_roles = ['a']", "there is no [roles.a]"),
+        (&identity("x", "a"), "there is no [roles.a]"),
+        (
+            "[roles.a]\npublish_rate = '30'",
+            "roles.a.publish_rate: \"30\" is not a rate",
+        ),
+        (
+            "[[rates]]\ntopics = 'a'\npublish_rate = '1/s'",
+            "unknown field `topics`",
+        ),
+        (
+            "[schemas]\ntopic = 'a'\nschema = { type = 7 }",
+            "the schema of a cannot be used",
+        ),
+        ("[[schemas]]\ntopic = 'a'\nfile = 'none.json'", "none.json"),
+        (&long, "the limit is 65000"),
+    ] {
+        fs::write(&source, policy).unwrap();
+        let said = complaint(tidings(&["policy", "check", &source]));
+        assert!(said.contains(cause), "{said}");
+    }
+    let said = complaint(tidings(&["policy", "show", &source]));
+    assert!(said.contains("not a signed policy"), "{said}");
+}
