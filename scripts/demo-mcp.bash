@@ -12,14 +12,6 @@ declare -A url=() marks=()
 
 # --- Replicas and clients, each a process ----------------------------------------------------
 
-start_program() { # NAME COMMAND...
-    local program=$1
-    shift
-    setsid "$@" </dev/null >>"$dir/agents/$program.heard" 2>>"$dir/agents/$program.errors" &
-    remember_process "$dir/agents/$program.pid" $!
-    disown
-}
-
 start_python_replica() { start_program python-replica "$python" "$root/tests/python/mcp_replica.py" "$(client_of n1)" "${url[python]:-0}"; }
 
 # Prints the URLs of the replicas in the order in which a client tries them.
@@ -35,8 +27,6 @@ urls() { # FIRST SECOND THIRD
 }
 
 lines_of() { wc -l <"$dir/agents/$1.heard"; }
-times_said() { grep -c "$2" "$dir/agents/$1.heard" || true; } # PROGRAM WORD
-said() { sleep 0.02; (($(times_said "$1" "$2") >= $3)); }       # PROGRAM WORD TIMES
 
 # --- Changes ---------------------------------------------------------------------------------
 
