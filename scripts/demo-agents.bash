@@ -99,7 +99,7 @@ check "n1 refuses a payload without a temperature" "$(refusal as intern n1 pub w
 say "A job from a traced agent on n1 wakes a program on n2."
 since=$(now_ms)
 # shellcheck disable=SC2016 # the worker's shell expands it
-TIDINGS_TOKEN=intern start_program worker "$bin" sub jobs --queue workers --barrier --server "$(client_of n2)" \
+TIDINGS_TOKEN=intern start_program worker "$bin" sub jobs --queue workers --barrier --timeout 60s --server "$(client_of n2)" \
     --run 'echo "$(tr a-z A-Z) for $TIDINGS_SENDER_IDENTITY"'
 wait_for "the worker waits" grep -qs subscribed "$dir/agents/worker.errors"
 wait_for "the collector listens" said collector listens 1

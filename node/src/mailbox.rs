@@ -9,6 +9,7 @@ mod config;
 pub(crate) mod delivery;
 mod fair_queue;
 pub(crate) mod inbox;
+pub(crate) mod last_taken;
 pub(crate) mod local_delivery;
 mod max_heap;
 pub(crate) mod publisher_id;
@@ -28,13 +29,13 @@ use self::budget_charge::{BudgetCharge, MESSAGE_BYTES};
 pub use self::config::{MailboxConfig, Overflow};
 use self::delivery::{Delivery, RecvError};
 use self::fair_queue::{FairPop, FairQueue};
+use self::last_taken::LastTaken;
 use self::publisher_id::PublisherId;
 use crate::access::grant::Grant;
 use crate::batch;
 use crate::flow::backpressure::{Backpressure, QueueFill};
 use crate::flow::full_queues::BlockingQueue;
 use crate::message::Message;
-use crate::sender::Sender;
 use crate::session::registry::SessionId;
 
 /// One subscription of one session, as the broker delivers to it.
@@ -117,14 +118,6 @@ struct State {
     last_taken: Option<LastTaken>,
 }
 
-/// The last message with a sender that was taken from a mailbox.
-#[derive(Debug, Clone)]
-pub(crate) struct LastTaken {
-    pub(crate) topic: Topic,
-    pub(crate) sender: Arc<Sender>,
-    pub(crate) at: Instant,
-}
-
 impl Mailbox {
     /// Creates a mailbox with these bounds and a part of the node's memory budget.
     pub(crate) fn new(config: MailboxConfig, budget: &Arc<Budget>) -> Self {
@@ -157,7 +150,12 @@ impl Mailbox {
         }
         let mut lost = 0;
         while !state.has_room(&self.config, 1, message.size_bytes()) {
-            match self.config.overflow {
+            let overflow = match self.config.overflow {
+                // A new subscriber has had no time to read, and would be cut off each time.
+                Overflow::Disconnect if source == PublisherId::KEPT => Overflow::DropNewest,
+                overflow => overflow,
+            };
+            match overflow {
                 // The mailbox is empty, so others have used up the budget. Its session is not
                 // cut off for that.
                 _ if state.queue.is_empty() => {
@@ -328,14 +326,9 @@ impl Mailbox {
             .charge
             .remove(into.range(before..).filter_map(Delivery::message));
         state.queue.shrink();
-        if let Some(last) = into.back().and_then(Delivery::message)
-            && let Some(sender) = last.shared_sender()
-        {
-            state.last_taken = Some(LastTaken {
-                topic: last.topic.clone(),
-                sender: Arc::clone(sender),
-                at: Instant::now(),
-            });
+        let last = into.back().and_then(Delivery::message);
+        if let Some(last) = last.and_then(LastTaken::of) {
+            state.last_taken = Some(last);
         }
         let fill = state.fill(&self.config);
         if state.backpressure.took(fill, Instant::now) {

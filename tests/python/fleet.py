@@ -23,6 +23,8 @@ async def listen(url: str, topic: str) -> None:
     """Prints the sender of each message, as a client of the node's MCP server."""
     async with Client(url) as client:
         subscribed = await client.call_tool("subscribe", {"topics": [topic]})
+        while not subscribed.structured_content["everywhere"]:
+            subscribed = await client.call_tool("subscribe", {"topics": [topic]})
         say("listens")
         while True:
             received = await client.call_tool("receive", {"inbox": subscribed.structured_content["inbox"]})
@@ -44,7 +46,7 @@ async def thank(node: str, name: str, other: str) -> None:
 
     client = await nats.connect(f"nats://{node}", token="intern", name=name, error_cb=on_error)
     await client.subscribe(f"thanks.{name}", cb=on_thanks)
-    await client.request("$TIDINGS.barrier", timeout=PATIENCE_SECONDS)
+    await client.request("$TIDINGS.barrier", b"50s", timeout=PATIENCE_SECONDS)
     say("listens")
     await asyncio.Future()
 

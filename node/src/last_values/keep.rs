@@ -30,7 +30,8 @@ pub enum KeepError {
     Header,
     /// The message is not a plain broadcast.
     #[error(
-        "a kept message goes to everyone: it cannot be assured, an answer, or for one node or member"
+        "a kept message is a plain broadcast: not assured, not for one node or member, and not on \
+         a topic that begins with _INBOX. or mcp."
     )]
     Audience,
     /// Payload and headers have this many bytes, which are too many.

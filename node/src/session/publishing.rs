@@ -305,7 +305,8 @@ impl SessionState {
         reach: Reach,
     ) -> Result<Receipt, BroadcastError> {
         let keep = Keep::of(&message)?;
-        if keep.is_some() && (matches!(reach, Reach::ThisNode) || is_inbox(&message.topic)) {
+        let has_own_rules = || is_inbox(&message.topic) || is_change(&message.topic);
+        if keep.is_some() && (matches!(reach, Reach::ThisNode) || has_own_rules()) {
             return Err(KeepError::Audience.into());
         }
         let _span = self.admit_message(&mut message, keep)?;

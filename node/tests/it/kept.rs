@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tidings::{
     Access, AssuredOptions, Audience, BroadcastError, BroadcastOptions, Config, Headers, Inbox,
-    KeepError, Message, Node, Permissions, Rules, Session, SessionOptions, SubscribeOptions,
+    KeepError, MailboxConfig, Message, Node, Overflow, Permissions, Rules, Session, SessionOptions,
+    SubscribeOptions,
 };
 
 use crate::support::{authority, cluster, next, open_session, start_node, until};
@@ -223,6 +224,9 @@ async fn message_that_cannot_be_kept_reaches_nobody() {
         skip_own: false,
     };
     let refusals = [
+        session
+            .broadcast(message("mcp.weather.tools", "").kept())
+            .err(),
         session.broadcast_with(message("a", "").kept(), here).err(),
         session
             .broadcast_assured(message("a", "").kept(), AssuredOptions::default())
@@ -234,4 +238,29 @@ async fn message_that_cannot_be_kept_reaches_nobody() {
             .all(|error| *error == Some(KeepError::Audience.into()))
     );
     assert!(topics(&mut inbox).is_empty() && kept(&node).is_empty());
+}
+
+#[tokio::test]
+async fn copies_that_find_no_room_are_reported_and_end_no_session() {
+    let node = alone().await;
+    let mailbox = MailboxConfig {
+        messages_max: 1_usize.try_into().unwrap(),
+        overflow: Overflow::Disconnect,
+        ..Default::default()
+    };
+    let (session, mut inbox) = node
+        .session(SessionOptions {
+            mailbox,
+            ..Default::default()
+        })
+        .unwrap();
+    for topic in ["a", "b", "c"] {
+        session.broadcast(message(topic, "").kept()).unwrap();
+    }
+    session.subscribe(&"*".parse().unwrap()).unwrap();
+    assert_eq!(next(&mut inbox).await.topic.as_str(), "a");
+    assert!(matches!(
+        inbox.try_recv(),
+        Ok(Some(tidings::Delivery::Missed(2)))
+    ));
 }

@@ -16,6 +16,10 @@ pub(super) fn merge(
     before: &IdentityIndex,
 ) -> Result<IdentityIndex, IdentitiesError> {
     let mut merged = policy.access.clone();
+    for role in merged.roles.values_mut() {
+        // Otherwise `gateway.scope` could lead the role into the scope of another.
+        role.scope.get_or_insert_default();
+    }
     for (name, role) in &own.roles {
         let merged = merged.roles.entry(name.clone());
         merged

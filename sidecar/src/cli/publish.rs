@@ -5,6 +5,7 @@ use bytes::Bytes;
 use clap::Args;
 use tidings::{
     Headers, KEEP_HEADER, MemberId, Message, NodeId, Outcome, TRACEPARENT_HEADER, Time, Topic,
+    WaitFor,
 };
 use tidings_sidecar::api::{AssuredAnswer, ErrorAnswer, OutcomeAnswer};
 
@@ -128,13 +129,16 @@ async fn assured(
     let answer: AssuredAnswer =
         serde_json::from_slice(&answer.payload).context("cannot parse the node's answer")?;
     output::write_stdout(render(&answer))?;
-    let has_taken =
-        |member: &&OutcomeAnswer| matches!(member.outcome, Outcome::Taken | Outcome::Acknowledged);
+    let wanted = match answer.wait_for {
+        WaitFor::Acknowledged => Outcome::Acknowledged,
+        _ => Outcome::Taken,
+    };
+    let is_done = |own: &&OutcomeAnswer| [wanted, Outcome::Acknowledged].contains(&own.outcome);
     let all = answer.members.len();
-    let lacking = all - answer.members.iter().filter(has_taken).count();
+    let lacking = all - answer.members.iter().filter(is_done).count();
     ensure!(
         answer.complete,
-        "{lacking} of {all} members have not taken the message"
+        "{lacking} of {all} members have not {wanted} the message"
     );
     Ok(())
 }

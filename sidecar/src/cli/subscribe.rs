@@ -39,8 +39,8 @@ pub(crate) struct SubscribeArgs {
     #[arg(long, requires = "json")]
     senders: bool,
     /// A shell command to run for each message. It reads the payload from standard input, and finds
-    /// TIDINGS_TOPIC and TIDINGS_SENDER_IDENTITY, _ROLE, _AGENT and _NODE in its environment. If the
-    /// message asks for an answer, its output is the answer
+    /// TIDINGS_TOPIC and TIDINGS_SENDER_IDENTITY, _ROLE, _AGENT and _NODE in its environment, and
+    /// TIDINGS_AGE for a kept message. If the message asks for an answer, its output is the answer
     #[arg(long, value_name = "COMMAND", conflicts_with = "json")]
     run: Option<String>,
     #[command(flatten)]

@@ -87,7 +87,9 @@ impl WorkerArgs {
         program::restrict_reply(&mut message, &self.answer_on);
         // A missing name is set as empty, because the program would inherit this process's own.
         let names = Sender::HEADERS.map(|name| message.headers.get(name).unwrap_or_default());
-        let variables: Vec<_> = SENDER_VARIABLES.into_iter().zip(names).collect();
+        let age = message.age().map(|age| format!("{:.3}", age.as_secs_f64()));
+        let mut variables: Vec<_> = SENDER_VARIABLES.into_iter().zip(names).collect();
+        variables.push(("TIDINGS_AGE", age.as_deref().unwrap_or_default()));
         let mut pause = self.retry_pause.get();
         loop {
             let result = program::run(&command, &message, &variables).await?;

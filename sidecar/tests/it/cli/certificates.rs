@@ -73,7 +73,7 @@ pub(super) fn addr(node: &Node) -> String {
 }
 
 /// Waits until a node has this number of links.
-pub(super) fn has_links(node: &Node, count: usize) {
+fn has_links(node: &Node, count: usize) {
     let deadline = Instant::now() + DEADLINE;
     let up = || {
         let nodes = node.nodes();

@@ -33,6 +33,9 @@ async fn late_subscriber_gets_what_was_kept_and_not_cleared() {
         ["new true", "posted true", "live false"]
     );
 
+    let mut worker = node.subscriber(&["w.c", "--count=1", "--run", "echo ${TIDINGS_AGE:+kept}"]);
+    assert_eq!(lines(worker.stdout()), ["kept"]);
+
     let mut events = reqwest::get(format!("{url}/messages")).await.unwrap();
     let mut text = String::new();
     while !text.contains("\"age_s\"") {

@@ -3,9 +3,11 @@
 use std::fs;
 
 use tidings_sidecar::auth::hash_token;
+use tokio::time::Instant;
 
-use super::certificates::{Ca, addr, has_links};
+use super::certificates::{Ca, addr};
 use super::process::{Node, complaint, output, printed, text, tidings};
+use crate::DEADLINE;
 
 fn identity(name: &str, role: &str) -> String {
     let hash = hash_token(name);
@@ -54,11 +56,11 @@ fn settings_add_to_the_policy_and_never_weaken_it() {
     let policy = "node_roles = ['workers']\n\
         [roles.leads]\npublish = { deny = ['secret'] }\nview = 'everything'\n\
         [roles.workers]\npublish = ['jobs.>']\n\
-        [[schemas]]\ntopic = 'weather.*'\nfile = 'weather.json'\n";
+        [[schemas]]\ntopic = 'weather.*'\nscope = 'default'\nfile = 'weather.json'\n";
     sign(&ca, &(policy.to_owned() + &identity("boss", "leads")));
     let first = ca.start("n1", &[]);
     let own = [
-        "policy = 'required'\n[roles.all]\n[roles.workers]\n".to_owned(),
+        "policy = 'required'\ngateway.scope = 'other'\n[roles.all]\n[roles.workers]\n".to_owned(),
         "[roles.leads]\npublish = { deny = ['local'] }\nview = 'everything'\n".to_owned(),
         identity("helper", "workers"),
         identity("intruder", "all"),
@@ -116,10 +118,12 @@ fn node_that_requires_a_policy_refuses_clients_until_one_arrives() {
         &["--config", &ca.at("n2.toml"), "--seed", &addr(&first)],
     );
     second.running.has_said("refuses clients until");
-    has_links(&first, 1);
     assert!(publish(&second, "", "a").contains("Policy Required"));
     let ready = || output(&["ready", "--http", &second.http]);
-    assert!(text(&ready().stderr).contains("policy"));
+    let deadline = Instant::now() + DEADLINE;
+    while !text(&ready().stderr).contains("policy") {
+        assert!(Instant::now() < deadline, "the node never names the policy");
+    }
 
     sign(&ca, "");
     second

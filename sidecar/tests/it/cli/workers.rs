@@ -96,7 +96,11 @@ fn only_a_program_that_succeeds_acknowledges_its_message() {
         let publish = ["pub", "a", code, "--assured", wait_for, timeout];
         text(&output(&[&publish[..], &["--server", &node.client]].concat()).stdout)
     };
-    assert!(outcome("1", "--timeout=1s").contains("timed out"));
+    let failed = outcome("1", "--timeout=1s");
+    assert!(
+        failed.contains("OUTCOME") && !failed.contains("acknowledged"),
+        "{failed}"
+    );
     assert!(outcome("0", "--timeout=60s").contains("acknowledged"));
 }
 
