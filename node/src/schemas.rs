@@ -1,8 +1,8 @@
 //! Schemas of topics: payloads are checked against them where they are published.
 //!
 //! A topic has a schema if its description carries one, or names the digest of one that any
-//! topic's description carries. The policy may add more. While no topic has a schema, a message costs one read of a
-//! flag. A schema is compiled for the first message that needs it, and the result is cached.
+//! topic's description carries. The policy may add more. While no topic has a schema, a message
+//! only reads two flags. A schema is compiled for the first message that needs it, and then cached.
 //!
 //! Schemas come from other clients, and messages are checked on their publishers'
 //! threads. So the node refuses schemas that could take long: those that refer to other

@@ -13,7 +13,7 @@ pub const KEEP_HEADER: &str = "Tidings-Keep";
 /// The header that marks a kept message with its age in seconds, such as `12.345`.
 pub const AGE_HEADER: &str = AGE;
 
-/// What a publisher asks for.
+/// The publisher's wish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keep {
     For(Duration),
@@ -90,7 +90,7 @@ impl Message {
 }
 
 impl Keep {
-    /// Returns what the headers of a message ask for.
+    /// Returns the wish in the headers of a message.
     #[inline]
     pub(crate) fn of(message: &Message) -> Result<Option<Self>, KeepError> {
         match message.headers.is_empty() {

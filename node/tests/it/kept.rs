@@ -100,7 +100,7 @@ async fn node_that_joins_gets_all_kept_messages_and_no_sender_from_a_third_node(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn subscriber_that_comes_during_a_flood_sees_each_later_value_once() {
+async fn subscriber_that_comes_during_a_flood_misses_no_later_value() {
     let cluster = cluster(2).await;
     let (session, _) = open_session(&cluster.nodes()[0]);
     let count = |number: u32| message("a", number.to_string()).kept();
@@ -132,7 +132,8 @@ async fn subscriber_that_comes_during_a_flood_sees_each_later_value_once() {
             match message.age() {
                 Some(_) => last.1 = number(&message),
                 None => {
-                    assert!(number(&message) == last.0 + 1 || last.0 == first);
+                    let is_repeat = last.0 == first && number(&message) <= first;
+                    assert!(number(&message) == last.0 + 1 || is_repeat);
                     last = (number(&message), number(&message));
                 }
             }
