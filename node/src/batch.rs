@@ -35,11 +35,8 @@ impl<'a> Batch<'a> {
         Self::new(message, &[])
     }
 
-    pub(crate) fn sent_by(self, sender: &'a ArcSwap<Sender>) -> Self {
-        Self {
-            sender: Some(sender),
-            ..self
-        }
+    pub(crate) fn sent_by(self, sender: Option<&'a ArcSwap<Sender>>) -> Self {
+        Self { sender, ..self }
     }
 
     pub(crate) fn len(&self) -> usize {

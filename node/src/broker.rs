@@ -306,7 +306,7 @@ impl Broker {
         let Receipt { local, nodes, .. } = dispatch.receipt;
         let traffic = self.counters.traffic();
         if dispatch.peers > 0 {
-            traffic.sent_remote.fetch_add(dispatch.peers, Relaxed);
+            traffic.sent_remote.add(dispatch.peers);
         }
         traffic.finish(started, messages, local + nodes);
         dispatch

@@ -73,10 +73,12 @@ impl Message {
         self.shared_sender().map(AsRef::as_ref)
     }
 
+    #[inline]
     pub(crate) fn shared_sender(&self) -> Option<&Arc<Sender>> {
         self.extras.0.as_ref()?.sender.as_ref()
     }
 
+    #[inline]
     pub(crate) fn life(&self) -> Option<Life> {
         self.extras.0.as_ref()?.life
     }

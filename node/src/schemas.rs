@@ -122,6 +122,7 @@ impl Schemas {
         }
     }
 
+    #[cold]
     fn check_rules(
         &self,
         scope: &Scope,

@@ -110,6 +110,7 @@ impl Tracer {
     }
 
     /// Begins the span of a message that is published here, if it is sampled.
+    #[cold]
     pub(crate) fn publish(
         &self,
         scope: &Scope,
@@ -138,6 +139,7 @@ impl Tracer {
 
     /// Records that a member receives a traced message now. The member gets a copy that names
     /// this span, so that its own spans follow it.
+    #[cold]
     pub(crate) fn deliver(&self, scope: &Scope, message: &mut Arc<Message>, member: MemberId) {
         if let (Some(arrived), Some(parent)) = (message.traced_at(), TraceParent::of(message))
             && let Some(OpenSpan(_, Some(span))) = &mut self.begin(

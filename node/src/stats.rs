@@ -2,6 +2,7 @@
 
 pub(crate) mod counters;
 pub(crate) mod histogram;
+mod tally;
 mod traffic;
 pub(crate) mod usage;
 

@@ -92,7 +92,7 @@ impl PendingAssured {
             );
             let link = remote.peer.carrier(publisher);
             delivery.sent(remote.peer.send(publisher, &frame).is_ok(), link, now);
-            counters.traffic().sent_remote.fetch_add(1, Relaxed);
+            counters.traffic().sent_remote.add(1);
             counters.assured_repeated.fetch_add(1, Relaxed);
         }
         Predecessor {

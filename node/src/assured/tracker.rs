@@ -11,7 +11,6 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -156,7 +155,7 @@ impl AssuredTracker {
                     let after = before.map(|(number, _)| number);
                     let recipients = open.recipients(node, open.header(number, after, now));
                     delivery.sent(send(&open.assured, &remote, recipients), over, now);
-                    self.counters.traffic().sent_remote.fetch_add(1, Relaxed);
+                    self.counters.traffic().sent_remote.add(1);
                 }
             }
             open.deliveries.push(Some(delivery));

@@ -162,15 +162,21 @@ pub(crate) fn encode_header(
         (Some(topic), InboxLocation::Sender) => Reply::Here(topic.as_str()),
         (Some(topic), InboxLocation::Node(node)) => Reply::At(topic.as_str(), node.as_str()),
     };
-    // A header needs no version, which is unknown for frames that wait for the first link.
-    let life = message.life().filter(|_| origin.publisher & PASSED_ON == 0);
-    let with_life = life.map(|life| life.add_to(&message.headers));
+    let with_life;
+    let headers = match message.life() {
+        // A header needs no version, which is unknown for frames that wait for the first link.
+        Some(life) if origin.publisher & PASSED_ON == 0 => {
+            with_life = life.add_to(&message.headers);
+            &with_life
+        }
+        _ => &message.headers,
+    };
     let header = Header {
         extra: Extra::new(origin.credit_request, recipients),
         scope: scope.as_str(),
         topic: message.topic.as_str(),
         reply,
-        headers: with_life.as_ref().unwrap_or(&message.headers).as_block(),
+        headers: headers.as_block(),
     };
     match sender.and_then(Sender::names) {
         Some(names) => to_bytes(&(origin.publisher, NAMED, names, header)),

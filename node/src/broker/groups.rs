@@ -159,7 +159,7 @@ impl Broker {
     ) -> bool {
         let origin = Origin::passing_on(publisher);
         let frame = envelope::encode(origin, None, recipients, scope, inbox_location, message);
-        self.counters.traffic().sent_remote.fetch_add(1, Relaxed);
+        self.counters.traffic().sent_remote.add(1);
         remote.peer.send(origin.publisher, &frame).is_ok()
     }
 }

@@ -112,7 +112,7 @@ impl Broker {
         next: &mut Iter<'_, Bytes>,
     ) -> Result<Receipt, Violation> {
         let received = &self.counters.traffic().received;
-        received.fetch_add(1, Relaxed);
+        received.add(1);
         let shown = self.shows_senders().then(|| from.name());
         let mut envelope = envelope::decode(frame.clone(), shown).map_err(|error| {
             self.counters.dropped_malformed.fetch_add(1, Relaxed);
@@ -157,7 +157,7 @@ impl Broker {
             _ => Vec::new(),
         };
         *next = next.as_slice()[more.len()..].iter();
-        received.fetch_add(more.len() as u64, Relaxed);
+        received.add(more.len() as u64);
 
         let mut dispatch = Dispatch::default();
         let Origin {

@@ -107,6 +107,7 @@ impl<T> FairQueue<T> {
     }
 
     /// Adds one or more messages, each with its bytes, to the backlog of their publisher.
+    #[inline]
     pub(crate) fn extend(&mut self, source: PublisherId, items: impl Iterator<Item = (usize, T)>) {
         let is_kept = source == PublisherId::KEPT;
         if is_kept {
@@ -138,6 +139,7 @@ impl<T> FairQueue<T> {
     }
 
     /// Puts all waiting messages in front of those that come later, in the order of their arrival.
+    #[cold]
     fn end_turns(&mut self) {
         self.sole_source = None;
         let mut waiting = Vec::new();

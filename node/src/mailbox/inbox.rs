@@ -100,11 +100,7 @@ impl Inbox {
             if let Some(tracer) = self.broker.tracer.get() {
                 tracer.deliver(&self.scope, message, *member);
             }
-            self.broker
-                .counters
-                .traffic()
-                .delivered
-                .fetch_add(1, Relaxed);
+            self.broker.counters.traffic().delivered.add(1);
             if let (Some(grant), Some(reply_to)) = (&self.grant, &message.reply_to) {
                 grant.received(reply_to);
             }

@@ -89,10 +89,7 @@ impl LocalDelivery {
                 }
             }
         }
-        self.counters
-            .traffic()
-            .sent_local
-            .fetch_add(sent as u64, Relaxed);
+        self.counters.traffic().sent_local.add(sent as u64);
     }
 
     /// Puts messages into the mailbox of the first of these subscribers that has room for all.
@@ -116,7 +113,7 @@ impl LocalDelivery {
             if let Some(outcome) = mailbox.offer(source, subscriber, messages, fill_max) {
                 self.settle(subscriber, outcome, messages.len(), dispatch);
                 let sent = &self.counters.traffic().sent_local;
-                sent.fetch_add(messages.len() as u64, Relaxed);
+                sent.add(messages.len() as u64);
                 return true;
             }
         }
@@ -140,7 +137,7 @@ impl LocalDelivery {
         }
         self.settle(subscriber, outcome, messages.len(), dispatch);
         let sent = &self.counters.traffic().sent_local;
-        sent.fetch_add(messages.len() as u64, Relaxed);
+        sent.add(messages.len() as u64);
         true
     }
 

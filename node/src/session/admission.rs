@@ -83,6 +83,7 @@ impl SessionState {
         }
     }
 
+    #[cold]
     fn take_rate(&self, topic: &Topic) -> Result<(), BroadcastError> {
         let broker = &self.node.broker;
         let taken = broker.rates.take(self.publication(topic), Instant::now);

@@ -100,7 +100,8 @@ impl Session {
         first.extras = ExtrasSlot::default();
         let (node, routes) = (&state.node, &*state.routes);
         let matching = routes.matching(&first.topic);
-        let first = state.stamp_if_asked(first);
+        state.stamp_if_asked(&mut first);
+        let first = Arc::new(first);
         let (headers, bytes_max) = (first.headers.as_block().len(), state.payload_bytes_max());
         let more = more.take_while(|payload| {
             headers + payload.len() <= bytes_max
@@ -113,7 +114,7 @@ impl Session {
         let more = BatchLimit::of_publisher(&matching, publisher, &first).take(&first, more);
         let (routes, batch) = (
             (routes, &matching),
-            Batch::new(&first, &more).sent_by(&state.sender),
+            Batch::new(&first, &more).sent_by(state.named_sender()),
         );
         state.count_usage(&first.topic, batch.len(), || batch.size_bytes());
         let dispatch = node
@@ -174,13 +175,14 @@ impl Session {
     /// # Errors
     /// As [`broadcast`](Self::broadcast).
     #[doc(hidden)]
-    pub fn answered_by_node(&self, answer: Message) -> Result<Receipt, BroadcastError> {
+    pub fn answered_by_node(&self, mut answer: Message) -> Result<Receipt, BroadcastError> {
         if let Some(grant) = &self.state.grant
             && !grant.subscribes(&Pattern::from(&answer.topic), None)
         {
             grant.publish(&answer.topic)?;
         }
         self.state.check(&answer)?;
+        answer.extras = ExtrasSlot::default();
         Ok(self.state.deliver(answer, false, Reach::ThisNode))
     }
 
@@ -194,7 +196,8 @@ impl Session {
             return self.state.publish(message, skips_itself, Reach::ThisNode);
         }
         let _span = self.state.accept(&mut message)?;
-        let message = self.state.stamp(message);
+        self.state.stamp(&mut message);
+        let message = Arc::new(message);
         let remote = self.state.node.broker.remote(to);
         let remote = remote.ok_or_else(|| BroadcastError::UnknownNode { node: to.clone() })?;
         Ok(self.state.send(&message, &remote, Recipients::Node))
@@ -206,7 +209,8 @@ impl Session {
         mut message: Message,
     ) -> Result<Receipt, BroadcastError> {
         let _span = self.state.accept(&mut message)?;
-        let message = self.state.stamp(message);
+        self.state.stamp(&mut message);
+        let message = Arc::new(message);
         let SessionState { node, routes, .. } = &*self.state;
         let shown = node.membership.view();
         let shown = shown.member(&routes.scope, &message.topic, member);
@@ -251,7 +255,9 @@ impl Session {
         options: AssuredOptions,
     ) -> Result<Assured, BroadcastError> {
         let _span = self.state.accept(&mut message)?;
-        let message = self.state.stamp(self.state.number(message));
+        let mut message = self.state.number(message);
+        self.state.stamp(&mut message);
+        let message = Arc::new(message);
         let SessionState { node, routes, .. } = &*self.state;
         let publisher = Publisher {
             congestion: Congestion::Ask,
@@ -310,16 +316,16 @@ impl SessionState {
             return Err(KeepError::Audience.into());
         }
         let _span = self.admit_message(&mut message, keep)?;
-        let message = match reach {
-            Reach::Everywhere if is_change(&message.topic) => self.number(message),
-            _ => message,
-        };
+        if matches!(reach, Reach::Everywhere) && is_change(&message.topic) {
+            return Ok(self.deliver(self.number(message), skips_itself, reach));
+        }
         match keep {
             Some(keep) => self.keep(message, skips_itself, keep),
             None => Ok(self.deliver(message, skips_itself, reach)),
         }
     }
 
+    #[cold]
     fn keep(
         &self,
         message: Message,
@@ -327,11 +333,11 @@ impl SessionState {
         keep: Keep,
     ) -> Result<Receipt, BroadcastError> {
         let publisher = self.publisher(&message, skips_itself);
-        let message = match keep {
+        let mut message = match keep {
             Keep::Clear => Message::new(message.topic, ""),
             Keep::For(_) => message,
         };
-        let message = Arc::unwrap_or_clone(self.stamp(message));
+        self.stamp(&mut message);
         let broker = &self.node.broker;
         Ok(self.settle(broker.broadcast_kept(&self.routes, publisher, message, keep)?))
     }
@@ -348,13 +354,14 @@ impl SessionState {
     }
 
     #[inline]
-    fn deliver(&self, message: Message, skips_itself: bool, reach: Reach) -> Receipt {
+    fn deliver(&self, mut message: Message, skips_itself: bool, reach: Reach) -> Receipt {
         let publisher = self.publisher(&message, skips_itself);
         let broker = &self.node.broker;
         let routes = (&*self.routes, &self.routes.matching(&message.topic));
         // After the lookup, so that every subscriber in the routes has had time to ask.
-        let message = self.stamp_if_asked(message);
-        let batch = Batch::single(&message).sent_by(&self.sender);
+        self.stamp_if_asked(&mut message);
+        let message = Arc::new(message);
+        let batch = Batch::single(&message).sent_by(self.named_sender());
         self.settle(broker.broadcast(routes, publisher, reach, &batch))
     }
 

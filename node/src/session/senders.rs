@@ -1,7 +1,8 @@
 //! The sender that a session puts on its messages, and its wish to see the senders of others.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+
+use arc_swap::ArcSwap;
 
 use super::{Session, SessionState};
 use crate::message::Message;
@@ -40,24 +41,26 @@ impl Session {
 
 impl SessionState {
     /// Makes a message this session's own, whatever it claims and wherever it was received.
-    pub(super) fn stamp(&self, message: Message) -> Arc<Message> {
-        with_sender(message, Some(self.sender.load_full()))
+    pub(super) fn stamp(&self, message: &mut Message) {
+        message.headers.remove_claims();
+        message.set_sender(Some(self.sender.load_full()));
     }
 
     /// Like [`stamp`](Self::stamp), but leaves the sender out while no session here asks for it.
     /// Publisher and subscribers would contend for its reference count.
     #[inline]
-    pub(super) fn stamp_if_asked(&self, message: Message) -> Arc<Message> {
-        let is_asked = self.node.broker.shows_senders();
-        with_sender(message, is_asked.then(|| self.sender.load_full()))
+    pub(super) fn stamp_if_asked(&self, message: &mut Message) {
+        if self.node.broker.shows_senders() {
+            self.stamp(message);
+        } else if !message.headers.is_empty() {
+            message.headers.remove_claims();
+        }
     }
-}
 
-#[inline]
-fn with_sender(mut message: Message, sender: Option<Arc<Sender>>) -> Arc<Message> {
-    if !message.headers.is_empty() {
-        message.headers.remove_claims();
+    /// Returns the sender for frames; none if it can never have a name.
+    #[inline]
+    pub(super) fn named_sender(&self) -> Option<&ArcSwap<Sender>> {
+        let has_name = self.agent.is_some() || !self.access.name().is_empty();
+        has_name.then_some(&self.sender)
     }
-    message.set_sender(sender);
-    Arc::new(message)
 }

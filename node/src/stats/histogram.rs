@@ -1,13 +1,13 @@
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use super::tally::Tally;
 
-/// Counts of values by size. Any number of threads can add to them without waiting for each other.
+/// Counts of values by size. Its counters are those of one shard.
 ///
 /// Bucket `n` counts the values up to `FIRST * 4^n` that are too large for the bucket before. The
 /// last bucket counts all larger values.
 #[derive(Debug)]
 pub(crate) struct Histogram<const BUCKETS: usize, const FIRST: u64> {
-    counts: [AtomicU64; BUCKETS],
-    sum: AtomicU64,
+    counts: [Tally; BUCKETS],
+    sum: Tally,
 }
 
 /// The distribution of values since the node started.
@@ -24,8 +24,8 @@ pub struct Distribution {
 impl<const BUCKETS: usize, const FIRST: u64> Default for Histogram<BUCKETS, FIRST> {
     fn default() -> Self {
         Self {
-            counts: std::array::from_fn(|_| AtomicU64::new(0)),
-            sum: AtomicU64::new(0),
+            counts: std::array::from_fn(|_| Tally::default()),
+            sum: Tally::default(),
         }
     }
 }
@@ -35,21 +35,21 @@ impl<const BUCKETS: usize, const FIRST: u64> Histogram<BUCKETS, FIRST> {
     pub(crate) fn observe(&self, sum: u64, count: u64) {
         let bounds = (0..BUCKETS - 1).map(Self::bound);
         let bucket = bounds.take_while(|bound| sum > bound * count).count();
-        self.counts[bucket].fetch_add(count, Relaxed);
-        self.sum.fetch_add(sum, Relaxed);
+        self.counts[bucket].add(count);
+        self.sum.add(sum);
     }
 
     /// Adds the values of another histogram.
     pub(crate) fn merge(&self, other: &Self) {
         for (own, other) in self.counts.iter().zip(&other.counts) {
-            own.fetch_add(other.load(Relaxed), Relaxed);
+            own.add(other.get());
         }
-        self.sum.fetch_add(other.sum.load(Relaxed), Relaxed);
+        self.sum.add(other.sum.get());
     }
 
     /// Returns the number of values.
     pub(crate) fn count(&self) -> u64 {
-        self.counts.iter().map(|count| count.load(Relaxed)).sum()
+        self.counts.iter().map(Tally::get).sum()
     }
 
     /// Returns the counts so far. `unit` is the number of recorded units in one unit of the result.
@@ -58,10 +58,10 @@ impl<const BUCKETS: usize, const FIRST: u64> Histogram<BUCKETS, FIRST> {
             last if last == BUCKETS - 1 => f64::INFINITY,
             bucket => Self::bound(bucket) as f64 / unit,
         };
-        let counts = self.counts.iter().map(|count| count.load(Relaxed));
+        let counts = self.counts.iter().map(Tally::get);
         Distribution {
             buckets: (0..BUCKETS).map(bound).zip(counts).collect(),
-            sum: self.sum.load(Relaxed) as f64 / unit,
+            sum: self.sum.get() as f64 / unit,
         }
     }
 

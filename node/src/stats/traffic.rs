@@ -1,9 +1,10 @@
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use tokio::time::Instant;
 
 use super::Stats;
 use super::histogram::Histogram;
+use super::tally::{SHARDS, Tally, own_shard};
 
 /// The counters that every message changes. Each thread uses one shard, because a counter that
 /// moves between processors costs more than a delivery.
@@ -15,13 +16,13 @@ pub(super) struct TrafficShards([Traffic; SHARDS]);
 #[repr(align(128))]
 pub(crate) struct Traffic {
     /// Messages handed to mailboxes here, including those that a full mailbox drops.
-    pub(crate) sent_local: AtomicU64,
+    pub(crate) sent_local: Tally,
     /// Messages handed to links.
-    pub(crate) sent_remote: AtomicU64,
+    pub(crate) sent_remote: Tally,
     /// Frames received from peers.
-    pub(crate) received: AtomicU64,
+    pub(crate) received: Tally,
     /// Messages that agents have received.
-    pub(crate) delivered: AtomicU64,
+    pub(crate) delivered: Tally,
     /// The number of single messages that were broadcast.
     singles: AtomicU64,
     /// The time that the last sampled one took.
@@ -35,11 +36,7 @@ pub(crate) struct Traffic {
 impl TrafficShards {
     /// Returns the shard of this thread.
     pub(super) fn own(&self) -> &Traffic {
-        static THREADS: AtomicUsize = AtomicUsize::new(0);
-        thread_local! {
-            static NUMBER: usize = THREADS.fetch_add(1, Relaxed);
-        }
-        &self.0[NUMBER.with(|number| number % SHARDS)]
+        &self.0[own_shard()]
     }
 
     /// Returns the sums of all shards.
@@ -48,10 +45,10 @@ impl TrafficShards {
         let mut stats = Stats::default();
         let (duration, recipients) = (Histogram::default(), Histogram::default());
         for shard in &self.0 {
-            stats.sent_local += shard.sent_local.load(Relaxed);
-            stats.sent_remote += shard.sent_remote.load(Relaxed);
-            stats.received += shard.received.load(Relaxed);
-            stats.delivered += shard.delivered.load(Relaxed);
+            stats.sent_local += shard.sent_local.get();
+            stats.sent_remote += shard.sent_remote.get();
+            stats.received += shard.received.get();
+            stats.delivered += shard.delivered.get();
             duration.merge(&shard.duration);
             recipients.merge(&shard.recipients);
         }
@@ -92,6 +89,5 @@ impl Traffic {
     }
 }
 
-const SHARDS: usize = 16;
 /// A prime, so that publishers that take turns are all sampled.
 const SAMPLED_EVERY: u64 = 17;
