@@ -7,6 +7,7 @@ mod client;
 mod completions;
 mod dev;
 mod drain;
+mod example;
 mod explain;
 mod logging;
 mod members;
@@ -79,7 +80,7 @@ pub(crate) enum Command {
     /// Check, sign and show the rules that hold on all nodes of a cluster
     #[command(subcommand)]
     Policy(policy::PolicyCommand),
-    /// Check configurations
+    /// Show and check settings
     #[command(subcommand)]
     Config(ConfigCommand),
     Completions(completions::CompletionsArgs),
@@ -94,7 +95,9 @@ pub(crate) enum McpCommand {
 /// A command on configurations.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    Check(check::CheckArgs),
+    Check(Box<check::CheckArgs>),
+    /// Print a settings file with all settings, their meanings and their defaults
+    Example,
 }
 
 impl Cli {
@@ -159,6 +162,7 @@ impl Command {
             Self::Tls(command) => command.execute().map(done),
             Self::Policy(command) => block_on(client(), command.execute()).map(done),
             Self::Config(ConfigCommand::Check(args)) => check::check(&args).map(done),
+            Self::Config(ConfigCommand::Example) => example::example().map(done),
             Self::Completions(args) => completions::completions(&args, Cli::command()).map(done),
         }
     }

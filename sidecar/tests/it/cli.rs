@@ -14,6 +14,7 @@ mod policy;
 mod process;
 mod rates;
 mod ready;
+mod reference;
 mod settings;
 mod streams;
 mod telemetry;
