@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
+use serde_json::{Value, json};
 use tidings::LocalCluster;
 use tidings_sidecar::listeners::descriptors;
 use tidings_sidecar::{Config, Sidecar};
@@ -19,6 +20,16 @@ pub(crate) struct DevArgs {
     /// The number of nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     nodes: u16,
+    /// The first node's port for clients; the other nodes take the following ones.
+    /// 0 stands for any free ports [default: from 4222 on, or others if these are taken]
+    #[arg(long, value_name = "PORT")]
+    client_port: Option<u16>,
+    /// The same for HTTP [default: from 8222 on, or others if these are taken]
+    #[arg(long, value_name = "PORT")]
+    http_port: Option<u16>,
+    /// Print the nodes and their addresses as JSON, on one line
+    #[arg(long)]
+    json: bool,
 }
 
 /// How long the nodes may take to see each other.
@@ -34,8 +45,8 @@ pub(crate) async fn dev(args: &DevArgs) -> anyhow::Result<ExitCode> {
         let mut sidecars = Vec::new();
         for (number, node) in (0..).zip(cluster.nodes()) {
             let config = Config {
-                client: Some(port_or_any(4222 + number)),
-                http: Some(port_or_any(8222 + number)),
+                client: Some(listener(args.client_port, 4222, number)?),
+                http: Some(listener(args.http_port, 8222, number)?),
                 ..Config::default()
             };
             sidecars.push(Sidecar::open(node.clone(), &config).await?);
@@ -47,12 +58,27 @@ pub(crate) async fn dev(args: &DevArgs) -> anyhow::Result<ExitCode> {
         started = start => started.context("the cluster did not start")?,
         stop = signals.next() => return Ok(stop.exit_code()),
     };
-    output::write_stdout(welcome(&sidecars))?;
+    output::write_stdout(match args.json {
+        true => format!("{}\n", Value::from_iter(sidecars.iter().map(to_json))),
+        false => welcome(&sidecars),
+    })?;
     signals.next().await;
     tokio::select! {
         () = cluster.leave() => Ok(ExitCode::SUCCESS),
         stop = signals.next() => Ok(stop.exit_code()),
     }
+}
+
+/// Returns the address of a listener of the node with this number, counted from 0.
+fn listener(first: Option<u16>, usual: u16, number: u16) -> anyhow::Result<SocketAddr> {
+    let port = match first {
+        None => return Ok(port_or_any(usual + number)),
+        Some(0) => 0,
+        Some(first) => first
+            .checked_add(number)
+            .with_context(|| format!("there are too few ports from {first} on"))?,
+    };
+    Ok((Ipv4Addr::LOCALHOST, port).into())
 }
 
 /// Returns this port on loopback if it is free, or else port 0, which stands for any free port.
@@ -62,6 +88,15 @@ fn port_or_any(port: u16) -> SocketAddr {
         Ok(_) => wish,
         Err(_) => (Ipv4Addr::LOCALHOST, 0).into(),
     }
+}
+
+fn to_json(sidecar: &Sidecar) -> Value {
+    json!({
+        "node": sidecar.node().name(),
+        "client": sidecar.client_addr(),
+        "http": sidecar.http_addr(),
+        "addr": sidecar.node().addr(),
+    })
 }
 
 fn welcome(sidecars: &[Sidecar]) -> String {

@@ -1,3 +1,5 @@
+mod receipt;
+
 use std::io::{IsTerminal, Read};
 
 use anyhow::{Context, bail, ensure};
@@ -16,6 +18,9 @@ use crate::cli::program::TRACEPARENT_VARIABLE;
 
 /// Publish a message, and return once the node has
 /// taken it, or with --assured once all members have
+///
+/// Standard error says how many subscribers on this node and how many other nodes the message
+/// went to, and warns if there were none. A warning does not change the exit status.
 #[derive(Debug, Args)]
 pub(crate) struct PublishArgs {
     #[command(flatten)]
@@ -45,6 +50,9 @@ pub(crate) struct PublishArgs {
     /// How long to wait for the members, 1 ms to 10 min
     #[arg(long, value_name = "TIME", default_value = "5s", requires = "assured")]
     timeout: Time<1, 600_000>,
+    /// Print the outcomes as JSON
+    #[arg(long, requires = "assured")]
+    json: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -101,12 +109,18 @@ pub(crate) async fn publish(mut args: PublishArgs) -> anyhow::Result<()> {
     let message = args.message.read()?;
     let mut client = args.client.connect().await?;
     if args.assured {
-        return assured(&mut client, message, args.timeout).await;
+        return assured(&mut client, message, args.timeout, args.json).await;
     }
     for _ in 0..args.count {
         client.publish(&message).await?;
     }
-    client.flush().await
+    client.flush().await?;
+    if let Some(sum) = client.take_receipt().filter(|_| !args.clear) {
+        for line in receipt::describe(&sum, &message.topic, args.count, args.keep.is_some()) {
+            output::write_stderr(format_args!("{line}"));
+        }
+    }
+    Ok(())
 }
 
 /// Publishes an assured message and prints the outcome for each member.
@@ -114,6 +128,7 @@ async fn assured(
     client: &mut Client,
     mut message: Message,
     timeout: Time<1, 600_000>,
+    as_json: bool,
 ) -> anyhow::Result<()> {
     let reply_to = client.open_inbox().await?;
     message.reply_to = Some(reply_to.clone());
@@ -128,7 +143,14 @@ async fn assured(
     }
     let answer: AssuredAnswer =
         serde_json::from_slice(&answer.payload).context("cannot parse the node's answer")?;
-    output::write_stdout(render(&answer))?;
+    output::write_stdout(match as_json {
+        true => serde_json::to_string(&answer)? + "\n",
+        false => render(&answer),
+    })?;
+    if answer.members.is_empty() {
+        let topic = &message.topic;
+        output::write_stderr(format_args!("warning: {topic} has no members"));
+    }
     let wanted = match answer.wait_for {
         WaitFor::Acknowledged => Outcome::Acknowledged,
         _ => Outcome::Taken,

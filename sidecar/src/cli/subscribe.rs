@@ -1,6 +1,7 @@
 mod worker;
 
 use std::collections::BTreeMap;
+use std::io::{self, IsTerminal};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -16,10 +17,12 @@ use crate::cli::output;
 /// Subscribe to topics and print each message on a line, or run a program for it
 ///
 /// Messages of one publisher are printed in the order in which they were published,
-/// over all topics. Standard output contains nothing else. Standard error reports
-/// when the subscription is active. The command waits for a node that does not
-/// answer. If it loses its connection, it subscribes again, there or at another
-/// node of the cluster, and says that messages may be missing.
+/// over all topics. Standard output contains nothing else. On a terminal, each line
+/// begins with its topic if there is a wildcard or more than one topic.
+///
+/// Standard error reports when the subscription is active. The command waits for a
+/// node that does not answer. If it loses its connection, it subscribes again, there
+/// or at another node of the cluster, and says that messages may be missing.
 #[derive(Debug, Args)]
 pub(crate) struct SubscribeArgs {
     /// Topics or patterns: `*` matches one token of a topic, `>` all that follow
@@ -62,6 +65,8 @@ pub(crate) struct SubscribeArgs {
 /// Prints messages until the count is reached or the reader of standard output has gone.
 pub(crate) async fn subscribe(args: SubscribeArgs) -> anyhow::Result<()> {
     let metadata = Metadata::try_from(args.meta.into_iter().collect::<BTreeMap<_, _>>())?;
+    let is_one_topic = matches!(&args.topics[..], [topic] if topic.is_literal());
+    let shows_topics = !is_one_topic && !args.json && io::stdout().is_terminal();
     let subscription = Subscription {
         patterns: args.topics,
         queue: args.queue,
@@ -77,7 +82,11 @@ pub(crate) async fn subscribe(args: SubscribeArgs) -> anyhow::Result<()> {
     }
     for _ in 0..count {
         let message = subscriber.next().await?;
-        output::write_stdout(format_line(&message, args.json))?;
+        let mut line = format_line(&message, args.json);
+        if shows_topics {
+            line.splice(..0, format!("[{}] ", message.topic).into_bytes());
+        }
+        output::write_stdout(line)?;
     }
     Ok(())
 }

@@ -18,4 +18,5 @@ mod reference;
 mod settings;
 mod streams;
 mod telemetry;
+mod terminal;
 mod workers;

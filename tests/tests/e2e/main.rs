@@ -13,6 +13,7 @@ mod last_values;
 mod libraries;
 mod mcp;
 mod metrics;
+mod old_node;
 mod rogue;
 mod rolling_upgrade;
 mod senders;

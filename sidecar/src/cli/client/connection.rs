@@ -8,6 +8,7 @@ use bytes::BytesMut;
 use serde::Deserialize;
 use serde_json::Value;
 use tidings::{Message, Metadata, Pattern, QueueGroup, Topic};
+use tidings_sidecar::api::ReceiptAnswer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -37,6 +38,7 @@ pub(crate) struct Client {
     unanswered_pings: usize,
     /// Messages that arrived while the client waited for an answer of the node.
     early: VecDeque<Message>,
+    receipt: Option<ReceiptAnswer>,
 }
 
 /// The part of INFO, the node's first message, that this client uses.
@@ -115,6 +117,7 @@ impl Client {
             subscriptions: 0,
             unanswered_pings: 0,
             early: VecDeque::new(),
+            receipt: None,
         };
         match client.read().await? {
             Operation::Info(json) => client.learn(&json)?,
@@ -241,6 +244,12 @@ impl Client {
         answered.await.unwrap_or_else(|_| Err(silent()))
     }
 
+    /// Returns the sum of the receipts for the messages between the
+    /// last two [flushes](Self::flush). A node of version 0.1 sends none.
+    pub(crate) fn take_receipt(&mut self) -> Option<ReceiptAnswer> {
+        self.receipt.take()
+    }
+
     /// Waits until all nodes have this client's subscriptions in their routes, for up to `limit`.
     pub(crate) async fn barrier(&mut self, limit: Duration) -> anyhow::Result<BarrierReport> {
         let reply = self.open_inbox().await?;
@@ -322,6 +331,7 @@ impl Client {
             Operation::Pong => {
                 self.unanswered_pings = self.unanswered_pings.saturating_sub(1);
             }
+            Operation::Receipt(json) => self.receipt = serde_json::from_str(&json).ok(),
             Operation::Info(json) => self.learn(&json)?,
             Operation::Error(reason) => return Err(refusal(&reason)),
             Operation::Other => {}

@@ -80,7 +80,7 @@ impl ClientArgs {
         }
         let mut options = json!({
             "verbose": false, "pedantic": false, "echo": true, "headers": true, "protocol": 1,
-            "no_responders": true,
+            "no_responders": true, "tidings_receipts": true,
             "lang": "tidings", "version": env!("CARGO_PKG_VERSION"), "name": self.agent,
         });
         if let Some(scope) = &self.scope {

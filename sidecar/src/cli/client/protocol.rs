@@ -13,6 +13,8 @@ pub(super) enum Operation {
     Message(Message),
     Ping,
     Pong,
+    /// The node tells in JSON where this client's messages since its last PING have gone.
+    Receipt(String),
     /// The node refuses something, for this reason.
     Error(String),
     /// An operation that needs no reaction.
@@ -84,6 +86,7 @@ fn without_payload(line: &str) -> Operation {
         "INFO" => Operation::Info(rest.into()),
         "PING" => Operation::Ping,
         "PONG" => Operation::Pong,
+        "RECEIPT" => Operation::Receipt(rest.into()),
         "-ERR" => Operation::Error(rest.trim().trim_matches('\'').into()),
         _ => Operation::Other,
     }

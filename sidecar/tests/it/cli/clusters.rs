@@ -234,6 +234,34 @@ fn dev_runs_a_cluster_and_tells_how_to_reach_it() {
 }
 
 #[test]
+fn dev_listens_on_the_given_ports_or_fails() {
+    let dev = |client: &str| {
+        let ports = ["--client-port", client, "--http-port", "0"];
+        tidings(&[&["dev", "--nodes", "2", "--json"], &ports[..]].concat())
+    };
+    // Another test may hold a port. The system assigns none below 32768 by itself.
+    let (port, _running, nodes) = (20_000..20_100)
+        .step_by(2)
+        .find_map(|port: u16| {
+            let mut running = Running::start(dev(&port.to_string()));
+            let line = running.stdout().lines().next()?.unwrap();
+            Some((port, running, serde_json::from_str::<Value>(&line).unwrap()))
+        })
+        .unwrap();
+    assert_eq!(nodes[0]["client"], format!("127.0.0.1:{port}"));
+    assert_eq!(nodes[1]["client"], format!("127.0.0.1:{}", port + 1));
+    let http = nodes[1]["http"].as_str().unwrap();
+    let listed = printed(&["nodes", "--http", http]);
+    let addr = nodes[0]["addr"].as_str().unwrap();
+    assert!(listed.contains(addr), "{listed}");
+
+    let taken = complaint(dev(&port.to_string()));
+    assert!(taken.contains(&format!("127.0.0.1:{port}")), "{taken}");
+    let beyond = complaint(dev("65535"));
+    assert!(beyond.contains("too few ports from 65535 on"), "{beyond}");
+}
+
+#[test]
 fn a_watch_tells_of_members_and_nodes_and_messages_go_to_one_node() {
     let Pair {
         first,

@@ -182,7 +182,9 @@ fn assured_publish_prints_outcomes_and_fails_unless_all_members_took_the_message
     assert_eq!((rows.len(), rows[1][1], rows[1][3]), (2, "reader", "taken"));
     assert!(told.status.success());
     // A topic without members has no member that missed the message.
-    assert!(publish(&["other", "nobody"]).status.success());
+    let unheard = publish(&["other", "nobody"]);
+    assert!(unheard.status.success());
+    assert_eq!(text(&unheard.stderr), "warning: other has no members\n");
 
     let wrong = output(&["pub", "--assured", "--timeout", "1h", "t.a", "x"]);
     assert_eq!(wrong.status.code(), Some(2));
@@ -192,6 +194,18 @@ fn assured_publish_prints_outcomes_and_fails_unless_all_members_took_the_message
     node.publish(&["--member", rows[1][2], "t.b", "two"]);
     assert_eq!(lines(subscriber.stdout()), ["one", "two"]);
     assert_eq!(subscriber.end().0, Some(0));
+}
+
+#[test]
+fn assured_publish_prints_outcomes_as_json() {
+    let node = Node::start(&[]);
+    let _subscriber = node.subscriber(&["--agent", "reader", "t"]);
+    let flags = ["--assured", "--timeout", "30s", "--json"];
+    let answer = printed(&[&["pub", "--server", &node.client, "t", "x"], &flags[..]].concat());
+    let answer: Value = serde_json::from_str(&answer).unwrap();
+    assert_eq!(answer["complete"], true);
+    assert_eq!(answer["members"][0]["agent"], "reader");
+    assert_eq!(answer["members"][0]["outcome"], "taken");
 }
 
 #[test]

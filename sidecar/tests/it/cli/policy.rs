@@ -29,13 +29,11 @@ fn sign(ca: &Ca, policy: &str) {
 /// Publishes as the identity whose token is its name. Returns the complaint, which may be empty.
 fn publish(node: &Node, identity: &str, topic: &str) -> String {
     let mut command = tidings(&["pub", topic, "{}", "--server", &node.client]);
-    text(
-        &command
-            .env("TIDINGS_TOKEN", identity)
-            .output()
-            .unwrap()
-            .stderr,
-    )
+    let output = command.env("TIDINGS_TOKEN", identity).output().unwrap();
+    match output.status.success() {
+        true => String::new(),
+        false => text(&output.stderr),
+    }
 }
 
 fn two_nodes() -> Ca {

@@ -65,8 +65,12 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    pub(crate) fn start(mut command: Command) -> Self {
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    pub(crate) fn start(command: Command) -> Self {
+        Self::printing_to(Stdio::piped(), command)
+    }
+
+    pub(crate) fn printing_to(stdout: impl Into<Stdio>, mut command: Command) -> Self {
+        command.stdout(stdout).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let stderr = child.stderr.take().unwrap();
         let (sender, errors) = channel();

@@ -1,9 +1,7 @@
-use std::fs::{self, File};
-use std::io::Read;
-
-use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+use std::fs;
 
 use super::process::{Node, Running, complaint, path, printed, text, tidings};
+use super::terminal::Terminal;
 
 #[test]
 fn config_check_prints_the_settings_or_the_invalid_one() {
@@ -85,23 +83,15 @@ fn a_node_logs_with_the_level_that_was_meant() {
 
 /// Returns what the program writes to a terminal.
 fn shown_in_terminal(arguments: &[&str], no_color: &str) -> String {
-    let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
-    grantpt(&terminal).unwrap();
-    unlockpt(&terminal).unwrap();
-    let name = ptsname(&terminal, Vec::new()).unwrap();
-    let other_side = File::options().write(true).open(name.to_str().unwrap());
+    let (terminal, other_side) = Terminal::open();
     let mut command = tidings(arguments);
     command.env("TERM", "xterm").env("NO_COLOR", no_color);
     // It causes a line in the log.
     command.env("TIDINGS_COLOUR", "blue");
-    let mut child = command.stderr(other_side.unwrap()).spawn().unwrap();
-    child.wait().unwrap();
-    // The command holds the other side open, and without it the terminal ends.
+    command.stderr(other_side).status().unwrap();
+    // The command holds the other side open.
     drop(command);
-    let mut shown = Vec::new();
-    // At its end, a terminal returns an error.
-    let _ = File::from(terminal).read_to_end(&mut shown);
-    text(&shown)
+    terminal.rest()
 }
 
 #[test]
