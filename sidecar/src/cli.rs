@@ -10,6 +10,7 @@ mod drain;
 mod example;
 mod explain;
 mod logging;
+mod man;
 mod members;
 mod nodes;
 mod notify;
@@ -25,6 +26,7 @@ mod run;
 mod signals;
 mod stream;
 mod subscribe;
+mod systemd;
 mod tls;
 mod topics;
 mod watch;
@@ -84,6 +86,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Config(ConfigCommand),
     Completions(completions::CompletionsArgs),
+    Man(man::ManArgs),
 }
 
 /// A command for an MCP server.
@@ -164,6 +167,7 @@ impl Command {
             Self::Config(ConfigCommand::Check(args)) => check::check(&args).map(done),
             Self::Config(ConfigCommand::Example) => example::example().map(done),
             Self::Completions(args) => completions::completions(&args, Cli::command()).map(done),
+            Self::Man(args) => man::man(&args, Cli::command()).map(done),
         }
     }
 }

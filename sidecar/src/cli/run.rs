@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};
 
 use crate::cli::signals::{self, StopSignals};
+use crate::cli::systemd;
 use crate::settings::{Settings, SettingsArgs};
 
 /// Run a node until SIGTERM or SIGINT asks it to leave; a second signal ends it at once
@@ -96,6 +97,7 @@ async fn run_once(
     log_listening(&sidecar, clients_wanted);
 
     let node = sidecar.node();
+    node.spawn(systemd::notify_when_ready(node.clone()));
     node.spawn(reload(sidecar.clone(), args.settings.clone(), reloads));
     let clients = sidecar.clients();
     let drain = async {

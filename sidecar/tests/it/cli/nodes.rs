@@ -78,6 +78,23 @@ fn completions_know_the_commands() {
 }
 
 #[test]
+fn every_command_has_a_manual_page_without_the_values_of_variables() {
+    let directory = tempfile::tempdir().unwrap();
+    let pages = directory.path().join("new directory");
+    let mut man = tidings(&["man"]);
+    man.arg(&pages).env("TIDINGS_TOKEN", "\"s3cret\"");
+    assert!(man.status().unwrap().success());
+    let page = |name| std::fs::read_to_string(pages.join(name)).unwrap();
+    assert!(page("tidings.1").contains("tidings\\-run(1)"));
+    assert!(page("tidings-tls-ca-create.1").contains("\\-\\-cluster"));
+    let publish = page("tidings-pub.1");
+    assert!(publish.contains("TIDINGS_TOKEN") && !publish.contains("s3cret"));
+
+    let problem = complaint(tidings(&["man", "/dev/null/man1"]));
+    assert!(problem.contains("pages to /dev/null/man1"), "{problem}");
+}
+
+#[test]
 fn a_topic_is_described_and_shown() {
     let node = Node::start(&[]);
     let describe = |arguments: &[&str]| {

@@ -1,6 +1,7 @@
 //! `tidings ready`, and what a node without its cluster says of itself.
 
 use std::net::UdpSocket;
+use std::os::unix::net::UnixDatagram;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -67,6 +68,32 @@ async fn node_without_its_seeds_becomes_ready_and_says_that_it_is_alone() {
         nodes.ends_with(&format!("n1 is alone: {reason}\n")),
         "{nodes}"
     );
+}
+
+#[test]
+fn systemd_learns_that_a_node_is_ready_even_without_its_seeds_and_policy() {
+    let directory = tempfile::tempdir().unwrap();
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let seed = silent.local_addr().unwrap().to_string();
+    let (tls, socket) = (certificate(&directory), path(&directory, "notify"));
+    let systemd = UnixDatagram::bind(&socket).unwrap();
+    systemd.set_read_timeout(Some(DEADLINE)).unwrap();
+    let node = Node::start_as(
+        |mut command| {
+            command.env("NOTIFY_SOCKET", &socket);
+            command.env("TIDINGS_POLICY", "required");
+            command.env("TIDINGS_LISTEN", "127.0.0.1:0");
+            command
+        },
+        &["--tls-dir", &tls, "--seed", &seed],
+    );
+
+    let mut message = [0; 64];
+    let length = systemd.recv(&mut message).unwrap();
+    assert_eq!(text(&message[..length]), "READY=1\n");
+    // Until its search is over, the node gives that as the reason.
+    let problem = complaint(tidings(&["ready", "--http", &node.http]));
+    assert!(problem.contains("policy"), "{problem}");
 }
 
 #[test]
