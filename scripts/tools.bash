@@ -13,9 +13,14 @@ has_tool() {
 packages_with() {
     case $1 in
         cc) echo gcc libc6-dev ;;
+        dnsmasq) echo dnsmasq-base ;;
+        dpkg-deb) echo dpkg ;;
         flock | nsenter | unshare) echo util-linux ;;
         ip) echo iproute2 ;;
         libnats) echo libnats-dev ;;
+        musl-gcc) echo musl-tools ;;
+        strip) echo binutils ;;
+        systemd-nspawn) echo systemd-container ;;
         venv) echo python3 python3-venv ;;
         *) echo "$1" ;;
     esac
@@ -47,4 +52,13 @@ need() { # TOOL...
 # Succeeds if commands can run as root, possibly after somebody types a password.
 may_become_root() {
     [[ $(id -u) == 0 ]] || { has_tool sudo && { [[ -t 0 ]] || sudo -n true 2>/dev/null; }; }
+}
+
+# Installs Rust's standard library for other targets. Fails if one is missing and rustup cannot get it.
+add_rust_targets() { # TARGET...
+    local triple
+    for triple in "$@"; do
+        compgen -G "$(rustc --print target-libdir --target "$triple")/libstd-*" >/dev/null ||
+            rustup target add "$triple" >&2 || return 1
+    done
 }

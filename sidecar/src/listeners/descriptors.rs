@@ -13,8 +13,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// If the system refuses. The limit stays as it was.
 pub fn raise() -> io::Result<usize> {
     let limit = getrlimit(Resource::Nofile);
+    // macOS reports no hard limit, but refuses a soft one without bound.
+    let bounded = limit.current.map(|current| current.max(MACOS_OPEN_MAX));
     let raised = Rlimit {
-        current: limit.maximum,
+        current: limit.maximum.or(bounded),
         ..limit
     };
     setrlimit(Resource::Nofile, raised)?;
@@ -46,6 +48,8 @@ fn share(open_files_max: usize, eighths: usize, wanted: usize) -> usize {
         .min((open_files_max / 8).saturating_mul(eighths))
         .max(1)
 }
+
+const MACOS_OPEN_MAX: u64 = 10_240;
 
 #[cfg(test)]
 mod tests {
