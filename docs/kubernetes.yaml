@@ -75,11 +75,18 @@ spec:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
+        seccompProfile:
+          type: RuntimeDefault
       containers:
         - name: tidings
           image: registry.example/tidings:0.1.0
           command: [tidings]
           args: [run, --config, /etc/tidings/tidings.toml]
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
           ports:
             - name: nodes
               protocol: UDP
