@@ -173,12 +173,37 @@ impl Authority {
         self.certify(node, &KeyPair::from_pem(&normalized(key_pem))?, validity)
     }
 
+    /// Certifies `node` with the public half of an Ed25519 key, and returns the certificate as PEM.
+    ///
+    /// # Errors
+    /// [`AuthorityError::Create`], which no input is known to cause.
+    pub fn issue_for_public_key(
+        &self,
+        node: &NodeId,
+        public_key: [u8; 32],
+        validity: Validity,
+    ) -> Result<String, AuthorityError> {
+        self.sign_certificate(node, &Ed25519PublicKey(public_key), validity)
+    }
+
     fn certify(
         &self,
         node: &NodeId,
         key: &KeyPair,
         validity: Validity,
     ) -> Result<NodeCertificate, AuthorityError> {
+        Ok(NodeCertificate {
+            certificate_pem: self.sign_certificate(node, key, validity)?,
+            key_pem: key.serialize_pem(),
+        })
+    }
+
+    fn sign_certificate(
+        &self,
+        node: &NodeId,
+        key: &impl PublicKeyData,
+        validity: Validity,
+    ) -> Result<String, AuthorityError> {
         let mut params = params(&self.cluster.node(node), validity);
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -192,11 +217,7 @@ impl Authority {
             SanType::DnsName(self.cluster.node(node).try_into()?),
             SanType::URI(subject::node_uri(&self.cluster, node).try_into()?),
         ];
-        let certificate = params.signed_by(key, &self.issuer)?;
-        Ok(NodeCertificate {
-            certificate_pem: certificate.pem(),
-            key_pem: key.serialize_pem(),
-        })
+        Ok(params.signed_by(key, &self.issuer)?.pem())
     }
 
     /// Revokes `node` as of `unix_time`, a time since the Unix epoch.
@@ -280,6 +301,18 @@ impl std::fmt::Debug for NodeCertificate {
         f.debug_struct("NodeCertificate")
             .field("certificate_pem", &self.certificate_pem)
             .finish_non_exhaustive()
+    }
+}
+
+struct Ed25519PublicKey([u8; 32]);
+
+impl PublicKeyData for Ed25519PublicKey {
+    fn der_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    fn algorithm(&self) -> &'static rcgen::SignatureAlgorithm {
+        &PKCS_ED25519
     }
 }
 

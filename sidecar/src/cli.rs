@@ -23,6 +23,7 @@ mod ready;
 mod reply;
 mod request;
 mod run;
+mod setup;
 mod signals;
 mod stream;
 mod subscribe;
@@ -54,6 +55,9 @@ pub(crate) struct Cli {
 /// The command to run.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    Init(setup::InitArgs),
+    Join(setup::JoinArgs),
+    Token(setup::TokenArgs),
     Run(run::RunArgs),
     Dev(dev::DevArgs),
     #[command(name = "pub")]
@@ -144,6 +148,9 @@ impl Command {
         let done = |()| ExitCode::SUCCESS;
         let (node, client) = (Builder::new_multi_thread, Builder::new_current_thread);
         match self {
+            Self::Init(args) => setup::init(&args).map(done),
+            Self::Join(args) => block_on(client(), setup::join(&args)).map(done),
+            Self::Token(args) => setup::token(&args).map(done),
             Self::Run(args) => block_on(node(), run::run(&args)),
             Self::Dev(args) => block_on(node(), dev::dev(&args)),
             Self::Publish(args) => block_on(client(), publish::publish(args)).map(done),

@@ -19,6 +19,7 @@ mod caller;
 mod config;
 pub mod gateway;
 pub mod http;
+pub mod join;
 pub mod listeners;
 pub mod log;
 mod long_answers;
@@ -30,6 +31,7 @@ mod publishers;
 mod sidecar;
 pub mod tls_client;
 mod tls_dir;
+pub mod tls_files;
 mod watch_feed;
 mod web_origin;
 

@@ -10,6 +10,39 @@ use std::net::SocketAddr;
 
 use tokio::net::{TcpListener, TcpSocket};
 
+/// Another program has the port on which a node should listen for other nodes.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "cannot listen on {addr}: another program has {protocol} port {}{}; choose another port with \
+     --listen or the setting `listen`",
+    addr.port(),
+    if addr.port() == tidings::PORT { " (another node, Serf or Docker Swarm?)" } else { "" }
+)]
+pub struct PortTaken {
+    addr: SocketAddr,
+    protocol: &'static str,
+    source: io::Error,
+}
+
+impl PortTaken {
+    /// The port for links is taken.
+    pub fn udp(addr: SocketAddr) -> Self {
+        Self {
+            addr,
+            protocol: "UDP",
+            source: io::ErrorKind::AddrInUse.into(),
+        }
+    }
+
+    /// The port for nodes that join is taken.
+    pub fn tcp(addr: SocketAddr) -> Self {
+        Self {
+            protocol: "TCP",
+            ..Self::udp(addr)
+        }
+    }
+}
+
 /// Listens as [`TcpListener::bind`] does, but with a longer accept queue.
 ///
 /// Up to [`ACCEPT_BACKLOG`] connections wait to be accepted. If the queue

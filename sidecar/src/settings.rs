@@ -101,6 +101,30 @@ impl SettingsArgs {
         self.load_with(std::env::vars_os().collect())
     }
 
+    /// Returns the configuration that one source gives, without the environment.
+    pub(crate) fn load_alone(&self) -> anyhow::Result<Config> {
+        Ok(self.load_with(BTreeMap::new())?.config)
+    }
+
+    /// Stands for these four flags.
+    pub(crate) fn of_addresses([listen, advertise, client, http]: [Option<String>; 4]) -> Self {
+        Self {
+            listen,
+            advertise,
+            client,
+            http,
+            ..Self::default()
+        }
+    }
+
+    /// Stands for `--config` with this file.
+    pub(crate) fn of_file(path: PathBuf) -> Self {
+        Self {
+            config: Some(path),
+            ..Self::default()
+        }
+    }
+
     fn load_with(&self, environment: BTreeMap<OsString, OsString>) -> anyhow::Result<Settings> {
         let (variables, unknown_variables) = environment::read(environment)?;
         let file = self.config.as_deref().map(file::read).transpose()?;

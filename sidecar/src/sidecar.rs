@@ -1,5 +1,7 @@
+use std::error::Error;
 use std::io;
-use std::net::SocketAddr;
+use std::iter;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use tidings::{ConfigError, Identity, Node, StartError};
@@ -7,8 +9,9 @@ use tokio::net::TcpListener;
 
 use crate::auth::{Identities, IdentitiesError};
 use crate::gateway::{self, Clients, Gateway, TlsError, UnixSocketListener};
+use crate::listeners::PortTaken;
 use crate::tls_dir::{self, ReloadError};
-use crate::{Config, GatewayConfig, HttpConfig, http, listeners, otlp, policy};
+use crate::{Config, GatewayConfig, HttpConfig, http, join, listeners, otlp, policy};
 
 /// A node with its listeners for clients: the client
 /// gateway and HTTP. The `tidings` program runs one.
@@ -38,9 +41,10 @@ impl Sidecar {
     /// listeners that the config names. All of it ends when the [node](Self::node) leaves.
     ///
     /// If the config names a TLS directory, the node reads
-    /// it again within a few seconds after a change.
+    /// it again within a few seconds after a change. If `tidings init` or `tidings join` has
+    /// made the directory, the node [lets others join and renews certificates](crate::join).
     ///
-    /// The listeners are bound before the node joins. So an address
+    /// The listeners for clients are bound before the node joins. So an address
     /// in use is found before other nodes know of this one. Clients wait
     /// until the first peer has sent the cluster's policy, for at most a second.
     ///
@@ -52,10 +56,16 @@ impl Sidecar {
         let listeners = BoundListeners::bind(&config).await?;
         // Find a bad certificate before other nodes know of this one.
         gateway::check_tls(&config.gateway)?;
-        let node = Node::start(config.node.clone(), identity).await?;
+        let node = Node::start(config.node.clone(), identity).await;
+        let node = node.map_err(|error| match is_port_taken(&error) {
+            true => PortTaken::udp(config.node.listen).into(),
+            false => SidecarError::Node(error),
+        })?;
+        let joins = bind_joins(&config, &node)?;
         let mut sidecar = listeners.open(node, &config, identities).await?;
         if let Some(dir) = config.tls_dir.clone() {
             let node = &sidecar.node;
+            join::start(node, &dir, joins);
             node.spawn(tls_dir::reload_on_change(dir, node.clone()));
         }
         sidecar.tls_dir = config.tls_dir;
@@ -212,6 +222,31 @@ fn bind(key: &'static str, addr: Option<SocketAddr>) -> Result<Option<TcpListene
     bound.map_err(|source| SidecarError::Bind { key, addr, source })
 }
 
+/// Binds the TCP port with the number of the node's UDP port, if the node lets others join.
+fn bind_joins(config: &Config, node: &Node) -> Result<Option<TcpListener>, SidecarError> {
+    let is_issuer = config.tls_dir.as_deref().is_some_and(join::Issuer::is_in);
+    let Some(advertised) = node.addr().filter(|_| is_issuer) else {
+        return Ok(None);
+    };
+    let mut addr = config.node.listen;
+    if addr.port() == 0 {
+        addr.set_port(advertised.port());
+    }
+    if addr.ip().is_unspecified() && advertised.is_ipv6() {
+        addr.set_ip(Ipv6Addr::UNSPECIFIED.into());
+    }
+    bind("listen", Some(addr)).map_err(|error| match is_port_taken(&error) {
+        true => PortTaken::tcp(addr).into(),
+        false => error,
+    })
+}
+
+fn is_port_taken(error: &(dyn Error + 'static)) -> bool {
+    let causes = iter::successors(Some(error), |&error| error.source());
+    let mut causes = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
+    causes.any(|cause| cause.kind() == io::ErrorKind::AddrInUse)
+}
+
 async fn bind_unix(config: &GatewayConfig) -> Result<Option<UnixSocketListener>, SidecarError> {
     let Some(path) = &config.unix else {
         return Ok(None);
@@ -230,7 +265,7 @@ pub enum SidecarError {
     /// The address of a listener cannot be bound.
     #[error("cannot listen on {addr} (setting `{key}`)")]
     Bind {
-        /// The listener's key in the config: `client`, `http` or `gateway.websocket`.
+        /// The listener's key in the config: `client`, `http`, `listen` or `gateway.websocket`.
         key: &'static str,
         /// The address.
         addr: SocketAddr,
@@ -238,6 +273,9 @@ pub enum SidecarError {
         #[source]
         source: io::Error,
     },
+    /// Another program has the port for other nodes.
+    #[error(transparent)]
+    PortTaken(#[from] PortTaken),
     /// The path of the Unix socket cannot be bound.
     #[error("cannot listen on {} (setting `gateway.unix`)", path.display())]
     BindUnix {

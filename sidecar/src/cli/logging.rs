@@ -50,7 +50,7 @@ pub(crate) struct Logging {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum LogFormat {
+pub(crate) enum LogFormat {
     /// Text for people.
     Human,
     /// One JSON object a line.

@@ -11,9 +11,10 @@ use super::layer::Layer;
 const PREFIX: &str = "TIDINGS_";
 
 /// Variables that configure commands of this program, and not a node.
-const OTHER_VARIABLES: [&str; 8] = [
+const OTHER_VARIABLES: [&str; 9] = [
     "TIDINGS_CONFIG",
     "TIDINGS_HTTP_SERVER",
+    "TIDINGS_JOIN_TOKEN",
     "TIDINGS_LOG",
     "TIDINGS_LOG_FORMAT",
     "TIDINGS_PASSWORD",

@@ -5,6 +5,7 @@ mod clusters;
 mod draining;
 mod failover;
 mod identities;
+mod joining;
 mod kept;
 mod kubernetes;
 mod messages;

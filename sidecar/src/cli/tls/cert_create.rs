@@ -3,6 +3,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::Args;
 use tidings::NodeId;
+use tidings_sidecar::join::Issuer;
 
 use super::files::{self, PRIVATE, PUBLIC, REVOKED, ValidityArgs};
 use crate::cli::output;
@@ -55,6 +56,9 @@ pub(crate) fn cert_create(args: &CertCreateArgs) -> anyhow::Result<()> {
     );
     let dir = args.dir.as_deref().unwrap_or(args.node.as_str().as_ref());
     files::write(dir, &files, args.force)?;
+    if Issuer::is_in(&args.ca_dir) {
+        Issuer::open(&args.ca_dir)?.reserve(&args.node, validity)?;
+    }
     let (dir, node, cluster) = (dir.display(), &args.node, authority.cluster());
     output::write_stdout(format!(
         "The certificate of node `{node}` of cluster `{cluster}` is in {dir}.\n\

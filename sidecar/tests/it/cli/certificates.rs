@@ -73,7 +73,7 @@ pub(super) fn addr(node: &Node) -> String {
 }
 
 /// Waits until a node has this number of links.
-fn has_links(node: &Node, count: usize) {
+pub(super) fn has_links(node: &Node, count: usize) {
     let deadline = Instant::now() + DEADLINE;
     let up = || {
         let nodes = node.nodes();
@@ -89,7 +89,7 @@ fn has_links(node: &Node, count: usize) {
 }
 
 /// Returns when the certificate of a node expires, according to its metrics.
-fn expiry(node: &Node) -> f64 {
+pub(super) fn expiry(node: &Node) -> f64 {
     metric(node, "tidings_certificate_expiry_seconds")
 }
 

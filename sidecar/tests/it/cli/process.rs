@@ -168,7 +168,8 @@ impl Node {
         Self::of(tidings(&["run", "--client", &client, "--http", &http]))
     }
 
-    fn of(mut command: Command) -> Self {
+    /// Starts a node with this command, and waits until it listens.
+    pub(crate) fn of(mut command: Command) -> Self {
         command.args(["--log-format", "json"]);
         let running = Running::start(command);
         let line: Value = serde_json::from_str(&running.says("listening")).unwrap();

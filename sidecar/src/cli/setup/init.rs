@@ -1,0 +1,105 @@
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use clap::Args;
+use tidings::{Authority, ClusterName, Identity, Net, SystemNet, Validity};
+use tidings_sidecar::join::{Issuer, NodeKey, Offer, enable_renewal};
+use tidings_sidecar::tls_files::{self, CA, CA_KEY, NODE, PRIVATE, PUBLIC};
+
+use super::node_args::NodeArgs;
+use super::place::Place;
+use super::{addresses, token};
+use crate::cli::output;
+use crate::cli::tls::files::ValidityArgs;
+
+/// Create a cluster with this machine as its first node, and print the line that joins others
+///
+/// The command creates the authority, a certificate and the settings, and starts the node: as a
+/// service for root with the package installed, or else in the foreground. A second run changes none
+/// of them, and prints a new token.
+///
+/// Certificates last for --valid-days, and renew themselves when half of that time is over.
+#[derive(Debug, Args)]
+pub(crate) struct InitArgs {
+    /// The cluster's name [default: tidings]
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<ClusterName>,
+    #[command(flatten)]
+    node: NodeArgs,
+    #[command(flatten)]
+    validity: ValidityArgs,
+}
+
+pub(crate) fn init(args: &InitArgs) -> anyhow::Result<()> {
+    let place = Place::find(args.node.dir.as_deref())?;
+    args.node.warn_if_ignored(&place);
+    let (identity, state) = match place.identity()? {
+        Some(identity) => (identity, "was set up before"),
+        None => (create(args, &place)?, "is set up"),
+    };
+    let (node, cluster, dir) = (identity.name(), identity.cluster(), place.dir.display());
+    ensure!(
+        Issuer::is_in(&place.tls) && args.cluster.as_ref().is_none_or(|asked| asked == cluster),
+        "{dir} holds node `{node}` of cluster `{cluster}`; a new cluster needs its own --dir"
+    );
+    args.node.check_is(&identity, &place)?;
+    if !place.settings.exists() {
+        place.write_settings(settings(args, &place)?)?;
+    }
+    output::write_stderr(format_args!(
+        "Node `{node}` of cluster `{cluster}` {state} in {dir}."
+    ));
+    // With the key offline the node still runs.
+    if place.tls.join(CA_KEY).exists() {
+        token::print(&place, Offer::Count(token::NODES), token::VALID_FOR)?;
+    }
+    args.node.start(&place)
+}
+
+/// Creates the files that are missing. The certificate comes last: it marks the node as set up.
+fn create(args: &InitArgs, place: &Place) -> anyhow::Result<Identity> {
+    let (name, settings) = (args.node.name()?, settings(args, place)?);
+    let validity = args.validity.validity();
+    validity.context("cannot compute the validity period")?;
+    ensure!(
+        args.validity.lasting() >= VALID_MIN,
+        "--valid-for must be at least {VALID_MIN:?}, or certificates end before their renewal"
+    );
+    place.prepare()?;
+    let tls = &place.tls;
+    if !tls.join(CA).exists() && !tls.join(CA_KEY).exists() {
+        let validity = Validity::starting(SystemNet.unix_time(), AUTHORITY_VALID_FOR)?;
+        let authority = Authority::create(&args.cluster.clone().unwrap_or_default(), validity)?;
+        let (certificate, key) = (authority.certificate_pem(), authority.key_pem());
+        let files = [
+            (CA_KEY, key.as_bytes(), PRIVATE),
+            (CA, certificate.as_bytes(), PUBLIC),
+        ];
+        place.hand_over()?;
+        tls_files::write(tls, &files, false)?;
+    }
+    let key = NodeKey::read_or_create(tls)?;
+    place.hand_over()?;
+    if !Issuer::is_in(tls) {
+        Issuer::create(tls, args.validity.lasting())?;
+    }
+    let certificate = Issuer::open(tls)?.certify_own(&name, key)?;
+    enable_renewal(tls)?;
+    place.write_settings(settings)?;
+    tls_files::write(tls, &[(NODE, certificate.as_bytes(), PUBLIC)], false)?;
+    Ok(Identity::load(tls)?)
+}
+
+fn settings(args: &InitArgs, place: &Place) -> anyhow::Result<toml::Table> {
+    let (config, mut values) = args.node.settings(place, true)?;
+    // At each start the node finds its address by the default route, if there is one.
+    if config.node.listen.ip().is_unspecified() && addresses::default_source().is_none() {
+        let addr = addresses::reachable(&config.node).to_string();
+        values.entry("advertise").or_insert(addr.into());
+    }
+    Ok(values)
+}
+
+/// Nothing renews the authority, so it outlasts the cluster.
+const AUTHORITY_VALID_FOR: Duration = Duration::from_secs(100 * 365 * 86_400);
+const VALID_MIN: Duration = Duration::from_secs(20);

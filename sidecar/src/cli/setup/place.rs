@@ -1,0 +1,174 @@
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt, lchown};
+use std::os::unix::process::CommandExt;
+use std::path::{self, Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use rustix::process::geteuid;
+use tidings::Identity;
+use tidings_sidecar::tls_files::{self, CA_KEY, NODE, NODE_KEY, PUBLIC};
+
+use crate::cli::output;
+use crate::settings::file::read_toml;
+
+/// The files of a node: in the places of the package's service, or in one directory.
+#[derive(Debug)]
+pub(crate) struct Place {
+    pub(super) settings: PathBuf,
+    /// The directory of `tls` and `data`.
+    pub(super) dir: PathBuf,
+    pub(crate) tls: PathBuf,
+    /// The user and group of the service, if the files are its.
+    service: Option<(u32, u32)>,
+}
+
+impl Place {
+    /// Returns the place in `dir`. Without one, root gets that of the service if it is installed.
+    pub(crate) fn find(dir: Option<&Path>) -> anyhow::Result<Self> {
+        let is_service = dir.is_none() && geteuid().is_root() && is_package_installed();
+        let service = is_service.then(service_user).flatten();
+        let dir = match (dir, service) {
+            (Some(dir), _) => path::absolute(dir).context("--dir")?,
+            (None, Some(_)) => SERVICE_DIR.into(),
+            (None, None) => state_home()?.join("tidings"),
+        };
+        let of_settings = service.map_or(&*dir, |_| SERVICE_SETTINGS_DIR.as_ref());
+        Ok(Self {
+            settings: of_settings.join(SETTINGS),
+            tls: dir.join("tls"),
+            dir,
+            service,
+        })
+    }
+
+    /// Returns the identity of the node that is set up here, if any.
+    pub(super) fn identity(&self) -> anyhow::Result<Option<Identity>> {
+        let is_set_up = self.tls.join(NODE).exists();
+        Ok(is_set_up.then(|| Identity::load(&self.tls)).transpose()?)
+    }
+
+    /// Creates the directories. Fails if there are settings that would not use them.
+    pub(super) fn prepare(&self) -> anyhow::Result<()> {
+        let (settings, tls) = (self.settings.display(), self.tls.display());
+        if self.settings.exists() {
+            let values = read_toml(&self.settings)?;
+            ensure!(
+                values["tls_dir"].as_str().map(Path::new) == Some(&self.tls),
+                "{settings} exists and does not have tls_dir = \"{tls}\"; add that line, or move the \
+                 file away"
+            );
+        }
+        create_dir(&self.tls, 0o700).with_context(|| format!("cannot create {tls}"))
+    }
+
+    /// Writes the settings with these values, unless there are some.
+    pub(super) fn write_settings(&self, mut values: toml::Table) -> anyhow::Result<()> {
+        if self.settings.exists() {
+            return Ok(());
+        }
+        for (key, dir) in [("tls_dir", &self.tls), ("data_dir", &self.dir.join("data"))] {
+            let dir = dir.to_str().context("the directory's name is not UTF-8")?;
+            values.insert(key.into(), dir.into());
+        }
+        let text = format!("# `tidings config example` describes all settings.\n{values}");
+        let dir = self.settings.parent().unwrap_or(&self.dir);
+        // The service reads the settings, whatever the umask of root.
+        create_dir(dir, 0o755).with_context(|| format!("cannot create {}", dir.display()))?;
+        tls_files::write(dir, &[(SETTINGS, text.as_bytes(), PUBLIC)], false)?;
+        let mode = Permissions::from_mode(PUBLIC);
+        Ok(fs::set_permissions(&self.settings, mode)?)
+    }
+
+    /// Gives the directories and keys to the service. Other files get their directory's owner.
+    pub(super) fn hand_over(&self) -> anyhow::Result<()> {
+        let Some((user, group)) = self.service else {
+            return Ok(());
+        };
+        let keys = [CA_KEY, NODE_KEY].map(|name| self.tls.join(name));
+        for path in keys.iter().chain([&self.tls, &self.dir]) {
+            if path.exists() {
+                let given = lchown(path, Some(user), Some(group));
+                given.with_context(|| format!("cannot give {} to {SERVICE}", path.display()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts the service, or replaces this process with the node, so that `ps` shows no token.
+    pub(super) fn start(&self, mut run: Command) -> anyhow::Result<()> {
+        if self.is_supervised() {
+            let mut enable = Command::new("systemctl");
+            let status = enable.args(["enable", "--now", SERVICE]).status();
+            ensure!(
+                status.context("cannot run systemctl")?.success(),
+                "the service did not start; `journalctl -u {SERVICE}` has the reason"
+            );
+            output::write_stderr(format_args!(
+                "The service `{SERVICE}` runs. `tidings nodes` shows the cluster."
+            ));
+            return Ok(());
+        }
+        if let Some((user, group)) = self.service {
+            run.uid(user).gid(group);
+        }
+        let command = self.start_command();
+        output::write_stderr(format_args!("Running until Ctrl-C:  {command}"));
+        let error = run.arg("--config").arg(&self.settings).exec();
+        Err(error).context("cannot run the node")
+    }
+
+    /// Returns the command with which the user starts the node.
+    pub(super) fn start_command(&self) -> String {
+        let settings = self.settings.to_string_lossy();
+        let is_plain = |char: char| char.is_ascii_alphanumeric() || "/._-".contains(char);
+        let run = match settings.chars().all(is_plain) {
+            true => format!("tidings run --config {settings}"),
+            false => format!("tidings run --config '{}'", settings.replace('\'', r"'\''")),
+        };
+        match self.service {
+            _ if self.is_supervised() => format!("systemctl enable --now {SERVICE}"),
+            Some(_) => format!("runuser -u {SERVICE} -- {run}"),
+            None => run,
+        }
+    }
+
+    fn is_supervised(&self) -> bool {
+        self.service.is_some() && Path::new("/run/systemd/system").is_dir()
+    }
+}
+
+fn create_dir(dir: &Path, mode: u32) -> std::io::Result<()> {
+    if dir.is_dir() {
+        return Ok(());
+    }
+    fs::create_dir_all(dir)?;
+    fs::set_permissions(dir, Permissions::from_mode(mode))
+}
+
+fn is_package_installed() -> bool {
+    let has_unit = |dir| Path::new(dir).join("tidings.service").exists();
+    has_unit("/usr/lib/systemd/system") || has_unit("/lib/systemd/system")
+}
+
+fn service_user() -> Option<(u32, u32)> {
+    let id = |flag| {
+        let output = Command::new("id").args([flag, SERVICE]).output().ok()?;
+        String::from_utf8(output.stdout).ok()?.trim().parse().ok()
+    };
+    Some((id("-u")?, id("-g")?))
+}
+
+/// Returns the user's directory for lasting state, as the XDG specification defines it.
+fn state_home() -> anyhow::Result<PathBuf> {
+    let given = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from);
+    let given = given.filter(|dir| dir.is_absolute());
+    let dir = given.or_else(|| Some(std::env::home_dir()?.join(".local/state")));
+    dir.context("this user has no home directory; name a directory with --dir")
+}
+
+const SETTINGS: &str = "tidings.toml";
+/// The name of the package's unit and of its user.
+const SERVICE: &str = "tidings";
+const SERVICE_DIR: &str = "/var/lib/tidings";
+const SERVICE_SETTINGS_DIR: &str = "/etc/tidings";

@@ -1,0 +1,77 @@
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::ensure;
+use clap::Args;
+use humantime::format_duration;
+use tidings::NodeId;
+use tidings_sidecar::join::{Issuer, Offer};
+
+use super::addresses;
+use super::place::Place;
+use crate::cli::output;
+use crate::settings::SettingsArgs;
+
+/// Print a line with a new token, with which other machines join; run it where `tidings init` ran
+#[derive(Debug, Args)]
+pub(crate) struct TokenArgs {
+    /// Admit only the node of this name, even if the name was revoked
+    #[arg(long, value_name = "NAME")]
+    node: Option<NodeId>,
+    /// Admit this many nodes
+    #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "node", value_parser = clap::value_parser!(u16).range(1..))]
+    nodes: u16,
+    /// How long the token is good, such as `10m` or `2d` [default: 1h]
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    valid_for: Option<Duration>,
+    /// End all tokens instead; nodes that have joined stay
+    #[arg(long, conflicts_with_all = ["node", "nodes", "valid_for"])]
+    cancel: bool,
+    /// The --dir of `tidings init`
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+}
+
+/// How many nodes the token of `tidings init` admits.
+pub(super) const NODES: usize = 10;
+pub(super) const VALID_FOR: Duration = Duration::from_secs(3_600);
+
+pub(crate) fn token(args: &TokenArgs) -> anyhow::Result<()> {
+    let place = Place::find(args.dir.as_deref())?;
+    ensure!(
+        Issuer::is_in(&place.tls),
+        "there is no authority in {}; run this command where `tidings init` ran, as the same user \
+         and with the same --dir",
+        place.tls.display()
+    );
+    if args.cancel {
+        Issuer::open(&place.tls)?.cancel_tokens()?;
+        return output::write_stdout("All tokens are cancelled.\n");
+    }
+    let count = Offer::Count(args.nodes.into());
+    let offer = args.node.clone().map_or(count, Offer::Node);
+    print(&place, offer, args.valid_for.unwrap_or(VALID_FOR))
+}
+
+/// Makes a token. Only the line to paste goes to standard output, so that scripts can use it.
+pub(super) fn print(place: &Place, offer: Offer, valid_for: Duration) -> anyhow::Result<()> {
+    let config = SettingsArgs::of_file(place.settings.clone()).load_alone()?;
+    let addr = addresses::reachable(&config.node);
+    let nodes = match &offer {
+        Offer::Node(node) => format!("node `{node}`"),
+        Offer::Count(1) => "one node".to_owned(),
+        Offer::Count(count) => format!("up to {count} nodes"),
+    };
+    let token = Issuer::open(&place.tls)?.token(offer, valid_for)?;
+    let valid_for = format_duration(valid_for);
+    output::write_stderr(format_args!(
+        "This line joins {nodes} within {valid_for}. Keep it secret.\n"
+    ));
+    // Shells take brackets for a pattern.
+    let quote = if addr.is_ipv6() { "'" } else { "" };
+    output::write_stdout(format!(
+        "tidings join {quote}{addr}{quote} --token {token}\n"
+    ))?;
+    output::write_stderr(format_args!(""));
+    Ok(())
+}

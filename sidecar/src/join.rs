@@ -1,0 +1,39 @@
+//! Lets nodes join with a token, and renews their certificates.
+//!
+//! The [`Issuer`] is the node whose TLS directory holds the authority's key and a ledger of tokens
+//! and names. A joining node sends it a [`Token`] and a public key over TCP, and gets a certificate.
+//! Members get later certificates over their links. No private key ever crosses the network, and
+//! the links themselves admit nobody without a certificate.
+
+mod client;
+mod hex;
+mod issuer;
+mod ledger;
+mod messages;
+mod node_key;
+mod renewal;
+mod server;
+mod tls;
+mod token;
+
+use std::path::Path;
+
+use tidings::Node;
+use tokio::net::TcpListener;
+
+pub use client::request;
+pub use issuer::Issuer;
+pub use ledger::Offer;
+pub use messages::{Refusal, Request, Welcome};
+pub use node_key::NodeKey;
+pub use renewal::enable_renewal;
+pub use token::{Token, TokenError};
+
+/// Starts the tasks of a node with this TLS directory. Only an issuer has a listener.
+pub(crate) fn start(node: &Node, tls_dir: &Path, listener: Option<TcpListener>) {
+    if let Some(listener) = listener {
+        node.spawn(server::serve(node.clone(), tls_dir.into(), listener));
+        node.spawn(renewal::answer(node.clone(), tls_dir.into()));
+    }
+    node.spawn(renewal::keep_renewed(node.clone(), tls_dir.into()));
+}
