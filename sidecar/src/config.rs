@@ -30,11 +30,10 @@ pub use tls::TlsConfig;
 #[serde(default)]
 pub struct Config {
     /// The address for clients that use the NATS client protocol. Default
-    /// `127.0.0.1:4222`. `None` closes the listener, and is `none` in a file.
+    /// `127.0.0.1:4222`. With `none` the listener stays closed.
     #[serde(serialize_with = "write_listener", deserialize_with = "read_listener")]
     pub client: Option<SocketAddr>,
-    /// The address for HTTP. Default `127.0.0.1:8222`.
-    /// `None` closes the listener, and is `none` in a file.
+    /// The address for HTTP. Default `127.0.0.1:8222`. With `none` the listener stays closed.
     #[serde(serialize_with = "write_listener", deserialize_with = "read_listener")]
     pub http: Option<SocketAddr>,
     /// Settings of the HTTP server. In a file they stand next to `http`.
@@ -83,7 +82,7 @@ pub struct MetricsConfig {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HttpConfig {
-    /// The maximum number of connections. Default 64, from 1 to 65,536, and never more than
+    /// The maximum number of HTTP connections. Default 64, from 1 to 65,536, and never more than
     /// an eighth of the process's limit of open files. When all are in use, a new connection
     /// replaces the oldest idle one. Up to half of them may be long-lived: clients that
     /// watch the cluster, and agents that wait over MCP. Those never count as idle.
