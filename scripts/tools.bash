@@ -15,6 +15,7 @@ packages_with() {
         cc) echo gcc libc6-dev ;;
         dnsmasq) echo dnsmasq-base ;;
         dpkg-deb) echo dpkg ;;
+        dpkg-scanpackages) echo dpkg-dev ;;
         flock | nsenter | unshare) echo util-linux ;;
         ip) echo iproute2 ;;
         libnats) echo libnats-dev ;;
