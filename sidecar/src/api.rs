@@ -4,6 +4,7 @@
 
 mod explain;
 mod nodes;
+mod overview;
 mod publish;
 mod topics;
 mod watch;
@@ -14,6 +15,7 @@ pub use explain::{
     DifferenceAnswer, ExplainAnswer, NodeExplanation, ObservedMembers, PeerView, ViewComparison,
 };
 pub use nodes::{DrainAnswer, LinkAnswer, NodeAnswer, ReadyAnswer};
+pub use overview::{LinkOverview, NodeMetrics, NodeOverview, NodeState, OverviewAnswer, TopicRate};
 pub use publish::{AssuredAnswer, OutcomeAnswer, ReceiptAnswer};
 pub use topics::{DescribeRequest, MemberAnswer, TopicAnswer, TopicDescription};
 pub use watch::{LiveNode, MembershipAnswer, WatchAnswer};

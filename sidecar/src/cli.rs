@@ -29,6 +29,7 @@ mod stream;
 mod subscribe;
 mod systemd;
 mod tls;
+mod top;
 mod topics;
 mod watch;
 
@@ -74,6 +75,7 @@ pub(crate) enum Command {
     Members(members::MembersArgs),
     Explain(explain::ExplainArgs),
     Watch(watch::WatchArgs),
+    Top(top::TopArgs),
     Ready(ready::ReadyArgs),
     Drain(drain::DrainArgs),
     /// Act on behalf of an MCP server
@@ -163,6 +165,7 @@ impl Command {
             Self::Members(args) => block_on(client(), members::members(&args)).map(done),
             Self::Explain(args) => block_on(client(), explain::explain(&args)).map(done),
             Self::Watch(args) => block_on(client(), watch::watch(&args)).map(done),
+            Self::Top(args) => block_on(client(), top::top(&args)).map(done),
             Self::Ready(args) => block_on(client(), ready::ready(&args)).map(done),
             Self::Drain(args) => block_on(client(), drain::drain(&args)).map(done),
             Self::Mcp(McpCommand::Notify(args)) => {

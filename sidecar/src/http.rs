@@ -10,14 +10,17 @@
 //! HTTP never decides what a caller may do: the library does.
 
 mod caller;
+mod drops;
 mod error;
 mod feeds;
 mod host_policy;
 mod monitor;
+mod overview;
 mod routes;
 mod server;
 mod stall_timeout;
 mod state;
+mod web_page;
 
 use std::sync::Arc;
 
@@ -36,11 +39,15 @@ use crate::publishers::PublisherSessions;
 use error::Error;
 use feeds::Feeds;
 use host_policy::HostPolicy;
+use overview::Overviews;
 use state::HttpState;
 use tidings::Node;
 
 /// Serves HTTP on this listener until the node stops.
 ///
+/// - `GET /`: a page that shows the cluster.
+/// - `GET /v1/overview` (`?scope=`): nodes, links and the busiest topics every second, as
+///   server-sent events.
 /// - `GET /v1/nodes`, `/v1/topics`, `/v1/topics/{topic}/members` (`?scope=`): the view of this
 ///   node. `/v1/topics?described=true` lists the topics that have a description, with or without
 ///   members.
@@ -48,7 +55,8 @@ use tidings::Node;
 ///   the description.
 /// - `GET /v1/topics/{topic}/explain` (`?scope=`, `?timeout=`): whether the nodes agree about a
 ///   topic.
-/// - `GET /v1/topics/{pattern}/messages` (`?scope=`): messages, as server-sent events.
+/// - `GET /v1/topics/{pattern}/messages` (`?scope=`, `?linger=false`): messages, as server-sent
+///   events.
 /// - `GET /v1/watch` (`?topic=`, `?scope=`, `?nodes=true`): changes, as server-sent events.
 /// - `POST /v1/streams` (`?scope=`): writes the body to a new stream as it arrives.
 ///   `GET /v1/streams/{id}` (`?scope=`, `?from=`): the chunks of a stream, as server-sent events.
@@ -106,6 +114,7 @@ fn serve_all(
     let state = HttpState {
         node: node.clone(),
         mcp: Mcp::new(node, config.mcp, &publishers, &watchers, &builder),
+        overviews: Overviews::start(node, clients, &builder),
         builder,
         explainer: LongAnswerPool::new(),
         publishers,
@@ -125,6 +134,7 @@ fn serve_all(
 fn router(state: HttpState) -> Router {
     routes::routes()
         .merge(monitor::routes())
+        .merge(web_page::routes())
         .fallback(async || Error::new(StatusCode::NOT_FOUND, "unknown path"))
         .method_not_allowed_fallback(async || {
             let problem = "this path does not support the method; the `Allow` header lists those that it does";

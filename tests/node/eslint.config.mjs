@@ -6,8 +6,9 @@ import globals from "globals";
 import tseslint from "typescript-eslint";
 
 export default defineConfig(
-  globalIgnores(["**/target"]),
+  globalIgnores(["**/target", "**/web_page/uplot"]),
   js.configs.recommended,
   tseslint.configs.recommended,
-  { languageOptions: { globals: globals.node } },
+  { ignores: ["**/web_page/**"], languageOptions: { globals: globals.node } },
+  { files: ["**/web_page/**/*.js"], languageOptions: { globals: { ...globals.browser, uPlot: "readonly" } } },
 );

@@ -41,7 +41,7 @@ impl HostPolicy {
         let mut sites = request.headers().get_all("sec-fetch-site").iter();
         // The gateway decides which pages its clients may connect from.
         let is_client = request.uri().path() == CLIENTS_PATH;
-        if !is_client && sites.any(|site| site == "cross-site") {
+        if !is_client && !is_link_to_the_page(request) && sites.any(|site| site == "cross-site") {
             let problem = "pages of other sites may not send requests to this node";
             return Err(Error::new(StatusCode::FORBIDDEN, problem));
         }
@@ -75,8 +75,17 @@ pub(super) const CLIENTS_PATH: &str = "/nats";
 /// The path of the MCP server.
 pub(super) const MCP_PATH: &str = "/mcp";
 
+/// The path of the node's own page.
+pub(super) const PAGE_PATH: &str = "/";
+
+/// Whether a user follows a link to the node's page. The linking site cannot read the answer.
+fn is_link_to_the_page<B>(request: &Request<B>) -> bool {
+    let destination = request.headers().get("sec-fetch-dest");
+    request.uri().path() == PAGE_PATH && destination.is_some_and(|to| to == "document")
+}
+
 /// Whether a web page sent the request. The site does
-/// not matter, because the node has no pages of its own.
+/// not matter, because the node's own page only reads.
 ///
 /// Programs that speak MCP may also name this machine as their origin. A page of this machine
 /// differs from them: browsers add `Sec-Fetch-Site`, and ask for permission before such a request.
@@ -202,6 +211,15 @@ mod tests {
         ] {
             assert!(!post(MCP_PATH, origin, None), "{origin}");
         }
+    }
+
+    #[test]
+    fn other_sites_may_link_to_the_page_and_to_nothing_else() {
+        let hosts = policy(Ipv4Addr::LOCALHOST, &[]);
+        let into = |place| [("sec-fetch-site", "cross-site"), ("sec-fetch-dest", place)];
+        assert_eq!(status(&hosts, "/", &into("document")), 200);
+        assert_eq!(status(&hosts, "/", &into("iframe")), 403);
+        assert_eq!(status(&hosts, "/v1/nodes", &into("document")), 403);
     }
 
     #[test]

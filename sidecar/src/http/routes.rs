@@ -10,6 +10,7 @@ mod explain;
 mod json_body;
 mod mcp;
 mod messages;
+mod overview;
 mod page;
 mod policy;
 mod publish;
@@ -34,6 +35,7 @@ pub(super) fn routes() -> Router<HttpState> {
         .route("/v1/topics/{topic}/members", get(view::members))
         .route("/v1/topics/{topic}/messages", get(messages::follow))
         .route("/v1/topics/{topic}/explain", get(explain::explain))
+        .route("/v1/overview", get(overview::follow))
         .route("/v1/policy", get(policy::show))
         .route("/v1/watch", get(watch::watch))
         .route("/v1/streams", post(stream_write::write))

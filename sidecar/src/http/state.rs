@@ -5,6 +5,7 @@ use tidings::{Node, Scope};
 
 use super::feeds::Feeds;
 use super::monitor::process_usage::ProcessUsage;
+use super::overview::Overviews;
 use crate::auth::Identities;
 use crate::config::MetricsConfig;
 use crate::gateway::{Clients, Gateway};
@@ -23,6 +24,7 @@ pub(super) struct HttpState {
     pub(super) publishers: Arc<PublisherSessions>,
     pub(super) watchers: LongRequestSlots,
     pub(super) feeds: Arc<Feeds>,
+    pub(super) overviews: Arc<Overviews>,
     /// The node as an MCP server.
     pub(super) mcp: Mcp,
     pub(super) clients: Clients,

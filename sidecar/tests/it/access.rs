@@ -1,6 +1,7 @@
 //! Permissions, checked through every listener and through the library.
 
 mod feeds;
+mod overview;
 mod senders;
 mod table;
 

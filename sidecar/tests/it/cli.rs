@@ -20,4 +20,5 @@ mod settings;
 mod streams;
 mod telemetry;
 mod terminal;
+mod top;
 mod workers;

@@ -138,7 +138,8 @@ async fn failed_http_request_gets_a_reason() {
         ("/v1/topics/a/explain?scope=", 400),
         ("/v1/topics/a/explain?timeout=1h", 400),
         ("/v1/topics/a..b", 400),
-        ("/", 404),
+        ("/v1/overview?scope=", 400),
+        ("/page/nothing.js", 404),
     ] {
         let (status, body) = server.json(path).await;
         assert_eq!(status, expected, "{path}: {body}");

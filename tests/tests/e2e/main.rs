@@ -15,6 +15,7 @@ mod libraries;
 mod mcp;
 mod metrics;
 mod old_node;
+mod page;
 mod rogue;
 mod rolling_upgrade;
 mod senders;

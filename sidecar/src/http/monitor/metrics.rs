@@ -10,6 +10,7 @@ use prometheus_client::metrics::{MetricType, info::Info};
 use prometheus_client::registry::{Registry, Unit};
 
 use super::metrics_format::MetricsFormat;
+use crate::http::drops;
 use crate::http::state::HttpState;
 use crate::log::LostLines;
 use tidings::{Distribution, GossipFault, Published};
@@ -78,19 +79,7 @@ impl Collector for HttpState {
         let recipients = &stats.broadcast_recipients;
         to.histogram("broadcast_subscribers", help, None, recipients)?;
 
-        let dropped = [
-            ("mailbox_full", stats.dropped_mailbox_full),
-            ("slow_subscriber", stats.dropped_slow_subscriber),
-            ("session_ended", stats.dropped_session_ended),
-            ("queue_empty", stats.dropped_queue_empty),
-            ("malformed", stats.dropped_malformed),
-            ("outbound_full", transport.dropped_outbound_full),
-            ("congested", transport.dropped_congested),
-            ("too_large", transport.dropped_too_large),
-            ("peer_forgotten", transport.dropped_peer_forgotten),
-            ("peer_restarted", transport.dropped_peer_restarted),
-            ("link_lost", transport.dropped_link_lost),
-        ];
+        let dropped = drops::by_reason(&stats);
         let help = "Messages that were accepted and lost, by reason";
         to.counters("messages_dropped", help, "reason", &dropped)?;
 

@@ -10,13 +10,13 @@ use axum::http::HeaderMap;
 use axum::response::Response;
 use futures::StreamExt;
 use futures::stream::{iter, unfold};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tidings::{Delivery, Overflow, Pattern, Scope, SessionOptions, SubscribeError};
 use tokio::task::consume_budget;
 use tokio::time::sleep;
 
 use super::events::{self, HEARTBEAT, HEARTBEAT_TEXT, LAST_EVENT_ID};
-use super::topic::ScopeQuery;
 use crate::caller::Caller;
 use crate::http::error::Error;
 use crate::http::feeds::{FeedReader, Feeds};
@@ -24,15 +24,22 @@ use crate::http::state::HttpState;
 use crate::log::with_cause;
 use crate::mcp::MessageResult;
 
+#[derive(Debug, Deserialize)]
+pub(super) struct MessagesQuery {
+    scope: Option<Scope>,
+    /// Whether the subscription outlives its connection, so that the caller can continue it.
+    linger: Option<bool>,
+}
+
 /// Subscribes, or continues the subscription that `Last-Event-ID` names.
 pub(super) async fn follow(
     State(state): State<HttpState>,
     caller: Caller,
     pattern: Result<Path<Pattern>, PathRejection>,
-    query: Result<Query<ScopeQuery>, QueryRejection>,
+    query: Result<Query<MessagesQuery>, QueryRejection>,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
-    let (Path(pattern), Query(ScopeQuery { scope })) = (pattern?, query?);
+    let (Path(pattern), Query(MessagesQuery { scope, linger })) = (pattern?, query?);
     let scope = caller.publish_scope(scope)?;
     let last = headers
         .get(LAST_EVENT_ID)
@@ -53,6 +60,10 @@ pub(super) async fn follow(
         Some(reader) => reader,
         None => subscribe(&state.feeds, &caller, scope, pattern)?,
     };
+    if linger == Some(false) {
+        // The reader is now its only owner.
+        state.feeds.remove(&reader.feed);
+    }
     let mut first = String::new();
     if last.is_some_and(|last| last != (reader.feed.id, reader.position)) {
         first += &event("missed", &json!({ "messages": null }), &reader);

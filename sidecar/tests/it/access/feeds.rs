@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use super::{TestServer, identities};
 use crate::DEADLINE;
 
-struct Events {
+pub(super) struct Events {
     response: reqwest::Response,
     text: String,
     last_id: String,
@@ -15,7 +15,11 @@ struct Events {
 
 impl Events {
     async fn open(server: &TestServer, who: &str, last_id: &str) -> Self {
-        let request = server.request(who, "GET", "/v1/topics/work.*/messages");
+        Self::at(server, who, "/v1/topics/work.*/messages", last_id).await
+    }
+
+    pub(super) async fn at(server: &TestServer, who: &str, path: &str, last_id: &str) -> Self {
+        let request = server.request(who, "GET", path);
         let response = request
             .header("last-event-id", last_id)
             .send()
@@ -30,7 +34,7 @@ impl Events {
     }
 
     /// Returns the name and the data of the next event; none at the end.
-    async fn next(&mut self) -> Option<(String, Value)> {
+    pub(super) async fn next(&mut self) -> Option<(String, Value)> {
         loop {
             let Some(end) = self.text.find("\n\n") else {
                 self.text += str::from_utf8(&self.response.chunk().await.unwrap()?).unwrap();
@@ -39,13 +43,13 @@ impl Events {
             let event: String = self.text.drain(..end + 2).collect();
             let field = |name| event.lines().find_map(|line| line.strip_prefix(name));
             if let Some(name) = field("event: ") {
-                self.last_id = field("id: ").unwrap().into();
+                self.last_id = field("id: ").unwrap_or_default().into();
                 return Some((name.into(), field("data: ").unwrap().parse().unwrap()));
             }
         }
     }
 
-    async fn expect(&mut self, expected: &str) -> Value {
+    pub(super) async fn expect(&mut self, expected: &str) -> Value {
         let (name, data) = timeout(DEADLINE, self.next()).await.unwrap().unwrap();
         assert_eq!(name, expected, "{data}");
         data
@@ -82,6 +86,18 @@ async fn events_continue_after_the_last_event_id_without_a_gap() {
         assert_eq!(third.expect("message").await["payload"], payload);
     }
     tokio::join!(server.sidecar.node().leave(), third.expect_end());
+}
+
+#[tokio::test]
+async fn subscription_that_may_not_linger_cannot_be_continued() {
+    let server = TestServer::start(false).await;
+    let path = "/v1/topics/work.*/messages?linger=false";
+    let mut first = Events::at(&server, "open", path, "").await;
+    first.expect("subscribed").await;
+    publish(&server, "x");
+    first.expect("message").await;
+    let mut second = Events::at(&server, "open", path, &first.last_id).await;
+    second.expect("missed").await;
 }
 
 #[tokio::test]

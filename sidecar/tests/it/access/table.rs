@@ -50,6 +50,9 @@ http     watch                 +    x      x     +    +     .    +      -
 http     watch all             +    x      x     +    +     .    +      -
 http     watch nodes           +    x      x     +    +     .    +      -
 http     watch elsewhere       +    x      x     +    +     .    -      -
+http     overview              +    x      x     +    +     .    +      -
+http     overview elsewhere    +    x      x     +    +     .    -      -
+http     page                  +    +      +     +    +     .    +      +
 http     describe work.a       +    x      x     +    +     .    +      -
 http     describe other        +    x      x     +    +     .    -      -
 http     metrics               +    x      x     +    +     .    -      -
@@ -184,6 +187,9 @@ async fn by_http(server: &mut TestServer, who: &str, operation: &str) -> char {
         "watch all" => ("GET", "/v1/watch".to_owned()),
         "watch nodes" => ("GET", "/v1/watch?nodes=true".to_owned()),
         "watch elsewhere" => ("GET", "/v1/watch?scope=elsewhere".to_owned()),
+        "overview" => ("GET", "/v1/overview".to_owned()),
+        "overview elsewhere" => ("GET", "/v1/overview?scope=elsewhere".to_owned()),
+        "page" => ("GET", "/".to_owned()),
         "metrics" | "livez" | "readyz" => ("GET", format!("/{operation}")),
         _ => match operation.split_once(' ').unwrap() {
             ("publish", topic) => ("POST", format!("/v1/topics/{topic}")),

@@ -1,0 +1,38 @@
+// Numbers, times and names as the page shows them. An unknown value is a dash.
+
+const orDash = (format) => (value) => (value == null ? "–" : format(value));
+const numbers = (options) => new Intl.NumberFormat("en", options).format;
+const short = numbers({ maximumSignificantDigits: 3 });
+const clock = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" });
+
+export const count = orDash(numbers({ maximumFractionDigits: 0 }));
+export const compact = orDash(numbers({ notation: "compact", maximumSignificantDigits: 3 }));
+export const rate = orDash((value) => (value > 0 && value < 10 ? value.toFixed(1) : count(value)));
+export const roundTrip = orDash((us) => `${short(us / 1000)} ms`);
+export const time = (ms) => clock.format(ms);
+export const plural = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
+export const cut = (text, length) => (text.length > length ? `${text.slice(0, length - 1)}…` : text);
+
+export const bytes = orDash((value) => {
+  const power = Math.min(3, Math.floor(Math.log10(Math.max(value, 1)) / 3));
+  return `${short(value / 1000 ** power)} ${["B", "kB", "MB", "GB"][power]}`;
+});
+
+export function duration(ms) {
+  const seconds = Math.round(ms / 1000);
+  if (seconds < 120) return `${seconds} s`;
+  if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
+  if (seconds < 172_800) return `${Math.round(seconds / 3600)} h`;
+  return `${count(seconds / 86_400)} days`;
+}
+
+/** Compares names so that `n2` comes before `n10`. */
+export const byName = new Intl.Collator("en", { numeric: true }).compare;
+
+/** The sign, word and colour of each state of a node. The colour never stands alone. */
+export const STATES = {
+  live: { sign: "✓", text: "live", className: "good" },
+  draining: { sign: "↓", text: "draining", className: "bad" },
+  unreachable: { sign: "✕", text: "unreachable", className: "bad" },
+  left: { sign: "–", text: "left", className: "muted" },
+};

@@ -1,0 +1,127 @@
+// The view of streams: those that grow while it is open, beside the text of the selected one.
+
+import { address, follow } from "../api.js";
+import { byId, place, setText } from "../dom.js";
+import { count, cut, plural } from "../format.js";
+import { VirtualList } from "./virtual_list.js";
+
+const STREAMS_MAX = 1_000;
+/** The page shows the end of a longer stream. */
+const TEXT_MAX = 200_000;
+const SIGNS = { open: "●", complete: "✓" };
+
+export class StreamsView {
+  /** `{key, chunks, state}` by id, oldest first. */
+  #streams = new Map();
+  #list = new VirtualList(byId("stream-list"), cells, select);
+  #render;
+  #listing;
+  #listState = "";
+  #reading;
+  #text = "";
+  #state = "";
+
+  constructor(render) {
+    this.#render = render;
+  }
+
+  open([id]) {
+    if (!this.#listing) this.#startListing();
+    this.#reading?.abort();
+    this.#list.selected = id;
+    [this.#text, this.#state] = ["", ""];
+    byId("no-stream").hidden = Boolean(id);
+    byId("stream").hidden = !id;
+    if (id) this.#read(id);
+  }
+
+  close() {
+    this.#listing?.abort();
+    this.#reading?.abort();
+    this.#listing = undefined;
+    this.#streams.clear();
+  }
+
+  move(steps) {
+    this.#list.move(steps);
+  }
+
+  enter(query) {
+    const key = this.#streams.has(query) ? query : (this.#list.items[0]?.key ?? query);
+    if (key) select({ key });
+  }
+
+  render(_, query) {
+    const found = [...this.#streams.values()].filter(({ key }) => key.includes(query)).reverse();
+    const nothing = "Streams appear here when they grow. To read another one, enter its id in the search field.";
+    this.#list.show(found, query ? `No stream matches. Enter opens “${cut(query, 80)}”.` : nothing);
+    setText(byId("stream-count"), this.#listState || count(found.length));
+    setText(byId("stream-state"), this.#state);
+    const box = byId("stream-text");
+    const isAtEnd = box.scrollHeight - box.scrollTop - box.clientHeight < 8;
+    setText(box, this.#text);
+    if (isAtEnd) box.scrollTop = box.scrollHeight;
+  }
+
+  /** Writers also publish their chunks on `stream.<id>`. */
+  #startListing() {
+    [this.#listing, this.#listState] = [new AbortController(), "subscribing"];
+    follow(address(["topics", "stream.*", "messages"], { linger: "false" }), {
+      signal: this.#listing.signal,
+      onEvent: (name, data) => {
+        this.#listState = "";
+        if (name === "message") this.#note(JSON.parse(data));
+      },
+      onProblem: ({ message }) => (this.#listState = `✕ ${message}`),
+    });
+  }
+
+  #note({ topic, headers = [] }) {
+    const header = (wanted) => headers.find(({ name }) => name === wanted)?.value;
+    const [offset, end] = [Number(header("Tidings-Stream-Offset")), header("Tidings-Stream-End")];
+    if (Number.isNaN(offset)) return;
+    const key = topic.slice("stream.".length);
+    this.#streams.set(key, { key, chunks: end ? offset : offset + 1, state: cut(end ?? "open", 20) });
+    if (this.#streams.size > STREAMS_MAX) this.#streams.delete(this.#streams.keys().next().value);
+  }
+
+  #read(id) {
+    this.#reading = new AbortController();
+    setText(byId("stream-name"), id);
+    follow(address(["streams", id]), {
+      signal: this.#reading.signal,
+      onEvent: (name, data) => this.#receive(name, data),
+      onProblem: ({ message }) => (this.#state = `✕ ${message}`),
+    });
+  }
+
+  #receive(name, data) {
+    if (name === "end" || name === "error") {
+      const { state = "error", offset, error } = JSON.parse(data);
+      this.#state = [signed(state), offset !== undefined && plural(offset, "chunk"), error].filter(Boolean).join(" · ");
+      if (name === "end") this.#reading.abort();
+    } else {
+      this.#state = signed("open");
+      this.#text += chunkText(name, data);
+      if (this.#text.length > TEXT_MAX) this.#text = `…${this.#text.slice(-TEXT_MAX / 2)}`;
+    }
+    this.#render();
+  }
+}
+
+function chunkText(name, data) {
+  if (name === "binary") return new TextDecoder().decode(Uint8Array.from(atob(data), (byte) => byte.charCodeAt(0)));
+  if (name !== "missed") return data;
+  const { from, to } = JSON.parse(data);
+  return `[${plural(to - from, "chunk")} no longer kept]\n`;
+}
+
+const signed = (state) => `${Object.hasOwn(SIGNS, state) ? SIGNS[state] : "✕"} ${state}`;
+
+function cells({ key, chunks, state }) {
+  return [key, count(chunks), signed(state)];
+}
+
+function select({ key }) {
+  location.replace(place("streams", key));
+}

@@ -1,0 +1,87 @@
+// One topic or pattern: its description, rate, members and messages.
+
+import { address, get } from "../api.js";
+import { byId, fillTable, setText } from "../dom.js";
+import { compact, count } from "../format.js";
+import { topicKey } from "../model/history.js";
+import { Messages } from "./messages.js";
+import { Plot } from "./plot.js";
+
+const MEMBERS_MAX = 200;
+const REFRESH_MS = 2_000;
+/** A user who moves through the list causes no request for each row. */
+const DELAY_MS = 100;
+
+export class TopicDetail {
+  messages = new Messages();
+  #key;
+  #requests;
+  #plot = new Plot(
+    byId("topic-plot"),
+    "Messages a second",
+    [{ label: "published", value: ({ rates }) => rates && (rates.get(this.#key) ?? 0) }],
+    compact,
+  );
+
+  /** An empty scope stands for that of the identity. */
+  open(scope, topic) {
+    this.close();
+    byId("no-topic").hidden = Boolean(topic);
+    byId("topic").hidden = !topic;
+    if (!topic) return;
+    this.#key = topicKey({ scope, topic });
+    setText(byId("topic-name"), topic);
+    // Messages are published on topics, so a pattern has no rate.
+    byId("topic-plot").hidden = topic.split(topic.includes(".") ? "." : ":").some((token) => /^[*>]$/.test(token));
+    this.messages.choose(address(["topics", topic, "messages"], { scope, linger: "false" }));
+    this.#requests = new AbortController();
+    this.#refresh(scope, topic, this.#requests.signal);
+  }
+
+  close() {
+    this.#requests?.abort();
+    this.#key = undefined;
+    this.messages.choose(undefined);
+    for (const id of ["topic-about", "member-count"]) setText(byId(id), "");
+    fillTable(byId("members"), []);
+  }
+
+  render(model) {
+    if (this.#key && !byId("topic-plot").hidden) this.#plot.render(model);
+  }
+
+  async #refresh(scope, topic, signal) {
+    for (let pause = DELAY_MS; !signal.aborted; pause = REFRESH_MS) {
+      await new Promise((resolve) => setTimeout(resolve, pause));
+      try {
+        const about = await get(address(["topics", topic], { scope }), signal);
+        const members = await get(address(["topics", topic, "members"], { scope, limit: MEMBERS_MAX + 1 }), signal);
+        this.#key = topicKey(about);
+        show(about, members);
+      } catch (error) {
+        if (!signal.aborted) setText(byId("topic-about"), `✕ ${error.message}`);
+        if (error.status < 500) return;
+      }
+    }
+  }
+}
+
+function show({ scope, info = {} }, members) {
+  const facts = [
+    info.description,
+    `scope ${scope}`,
+    info.content_type,
+    info.owner && `owner ${info.owner}`,
+    info.schema && `schema ${info.schema}`,
+    info.json_schema_digest && "checked by a JSON Schema",
+  ];
+  setText(byId("topic-about"), facts.filter(Boolean).join(" · "));
+  setText(byId("member-count"), members.length > MEMBERS_MAX ? `the first ${MEMBERS_MAX}` : count(members.length));
+  const rows = members.slice(0, MEMBERS_MAX).map(({ agent, node, queue, member, metadata }) => [
+    { text: agent ?? "–", title: member },
+    node,
+    queue ?? "–",
+    { text: Object.keys(metadata).length ? JSON.stringify(metadata) : "–", className: "name" },
+  ]);
+  fillTable(byId("members"), rows);
+}

@@ -1,0 +1,176 @@
+// The page in headless Chromium. Arguments: the name of a test, and the directory of a cluster.
+
+import assert from "node:assert/strict";
+
+import { headers } from "@nats-io/transport-node";
+
+import { Cluster, inboxes, search, shows, withPage } from "./page_support.mjs";
+
+const cluster = new Cluster(process.argv[3]);
+
+/** The hashes of `s3cret` and `t0ken`. */
+const IDENTITIES = `
+  [[identities]]
+  name = "worker"
+  role = "workers"
+  password = "$2b$04$Zl3nVYJ1XWbYkJYqv7rKJewOHIFSbjY6uwf0s17HKKkfeVVPX6UpS"
+  [[identities]]
+  name = "monitor"
+  role = "watchers"
+  token = "sha256:b46c09677343261f0b439a472422225e3a230c9c094d6ab16762e2036b597053"
+  [roles.workers]
+  scope = "factory"
+  subscribe = { allow = ["work.>"] }
+  [roles.watchers]
+  view = "everything"
+`;
+
+/** Publishes ten times a second while `action` runs. */
+async function publishing(publish, action) {
+  const timer = setInterval(publish, 100);
+  await action().finally(() => clearInterval(timer));
+}
+
+async function partition(page) {
+  await cluster.agent(3, { name: "stayer" }, ["news", "weather"]);
+  const leaver = await cluster.agent(3, { name: "leaver" }, ["abandoned"]);
+  const publisher = await cluster.agent(2, {});
+  await shows(page, "#totals", /Nodes up3 of 3Topics3Members3/);
+  await shows(page, "#nodes tr", /n3✓ live\d+\.\d+.*in \d+ days/);
+  await publishing(() => publisher.publish("news", "x"), async () => {
+    await shows(page, "#graph", /n2 – n3: [\d.]+ ms, [1-9]/);
+    await cluster.script("partition", "n3");
+    await shows(page, "#incidents", /1 node unreachable n1 lost n3 and 3 members there/);
+    await shows(page, "#graph .node.unreachable", "n3");
+    await shows(page, "#totals", /Nodes up2 of 3Topics0Members0/);
+    await leaver.close();
+    await cluster.agent(3, { name: "joiner" }, ["fresh.a", "fresh.b"]);
+    await cluster.script("heal");
+    await shows(page, "#incidents", /Partition healed after .* n3 came back/);
+  });
+  await shows(page, "#incidents", /2 members are back\+2 joined.*fresh\.. joiner on n3−1 left.*abandoned leaver on n3/);
+  assert.equal(await page.locator("#graph .node.live").count(), 3);
+
+  await cluster.script("kill", "n1");
+  await shows(page, "#connection", "offline");
+  await cluster.script("start", "n1");
+  await shows(page, "#connection", "live from n1");
+  await shows(page, "#totals", /Nodes up3 of 3Topics4Members4/);
+}
+
+async function markup(page) {
+  // Topics have no spaces, and HTML takes a slash in their place.
+  const topic = "<img/src=x/onerror=alert(1)>";
+  const text = `"><img src=x onerror=alert(1)><script>alert(2)</script>`;
+  const agent = await cluster.agent(1, { name: topic }, [topic]);
+  agent.subscribe(topic, { queue: "<img/src=x>", callback() {} });
+  const description = await fetch(cluster.url(1, `/v1/topics/${encodeURIComponent(topic)}`), {
+    method: "PUT",
+    headers: { "content-type": "application/json" },
+    body: JSON.stringify({ description: text, owner: text }),
+  });
+  assert.equal(description.status, 200);
+  const isHarmless = async () => assert.equal(await page.locator("main img, main script").count(), 0);
+
+  await page.getByRole("link", { name: "Topics" }).click();
+  await page.getByRole("option").filter({ hasText: topic }).click();
+  await shows(page, "#topic-name", topic);
+  await shows(page, "#topic-about", text);
+  await shows(page, "#members", topic);
+  await page.keyboard.press("m");
+  await shows(page, "#message-state", "waiting for messages");
+  const header = headers();
+  header.set("Note", text);
+  agent.publish(topic, text, { headers: header });
+  await shows(page, "#messages pre", text);
+  await shows(page, "#messages .muted", `Note: ${text}`);
+  await isHarmless();
+
+  await page.keyboard.press("3");
+  await shows(page, "#stream-count", /^0$/);
+  const stream = await cluster.stream(agent);
+  await stream.push(`${text}\n`);
+  await page.getByRole("option").filter({ hasText: stream.id }).click();
+  await stream.push(" the end");
+  await stream.finish();
+  await shows(page, "#stream-state", "complete · 2 chunks");
+  assert.equal(await page.locator("#stream-text").textContent(), `${text}\n the end`);
+  await search(page, text);
+  await shows(page, "#stream-list", text);
+  await isHarmless();
+
+  // Even a mistake in the page's own code could not turn text into markup.
+  const response = await fetch(cluster.url(1));
+  assert.match(response.headers.get("content-security-policy"), /default-src 'none'.*trusted-types 'none'/);
+}
+
+async function identities(page, requests) {
+  await shows(page, "#connection", "live");
+  cluster.addSettings(IDENTITIES);
+  await shows(page, "#sign-in");
+  await cluster.agent(1, { user: "worker", pass: "s3cret" }, ["work.jobs"]);
+  await cluster.agent(1, { token: "t0ken" }, ["plans"]);
+  const signIn = async (user, secret) => {
+    await page.getByLabel("User").fill(user);
+    await page.getByLabel("Password or token").fill(secret);
+    await page.keyboard.press("Enter");
+  };
+  await signIn("worker", "wröng");
+  await shows(page, "#refusal", "match no identity");
+  assert(await page.locator("main").isHidden());
+
+  await signIn("worker", "s3cret");
+  await shows(page, "#nodes tr", "n1✓ live, this node––––––");
+  await page.getByRole("link", { name: "Topics" }).click();
+  await shows(page, "#topic-list", "work.jobs");
+  assert.equal(await page.getByRole("option").count(), 1);
+  await search(page, "other.>");
+  await page.keyboard.press("Enter");
+  await page.getByRole("button", { name: "Follow" }).click();
+  await shows(page, "#message-state", "may not subscribe");
+
+  await page.getByRole("button", { name: "Sign out worker" }).click();
+  await shows(page, "#sign-in", "Sign in");
+  await signIn("", " t0ken ");
+  await shows(page, "#topic-list", "default / plans");
+  await shows(page, "#topic-list", "factory / work.jobs");
+  const stored = await page.evaluate("JSON.stringify([localStorage, sessionStorage, document.cookie])");
+  assert.doesNotMatch(requests.join() + stored, /s3cret|t0ken/);
+}
+
+async function large(page) {
+  const agent = await cluster.agent(10, {}, inboxes(0, 10_000));
+  await shows(page, "#totals", /Nodes up10 of 10Topics10,000Members10,000/);
+  await page.keyboard.press("2");
+  await shows(page, "#topic-count", "10,000");
+  await page.locator("#topic-list").press("End");
+  await shows(page, "[aria-selected=true]", "agent.9999.inbox");
+  await shows(page, "#members", "n10");
+  assert((await page.getByRole("option").count()) < 50);
+  await page.keyboard.press("k");
+  await shows(page, "#topic-name", "agent.9998.inbox");
+  await page.keyboard.press("Home");
+  await publishing(() => agent.publish("agent.7777.inbox", "x"), () =>
+    shows(page, "#topic-list [aria-posinset='1']", "agent.7777.inbox"),
+  );
+  await search(page, "AGENT.123");
+  await shows(page, "#topic-count", "11 of 10,000");
+  await page.keyboard.press("Escape");
+
+  const background = () => page.evaluate("getComputedStyle(document.body).backgroundColor");
+  const light = await background();
+  await page.keyboard.press("t");
+  assert.notEqual(await background(), light);
+  await page.setViewportSize({ width: 360, height: 700 });
+  for (const [key, view] of ["cluster", "topics", "streams"].entries()) {
+    await page.keyboard.press(`${key + 1}`);
+    await shows(page, `#${view}`);
+    assert.equal(await page.evaluate("document.documentElement.scrollWidth"), 360, view);
+  }
+}
+
+try {
+  await withPage(cluster, { partition, markup, identities, large }[process.argv[2]]);
+} finally {
+  await cluster.close();
+}
