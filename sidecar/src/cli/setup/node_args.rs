@@ -51,7 +51,11 @@ impl NodeArgs {
     /// Returns the chosen name, or else the first part of the host name in the letters of a name.
     pub(super) fn name(&self) -> anyhow::Result<NodeId> {
         let of_host = || {
-            let host = Command::new("uname").arg("-n").output().ok()?.stdout;
+            // An image may have no other program, and macOS has no /proc.
+            let of_program = || Some(Command::new("uname").arg("-n").output().ok()?.stdout);
+            let host = std::fs::read("/proc/sys/kernel/hostname")
+                .ok()
+                .or_else(of_program)?;
             name_of_host(&String::from_utf8_lossy(&host))
         };
         let name = self.node.clone().or_else(of_host);

@@ -62,10 +62,14 @@ pub(super) fn print(place: &Place, offer: Offer, valid_for: Duration) -> anyhow:
         Offer::Count(1) => "one node".to_owned(),
         Offer::Count(count) => format!("up to {count} nodes"),
     };
+    let from = match addr.ip().is_loopback() {
+        true => " on this machine",
+        false => "",
+    };
     let token = Issuer::open(&place.tls)?.token(offer, valid_for)?;
     let valid_for = format_duration(valid_for);
     output::write_stderr(format_args!(
-        "This line joins {nodes} within {valid_for}. Keep it secret.\n"
+        "This line joins {nodes}{from} within {valid_for}. Keep it secret.\n"
     ));
     // Shells take brackets for a pattern.
     let quote = if addr.is_ipv6() { "'" } else { "" };

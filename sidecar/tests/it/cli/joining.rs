@@ -143,7 +143,10 @@ fn a_second_run_destroys_nothing() {
     is_refused(machines.on(2, &["init"]), "a new cluster needs its own");
     is_refused(machines.join_as(1, "n3", &token), "holds node `n1`");
     let other = Machines::new();
-    set_up(other.on(1, &["init"]));
+    // The host name is found without another program, as in an image.
+    let mut init = other.on(1, &["init"]);
+    init.env("PATH", other.root.path());
+    assert!(set_up(init).contains("10 nodes on this machine"));
     is_refused(machines.join(2, &other.token(&[])), "of another cluster");
     assert_eq!(files(), before);
 
