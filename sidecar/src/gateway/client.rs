@@ -27,6 +27,7 @@ use super::protocol::connect_options::ConnectOptions;
 use super::protocol::op::{Op, Publication, SERVICE_PREFIX};
 use super::protocol::repeats::Repeats;
 use super::protocol::reply;
+use crate::api::ReceiptAnswer;
 use crate::audience;
 use acks::PendingAcks;
 use pending_requests::PendingRequests;
@@ -53,6 +54,8 @@ pub(super) struct Client {
     /// The topic of the last publication. Most publishers stay
     /// with one topic, which is then parsed and stored only once.
     last_topic: Option<Topic>,
+    /// The sum of the receipts since the last PING, if the client asks for it and has published.
+    receipts: Option<ReceiptAnswer>,
     /// Requests to the node that are not answered yet.
     pub(super) requests: PendingRequests,
     /// The streams that the client writes.
@@ -87,6 +90,7 @@ impl Client {
             last_tag: 0,
             is_first_ping_answered: false,
             last_topic: None,
+            receipts: None,
             requests: PendingRequests::default(),
             stream_writers: StreamWriters::default(),
             acks: PendingAcks::default(),
@@ -112,6 +116,9 @@ impl Client {
     ) -> Result<usize, ClientError> {
         let outcome = match op {
             Op::Ping => {
+                if let Some(sum) = self.receipts.take() {
+                    reply::receipt(&mut self.out, &sum);
+                }
                 self.out.extend_from_slice(b"PONG\r\n");
                 self.is_first_ping_answered = true;
                 return Ok(0);
@@ -263,6 +270,13 @@ impl Client {
                     self.last_topic = None;
                 }
                 self.has_backpressure |= receipt.must_wait();
+                if self.options.tidings_receipts {
+                    let none = || Receipt::default().into();
+                    let sum = self.receipts.get_or_insert_with(none);
+                    sum.local += receipt.local;
+                    sum.nodes += receipt.nodes;
+                    sum.dropped += receipt.dropped;
+                }
                 if receipt == Receipt::default()
                     && let Some(reply_to) = asks.flatten()
                 {

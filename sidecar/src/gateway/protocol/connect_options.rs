@@ -19,6 +19,8 @@ pub(crate) struct ConnectOptions {
     pub(crate) headers: bool,
     /// Whether the client wants to know when its request has no subscriber. Requires `headers`.
     pub(crate) no_responders: bool,
+    /// Whether the client wants to know before each PONG where its messages have gone.
+    pub(crate) tidings_receipts: bool,
     /// The protocol version. From 1 on, the client accepts further INFO.
     pub(crate) protocol: i64,
     /// The client's name for itself.
@@ -56,6 +58,7 @@ impl Default for ConnectOptions {
             echo: true,
             headers: false,
             no_responders: false,
+            tidings_receipts: false,
             protocol: 0,
             name: None,
             lang: None,

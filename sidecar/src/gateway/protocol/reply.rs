@@ -4,6 +4,7 @@ use bytes::BytesMut;
 
 use super::client_error::ClientError;
 use super::info::Info;
+use crate::api::ReceiptAnswer;
 use tidings::Message;
 
 pub(crate) fn info(out: &mut BytesMut, info: &Info<'_>) {
@@ -11,6 +12,11 @@ pub(crate) fn info(out: &mut BytesMut, info: &Info<'_>) {
     out.extend_from_slice(b"INFO ");
     out.extend_from_slice(&json);
     out.extend_from_slice(b" \r\n");
+}
+
+pub(crate) fn receipt(out: &mut BytesMut, sum: &ReceiptAnswer) {
+    let json = serde_json::to_string(sum).expect("numbers always serialise");
+    write!(out, "RECEIPT {json}\r\n").expect("a buffer in memory takes all that is written");
 }
 
 pub(crate) fn error(out: &mut BytesMut, error: &ClientError) {

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::DEADLINE;
 
-use super::process::{Node, Running, complaint, lines, path, printed, tidings};
+use super::process::{Node, Running, complaint, lines, path, printed, text, tidings};
 
 /// Two nodes that see each other, and the directory with their files.
 struct Pair {
@@ -231,6 +231,61 @@ fn dev_runs_a_cluster_and_tells_how_to_reach_it() {
     assert_eq!(lines(subscriber.stdout()), ["sunny"]);
     dev.signal(Signal::INT);
     assert_eq!(dev.end().0, Some(0));
+}
+
+#[test]
+fn publisher_learns_how_many_got_the_message_without_a_right_to_see_them() {
+    let token = tidings_sidecar::auth::hash_token("blind");
+    let pair = Pair::start(&format!(
+        "[[identities]]\nname = 'guest'\nrole = 'all'\nanonymous = true\n\
+         [[identities]]\nname = 'blind'\nrole = 'blind'\ntoken = '{token}'\n\
+         [roles.all]\n\
+         [roles.blind]\npublish = ['w.>', 'none']\nsubscribe = []\nview = 'nothing'"
+    ));
+    let subscriber = |node: &Node, arguments: &[&str]| {
+        let mut command = tidings(&["sub", "--barrier", "--timeout=60s"]);
+        command.args(["--server", &node.client]).args(arguments);
+        let running = Running::start(command);
+        running.says("subscribed everywhere");
+        running
+    };
+    let _subscribers = [
+        subscriber(&pair.first, &["w.*"]),
+        subscriber(&pair.first, &["w.sf", "--queue", "q"]),
+        subscriber(&pair.first, &["w.sf", "--queue", "q"]),
+        subscriber(&pair.second, &["w.sf"]),
+        subscriber(&pair.second, &["w.sf"]),
+    ];
+    for (arguments, expected) in [
+        (
+            "w.sf x",
+            "sent to 2 subscribers on this node and to 1 other node\n",
+        ),
+        (
+            "w.la x",
+            "sent to 1 subscriber on this node and to 0 other nodes\n",
+        ),
+        (
+            "w.sf x --local",
+            "sent to 2 subscribers on this node and to 0 other nodes\n",
+        ),
+        (
+            "w.sf x --count 500",
+            "sent 500 messages: 1000 copies to subscribers on this node, 500 to other nodes\n",
+        ),
+        ("none x", "warning: nobody received the message on none\n"),
+        (
+            "none x --keep",
+            "kept for later; nobody receives none now\n",
+        ),
+        ("none --clear", ""),
+    ] {
+        let mut command = tidings(&["pub", "--server", &pair.first.client]);
+        command.env("TIDINGS_TOKEN", "blind");
+        let output = command.args(arguments.split(' ')).output().unwrap();
+        assert_eq!(text(&output.stderr), expected, "{arguments}");
+        assert!(output.status.success() && output.stdout.is_empty());
+    }
 }
 
 #[test]
