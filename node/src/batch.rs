@@ -57,14 +57,8 @@ impl<'a> Batch<'a> {
         }
         self.messages.get_or_init(|| {
             let first = self.first;
-            let more = self.more.iter().map(|payload| {
-                Arc::new(Message {
-                    reply_to: first.reply_to.clone(),
-                    headers: first.headers.clone(),
-                    extras: first.extras.clone(),
-                    ..Message::new(first.topic.clone(), Bytes::copy_from_slice(payload))
-                })
-            });
+            let copy = |payload: &&[u8]| first.with_payload(Bytes::copy_from_slice(payload));
+            let more = self.more.iter().map(copy).map(Arc::new);
             std::iter::once(Arc::clone(first)).chain(more).collect()
         })
     }

@@ -32,8 +32,8 @@ pub struct Message {
 
 /// The parts that few messages have. They share one pointer, so that a message with its reference
 /// counts fits two cache lines. They do not count when messages are compared.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct ExtrasSlot(Option<Box<Extras>>);
+#[derive(Debug, Default)]
+pub(crate) struct ExtrasSlot(Option<Arc<Extras>>);
 
 const _: () = assert!(size_of::<Message>() + 2 * size_of::<usize>() <= 128);
 
@@ -84,7 +84,7 @@ impl Message {
     }
 
     pub(crate) fn set_life(&mut self, life: Life) {
-        self.extras.0.get_or_insert_default().life = Some(life);
+        self.extras_mut().life = Some(life);
     }
 
     pub(crate) fn traced_at(&self) -> Option<Duration> {
@@ -92,13 +92,13 @@ impl Message {
     }
 
     pub(crate) fn set_traced_at(&mut self, unix: Duration) {
-        self.extras.0.get_or_insert_default().traced_at = Some(unix);
+        self.extras_mut().traced_at = Some(unix);
     }
 
     #[inline]
     pub(crate) fn set_sender(&mut self, sender: Option<Arc<Sender>>) {
         if sender.is_some() || self.extras.0.is_some() {
-            self.extras.0.get_or_insert_default().sender = sender;
+            self.extras_mut().sender = sender;
         }
     }
 
@@ -110,7 +110,32 @@ impl Message {
     }
 
     pub(crate) fn set_ticket(&mut self, ticket: AckTicket) {
-        self.extras.0.get_or_insert_default().ticket = ticket;
+        self.extras_mut().ticket = ticket;
+    }
+
+    fn extras_mut(&mut self) -> &mut Extras {
+        Arc::make_mut(self.extras.0.get_or_insert_default())
+    }
+
+    /// Makes a shared message a subscriber's own. Unlike a clone, it can still be acknowledged.
+    pub(crate) fn unshare(shared: &mut Arc<Self>) -> &mut Self {
+        let ticket = shared.ticket().0.clone();
+        let own = Arc::make_mut(shared);
+        own.set_ticket(AckTicket(ticket));
+        own
+    }
+
+    /// Returns a copy of the message with another payload.
+    #[inline]
+    pub(crate) fn with_payload(&self, payload: Bytes) -> Self {
+        Self {
+            topic: self.topic.clone(),
+            reply_to: self.reply_to.clone(),
+            headers: self.headers.clone(),
+            payload,
+            mailboxes: MailboxCount::default(),
+            extras: self.extras.clone(),
+        }
     }
 
     /// Returns the bytes that the message counts for in limits: payload and headers.
@@ -149,6 +174,17 @@ impl PartialEq for MailboxCount {
 }
 
 impl Eq for MailboxCount {}
+
+impl Clone for ExtrasSlot {
+    /// Shares the parts, unless they have a ticket, which no clone may get.
+    #[inline]
+    fn clone(&self) -> Self {
+        Self(self.0.as_ref().map(|own| match own.ticket.0 {
+            None => Arc::clone(own),
+            Some(_) => Arc::new(Extras::clone(own)),
+        }))
+    }
+}
 
 impl PartialEq for ExtrasSlot {
     fn eq(&self, _: &Self) -> bool {

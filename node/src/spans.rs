@@ -146,7 +146,7 @@ impl Tracer {
                 parent,
                 || Step::Deliver(member),
                 scope,
-                Arc::make_mut(message),
+                Message::unshare(message),
             )
         {
             span.start = arrived;

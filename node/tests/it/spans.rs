@@ -1,6 +1,6 @@
 //! One trace follows a message from its publisher over a link to its subscriber.
 
-use tidings::{Config, Headers, Message, Node, Step};
+use tidings::{AssuredOptions, Config, Headers, Message, Node, Step, WaitFor};
 use tokio::time::timeout;
 
 use crate::DEADLINE;
@@ -67,4 +67,24 @@ async fn spans_that_nobody_takes_are_counted_and_delay_no_message() {
     let spans = spans.next(usize::MAX).await;
     assert_eq!((spans.len(), node.stats().spans_dropped), (8_192, 1_808));
     assert!(spans.iter().all(|span| span.parent.is_none()));
+}
+
+#[tokio::test]
+async fn every_subscriber_can_acknowledge_a_traced_message() {
+    let node = Node::start(Config::default(), None).await.unwrap();
+    let _spans = node.trace(1.0).unwrap();
+    let mut subscribers = [open_session(&node), open_session(&node)];
+    for (session, _) in &subscribers {
+        session.subscribe(&"a".parse().unwrap()).unwrap();
+    }
+    let options = AssuredOptions {
+        wait_for: WaitFor::Acknowledged,
+        ..AssuredOptions::default()
+    };
+    let message = Message::new("a".parse().unwrap(), "");
+    let (publisher, _) = open_session(&node);
+    let _outcomes = publisher.broadcast_assured(message, options).unwrap();
+    for (_, inbox) in &mut subscribers {
+        assert!(inbox.recv().await.unwrap().acknowledger().is_some());
+    }
 }
