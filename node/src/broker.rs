@@ -185,12 +185,51 @@ impl Broker {
         let started = self.counters.traffic().start(batch.len());
         let mut dispatch = Dispatch::default();
         let (mailboxes, topic) = (&self.mailboxes, &batch.first.topic);
+        if matching.has_local() {
+            let arrival = Arrival::local(publisher, batch.messages());
+            let here = matching.local().filter(|own| !publisher.skips(own.session));
+            mailboxes.deliver(&arrival, here, ignore, &mut dispatch);
+        }
+        let is_everywhere = matches!(reach, Reach::Everywhere);
+        let mut chosen = ChosenPeers::default();
+        if matching.has_groups() {
+            chosen = self.serve_groups(matching, publisher, reach, batch, &mut dispatch);
+        }
+        let is_elsewhere = || matching.peers().next().is_some() || !chosen.0.is_empty();
+        let is_kept = batch.first.life().is_some();
+        if is_everywhere && (is_elsewhere() || is_inbox(topic) || is_kept) {
+            let mut outgoing = self.outgoing(routes, publisher, Recipients::Topic, batch);
+            if is_kept {
+                self.send_to_keepers(matching, &chosen, &mut outgoing, &mut dispatch);
+            }
+            if is_inbox(topic) {
+                let peers = self.inbox_peers(routes, matching, topic);
+                // A peer that was chosen for a queue group gets the message in that frame.
+                for remote in peers.live.iter().filter(|remote| !chosen.has(remote)) {
+                    outgoing.send(remote, &mut dispatch);
+                }
+                for peer in peers.new {
+                    outgoing.send_back(&peer, &mut dispatch);
+                }
+            }
+            self.send(matching, |_| true, chosen, &mut outgoing, &mut dispatch);
+        }
+        self.finish(publisher, batch.len(), dispatch, started)
+    }
+
+    /// Delivers a batch to the queue groups whose turn is on this node. Returns the peers that get
+    /// it for the others.
+    fn serve_groups(
+        &self,
+        matching: &Matching,
+        publisher: Publisher,
+        reach: Reach,
+        batch: &Batch<'_>,
+        dispatch: &mut Dispatch,
+    ) -> ChosenPeers {
+        let mailboxes = &self.mailboxes;
         let arrival = || Arrival::local(publisher, batch.messages());
         let wanted = |own: &&Arc<Subscriber>| !publisher.skips(own.session);
-        if matching.has_local() {
-            let here = matching.local().filter(wanted);
-            mailboxes.deliver(&arrival(), here, ignore, &mut dispatch);
-        }
         let is_everywhere = matches!(reach, Reach::Everywhere);
         let drops_for = |remote: &PeerHandle| {
             let window = || remote.window(publisher.session);
@@ -203,38 +242,20 @@ impl Broker {
             let skipped = publisher.skips_itself.then_some(publisher.session);
             let peer = group.peer(group.local_count(skipped), has_room);
             if batch.len() > 1 && group.is_local() {
-                self.deliver_to_group(&group, &arrival(), wanted, &mut dispatch);
+                self.deliver_to_group(&group, &arrival(), wanted, dispatch);
                 continue;
             }
-            if peer.is_none() && mailboxes.deliver_to_one(&arrival(), here(), &mut dispatch) {
+            if peer.is_none() && mailboxes.deliver_to_one(&arrival(), here(), dispatch) {
                 continue;
             }
             match peer.or_else(|| group.peer(0, |_| is_everywhere)) {
                 Some(remote) => chosen.add(remote, group.name),
                 None => {
-                    self.deliver_to_full(&arrival(), here(), &mut dispatch);
+                    self.deliver_to_full(&arrival(), here(), dispatch);
                 }
             }
         }
-        let is_elsewhere = || matching.peers().next().is_some() || !chosen.0.is_empty();
-        let is_kept = batch.first.life().is_some();
-        if is_everywhere && (is_elsewhere() || is_inbox(topic) || is_kept) {
-            let mut outgoing = self.outgoing(routes, publisher, Recipients::Topic, batch);
-            if is_kept {
-                self.send_to_keepers(matching, &chosen, &mut outgoing, &mut dispatch);
-            }
-            let mut inbox_peers = self.inbox_peers(routes, matching, topic);
-            // A peer that was chosen for a queue group gets the message in that frame.
-            inbox_peers.live.retain(|remote| !chosen.has(remote));
-            self.send(matching, |_| true, chosen, &mut outgoing, &mut dispatch);
-            for remote in inbox_peers.live {
-                outgoing.send(&remote, &mut dispatch);
-            }
-            for peer in inbox_peers.new {
-                outgoing.send_back(&peer, &mut dispatch);
-            }
-        }
-        self.finish(publisher, batch.len(), dispatch, started)
+        chosen
     }
 
     /// Delivers a message to one member of its topic on this node.

@@ -12,7 +12,8 @@ mod mutations;
 /// decoding unchanged.
 pub fn envelope(body: &[u8]) {
     let from = "n1".parse().ok();
-    let Ok(read) = envelope::decode(Bytes::copy_from_slice(body), from.as_ref()) else {
+    let (body, [first_scope, second_scope]) = (Bytes::copy_from_slice(body), &mut [None, None]);
+    let Ok(read) = envelope::decode(&body, from.as_ref(), first_scope) else {
         return;
     };
     let Envelope {
@@ -31,7 +32,7 @@ pub fn envelope(body: &[u8]) {
         message,
     );
     again.extend_from_slice(&message.payload);
-    let same = envelope::decode(again.into_vec().into(), from.as_ref()).ok();
+    let same = envelope::decode(&again.into_vec().into(), from.as_ref(), second_scope).ok();
     assert_eq!(
         same.as_ref().and_then(|same| same.message.sender()),
         message.sender()

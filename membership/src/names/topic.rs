@@ -63,15 +63,32 @@ impl Topic {
     /// # Errors
     /// When the text is not a valid topic.
     pub fn parse(text: &str) -> Result<Self, TopicError> {
-        let mut tokens = text.split(check(text)?);
-        match tokens.find(|token| matches!(*token, "*" | ">")) {
-            Some(wildcard) => Err(TopicError::Wildcard(wildcard.into())),
-            None => Ok(Self(text.into())),
+        if !is_ordinary(text) {
+            check_topic(text)?;
         }
+        Ok(Self(text.into()))
     }
 }
 
 impl_text_newtype!(Topic, TopicError);
+
+/// Recognises most valid topics in one pass, because a node parses one for each message.
+fn is_ordinary(text: &str) -> bool {
+    let mut last = b'.';
+    let may_follow = |byte: u8| match (std::mem::replace(&mut last, byte), byte) {
+        (_, b'*' | b'>') | (b'.', b'.') => false,
+        _ => byte.is_ascii_graphic(),
+    };
+    text.len() < TOKENS_MAX && text.bytes().all(may_follow) && last != b'.'
+}
+
+fn check_topic(text: &str) -> Result<(), TopicError> {
+    let mut tokens = text.split(check(text)?);
+    match tokens.find(|token| matches!(*token, "*" | ">")) {
+        Some(wildcard) => Err(TopicError::Wildcard(wildcard.into())),
+        None => Ok(()),
+    }
+}
 
 /// Checks the rules that topics and patterns share. Returns the separator.
 pub(crate) fn check(text: &str) -> Result<char, TopicError> {
@@ -104,6 +121,13 @@ pub(crate) fn separator(text: &str) -> char {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn the_shortcut_accepts_no_invalid_topic(text in "[ab.:*> ä\\t\\x7f]{0,6}|:{254,257}") {
+            proptest::prop_assert!(!is_ordinary(&text) || check_topic(&text).is_ok());
+        }
+    }
 
     #[test]
     fn topics_are_plain_tokens() {

@@ -47,9 +47,6 @@ impl Broker {
         topic: &Topic,
     ) -> InboxPeers {
         let mut peers = InboxPeers::default();
-        if !is_inbox(topic) {
-            return peers;
-        }
         for node in self.inbox_locations.find(&routes.scope, topic) {
             match self.remote(&node) {
                 Some(remote) => peers.live.push(remote),

@@ -74,10 +74,10 @@ const PASSED_ON: u64 = 1 << 63;
 
 /// The content of a frame.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Envelope {
+pub(crate) struct Envelope<'a> {
     pub(crate) origin: Origin,
     pub(crate) recipients: Recipients,
-    pub(crate) scope: Scope,
+    pub(crate) scope: &'a Scope,
     /// The node of the reply inbox that the message names.
     pub(crate) inbox_location: InboxLocation,
     pub(crate) message: Message,
@@ -195,8 +195,15 @@ fn to_bytes(header: &impl Serialize) -> HeaderBytes {
 }
 
 /// Decodes the body of a frame. The message gets a sender if the caller says `from` which node it is.
-pub(crate) fn decode(body: Bytes, from: Option<&NodeId>) -> Result<Envelope, EnvelopeError> {
-    let (publisher, rest) = postcard::take_from_bytes::<u64>(&body)?;
+///
+/// `last_scope` keeps the scope for the next frame, which usually has the same.
+#[inline]
+pub(crate) fn decode<'a>(
+    body: &Bytes,
+    from: Option<&NodeId>,
+    last_scope: &'a mut Option<Scope>,
+) -> Result<Envelope<'a>, EnvelopeError> {
+    let (publisher, rest) = postcard::take_from_bytes::<u64>(body)?;
     let (names, rest) = match rest {
         [NAMED, rest @ ..] => postcard::take_from_bytes(rest)?,
         _ => (SenderNames::default(), rest),
@@ -213,10 +220,15 @@ pub(crate) fn decode(body: Bytes, from: Option<&NodeId>) -> Result<Envelope, Env
         Reply::Here(topic) => (Some(topic), InboxLocation::Sender),
         Reply::At(topic, node) => (Some(topic), InboxLocation::Node(NodeId::parse(node)?)),
     };
-    let mut message = Message {
-        reply_to: reply_to.map(Topic::parse).transpose()?,
-        headers: Headers::from_block(Bytes::copy_from_slice(header.headers)),
-        ..Message::new(Topic::parse(header.topic)?, payload)
+    let mut message = Message::new(Topic::parse(header.topic)?, payload);
+    message.reply_to = reply_to.map(Topic::parse).transpose()?;
+    if !header.headers.is_empty() {
+        message.headers = Headers::from_block(Bytes::copy_from_slice(header.headers));
+    }
+    last_scope.take_if(|last| last.as_str() != header.scope);
+    let scope = match last_scope {
+        Some(same) => same,
+        None => last_scope.insert(Scope::parse(header.scope)?),
     };
     message.set_sender(from.map(|node| Arc::new(Sender::new(node, names))));
     let (credit_request, recipients) = header.extra.parts()?;
@@ -226,7 +238,7 @@ pub(crate) fn decode(body: Bytes, from: Option<&NodeId>) -> Result<Envelope, Env
             credit_request,
         },
         recipients,
-        scope: Scope::parse(header.scope)?,
+        scope,
         inbox_location,
         message,
     })
@@ -298,7 +310,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn body(envelope: &Envelope) -> Bytes {
+    fn body(envelope: &Envelope<'_>) -> Bytes {
         let Envelope {
             origin,
             recipients,
@@ -355,11 +367,11 @@ mod tests {
                         credit_request,
                     },
                     recipients,
-                    scope: Scope::default(),
+                    scope: &Scope::default(),
                     inbox_location,
                     message: message.clone(),
                 };
-                assert_eq!(decode(body(&envelope), None).unwrap(), envelope);
+                assert_eq!(decode(&body(&envelope), None, &mut None).unwrap(), envelope);
             }
             let envelope = Envelope {
                 origin: Origin {
@@ -370,11 +382,27 @@ mod tests {
                     queue: QueueGroup::parse("q").unwrap(),
                     times: 2,
                 },
-                scope: Scope::default(),
+                scope: &Scope::default(),
                 inbox_location: InboxLocation::Unknown,
                 message,
             };
-            assert_eq!(decode(body(&envelope), None).unwrap(), envelope);
+            assert_eq!(decode(&body(&envelope), None, &mut None).unwrap(), envelope);
+        }
+    }
+
+    #[test]
+    fn a_frame_does_not_inherit_the_scope_of_the_one_before() {
+        let mut last_scope = None;
+        for name in ["a", "a", "b", "a"] {
+            let envelope = Envelope {
+                origin: Origin::passing_on(7),
+                recipients: Recipients::Topic,
+                scope: &Scope::parse(name).unwrap(),
+                inbox_location: InboxLocation::Unknown,
+                message: Message::new(Topic::parse("t").unwrap(), ""),
+            };
+            let decoded = decode(&body(&envelope), None, &mut last_scope);
+            assert_eq!(decoded.unwrap(), envelope);
         }
     }
 
@@ -407,7 +435,7 @@ mod tests {
     proptest! {
         #[test]
         fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
-            let _ = decode(bytes.into(), None);
+            let _ = decode(&bytes.into(), None, &mut None);
         }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use tidings_identity::Incarnation;
+use tidings_membership::Scope;
 use tidings_transport::{Answering, Credit, Peer, Receive, Violation};
 
 use super::Broker;
@@ -47,11 +48,11 @@ impl Receive for Broker {
         incarnation: Incarnation,
         frames: &mut Iter<'_, Bytes>,
     ) -> Result<(), Violation> {
-        let mut deliveries = 0;
+        let (mut deliveries, mut last_scope) = (0, None);
         while deliveries < BATCH_DELIVERIES_MAX
             && let Some(frame) = frames.next()
         {
-            let receipt = self.receive(from, incarnation, frame, frames)?;
+            let receipt = self.receive(from, incarnation, frame, frames, &mut last_scope)?;
             deliveries += receipt.local + receipt.dropped;
         }
         Ok(())
@@ -110,11 +111,12 @@ impl Broker {
         incarnation: Incarnation,
         frame: &Bytes,
         next: &mut Iter<'_, Bytes>,
+        last_scope: &mut Option<Scope>,
     ) -> Result<Receipt, Violation> {
         let received = &self.counters.traffic().received;
         received.add(1);
         let shown = self.shows_senders().then(|| from.name());
-        let mut envelope = envelope::decode(frame.clone(), shown).map_err(|error| {
+        let mut envelope = envelope::decode(frame, shown, last_scope).map_err(|error| {
             self.counters.dropped_malformed.fetch_add(1, Relaxed);
             Violation::new(error)
         })?;
@@ -126,7 +128,7 @@ impl Broker {
         changes::check_number(&mut envelope.message, from.name(), incarnation);
         self.learn_inbox_location(from, &mut envelope);
         let is_assured = matches!(envelope.recipients, Recipients::Assured { .. });
-        let Envelope { scope, message, .. } = &mut envelope;
+        let (scope, message) = (envelope.scope, &mut envelope.message);
         let mut kept = life.map(|_| self.last_values.kept.write());
         // A scope that is not known has no subscribers here.
         let matching = self.scopes.matching(scope, &message.topic);
@@ -135,7 +137,7 @@ impl Broker {
         // The first session to ask for senders may have subscribed just now, or will do so later.
         if shown.is_none()
             && (self.shows_senders() || kept.is_some())
-            && let Ok(again) = envelope::decode(frame.clone(), Some(from.name()))
+            && let Ok(again) = envelope::decode(frame, Some(from.name()), &mut None)
         {
             message.extras = again.message.extras;
         }
@@ -182,7 +184,7 @@ impl Broker {
     }
 
     /// Records the node on which the message's reply inbox lives, as the sender names it.
-    fn learn_inbox_location(&self, from: &Arc<Peer>, envelope: &mut Envelope) {
+    fn learn_inbox_location(&self, from: &Arc<Peer>, envelope: &mut Envelope<'_>) {
         let reply_to = envelope.message.reply_to.as_ref();
         let Some(reply_to) = reply_to.filter(|topic| is_inbox(topic)) else {
             return;
@@ -197,7 +199,7 @@ impl Broker {
         if let InboxLocation::Node(node) = &envelope.inbox_location
             && *node != self.node
         {
-            self.inbox_locations.learn(&envelope.scope, reply_to, node);
+            self.inbox_locations.learn(envelope.scope, reply_to, node);
         }
     }
 
@@ -206,7 +208,7 @@ impl Broker {
         &self,
         from: &Arc<Peer>,
         incarnation: Incarnation,
-        (envelope, more): (Envelope, &[&[u8]]),
+        (envelope, more): (Envelope<'_>, &[&[u8]]),
         matching: &Matching,
         dispatch: &mut Dispatch,
     ) {
@@ -286,14 +288,7 @@ impl Broker {
                 };
                 // The transport counts the message if its lane has no room.
                 let publisher = origin.publisher;
-                self.pass_on(
-                    remote,
-                    publisher,
-                    &passed,
-                    &scope,
-                    &inbox_location,
-                    &message,
-                );
+                self.pass_on(remote, publisher, &passed, scope, &inbox_location, &message);
                 self.counters.passed_on.fetch_add(1, Relaxed);
             }
         }

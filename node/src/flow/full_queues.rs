@@ -35,9 +35,6 @@ struct List {
 impl FullQueues {
     /// Makes the next call of [`room`](Self::room) wait for these queues too.
     pub(crate) fn add(&self, queues: Vec<Arc<dyn BlockingQueue>>) {
-        if queues.is_empty() {
-            return;
-        }
         let mut list = self.0.lock();
         for queue in queues {
             let queue = Arc::downgrade(&queue);

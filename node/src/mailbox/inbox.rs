@@ -77,7 +77,10 @@ impl Inbox {
     /// Waits for the next delivery. After an error nothing more will come. Cancelling the
     /// call loses nothing.
     pub async fn recv(&mut self) -> Result<Delivery, RecvError> {
-        if self.batch.is_empty() && std::mem::take(&mut self.keeps_pace) {
+        if let Some(delivery) = self.next_of_batch() {
+            return Ok(delivery);
+        }
+        if std::mem::take(&mut self.keeps_pace) {
             linger().await;
         }
         poll_fn(|cx| self.poll_recv(cx)).await
@@ -92,10 +95,14 @@ impl Inbox {
             self.mailbox.take(&mut self.batch, BATCH)?;
             self.keeps_pace = SMALL_BATCHES.contains(&self.batch.len());
         }
-        let mut delivery = self.batch.pop_front();
-        if let Some(Delivery::Message {
+        Ok(self.next_of_batch())
+    }
+
+    #[inline]
+    fn next_of_batch(&mut self) -> Option<Delivery> {
+        if let Delivery::Message {
             message, member, ..
-        }) = &mut delivery
+        } = self.batch.front_mut()?
         {
             if let Some(tracer) = self.broker.tracer.get() {
                 tracer.deliver(&self.scope, message, *member);
@@ -105,7 +112,7 @@ impl Inbox {
                 grant.received(reply_to);
             }
         }
-        Ok(delivery)
+        self.batch.pop_front()
     }
 
     /// Returns the next delivery, or wakes the task when there may be one.

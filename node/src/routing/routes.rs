@@ -163,7 +163,9 @@ impl Matching {
         }
     }
 
-    fn has_groups(&self) -> bool {
+    /// Whether any queue group is among the subscribers.
+    #[inline]
+    pub(crate) fn has_groups(&self) -> bool {
         self.routes().any(|route| route.queues.is_some())
     }
 
@@ -203,9 +205,9 @@ impl Matching {
 /// Messages go one by one to topics with more members of queue groups on this node.
 const BATCHED_MEMBERS_MAX: usize = 32;
 
-/// A hasher that is fast for topics. Its seeds come from the standard library's
+/// A hasher that is fast for short names. Its seeds come from the standard library's
 /// `RandomState`, so they repeat in a simulated run; ahash's own seeds would not.
-fn hasher() -> ahash::RandomState {
+pub(super) fn hasher() -> ahash::RandomState {
     let seeds = RandomState::new();
     let [a, b, c, d] = [0, 1, 2, 3].map(|n: u64| seeds.hash_one(n));
     ahash::RandomState::with_seeds(a, b, c, d)

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tidings_membership::{Scope, Topic};
 
-use super::routes::{Matching, Routes};
+use super::routes::{Matching, Routes, hasher};
 
 /// The routes of each scope that is in use.
 ///
 /// A scope exists as long as somebody holds it or it has a route, so names that come
 /// and go leave nothing behind. A lookup takes no lock. Only holders of a scope change
 /// its routes and publish to them, so they never use routes that were removed.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Scopes {
-    routes: papaya::HashMap<Scope, Arc<Routes>>,
+    routes: papaya::HashMap<Scope, Arc<Routes>, ahash::RandomState>,
     /// The number of holders of each scope that has any. A scope is added and removed
     /// under this lock only.
     held: Mutex<HashMap<Scope, usize>>,
@@ -44,6 +44,15 @@ impl Scopes {
     pub(crate) fn matching(&self, scope: &Scope, topic: &Topic) -> Option<Matching> {
         let routes = self.routes.pin();
         Some(routes.get(scope)?.matching(topic))
+    }
+}
+
+impl Default for Scopes {
+    fn default() -> Self {
+        Self {
+            routes: papaya::HashMap::with_hasher(hasher()),
+            held: Mutex::default(),
+        }
     }
 }
 

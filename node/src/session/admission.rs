@@ -118,6 +118,7 @@ impl SessionState {
     }
 
     /// Checks a message against the limits and the schemas of its topic.
+    #[inline(always)]
     pub(super) fn check(&self, message: &Message) -> Result<(), BroadcastError> {
         self.check_limits(message)?;
         let Self { node, routes, .. } = self;
@@ -125,6 +126,7 @@ impl SessionState {
             .check(&routes.scope, &message.topic, &message.payload)
     }
 
+    #[inline]
     fn check_limits(&self, message: &Message) -> Result<(), BroadcastError> {
         let (bytes, max) = (message.size_bytes(), self.payload_bytes_max());
         if bytes > max {

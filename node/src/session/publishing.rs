@@ -317,7 +317,7 @@ impl SessionState {
         }
         let _span = self.admit_message(&mut message, keep)?;
         if matches!(reach, Reach::Everywhere) && is_change(&message.topic) {
-            return Ok(self.deliver(self.number(message), skips_itself, reach));
+            message = self.number(message);
         }
         match keep {
             Some(keep) => self.keep(message, skips_itself, keep),
@@ -353,7 +353,7 @@ impl SessionState {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn deliver(&self, mut message: Message, skips_itself: bool, reach: Reach) -> Receipt {
         let publisher = self.publisher(&message, skips_itself);
         let broker = &self.node.broker;
@@ -373,8 +373,11 @@ impl SessionState {
     }
 
     /// Returns the receipt of a message. [`Session::room`] waits for its full queues from now on.
+    #[inline]
     fn settle(&self, dispatch: Dispatch) -> Receipt {
-        self.full_queues.add(dispatch.full_queues);
+        if !dispatch.full_queues.is_empty() {
+            self.full_queues.add(dispatch.full_queues);
+        }
         dispatch.receipt
     }
 

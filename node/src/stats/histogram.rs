@@ -32,6 +32,7 @@ impl<const BUCKETS: usize, const FIRST: u64> Default for Histogram<BUCKETS, FIRS
 
 impl<const BUCKETS: usize, const FIRST: u64> Histogram<BUCKETS, FIRST> {
     /// Counts `count` equal values with this sum.
+    #[inline(always)]
     pub(crate) fn observe(&self, sum: u64, count: u64) {
         let bounds = (0..BUCKETS - 1).map(Self::bound);
         let bucket = bounds.take_while(|bound| sum > bound * count).count();
