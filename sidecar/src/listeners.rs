@@ -5,8 +5,9 @@
 pub(crate) mod acceptor;
 pub mod descriptors;
 
-use std::io;
+use std::error::Error;
 use std::net::SocketAddr;
+use std::{io, iter};
 
 use tokio::net::{TcpListener, TcpSocket};
 
@@ -25,6 +26,13 @@ pub struct PortTaken {
 }
 
 impl PortTaken {
+    /// Returns whether a port that is taken has caused this error.
+    pub fn is_cause_of(error: &(dyn Error + 'static)) -> bool {
+        let causes = iter::successors(Some(error), |&error| error.source());
+        let mut causes = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
+        causes.any(|cause| cause.kind() == io::ErrorKind::AddrInUse)
+    }
+
     /// The port for links is taken.
     pub fn udp(addr: SocketAddr) -> Self {
         Self {

@@ -1,6 +1,4 @@
-use std::error::Error;
 use std::io;
-use std::iter;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
@@ -56,11 +54,7 @@ impl Sidecar {
         let listeners = BoundListeners::bind(&config).await?;
         // Find a bad certificate before other nodes know of this one.
         gateway::check_tls(&config.gateway)?;
-        let node = Node::start(config.node.clone(), identity).await;
-        let node = node.map_err(|error| match is_port_taken(&error) {
-            true => PortTaken::udp(config.node.listen).into(),
-            false => SidecarError::Node(error),
-        })?;
+        let node = Node::start(config.node.clone(), identity).await?;
         let joins = bind_joins(&config, &node)?;
         let mut sidecar = listeners.open(node, &config, identities).await?;
         if let Some(dir) = config.tls_dir.clone() {
@@ -235,16 +229,10 @@ fn bind_joins(config: &Config, node: &Node) -> Result<Option<TcpListener>, Sidec
     if addr.ip().is_unspecified() && advertised.is_ipv6() {
         addr.set_ip(Ipv6Addr::UNSPECIFIED.into());
     }
-    bind("listen", Some(addr)).map_err(|error| match is_port_taken(&error) {
+    bind("listen", Some(addr)).map_err(|error| match PortTaken::is_cause_of(&error) {
         true => PortTaken::tcp(addr).into(),
         false => error,
     })
-}
-
-fn is_port_taken(error: &(dyn Error + 'static)) -> bool {
-    let causes = iter::successors(Some(error), |&error| error.source());
-    let mut causes = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
-    causes.any(|cause| cause.kind() == io::ErrorKind::AddrInUse)
 }
 
 async fn bind_unix(config: &GatewayConfig) -> Result<Option<UnixSocketListener>, SidecarError> {
@@ -273,7 +261,7 @@ pub enum SidecarError {
         #[source]
         source: io::Error,
     },
-    /// Another program has the port for other nodes.
+    /// Another program has the TCP port for nodes that join.
     #[error(transparent)]
     PortTaken(#[from] PortTaken),
     /// The path of the Unix socket cannot be bound.

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 use tidings::Incarnation;
-use tidings_sidecar::Sidecar;
-use tidings_sidecar::listeners::descriptors;
+use tidings_sidecar::listeners::{PortTaken, descriptors};
+use tidings_sidecar::{Sidecar, SidecarError};
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
@@ -87,8 +87,14 @@ async fn run_once(
     }
     let raised = descriptors::raise();
     let clients_wanted = config.node.limits.sessions_max.get();
+    let listen = config.node.listen;
     let sidecar = tokio::select! {
-        started = Sidecar::start(config, identity) => started?,
+        started = Sidecar::start(config, identity) => match started {
+            Err(SidecarError::Node(error)) if PortTaken::is_cause_of(&error) => {
+                return Err(PortTaken::udp(listen).into());
+            }
+            started => started?,
+        },
         stop = signals.next() => return Ok(End::Exit(stop.exit_code())),
     };
     if let Err(error) = raised {
@@ -182,9 +188,8 @@ fn log_listening(sidecar: &Sidecar, clients_wanted: usize) {
     log_who_may_connect(sidecar);
     if node.addr().is_none() {
         info!(
-            "without certificates this node runs alone; to form a cluster: `tidings tls ca create`, \
-             `tidings tls cert create --node {}`, then run it with --tls-dir, and others with --seed",
-            node.name()
+            "without certificates this node runs alone; to form a cluster, run `tidings init` instead, \
+             or make certificates with `tidings tls ca create` and name them with --tls-dir"
         );
     }
 }
