@@ -57,6 +57,7 @@ pub use node::Node;
 pub use node::data_dir::{IncarnationError, RevokedError, SchemasError};
 pub use node::error::{RenewError, StartError};
 pub use node::seeds::{Seed, SeedError};
+pub use node::telemetry::UsageMeter;
 pub use policy::PolicyRules;
 pub use questions::ask_gateway::{AskGatewayError, GATEWAY_QUESTION_BYTES_MAX};
 pub use questions::everywhere::{NotEverywhere, UnconfirmedNode, UnconfirmedReason};

@@ -12,7 +12,7 @@ mod repair;
 mod search;
 pub(crate) mod seeds;
 mod start;
-mod telemetry;
+pub(crate) mod telemetry;
 mod wiring;
 
 use std::net::SocketAddr;

@@ -49,7 +49,7 @@ use crate::questions::gateway_questions::Gateways;
 use crate::routing::scopes::HeldRoutes;
 use crate::schemas::Schemas;
 use crate::sender::Sender;
-use crate::stats::usage::UsageCounts;
+use crate::stats::usage::UsageSwitch;
 use crate::streams::local_streams::SharedStreams;
 
 /// How a session is opened.
@@ -145,8 +145,7 @@ pub(crate) struct Sessions {
     /// The policy whose rules were applied last.
     pub(crate) applied_policy: Mutex<Option<SignedPolicy>>,
     pub(crate) logged_loops: LoggedLoops,
-    /// Set once somebody asks for it.
-    pub(crate) usage: OnceLock<Mutex<UsageCounts>>,
+    pub(crate) usage: UsageSwitch,
     pub(crate) member_ids: Mutex<MemberIds>,
     pub(crate) streams: SharedStreams,
     pub(crate) gateways: Arc<Gateways>,

@@ -1,7 +1,7 @@
 //! Starts the parts of a node, and connects them.
 
 use std::net::Ipv6Addr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidings_identity::{Identity, NodeRun};
@@ -24,6 +24,7 @@ use crate::schemas::Schemas;
 use crate::session::joining::JOIN_MAX;
 use crate::session::registry::Registry;
 use crate::session::{LoggedLoops, Sessions};
+use crate::stats::usage::UsageSwitch;
 use crate::streams::local_streams::SharedStreams;
 
 impl Node {
@@ -133,7 +134,7 @@ impl Node {
             schemas: Schemas::default(),
             applied_policy: Mutex::default(),
             logged_loops: LoggedLoops::default(),
-            usage: OnceLock::new(),
+            usage: UsageSwitch::off(),
             member_ids: Mutex::default(),
             streams,
             gateways: Arc::default(),

@@ -2,8 +2,11 @@
 
 use std::collections::HashMap;
 use std::hash::Hash;
+use std::sync::Once;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidings_membership::{Scope, Topic};
 use tokio::time::Instant;
 
@@ -49,15 +52,60 @@ pub(crate) struct UsageCounts {
     pub(crate) identities: Busiest<String>,
 }
 
+/// The counts of a node, which it keeps only while they have readers.
+#[derive(Debug)]
+pub(crate) struct UsageSwitch {
+    /// Changes only under the lock of `counts`.
+    readers: AtomicUsize,
+    permanent_reader: Once,
+    counts: Mutex<UsageCounts>,
+}
+
+impl UsageSwitch {
+    pub(crate) fn off() -> Self {
+        Self {
+            readers: AtomicUsize::new(0),
+            permanent_reader: Once::new(),
+            counts: Mutex::new(UsageCounts::new(Instant::now())),
+        }
+    }
+
+    /// Returns the counts if messages have to be counted.
+    #[inline]
+    pub(crate) fn get(&self) -> Option<&Mutex<UsageCounts>> {
+        (self.readers.load(Relaxed) > 0).then_some(&self.counts)
+    }
+
+    pub(crate) fn add_reader(&self) {
+        let _counts = self.counts.lock();
+        self.readers.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn add_permanent_reader(&self) {
+        self.permanent_reader.call_once(|| self.add_reader());
+    }
+
+    pub(crate) fn remove_reader(&self) {
+        let mut counts = self.counts.lock();
+        if self.readers.fetch_sub(1, Relaxed) == 1 {
+            *counts = UsageCounts::new(Instant::now());
+        }
+    }
+
+    pub(crate) fn snapshot(&self) -> Usage {
+        self.counts.lock().snapshot(Instant::now())
+    }
+}
+
 impl UsageCounts {
-    pub(crate) fn new(now: Instant) -> Self {
+    fn new(now: Instant) -> Self {
         Self {
             topics: Busiest::new(now),
             identities: Busiest::new(now),
         }
     }
 
-    pub(crate) fn snapshot(&mut self, now: Instant) -> Usage {
+    fn snapshot(&mut self, now: Instant) -> Usage {
         Usage {
             topics: self.topics.snapshot(now),
             identities: self.identities.snapshot(now),

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-use tidings::{LinkInfo, Node, NodeId, Published, Scope, Stats, Topic};
+use tidings::{LinkInfo, Node, NodeId, Published, Scope, Stats, Topic, UsageMeter};
 use tokio::time::Instant;
 
 use super::busiest::{self, rounded};
@@ -17,6 +17,7 @@ use crate::http::drops;
 pub(super) struct Sampler {
     node: Node,
     clients: Clients,
+    meter: UsageMeter,
     /// The samples of the last [`WINDOW`], oldest first. Never empty.
     samples: VecDeque<Sample>,
     report: Report,
@@ -32,8 +33,10 @@ struct Sample {
 
 impl Sampler {
     pub(super) fn start(node: &Node, clients: &Clients) -> Self {
-        let first = Sample::take(node);
+        let meter = node.usage_meter();
+        let first = Sample::take(node, &meter);
         Self {
+            meter,
             node: node.clone(),
             clients: clients.clone(),
             report: first.report_since(&first, node, clients),
@@ -47,7 +50,7 @@ impl Sampler {
             while self.samples.len() > 1 && self.samples[0].at.elapsed() > WINDOW {
                 self.samples.pop_front();
             }
-            let now = Sample::take(&self.node);
+            let now = Sample::take(&self.node, &self.meter);
             self.report = now.report_since(&self.samples[0], &self.node, &self.clients);
             self.samples.push_back(now);
         }
@@ -58,13 +61,13 @@ impl Sampler {
 }
 
 impl Sample {
-    fn take(node: &Node) -> Self {
+    fn take(node: &Node, meter: &UsageMeter) -> Self {
         let links = node.links().into_iter();
         Self {
             at: Instant::now(),
             stats: node.stats(),
             links: links.map(|link| (link.peer.clone(), link)).collect(),
-            topics: node.usage().topics.into_iter().collect(),
+            topics: meter.read().topics.into_iter().collect(),
         }
     }
 
