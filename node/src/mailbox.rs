@@ -81,6 +81,7 @@ impl Subscriber {
     }
 
     /// Returns whether the session may get messages on this topic, which the subscription matches.
+    #[inline]
     pub(crate) fn may_receive(&self, topic: &Topic) -> bool {
         let queue = self.queue.as_ref().map(QueueGroup::as_str);
         let grant = self.grant.as_ref();

@@ -98,7 +98,7 @@ impl Inbox {
         Ok(self.next_of_batch())
     }
 
-    #[inline]
+    #[inline(always)]
     fn next_of_batch(&mut self) -> Option<Delivery> {
         if let Delivery::Message {
             message, member, ..
