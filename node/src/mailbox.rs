@@ -311,7 +311,7 @@ impl Mailbox {
         } else {
             max
         };
-        let mut bytes = 0;
+        let mut bytes = state.queue.pop_run(into, max, TAKEN_BYTES_MAX);
         while into.len() - before < max && bytes < TAKEN_BYTES_MAX {
             let delivery = match state.queue.pop() {
                 Some(FairPop::Message(delivery, message_bytes)) => {

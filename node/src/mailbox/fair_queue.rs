@@ -211,6 +211,32 @@ impl<T> FairQueue<T> {
         Some(FairPop::Message(item, bytes))
     }
 
+    /// Moves the next messages that need no turns, faster than [`pop`](Self::pop) does. Stops at a
+    /// loss, and once it has `max` messages or `bytes_max` bytes. Returns their bytes.
+    pub(crate) fn pop_run(
+        &mut self,
+        into: &mut VecDeque<T>,
+        max: usize,
+        bytes_max: usize,
+    ) -> usize {
+        let (mut count, mut bytes, mut missed, mut marked) = (0, 0, self.missed, 0);
+        for waiting in &self.sole {
+            if count == max || bytes >= bytes_max || missed > 0 {
+                break;
+            }
+            count += 1;
+            bytes += waiting.bytes;
+            missed = waiting.missed_after;
+            marked += usize::from(waiting.number < self.mark);
+        }
+        into.extend(self.sole.drain(..count).map(|waiting| waiting.item));
+        self.messages -= count;
+        self.bytes -= bytes;
+        self.missed = missed;
+        self.marked -= marked;
+        bytes
+    }
+
     /// Removes everything, including unreported losses. Returns the messages in no
     /// particular order.
     pub(crate) fn clear(&mut self) -> impl Iterator<Item = T> + use<T> {
@@ -616,6 +642,36 @@ mod tests {
     }
 
     proptest::proptest! {
+        #[test]
+        fn a_run_takes_what_single_pops_would(
+            steps in proptest::collection::vec((0..9_u8, 0..6_usize), 0..200)
+        ) {
+            let [mut runs, mut single] = [(); 2].map(|()| FairQueue::default());
+            for (number, (step, size)) in steps.into_iter().enumerate() {
+                for queue in [&mut runs, &mut single] {
+                    match step {
+                        0 => drop(queue.pop()),
+                        1 => queue.lose(source(0)),
+                        2 => queue.mark(),
+                        3..6 => queue.push(source(usize::from(size == 0)), size, number),
+                        _ => {}
+                    }
+                }
+                let mut run = VecDeque::new();
+                let mut bytes = if step < 6 { 0 } else { runs.pop_run(&mut run, size, 7) };
+                assert!(run.len() <= size);
+                for item in run {
+                    let Some(FairPop::Message(same, own)) = single.pop() else {
+                        panic!("the run has passed a loss");
+                    };
+                    assert_eq!(item, same);
+                    bytes -= own;
+                }
+                let state = |own: &FairQueue<_>| (own.messages, own.bytes, own.missed, own.marked);
+                assert_eq!((bytes, state(&runs)), (0, state(&single)));
+            }
+        }
+
         #[test]
         fn nothing_overtakes_a_kept_message_and_it_overtakes_nothing(
             steps in proptest::collection::vec((0..5_u64, 0..100_000_usize), 0..200)
