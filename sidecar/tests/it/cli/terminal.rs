@@ -1,4 +1,4 @@
-//! What the program shows on a terminal, unlike in a pipe.
+//! The program prints more on a terminal than into a pipe.
 
 use std::fs::File;
 use std::io::Read;
