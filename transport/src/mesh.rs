@@ -173,6 +173,9 @@ impl<C: Copy + Eq> Mesh<C> {
             let left = has_left.then(|| run.unwrap_or_default());
             let peer = peer.clone();
             self.effects.push(Effect::ShutLanes { peer, left });
+        } else if !has_left {
+            // The lanes serve a later incarnation already, and may never have carried this one.
+            self.effects.push(Effect::ReportGap(peer.clone()));
         }
     }
 

@@ -382,7 +382,7 @@ impl Peer {
     }
 
     /// Records missing frames from the peer. `None` stands for an unknown number.
-    fn report_missing(&self, frames: Option<u64>) {
+    pub(crate) fn report_missing(&self, frames: Option<u64>) {
         if self.gaps.add(&self.name, Direction::Inbound, frames) {
             self.unknown_gaps.fetch_add(1, Relaxed);
         }

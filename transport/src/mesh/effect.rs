@@ -28,6 +28,8 @@ pub(crate) enum Effect<C> {
         /// The incarnation of the peer that has announced that it leaves, if one has.
         left: Option<Incarnation>,
     },
+    /// Report that an unknown number of frames from the peer may be missing.
+    ReportGap(NodeId),
     /// Drop the frames for the peer. Later frames are for another incarnation of it.
     RestartLanes(NodeId),
     /// Drop the frames for the peer, and accept no more until another link comes up. Membership

@@ -119,6 +119,16 @@ fn death_of_an_earlier_run_does_not_concern_a_later_one() {
     assert_eq!(mesh.link(&first.node), None);
 }
 
+#[test]
+fn crash_is_a_gap_even_if_the_next_run_links_first() {
+    let mut mesh = mesh();
+    let (first, second) = (run("a", 1, 2), run("a", 2, 2));
+    mesh.keep(&first);
+    link(&mut mesh, &second, 7);
+    mesh.forget(&first.node, first.incarnation);
+    assert!(mesh.effects().contains(&Effect::ReportGap(first.node)));
+}
+
 /// Brings up a link that `run` has dialled.
 fn link(mesh: &mut Mesh<u32>, run: &NodeRun, connection: u32) {
     let hello = hello(run, number(connection));
