@@ -4,6 +4,7 @@
 //! in never waits. When a mailbox is full, its overflow policy decides what is lost, and the
 //! subscriber learns of it.
 
+mod backlogs;
 pub(crate) mod budget_charge;
 mod config;
 pub(crate) mod delivery;
@@ -13,8 +14,9 @@ pub(crate) mod last_taken;
 pub(crate) mod local_delivery;
 mod max_heap;
 pub(crate) mod publisher_id;
+mod runs;
+mod taken;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -27,10 +29,12 @@ use tokio::time::Instant;
 
 use self::budget_charge::{BudgetCharge, MESSAGE_BYTES};
 pub use self::config::{MailboxConfig, Overflow};
-use self::delivery::{Delivery, RecvError};
-use self::fair_queue::{FairPop, FairQueue};
+use self::delivery::{Addressee, RecvError};
+use self::fair_queue::FairQueue;
 use self::last_taken::LastTaken;
 use self::publisher_id::PublisherId;
+use self::runs::Item;
+use self::taken::Taken;
 use crate::access::grant::Grant;
 use crate::batch;
 use crate::flow::backpressure::{Backpressure, QueueFill};
@@ -92,6 +96,9 @@ impl Subscriber {
 /// Undelivered messages for queue groups, in order. Other members of the groups can get them.
 pub(crate) type Undelivered = Vec<(QueueGroup, Arc<Message>)>;
 
+/// The deliveries that an inbox has taken from its mailbox.
+pub(crate) type Deliveries = Taken<Addressee, Arc<Message>>;
+
 /// The queue between the broker and the one [`Inbox`](crate::Inbox) that receives. The broker
 /// pushes from any thread and never waits. Publishers take turns in the queue.
 ///
@@ -107,7 +114,7 @@ pub(crate) struct Mailbox {
 
 #[derive(Debug)]
 struct State {
-    queue: FairQueue<Delivery>,
+    queue: FairQueue<Addressee, Arc<Message>>,
     charge: BudgetCharge,
     closed: Option<RecvError>,
     /// Undelivered messages for queue groups after an overflow or the drop of the inbox, until they
@@ -256,14 +263,12 @@ impl Mailbox {
         lost: u64,
     ) -> PushOutcome {
         let was_empty = state.queue.is_empty();
-        let entry = |message| Delivery::Message {
+        let addressee = Addressee {
             member: subscriber.member,
             tag: subscriber.tag,
             queue: subscriber.queue.clone(),
-            message: Arc::clone(message),
         };
-        let entries = messages.iter().map(|own| (own.size_bytes(), entry(own)));
-        state.queue.extend(source, entries);
+        state.queue.extend(source, addressee, messages);
         state.charge.add(messages.iter().map(Arc::as_ref));
         // A mailbox that drops the oldest never asks publishers to wait: its subscriber
         // wants the present.
@@ -296,14 +301,13 @@ impl Mailbox {
         }
     }
 
-    /// Takes the next deliveries, at most `max`. Takes fewer if they are long, and none if
-    /// the queue is empty.
-    pub(crate) fn take(&self, into: &mut VecDeque<Delivery>, max: usize) -> Result<(), RecvError> {
+    /// Takes the next deliveries, with at most `max` messages. Takes fewer if they are long, and
+    /// none if the queue is empty. `into` is empty.
+    pub(crate) fn take(&self, into: &mut Deliveries, max: usize) -> Result<(), RecvError> {
         let mut state = self.state.lock();
         if !state.queue.has_next() {
             return state.closed.map_or(Ok(()), Err);
         }
-        let before = into.len();
         // A message counts as read when it is taken. Small batches keep that accurate while
         // publishers wait for it.
         let max = if state.backpressure.is_active() {
@@ -311,23 +315,10 @@ impl Mailbox {
         } else {
             max
         };
-        let mut bytes = state.queue.pop_run(into, max, TAKEN_BYTES_MAX);
-        while into.len() - before < max && bytes < TAKEN_BYTES_MAX {
-            let delivery = match state.queue.pop() {
-                Some(FairPop::Message(delivery, message_bytes)) => {
-                    bytes += message_bytes;
-                    delivery
-                }
-                Some(FairPop::Missed(count)) => Delivery::Missed(count),
-                None => break,
-            };
-            into.push_back(delivery);
-        }
-        state
-            .charge
-            .remove(into.range(before..).filter_map(Delivery::message));
+        state.queue.take(into, max, TAKEN_BYTES_MAX);
         state.queue.shrink();
-        let last = into.back().and_then(Delivery::message);
+        state.charge.remove(into.messages.items().map(Arc::as_ref));
+        let last = into.messages.items().next_back().map(Arc::as_ref);
         if let Some(last) = last.and_then(LastTaken::of) {
             state.last_taken = Some(last);
         }
@@ -466,7 +457,7 @@ impl State {
 
     fn lose_oldest(&mut self) {
         if let Some(lost) = self.queue.lose_oldest() {
-            self.charge.remove(lost.message());
+            self.charge.remove([&*lost]);
         }
     }
 
@@ -474,20 +465,23 @@ impl State {
     /// number of lost messages.
     fn clear(&mut self) -> u64 {
         let mut lost = 0;
-        for delivery in self.queue.clear() {
-            self.charge.remove(delivery.message());
-            match delivery {
-                Delivery::Message {
-                    queue: Some(queue),
-                    message,
-                    ..
-                } if can_be_handed_over(&message) => {
+        for (to, message) in self.queue.clear() {
+            self.charge.remove([&*message]);
+            match to.queue {
+                Some(queue) if can_be_handed_over(&message) => {
                     self.undelivered.push((queue, message));
                 }
                 _ => lost += 1,
             }
         }
         lost
+    }
+}
+
+impl Item for Arc<Message> {
+    #[inline]
+    fn bytes(&self) -> usize {
+        self.size_bytes()
     }
 }
 
@@ -518,6 +512,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
     use std::task::Wake;
 
+    use super::taken::Next;
     use super::*;
     use proptest::prelude::*;
     use tidings_membership::Topic;
@@ -556,16 +551,18 @@ mod tests {
     }
 
     /// Returns what the subscriber gets: the contents of messages, and losses as `-n`.
-    fn take_all(subscriber: &Subscriber) -> Vec<String> {
-        let mut taken = VecDeque::new();
-        subscriber.mailbox.take(&mut taken, usize::MAX).unwrap();
-        let show = |delivery: Delivery| match delivery {
-            Delivery::Message { message, .. } => {
-                String::from_utf8(message.payload.to_vec()).unwrap()
-            }
-            Delivery::Missed(count) => format!("-{count}"),
+    fn take(subscriber: &Subscriber, max: usize) -> Result<Vec<String>, RecvError> {
+        let mut taken = Deliveries::default();
+        subscriber.mailbox.take(&mut taken, max)?;
+        let show = |next: Next<_, Arc<Message>>| match next {
+            Next::Message(_, message) => String::from_utf8(message.payload.to_vec()).unwrap(),
+            Next::Missed(count) => format!("-{count}"),
         };
-        taken.into_iter().map(show).collect()
+        Ok(std::iter::from_fn(|| taken.pop()).map(show).collect())
+    }
+
+    fn take_all(subscriber: &Subscriber) -> Vec<String> {
+        take(subscriber, usize::MAX).unwrap()
     }
 
     #[test]
@@ -628,9 +625,7 @@ mod tests {
                 backpressure: false
             }
         );
-        let mut told = VecDeque::new();
-        innocent.mailbox.take(&mut told, 9).unwrap();
-        assert!(matches!(told[0], Delivery::Missed(1)));
+        assert_eq!(take_all(&innocent), ["-1"]);
         budget.give_back(1 << 20);
         for subscriber in [newest, oldest, innocent] {
             subscriber.mailbox.end(RecvError::Ended);
@@ -661,10 +656,9 @@ mod tests {
         let s = subscriber(1, 100, Overflow::DropNewest);
         push(&s, "a");
         push(&s, "b");
-        let mut one = VecDeque::new();
-        s.mailbox.take(&mut one, 1).unwrap();
+        assert_eq!(take(&s, 1).unwrap(), ["a", "-1"]);
         push(&s, "c");
-        assert_eq!(take_all(&s), ["-1", "c"]);
+        assert_eq!(take_all(&s), ["c"]);
     }
 
     #[test]
@@ -712,9 +706,7 @@ mod tests {
         for content in ["a", &long, "b"] {
             push(&s, content);
         }
-        let mut taken = VecDeque::new();
-        s.mailbox.take(&mut taken, usize::MAX).unwrap();
-        assert_eq!(taken.len(), 2);
+        assert_eq!(take_all(&s).len(), 2);
     }
 
     #[test]
@@ -731,7 +723,7 @@ mod tests {
         push(&s, "a");
         assert_eq!(push(&s, "b"), PushOutcome::CutOff(2));
         assert_eq!(push(&s, "c"), PushOutcome::Closed);
-        let closed = s.mailbox.take(&mut VecDeque::new(), 1).unwrap_err();
+        let closed = take(&s, 1).unwrap_err();
         assert_eq!(closed, RecvError::Overflow { missed: 2 });
     }
 
@@ -741,10 +733,7 @@ mod tests {
         push(&s, "a");
         s.mailbox.close(RecvError::NodeStopped);
         assert_eq!(take_all(&s), ["a"]);
-        assert_eq!(
-            s.mailbox.take(&mut VecDeque::new(), 1),
-            Err(RecvError::NodeStopped)
-        );
+        assert_eq!(take(&s, 1), Err(RecvError::NodeStopped));
     }
 
     proptest! {
@@ -756,15 +745,13 @@ mod tests {
             let overflow = if oldest { Overflow::DropOldest } else { Overflow::DropNewest };
             let s = subscriber(3, 100, overflow);
             let (mut sent, mut seen) = (0_u64, 0_u64);
-            let mut check = |taken: VecDeque<Delivery>| {
-                for delivery in taken {
-                    match delivery {
-                        Delivery::Missed(count) => seen += count,
-                        Delivery::Message { message, .. } => {
-                            let number: u64 = std::str::from_utf8(&message.payload).unwrap().parse().unwrap();
-                            assert_eq!(number, seen, "out of order or not told");
-                            seen += 1;
-                        }
+            let mut check = |taken: Vec<String>| {
+                for text in taken {
+                    if let Some(count) = text.strip_prefix('-') {
+                        seen += count.parse::<u64>().unwrap();
+                    } else {
+                        assert_eq!(text, seen.to_string(), "out of order or not told");
+                        seen += 1;
                     }
                 }
             };
@@ -775,14 +762,10 @@ mod tests {
                         sent += 1;
                     }
                 } else {
-                    let mut taken = VecDeque::new();
-                    s.mailbox.take(&mut taken, count).unwrap();
-                    check(taken);
+                    check(take(&s, count).unwrap());
                 }
             }
-            let mut taken = VecDeque::new();
-            s.mailbox.take(&mut taken, usize::MAX).unwrap();
-            check(taken);
+            check(take_all(&s));
             prop_assert_eq!(seen, sent);
         }
     }

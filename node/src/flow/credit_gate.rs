@@ -156,7 +156,6 @@ const REPEAT: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests {
-    use std::collections::VecDeque;
 
     use bytes::Bytes;
     use tidings_identity::{Authority, Identity, Incarnation, Validity};
@@ -168,7 +167,7 @@ mod tests {
     use super::*;
     use crate::Count;
     use crate::mailbox::publisher_id::PublisherId;
-    use crate::mailbox::{Mailbox, MailboxConfig, PushOutcome, Subscriber};
+    use crate::mailbox::{Deliveries, Mailbox, MailboxConfig, PushOutcome, Subscriber};
     use crate::message::Message;
     use crate::session::registry::SessionId;
 
@@ -247,7 +246,7 @@ mod tests {
 
         let giving = Arc::clone(&gate).give(started, REPEAT * 100);
         let emptied = async {
-            mailbox.take(&mut VecDeque::new(), 1).unwrap();
+            mailbox.take(&mut Deliveries::default(), 1).unwrap();
             while count() > 0 {
                 tokio::task::yield_now().await;
             }

@@ -26,13 +26,6 @@ pub enum Delivery {
 }
 
 impl Delivery {
-    pub(crate) fn message(&self) -> Option<&Message> {
-        match self {
-            Self::Message { message, .. } => Some(message),
-            Self::Missed(_) => None,
-        }
-    }
-
     /// Returns the handle with which the agent acknowledges the message, if its publisher waits for
     /// that ([`WaitFor::Acknowledged`](crate::WaitFor::Acknowledged)).
     pub fn acknowledger(&self) -> Option<Acknowledger> {
@@ -46,6 +39,14 @@ impl Delivery {
             Self::Missed(_) => None,
         }
     }
+}
+
+/// The subscription for which a message waits in a mailbox.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Addressee {
+    pub(super) member: MemberId,
+    pub(super) tag: u64,
+    pub(super) queue: Option<QueueGroup>,
 }
 
 /// Why a session receives nothing more.

@@ -1,4 +1,3 @@
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::Pin;
@@ -13,7 +12,8 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::delivery::{Delivery, RecvError};
-use super::{Mailbox, can_be_handed_over};
+use super::taken::Next;
+use super::{Deliveries, Mailbox, can_be_handed_over};
 use crate::access::grant::Grant;
 use crate::broker::Broker;
 use crate::session::registry::SessionId;
@@ -46,7 +46,7 @@ use crate::session::registry::SessionId;
 pub struct Inbox {
     mailbox: Arc<Mailbox>,
     /// Deliveries that were taken from the mailbox and not received yet.
-    batch: VecDeque<Delivery>,
+    batch: Deliveries,
     /// Whether the last batch suggests a flood that the agent reads as fast as it comes.
     keeps_pace: bool,
     broker: Arc<Broker>,
@@ -65,7 +65,7 @@ impl Inbox {
     ) -> Self {
         Self {
             mailbox,
-            batch: VecDeque::new(),
+            batch: Deliveries::default(),
             keeps_pace: false,
             broker: Arc::clone(broker),
             session,
@@ -87,32 +87,40 @@ impl Inbox {
     }
 
     /// Returns the next delivery, if there is one.
-    #[inline]
+    #[inline(always)]
     pub fn try_recv(&mut self) -> Result<Option<Delivery>, RecvError> {
         if self.batch.is_empty() {
-            // Restarts the ring at its front, which is still in the cache.
-            self.batch.clear();
-            self.mailbox.take(&mut self.batch, BATCH)?;
-            self.keeps_pace = SMALL_BATCHES.contains(&self.batch.len());
+            self.take_batch()?;
         }
         Ok(self.next_of_batch())
     }
 
+    fn take_batch(&mut self) -> Result<(), RecvError> {
+        self.batch.messages.shrink();
+        self.mailbox.take(&mut self.batch, BATCH)?;
+        self.keeps_pace = SMALL_BATCHES.contains(&self.batch.messages.items().len());
+        Ok(())
+    }
+
     #[inline(always)]
     fn next_of_batch(&mut self) -> Option<Delivery> {
-        if let Delivery::Message {
-            message, member, ..
-        } = self.batch.front_mut()?
-        {
-            if let Some(tracer) = self.broker.tracer.get() {
-                tracer.deliver(&self.scope, message, *member);
-            }
-            self.broker.counters.traffic().delivered.add(1);
-            if let (Some(grant), Some(reply_to)) = (&self.grant, &message.reply_to) {
-                grant.received(reply_to);
-            }
+        let (to, mut message) = match self.batch.pop()? {
+            Next::Message(to, message) => (to, message),
+            Next::Missed(count) => return Some(Delivery::Missed(count)),
+        };
+        if let Some(tracer) = self.broker.tracer.get() {
+            tracer.deliver(&self.scope, &mut message, to.member);
         }
-        self.batch.pop_front()
+        self.broker.counters.traffic().delivered.add(1);
+        if let (Some(grant), Some(reply_to)) = (&self.grant, &message.reply_to) {
+            grant.received(reply_to);
+        }
+        Some(Delivery::Message {
+            member: to.member,
+            tag: to.tag,
+            queue: to.queue,
+            message,
+        })
     }
 
     /// Returns the next delivery, or wakes the task when there may be one.
@@ -169,10 +177,8 @@ impl Drop for Inbox {
     fn drop(&mut self) {
         let mut lost = self.mailbox.end(RecvError::Ended);
         let mut routes = None;
-        for delivery in self.batch.drain(..) {
-            let Delivery::Message { queue, message, .. } = delivery else {
-                continue;
-            };
+        for waiting in self.batch.messages.take_all() {
+            let (queue, message) = (waiting.label.queue, waiting.item);
             match queue.filter(|_| can_be_handed_over(&message)) {
                 Some(queue) => {
                     let routes = routes.get_or_insert_with(|| self.broker.routes(&self.scope));

@@ -28,6 +28,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::arguments::{Arguments, Child};
 use crate::processes::Processes;
 use crate::programs::Programs;
+use crate::report::row_result::RowResult;
 use crate::report::{markdown, page, table};
 use crate::rows::Row;
 use crate::runner::Runner;
@@ -88,17 +89,17 @@ fn run_all(arguments: &Arguments, rows: &[Row], processes: &Processes, dir: &Pat
     if !arguments.json {
         print!("{}\n\n{}", table::LEGEND, table::head());
     }
-    let mut results = Vec::new();
-    for (number, row) in rows.iter().enumerate() {
-        match arguments.json {
-            true => eprintln!("{}", row.name),
-            false => println!("{}", row.name),
+    let mut results: Vec<_> = rows.iter().cloned().map(RowResult::new).collect();
+    // Each round has all rows, so that a slow minute of the machine does not spoil one of them.
+    for round in 0..arguments.rounds {
+        for (number, result) in results.iter_mut().enumerate() {
+            runner.measure(result, round, number, rows.len());
+            match (round + 1 == arguments.rounds, arguments.json) {
+                (true, true) => eprintln!("{}", result.row.name),
+                (true, false) => print!("{}\n{}", result.row.name, result.details()),
+                (false, _) => {}
+            }
         }
-        let result = runner.measure(row, number, rows.len());
-        if !arguments.json {
-            print!("{}", result.details());
-        }
-        results.push(result);
     }
     match arguments.json {
         true => println!("{}", serde_json::to_string_pretty(&results)?),

@@ -29,35 +29,33 @@ pub(crate) struct Runner<'a> {
 }
 
 impl Runner<'_> {
-    /// Runs all rounds of a row. `number` is its position among all `rows`, counted from 0.
-    pub(crate) fn measure(&self, row: &Row, number: usize, rows: usize) -> RowResult {
-        let (mut result, rounds) = (RowResult::new(row.clone()), self.arguments.rounds);
-        let mut turns = row.contenders();
+    /// Runs one round of a row. `number` is its position among all `rows`. Both count from 0.
+    pub(crate) fn measure(&self, result: &mut RowResult, round: u32, number: usize, rows: usize) {
+        let mut turns = result.row.contenders();
         turns.retain(|contender| self.programs.of(*contender).is_ok());
         // The order alternates, so that no contender profits from it.
-        if number % 2 == 1 {
+        if (round as usize + number) % 2 == 1 {
             turns.reverse();
         }
-        for round in 1..=rounds {
-            for &contender in &turns {
-                let (position, name) = (number + 1, contender.name());
+        let (round, rounds, position) = (round + 1, self.arguments.rounds, number + 1);
+        for contender in turns {
+            let (row, name) = (&result.row, contender.name());
+            let attempt = |_| {
                 show_progress(&format!(
-                    "  row {position}/{rows}, round {round}/{rounds}: {name}"
+                    "  round {round}/{rounds}, row {position}/{rows}: {name}"
                 ));
                 let outcome = self.run(row, contender);
                 show_progress("");
-                // A failed run must not lose the results of the others.
-                match outcome {
-                    Ok(outcome) => result.add(contender, outcome),
-                    Err(error) => {
-                        eprintln!("{} on {name}: {error:#}", row.name);
-                        result.failures += 1;
-                    }
-                }
+                outcome
+                    .inspect_err(|error| eprintln!("{} on {name}: {error:#}", row.name))
+                    .ok()
+            };
+            // A failed run must not lose the results of the others.
+            match (0..attempts(contender)).find_map(attempt) {
+                Some(outcome) => result.add(contender, outcome),
+                None => result.failures += 1,
             }
-            turns.reverse();
         }
-        result
     }
 
     fn run(&self, row: &Row, contender: Contender) -> Result<Outcome> {
@@ -83,6 +81,15 @@ impl Runner<'_> {
             Work::Latency { subscribers } => latency::run(*subscribers, &servers(1)?, duration),
             Work::Library(load) => peers.run(*load, duration),
         }
+    }
+}
+
+/// Returns how often a failing run is tried. zenoh over TLS stalls now and then. A failure of
+/// Tidings always counts.
+fn attempts(contender: Contender) -> usize {
+    match contender {
+        Contender::ZenohTls => 3,
+        _ => 1,
     }
 }
 
