@@ -73,9 +73,11 @@ fn topic(random: &mut ChaCha8Rng) -> String {
     format!("ask.{}", random.random_range(0..2))
 }
 
-/// Adds streams with their writers and followers. They are drawn from the plan's seed.
+/// Adds streams with their writers and followers, and cuts between some of them.
+/// They are drawn from the plan's seed.
 pub(super) fn with_streams(mut plan: Plan) -> Plan {
     let random = &mut seed::stream(plan.seed, "streaming", &[]);
+    let cuts = &mut seed::stream(plan.seed, "stream cuts", &[]);
     for stream in 0..random.random_range(1..=5) {
         let at = random.random_range(0.0..plan.chaos_s * 0.8);
         let (chunks, pause_ms) = match random.random_range(0..3) {
@@ -83,10 +85,11 @@ pub(super) fn with_streams(mut plan: Plan) -> Plan {
             0 => (random.random_range(0..8_000), 0),
             _ => (random.random_range(1..300), random.random_range(1..100)),
         };
+        let writer = random.random_range(0..plan.nodes);
         plan.event.push(Timed {
             at,
             event: PlanEvent::Write {
-                host: random.random_range(0..plan.nodes),
+                host: writer,
                 stream,
                 chunks,
                 pause_ms,
@@ -98,11 +101,19 @@ pub(super) fn with_streams(mut plan: Plan) -> Plan {
             },
         });
         for _ in 0..random.random_range(1..6) {
-            let later = at + random.random_range(0.0..4.0);
+            let at = plan.chaos_s.min(at + random.random_range(0.0..4.0));
+            let follower = random.random_range(0..plan.nodes);
+            if follower != writer && cuts.random_bool(0.1) {
+                // Gossip over other nodes keeps the writer's node live, but its answers are
+                // lost. Faults at random places almost never make a stream unreachable.
+                let (from, to) = (writer, follower);
+                let event = PlanEvent::OneWay { from, to };
+                plan.event.push(Timed { at, event });
+            }
             plan.event.push(Timed {
-                at: later.min(plan.chaos_s),
+                at,
                 event: PlanEvent::Follow {
-                    host: random.random_range(0..plan.nodes),
+                    host: follower,
                     stream,
                     from: match random.random_range(0..4) {
                         0 => random.random_range(0..400),
