@@ -169,13 +169,14 @@ impl<C: Copy + Eq> Mesh<C> {
         if let Some(desired) = record.and_then(|record| record.desired.take_if(is_over)) {
             self.wake_dial(desired.addr);
         }
+        let peer = peer.clone();
         if run.is_none_or(|run| run <= incarnation) {
             let left = has_left.then(|| run.unwrap_or_default());
-            let peer = peer.clone();
             self.effects.push(Effect::ShutLanes { peer, left });
-        } else if !has_left {
+        } else {
             // The lanes serve a later incarnation already, and may never have carried this one.
-            self.effects.push(Effect::ReportGap(peer.clone()));
+            let left = has_left.then_some(incarnation);
+            self.effects.push(Effect::CheckEnd { peer, left });
         }
     }
 

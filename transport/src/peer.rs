@@ -351,6 +351,12 @@ impl Peer {
         // Store this before looking at the lanes. If a lane breaks off now, either this function or
         // `count_interrupted` notices it.
         self.has_left.store(left.is_some(), SeqCst);
+        self.check_end(left);
+    }
+
+    /// Reports a gap for an incarnation of the peer that has ended, unless it has `left` and
+    /// the lanes account for all of its frames.
+    pub(crate) fn check_end(&self, left: Option<Incarnation>) {
         // A peer that did not announce that it leaves may have died with frames that it
         // was about to send.
         let is_all_read = left.is_some_and(|run| {
@@ -382,7 +388,7 @@ impl Peer {
     }
 
     /// Records missing frames from the peer. `None` stands for an unknown number.
-    pub(crate) fn report_missing(&self, frames: Option<u64>) {
+    fn report_missing(&self, frames: Option<u64>) {
         if self.gaps.add(&self.name, Direction::Inbound, frames) {
             self.unknown_gaps.fetch_add(1, Relaxed);
         }

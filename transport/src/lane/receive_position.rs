@@ -8,6 +8,8 @@ use crate::lane::frame::{LaneHeader, Withheld};
 pub(crate) struct ReceivePosition {
     /// The peer's incarnation that numbered the frames.
     incarnation: Incarnation,
+    /// The incarnation that the lane carried before. Its gap, if it left one, is reported.
+    previous: Incarnation,
     /// The link that the lane is read from.
     link: LinkNumber,
     next: u64,
@@ -59,6 +61,7 @@ impl ReceivePosition {
             missing.unknown = !is_first && self.state != LaneState::Finished;
             *self = Self {
                 incarnation,
+                previous: self.incarnation,
                 ..Self::default()
             };
         }
@@ -106,9 +109,14 @@ impl ReceivePosition {
         was_read
     }
 
-    /// Returns whether frames of this incarnation may be missing that no link is delivering.
+    /// Returns whether frames of this incarnation may be missing that no link is delivering and
+    /// [`open`](Self::open) has not reported.
     pub(crate) fn is_interrupted(&self, incarnation: Incarnation) -> bool {
-        self.incarnation != incarnation || self.state == LaneState::Interrupted
+        if incarnation == self.incarnation {
+            self.state == LaneState::Interrupted
+        } else {
+            incarnation != self.previous
+        }
     }
 
     /// Returns whether `link` still carries the lane.

@@ -324,7 +324,7 @@ impl Links {
             Effect::GossipLost(messages) => self.count_lost_gossip(messages),
             Effect::ReviveLanes(peer) => self.peer_in(state, &peer).revive(),
             Effect::RestartLanes(peer) => self.peer_in(state, &peer).restart(),
-            Effect::ReportGap(peer) => self.peer_in(state, &peer).report_missing(None),
+            Effect::CheckEnd { peer, left } => self.peer_in(state, &peer).check_end(left),
             Effect::DropFrames(peer) => self.peer_in(state, &peer).drop_frames(),
             Effect::RenumberLinks(peer) => self.peer_in(state, &peer).renumber_links(),
             Effect::ShutLanes { peer, left } => {

@@ -28,8 +28,13 @@ pub(crate) enum Effect<C> {
         /// The incarnation of the peer that has announced that it leaves, if one has.
         left: Option<Incarnation>,
     },
-    /// Report that an unknown number of frames from the peer may be missing.
-    ReportGap(NodeId),
+    /// Report a gap if frames of an incarnation may be missing that has ended. The lanes serve a
+    /// later one already.
+    CheckEnd {
+        peer: NodeId,
+        /// The incarnation, if it has announced that it leaves.
+        left: Option<Incarnation>,
+    },
     /// Drop the frames for the peer. Later frames are for another incarnation of it.
     RestartLanes(NodeId),
     /// Drop the frames for the peer, and accept no more until another link comes up. Membership

@@ -126,7 +126,8 @@ fn crash_is_a_gap_even_if_the_next_run_links_first() {
     mesh.keep(&first);
     link(&mut mesh, &second, 7);
     mesh.forget(&first.node, first.incarnation);
-    assert!(mesh.effects().contains(&Effect::ReportGap(first.node)));
+    let (peer, left) = (first.node, None);
+    assert!(mesh.effects().contains(&Effect::CheckEnd { peer, left }));
 }
 
 /// Brings up a link that `run` has dialled.

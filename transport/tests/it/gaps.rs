@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tidings_identity::Incarnation;
 use tidings_transport::{Direction, Frame, Gap};
 use tokio::time::timeout;
 
@@ -41,6 +42,16 @@ impl ReportedGaps {
         let reported = timeout(DEADLINE, all).await;
         assert!(reported.is_ok(), "told only {self:?}");
     }
+}
+
+/// Sends a frame on every lane of a `run`, and waits until the receiver is reading all of them.
+async fn use_all_lanes(from: &Node, run: Incarnation, to: &Node) {
+    linked(from, to).await;
+    for publisher in 0..64 {
+        from.send(to, publisher, numbered(0, 8));
+    }
+    let received = || to.received.from(from.transport.name().as_str(), run);
+    eventually("all lanes are open", || received().len() == 64).await;
 }
 
 #[tokio::test]
@@ -158,6 +169,28 @@ async fn only_an_unclean_end_of_a_run_leaves_a_gap() {
 }
 
 #[tokio::test]
+async fn run_that_left_unheard_is_a_gap_even_if_the_next_run_links_first() {
+    let cluster = Cluster::new("c");
+    for was_heard in [true, false] {
+        let (a, b) = (cluster.start("a"), cluster.start("b"));
+        let first = b.run();
+        if was_heard {
+            a.keep(&b);
+            use_all_lanes(&b, INCARNATION, &a).await;
+        }
+        b.transport.close(DEADLINE).await;
+        drop(b);
+        eventually("its link ends", || a.links_up().is_empty()).await;
+        let b = cluster.start_at("b", later());
+        b.keep(&a);
+        use_all_lanes(&b, INCARNATION.next(), &a).await;
+        a.transport.departed_run(&first);
+        let gaps = a.link_to(&b).unwrap().unknown_gaps;
+        assert_eq!(gaps, u64::from(!was_heard));
+    }
+}
+
+#[tokio::test]
 async fn leaving_node_reports_the_gap_to_a_peer_it_declared_dead() {
     let cluster = Cluster::new("c");
     let (a, b) = (cluster.start("a"), cluster.start("b"));
@@ -167,11 +200,7 @@ async fn leaving_node_reports_the_gap_to_a_peer_it_declared_dead() {
     // `b` comes back by itself, and `a` does not declare it known again.
     let redialled = || b.transport.stats().redials > 0 && a.linked(&b) && b.linked(&a);
     eventually("it is there again", redialled).await;
-    // Use every lane, so that `b` is reading all of them.
-    for publisher in 0..64 {
-        a.send(&b, publisher, numbered(0, 8));
-    }
-    eventually("all lanes are open", || b.frames_from(&a).len() == 64).await;
+    use_all_lanes(&a, INCARNATION, &b).await;
     b.transport.departed(&name("a"));
     a.transport.close(DEADLINE).await;
     let mut reported = ReportedGaps::default();

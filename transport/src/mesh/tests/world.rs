@@ -390,7 +390,7 @@ impl World {
                 Effect::ShutLanes { peer, .. } => this.lanes.entry(peer).or_default().open = false,
                 Effect::RestartLanes(peer) => this.lanes.entry(peer).or_default().run = None,
                 Effect::DropFrames(peer) => this.lanes.entry(peer).or_default().open = false,
-                Effect::ReportGap(_) => {}
+                Effect::CheckEnd { .. } => {}
                 Effect::RenumberLinks(peer) => {
                     this.lanes.entry(peer).or_default().number = LinkNumber::default();
                 }
