@@ -40,7 +40,8 @@ pub(super) async fn run(
     let Some(client) = accepting.await else {
         return;
     };
-    let Some(mut connection) = open(&context, client).await else {
+    // Boxed, so that the memory for the admission is freed before the client is served.
+    let Some(mut connection) = Box::pin(open(&context, client)).await else {
         return;
     };
     let reason = connection.serve().await;
@@ -71,7 +72,7 @@ async fn open(context: &Arc<GatewayContext>, client: AcceptedClient) -> Option<C
     } = client;
     let mut framed = FramedStream::new(stream, context);
     let admitting = admission::admit(context, &mut framed, &mut greeting, &registration);
-    let admitting = timeout(context.config.connect_timeout.get(), Box::pin(admitting));
+    let admitting = timeout(context.config.connect_timeout.get(), admitting);
     let admitted = match context.node.leaving().run_until_cancelled(admitting).await {
         Some(Ok(admitted)) => admitted,
         Some(Err(_)) => Err(ClientError::ConnectTimeout.into()),
@@ -449,6 +450,7 @@ mod tests {
         let accepting = AcceptedClient::tcp(Arc::clone(&gateway.0), stream, peer);
         let task = super::run(Arc::clone(&gateway.0), Box::pin(accepting));
         let bytes = size_of_val(&task);
-        assert!(bytes <= 3 << 10, "{bytes}");
+        // The next size class of jemalloc would add 512 bytes to every client.
+        assert!(bytes <= 2 << 10, "{bytes}");
     }
 }
