@@ -12,8 +12,14 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
-    /// Chooses free ports on loopback.
-    pub(crate) fn free() -> Result<Self> {
+    /// Chooses free ports on loopback for some nodes. No port occurs twice.
+    pub(crate) fn free(nodes: usize) -> Result<Vec<Self>> {
+        // The kernel may offer a port again as soon as it is released.
+        let mut held = Vec::new();
+        (0..nodes).map(|_| Self::reserve(&mut held)).collect()
+    }
+
+    fn reserve(held: &mut Vec<TcpListener>) -> Result<Self> {
         let listen = || TcpListener::bind("127.0.0.1:0");
         let (client, http) = (listen()?, listen()?);
         // Peers of Tidings connect by UDP, those of nats-server by TCP. So the port
@@ -26,10 +32,28 @@ impl Addresses {
                 Err(error) => return Err(error.into()),
             }
         };
-        Ok(Self {
+        let addresses = Self {
             client: client.local_addr()?,
             http: http.local_addr()?,
             peer: peer.local_addr()?,
-        })
+        };
+        held.extend([client, http, peer]);
+        Ok(addresses)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    #[test]
+    fn nodes_never_share_a_port() {
+        let nodes = Addresses::free(200).unwrap();
+        let ports = nodes
+            .iter()
+            .flat_map(|own| [own.client, own.http, own.peer]);
+        assert_eq!(ports.collect::<HashSet<_>>().len(), 600);
     }
 }

@@ -32,7 +32,7 @@ impl Peers<'_> {
             Mode::InProcess => &[Role::Both],
             _ => &[Role::Receiver, Role::Sender],
         };
-        let (address, mut peers) = (Addresses::free()?.peer, Vec::new());
+        let (address, mut peers) = (Addresses::free(1)?[0].peer, Vec::new());
         for (number, &role) in roles.iter().enumerate() {
             let tls_dir = self.dir.join(node_name(number));
             let log = tls_dir.with_extension("log");

@@ -36,8 +36,7 @@ impl RunningServers {
         nodes: usize,
         dir: &Path,
     ) -> Result<Self> {
-        let free = (0..nodes).map(|_| Addresses::free());
-        let addresses = free.collect::<Result<Vec<_>>>()?;
+        let addresses = Addresses::free(nodes)?;
         let start = |number| {
             let log = dir.join(node_name(number)).with_extension("log");
             let node = processes.start(program.command(number, &addresses, dir)?, &log)?;

@@ -119,7 +119,7 @@ mod tests {
             program: "nats-server".into(),
             tls,
         };
-        let addresses: Vec<_> = (0..nodes).map(|_| Addresses::free().unwrap()).collect();
+        let addresses = Addresses::free(nodes).unwrap();
         nats.command(0, &addresses, dir.path()).unwrap();
         fs::read_to_string(dir.path().join("nats-n1.conf")).unwrap()
     }
