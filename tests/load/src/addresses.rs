@@ -44,16 +44,15 @@ impl Addresses {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::HashSet;
-
     use super::*;
 
     #[test]
-    fn nodes_never_share_a_port() {
-        let nodes = Addresses::free(200).unwrap();
-        let ports = nodes
-            .iter()
-            .flat_map(|own| [own.client, own.http, own.peer]);
-        assert_eq!(ports.collect::<HashSet<_>>().len(), 600);
+    fn ports_stay_taken_until_all_nodes_have_theirs() {
+        let mut held = Vec::new();
+        let own = Addresses::reserve(&mut held).unwrap();
+        for address in [own.client, own.http, own.peer] {
+            let error = TcpListener::bind(address).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::AddrInUse);
+        }
     }
 }
