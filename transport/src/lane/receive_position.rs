@@ -109,8 +109,8 @@ impl ReceivePosition {
         was_read
     }
 
-    /// Returns whether frames of this incarnation may be missing that no link is delivering and
-    /// [`open`](Self::open) has not reported.
+    /// Returns whether frames of this incarnation may be missing that no link is delivering.
+    /// It leaves out the gap that [`open`](Self::open) has reported for the previous one.
     pub(crate) fn is_interrupted(&self, incarnation: Incarnation) -> bool {
         if incarnation == self.incarnation {
             self.state == LaneState::Interrupted

@@ -28,8 +28,8 @@ pub(crate) enum Effect<C> {
         /// The incarnation of the peer that has announced that it leaves, if one has.
         left: Option<Incarnation>,
     },
-    /// Report a gap if frames of an incarnation may be missing that has ended. The lanes serve a
-    /// later one already.
+    /// An incarnation has ended while the lanes serve a later one. Report a gap if some of its
+    /// frames may be missing.
     CheckEnd {
         peer: NodeId,
         /// The incarnation, if it has announced that it leaves.
