@@ -202,6 +202,8 @@ impl ChangeReceiver {
                     self.left.remove(&run.node);
                     self.schedule_query();
                 }
+                // Its gap comes only when the hold is over, but its absence counts from now on.
+                Event::NodeDown { left: false, .. } => self.schedule_query(),
                 Event::Gap { from, to, frames } if *to == self.node => {
                     if frames.is_none() {
                         match self.left.contains(from) {

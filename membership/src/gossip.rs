@@ -13,6 +13,7 @@ pub(crate) mod leave_tracker;
 pub(crate) mod publish_schedule;
 pub(crate) mod record_signer;
 pub(crate) mod shared;
+pub(crate) mod sink_feed;
 pub(crate) mod socket;
 pub(crate) mod write_barrier;
 pub(crate) mod written_state;
@@ -28,31 +29,29 @@ use bytes::Bytes;
 use chitchat::{Chitchat, ChitchatHandle};
 use tidings_identity::{RevocationWatch, Revocations, SignError};
 use tokio::sync::watch;
-use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 use tracing::error;
 
 use crate::bucket::packed::bucket_text_bytes;
 use crate::config::Config;
-use crate::event::EventSink;
 use crate::gossip::chitchat_starter::ChitchatStarter;
 use crate::gossip::greetings::Greetings;
 use crate::gossip::keys::bucket_key;
 use crate::gossip::publish_schedule::PublishSchedule;
 use crate::gossip::record_signer::RecordSigner;
 use crate::gossip::shared::GossipShared;
+use crate::gossip::sink_feed::SinkFeed;
 use crate::gossip::write_barrier::WriteBarrier;
 use crate::gossip::written_state::WrittenState;
 use crate::guard::gossip_message::{GossipMessage, NodeDelta};
+use crate::links::Links;
 use crate::peers::Peers;
 use crate::peers::observe::observe_nodes;
 use crate::pipe::Outbound;
 use crate::view::View;
-use crate::view::difference::difference;
 use crate::view::node_view::NodeView;
 use crate::view::store::ViewStore;
 use crate::view::topic_records::RECORDS_MAX;
-use crate::view::watch_filter::WatchFilter;
 
 pub(crate) struct Gossip {
     pub(crate) handle: Arc<ChitchatHandle>,
@@ -61,7 +60,7 @@ pub(crate) struct Gossip {
     pub(crate) shared: Arc<GossipShared>,
     pub(crate) views: Arc<ViewStore>,
     pub(crate) peers: Peers,
-    pub(crate) events: EventSink,
+    pub(crate) feed: SinkFeed,
     pub(crate) record_signer: Arc<RecordSigner>,
     /// `None` if the node has no credentials.
     pub(crate) revoked: Option<Revocations>,
@@ -149,6 +148,9 @@ impl Gossip {
                 Ok(()) = live.changed() => self.pull().await,
                 _ = round.tick() => {
                     self.greetings.renew();
+                    if let Some(links) = self.shared.links.get() {
+                        self.peers.record_packets(links.heard());
+                    }
                     // Detects silent peers when no other event triggers a pull.
                     self.pull().await;
                     self.contact_seeds();
@@ -314,6 +316,8 @@ impl Gossip {
         let truncated = self.shared.truncated.lock().take();
         let unfinished = std::mem::take(&mut *self.shared.unfinished.lock());
         self.gossip_with(unfinished);
+        let links = self.shared.links.get().map(Box::as_ref);
+        self.peers.hold = links.map_or(Duration::ZERO, Links::hold);
         let observed = self.peers.observe(nodes, Instant::now());
         let malformed = &self.shared.counters.values_malformed;
         malformed.fetch_add(observed.malformed, Relaxed);
@@ -338,15 +342,7 @@ impl Gossip {
             gone: Arc::clone(&gone),
             ..View::clone(&before)
         };
-        let mut events = difference(&before, &after, &WatchFilter::Everything)
-            .into_iter()
-            .peekable();
-        while events.peek().is_some() {
-            (self.events)(events.by_ref().take(EVENTS_AT_ONCE_MAX).collect());
-            if events.peek().is_some() {
-                yield_now().await;
-            }
-        }
+        self.feed.advance(&after, self.peers.held(), links).await;
         // Replaces only the remote part, because local joins may have happened meanwhile.
         self.views.set_peers(remote, gone);
         self.views.adopt(&newer);
@@ -451,9 +447,6 @@ const REVOKED_PAUSE: Duration = Duration::from_millis(50);
 
 /// If gossip ends again within this time, a restart does not help.
 const RESTART_INTERVAL_MIN: Duration = Duration::from_secs(60);
-
-/// The most events that the sink gets before other tasks run: a few hundred microseconds of work.
-const EVENTS_AT_ONCE_MAX: usize = 512;
 
 /// The number of records written at once if signatures take long. With an RSA key of 4,096 bits it
 /// takes 0.15 s.

@@ -28,8 +28,10 @@ use crate::gossip::leave_tracker::LeaveTracker;
 use crate::gossip::publish_schedule::PublishSchedule;
 use crate::gossip::record_signer::RecordSigner;
 use crate::gossip::shared::GossipShared;
+use crate::gossip::sink_feed::SinkFeed;
 use crate::gossip::write_barrier::WriteBarrier;
 use crate::gossip::written_state::WrittenState;
+use crate::links::Links;
 use crate::names::client_listeners::ClientListeners;
 use crate::names::topic_info::TopicRecord;
 use crate::peers::Peers;
@@ -140,7 +142,7 @@ impl Membership {
             shared: gossip_shared,
             views,
             peers: Peers::new(&config, own),
-            events,
+            feed: SinkFeed::new(events),
             record_signer: starter.record_signer(),
             revoked,
             written,
@@ -157,6 +159,12 @@ impl Membership {
             gossip.await;
         }));
         Ok(Self { shared })
+    }
+
+    /// Connects membership with the node's links. Without them, only heartbeats are signs of life,
+    /// and no peer is held. Only the first call has an effect.
+    pub fn attach_links(&self, links: impl Links + 'static) {
+        let _ = self.shared.gossip.links.set(Box::new(links));
     }
 
     /// Makes a membership on this node. Joining a topic with several member

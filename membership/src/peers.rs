@@ -7,6 +7,7 @@
 pub(crate) mod address_book;
 mod liveness;
 pub(crate) mod observe;
+mod own_health;
 pub(crate) mod peer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,7 @@ use tracing::warn;
 use crate::config::Config;
 use crate::peers::address_book::{AddressBook, PeerState};
 use crate::peers::liveness::Liveness;
+use crate::peers::own_health::OwnHealth;
 use crate::peers::peer::{ObservedNode, Peer};
 use crate::view::NodeSummary;
 use crate::view::node_view::NodeView;
@@ -30,9 +32,9 @@ use crate::view::node_view::NodeView;
 pub(crate) struct Peers {
     own: NodeRun,
     silence_min: Duration,
-    /// If gossip was not observed for longer than this, this node itself was frozen.
-    pause_max: Duration,
-    observed_at: Option<Instant>,
+    /// How long a peer is held after it has gone down.
+    pub(crate) hold: Duration,
+    health: OwnHealth,
     /// Until then, peers that are missing from gossip are kept, because gossip has restarted.
     settled_at: Option<Instant>,
     peers: BTreeMap<NodeId, Peer>,
@@ -60,8 +62,8 @@ impl Peers {
         let (silence_min, interval) = (config.silence_min.get(), config.interval.get());
         Self {
             silence_min,
-            pause_max: silence_min.max(interval * 5),
-            observed_at: None,
+            hold: Duration::ZERO,
+            health: OwnHealth::new(interval, silence_min),
             settled_at: None,
             peers: BTreeMap::new(),
             later_incarnation: None,
@@ -83,13 +85,22 @@ impl Peers {
         }
     }
 
+    /// Records when peers last sent a packet of any kind.
+    pub(crate) fn record_packets(&mut self, heard: Vec<(NodeRun, Instant)>) {
+        for (run, at) in heard {
+            if let Some(peer) = self.peers.get_mut(&run.node)
+                && peer.run.incarnation == run.incarnation
+            {
+                peer.liveness.record_packet(at);
+            }
+        }
+    }
+
     /// Records the newest incarnation of each other node in gossip. Forgets peers that are missing.
     pub(crate) fn observe(&mut self, nodes: Vec<ObservedNode>, now: Instant) -> Observed {
-        let last = self.observed_at.replace(now).unwrap_or(now);
-        if now.duration_since(last) >= self.pause_max {
-            for peer in self.peers.values_mut() {
-                peer.liveness.restart_silence(now);
-            }
+        let late = self.health.observe(now);
+        for peer in self.peers.values_mut() {
+            peer.liveness.excuse(late, now);
         }
         let mut observed = Observed::default();
         let mut seen = BTreeSet::new();
@@ -107,7 +118,8 @@ impl Peers {
         let known = self.peers.len();
         let book = &mut self.book;
         self.peers.retain(|node, peer| {
-            let keep = seen.contains(node) || !is_settled;
+            observed.changed |= peer.held_until.take_if(|until| now >= *until).is_some();
+            let keep = seen.contains(node) || !is_settled || peer.held_until.is_some();
             if !keep && peer.state != PeerState::Left {
                 book.record(&peer.run, PeerState::Down);
             }
@@ -121,6 +133,12 @@ impl Peers {
     pub(crate) fn live(&self) -> BTreeMap<NodeId, Arc<NodeView>> {
         let shown = |peer: &Peer| Some((peer.run.node.clone(), peer.live_view()?.clone()));
         self.peers.values().filter_map(shown).collect()
+    }
+
+    /// Returns the peers that are down, and whose hold is not over.
+    pub(crate) fn held(&self) -> Vec<Arc<NodeView>> {
+        let held = self.peers.values().filter_map(Peer::held_view);
+        held.cloned().collect()
     }
 
     /// Returns the other peers, sorted by name.
@@ -160,7 +178,13 @@ impl Peers {
             observed.malformed += peer.apply(&seen.changes);
             peer.show_version(now);
         }
-        let has_turned = peer.update_liveness(&seen, now, self.silence_min);
+        let was_shown = peer.live_view().is_some();
+        let has_turned = peer.update_liveness(&seen, now, self.health.silence_min());
+        if peer.state != PeerState::Down || seen.is_revoked {
+            observed.changed |= peer.held_until.take().is_some();
+        } else if was_shown {
+            peer.held_until = Some(now + self.hold);
+        }
         observed.changed |= has_turned;
         let has_come_up = has_turned && peer.state == PeerState::Live;
         let is_met = peer.version > 0 && (was_unknown || has_come_up);
@@ -405,11 +429,79 @@ mod tests {
         let after = |ms| start + Duration::from_millis(ms);
         peers.observe(vec![silent()], after(60_000));
         assert_eq!(topics(&peers), is("n1", 1, "a"));
-        for ms in [60_400, 60_800] {
+        // It may need new links before it hears anybody.
+        for ms in (60_250..64_250).step_by(250) {
             peers.observe(vec![silent()], after(ms));
             assert_eq!(topics(&peers), is("n1", 1, "a"));
         }
-        peers.observe(vec![silent()], after(61_000));
+        for ms in [64_250, 64_500] {
+            peers.observe(vec![silent()], after(ms));
+        }
         assert_eq!(topics(&peers), []);
+    }
+
+    /// Returns peers with a hold of 10 s, of which `n1` has just gone down, and the time.
+    fn with_held_peer() -> (Peers, Instant) {
+        let (mut peers, mut now) = (peers(), Instant::now());
+        peers.hold = Duration::from_secs(10);
+        peers.observe(vec![observed_node("n1", 1, 2)], now);
+        while !peers.live().is_empty() {
+            assert!(peers.held().is_empty());
+            now += ROUND;
+            peers.observe(vec![silent_node()], now);
+        }
+        assert_eq!(peers.held().len(), 1);
+        (peers, now)
+    }
+
+    fn silent_node() -> ObservedNode {
+        ObservedNode {
+            detected: false,
+            ..observed_node("n1", 1, 2)
+        }
+    }
+
+    const ROUND: Duration = Duration::from_millis(250);
+
+    #[test]
+    fn silent_peer_is_held_for_the_hold_even_if_gossip_forgets_it() {
+        let (mut peers, now) = with_held_peer();
+        assert!(!peers.observe(vec![], now + Duration::from_secs(9)).changed);
+        assert_eq!(peers.held().len(), 1);
+        assert!(peers.observe(vec![], now + Duration::from_secs(10)).changed);
+        assert!(peers.held().is_empty());
+    }
+
+    #[test]
+    fn hold_ends_when_the_peer_returns_restarts_leaves_or_is_revoked() {
+        let left = ObservedNode {
+            version: 3,
+            changes: vec![(LEFT_KEY.into(), "1".into())],
+            ..silent_node()
+        };
+        let revoked = ObservedNode {
+            is_revoked: true,
+            ..silent_node()
+        };
+        let (returned, restarted) = (observed_node("n1", 1, 2), observed_node("n1", 2, 2));
+        for seen in [returned, restarted, left, revoked] {
+            let (mut peers, now) = with_held_peer();
+            assert!(peers.observe(vec![seen], now + ROUND).changed);
+            assert!(peers.held().is_empty());
+        }
+    }
+
+    #[test]
+    fn peer_whose_packets_arrive_is_live_without_heartbeats() {
+        let (mut peers, mut now) = (peers(), Instant::now());
+        peers.observe(vec![observed_node("n1", 1, 2)], now);
+        for (incarnation, live) in [(1, 1), (2, 0)] {
+            for _ in 0..40 {
+                now += ROUND;
+                peers.record_packets(vec![(run("n1", incarnation, 2), now)]);
+                peers.observe(vec![silent_node()], now);
+            }
+            assert_eq!(peers.live().len(), live);
+        }
     }
 }

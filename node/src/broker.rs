@@ -57,7 +57,7 @@ use crate::stats::counters::Counters;
 pub(crate) struct Broker {
     node: NodeId,
     scopes: Arc<Scopes>,
-    /// The live peers. The members of a peer leave the routes before it leaves this map.
+    /// The peers that are live or held. The members of a peer leave the routes before it leaves this map.
     pub(crate) remotes: papaya::HashMap<NodeId, Arc<PeerHandle>>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) credit_gate: Arc<CreditGate>,
@@ -158,6 +158,11 @@ impl Broker {
 
     /// Returns the live peer of this name.
     pub(crate) fn remote(&self, node: &NodeId) -> Option<Arc<PeerHandle>> {
+        self.routed_peer(node).filter(|remote| !remote.is_held())
+    }
+
+    /// Returns the peer of this name if it is live or held.
+    pub(crate) fn routed_peer(&self, node: &NodeId) -> Option<Arc<PeerHandle>> {
         self.remotes.pin().get(node).map(Arc::clone)
     }
 
@@ -231,11 +236,7 @@ impl Broker {
         let arrival = || Arrival::local(publisher, batch.messages());
         let wanted = |own: &&Arc<Subscriber>| !publisher.skips(own.session);
         let is_everywhere = matches!(reach, Reach::Everywhere);
-        let drops_for = |remote: &PeerHandle| {
-            let window = || remote.window(publisher.session);
-            publisher.congestion == Congestion::Drop && publisher.drops_for(&*window())
-        };
-        let has_room = |remote: &PeerHandle| is_everywhere && !drops_for(remote);
+        let has_room = |remote: &PeerHandle| is_everywhere && !publisher.drops_for_peer(remote);
         let mut chosen = ChosenPeers::default();
         for group in matching.groups() {
             let here = || group.local().filter(wanted);
@@ -324,12 +325,14 @@ impl Broker {
             dispatch.full_queues.clear();
         }
         dispatch.receipt.pressing = !dispatch.full_queues.is_empty();
-        let Receipt { local, nodes, .. } = dispatch.receipt;
+        let Receipt {
+            local, nodes, held, ..
+        } = dispatch.receipt;
         let traffic = self.counters.traffic();
         if dispatch.peers > 0 {
             traffic.sent_remote.add(dispatch.peers);
         }
-        traffic.finish(started, messages, local + nodes);
+        traffic.finish(started, messages, local + nodes + held);
         dispatch
     }
 

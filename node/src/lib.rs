@@ -105,7 +105,8 @@ pub use tidings_membership::{
     TopicSummary, UpdateError, View, Watch, WatchFilter,
 };
 pub use tidings_transport::{
-    BudgetShare, Carried, Config as LinksConfig, LinkInfo, LinkNumber, LinkUp, Net, SystemNet,
+    BudgetShare, Carried, Config as LinksConfig, CongestionControl, LinkInfo, LinkNumber, LinkUp,
+    MissingLink, Net, SystemNet,
 };
 
 // Former names, which keep working.

@@ -32,13 +32,12 @@ pub struct Limits {
     /// Default 5 s, up to 10 min. With a longer time, subscribers that are slow for a while lose
     /// less. One that stays slow then delays its publishers for longer.
     pub publish_wait_max: Time<0, 600_000>,
-    /// The bytes of one publisher that may be under way to one other node. Each message counts
-    /// 128 bytes more. From half of the limit on, the publisher is asked to wait. Default 2 MiB,
-    /// 64 KiB to 1 GiB.
+    /// The largest window of one publisher to one other node. The publisher is asked to wait when
+    /// half of its window is under way. Each message counts 128 bytes more. Default 32 MiB, 64 KiB
+    /// to 1 GiB.
     ///
-    /// A higher limit makes a publisher faster where round trips are long: it sends about half of
-    /// the limit in each. With a lower one it waits sooner for slow receivers, and delays the
-    /// publishers that share a link with it less.
+    /// Below this limit the window follows the measured rate and round trip. A publisher sends at
+    /// most half of the limit in one round trip, so raise it only for a path that holds more.
     pub publish_window_bytes: Count<{ 64 << 10 }, { 1 << 30 }>,
     /// The bytes that may wait on the node in all: in mailboxes, for links, and in the buffers of
     /// clients. A large message in several mailboxes counts once, and each message counts 128 bytes
@@ -89,7 +88,7 @@ impl Default for Limits {
             membership_bytes_per_session_max: Count::of::<{ 2 << 20 }>(),
             sessions_max: Count::of::<10_000>(),
             publish_wait_max: Time::of_ms::<5_000>(),
-            publish_window_bytes: Count::of::<{ 2 << 20 }>(),
+            publish_window_bytes: Count::of::<{ 32 << 20 }>(),
             waiting_bytes_max: Count::of::<{ 256 << 20 }>(),
             stream_bytes_max: Count::of::<{ 1 << 20 }>(),
             streams_bytes_max: Count::of::<{ 64 << 20 }>(),

@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 use tidings_bounds::{Count, Time};
 use tidings_identity::Incarnation;
 
-use crate::Budget;
 use crate::lane::frame::LENGTH_BYTES;
+use crate::{Budget, CongestionControl};
 
 /// The settings of a node's links. The nodes of a cluster may differ in all of them.
 ///
-/// The defaults suit a LAN. Each field checks its own bounds, and [`check`](Self::check) checks
+/// The defaults suit local and long paths. Each field checks its own bounds, and [`check`](Self::check) checks
 /// what several fields must fulfil together.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -41,10 +41,10 @@ pub struct Config {
     /// may get lost before the link counts as lost.
     pub keep_alive: Time<10, 150_000>,
 
-    /// The time for one attempt to bring up a link, from the first packet to the end of the
-    /// handshake: 50 ms to 1 min, default 2 s. A shorter time gives up sooner on a peer that does
-    /// not answer, but never reaches a peer that is further away than that. A stranger's failed
-    /// handshake keeps its slot, one of 256 for incoming handshakes, until this time is over.
+    /// The time for each of the two steps of a handshake, TLS and the nodes' introductions: 50 ms
+    /// to 1 min, default 3 s. A step takes one or two round trips. A shorter time dials again sooner,
+    /// but never reaches a peer that is further away. A stranger's failed handshake keeps its slot,
+    /// one of 256 for incoming handshakes, until this time is over.
     pub handshake_timeout: Time<50, 60_000>,
 
     /// The wait after the first failed dial: 1 ms to 1 h, default 50 ms. It doubles with each
@@ -57,19 +57,30 @@ pub struct Config {
     pub redial_max: Time<1, 3_600_000>,
 
     /// The bytes that a peer may send on one stream before this node has read them: 64 KiB to 1
-    /// GiB, default 4 MiB. It limits the speed of one lane to this many bytes per round trip.
+    /// GiB, default 16 MiB. It limits the speed of one lane to this many bytes per round trip.
     pub stream_window_bytes: Count<{ 64 << 10 }, { 1 << 30 }>,
 
-    /// The bytes that a peer may send on all streams of a link before this node has read them: 64
-    /// KiB to 1 GiB and at least `stream_window_bytes`, default 16 MiB. The node always drains its
-    /// lanes, so this bounds the memory for reassembly after packet loss.
+    /// The bytes that a peer may send on all lanes of a link before this node has read them: 64
+    /// KiB to 1 GiB, default 16 MiB. It bounds the memory for reassembly after packet loss. The
+    /// control stream gets a quarter and 1 MiB on top.
     pub link_window_bytes: Count<{ 64 << 10 }, { 1 << 30 }>,
 
-    /// The bytes that are handed to QUIC and not acknowledged, per link: 64 KiB to 1 GiB,
-    /// default 2 MiB. They come on top of the outbound buffers. A broken link can lose this
-    /// much, and on a slow link a new frame waits behind it. It limits the speed of a link to
-    /// this many bytes per round trip.
+    /// The most bytes that a link has sent and the peer has not confirmed: 64 KiB to 1 GiB, default
+    /// 16 MiB, and never more than `link_window_bytes` in effect. Below it, the window follows the
+    /// measured rate and round trip. It limits the speed of a link to this many bytes per round trip,
+    /// so raise all three windows on both nodes for a path that holds more.
     pub send_window_bytes: Count<{ 64 << 10 }, { 1 << 30 }>,
+
+    /// How long a node keeps the routes of a peer that is down, and queues its broadcasts: up to
+    /// 1 h, default 30 s. If the peer returns in time, it misses nothing. A longer time bridges longer
+    /// outages, but reports the gap of a crashed node later. With 0, nothing is held.
+    pub hold: Time<0, 3_600_000>,
+
+    /// How a link finds the speed of its path: `adaptive` (default), `cubic`, `bbr` or `new-reno`.
+    /// `adaptive` keeps its speed under random packet loss, and keeps the queues of the network
+    /// short. Choose `cubic` to behave exactly like most TCP connections. Each node chooses for what
+    /// it sends.
+    pub congestion_control: CongestionControl,
 }
 
 /// The facts about its node that a transport needs besides the settings.
@@ -115,8 +126,6 @@ impl Config {
             keep_alive,
             redial_min,
             redial_max,
-            stream_window_bytes,
-            link_window_bytes,
             ..
         } = self;
         let frame_bytes = frame_bytes_max.saturating_add(LENGTH_BYTES);
@@ -132,16 +141,17 @@ impl Config {
         } else if redial_max < redial_min {
             let bound = format!("at least redial_min, {redial_min}");
             ("redial_max", problem(redial_max, "too short", &bound))
-        } else if link_window_bytes < stream_window_bytes {
-            let bound = format!("at least stream_window_bytes, {stream_window_bytes}");
-            (
-                "link_window_bytes",
-                problem(link_window_bytes, "too low", &bound),
-            )
         } else {
             return Ok(());
         };
         Err(ConfigError { field, problem })
+    }
+
+    /// Returns the most bytes that the lanes of a link may have unconfirmed. It leaves room for the
+    /// control stream in the receive window of a peer with the same settings.
+    pub(crate) fn unconfirmed_bytes_max(&self) -> usize {
+        let for_lanes = self.link_window_bytes.get();
+        self.send_window_bytes.get().min(for_lanes)
     }
 
     /// Returns the number of lanes as Hello carries it.
@@ -162,12 +172,14 @@ impl Default for Config {
             control_bytes_max: Count::of::<{ 128 << 10 }>(),
             idle_timeout: Time::of_ms::<5_000>(),
             keep_alive: Time::of_ms::<1_000>(),
-            handshake_timeout: Time::of_ms::<2_000>(),
+            handshake_timeout: Time::of_ms::<3_000>(),
             redial_min: Time::of_ms::<50>(),
             redial_max: Time::of_ms::<1_000>(),
-            stream_window_bytes: Count::of::<{ 4 << 20 }>(),
+            stream_window_bytes: Count::of::<{ 16 << 20 }>(),
             link_window_bytes: Count::of::<{ 16 << 20 }>(),
-            send_window_bytes: Count::of::<{ 2 << 20 }>(),
+            send_window_bytes: Count::of::<{ 16 << 20 }>(),
+            hold: Time::of_ms::<30_000>(),
+            congestion_control: CongestionControl::default(),
         }
     }
 }
@@ -204,10 +216,6 @@ mod tests {
         assert_eq!(
             error(|c| c.redial_max = Time::of_ms::<49>()),
             "redial_max: 49ms is too short: it must be at least redial_min, 50ms"
-        );
-        assert_eq!(
-            error(|c| c.link_window_bytes = Count::of::<{ 1 << 20 }>()),
-            "link_window_bytes: 1048576 is too low: it must be at least stream_window_bytes, 4194304"
         );
     }
 

@@ -1,5 +1,5 @@
-//! The control stream of a link, which carries everything but frames: gossip, credit, reports,
-//! revocation lists, policies and questions.
+//! The control stream of a link, which carries everything but frames: gossip, confirmations,
+//! credit, reports, revocation lists, policies and questions.
 //!
 //! This file has the messages and their encoding. The files of this folder queue, send and receive
 //! them. They never interpret gossip, questions or answers.
@@ -12,6 +12,7 @@
 //! the newer node knows whether it still speaks that version. So the older node accepts a newer
 //! Hello, and ignores the fields behind those that it knows.
 
+pub(crate) mod confirmations;
 pub(crate) mod gossip_inbox;
 pub(crate) mod gossip_queue;
 mod gossip_scheduler;
@@ -41,6 +42,9 @@ pub(crate) enum Control {
     Gossip(Bytes),
     /// The sender has room again for the messages of a publisher on the receiving node.
     Credit(Credit),
+    /// The sender has read this many bytes of a lane on this link, after its header, and has
+    /// delivered all whole frames in them.
+    Confirm { lane: u8, bytes: u64 },
     /// The total number of frames from the receiver's present incarnation that were
     /// lost with links.
     Lost(u64),
@@ -101,6 +105,8 @@ pub(crate) enum ControlError {
     Hello(&'static str),
     #[error("malformed credit")]
     Credit,
+    #[error("malformed confirmation")]
+    Confirm,
     #[error("malformed number of lost frames")]
     Lost,
     #[error("unexpected {0} message")]
@@ -120,6 +126,7 @@ impl Control {
             Self::Ready => encode(READY, &[], &[]),
             Self::Gossip(message) => encode(GOSSIP, &[], message),
             Self::Credit(credit) => encode(CREDIT, &[], &to_postcard(credit)),
+            Self::Confirm { lane, bytes } => encode(CONFIRM, &[*lane], &bytes.to_be_bytes()),
             Self::Lost(frames) => encode(LOST, &frames.to_be_bytes(), &[]),
             Self::Assurance(message) => encode(ASSURANCE, &[], message),
             Self::Revoked(list) => encode(REVOKED, &[], list),
@@ -159,6 +166,10 @@ impl Control {
                 Ok((credit, [])) => Ok(Self::Credit(credit)),
                 _ => Err(ControlError::Credit),
             },
+            CONFIRM => match (body.try_get_u8(), body.try_get_u64()) {
+                (Ok(lane), Ok(bytes)) if body.is_empty() => Ok(Self::Confirm { lane, bytes }),
+                _ => Err(ControlError::Confirm),
+            },
             LOST => match body.try_get_u64() {
                 Ok(frames) if body.is_empty() => Ok(Self::Lost(frames)),
                 _ => Err(ControlError::Lost),
@@ -177,6 +188,7 @@ impl Control {
             Self::Ready => "ready",
             Self::Gossip(_) => "gossip",
             Self::Credit(_) => "credit",
+            Self::Confirm { .. } => "confirm",
             Self::Lost(_) => "lost",
             Self::Revoked(_) => "revoked",
             Self::Policy(_) => "policy",
@@ -237,11 +249,11 @@ fn take_question(mut body: Bytes, bytes_max: usize) -> Result<(u64, Bytes), Cont
 }
 
 /// The newest protocol version that this node speaks.
-pub(crate) const VERSION: u16 = 6;
-/// The first protocol version with policies.
-pub(crate) const POLICY_VERSION: u16 = 6;
-/// The oldest protocol version that this node still speaks. Versions 3 and 4 were never released.
-const OLDEST: u16 = 5;
+pub(crate) const VERSION: u16 = 7;
+/// The first protocol version in which lanes are confirmed and sent again.
+pub(crate) const CONFIRM_VERSION: u16 = 7;
+/// The oldest protocol version that this node still speaks.
+const OLDEST: u16 = 6;
 /// The bytes that encoding adds to gossip or a revocation list, without the length.
 pub(crate) const KIND_BYTES: usize = 1;
 /// The bytes that encoding adds to a question or an answer, without the length.
@@ -262,6 +274,7 @@ const REVOKED: u8 = 6;
 const ASK: u8 = 7;
 const ANSWER: u8 = 8;
 const POLICY: u8 = 9;
+const CONFIRM: u8 = 10;
 const ASSURANCE: u8 = 20;
 
 #[cfg(test)]
@@ -298,6 +311,10 @@ mod tests {
             gossip,
             credit,
             lost,
+            Control::Confirm {
+                lane: 3,
+                bytes: 1 << 40,
+            },
             Control::Revoked(Bytes::from_static(b"list")),
             Control::Ask {
                 number: 1 << 40,
@@ -400,7 +417,7 @@ mod tests {
         fn arbitrary_bytes_never_panic(body in proptest::collection::vec(any::<u8>(), 1..64)) {
             let decoded = Control::decode(body.clone().into());
             if let Ok(message) = decoded {
-                let is_known = (HELLO..=POLICY).contains(&body[0]) || body[0] == ASSURANCE;
+                let is_known = (HELLO..=CONFIRM).contains(&body[0]) || body[0] == ASSURANCE;
                 prop_assert!(is_known, "{}", message.name());
             }
         }

@@ -25,8 +25,8 @@ pub fn frames(input: &[u8]) {
     for item in &whole.0 {
         let body = match item {
             LaneItem::Frame(body) => body,
-            LaneItem::Withheld(frames) => {
-                wire.extend_from_slice(&LaneItem::withheld(*frames));
+            LaneItem::Notice(notice) => {
+                wire.extend(notice.encode());
                 continue;
             }
         };

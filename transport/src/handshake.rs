@@ -28,7 +28,7 @@ use crate::link::connection_guard::ConnectionGuard;
 use crate::link::link_reader::LinkReader;
 use crate::link::link_tasks::start_link_tasks;
 use crate::link::links::Links;
-use crate::{CloseCode, LinkNumber, Receive};
+use crate::{CloseCode, LinkNumber, Receive, quic};
 
 /// Performs handshakes, as the dialler and as the acceptor.
 pub(crate) struct Handshake {
@@ -124,12 +124,7 @@ impl Handshake {
         let remote = connection.remote_address();
         if let Some(reason) = connection.close_reason() {
             self.handle_lost(remote, &reason);
-            return match reason {
-                ConnectionError::ApplicationClosed(close) => {
-                    CloseCode::from_number(close.error_code.into_inner())
-                }
-                _ => None,
-            };
+            return CloseCode::from_error(&reason);
         }
         let code = match error {
             HandshakeError::Refused(code) => *code,
@@ -159,7 +154,7 @@ impl Handshake {
     /// Handles a connection that ended before there was a link. Logs if one side refused the other.
     pub(crate) fn handle_lost(&self, remote: SocketAddr, reason: &ConnectionError) {
         if let ConnectionError::ApplicationClosed(close) = reason
-            && CloseCode::from_number(close.error_code.into_inner()) == Some(CloseCode::Stale)
+            && CloseCode::from_error(reason) == Some(CloseCode::Stale)
         {
             self.links.handle_stale_refusal(&close.reason);
         }
@@ -240,6 +235,8 @@ impl Handshake {
         }
         // Only now, because a link to a new incarnation makes the peer forget its version.
         link.peer.record_version(hello.version);
+        let Links { config, local, .. } = &*self.links;
+        connection.set_send_window(quic::send_window(config, local, link.is_confirming));
         let reader = LinkReader {
             link,
             links: self.links.clone(),

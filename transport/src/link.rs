@@ -9,17 +9,19 @@ pub(crate) mod link_info;
 pub(crate) mod link_reader;
 pub(crate) mod link_tasks;
 pub(crate) mod links;
+pub(crate) mod monitor;
 pub(crate) mod send_stream;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering::Relaxed};
 
 use quinn::Connection;
 use tidings_identity::{NodeRun, Validity};
 
-use crate::control::Hello;
+use crate::control::confirmations::Confirmations;
 use crate::control::gossip_queue::GossipQueue;
 use crate::control::questions::Questions;
+use crate::control::{CONFIRM_VERSION, Hello};
 use crate::{LinkNumber, LinkUp, Peer};
 
 /// A connection that both sides agree on.
@@ -34,6 +36,12 @@ pub(crate) struct Link {
     pub(crate) connection: Connection,
     /// Gossip that waits to be sent.
     pub(crate) gossip: GossipQueue,
+    /// Whether both ends speak a version in which they confirm what they read on lanes.
+    pub(crate) is_confirming: bool,
+    /// The confirmations that wait to be sent.
+    pub(crate) confirmations: Confirmations,
+    /// The bytes that this node has written on all lanes and the peer has not confirmed.
+    pub(crate) unconfirmed_bytes: AtomicUsize,
     /// The questions that the two ends ask each other.
     pub(crate) questions: Arc<Questions>,
     /// The number of lanes that the peer opens.
@@ -60,6 +68,9 @@ impl Link {
             validity,
             connection,
             gossip: GossipQueue::default(),
+            is_confirming: hello.version >= CONFIRM_VERSION,
+            confirmations: Confirmations::default(),
+            unconfirmed_bytes: AtomicUsize::new(0),
             questions: Arc::default(),
             lanes: hello.lanes,
             lanes_opened: AtomicU16::new(0),

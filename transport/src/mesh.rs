@@ -134,12 +134,23 @@ impl<C: Copy + Eq> Mesh<C> {
     /// The link to a later incarnation stays, because a node may be back before its death is known.
     pub(crate) fn forget(&mut self, peer: &NodeId, incarnation: Incarnation) {
         self.release(peer, incarnation, false);
+        self.close_link(peer, incarnation, CloseCode::Forgotten);
+    }
+
+    /// Closes the link to a peer if membership calls this incarnation down, because a new link may
+    /// work where the old one does not. The peer stays kept, and its frames stay queued.
+    pub(crate) fn hold(&mut self, peer: &NodeId, incarnation: Incarnation) {
+        self.close_link(peer, incarnation, CloseCode::Silent);
+    }
+
+    /// Closes the link to a peer, unless it leads to a later incarnation than this one.
+    fn close_link(&mut self, peer: &NodeId, incarnation: Incarnation, code: CloseCode) {
         if let Some(record) = self.peers.get_mut(peer)
             && let Some(slot) = record.pair.slot()
             // An unanswered dial may lead to a later incarnation.
             && slot.incarnation.is_some_and(|held| held <= incarnation)
         {
-            self.effects.extend(record.evict(CloseCode::Forgotten));
+            self.effects.extend(record.evict(code));
         }
     }
 

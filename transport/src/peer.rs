@@ -14,16 +14,17 @@ use crate::config::LANES_MAX;
 use crate::control::report_queue::ReportQueue;
 use crate::gap::{Direction, Gaps};
 use crate::lane::frame::{Frame, Frames};
-use crate::lane::queue::{Headroom, LaneQueue, SendError};
+use crate::lane::queue::{Headroom, LaneProgress, LaneQueue, SendError};
 use crate::lane::receive_position::{MissingFrames, ReceivePosition};
 use crate::stats::Counters;
-use crate::{Carried, Config, Credit, LinkInfo, LinkNumber, LinkUp, Local};
+use crate::{Carried, Config, Credit, LinkInfo, LinkNumber, LinkUp, Local, Path};
 
 /// The handle for sending frames to one peer. It stays valid while links to the peer come and go.
 ///
 /// The frames of one publisher arrive in the order in which they were sent, and none arrives twice.
-/// An accepted frame is delivered, or counted as dropped. This node counts it if the peer is
-/// forgotten or restarts. The peer counts it if it is lost with a link.
+/// A frame that a broken link did not deliver is sent again on the next one. An accepted frame is
+/// delivered, or counted as dropped. This node counts it if the peer is forgotten or restarts before
+/// it is sent. The peer counts it if it was lost with a link and the peer was forgotten then.
 ///
 /// The transport keeps the record of a peer, of about 2 KiB, for as long as it runs. So the frame
 /// numbers continue when the peer comes back. The certificate authority bounds the number of names.
@@ -33,6 +34,7 @@ pub struct Peer {
     pub(crate) send_lanes: Box<[SendLane]>,
     receive_positions: [Mutex<ReceivePosition>; LANES_MAX as usize],
     pub(crate) reports: ReportQueue,
+    path: Path,
     /// The number of frames to the peer that this node dropped.
     dropped: AtomicU64,
     /// The number of frames from the peer that were lost with a link.
@@ -87,6 +89,7 @@ impl Peer {
             send_lanes: (0..config.lanes.get()).map(|_| send_lane()).collect(),
             receive_positions: Default::default(),
             reports: ReportQueue::default(),
+            path: Path::default(),
             dropped: AtomicU64::new(0),
             lost: AtomicU64::new(0),
             dropped_there: AtomicU64::new(0),
@@ -112,6 +115,11 @@ impl Peer {
     /// present incarnation.
     pub fn version(&self) -> u16 {
         self.version.load(SeqCst)
+    }
+
+    /// Returns whether frames get to the peer, and how long that takes.
+    pub fn path(&self) -> &Path {
+        &self.path
     }
 
     /// Queues a frame for the peer, and never waits. Without a link the frame stays queued
@@ -201,6 +209,18 @@ impl Peer {
         self.lane(publisher).queue.lock().taken
     }
 
+    /// Returns how far a publisher's lane has got.
+    pub fn progress(&self, publisher: u64) -> LaneProgress {
+        self.lane(publisher).queue.lock().progress(publisher)
+    }
+
+    /// Declares that a publisher's next frames are more than the peer may have room for. The peer
+    /// then reads them, and those before them in the lane, only as fast as it has
+    /// [room](crate::Receive::room).
+    pub fn mark_backlog(&self, publisher: u64) {
+        self.lane(publisher).queue.lock().mark_backlog();
+    }
+
     /// Sends credit to a publisher on the peer. The credit is lost if the link is lost, so the
     /// publisher must be able to do without it.
     pub fn give(&self, credit: Credit) {
@@ -240,6 +260,8 @@ impl Peer {
         }
         LinkInfo {
             peer: self.name.clone(),
+            is_held: self.path.is_down() && !self.is_forgotten(),
+            missing: self.path.missing_link(),
             up,
             queued_frames,
             queued_bytes,
@@ -336,6 +358,12 @@ impl Peer {
         self.count_dropped(&self.counters.dropped_peer_forgotten, dropped);
     }
 
+    /// Drops the frames that were sent and not confirmed. The peer counts those that it lacks.
+    pub(crate) fn give_up_unconfirmed(&self) {
+        let lanes = self.send_lanes.iter();
+        lanes.for_each(|lane| lane.queue.lock().give_up_unconfirmed());
+    }
+
     /// Lets the lanes continue on the next link, although earlier links had greater numbers.
     pub(crate) fn renumber_links(&self) {
         let positions = self.receive_positions.iter();
@@ -347,6 +375,7 @@ impl Peer {
     pub(crate) fn shut(&self, left: Option<Incarnation>) {
         self.reports.clear();
         self.is_absent.store(true, SeqCst);
+        self.path.record_down();
         self.drop_frames();
         // Store this before looking at the lanes. If a lane breaks off now, either this function or
         // `count_interrupted` notices it.

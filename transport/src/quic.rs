@@ -4,17 +4,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
     AsyncUdpSocket, ClientConfig, Endpoint, IdleTimeout, MtuDiscoveryConfig, ServerConfig,
     TransportConfig, VarInt,
 };
-use tidings_bounds::Count;
 
-use crate::Config;
 use crate::config::LANES_MAX;
 use crate::net::{Net, WallClock};
+use crate::{Config, Local};
 
 /// Creates an endpoint on a socket of this network. Without `server` it only dials.
 pub(crate) fn endpoint(
@@ -60,9 +58,10 @@ fn limits(config: &Config) -> TransportConfig {
     // The one bidirectional stream is the control stream. Each lane is one unidirectional stream.
     limits.max_concurrent_bidi_streams(VarInt::from_u32(1));
     limits.max_concurrent_uni_streams(VarInt::from_u32(LANES_MAX.into()));
-    limits.stream_receive_window(window(config.stream_window_bytes));
-    limits.receive_window(window(config.link_window_bytes));
-    limits.send_window(config.send_window_bytes.into());
+    limits.stream_receive_window(window(config.stream_window_bytes.get()));
+    // QUIC announces free room only in steps of an eighth of the window.
+    let for_lanes = config.link_window_bytes.get();
+    limits.receive_window(window(for_lanes + for_lanes / 4 + CONTROL_ROOM_BYTES));
     let idle = IdleTimeout::try_from(config.idle_timeout.get())
         .expect("an idle timeout within its bounds is far below what quic can say");
     limits.max_idle_timeout(Some(idle));
@@ -75,16 +74,34 @@ fn limits(config: &Config) -> TransportConfig {
     discovery.upper_bound(PACKET_BYTES_MAX);
     limits.mtu_discovery_config(Some(discovery));
     limits.datagram_receive_buffer_size(None);
-    let mut cubic = CubicConfig::default();
-    cubic.initial_window(INITIAL_WINDOW_BYTES);
-    limits.congestion_controller_factory(Arc::new(cubic));
+    limits.congestion_controller_factory(config.congestion_control.factory(INITIAL_WINDOW_BYTES));
     limits
 }
 
-fn window<const MIN: usize, const MAX: usize>(bytes: Count<MIN, MAX>) -> VarInt {
-    VarInt::try_from(u64::from(bytes)).expect("a window within its bounds is at most 1 GiB")
+/// Returns the bytes that QUIC may hold unacknowledged for one link.
+///
+/// Lanes that are confirmed bound themselves, though each may exceed its window by its last frame.
+/// QUIC's window is larger than all that, so the control stream never waits for lanes. Without
+/// confirmations it is the only bound, and a broken link loses that much.
+pub(crate) fn send_window(config: &Config, local: &Local, is_confirming: bool) -> u64 {
+    let for_lanes = config.unconfirmed_bytes_max() as u64;
+    if !is_confirming {
+        return for_lanes.min(UNCONFIRMED_LINK_BYTES_MAX);
+    }
+    let excess = (local.frame_bytes_max + LANE_EXCESS_BYTES) as u64;
+    for_lanes + u64::from(config.lanes) * excess + CONTROL_ROOM_BYTES as u64
 }
 
+fn window(bytes: usize) -> VarInt {
+    VarInt::try_from(bytes).expect("a window within its bounds is less than 2 GiB")
+}
+
+/// The part of a link's windows that is reserved for the control stream.
+const CONTROL_ROOM_BYTES: usize = 1 << 20;
+/// More than a lane takes at once, besides its last frame.
+const LANE_EXCESS_BYTES: usize = 512 << 10;
+/// The send window of a link to a peer that confirms nothing.
+const UNCONFIRMED_LINK_BYTES_MAX: u64 = 2 << 20;
 /// The largest UDP payload. quinn sends up to ten packets with one system call, and Linux takes
 /// less than 64 KiB in one.
 const PACKET_BYTES_MAX: u16 = 6_500;

@@ -1,4 +1,5 @@
 use std::error::Error;
+use std::pin::Pin;
 use std::slice::Iter;
 use std::sync::Arc;
 
@@ -40,6 +41,15 @@ pub trait Receive: Send + Sync + 'static {
         frames: &mut Iter<'_, Bytes>,
     ) -> Result<(), Violation> {
         frames.try_for_each(|frame| self.frame(from, incarnation, frame.clone()))
+    }
+
+    /// Returns a future that is ready when the receiver has room for more frames of this peer, or
+    /// `None` if it has room now, as by default.
+    ///
+    /// The node asks only while it reads a backlog, for example frames that waited during an outage.
+    /// The wait holds up the whole lane, so it must be bounded.
+    fn room(&self, _from: &Arc<Peer>) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
+        None
     }
 
     /// Receives credit from this incarnation of a peer: it has room again for the messages of a

@@ -53,10 +53,12 @@ stats! {
     redials,
     /// Connections closed because the peer broke the protocol.
     violations,
-    /// Frames handed to QUIC.
+    /// Frames handed to QUIC, each counted once.
     frames_sent,
     /// Bytes of those frames, with their lengths.
     frame_bytes_sent,
+    /// Frames that a new link had to send again, because the peer had not confirmed them.
+    frames_resent,
     /// Frames handed to the receiver.
     frames_received,
     /// Bytes of those frames, without their lengths.
@@ -71,7 +73,7 @@ stats! {
     dropped_peer_forgotten,
     /// Frames not sent because they were meant for an earlier incarnation of the peer.
     dropped_peer_restarted,
-    /// Frames from peers that were lost with a link.
+    /// Frames from peers that were lost with a link, and that the peer did not send again.
     dropped_link_lost,
     /// Gossip messages handed to QUIC.
     gossip_sent,

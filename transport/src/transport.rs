@@ -18,6 +18,7 @@ use crate::handshake::Handshake;
 use crate::handshake::acceptor::accept_connections;
 use crate::handshake::dialler::dial_requested;
 use crate::link::links::Links;
+use crate::link::monitor::monitor_paths;
 use crate::tasks::Tasks;
 use crate::{
     AskError, CloseCode, Config, ConfigError, Gap, GossipReceiver, Gossiped, LinkInfo, Local, Net,
@@ -113,6 +114,7 @@ impl Transport {
         });
         let tasks = &links.tasks;
         tasks.spawn(monitor_certificates(links.clone()));
+        tasks.spawn(monitor_paths(links.clone()));
         tasks.spawn(accept_connections(handshake.clone()));
         tasks.spawn(dial_requested(handshake, dials));
         let transport = Self {
@@ -156,6 +158,24 @@ impl Transport {
     /// before is ignored. Repeated calls do no harm.
     pub fn keep(&self, peer: &NodeRun) {
         self.links.decide(|mesh| mesh.keep(peer));
+        self.peer(&peer.node).path().record_live();
+    }
+
+    /// Holds the frames for a kept peer that membership calls down, and replaces its link. They go
+    /// out as soon as this incarnation has a link again. The hold ends when the peer is
+    /// [kept](Self::keep) or [forgotten](Self::forget).
+    pub fn hold(&self, run: &NodeRun) {
+        self.peer(&run.node).path().record_down();
+        self.links
+            .decide(|mesh| mesh.hold(&run.node, run.incarnation));
+    }
+
+    /// Returns the peers that have a link, each with the time of its last packet. The times may be
+    /// a quarter of a second too late.
+    pub fn heard(&self) -> Vec<(NodeRun, Instant)> {
+        let links = self.links.links_up().into_iter();
+        let heard = links.filter_map(|link| Some((link.run.clone(), link.peer.path().heard_at()?)));
+        heard.collect()
     }
 
     /// Closes the link to a peer that membership calls dead. Queued frames are dropped and counted.
@@ -228,7 +248,9 @@ impl Transport {
 
     /// Returns the state of each peer that is kept or has a link, by name.
     pub fn links(&self) -> Vec<LinkInfo> {
-        self.links.list()
+        let peers = self.links.peers().into_iter();
+        let infos = peers.map(|(peer, link)| peer.info(link.map(|link| link.info())));
+        infos.collect()
     }
 
     /// Returns the address of the last dial that brought up no link, and the reason.

@@ -1,5 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use tokio::sync::{Notify, SetOnce, watch};
 use tokio::time::Instant;
 
 use crate::gossip::leave_tracker::LeaveTracker;
+use crate::links::Links;
 use crate::pipe::Handover;
 use crate::stats::Counters;
 
@@ -16,6 +18,8 @@ use crate::stats::Counters;
 #[derive(Debug, Default)]
 pub(crate) struct GossipShared {
     pub(crate) counters: Counters,
+    /// Not set on a node without links.
+    pub(crate) links: OnceLock<Box<dyn Links>>,
     /// chitchat has applied a delta, or a peer was heard for the first time. So the view may have
     /// to change.
     pub(crate) news: Notify,

@@ -2,8 +2,9 @@
 //!
 //! chitchat's failure detector compares a silence with the mean interval between past heartbeats. A
 //! burst of changes makes these intervals very short, and a normal pause then looks like death. So
-//! a node goes down only if the detector says so and it was silent for `silence_min`. Silence
-//! counts only while this node itself was running: after a freeze it declares nobody dead.
+//! a node goes down only if the detector says so and it was silent for `silence_min`. Any packet
+//! of the node ends a silence, so a full link does not look like death. Silence counts only while
+//! this node itself was running: after a freeze it declares nobody dead.
 //!
 //! The detector alone is enough for a node to go up. So is one message that came directly from the
 //! node, because most heartbeats arrive through others.
@@ -16,7 +17,7 @@ use tokio::time::Instant;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Liveness {
     heartbeat: u64,
-    /// When the heartbeat last advanced, or the node itself last sent a message.
+    /// When the heartbeat last advanced, or the node itself last sent a packet.
     advanced: Instant,
     live: bool,
 }
@@ -37,6 +38,18 @@ impl Liveness {
             self.advanced = at;
             self.live = true;
         }
+    }
+
+    /// Records a packet of the node. It ends a silence, but only gossip brings a node up.
+    pub(crate) fn record_packet(&mut self, at: Instant) {
+        if self.live {
+            self.advanced = self.advanced.max(at);
+        }
+    }
+
+    /// Takes a time in which this node did not run out of the silence.
+    pub(crate) fn excuse(&mut self, pause: Duration, now: Instant) {
+        self.advanced = self.advanced.max((self.advanced + pause).min(now));
     }
 
     /// Records the newest heartbeat and the detector's verdict. Returns whether the node is live.

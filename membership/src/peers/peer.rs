@@ -28,6 +28,8 @@ pub(crate) struct Peer {
     pub(crate) version: u64,
     pub(crate) liveness: Liveness,
     pub(crate) state: PeerState,
+    /// Set while it is down and [held](crate::Links).
+    pub(crate) held_until: Option<Instant>,
     /// `None` until the number of buckets is known.
     view: Option<Arc<NodeView>>,
     /// The names behind the numbers in its buckets.
@@ -88,6 +90,7 @@ impl Peer {
             version: 0,
             liveness,
             state: PeerState::Down,
+            held_until: None,
             view: None,
             names: NameTable::default(),
             malformed: BTreeSet::new(),
@@ -124,6 +127,11 @@ impl Peer {
     /// Returns what the view shows of it: nothing unless it is live.
     pub(crate) fn live_view(&self) -> Option<&Arc<NodeView>> {
         self.view.as_ref().filter(|_| self.state == PeerState::Live)
+    }
+
+    /// Returns its last known state while it is held.
+    pub(crate) fn held_view(&self) -> Option<&Arc<NodeView>> {
+        self.view.as_ref().filter(|_| self.held_until.is_some())
     }
 
     /// Applies changed values. Returns the number of malformed ones, which change nothing.

@@ -10,7 +10,7 @@ use super::control::AssuredHeader;
 use super::node_delivery::NodeDelivery;
 use super::outcome::{Outcomes, WaitFor};
 use super::outcome_tracker::OutcomeTracker;
-use crate::broker::envelope::{Origin, Recipients, encode, knows_senders};
+use crate::broker::envelope::{Origin, Recipients, encode};
 use crate::broker::outgoing::Publisher;
 use crate::message::Message;
 use crate::routing::inbox_locations::InboxLocation;
@@ -78,10 +78,7 @@ impl PendingAssured {
             let after = previous.map(|previous| previous.number);
             let recipients = self.recipients(&remote.node, self.header(number, after, now));
             let (scope, inbox_location) = (&assured.scope, &assured.inbox_location);
-            let sender = assured
-                .message
-                .sender()
-                .filter(|_| knows_senders(&remote.peer));
+            let sender = assured.message.sender();
             let frame = encode(
                 origin,
                 sender,

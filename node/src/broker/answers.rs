@@ -16,6 +16,7 @@ use crate::routing::routes::{Matching, Routes};
 /// The peers on which an inbox may live.
 #[derive(Default)]
 pub(super) struct InboxPeers {
+    /// Peers that are live or held.
     pub(super) live: Vec<Arc<PeerHandle>>,
     /// Peers that have asked something, but are not in the view yet.
     pub(super) new: Vec<Arc<Peer>>,
@@ -48,7 +49,7 @@ impl Broker {
     ) -> InboxPeers {
         let mut peers = InboxPeers::default();
         for node in self.inbox_locations.find(&routes.scope, topic) {
-            match self.remote(&node) {
+            match self.routed_peer(&node) {
                 Some(remote) => peers.live.push(remote),
                 None => peers.new.extend(self.asker(&node)),
             }

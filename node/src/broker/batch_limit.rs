@@ -1,5 +1,7 @@
 //! Decides how many messages form a batch, so that no subscriber can tell it from single messages.
 
+use tidings_transport::PathState;
+
 use super::outgoing::Publisher;
 use crate::batch::{self, BATCH_BYTES_MAX};
 use crate::flow::congestion::Congestion;
@@ -48,6 +50,8 @@ impl BatchLimit {
         let peers = matching
             .peers()
             .chain(groups.iter().filter_map(|group| group.only_peer()));
+        // Nobody waits for an unreachable peer, so it must not slow the messages of the others.
+        let peers = peers.filter(|remote| remote.peer.path().state() != PathState::Unreachable);
         let peers = peers.map(|remote| {
             let lane = batch::part_of(remote.peer.free_bytes(publisher.session.number()), queues);
             lane.min(remote.window(publisher.session).batch_bytes_max())

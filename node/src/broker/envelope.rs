@@ -86,16 +86,6 @@ pub(crate) struct Envelope<'a> {
 /// Announces the names of the sender. It stands where [`Extra`] would, which has no such variant.
 const NAMED: u8 = 7;
 
-/// Whether a peer is known to read and write the names of senders.
-pub(crate) fn knows_senders(peer: &Peer) -> bool {
-    peer.version() >= 6
-}
-
-/// Whether a peer is known to be of a version without kept messages.
-pub(crate) fn cannot_keep(peer: &Peer) -> bool {
-    peer.version() == 5
-}
-
 /// The part of a header after the publisher and its names.
 #[derive(Serialize, Deserialize)]
 struct Header<'a> {

@@ -1,4 +1,5 @@
 use std::collections::HashMap;
+use std::pin::Pin;
 use std::slice::Iter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -58,9 +59,13 @@ impl Receive for Broker {
         Ok(())
     }
 
+    fn room(&self, from: &Arc<Peer>) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
+        Some(Box::pin(self.credit_gate.room(from.name())?))
+    }
+
     fn credit(&self, from: &Arc<Peer>, _: Incarnation, credit: Credit) {
         let publisher = SessionId::new(credit.publisher);
-        if let Some(remote) = self.remote(from.name())
+        if let Some(remote) = self.routed_peer(from.name())
             && let Some(window) = remote.windows.pin().get(&publisher)
         {
             window.credit(credit.position);
@@ -122,7 +127,7 @@ impl Broker {
         })?;
         let mut life = None;
         if !envelope.message.headers.is_empty() {
-            life = Life::of(&envelope.message.headers).filter(|_| !envelope::cannot_keep(from));
+            life = Life::of(&envelope.message.headers);
             envelope.message.headers.remove_claims();
         }
         changes::check_number(&mut envelope.message, from.name(), incarnation);

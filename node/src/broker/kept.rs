@@ -9,12 +9,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_membership::{Pattern, Scope, Topic};
 
-use super::envelope;
 use super::outgoing::{Outgoing, Publisher};
 use super::{Broker, Reach};
 use crate::batch::Batch;
 use crate::last_values::keep::{Keep, KeepError};
-use crate::last_values::life::Life;
 use crate::last_values::map::{LastValueMap, Merged};
 use crate::last_values::value::Value;
 use crate::mailbox::Subscriber;
@@ -23,7 +21,7 @@ use crate::mailbox::publisher_id::PublisherId;
 use crate::message::Message;
 use crate::routing::queue_groups::ChosenPeers;
 use crate::routing::routes::{Matching, Routes};
-use crate::session::receipt::Dispatch;
+use crate::session::receipt::{Dispatch, Receipt};
 
 impl Broker {
     /// Keeps a message of this node, and broadcasts it.
@@ -61,20 +59,14 @@ impl Broker {
     ) {
         let mut subscribed: Vec<_> = matching.peers().map(|remote| &remote.node).collect();
         subscribed.sort_unstable();
-        let is_clear = outgoing.batch.first.life().is_some_and(Life::is_clear);
-        let nodes = dispatch.receipt.nodes;
+        let Receipt { nodes, held, .. } = dispatch.receipt;
         for remote in self.remotes.pin().values() {
-            let gets_it = subscribed.binary_search(&&remote.node).is_ok() || chosen.has(remote);
-            // An old node would deliver a frame that clears, so the version must be known for that.
-            let may_keep = match is_clear {
-                true => envelope::knows_senders(&remote.peer),
-                false => !envelope::cannot_keep(&remote.peer),
-            };
-            if !gets_it && may_keep {
+            if subscribed.binary_search(&&remote.node).is_err() && !chosen.has(remote) {
                 outgoing.send(remote, dispatch);
             }
         }
         dispatch.receipt.nodes = nodes;
+        dispatch.receipt.held = held;
     }
 
     /// Stores a kept message that this node has missed, and delivers it.

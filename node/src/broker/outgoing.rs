@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use tidings_membership::{QueueGroup, Scope};
-use tidings_transport::{Frames, Headroom, Peer, SendError};
+use tidings_transport::{Frames, Headroom, PathState, Peer, SendError};
 use tokio::time::Instant;
 
 use super::envelope::{self, HeaderBytes, Origin, Recipients};
@@ -9,7 +9,7 @@ use crate::batch::Batch;
 use crate::flow::congestion::Congestion;
 use crate::flow::full_queues::BlockingQueue;
 use crate::limits::QUEUES_BYTES_MAX;
-use crate::routing::inbox_locations::InboxLocation;
+use crate::routing::inbox_locations::{InboxLocation, is_inbox};
 use crate::routing::peer_handle::PeerHandle;
 use crate::session::receipt::Dispatch;
 use crate::session::registry::SessionId;
@@ -43,6 +43,14 @@ impl Publisher {
         self.congestion == Congestion::Drop && waits()
     }
 
+    /// Whether the publisher drops its message because it would have to wait for this peer, or in
+    /// the peer's lane.
+    pub(crate) fn drops_for_peer(&self, remote: &PeerHandle) -> bool {
+        self.congestion == Congestion::Drop
+            && (remote.peer.path().state() != PathState::Moving
+                || self.drops_for(&*remote.window(self.session)))
+    }
+
     /// Whether the message is not for this session, because it published the message itself.
     pub(crate) fn skips(&self, session: SessionId) -> bool {
         self.skips_itself && self.session == session
@@ -53,6 +61,11 @@ impl Outgoing<'_> {
     /// Sends the message to a peer. Adds the peer's window to `dispatch` if the
     /// publisher should wait for room in it.
     pub(super) fn send(&mut self, remote: &PeerHandle, dispatch: &mut Dispatch) {
+        // The asker should learn at once that nobody is there, instead of waiting for a timeout.
+        let first = self.batch.first;
+        if remote.is_held() && first.reply_to.is_some() && !is_inbox(&first.topic) {
+            return;
+        }
         dispatch.peers += self.batch.len() as u64;
         self.send_as(remote, None, dispatch);
     }
@@ -99,19 +112,22 @@ impl Outgoing<'_> {
         other: Option<&Recipients>,
         dispatch: &mut Dispatch,
     ) -> bool {
-        let window = remote.window(self.publisher.session);
-        if self.publisher.drops_for(&*window) {
+        if self.publisher.drops_for_peer(remote) {
             for _ in 0..self.batch.len() {
                 remote.peer.withhold(self.publisher.session.number());
             }
             self.count(false, dispatch);
             return false;
         }
+        let window = remote.window(self.publisher.session);
         let (frames, bytes) = (self.batch.len(), self.batch.size_bytes());
         let sent = window.send(frames, bytes, |credit| {
             self.queue(&remote.peer, other, credit)
         });
-        self.count(sent.is_kept, dispatch);
+        match sent.is_kept && remote.is_held() {
+            true => dispatch.receipt.held += frames,
+            false => self.count(sent.is_kept, dispatch),
+        }
         if sent.must_wait {
             dispatch.full_queues.push(window);
         }
@@ -131,14 +147,12 @@ impl Outgoing<'_> {
         };
         let (recipients, first) = (other.unwrap_or(&self.recipients), self.batch.first);
         let (scope, inbox_location) = (self.scope, &self.inbox_location);
-        let knows_senders = envelope::knows_senders(peer);
         let session = self.batch.sender.map(|sender| sender.load());
         let sender = first.sender().or(session.as_deref().map(AsRef::as_ref));
-        let sender = sender.filter(|_| knows_senders);
         let encode =
             || envelope::encode_header(origin, sender, recipients, scope, inbox_location, first);
         let header: &HeaderBytes = match (other, credit_request) {
-            (None, None) if knows_senders => self.header.get_or_insert_with(encode),
+            (None, None) => self.header.get_or_insert_with(encode),
             _ => &encode(),
         };
         let frames = Frames {

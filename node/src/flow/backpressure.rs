@@ -72,6 +72,14 @@ impl Backpressure {
         was_active && !self.is_active()
     }
 
+    /// Lets the time limits of a wait count from now on.
+    pub(crate) fn restart(&mut self, now: Instant) {
+        if let Self::Active { since, taken } = self {
+            *since = now;
+            *taken = now;
+        }
+    }
+
     /// Whether publishers should wait.
     pub(crate) fn is_active(&self) -> bool {
         matches!(self, Self::Active { .. })

@@ -1,6 +1,7 @@
 use crate::message::Message;
 
 /// How to treat a message when a subscriber's mailbox, or the way to another node, is half full.
+/// A node that is down or does not answer counts as full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Congestion {
     /// Send the message, and ask the publisher to wait before the next one

@@ -2,7 +2,7 @@
 //! fill mailboxes here.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -21,6 +21,8 @@ pub(crate) struct CreditGate {
     /// The withheld credit of each peer, by publisher.
     withheld: Mutex<HashMap<NodeId, HashMap<u64, WithheldCredit>>>,
     started: mpsc::UnboundedSender<Withholding>,
+    /// The longest wait for one mailbox.
+    wait_max: Duration,
 }
 
 /// The withheld credit of one publisher.
@@ -38,10 +40,17 @@ pub(crate) type Withholding = (Arc<Peer>, u64, Arc<FullQueues>);
 impl CreditGate {
     /// Starts without withheld credit. The receiver returns what is withheld, for
     /// [`give`](Self::give).
-    pub(crate) fn new() -> (Self, mpsc::UnboundedReceiver<Withholding>) {
+    pub(crate) fn new(wait_max: Duration) -> (Self, mpsc::UnboundedReceiver<Withholding>) {
         let (started, to_give) = mpsc::unbounded_channel();
         let withheld = Mutex::default();
-        (Self { withheld, started }, to_give)
+        (
+            Self {
+                withheld,
+                started,
+                wait_max,
+            },
+            to_give,
+        )
     }
 
     /// Handles a message of a peer's publisher that has filled these mailboxes,
@@ -81,17 +90,29 @@ impl CreditGate {
         }
     }
 
+    /// Returns a future that waits for the mailboxes that a peer's publishers have filled, if there
+    /// are any.
+    pub(crate) fn room(&self, peer: &NodeId) -> Option<impl Future<Output = ()> + Send + use<>> {
+        let all = self.withheld.lock();
+        let of_peer = all.get(peer)?.values();
+        // Weak, because `release_one` takes a further holder for one that is adding mailboxes.
+        let lists = of_peer.map(|withheld| Arc::downgrade(&withheld.full_queues));
+        let lists: Vec<_> = lists.collect();
+        let wait_max = self.wait_max;
+        Some(async move {
+            for full_queues in lists.iter().filter_map(Weak::upgrade) {
+                full_queues.room(wait_max).await;
+            }
+        })
+    }
+
     /// Gives all withheld credit, each as soon as its mailboxes have room.
-    pub(crate) async fn give(
-        self: Arc<Self>,
-        mut started: mpsc::UnboundedReceiver<Withholding>,
-        wait_max: Duration,
-    ) {
+    pub(crate) async fn give(self: Arc<Self>, mut started: mpsc::UnboundedReceiver<Withholding>) {
         let mut waiting = JoinSet::new();
         loop {
             tokio::select! {
                 Some(withheld) = started.recv() => {
-                    waiting.spawn(Arc::clone(&self).release_one(withheld, wait_max));
+                    waiting.spawn(Arc::clone(&self).release_one(withheld));
                 }
                 Some(_) = waiting.join_next() => {}
                 else => return,
@@ -99,16 +120,12 @@ impl CreditGate {
         }
     }
 
-    async fn release_one(
-        self: Arc<Self>,
-        (peer, publisher, full_queues): Withholding,
-        wait_max: Duration,
-    ) {
+    async fn release_one(self: Arc<Self>, (peer, publisher, full_queues): Withholding) {
         let mut repeats = interval_at(Instant::now() + REPEAT, REPEAT);
         repeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let ended = loop {
             tokio::select! {
-                () = full_queues.room(wait_max) => {}
+                () = full_queues.room(self.wait_max) => {}
                 // Without this, the publisher would stop waiting as if this node were silent.
                 _ = repeats.tick() => {
                     give(&peer, publisher, CREDIT_WITHHELD);
@@ -228,7 +245,7 @@ mod tests {
     async fn withheld_credit_is_bounded_and_given_once_there_is_room() {
         let token = CancellationToken::new();
         let (peer, mailbox) = (peer(&token), full());
-        let (gate, started) = CreditGate::new();
+        let (gate, started) = CreditGate::new(REPEAT * 100);
         let gate = Arc::new(gate);
         let full_queues = || vec![Arc::clone(&mailbox) as Arc<dyn BlockingQueue>];
         for publisher in 0..3 * WITHHELD_MAX as u64 {
@@ -244,7 +261,7 @@ mod tests {
         };
         assert_eq!(count(), WITHHELD_MAX);
 
-        let giving = Arc::clone(&gate).give(started, REPEAT * 100);
+        let giving = Arc::clone(&gate).give(started);
         let emptied = async {
             mailbox.take(&mut Deliveries::default(), 1).unwrap();
             while count() > 0 {

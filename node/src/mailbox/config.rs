@@ -26,8 +26,7 @@ pub enum Overflow {
 pub struct MailboxConfig {
     /// The number of messages that may wait. Default 65,536, 1 to 100 million. A higher limit
     /// bridges longer pauses of the subscriber, and costs memory during them. With fewer than
-    /// `publish_window_bytes` / 128 (16,384 by default), publishers on other nodes can lose a burst
-    /// before they are asked to wait.
+    /// 32,768, publishers on other nodes can lose a burst before they are asked to wait.
     pub messages_max: Count<1, 100_000_000>,
     /// The bytes of payload and headers that may wait. This bound never refuses a message to an
     /// empty mailbox. Default 64 MiB, at least 1.

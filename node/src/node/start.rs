@@ -58,7 +58,7 @@ impl Node {
         let (tasks, token) = (TaskTracker::new(), CancellationToken::new());
         // If a later step fails, this guard ends the tasks that were started.
         let unfinished = token.clone().drop_guard();
-        let (credit_gate, withheld) = CreditGate::new();
+        let (credit_gate, withheld) = CreditGate::new(config.limits.publish_wait_max.get());
         let budget = Arc::new(Budget::new(config.limits.waiting_bytes_max.get()));
         let (broker, session_tasks, questions) = Broker::new(
             name.clone(),
@@ -118,6 +118,13 @@ impl Node {
             token.clone(),
         )
         .await?;
+        if let Some(transport) = &transport {
+            membership.attach_links(wiring::PeerLinks {
+                transport: transport.clone(),
+                broker: Arc::clone(&broker),
+                hold: config.links.hold.get(),
+            });
+        }
 
         let (streams, stream_tasks) = SharedStreams::new(name.clone(), incarnation, &config.limits);
         let (ended, ended_sessions) = mpsc::unbounded_channel();
@@ -157,9 +164,8 @@ impl Node {
             inner: Arc::new(inner),
         };
         let config = node.config();
-        let wait_max = config.limits.publish_wait_max.get();
         node.spawn(Arc::clone(&sessions).end(ended_sessions, session_tasks));
-        node.spawn(Arc::clone(&broker.credit_gate).give(withheld, wait_max));
+        node.spawn(Arc::clone(&broker.credit_gate).give(withheld));
         node.spawn(Arc::clone(&broker.assured_tracker).retry_loop());
         node.spawn(search::follow(search, membership.clone()));
         let gateways = Arc::clone(&sessions.gateways);

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tidings_identity::{Signer, Trust};
+use tidings_identity::{NodeRun, Signer, Trust};
 use tidings_membership::{
-    Credentials, Event, EventSink, Handover, Inbound, Membership, Pattern, Pipe, Receiving, Scope,
-    WatchFilter,
+    Credentials, Event, EventSink, Handover, Inbound, Links, Membership, Pattern, Pipe, Receiving,
+    Scope, WatchFilter,
 };
 use tidings_transport::{Direction, GossipReceiver, Gossiped, Net, Transport};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use crate::broker::Broker;
@@ -69,6 +69,36 @@ pub(crate) fn closed_pipe() -> Pipe {
     }
 }
 
+/// The links of a node, as membership uses them.
+#[derive(Debug)]
+pub(crate) struct PeerLinks {
+    pub(crate) transport: Transport,
+    pub(crate) broker: Arc<Broker>,
+    pub(crate) hold: Duration,
+}
+
+impl Links for PeerLinks {
+    fn hold(&self) -> Duration {
+        self.hold
+    }
+
+    fn heard(&self) -> Vec<(NodeRun, Instant)> {
+        self.transport.heard()
+    }
+
+    fn held(&self, run: &NodeRun) {
+        let (node, incarnation) = (&run.node, run.incarnation);
+        info!(%node, %incarnation, hold = ?self.hold, "node is down");
+        self.transport.hold(run);
+        self.broker.assured_tracker.node_lost(node, incarnation);
+    }
+
+    fn returned(&self, run: &NodeRun) {
+        info!(node = %run.node, incarnation = %run.incarnation, addr = %run.addr, "node is up");
+        self.transport.keep(run);
+    }
+}
+
 /// Returns the event sink through which links and routes follow the membership.
 pub(crate) fn events(broker: Arc<Broker>, transport: Transport, window_bytes: usize) -> EventSink {
     Box::new(move |events| {
@@ -88,13 +118,17 @@ pub(crate) fn events(broker: Arc<Broker>, transport: Transport, window_bytes: us
                 Event::NodeDown { run, left } => {
                     let (node, incarnation) = (&run.node, run.incarnation);
                     pending.apply(&broker);
+                    let was_held = broker.remote(node).is_none();
                     broker.remotes.pin().remove(node);
                     broker.assured_tracker.node_lost(node, incarnation);
                     if left {
                         info!(%node, %incarnation, "node has left");
                         transport.departed_run(&run);
                     } else {
-                        info!(%node, %incarnation, "node is down");
+                        match was_held {
+                            true => info!(%node, %incarnation, "node is gone, its hold has ended"),
+                            false => info!(%node, %incarnation, "node is down"),
+                        }
                         transport.forget_run(&run);
                     }
                 }
@@ -105,7 +139,7 @@ pub(crate) fn events(broker: Arc<Broker>, transport: Transport, window_bytes: us
                     queue,
                     ..
                 } => {
-                    if let Some(remote) = broker.remote(&node) {
+                    if let Some(remote) = broker.routed_peer(&node) {
                         pending.add(scope, pattern, RouteChange::AddRemote(remote, queue));
                     }
                 }

@@ -1,14 +1,15 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use rustc_hash::FxBuildHasher;
 use tidings_identity::{Incarnation, NodeId};
-use tidings_transport::Peer;
+use tidings_transport::{LaneProgress, PathState, Peer};
 
-use crate::flow::send_window::SendWindow;
+use crate::flow::send_window::{Lane, SendWindow};
 use crate::session::registry::SessionId;
 
-/// A live peer, the handle to send to it, and the windows of publishers here.
+/// A peer that is live or held, the handle to send to it, and the windows of publishers here.
 #[derive(Debug)]
 pub(crate) struct PeerHandle {
     pub(crate) node: NodeId,
@@ -22,8 +23,14 @@ pub(crate) struct PeerHandle {
     pub(crate) windows: papaya::HashMap<SessionId, Arc<SendWindow>, FxBuildHasher>,
 }
 
+/// The lane of one publisher to a peer.
+struct PublisherLane {
+    peer: Arc<Peer>,
+    publisher: u64,
+}
+
 impl PeerHandle {
-    /// A new incarnation of a peer. Each publisher gets a window of `window_bytes`.
+    /// A new incarnation of a peer. Each publisher gets a window of up to `window_bytes`.
     pub(crate) fn new(peer: Arc<Peer>, incarnation: Incarnation, window_bytes: usize) -> Self {
         Self {
             node: peer.name().clone(),
@@ -35,15 +42,40 @@ impl PeerHandle {
         }
     }
 
+    /// Whether the peer is down. Its routes stay for a while, and broadcasts wait for its return.
+    pub(crate) fn is_held(&self) -> bool {
+        self.peer.path().is_down()
+    }
+
     /// The window of a publisher that sends to this peer.
     pub(crate) fn window(&self, publisher: SessionId) -> Arc<SendWindow> {
         let windows = self.windows.pin();
         if let Some(window) = windows.get(&publisher) {
             return Arc::clone(window);
         }
-        let peer = Arc::clone(&self.peer);
-        let moved = Box::new(move || peer.frames_taken(publisher.number()));
-        let window = Arc::new(SendWindow::new(self.window_bytes, moved));
+        let lane = PublisherLane {
+            peer: Arc::clone(&self.peer),
+            publisher: publisher.number(),
+        };
+        let window = Arc::new(SendWindow::new(self.window_bytes, Box::new(lane)));
         Arc::clone(windows.get_or_insert(publisher, window))
+    }
+}
+
+impl Lane for PublisherLane {
+    fn path(&self) -> PathState {
+        self.peer.path().state()
+    }
+
+    fn round_trip(&self) -> Duration {
+        self.peer.path().round_trip()
+    }
+
+    fn progress(&self) -> LaneProgress {
+        self.peer.progress(self.publisher)
+    }
+
+    fn mark_backlog(&self) {
+        self.peer.mark_backlog(self.publisher);
     }
 }

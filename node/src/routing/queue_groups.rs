@@ -88,14 +88,14 @@ impl<'a> GroupMatch<'a> {
 
     /// Returns the `wanted` peer whose turn it is. Returns none if it is the turn of this node,
     /// which takes part with `local_count` members. Peers without a link have turns only if there
-    /// is nobody else.
+    /// is nobody else, and held peers have none.
     pub(crate) fn peer(
         &self,
         local_count: usize,
         wanted: impl Fn(&PeerHandle) -> bool,
     ) -> Option<&'a Arc<PeerHandle>> {
         let peers = self.parts.iter().flat_map(|part| &part.members.remote);
-        let peers = peers.filter(|(peer, _)| wanted(peer));
+        let peers = peers.filter(|(peer, _)| !peer.is_held() && wanted(peer));
         let linked = peers.clone().filter(|(peer, _)| peer.peer.is_linked());
         let mut taking_turns: Vec<_> = linked.collect();
         if taking_turns.is_empty() && local_count == 0 {

@@ -9,8 +9,11 @@ use crate::flow::full_queues::BlockingQueue;
 pub struct Receipt {
     /// Subscriptions on this node whose mailbox took the message.
     pub local: usize,
-    /// Other nodes whose link took the message.
+    /// Other live nodes whose link took the message.
     pub nodes: usize,
+    /// Other nodes that are down, and for which the message is held. Each gets it if it returns
+    /// within its [hold](crate::LinksConfig::hold).
+    pub held: usize,
     /// Subscriptions on this node, and other nodes, for which the message was dropped
     /// because there was no room. They are counted in [`Stats`](crate::Stats).
     pub dropped: usize,

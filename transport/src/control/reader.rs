@@ -12,12 +12,14 @@ use tidings_identity::{
     SignedPolicy, SignedPolicyError,
 };
 use tokio::task::coop::consume_budget;
+use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use crate::Violation;
 use crate::control::{
     ANSWER_BYTES_MAX, Control, ControlError, KIND_BYTES, QUESTION_OVERHEAD_BYTES,
 };
+use crate::lane::unconfirmed::ConfirmError;
 use crate::link::link_reader::LinkReader;
 
 /// Why a message on the control stream breaks the protocol.
@@ -25,6 +27,8 @@ use crate::link::link_reader::LinkReader;
 enum MessageError {
     #[error(transparent)]
     Control(#[from] ControlError),
+    #[error(transparent)]
+    Confirm(#[from] ConfirmError),
     #[error("malformed revocation list: {0}")]
     RevocationList(#[from] RevocationListError),
     #[error("malformed policy: {0}")]
@@ -61,6 +65,7 @@ impl LinkReader {
         match message {
             Control::Gossip(message) => self.deliver_gossip(message).await,
             Control::Credit(credit) => receiver.credit(peer, incarnation, credit),
+            Control::Confirm { lane, bytes } => self.confirm(lane, bytes)?,
             Control::Assurance(message) => receiver.assurance(peer, incarnation, message)?,
             Control::Lost(frames) => peer.record_lost_there(frames),
             Control::Revoked(list) => self.learn(&own.revocations, &list, RevocationList::parse)?,
@@ -73,6 +78,20 @@ impl LinkReader {
             Control::Hello(_) | Control::Ready => {
                 return Err(ControlError::Unexpected(message.name()).into());
             }
+        }
+        Ok(())
+    }
+
+    /// Takes in how far the peer has read a lane, and lets the lane's writer go on.
+    fn confirm(&self, lane: u8, bytes: u64) -> Result<(), MessageError> {
+        let (link, peer) = (&*self.link, &self.link.peer);
+        let lane = peer.send_lanes.get(usize::from(lane));
+        let lane = lane.ok_or(ControlError::Confirm)?;
+        let mut queue = lane.queue.lock();
+        let bytes = queue.confirm(link.number, bytes, peer.path().round_trip(), Instant::now())?;
+        link.unconfirmed_bytes.fetch_sub(bytes, Relaxed);
+        if queue.has_work() {
+            lane.filled.notify_one();
         }
         Ok(())
     }

@@ -7,12 +7,13 @@ use quinn::{SendStream, WriteError};
 use tracing::debug;
 
 use crate::auth::document_outbox::DocumentOutbox;
-use crate::control::{Control, POLICY_VERSION};
+use crate::control::Control;
 use crate::link::Link;
 use crate::link::links::Links;
 use crate::link::send_stream::{abandon, finish, wait_until_filled};
 
-/// Sends everything on the control stream of one link: documents, gossip, reports and questions.
+/// Sends everything on the control stream of one link: documents, confirmations, gossip, reports and
+/// questions.
 pub(crate) async fn write_control(link: Arc<Link>, links: Arc<Links>, stream: SendStream) {
     if let Err(error) = send(&link, &links, stream).await {
         debug!(peer = %link.run.node, %error, "control stream ended");
@@ -25,13 +26,14 @@ async fn send(link: &Link, links: &Links, mut stream: SendStream) -> Result<(), 
     let (counters, draining) = (&links.counters, links.tasks.draining());
     let mut revocations = DocumentOutbox::new(&links.credentials.revocations);
     let mut policies = DocumentOutbox::new(&links.credentials.policies);
-    let takes_policies = link.peer.version() >= POLICY_VERSION;
     loop {
         // Documents go first, so that a joining node has them when it hears of this one.
         if let Some(list) = revocations.next() {
             stream.write_chunk(Control::Revoked(list).encode()).await?;
-        } else if takes_policies && let Some(policy) = policies.next() {
+        } else if let Some(policy) = policies.next() {
             stream.write_chunk(Control::Policy(policy).encode()).await?;
+        } else if let Some(confirmation) = link.confirmations.pop() {
+            stream.write_chunk(confirmation.encode()).await?;
         } else if let Some(message) = gossip.pop() {
             let bytes = message.len() as u64;
             stream
@@ -49,6 +51,7 @@ async fn send(link: &Link, links: &Links, mut stream: SendStream) -> Result<(), 
         } else {
             tokio::select! {
                 () = wait_until_filled(&gossip.filled, draining) => {}
+                () = link.confirmations.filled.notified() => {}
                 () = reports.filled.notified() => {}
                 () = questions.filled.notified() => {}
                 () = revocations.changed() => {}

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::Mutex;
 use quinn::Incoming;
 use tokio::task::consume_budget;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tracing::debug;
 
 use crate::CloseCode;
@@ -60,7 +60,8 @@ impl Drop for SlotGuard {
 
 /// Performs one handshake, which holds its slot until it is over.
 async fn accept(handshake: Arc<Handshake>, incoming: Incoming, _slot: SlotGuard) {
-    let deadline = Instant::now() + handshake.links.config.handshake_timeout.get();
+    let step_max = handshake.links.config.handshake_timeout.get();
+    let deadline = Instant::now() + step_max;
     let remote = incoming.remote_address();
     let connection = match timeout_at(deadline, incoming).await {
         Ok(Ok(connection)) => connection,
@@ -71,7 +72,7 @@ async fn accept(handshake: Arc<Handshake>, incoming: Incoming, _slot: SlotGuard)
         }
         Err(_) => return debug!(%remote, "an incoming handshake took too long"),
     };
-    match timeout_at(deadline, handshake.respond(&connection)).await {
+    match timeout(step_max, handshake.respond(&connection)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {
             handshake.close_failed(&connection, &error);

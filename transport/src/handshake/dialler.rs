@@ -9,7 +9,7 @@ use quinn::Endpoint;
 use rand::RngExt;
 use tidings_identity::NodeId;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
 use crate::auth::tls;
@@ -93,7 +93,7 @@ async fn attempt(
     avoided: &mut Option<AvoidedNode>,
 ) -> DialOutcome {
     let links = &handshake.links;
-    let deadline = Instant::now() + links.config.handshake_timeout.get();
+    let step_max = links.config.handshake_timeout.get();
     let cluster = &links.credentials.cluster;
     let server_name = match &target {
         Target::Peer(peer) => cluster.node(peer),
@@ -102,6 +102,10 @@ async fn attempt(
     let no_link = |reason: &dyn Display| {
         debug!(%addr, ?target, %reason, "dial failed");
         *links.dial_failure.lock() = Some(format!("{addr}: {reason}"));
+        if let Target::Peer(peer) = &target {
+            let refusal = Some(reason.to_string()).filter(|reason| reason != NO_ANSWER);
+            links.peer(peer).path().record_dial_failure(refusal);
+        }
         DialOutcome::Failed
     };
     let failed = |reason: &dyn Display| {
@@ -124,7 +128,7 @@ async fn attempt(
         Ok(connecting) => connecting,
         Err(error) => return failed(&error),
     };
-    let connection = match timeout_at(deadline, connecting).await {
+    let connection = match timeout(step_max, connecting).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(reason)) => {
             handshake.handle_lost(addr, &reason);
@@ -132,16 +136,16 @@ async fn attempt(
                 Some(refusal) => failed(&refusal),
                 None => failed(&reason),
             };
-            return match target {
+            return match &target {
                 Target::Peer(peer) if Refusal::is_wrong_name(&reason) => {
-                    DialOutcome::Elsewhere(peer)
+                    DialOutcome::Elsewhere(peer.clone())
                 }
                 _ => outcome,
             };
         }
-        Err(_) => return failed(&"no answer"),
+        Err(_) => return failed(&NO_ANSWER),
     };
-    let code = match timeout_at(deadline, handshake.initiate(&connection, addr)).await {
+    let code = match timeout(step_max, handshake.initiate(&connection, addr)).await {
         Ok(Ok(())) => return DialOutcome::Up,
         Ok(Err(error)) => handshake.close_failed(&connection, &error),
         Err(_) => {
@@ -189,6 +193,7 @@ fn longest_backoff(config: &Config, failures: u32) -> Duration {
     longest.min(config.redial_max.get())
 }
 
+const NO_ANSWER: &str = "no answer";
 /// How long the node remembers a failed address after its last use. Without that, frequent requests
 /// for the address would get around the backoff.
 const LINGER: Duration = Duration::from_secs(10);

@@ -38,8 +38,19 @@ pub(crate) struct FrameDecoder {
 pub(crate) enum LaneItem {
     /// The header and the payload of a frame.
     Frame(Bytes),
-    /// The number of frames that the sender has withheld. 0 stands for an unknown number.
+    Notice(Notice),
+}
+
+/// What the sender of a lane says between frames.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Notice {
+    /// The number of frames that the sender has withheld, at most [`WITHHELD_MAX`]. 0 stands for an
+    /// unknown number.
     Withheld(u32),
+    /// This many frames follow that no credit has paced, at most [`BACKLOG_MAX`]. They have waited
+    /// for the link, are sent again, or fill a long path. The receiver takes them only as fast as it
+    /// has room.
+    Backlog(u32),
 }
 
 /// The frames that the sender of a lane dropped instead of sending them.
@@ -146,17 +157,16 @@ impl FrameDecoder {
         }
     }
 
-    /// Appends frames until the chunks are used up, or until a report of withheld frames, whose
-    /// number it returns.
+    /// Appends frames until the chunks are used up, or until a notice, which it returns.
     pub(crate) fn read(
         &mut self,
         chunks: &mut impl Iterator<Item = Bytes>,
         frames: &mut Vec<Bytes>,
-    ) -> Result<Option<u32>, FrameTooLargeError> {
+    ) -> Result<Option<Notice>, FrameTooLargeError> {
         loop {
             match self.next()? {
                 Some(LaneItem::Frame(frame)) => frames.push(frame),
-                Some(LaneItem::Withheld(count)) => return Ok(Some(count)),
+                Some(LaneItem::Notice(notice)) => return Ok(Some(notice)),
                 None => match chunks.next() {
                     Some(chunk) => self.feed(chunk),
                     None => return Ok(None),
@@ -187,9 +197,9 @@ impl FrameDecoder {
                         return Ok(None);
                     }
                     let length = u32::from_be_bytes(*bytes);
-                    if length & WITHHELD != 0 {
+                    if let Some(notice) = Notice::decode(length) {
                         self.partial = Partial::START;
-                        return Ok(Some(LaneItem::Withheld(length & !WITHHELD)));
+                        return Ok(Some(LaneItem::Notice(notice)));
                     }
                     let length = checked(length, self.frame_bytes_max)?;
                     if length <= self.chunk.len() {
@@ -218,12 +228,21 @@ impl FrameDecoder {
     }
 }
 
-impl LaneItem {
-    /// Encodes the number of withheld frames, at most [`WITHHELD_MAX`]. 0 stands for
-    /// an unknown number.
-    pub(crate) fn withheld(frames: u32) -> Bytes {
-        debug_assert!(frames <= WITHHELD_MAX);
-        Bytes::copy_from_slice(&(WITHHELD | frames).to_be_bytes())
+impl Notice {
+    pub(crate) fn encode(self) -> [u8; LENGTH_BYTES] {
+        match self {
+            Self::Withheld(frames) => (WITHHELD | frames).to_be_bytes(),
+            Self::Backlog(frames) => (BACKLOG | frames).to_be_bytes(),
+        }
+    }
+
+    /// Returns the notice that stands in the place of a frame's length, if there is one.
+    fn decode(length: u32) -> Option<Self> {
+        match length {
+            WITHHELD.. => Some(Self::Withheld(length - WITHHELD)),
+            BACKLOG.. => Some(Self::Backlog(length - BACKLOG)),
+            _ => None,
+        }
     }
 }
 
@@ -269,11 +288,12 @@ fn checked(length: u32, bytes_max: usize) -> Result<usize, FrameTooLargeError> {
     Ok(bytes)
 }
 
-/// The largest number of withheld frames that one item can report.
+/// The largest numbers of frames that one notice can report.
 pub(crate) const WITHHELD_MAX: u32 = WITHHELD - 1;
-/// This bit marks a number of withheld frames in the place of a length. No frame is long
-/// enough to set it.
+pub(crate) const BACKLOG_MAX: u32 = BACKLOG - 1;
+/// These bits mark a notice in the place of a length. No frame is long enough to set them.
 const WITHHELD: u32 = 1 << 31;
+const BACKLOG: u32 = 1 << 30;
 /// The size of the length in front of a frame.
 pub(crate) const LENGTH_BYTES: usize = 4;
 
@@ -325,7 +345,7 @@ mod tests {
                 loop {
                     match decoder.next() {
                         Ok(Some(LaneItem::Frame(frame))) => prop_assert!(frame.len() <= 64),
-                        Ok(Some(LaneItem::Withheld(frames))) => prop_assert!(frames <= WITHHELD_MAX),
+                        Ok(Some(LaneItem::Notice(_))) => {}
                         Ok(None) => break,
                         Err(_) => break 'chunks,
                     }
@@ -359,25 +379,22 @@ mod tests {
     }
 
     #[test]
-    fn withheld_counts_are_read_between_frames() {
+    fn notices_are_read_between_frames() {
         let mut bytes = wire(&[vec![7; 3]]);
-        bytes.extend_from_slice(&LaneItem::withheld(WITHHELD_MAX));
-        bytes.extend_from_slice(&LaneItem::withheld(0));
+        let notices = [
+            Notice::Withheld(WITHHELD_MAX),
+            Notice::Withheld(0),
+            Notice::Backlog(BACKLOG_MAX),
+        ];
+        bytes.extend(notices.into_iter().flat_map(Notice::encode));
         let mut decoder = FrameDecoder::new(32);
         let mut items = Vec::new();
         for byte in bytes {
             decoder.feed(vec![byte].into());
             items.extend(decoder.next().unwrap());
         }
-        let frame = LaneItem::Frame(vec![7; 3].into());
-        assert_eq!(
-            items,
-            [
-                frame,
-                LaneItem::Withheld(WITHHELD_MAX),
-                LaneItem::Withheld(0)
-            ]
-        );
+        assert_eq!(items[0], LaneItem::Frame(vec![7; 3].into()));
+        assert_eq!(items[1..], notices.map(LaneItem::Notice));
     }
 
     #[test]

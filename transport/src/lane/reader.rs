@@ -1,6 +1,6 @@
 //! The receiving end of the lanes of a link: a task for each lane.
 //!
-//! The tasks hand over frames as they arrive, and wait for nothing else.
+//! The tasks hand over frames as they arrive. Only within a backlog do they wait for the receiver.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -12,7 +12,7 @@ use tokio::task::yield_now;
 use tracing::{debug, warn};
 
 use crate::Violation;
-use crate::lane::frame::{FrameDecoder, FrameTooLargeError, LaneHeader};
+use crate::lane::frame::{FrameDecoder, FrameTooLargeError, LaneHeader, Notice};
 use crate::lane::receive_position::{MissingFrames, ReceivePosition};
 use crate::link::link_reader::LinkReader;
 
@@ -33,6 +33,21 @@ enum LaneError {
     Frame(#[from] FrameTooLargeError),
     #[error(transparent)]
     Refused(#[from] Violation),
+}
+
+/// How far a lane has been read on one link.
+struct Cursor {
+    lane: u8,
+    /// The number of the next frame.
+    next: u64,
+    /// The frames below this number belong to a backlog.
+    backlog_end: u64,
+}
+
+impl Cursor {
+    fn is_in_backlog(&self) -> bool {
+        self.next < self.backlog_end
+    }
 }
 
 impl LinkReader {
@@ -85,20 +100,32 @@ impl LinkReader {
         mut stream: RecvStream,
         header: &LaneHeader,
     ) -> Result<(), LaneError> {
-        let (lane, mut number) = (header.lane, header.first);
+        let lane = header.lane;
+        let mut cursor = Cursor {
+            lane,
+            next: header.first,
+            backlog_end: 0,
+        };
         let mut decoder = FrameDecoder::new(self.links.local.frame_bytes_max);
         let mut chunks = [const { Bytes::new() }; CHUNKS_MAX];
         while let Some(count) = stream.read_chunks(&mut chunks).await? {
+            let bytes = chunks[..count].iter().map(Bytes::len).sum();
             let mut chunks = chunks[..count].iter_mut().map(std::mem::take);
             let mut frames = Vec::new();
             loop {
-                let withheld = decoder.read(&mut chunks, &mut frames);
-                self.deliver(lane, &mut number, &frames).await?;
+                let notice = decoder.read(&mut chunks, &mut frames);
+                self.deliver(&mut cursor, &frames).await?;
                 frames.clear();
-                match withheld? {
-                    Some(count) => self.count_withheld(lane, count)?,
+                match notice? {
+                    Some(Notice::Withheld(count)) => self.count_withheld(lane, count)?,
+                    Some(Notice::Backlog(count)) => {
+                        cursor.backlog_end = cursor.next.saturating_add(count.into());
+                    }
                     None => break,
                 }
+            }
+            if self.link.is_confirming {
+                self.link.confirmations.record(lane, bytes);
             }
             // A peer that sends without a pause must not keep other tasks from running.
             if count == CHUNKS_MAX {
@@ -110,31 +137,35 @@ impl LinkReader {
         Ok(())
     }
 
-    /// Delivers frames. `number` is the number of the next one.
-    async fn deliver(
-        &self,
-        lane: u8,
-        number: &mut u64,
-        mut frames: &[Bytes],
-    ) -> Result<(), LaneError> {
+    async fn deliver(&self, cursor: &mut Cursor, mut frames: &[Bytes]) -> Result<(), LaneError> {
         loop {
-            let taken = self.deliver_some(lane, *number, frames)?;
-            *number = number.saturating_add(taken as u64);
+            let mut offered = frames;
+            if cursor.is_in_backlog() {
+                offered = &frames[..frames.len().min(BACKLOG_STEP)];
+                if let Some(room) = self.receiver.room(&self.link.peer) {
+                    room.await;
+                }
+            }
+            let taken = self.deliver_some(cursor, offered)?;
+            cursor.next = cursor.next.saturating_add(taken as u64);
             frames = &frames[taken..];
             if frames.is_empty() {
                 return Ok(());
+            } else if taken < offered.len() {
+                yield_now().await;
+            } else {
+                consume_budget().await;
             }
-            yield_now().await;
         }
     }
 
     /// Delivers as many frames as the receiver takes at a time, and returns how many are done.
-    fn deliver_some(&self, lane: u8, first: u64, frames: &[Bytes]) -> Result<usize, LaneError> {
+    fn deliver_some(&self, cursor: &Cursor, frames: &[Bytes]) -> Result<usize, LaneError> {
         let (peer, counters) = (&self.link.peer, &*self.links.counters);
-        let mut position = self.position(lane)?;
-        let stale = position.stale(first, frames.len());
-        if stale > 0 {
-            // Only a node that runs twice under one name sends such frames.
+        let mut position = self.position(cursor.lane)?;
+        let stale = position.stale(cursor.next, frames.len());
+        if stale > 0 && !cursor.is_in_backlog() {
+            // These frames are not repeats, so a second node runs under the peer's name.
             peer.count_missing(MissingFrames {
                 lost: stale as u64,
                 ..MissingFrames::default()
@@ -181,5 +212,7 @@ impl LinkReader {
 
 /// The number of chunks taken from QUIC at a time.
 const CHUNKS_MAX: usize = 32;
+/// The number of frames of a backlog that the receiver gets before it is asked for room again.
+const BACKLOG_STEP: usize = 16;
 /// More frames than links can lose in any realistic time.
 const LOST_MAX: u64 = 1 << 32;

@@ -7,15 +7,17 @@ use bytes::Bytes;
 use quinn::{SendStream, VarInt, WriteError};
 use tracing::debug;
 
-use crate::lane::queue::Taken;
+use crate::PathWindow;
+use crate::lane::queue::{Limit, Taken};
 use crate::link::Link;
 use crate::link::links::Links;
 use crate::link::send_stream::{abandon, finish, wait_until_filled};
 
 /// Sends the frames of one lane over one link.
 ///
-/// All writers of a link may hand `send_window_bytes` to QUIC that are not acknowledged. Beyond
-/// that they wait, and the frames stay in their queues.
+/// A writer hands QUIC no more than the window of its lane, and all writers of a link together
+/// about `send_window_bytes`. So the control stream always finds room in QUIC's own windows, and
+/// waiting frames stay in the lane, where publishers take turns.
 pub(crate) async fn write_lane(link: Arc<Link>, links: Arc<Links>, lane: u8) {
     if let Err(error) = send(&link, &links, lane).await {
         debug!(peer = %link.run.node, lane, %error, "lane ended");
@@ -27,26 +29,42 @@ async fn send(link: &Link, links: &Links, number: u8) -> Result<(), WriteError> 
     let (counters, draining) = (&links.counters, links.tasks.draining());
     let lane = &link.peer.send_lanes[usize::from(number)];
     let mut stream = Unfinished(link.connection.open_uni().await?);
-    let header = lane.queue.lock().attach(link.number, number);
+    let bytes_max = links.config.unconfirmed_bytes_max();
+    let window = link.is_confirming.then(|| PathWindow::new(bytes_max));
+    let (header, repeated) = {
+        let mut queue = lane.queue.lock();
+        let header = queue.attach(link.number, number, window);
+        (header, queue.taken - header.first)
+    };
+    counters.frames_resent.fetch_add(repeated, Relaxed);
     stream.0.write_chunk(header.encode()).await?;
 
     let mut batch: Vec<Bytes> = Vec::new();
     loop {
-        let taken = lane.queue.lock().take(link.number, &mut batch);
+        // If the peer is leaving too, it may have ended its control stream.
+        let limit = if !link.is_confirming || draining.is_cancelled() {
+            Limit::None
+        } else if link.unconfirmed_bytes.load(Relaxed) >= bytes_max {
+            Limit::LinkFull
+        } else {
+            Limit::Window
+        };
+        let taken = lane.queue.lock().take(link.number, limit, &mut batch);
         match taken {
-            Taken::Frames(frames) => {
-                let bytes: usize = batch.iter().map(Bytes::len).sum();
+            Taken::Frames { frames, bytes } => {
+                counters.frames_sent.fetch_add(frames, Relaxed);
+                counters.frame_bytes_sent.fetch_add(bytes as u64, Relaxed);
+                let written = batch.iter().map(Bytes::len).sum();
+                link.unconfirmed_bytes.fetch_add(written, Relaxed);
                 stream.0.write_all_chunks(&mut batch).await?;
                 batch.clear();
                 batch.shrink_to(BATCH_KEPT_MAX);
-                counters.frames_sent.fetch_add(frames, Relaxed);
-                counters.frame_bytes_sent.fetch_add(bytes as u64, Relaxed);
             }
             // Report an absence before the end of the lane. Otherwise the peer would take the
             // lane for complete.
             Taken::Empty if draining.is_cancelled() && number == 0 && link.peer.end_absence() => {}
             Taken::Empty if draining.is_cancelled() => return finish(&mut stream.0).await,
-            Taken::Empty => wait_until_filled(&lane.filled, draining).await,
+            Taken::Empty | Taken::Blocked => wait_until_filled(&lane.filled, draining).await,
             Taken::Detached => {
                 // This wake-up was meant for the writer of the newer link.
                 lane.filled.notify_one();

@@ -1,6 +1,6 @@
 use std::fmt;
 
-use quinn::{Connection, VarInt};
+use quinn::{Connection, ConnectionError, VarInt};
 
 /// Why a node closed a link, or an attempt at one: the application error code of the
 /// QUIC connection.
@@ -42,6 +42,8 @@ pub enum CloseCode {
     Revoked = 13,
     /// The peer's certificate expired while the link was up.
     Expired = 14,
+    /// The peer has been silent for too long. The node dials it again.
+    Silent = 15,
 }
 
 impl CloseCode {
@@ -49,6 +51,16 @@ impl CloseCode {
     pub fn from_number(number: u64) -> Option<Self> {
         let index = usize::try_from(number).ok()?;
         CODES.get(index).map(|(code, _)| *code)
+    }
+
+    /// Returns the code with which the peer has closed a connection, if it has.
+    pub(crate) fn from_error(error: &ConnectionError) -> Option<Self> {
+        match error {
+            ConnectionError::ApplicationClosed(close) => {
+                Self::from_number(close.error_code.into_inner())
+            }
+            _ => None,
+        }
     }
 
     /// Returns the code as it is sent.
@@ -74,7 +86,7 @@ impl fmt::Display for CloseCode {
 }
 
 /// Every code with its meaning, at the place of its number.
-const CODES: [(CloseCode, &str); 15] = [
+const CODES: [(CloseCode, &str); 16] = [
     (CloseCode::Gone, "the node went away"),
     (CloseCode::Shutdown, "the node is leaving"),
     (CloseCode::Duplicate, "the pair already has a link"),
@@ -96,6 +108,7 @@ const CODES: [(CloseCode, &str); 15] = [
     (CloseCode::Forgotten, "membership calls the peer gone"),
     (CloseCode::Revoked, "the certificate is revoked"),
     (CloseCode::Expired, "the certificate has run out"),
+    (CloseCode::Silent, "the peer has been silent"),
 ];
 
 #[cfg(test)]

@@ -15,6 +15,10 @@ pub struct LinkInfo {
     pub peer: NodeId,
     /// The link to the peer, or `None` while there is none.
     pub up: Option<LinkUp>,
+    /// Whether membership calls the peer down, and frames are held for its return.
+    pub is_held: bool,
+    /// Set if the peer is live, but has had no working link for five seconds or more.
+    pub missing: Option<MissingLink>,
     /// The number of frames that wait to be handed to QUIC, on all lanes.
     pub queued_frames: u64,
     /// The size of those frames in bytes, with their lengths.
@@ -35,6 +39,16 @@ pub struct LinkInfo {
     pub unknown_gaps: u64,
     /// The frames between the present incarnations of the two nodes.
     pub carried: Carried,
+}
+
+/// The lack of a link to a peer that membership calls live. Frames for the peer wait meanwhile.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MissingLink {
+    /// For how long no packet has got to the peer.
+    pub duration: Duration,
+    /// The likely cause, for people.
+    pub cause: String,
 }
 
 /// Frames between the present incarnations of two nodes. When no frames are under way, the other

@@ -3,6 +3,7 @@ use std::sync::Arc;
 use quinn::{RecvStream, SendStream};
 use tracing::info;
 
+use crate::CloseCode;
 use crate::control::writer::write_control;
 use crate::lane::writer::write_lane;
 use crate::link::Link;
@@ -51,5 +52,9 @@ async fn supervise(link: Arc<Link>, guard: ConnectionGuard) {
     info!(%peer, %incarnation, %addr, "link up");
     let reason = link.connection.closed().await;
     info!(%peer, %incarnation, %addr, %reason, "link down");
+    if CloseCode::from_error(&reason) == Some(CloseCode::Violation) {
+        // A frame may exceed the peer's limit. Sent again, it would close every further link.
+        link.peer.give_up_unconfirmed();
+    }
     drop(guard);
 }

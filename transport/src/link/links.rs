@@ -23,7 +23,7 @@ use crate::link::Link;
 use crate::mesh::{DIALS_MAX, DialStep, Effect, Mesh};
 use crate::stats::Counters;
 use crate::tasks::Tasks;
-use crate::{CloseCode, Config, Gossiped, LinkInfo, Local, Peer};
+use crate::{CloseCode, Config, Gossiped, Local, Peer};
 
 /// The peers and links of a node, and what all tasks need that serve them. Performs what the
 /// [`Mesh`] decides.
@@ -136,16 +136,14 @@ impl Links {
         self.peer_in(&mut self.state.lock(), name).clone()
     }
 
-    pub(crate) fn list(&self) -> Vec<LinkInfo> {
+    /// Returns the peers that are kept or have a link, by name, each with its link.
+    pub(crate) fn peers(&self) -> Vec<(Arc<Peer>, Option<Arc<Link>>)> {
         let state = self.state.lock();
         let known = |(name, connection): (&NodeId, Option<ConnectionId>)| {
-            let up = connection.and_then(|id| Some(state.links.get(&id)?.info()));
-            Some((Arc::clone(state.peers.get(name)?), up))
+            let link = connection.and_then(|id| state.links.get(&id).cloned());
+            Some((Arc::clone(state.peers.get(name)?), link))
         };
-        let peers: Vec<_> = state.mesh.peers().filter_map(known).collect();
-        drop(state);
-        // This may wait for a lane that is being read, so it must not hold the lock.
-        peers.into_iter().map(|(peer, up)| peer.info(up)).collect()
+        state.mesh.peers().filter_map(known).collect()
     }
 
     /// Returns the links that are up, including those that are just ending.
@@ -175,6 +173,7 @@ impl Links {
             if up {
                 state.links.insert(id, link.clone());
                 link.peer.record_link_up(link.lanes);
+                link.peer.path().record_link_up(link.connection.rtt());
                 self.counters.links_opened.fetch_add(1, Relaxed);
             }
             up

@@ -1,0 +1,28 @@
+use std::fmt::Debug;
+use std::time::Duration;
+
+use tidings_identity::NodeRun;
+use tokio::time::Instant;
+
+/// The links that carry a node's messages, as far as membership has to do with them.
+///
+/// The view drops a peer as soon as it is down. Delivery may wait longer: for the
+/// [hold](Self::hold), the [`EventSink`](crate::EventSink) keeps the peer and its members. The sink
+/// gets their leaves and [`NodeDown`](crate::Event::NodeDown) only if the peer is not back by then,
+/// or if it has restarted, has left or is revoked.
+///
+/// The gossip task calls these methods, so they must not block.
+pub trait Links: Debug + Send + Sync {
+    /// Returns how long the sink keeps a peer that is down.
+    fn hold(&self) -> Duration;
+
+    /// Returns when each linked peer last sent a packet of any kind. A peer whose packets arrive is
+    /// not down, even if its heartbeats are late.
+    fn heard(&self) -> Vec<(NodeRun, Instant)>;
+
+    /// Learns that a peer is down and held, before the view drops it.
+    fn held(&self, run: &NodeRun);
+
+    /// Learns that a held peer is live again, before the view shows it.
+    fn returned(&self, run: &NodeRun);
+}

@@ -1,0 +1,235 @@
+//! A congestion controller that tells congestion from random loss by the round-trip time.
+//!
+//! A bottleneck queues packets before it drops them. So a loss without a queue is taken for noise,
+//! unless it is heavy. Once a round trip, the controller compares the shortest round-trip time of
+//! that round with the shortest of the last seconds, and decides:
+//!
+//! | Queue | Loss | Window |
+//! | --- | --- | --- |
+//! | any | heavy, or reported by ECN | shrinks by 30 % |
+//! | yes | some | shrinks by the part that is queued, 30 % at most |
+//! | longer than the path itself | none | shrinks until the queue is gone |
+//! | yes | none | grows by one packet, like Reno, so that TCP keeps its share |
+//! | no | little or none | grows, the faster the longer it has not shrunk |
+
+use std::any::Any;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quinn::congestion::{Controller, ControllerFactory};
+use quinn_proto::RttEstimator;
+
+#[derive(Debug)]
+pub(super) struct AdaptiveFactory {
+    pub(super) initial_window: u64,
+}
+
+#[derive(Debug, Clone)]
+struct Adaptive {
+    initial_window: u64,
+    packet_bytes: u64,
+    window: u64,
+    /// The window grows with each acknowledgement until it has this size.
+    target: u64,
+    /// The rounds since the window last shrank. `None` until the first sign of congestion, while
+    /// the window doubles in each round.
+    calm_rounds: Option<u64>,
+    /// Packets from before this time say nothing about the present window.
+    shrunk_at: Instant,
+    round: Round,
+    base: BaseRoundTrip,
+}
+
+/// The measurements of one round trip. It ends when a packet is acknowledged that was sent in it.
+#[derive(Debug, Clone)]
+struct Round {
+    began: Instant,
+    is_over: bool,
+    acknowledged: u64,
+    lost: u64,
+    is_marked: bool,
+    round_trip_min: Duration,
+}
+
+/// The round-trip time without queues: the shortest of the last two periods. Old ones are
+/// forgotten, because routes change, and because other traffic may keep a queue full.
+#[derive(Debug, Clone)]
+struct BaseRoundTrip {
+    period_began: Instant,
+    present: Duration,
+    previous: Duration,
+}
+
+impl ControllerFactory for AdaptiveFactory {
+    fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
+        Box::new(Adaptive::new(self.initial_window, mtu, now))
+    }
+}
+
+impl Adaptive {
+    fn new(initial_window: u64, mtu: u16, now: Instant) -> Self {
+        Self {
+            initial_window,
+            packet_bytes: mtu.into(),
+            window: initial_window,
+            target: initial_window,
+            calm_rounds: None,
+            shrunk_at: now,
+            round: Round::new(now),
+            base: BaseRoundTrip {
+                period_began: now,
+                present: Duration::MAX,
+                previous: Duration::MAX,
+            },
+        }
+    }
+
+    fn acknowledge(&mut self, now: Instant, sent: Instant, bytes: u64) {
+        if sent < self.shrunk_at {
+            return;
+        }
+        let round = &mut self.round;
+        if round.acknowledged == 0 && round.began == self.shrunk_at {
+            // Only now do the first packets of the smaller window return.
+            round.began = now;
+        }
+        round.acknowledged += bytes;
+        round.round_trip_min = round
+            .round_trip_min
+            .min(now.saturating_duration_since(sent));
+        round.is_over |= sent >= round.began;
+        self.window = (self.window + bytes).min(self.target);
+    }
+
+    fn end_round(&mut self, now: Instant) {
+        let round = std::mem::replace(&mut self.round, Round::new(now));
+        let base = self.base.update(round.round_trip_min, now);
+        let queue = round.round_trip_min - base;
+        let has_queue = queue > (base / 8).max(QUEUE_NOISE);
+        let unqueued = base.div_duration_f64(round.round_trip_min);
+        let sent = round.acknowledged + round.lost;
+        let used = self.window.min(sent);
+        if round.is_marked || round.lost > sent / HEAVY_LOSS + HEAVY_PACKETS * self.packet_bytes {
+            self.shrink(scaled(used, SHRINK_MAX), now);
+        } else if sent < self.window / 3 {
+            // A sender that uses so little of its window learns nothing about it. Its round trips
+            // also look long, because the peer delays the acknowledgements of single packets.
+            self.target = self.window;
+        } else if has_queue && round.lost > 0 {
+            self.shrink(scaled(used, unqueued.max(SHRINK_MAX)), now);
+        } else if queue > base.max(QUEUE_ALLOWED) && self.window > YIELDED_WINDOW_MIN {
+            let drained = scaled(used, unqueued.max(0.5) * DRAIN);
+            self.shrink(drained.max(YIELDED_WINDOW_MIN), now);
+        } else if has_queue {
+            self.calm_rounds = Some(self.calm_rounds.unwrap_or(GROWTH_ROUNDS));
+            self.target = self.window + self.packet_bytes;
+        } else if let Some(rounds) = &mut self.calm_rounds {
+            *rounds = (*rounds + 1).min(GROWTH_ROUNDS);
+            let growth = self.window * *rounds / GROWTH_ROUNDS / 4;
+            self.target = self.window + growth.max(self.packet_bytes);
+        } else {
+            self.target = 2 * self.window;
+        }
+    }
+
+    fn shrink(&mut self, window: u64, now: Instant) {
+        self.window = window.max(PACKETS_MIN * self.packet_bytes);
+        self.target = self.window;
+        self.calm_rounds = Some(0);
+        self.shrunk_at = now;
+        self.round = Round::new(now);
+    }
+}
+
+impl Controller for Adaptive {
+    fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, _: bool, _: &RttEstimator) {
+        self.acknowledge(now, sent, bytes);
+    }
+
+    fn on_end_acks(&mut self, now: Instant, _: u64, _: bool, _: Option<u64>) {
+        if self.round.is_over {
+            self.end_round(now);
+        }
+    }
+
+    fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost: u64) {
+        if is_persistent {
+            // Nothing has got through for several round trips, so the path may be another one.
+            self.shrink(0, now);
+            self.calm_rounds = None;
+        } else if sent >= self.shrunk_at {
+            self.round.lost += lost;
+            self.round.is_marked |= lost == 0;
+        }
+    }
+
+    fn on_mtu_update(&mut self, mtu: u16) {
+        self.packet_bytes = mtu.into();
+        self.window = self.window.max(PACKETS_MIN * self.packet_bytes);
+        self.target = self.target.max(self.window);
+    }
+
+    fn window(&self) -> u64 {
+        self.window
+    }
+
+    fn clone_box(&self) -> Box<dyn Controller> {
+        Box::new(self.clone())
+    }
+
+    fn initial_window(&self) -> u64 {
+        self.initial_window
+    }
+
+    fn into_any(self: Box<Self>) -> Box<dyn Any> {
+        self
+    }
+}
+
+impl Round {
+    fn new(began: Instant) -> Self {
+        Self {
+            began,
+            is_over: false,
+            acknowledged: 0,
+            lost: 0,
+            is_marked: false,
+            round_trip_min: Duration::MAX,
+        }
+    }
+}
+
+impl BaseRoundTrip {
+    /// Takes in a round-trip time, and returns the base.
+    fn update(&mut self, round_trip: Duration, now: Instant) -> Duration {
+        if now.saturating_duration_since(self.period_began) >= BASE_PERIOD {
+            self.period_began = now;
+            self.previous = std::mem::replace(&mut self.present, Duration::MAX);
+        }
+        self.present = self.present.min(round_trip);
+        self.present.min(self.previous)
+    }
+}
+
+fn scaled(bytes: u64, factor: f64) -> u64 {
+    (bytes as f64 * factor) as u64
+}
+
+/// A round trip that is longer by less than this, or by less than an eighth, shows no queue.
+const QUEUE_NOISE: Duration = Duration::from_millis(2);
+/// A queue up to this long is accepted even on a shorter path.
+const QUEUE_ALLOWED: Duration = Duration::from_millis(20);
+/// Loss is heavy above one part in this many, and this many packets more. The packets keep chance
+/// from making the loss of a small window heavy.
+const HEAVY_LOSS: u64 = 16;
+const HEAVY_PACKETS: u64 = 4;
+/// The factor by which Cubic shrinks its window.
+const SHRINK_MAX: f64 = 0.7;
+/// A window that drains a queue ends below the size of the path, so that the base is measured again.
+const DRAIN: f64 = 0.9;
+/// Delay alone does not shrink the window below this, because the queue may be that of others.
+const YIELDED_WINDOW_MIN: u64 = 32 << 10;
+/// The growth in a round reaches its maximum, a quarter, after this many calm rounds.
+const GROWTH_ROUNDS: u64 = 32;
+const PACKETS_MIN: u64 = 4;
+const BASE_PERIOD: Duration = Duration::from_secs(10);

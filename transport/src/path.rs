@@ -1,0 +1,247 @@
+//! Whether packets get to a peer and back, over whichever link it has.
+//!
+//! Time is counted in inspections and not read from a clock. So a node that was paused or starved
+//! does not take its own delay for the peer's silence.
+
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::{LinkNumber, MissingLink};
+
+/// What a node knows about the network path to one peer.
+#[derive(Debug, Default)]
+pub struct Path {
+    is_down: AtomicBool,
+    /// The [`PathState`] that the last inspection found.
+    state: AtomicU8,
+    round_trip_us: AtomicU32,
+    history: Mutex<History>,
+}
+
+/// Whether frames get to a peer at the moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PathState {
+    /// The peer acknowledges packets, however slowly.
+    Moving,
+    /// It has acknowledged nothing for half a second and two round trips.
+    Stalled,
+    /// It has acknowledged nothing for two seconds and three round trips, or membership
+    /// calls it down.
+    Unreachable,
+}
+
+/// QUIC's counters of one link, which only grow.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct PacketCounts {
+    pub(crate) link: LinkNumber,
+    /// Changes with each authentic packet of the peer.
+    pub(crate) received: u64,
+    /// Changes when the peer acknowledges packets.
+    pub(crate) acknowledgements: u64,
+    /// Changes with each packet that the peer has to acknowledge.
+    pub(crate) sent: u64,
+}
+
+#[derive(Debug, Default)]
+struct History {
+    /// The counters at the last inspection. `None` if there was no link.
+    last: Option<PacketCounts>,
+    /// `sent` at the last inspection that found an acknowledgement.
+    sent_when_answered: u64,
+    /// For how long the link has received nothing.
+    silent: Duration,
+    /// For how long the peer has owed an acknowledgement, or has had no link.
+    unanswered: Duration,
+    heard_at: Option<Instant>,
+    /// Why the last dial of the peer failed, unless nobody answered it.
+    refusal: Option<String>,
+}
+
+impl Path {
+    /// The time between two inspections.
+    pub(crate) const INSPECTION_PERIOD: Duration = Duration::from_millis(250);
+
+    /// Returns whether frames get to the peer.
+    pub fn state(&self) -> PathState {
+        match self.state.load(Relaxed) {
+            _ if self.is_down() => PathState::Unreachable,
+            state if state == PathState::Moving as u8 => PathState::Moving,
+            state if state == PathState::Stalled as u8 => PathState::Stalled,
+            _ => PathState::Unreachable,
+        }
+    }
+
+    /// Returns whether membership calls the peer down or gone.
+    pub fn is_down(&self) -> bool {
+        self.is_down.load(Relaxed)
+    }
+
+    /// Returns the round-trip time of the present or last link.
+    pub fn round_trip(&self) -> Duration {
+        Duration::from_micros(self.round_trip_us.load(Relaxed).into())
+    }
+
+    pub(crate) fn record_down(&self) {
+        self.is_down.store(true, Relaxed);
+    }
+
+    /// Records that membership calls the peer live. If it was down, its link gets time to come up.
+    pub(crate) fn record_live(&self) {
+        if self.is_down() {
+            self.start_anew();
+            self.is_down.store(false, Relaxed);
+        }
+    }
+
+    pub(crate) fn record_link_up(&self, round_trip: Duration) {
+        self.record_round_trip(round_trip);
+        self.start_anew();
+    }
+
+    pub(crate) fn record_round_trip(&self, round_trip: Duration) {
+        let micros = u32::try_from(round_trip.as_micros()).unwrap_or(u32::MAX);
+        self.round_trip_us.store(micros, Relaxed);
+    }
+
+    /// Records a failed dial, with the reason if anybody answered it.
+    pub(crate) fn record_dial_failure(&self, refusal: Option<String>) {
+        self.history.lock().refusal = refusal;
+    }
+
+    /// Takes in the counters of the link, if there is one. Returns for how long that link has
+    /// received nothing.
+    pub(crate) fn inspect(&self, counts: Option<PacketCounts>, now: Instant) -> Duration {
+        let mut history = self.history.lock();
+        history.add(counts, now);
+        let round_trip = self.round_trip();
+        let state = if history.unanswered > UNREACHABLE_AFTER + 3 * round_trip {
+            PathState::Unreachable
+        } else if history.unanswered > STALLED_AFTER + 2 * round_trip {
+            PathState::Stalled
+        } else {
+            PathState::Moving
+        };
+        self.state.store(state as u8, Relaxed);
+        history.silent
+    }
+
+    /// Returns the time of the last inspection that found a new packet of the peer.
+    pub(crate) fn heard_at(&self) -> Option<Instant> {
+        self.history.lock().heard_at
+    }
+
+    /// Describes the missing link of a live peer, once it has been missing for some seconds.
+    pub(crate) fn missing_link(&self) -> Option<MissingLink> {
+        let history = self.history.lock();
+        let is_missing = history.last.is_none() && history.unanswered >= MISSING_AFTER;
+        (is_missing && !self.is_down()).then(|| MissingLink {
+            duration: history.unanswered,
+            cause: history.refusal.as_deref().unwrap_or(NO_ANSWER).into(),
+        })
+    }
+
+    fn start_anew(&self) {
+        let mut history = self.history.lock();
+        *history = History::default();
+        self.state.store(PathState::Moving as u8, Relaxed);
+    }
+}
+
+impl History {
+    fn add(&mut self, counts: Option<PacketCounts>, now: Instant) {
+        let last = std::mem::replace(&mut self.last, counts);
+        let Some(counts) = counts else {
+            self.silent = Duration::ZERO;
+            self.unanswered += Path::INSPECTION_PERIOD;
+            return;
+        };
+        let last = last.filter(|last| last.link == counts.link);
+        if last.is_none_or(|last| last.received != counts.received) {
+            self.silent = Duration::ZERO;
+            self.heard_at = Some(now);
+        } else {
+            self.silent += Path::INSPECTION_PERIOD;
+        }
+        if last.is_none_or(|last| last.acknowledgements != counts.acknowledgements) {
+            self.unanswered = Duration::ZERO;
+            self.sent_when_answered = counts.sent;
+        } else if counts.sent != self.sent_when_answered {
+            self.unanswered += Path::INSPECTION_PERIOD;
+        }
+    }
+}
+
+const STALLED_AFTER: Duration = Duration::from_millis(500);
+/// As long as membership takes to call a silent peer down, by default.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
+/// Longer than a handshake takes at a round trip of a second.
+const MISSING_AFTER: Duration = Duration::from_secs(5);
+const NO_ANSWER: &str = "its address does not answer; probably a firewall blocks UDP between the \
+                         two nodes, or both are behind NAT";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Inspects a path this many times, with the counters that `change` leaves each time.
+    fn inspect(path: &Path, times: u32, change: fn(&mut PacketCounts)) -> Duration {
+        let mut counts = path.history.lock().last.unwrap_or_default();
+        let mut silent = Duration::ZERO;
+        for _ in 0..times {
+            change(&mut counts);
+            silent = path.inspect(Some(counts), Instant::now());
+        }
+        silent
+    }
+
+    fn answer(counts: &mut PacketCounts) {
+        counts.received += 1;
+        counts.acknowledgements += 1;
+    }
+
+    #[test]
+    fn path_stalls_only_while_the_peer_owes_an_acknowledgement() {
+        let path = Path::default();
+        inspect(&path, 1, answer);
+        assert_eq!(inspect(&path, 12, |_| {}), Duration::from_secs(3));
+        assert_eq!(path.state(), PathState::Moving, "nothing was sent");
+        inspect(&path, 3, |counts| counts.sent += 1);
+        assert_eq!(path.state(), PathState::Stalled);
+        // Packets arrive, but those of this node do not.
+        let silent = inspect(&path, 6, |counts| counts.received += 1);
+        assert_eq!(silent, Duration::ZERO);
+        assert_eq!(path.state(), PathState::Unreachable);
+        inspect(&path, 1, answer);
+        assert_eq!(path.state(), PathState::Moving);
+    }
+
+    #[test]
+    fn long_path_gets_more_time() {
+        let path = Path::default();
+        path.record_link_up(Duration::from_secs(1));
+        inspect(&path, 10, |counts| counts.sent += 1);
+        assert_eq!(path.state(), PathState::Moving);
+    }
+
+    #[test]
+    fn link_is_missing_after_some_seconds_and_only_while_the_peer_is_live() {
+        let path = Path::default();
+        let wait = |times| (0..times).for_each(|_| _ = path.inspect(None, Instant::now()));
+        wait(19);
+        assert_eq!(path.missing_link(), None);
+        wait(1);
+        assert!(path.missing_link().unwrap().cause.contains("UDP"));
+        path.record_dial_failure(Some("the certificate is revoked".into()));
+        assert!(path.missing_link().unwrap().cause.contains("revoked"));
+        path.record_down();
+        assert_eq!(path.missing_link(), None);
+        path.record_live();
+        assert_eq!(
+            (path.missing_link(), path.state()),
+            (None, PathState::Moving)
+        );
+    }
+}
