@@ -1,5 +1,5 @@
 use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
 use anyhow::Result;
 
@@ -17,6 +17,15 @@ impl Addresses {
         // The kernel may offer a port again as soon as it is released.
         let mut held = Vec::new();
         (0..nodes).map(|_| Self::reserve(&mut held)).collect()
+    }
+
+    /// Returns the addresses of a node that has a host to itself. Only peers use the host's `ip`.
+    pub(crate) fn on_own_host(ip: Ipv4Addr) -> Self {
+        Self {
+            client: (Ipv4Addr::LOCALHOST, 4222).into(),
+            http: (Ipv4Addr::LOCALHOST, 8222).into(),
+            peer: (ip, 7946).into(),
+        }
     }
 
     fn reserve(held: &mut Vec<TcpListener>) -> Result<Self> {

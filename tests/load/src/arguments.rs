@@ -18,6 +18,10 @@ pub(crate) struct Arguments {
     /// Without --workload, run only the workloads of docs/performance.md
     #[arg(long)]
     pub(crate) goals: bool,
+    /// Choose from the workloads over an emulated link, instead of those on loopback. They need
+    /// root, ip and /dev/net/tun, and add a warm-up to --seconds
+    #[arg(long)]
+    pub(crate) links: bool,
     /// Print the names of the workloads and exit
     #[arg(long)]
     pub(crate) list: bool,
@@ -51,7 +55,7 @@ pub(crate) struct Arguments {
     #[arg(long)]
     pub(crate) json: bool,
     /// Rewrite the generated part of this Markdown page, and write plots and JSON into a directory
-    /// that has the page's name
+    /// that has the page's name. The workloads of --links have a part of their own
     #[arg(long, value_name = "PATH")]
     pub(crate) page: Option<PathBuf>,
     #[command(subcommand)]

@@ -8,6 +8,7 @@ mod arguments;
 mod certificates;
 mod contender;
 mod library;
+mod link;
 mod outcome;
 mod processes;
 mod programs;
@@ -28,6 +29,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::arguments::{Arguments, Child};
 use crate::processes::Processes;
 use crate::programs::Programs;
+use crate::report::page::Part;
 use crate::report::row_result::RowResult;
 use crate::report::{markdown, page, table};
 use crate::rows::Row;
@@ -46,7 +48,10 @@ fn main() -> Result<()> {
         Some(Child::Channels { job }) => return library::channels::serve(job),
         None => {}
     }
-    let rows = rows::select(&arguments.workload, arguments.goals)?;
+    let rows = match arguments.links {
+        true => rows::select_links(&arguments.workload)?,
+        false => rows::select(&arguments.workload, arguments.goals)?,
+    };
     if arguments.list {
         rows.iter().for_each(|row| println!("{}", row.name));
         return Ok(());
@@ -75,8 +80,12 @@ fn main() -> Result<()> {
 }
 
 fn run_all(arguments: &Arguments, rows: &[Row], processes: &Processes, dir: &Path) -> Result<()> {
+    let part = match arguments.links {
+        true => Part::Links,
+        false => Part::Loopback,
+    };
     if let Some(path) = &arguments.page {
-        page::check(path)?;
+        page::check(path, part)?;
     }
     let programs = Programs::find(arguments, rows)?;
     certificates::create(dir)?;
@@ -101,15 +110,16 @@ fn run_all(arguments: &Arguments, rows: &[Row], processes: &Processes, dir: &Pat
             }
         }
     }
-    match arguments.json {
-        true => println!("{}", serde_json::to_string_pretty(&results)?),
-        false => print!("\n{}", markdown::verdicts(&results)),
+    match (arguments.json, part) {
+        (true, _) => println!("{}", serde_json::to_string_pretty(&results)?),
+        (false, Part::Loopback) => print!("\n{}", markdown::verdicts(&results)),
+        (false, Part::Links) => print!("\n{}", markdown::links(&results)),
     }
     let failures: usize = results.iter().map(|result| result.failures).sum();
     ensure!(failures == 0, "{failures} runs failed");
     if let Some(path) = &arguments.page {
         let setup = page::setup(&programs.versions()?, arguments.rounds, arguments.seconds)?;
-        page::write(path, &setup, &results)?;
+        page::write(path, part, &setup, &results)?;
     }
     Ok(())
 }

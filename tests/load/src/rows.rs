@@ -1,5 +1,7 @@
 //! The rows of the benchmark: the work, the rivals with the goal beside each, and the floor.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use serde::Serialize;
 
@@ -7,12 +9,19 @@ use crate::contender::Contender::{
     self, Channels, NatsServer, Pg, Quinn, Relay, Tidings, Zenoh, ZenohTls,
 };
 use crate::library::job::{Load, Mode};
+use crate::link::model::Conditions;
+use crate::link::scenario::Scenario;
 use crate::sockets::latency;
 use crate::sockets::workload::Workload;
 
 const SUBSCRIBERS: [usize; 4] = [1, 10, 100, 1000];
 /// These rows show whether the goals cost something elsewhere.
 const SHOWN_WITHOUT_GOAL: [&str; 3] = ["unbatched-64", "remote-unbatched-64", "idle-clients"];
+/// How far publishers run ahead across a link. It exceeds what the longest link holds with its
+/// queue (25 MB), and is below the 64 MiB at which nats-server closes a route.
+const LINK_BACKLOG_MIB: u64 = 32;
+/// The same during an outage, which is to test the network and not the limits of memory.
+const OUTAGE_BACKLOG_MIB: u64 = 1;
 
 /// One comparison.
 #[derive(Debug, Clone)]
@@ -51,6 +60,10 @@ pub(crate) enum Goal {
     RatioAtLeast(f64),
     RatioAtMost(f64),
     MicrosAtMost(f64),
+    /// The median latency of the bystander.
+    BystanderMillisBelow(f64),
+    /// Only what every goal includes: each message arrives once and in order.
+    NoLoss,
 }
 
 impl Row {
@@ -83,13 +96,25 @@ impl Row {
     }
 }
 
-/// Returns for each name the row that has it, or else the rows whose names begin with it. Without
-/// names it returns all rows, or with `goals` those of the published table.
+/// Returns the rows on loopback with these names. Without names it returns all of them, or with
+/// `goals` those of the published table.
 pub(crate) fn select(names: &[String], goals: bool) -> Result<Vec<Row>> {
     let mut all = [socket_rows(), library_rows()].concat();
     if names.is_empty() {
         let has_goal = |row: &Row| row.rivals.iter().any(|(_, goal)| goal.is_some());
         all.retain(|row| !goals || has_goal(row) || SHOWN_WITHOUT_GOAL.contains(&&*row.name));
+    }
+    named(all, names)
+}
+
+/// Returns the rows across an emulated link with these names, or all of them without names.
+pub(crate) fn select_links(names: &[String]) -> Result<Vec<Row>> {
+    named(link_rows(), names)
+}
+
+/// Returns for each name the row that has it, or else the rows whose names begin with it.
+fn named(all: Vec<Row>, names: &[String]) -> Result<Vec<Row>> {
+    if names.is_empty() {
         return Ok(all);
     }
     let mut rows = Vec::new();
@@ -132,6 +157,53 @@ fn socket_rows() -> Vec<Row> {
         floor: Some(Relay),
     });
     floods.chain(latencies).collect()
+}
+
+fn link_rows() -> Vec<Row> {
+    let near = Scenario {
+        conditions: Conditions {
+            round_trip: Duration::from_millis(30),
+            megabits_per_second: 1000,
+            queue: Duration::from_millis(50),
+            loss: 0.0,
+        },
+        tcp: "cubic",
+        warm_up: Duration::from_secs(2),
+        outage: Duration::ZERO,
+    };
+    let mut far = near;
+    far.conditions.round_trip = Duration::from_millis(150);
+    far.warm_up = Duration::from_secs(3);
+    let mut lossy = near;
+    lossy.conditions.loss = 0.01;
+    // Cubic takes each loss for congestion, and would be easy to beat.
+    lossy.tcp = "bbr";
+    let mut slow = near;
+    slow.conditions.megabits_per_second = 10;
+    slow.conditions.queue = Duration::from_millis(250);
+    let mut interrupted = slow;
+    interrupted.outage = Duration::from_secs(3);
+
+    let row = |name: &str, link, publishers, backlog_mib, goal| Row {
+        name: name.to_owned(),
+        work: Work::Flood(Workload::across(name, link, publishers, backlog_mib)),
+        rivals: vec![(NatsServer, Some(goal))],
+        floor: None,
+    };
+    let mib = LINK_BACKLOG_MIB;
+    vec![
+        row("link-30ms", near, 1, mib, Goal::RatioAtLeast(0.9)),
+        row("link-150ms", far, 1, mib, Goal::RatioAtLeast(0.9)),
+        row("link-lossy", lossy, 1, mib, Goal::RatioAtLeast(0.5)),
+        row("link-slow", slow, 8, mib, Goal::BystanderMillisBelow(1e3)),
+        row(
+            "link-outage",
+            interrupted,
+            1,
+            OUTAGE_BACKLOG_MIB,
+            Goal::NoLoss,
+        ),
+    ]
 }
 
 fn library_rows() -> Vec<Row> {

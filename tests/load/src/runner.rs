@@ -9,6 +9,8 @@ use crate::arguments::Arguments;
 use crate::contender::Contender;
 use crate::library::bare_quinn;
 use crate::library::peers::Peers;
+use crate::link::network::Network;
+use crate::link::scenario::Scenario;
 use crate::outcome::Outcome;
 use crate::processes::Processes;
 use crate::programs::Programs;
@@ -44,7 +46,7 @@ impl Runner<'_> {
                 show_progress(&format!(
                     "  round {round}/{rounds}, row {position}/{rows}: {name}"
                 ));
-                let outcome = self.run(row, contender);
+                let outcome = self.run(row, contender, round);
                 show_progress("");
                 outcome
                     .inspect_err(|error| eprintln!("{} on {name}: {error:#}", row.name))
@@ -58,7 +60,7 @@ impl Runner<'_> {
         }
     }
 
-    fn run(&self, row: &Row, contender: Contender) -> Result<Outcome> {
+    fn run(&self, row: &Row, contender: Contender, round: u32) -> Result<Outcome> {
         let (program, duration) = (self.programs.of(contender)?, self.arguments.seconds);
         let Self { processes, dir, .. } = *self;
         let server = ServerProgram {
@@ -66,7 +68,8 @@ impl Runner<'_> {
             program: program.clone(),
             tls: self.arguments.nats_tls,
         };
-        let servers = |nodes| RunningServers::start(&server, processes, nodes, dir);
+        let servers =
+            |nodes, network| RunningServers::start(&server, processes, nodes, network, dir);
         let peers = Peers {
             contender,
             program,
@@ -77,8 +80,16 @@ impl Runner<'_> {
             return peers.run(bare_quinn::BULK, duration);
         }
         match &row.work {
-            Work::Flood(workload) => flood::run(workload, &servers(workload.nodes)?, duration),
-            Work::Latency { subscribers } => latency::run(*subscribers, &servers(1)?, duration),
+            Work::Flood(workload) => {
+                // The contenders of a round get the same sequence of losses.
+                let create =
+                    |link: Scenario| Network::create(link.conditions, link.tcp, round.into());
+                let network = workload.link.map(create).transpose()?;
+                flood::run(workload, &servers(workload.nodes, network)?, duration)
+            }
+            Work::Latency { subscribers } => {
+                latency::run(*subscribers, &servers(1, None)?, duration)
+            }
             Work::Library(load) => peers.run(*load, duration),
         }
     }

@@ -68,6 +68,46 @@ pub(crate) fn costs(results: &[RowResult]) -> String {
     section("Losses and costs: Tidings / other", &heads, lines.collect())
 }
 
+/// Returns the section on the rows across an emulated link.
+pub(crate) fn links(results: &[RowResult]) -> String {
+    let line = |result: &RowResult| {
+        let comparison = result.comparisons().pop()?;
+        let ours = result.summary(Contender::Tidings)?;
+        let theirs = result.summary(Contender::NatsServer)?;
+        let both = |cell: fn(&Summary) -> String| format!("{} / {}", cell(&ours), cell(&theirs));
+        Some(vec![
+            format!("`{}`", result.row.name),
+            both(|summary| short(summary.megabytes_per_second)),
+            format!("{:.2}", comparison.ratio),
+            both(|summary| short((summary.lost + summary.bystander_lost) as f64)),
+            both(bystander_across_link),
+            goal(comparison.goal?),
+            verdict(comparison.met?),
+        ])
+    };
+    let heads = [
+        "Row",
+        "MB/s",
+        "Ratio",
+        "Lost",
+        "Bystander p50 ms",
+        "Goal",
+        "Verdict",
+    ];
+    let lines = results.iter().filter_map(line).collect();
+    section("Emulated links: Tidings / nats-server", &heads, lines)
+}
+
+/// Formats the bystander's median. The link becomes ideal after the measured time, which cuts all
+/// waits short. So a median of half that time or more is only a lower bound.
+fn bystander_across_link(summary: &Summary) -> String {
+    match summary.bystander_p50_ms {
+        Some(ms) if ms / 1e3 >= summary.seconds / 2.0 => format!("≥ {}", short(ms)),
+        Some(ms) => short(ms),
+        None => "-".to_owned(),
+    }
+}
+
 fn compared(result: &RowResult, comparison: &Comparison) -> Vec<String> {
     vec![
         format!("`{}`", result.row.name),
@@ -84,6 +124,8 @@ fn goal(goal: Goal) -> String {
         Goal::RatioAtLeast(ratio) => format!("≥ {ratio}"),
         Goal::RatioAtMost(ratio) => format!("≤ {ratio}"),
         Goal::MicrosAtMost(micros) => format!("≤ {micros} µs"),
+        Goal::BystanderMillisBelow(millis) => format!("p50 < {millis} ms"),
+        Goal::NoLoss => "no loss".to_owned(),
     }
 }
 
@@ -119,5 +161,18 @@ mod tests {
         let text = section("T", &["a"], vec![vec!["4 µs".to_owned()]]);
         assert_eq!(text, "### T\n\n| a    |\n| ---  |\n| 4 µs |\n\n");
         assert_eq!(verdicts(&[]), "");
+    }
+
+    #[test]
+    fn median_that_the_end_of_a_run_cut_short_is_marked_as_a_lower_bound() {
+        let cell = |ms| {
+            bystander_across_link(&Summary {
+                seconds: 4.0,
+                bystander_p50_ms: Some(ms),
+                ..Summary::default()
+            })
+        };
+        assert_eq!(cell(1900.0), "1900");
+        assert_eq!(cell(2100.0), "≥ 2100");
     }
 }

@@ -1,4 +1,4 @@
-//! Rewrites the generated part of a Markdown page, and the files that it links to.
+//! Rewrites a generated part of a Markdown page, and the files that it links to.
 
 use std::fs;
 use std::path::Path;
@@ -10,9 +10,6 @@ use serde_json::json;
 use crate::report::row_result::RowResult;
 use crate::report::{markdown, plot, scaling};
 use crate::rows::Measure;
-
-const BEGIN: &str = "<!-- begin: written by scripts/bench -->";
-const END: &str = "<!-- end: written by scripts/bench -->";
 
 const PLOTS: [(&str, Measure, &str); 2] = [
     (
@@ -27,9 +24,27 @@ const PLOTS: [(&str, Measure, &str); 2] = [
     ),
 ];
 
-/// Fails if the page has no generated part. Call it before minutes of measuring.
-pub(crate) fn check(page: &Path) -> Result<()> {
-    rewritten(page, "").map(drop)
+/// A generated part of the page. A run rewrites one part and leaves the other as it is.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Part {
+    Loopback,
+    Links,
+}
+
+impl Part {
+    /// Returns the lines before and after the part.
+    fn markers(self) -> [String; 2] {
+        let command = match self {
+            Self::Loopback => "scripts/bench",
+            Self::Links => "scripts/bench links",
+        };
+        ["begin", "end"].map(|edge| format!("<!-- {edge}: written by {command} -->"))
+    }
+}
+
+/// Fails if the page lacks this part. Call it before minutes of measuring.
+pub(crate) fn check(page: &Path, part: Part) -> Result<()> {
+    rewritten(page, part, "").map(drop)
 }
 
 /// Describes the machine, the programs and the length of the runs.
@@ -56,11 +71,27 @@ pub(crate) fn setup(versions: &[String], rounds: u32, duration: Duration) -> Res
 }
 
 /// Writes the results into the page, and plots and JSON into a directory that has the page's name.
-pub(crate) fn write(page: &Path, setup: &str, results: &[RowResult]) -> Result<()> {
+pub(crate) fn write(page: &Path, part: Part, setup: &str, results: &[RowResult]) -> Result<()> {
     let dir = page.with_extension("");
-    let link = dir.file_name().context("the page has no name")?.display();
     fs::create_dir_all(&dir)?;
-    let mut text = format!("{setup}\n\n");
+    let mut all = json!({"setup": setup, "workloads": results});
+    let (file, text) = match part {
+        Part::Loopback => {
+            all["scaling"] = json!(scaling::check(results));
+            let tables = markdown::verdicts(results) + &markdown::costs(results);
+            ("results.json", write_plots(&dir, results)? + &tables)
+        }
+        Part::Links => ("links.json", markdown::links(results)),
+    };
+    fs::write(dir.join(file), format!("{all:#}\n"))?;
+    let generated = format!("{setup}\n\n{text}");
+    Ok(fs::write(page, rewritten(page, part, &generated)?)?)
+}
+
+/// Writes the plots into a directory, and returns the Markdown that shows them.
+fn write_plots(dir: &Path, results: &[RowResult]) -> Result<String> {
+    let link = dir.file_name().context("the page has no name")?.display();
+    let mut text = String::new();
     for (file, measure, title) in PLOTS {
         let mut bars = Vec::new();
         for result in results.iter().filter(|r| r.row.measure() == measure) {
@@ -70,22 +101,21 @@ pub(crate) fn write(page: &Path, setup: &str, results: &[RowResult]) -> Result<(
         fs::write(dir.join(file), plot::ratios(title, &bars))?;
         text += &format!("![{title}]({link}/{file})\n\n");
     }
-    text += &markdown::verdicts(results);
-    text += &markdown::costs(results);
-    let all = json!({"setup": setup, "workloads": results, "scaling": scaling::check(results)});
-    fs::write(dir.join("results.json"), format!("{all:#}\n"))?;
-    Ok(fs::write(page, rewritten(page, &text)?)?)
+    Ok(text)
 }
 
-fn rewritten(page: &Path, generated: &str) -> Result<String> {
+fn rewritten(page: &Path, part: Part, generated: &str) -> Result<String> {
     let text = fs::read_to_string(page).with_context(|| format!("cannot read {page:?}"))?;
-    replace(&text, generated).with_context(|| format!("{page:?} needs the lines {BEGIN} and {END}"))
+    let [begin, end] = part.markers();
+    replace(&text, part, generated)
+        .with_context(|| format!("{page:?} needs the lines {begin} and {end}"))
 }
 
-fn replace(text: &str, generated: &str) -> Option<String> {
-    let (before, rest) = text.split_once(BEGIN)?;
-    let (_, after) = rest.split_once(END)?;
-    Some(format!("{before}{BEGIN}\n\n{generated}{END}{after}"))
+fn replace(text: &str, part: Part, generated: &str) -> Option<String> {
+    let [begin, end] = part.markers();
+    let (before, rest) = text.split_once(&begin)?;
+    let (_, after) = rest.split_once(&end)?;
+    Some(format!("{before}{begin}\n\n{generated}{end}{after}"))
 }
 
 #[cfg(test)]
@@ -94,8 +124,16 @@ mod tests {
 
     #[test]
     fn only_the_marked_part_of_a_page_is_replaced() {
-        let page = |part| format!("method\n{BEGIN}\n\n{part}{END}\nlimits\n");
-        assert_eq!(replace(&page("old\n"), "new\n"), Some(page("new\n")));
-        assert_eq!(replace(&format!("{END}{BEGIN}"), "new"), None);
+        let marked = |part: Part, text| part.markers().join(&format!("\n\n{text}"));
+        let page = |loopback, links| {
+            let loopback = marked(Part::Loopback, loopback);
+            let links = marked(Part::Links, links);
+            format!("method\n{links}\n{loopback}\nlimits\n")
+        };
+        let old = page("a", "b");
+        assert_eq!(replace(&old, Part::Loopback, "new"), Some(page("new", "b")));
+        assert_eq!(replace(&old, Part::Links, "new"), Some(page("a", "new")));
+        let [begin, end] = Part::Links.markers();
+        assert_eq!(replace(&(end + &begin), Part::Links, "new"), None);
     }
 }

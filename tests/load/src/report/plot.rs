@@ -47,11 +47,12 @@ pub(crate) fn ratios(title: &str, bars: &[(&str, Comparison)]) -> String {
         lines.push(text(10.0, y + 4, "start", &label));
         lines.push(stroke((CENTRE, y), (position(bar.ratio), y), colour, 12));
         lines.push(text(position(f64::MAX) + 12.0, y + 4, "start", &figure));
-        if let Some(goal) = bar.goal {
-            let x = position(match goal {
-                Goal::RatioAtLeast(ratio) | Goal::RatioAtMost(ratio) => ratio,
-                Goal::MicrosAtMost(micros) => micros / bar.other,
-            });
+        let goal = bar.goal.and_then(|goal| match goal {
+            Goal::RatioAtLeast(ratio) | Goal::RatioAtMost(ratio) => Some(ratio),
+            Goal::MicrosAtMost(micros) => Some(micros / bar.other),
+            Goal::BystanderMillisBelow(_) | Goal::NoLoss => None,
+        });
+        if let Some(x) = goal.map(position) {
             lines.push(stroke((x, y - 9), (x, y + 9), "black", 2));
         }
     }

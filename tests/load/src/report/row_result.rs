@@ -103,10 +103,13 @@ impl RowResult {
         let tidings = self.figure(Contender::Tidings, measure)?;
         let other = self.figure(beside, measure)?;
         let ratio = tidings / other;
+        let bystander_ms = self.summary(Contender::Tidings)?.bystander_p50_ms;
         let reaches = |goal| match goal {
             Goal::RatioAtLeast(least) => ratio >= least,
             Goal::RatioAtMost(most) => ratio <= most,
             Goal::MicrosAtMost(most) => tidings <= most,
+            Goal::BystanderMillisBelow(limit) => bystander_ms.is_some_and(|ms| ms < limit),
+            Goal::NoLoss => true,
         };
         let is_faultless = self.rounds[&Contender::Tidings].iter().all(|round| {
             let faults = round.lost + round.duplicated + round.disordered + round.misdelivered;
@@ -155,24 +158,31 @@ pub(crate) fn unit(measure: Measure) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use crate::outcome::Latency;
-    use crate::rows::select;
+    use crate::outcome::{Bystander, Latency};
+    use crate::rows::{select, select_links};
 
     use super::*;
 
-    /// Returns a result in which both the rate and the latency in milliseconds are these figures.
+    /// Returns a result in which the rate and all latencies in milliseconds are these figures.
     fn result(name: &str, ours: f64, theirs: f64, lost: u64) -> RowResult {
+        let latency = |figure| Latency {
+            p50_ms: figure,
+            p99_ms: figure,
+            max_ms: figure,
+        };
         let outcome = |figure| Outcome {
             lost,
             delivered_per_second: figure,
-            latency: Some(Latency {
-                p50_ms: figure,
-                p99_ms: figure,
-                max_ms: figure,
-            }),
+            latency: Some(latency(figure)),
+            bystander: Bystander {
+                latency: Some(latency(figure)),
+                ..Bystander::default()
+            },
             ..Outcome::default()
         };
-        let mut result = RowResult::new(select(&[name.to_owned()], false).unwrap().remove(0));
+        let names = [name.to_owned()];
+        let rows = select(&names, false).or_else(|_| select_links(&names));
+        let mut result = RowResult::new(rows.unwrap().remove(0));
         result.add(Contender::Tidings, outcome(ours));
         result.add(result.row.rivals[0].0, outcome(theirs));
         result
@@ -188,6 +198,10 @@ mod tests {
             ("latency-1", 1.1, 2.0, 0, false),
             ("join", 0.3, 0.1, 0, true),
             ("join", 0.5, 9.0, 0, false),
+            ("link-slow", 999.0, 1.0, 0, true),
+            ("link-slow", 1000.0, 1.0, 0, false),
+            ("link-outage", 1.0, 9.0, 0, true),
+            ("link-outage", 9.0, 1.0, 1, false),
         ] {
             let comparisons = result(name, ours, theirs, lost).comparisons();
             assert_eq!(comparisons[0].met, Some(met), "{name} {ours}");

@@ -1,14 +1,14 @@
 //! Floods one server with a workload and evaluates the outcome.
 
 use std::net::TcpStream;
+use std::ops::Range;
 use std::thread::{self, Scope, ScopedJoinHandle, sleep};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use crate::outcome::{Bystander, Latency, Outcome, Slow, rate};
-use crate::sockets::client::Client;
-use crate::sockets::progress::{Clock, RunProgress};
+use crate::sockets::progress::{Clock, Reading, RunProgress};
 use crate::sockets::publisher::{Published, Publisher};
 use crate::sockets::running_servers::RunningServers;
 use crate::sockets::subscriber::{Received, Subscriber};
@@ -18,6 +18,8 @@ use crate::usage::ProcessUsage;
 const BYSTANDER: u32 = u32::MAX;
 const BYSTANDER_TOPIC: &str = "bystander";
 const BYSTANDER_PAYLOAD_BYTES: usize = 64;
+/// The time between checks whether the load has begun.
+const OPEN_POLL: Duration = Duration::from_millis(5);
 
 /// The connected and subscribed clients of a run.
 struct Clients {
@@ -31,6 +33,8 @@ struct RunResults {
     published: Vec<Published>,
     received: Vec<Received>,
     bystanders: (Published, Received),
+    /// The measured time of a run across a link. On loopback, the whole run is measured.
+    window: Option<Range<Reading>>,
     /// Keeps the idle clients connected until the servers' usage is read.
     idle: Vec<TcpStream>,
 }
@@ -46,6 +50,9 @@ pub(crate) fn run(
     let results = load(workload, clients, servers, duration)?;
     let after = servers.usage()?;
     let mut outcome = evaluate(&results);
+    if let Some(window) = &results.window {
+        narrow(&mut outcome, window, &results, workload.payload_bytes);
+    }
     outcome.set_usage(&before, &after);
     if workload.pattern == Pattern::QueueGroup {
         outcome.lost = outcome.published.saturating_sub(outcome.delivered);
@@ -71,8 +78,7 @@ fn connect(workload: &Workload, servers: &RunningServers) -> Result<Clients> {
         let topic = &subscriber.place.topic;
         let shares = workload.pattern == Pattern::QueueGroup;
         let group = if shares { " workers" } else { "" };
-        let address = servers.client(subscriber.place.node);
-        let client = Client::subscribe(address, &format!("{topic}{group}"))?;
+        let client = servers.subscribe(subscriber.place.node, &format!("{topic}{group}"))?;
         let mut subscriber =
             Subscriber::new(client, workload.publishers_of(topic), subscriber.pace);
         if shares {
@@ -80,11 +86,11 @@ fn connect(workload: &Workload, servers: &RunningServers) -> Result<Clients> {
         }
         subscribers.push(subscriber);
     }
-    let client = Client::subscribe(servers.client(last), BYSTANDER_TOPIC)?;
+    let client = servers.subscribe(last, BYSTANDER_TOPIC)?;
     let listener = Subscriber::new(client, vec![BYSTANDER], Pace::Full).with_latencies();
     let mut publishers = Vec::new();
     for (place, number) in workload.publishers.iter().zip(0..) {
-        let client = Client::connect(servers.client(place.node))?;
+        let client = servers.connect(place.node)?;
         let bytes = workload.payload_bytes;
         let topic = &place.topic;
         let subjects: &[&str] = match workload.pattern {
@@ -93,7 +99,7 @@ fn connect(workload: &Workload, servers: &RunningServers) -> Result<Clients> {
         };
         publishers.push(Publisher::new(client, number, subjects, bytes));
     }
-    let client = Client::connect(servers.client(0))?;
+    let client = servers.connect(0)?;
     let bytes = BYSTANDER_PAYLOAD_BYTES;
     let bystander = Publisher::new(client, BYSTANDER, &[BYSTANDER_TOPIC], bytes);
     Ok(Clients {
@@ -118,8 +124,8 @@ fn load(
         .sum::<usize>()
         + 1;
     let progress = &RunProgress::new(Clock::start(), paths);
-    let fan_out =
-        (workload.pattern == Pattern::FanOut).then_some(workload.subscribers.len() as u64);
+    let link = workload.link.zip(servers.network());
+    let length = link.map_or(duration, |(scenario, _)| scenario.length(duration));
     let (bystander, listener) = clients.bystanders;
     thread::scope(|scope| {
         let subscribers = start(scope, clients.subscribers, |subscriber| {
@@ -132,7 +138,18 @@ fn load(
             publisher.stand_by(progress)
         });
         let publishers = start(scope, clients.publishers, |publisher| {
-            publisher.flood(progress, duration, fan_out)
+            publisher.flood(progress, length, workload.backlog)
+        });
+        let window = link.map(|(scenario, network)| {
+            // Publishers give up if a path does not open.
+            while !progress.is_open() && !publishers.iter().all(ScopedJoinHandle::is_finished) {
+                sleep(OPEN_POLL);
+            }
+            ensure!(
+                progress.is_open(),
+                "the nodes did not connect across the link"
+            );
+            scenario.play(network, duration, || progress.reading())
         });
         let published: Vec<Published> = join(publishers);
         let messages = published.iter().map(|p| p.messages).collect();
@@ -148,6 +165,7 @@ fn load(
             published,
             received,
             bystanders: (bystander, listener),
+            window: window.transpose()?,
             idle: idle?,
         })
     })
@@ -155,7 +173,7 @@ fn load(
 
 /// Connects `count` idle clients, and gives the server time to settle.
 fn stay_idle(count: usize, servers: &RunningServers, duration: Duration) -> Result<Vec<TcpStream>> {
-    let subscribe = |n| Client::subscribe(servers.client(0), &format!("idle.{n}"));
+    let subscribe = |n| servers.subscribe(0, &format!("idle.{n}"));
     let streams: Result<Vec<_>> = (0..count)
         .map(|n| Ok(subscribe(n)?.into_stream()))
         .collect();
@@ -237,4 +255,25 @@ fn evaluate(results: &RunResults) -> Outcome {
         latency: Latency::of(under_load.map(|transit| transit.took).collect()),
     };
     outcome
+}
+
+/// Limits the delivery rates and the bystander's latency to a window. The counts still cover the
+/// whole run, so that no loss is hidden.
+fn narrow(
+    outcome: &mut Outcome,
+    window: &Range<Reading>,
+    results: &RunResults,
+    payload_bytes: usize,
+) {
+    let time = window.start.time..window.end.time;
+    let took = time.end - time.start;
+    outcome.seconds = took.as_secs_f64();
+    outcome.delivered_per_second = rate(window.end.delivered - window.start.delivered, took);
+    outcome.megabytes_per_second = outcome.delivered_per_second * payload_bytes as f64 / 1e6;
+    let (_, received) = &results.bystanders;
+    let within = received
+        .latencies
+        .iter()
+        .filter(|transit| time.contains(&transit.sent));
+    outcome.bystander.latency = Latency::of(within.map(|transit| transit.took).collect());
 }

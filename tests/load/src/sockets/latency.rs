@@ -10,7 +10,6 @@ use rustix::event::{Timespec, epoll};
 use tokio::time::Instant;
 
 use crate::outcome::{Latency, Outcome};
-use crate::sockets::client::Client;
 use crate::sockets::parser::Event;
 use crate::sockets::publisher::Publisher;
 use crate::sockets::running_servers::RunningServers;
@@ -29,16 +28,15 @@ pub(crate) fn run(
     servers: &RunningServers,
     duration: Duration,
 ) -> Result<Outcome> {
-    let address = servers.client(0);
     let poller = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     let mut clients = Vec::new();
     for number in 0..subscribers {
-        let client = Client::subscribe(address, TOPIC)?;
+        let client = servers.subscribe(0, TOPIC)?;
         let key = epoll::EventData::new_u64(number as u64);
         epoll::add(&poller, &client, key, epoll::EventFlags::IN)?;
         clients.push(client);
     }
-    let mut publisher = Publisher::new(Client::connect(address)?, 0, &[TOPIC], PAYLOAD_BYTES);
+    let mut publisher = Publisher::new(servers.connect(0)?, 0, &[TOPIC], PAYLOAD_BYTES);
     let (mut outcome, mut times) = (Outcome::default(), Vec::new());
     let mut readable = Vec::with_capacity(subscribers);
     let (before, start) = (servers.usage()?, Instant::now());

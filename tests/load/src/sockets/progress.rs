@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::sockets::workload::Backlog;
+
 /// The progress of one run, shared by its clients: paths are open, publishers have finished,
 /// subscribers have read everything.
 #[derive(Debug)]
@@ -14,6 +16,8 @@ pub(crate) struct RunProgress {
     open: AtomicUsize,
     /// The number of messages of each publisher. Set when all have finished.
     pub(crate) published: OnceLock<Vec<u64>>,
+    /// The number of messages that all publishers but the bystander have written so far.
+    sent: AtomicU64,
     /// The deliveries to all subscribers but the bystander.
     delivered: AtomicU64,
     drained: AtomicBool,
@@ -29,6 +33,7 @@ impl RunProgress {
             paths,
             open: AtomicUsize::new(0),
             published: OnceLock::new(),
+            sent: AtomicU64::new(0),
             delivered: AtomicU64::new(0),
             drained: AtomicBool::new(false),
             bystander_sent: OnceLock::new(),
@@ -46,6 +51,17 @@ impl RunProgress {
         self.open.load(Ordering::Relaxed) >= self.paths
     }
 
+    /// Counts messages that a publisher has written.
+    pub(crate) fn send(&self, messages: u64) {
+        self.sent.fetch_add(messages, Ordering::Relaxed);
+    }
+
+    /// Returns whether more deliveries are outstanding than the backlog allows.
+    pub(crate) fn exceeds(&self, backlog: Backlog) -> bool {
+        let owed = self.sent.load(Ordering::Relaxed) * backlog.subscribers;
+        owed > self.delivered() + backlog.deliveries_max
+    }
+
     /// Counts deliveries.
     pub(crate) fn deliver(&self, messages: u64) {
         self.delivered.fetch_add(messages, Ordering::Relaxed);
@@ -54,6 +70,14 @@ impl RunProgress {
     /// Returns the deliveries so far.
     pub(crate) fn delivered(&self) -> u64 {
         self.delivered.load(Ordering::Relaxed)
+    }
+
+    /// Returns the time and the deliveries so far.
+    pub(crate) fn reading(&self) -> Reading {
+        Reading {
+            time: self.clock.now(),
+            delivered: self.delivered(),
+        }
     }
 
     /// Records that the subscribers have finished reading.
@@ -71,6 +95,13 @@ impl RunProgress {
         let published = self.published.get()?;
         Some(publishers.iter().map(|p| published[*p as usize]).sum())
     }
+}
+
+/// The deliveries until a moment of the run.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reading {
+    pub(crate) time: Duration,
+    pub(crate) delivered: u64,
 }
 
 /// Measures the time since the start of a run. Stamps use this time.

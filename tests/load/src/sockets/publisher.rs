@@ -3,10 +3,10 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use crate::library::job::DELIVERIES_IN_FLIGHT_MAX;
 use crate::sockets::client::Client;
 use crate::sockets::progress::RunProgress;
 use crate::sockets::stamp::Stamp;
+use crate::sockets::workload::Backlog;
 
 /// The size of one write, which has at least one message.
 const BATCH_BYTES: usize = 256 << 10;
@@ -56,23 +56,23 @@ impl Publisher {
     }
 
     /// Waits until all paths are open. Then it publishes as fast as the server
-    /// reads, for `duration`. With `fan_out` subscribers it also bounds the deliveries in flight.
+    /// reads, for `duration`. It pauses while the run exceeds its `backlog`.
     pub(crate) fn flood(
         self,
         progress: &RunProgress,
         duration: Duration,
-        fan_out: Option<u64>,
+        backlog: Option<Backlog>,
     ) -> Published {
         self.run(progress, |publisher, started, sent| {
             while progress.clock.now() < started + duration {
-                let allowed = progress.delivered() + DELIVERIES_IN_FLIGHT_MAX;
-                if fan_out.is_some_and(|subscribers| *sent * subscribers > allowed) {
+                if backlog.is_some_and(|backlog| progress.exceeds(backlog)) {
                     sleep(BACKLOG_PAUSE);
                     continue;
                 }
                 let messages = publisher.batch.messages;
                 publisher.send(messages, *sent, 0)?;
                 *sent += messages as u64;
+                progress.send(messages as u64);
             }
             Ok(())
         })

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use crate::addresses::Addresses;
 use crate::certificates::node_name;
 use crate::contender::Contender;
+use crate::link::network::{IPS, Network};
 use crate::outcome::Counters;
 use crate::processes::{Process, Processes};
 use crate::sockets::client::Client;
@@ -25,35 +26,58 @@ pub(crate) struct RunningServers {
     contender: Contender,
     nodes: Vec<Process>,
     addresses: Vec<Addresses>,
+    network: Option<Network>,
 }
 
 impl RunningServers {
     /// Starts one or two nodes, and returns when each answers clients. It does not wait until they
-    /// have found each other.
+    /// have found each other. With a network, each node and its clients use one of the hosts.
     pub(crate) fn start(
         program: &ServerProgram,
         processes: &Processes,
         nodes: usize,
+        network: Option<Network>,
         dir: &Path,
     ) -> Result<Self> {
-        let addresses = Addresses::free(nodes)?;
-        let start = |number| {
-            let log = dir.join(node_name(number)).with_extension("log");
-            let node = processes.start(program.command(number, &addresses, dir)?, &log)?;
-            wait_for(&node, addresses[number].client)
-                .with_context(|| format!("the server did not start; its log:\n{}", node.log()))?;
-            Ok(node)
-        };
-        Ok(Self {
+        let mut servers = Self {
             contender: program.contender,
-            nodes: (0..nodes).map(start).collect::<Result<_>>()?,
-            addresses,
+            nodes: Vec::new(),
+            addresses: match network {
+                Some(_) => IPS.map(Addresses::on_own_host).into(),
+                None => Addresses::free(nodes)?,
+            },
+            network,
+        };
+        for number in 0..nodes {
+            let command = program.command(number, &servers.addresses, dir)?;
+            let log = dir.join(node_name(number)).with_extension("log");
+            let node = servers.on_host(number, |addresses| {
+                let node = processes.start(command, &log)?;
+                wait_for(&node, addresses.client).with_context(|| {
+                    format!("the server did not start; its log:\n{}", node.log())
+                })?;
+                Ok(node)
+            })?;
+            servers.nodes.push(node);
+        }
+        Ok(servers)
+    }
+
+    /// Connects a client to a node.
+    pub(crate) fn connect(&self, number: usize) -> Result<Client> {
+        self.on_host(number, |addresses| Client::connect(addresses.client))
+    }
+
+    /// Connects a client to a node, as [`Client::subscribe`] does.
+    pub(crate) fn subscribe(&self, number: usize, topic: &str) -> Result<Client> {
+        self.on_host(number, |addresses| {
+            Client::subscribe(addresses.client, topic)
         })
     }
 
-    /// Returns the address of a node for clients.
-    pub(crate) fn client(&self, number: usize) -> SocketAddr {
-        self.addresses[number].client
+    /// Returns the network between the nodes, unless they use loopback.
+    pub(crate) fn network(&self) -> Option<&Network> {
+        self.network.as_ref()
     }
 
     /// Returns the usage of each node. Fails if a node has ended.
@@ -64,12 +88,26 @@ impl RunningServers {
     /// Returns the sums of the losses that the nodes themselves count.
     pub(crate) fn counters(&self) -> Result<Counters> {
         let mut sum = Counters::new();
-        for addresses in &self.addresses {
-            for (name, count) in counters::ask(self.contender, addresses.http)? {
+        for number in 0..self.nodes.len() {
+            let ask = |addresses: Addresses| counters::ask(self.contender, addresses.http);
+            for (name, count) in self.on_host(number, ask)? {
                 *sum.entry(name).or_default() += count;
             }
         }
         Ok(sum)
+    }
+
+    /// Runs `work` on the host of a node, with the node's addresses.
+    fn on_host<T: Send>(
+        &self,
+        number: usize,
+        work: impl FnOnce(Addresses) -> Result<T> + Send,
+    ) -> Result<T> {
+        let addresses = self.addresses[number];
+        match &self.network {
+            Some(network) => network.hosts[number].run(|| work(addresses)),
+            None => work(addresses),
+        }
     }
 }
 

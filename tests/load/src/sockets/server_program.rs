@@ -1,5 +1,5 @@
 //! The servers that are compared, and the commands that run them: alone, or as one of two nodes
-//! of a cluster on loopback.
+//! of a cluster.
 
 use std::fmt::Write;
 use std::fs;

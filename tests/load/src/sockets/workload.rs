@@ -1,3 +1,6 @@
+use crate::library::job::DELIVERIES_IN_FLIGHT_MAX;
+use crate::link::scenario::Scenario;
+
 /// A workload: its publishers and subscribers, their nodes and their behaviour.
 #[derive(Debug, Clone)]
 pub(crate) struct Workload {
@@ -11,6 +14,18 @@ pub(crate) struct Workload {
     /// The number of idle clients on the first node. Each has one subscription, to an unused topic.
     pub(crate) idle: usize,
     pub(crate) pattern: Pattern,
+    /// Without a bound, publishers wait only for their node.
+    pub(crate) backlog: Option<Backlog>,
+    /// The emulated link between the two nodes. Without one, they use loopback.
+    pub(crate) link: Option<Scenario>,
+}
+
+/// A bound on how far the publishers together run ahead of the subscribers.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Backlog {
+    /// The number of subscribers that get each message.
+    pub(crate) subscribers: u64,
+    pub(crate) deliveries_max: u64,
 }
 
 /// How messages are spread over the subscribers.
@@ -56,7 +71,7 @@ const SLOW_BYTES_PER_SECOND: usize = 1 << 20;
 const IDLE_CLIENTS: usize = 2_000;
 
 impl Workload {
-    /// Returns all workloads.
+    /// Returns all workloads on loopback.
     pub(crate) fn all() -> Vec<Self> {
         let mut all = Vec::new();
         for remote in [false, true] {
@@ -110,8 +125,13 @@ impl Workload {
             let mut workload = Self::new(name.to_owned(), to + 1, 64);
             workload.publishers.push(Place::at(0, "load"));
             (0..subscribers).for_each(|_| workload.listen(to, "load", Pace::Full));
+            let backlog = Backlog {
+                subscribers,
+                deliveries_max: DELIVERIES_IN_FLIGHT_MAX,
+            };
             all.push(Self {
                 pattern,
+                backlog: (pattern == Pattern::FanOut).then_some(backlog),
                 ..workload
             });
         }
@@ -119,6 +139,19 @@ impl Workload {
         idle.idle = IDLE_CLIENTS;
         all.push(idle);
         all
+    }
+
+    /// Returns a flood of 1 KiB messages across a link. Each publisher has a topic and a subscriber
+    /// of its own, and together they stay at most `backlog_mib` ahead.
+    pub(crate) fn across(name: &str, link: Scenario, publishers: usize, backlog_mib: u64) -> Self {
+        let mut workload = Self::new(name.to_owned(), 2, 1 << 10);
+        (0..publishers).for_each(|n| workload.pair(0, 1, &format!("load.{n}")));
+        workload.backlog = Some(Backlog {
+            subscribers: 1,
+            deliveries_max: backlog_mib << 10,
+        });
+        workload.link = Some(link);
+        workload
     }
 
     /// Returns the numbers of the publishers on this topic.
@@ -138,6 +171,8 @@ impl Workload {
             subscribers: Vec::new(),
             idle: 0,
             pattern: Pattern::Topics,
+            backlog: None,
+            link: None,
         }
     }
 
