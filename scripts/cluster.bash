@@ -140,6 +140,18 @@ build_binary() {
     [[ -x $bin ]] || die "there is no binary at $bin"
 }
 
+# Starts another target directory with a copy of the dependencies that are built already, so that
+# cargo builds only the crates of Tidings there. Does nothing if that directory has a build.
+copy_dependencies() { # TARGET_DIRECTORY
+    local from=${CARGO_TARGET_DIR:-$root/target}/debug to
+    [[ -d $from/.fingerprint && ! -d $1/debug ]] || return 0
+    mkdir -p "$1/debug"
+    to=$(readlink -f "$1/debug")
+    (cd "$from" && find .fingerprint build deps -mindepth 1 -maxdepth 1 ! -name '*tidings*' \
+        \( -type d -o -name 'lib*' -o -name '*.d' \) \
+        -exec cp -a --reflink=auto --parents --target-directory "$to" {} +)
+}
+
 # --- Processes: signal only those that the scripts started -----------------------------------
 
 # Prints the start time of a process in clock ticks. Fails if it has ended or is a zombie.

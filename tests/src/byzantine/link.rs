@@ -173,7 +173,7 @@ fn hello(run: &Run, number: u64) -> Result<Vec<u8>> {
     .concat())
 }
 
-const PROTOCOL: u16 = 5;
+const PROTOCOL: u16 = 6;
 const HELLO: u8 = 1;
 const READY: u8 = 2;
 const GOSSIP: u8 = 3;

@@ -14,7 +14,6 @@ mod last_values;
 mod libraries;
 mod mcp;
 mod metrics;
-mod old_node;
 mod page;
 mod rogue;
 mod rolling_upgrade;

@@ -1,28 +1,24 @@
-//! Senders while a node changes its version.
+//! Senders in a cluster of this version and the previous one.
 
 use anyhow::{Result, ensure};
 use async_nats::{ConnectOptions, HeaderMap, Message};
-use tidings_tests::{Cluster, Inbox, binary, previous_binary};
+use tidings_tests::{Cluster, Inbox, previous_binary};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_previous_version_neither_gets_nor_forges_senders() -> Result<()> {
+async fn true_senders_cross_between_this_version_and_the_previous_one() -> Result<()> {
     let Some(previous) = previous_binary() else {
         return Ok(()); // `previous_binary` has printed the reason
     };
     let cluster = Cluster::up(2)?;
-    for (program, agent) in [(&*previous, None), (binary(), Some("planner"))] {
-        cluster.stop("n2")?;
-        cluster.start_as("n2", program)?;
-        cluster.wait_agreed(&[1, 2]).await?;
-        for (from, to) in [(1, 2), (2, 1)] {
-            let topic = format!("{to}.{}", agent.is_some());
-            let message = send_forged(&cluster, from, to, &topic).await?;
-            let headers = message.headers.unwrap_or_default();
-            ensure!(
-                headers.get("Tidings-Agent").map(|name| name.as_str()) == agent,
-                "{topic}: {headers:?}"
-            );
-        }
+    cluster.stop("n2")?;
+    cluster.start_as("n2", &previous)?;
+    cluster.wait_agreed(&[1, 2]).await?;
+    for (from, to) in [(1, 2), (2, 1)] {
+        let topic = format!("to.n{to}");
+        let message = send_forged(&cluster, from, to, &topic).await?;
+        let headers = message.headers.unwrap_or_default();
+        let agent = headers.get("Tidings-Agent").map(|name| name.as_str());
+        ensure!(agent == Some("planner"), "{topic}: {headers:?}");
     }
     cluster.down()
 }
