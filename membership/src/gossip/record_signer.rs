@@ -19,9 +19,7 @@ use crate::guard::signed_record::{SignedContent, StateChecksum, text, write_chai
 /// Writes and signs the gossip records of this node's incarnation. A node without credentials
 /// writes unsigned records, which no peer accepts.
 ///
-/// The key of the certificate signs, or an Ed25519 key that it has delegated to. Delegation makes
-/// slow keys bearable, but nodes of the first release do not understand it. So it begins a few
-/// seconds after the start and ends when such a node is live.
+/// The key of the certificate signs. If that key is slow, it delegates to an Ed25519 key.
 #[derive(Debug)]
 pub(crate) struct RecordSigner {
     cluster: ClusterName,
@@ -31,8 +29,6 @@ pub(crate) struct RecordSigner {
     pub(crate) heartbeat: Option<HeartbeatSource>,
     /// The key of all present records. `None` without credentials.
     key: Mutex<Option<RecordKey>>,
-    /// The time from which on the node may delegate.
-    delegates_from: Mutex<Instant>,
 }
 
 /// A key that signs records, and the text of the record with which peers check them.
@@ -40,8 +36,6 @@ pub(crate) struct RecordSigner {
 struct RecordKey {
     signer: Signer,
     certificate: Arc<str>,
-    /// Whether the node could delegate when it chose this key.
-    may_delegate: bool,
 }
 
 impl RecordSigner {
@@ -56,10 +50,10 @@ impl RecordSigner {
         let heartbeat = credentials
             .as_ref()
             .map(|own| HeartbeatSource::new(&run, &own.signer, tick));
+        let key = credentials.map(|own| RecordKey::choose(&cluster, &run, &own));
         Ok(Self {
             heartbeat: heartbeat.transpose()?,
-            key: Mutex::new(credentials.map(|own| RecordKey::of_certificate(&own))),
-            delegates_from: Mutex::new(Instant::now() + FIRST_PEERS_MAX),
+            key: Mutex::new(key.transpose()?),
             cluster,
             run,
             keyring,
@@ -72,7 +66,7 @@ impl RecordSigner {
         let key = self.key.lock().clone();
         if let Some(key) = key {
             self.write(state, CERTIFICATE_KEY, &key.certificate)?;
-            // Before the buckets, so that readers never see these alone.
+            // A node of version 0.2 stops delegating when it sees buckets without this key.
             self.write(state, DELEGATES_KEY, "1")?;
         }
         self.write(state, BUCKETS_KEY, &buckets.to_string())?;
@@ -147,28 +141,12 @@ impl RecordSigner {
         Ok(())
     }
 
-    /// Returns whether all records must be signed with another key, because nodes of the first
-    /// release have come or gone.
-    pub(crate) fn is_key_outdated(&self, chitchat: &Chitchat) -> bool {
-        let credentials = self.keyring.credentials();
-        if !credentials.is_some_and(|own| own.signer.is_slow()) {
-            return false;
-        }
-        let states = chitchat.live_nodes();
-        let mut states = states.filter_map(|node| chitchat.node_state(node));
-        let is_old = |state: &NodeState| {
-            state.contains_key(BUCKETS_KEY) && !state.contains_key(DELEGATES_KEY)
-        };
-        if states.any(is_old) {
-            *self.delegates_from.lock() = Instant::now() + OLD_NODE_GONE;
-        }
-        let key = self.key.lock();
-        key.as_ref()
-            .is_some_and(|key| key.may_delegate != self.may_delegate())
+    /// Returns false, because only a renewal of the certificate changes the key.
+    pub(crate) fn is_key_outdated(&self, _: &Chitchat) -> bool {
+        false
     }
 
-    /// Signs all records again, after a renewal of the certificate or when
-    /// [the key is outdated](Self::is_key_outdated).
+    /// Signs all records again, after a renewal of the certificate.
     ///
     /// The certificate comes first, because peers check all later records against it. All records
     /// are replaced at once, because a state must not have records of two keys.
@@ -176,7 +154,7 @@ impl RecordSigner {
         let Some(own) = self.keyring.credentials() else {
             return Ok(());
         };
-        let signing = self.choose_key(&own)?;
+        let signing = RecordKey::choose(&self.cluster, &self.run, &own)?;
         loop {
             let (mut version, mut versions, texts) = handle
                 .with_chitchat(|c| {
@@ -219,33 +197,6 @@ impl RecordSigner {
         }
     }
 
-    fn may_delegate(&self) -> bool {
-        Instant::now() >= *self.delegates_from.lock()
-    }
-
-    /// Returns the key that is to sign from now on.
-    fn choose_key(&self, own: &Credentials) -> Result<RecordKey, SignError> {
-        let key = RecordKey {
-            may_delegate: self.may_delegate(),
-            ..RecordKey::of_certificate(own)
-        };
-        if !own.signer.is_slow() || !key.may_delegate {
-            return Ok(key);
-        }
-        let cluster = self.cluster.as_str();
-        let (signer, delegation) = Delegation::create(cluster, &self.run, &own.signer)?;
-        let certificate = write_chain(Some(&delegation), own.signer.chain());
-        // A long chain leaves no room for a delegation.
-        if certificate.len() > CERTIFICATE_BYTES_MAX {
-            return Ok(key);
-        }
-        Ok(RecordKey {
-            signer,
-            certificate: certificate.into(),
-            ..key
-        })
-    }
-
     /// Signs this text for a state that will have this version and checksum.
     fn record(
         &self,
@@ -268,12 +219,32 @@ impl RecordSigner {
 }
 
 impl RecordKey {
+    /// Returns the key of the certificate, or a new delegated key if the certificate's is slow.
+    fn choose(
+        cluster: &ClusterName,
+        run: &ChitchatId,
+        own: &Credentials,
+    ) -> Result<Self, SignError> {
+        if !own.signer.is_slow() {
+            return Ok(Self::of_certificate(own));
+        }
+        let (signer, delegation) = Delegation::create(cluster.as_str(), run, &own.signer)?;
+        let certificate = write_chain(Some(&delegation), own.signer.chain());
+        // A long chain leaves no room for a delegation.
+        if certificate.len() > CERTIFICATE_BYTES_MAX {
+            return Ok(Self::of_certificate(own));
+        }
+        Ok(Self {
+            signer,
+            certificate: certificate.into(),
+        })
+    }
+
     /// Returns the key of the certificate.
     fn of_certificate(own: &Credentials) -> Self {
         Self {
             signer: own.signer.clone(),
             certificate: write_chain(None, own.signer.chain()).into(),
-            may_delegate: false,
         }
     }
 }
@@ -300,17 +271,8 @@ fn write_at(state: &mut NodeState, version: u64, records: &[(String, String)]) -
     is_next
 }
 
-/// The time in which a starting node usually learns whether there are nodes of the first release.
-const FIRST_PEERS_MAX: Duration = Duration::from_secs(3);
-
-/// How long a node does not delegate after it has seen a node of the first release, which may only
-/// be restarting.
-const OLD_NODE_GONE: Duration = Duration::from_secs(60);
-
 #[cfg(test)]
 mod tests {
-    use tokio::time::advance;
-
     use super::*;
     use crate::gossip::keys::bucket_key;
     use crate::guard::test_node::{TestNode, credentials_of, issue, issue_slow};
@@ -318,11 +280,6 @@ mod tests {
     async fn start_slow(n: u8) -> TestNode {
         let keyring = Keyring::new(Some(credentials_of(&issue_slow(n))));
         TestNode::start_with(n, 1, keyring).await
-    }
-
-    async fn is_key_outdated(node: &TestNode) -> bool {
-        let is_outdated = |c: &mut Chitchat| node.record_signer.is_key_outdated(c);
-        node.handle.with_chitchat(is_outdated).await
     }
 
     /// Lets node `to` fetch all news from `of`, and returns its version of that node.
@@ -339,6 +296,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn slow_signatures_leave_the_gossip_state_to_heartbeats() {
         let tested = start_slow(2).await;
+        // The slow key itself signs, as it does with a chain that leaves no room for a delegation.
+        let own = tested.record_signer.keyring.credentials().unwrap();
+        *tested.record_signer.key.lock() = Some(RecordKey::of_certificate(&own));
         assert!(tested.record_signer.is_slow());
         let texts: Vec<_> = (0..50).map(|n| (bucket_key(n), "x".to_owned())).collect();
         let mut versions = Vec::new();
@@ -358,26 +318,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn node_with_a_slow_key_delegates_until_an_old_node_is_live() {
+    async fn node_with_a_slow_key_delegates_from_its_start_and_after_a_renewal() {
         let (mut slow, mut peer) = (start_slow(2).await, TestNode::start(1, 1).await);
+        assert!(!slow.record_signer.is_slow());
         slow.set("b/0", "x").await;
         assert_eq!(fetch(&mut slow, &mut peer).await, Some(5));
-        assert!(!is_key_outdated(&slow).await);
-        advance(FIRST_PEERS_MAX).await;
-        assert!(is_key_outdated(&slow).await);
+
+        let keyring = &slow.record_signer.keyring;
+        keyring.renew(credentials_of(&issue_slow(2)));
         slow.record_signer.rewrite_all(&slow.handle).await.unwrap();
         assert!(!slow.record_signer.is_slow());
-        assert!(!is_key_outdated(&slow).await);
         assert_eq!(fetch(&mut slow, &mut peer).await, Some(10));
         slow.set("b/0", "y").await;
         assert_eq!(fetch(&mut slow, &mut peer).await, Some(11));
-
-        // An old node does not write this key.
-        let forget = |c: &mut Chitchat| c.self_node_state().delete(DELEGATES_KEY);
-        slow.handle.with_chitchat(forget).await;
-        assert!(is_key_outdated(&slow).await);
-        slow.record_signer.rewrite_all(&slow.handle).await.unwrap();
-        assert!(slow.record_signer.is_slow());
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,9 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls_pki_types::CertificateDer;
-use tidings_identity::TrustError;
-
 use super::delegation::Delegation;
 use super::message_builder::{ack, id, node_delta, signed_by_key};
 use super::signed_record::write_chain;
@@ -101,20 +98,4 @@ fn delegated_key_ends_with_its_certificate() {
     assert!(!later.is_good(&delegated), "it has expired");
     own.revocations.learn(&revoke(2)).unwrap();
     assert!(!own.is_good(&delegated), "it is revoked");
-}
-
-/// Nodes of the first release read a delegation as a certificate. They blame a peer for each error
-/// but this one.
-#[test]
-fn node_that_knows_no_delegations_takes_one_for_an_invalid_certificate() {
-    let n2 = issue_slow(2).signer();
-    let (_, delegation) = Delegation::create("bench", &node(2, 1), &n2).unwrap();
-    let first = CertificateDer::from(delegation.write());
-    let chain = [&[first], n2.chain()].concat();
-    let own = credentials(1);
-    let refused = own.trust.check(&chain, (own.unix_time)());
-    assert!(
-        matches!(refused, Err(TrustError::Invalid(_))),
-        "{refused:?}"
-    );
 }
