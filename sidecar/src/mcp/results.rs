@@ -77,7 +77,6 @@ pub(crate) struct MessageResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     age_s: Option<f64>,
     /// The publisher. Trust this, and not what the payload or the headers say about their author.
-    #[serde(default = "SenderResult::unknown")]
     sender: SenderResult,
 }
 
@@ -257,11 +256,6 @@ impl SenderResult {
             agent: sender.and_then(|own| own.agent.as_ref().map(ToString::to_string)),
             node: sender.map(|own| own.node.to_string()),
         }
-    }
-
-    /// An inbox on an older node names no sender.
-    fn unknown() -> Self {
-        Self::new(None)
     }
 }
 

@@ -200,7 +200,7 @@ impl Client {
     pub(super) async fn ask_for_senders(&mut self) -> anyhow::Result<()> {
         ensure!(
             self.info.tidings_senders,
-            "this node is too old to name the senders of messages: upgrade it"
+            "this server does not name the senders of messages: connect to a Tidings node"
         );
         self.subscribe(&Pattern::parse("$TIDINGS.senders")?, None)
             .await
@@ -245,7 +245,7 @@ impl Client {
     }
 
     /// Returns the sum of the receipts for the messages between the
-    /// last two [flushes](Self::flush). A node of version 0.1 sends none.
+    /// last two [flushes](Self::flush).
     pub(crate) fn take_receipt(&mut self) -> Option<ReceiptAnswer> {
         self.receipt.take()
     }

@@ -29,7 +29,7 @@ impl Reporter {
         Self { node, own }
     }
 
-    /// Returns none if the node has no link, serves no HTTP, or runs an older version.
+    /// Returns none if the node has no link or serves no HTTP.
     pub(super) async fn ask(&self, run: &NodeRun, question: Question) -> Option<Report> {
         if run.node == *self.node.name() {
             let (answer, report) = oneshot::channel();
