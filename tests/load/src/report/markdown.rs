@@ -98,11 +98,9 @@ pub(crate) fn links(results: &[RowResult]) -> String {
     section("Emulated links: Tidings / nats-server", &heads, lines)
 }
 
-/// Formats the bystander's median. The link becomes ideal after the measured time, which cuts all
-/// waits short. So a median of half that time or more is only a lower bound.
 fn bystander_across_link(summary: &Summary) -> String {
     match summary.bystander_p50_ms {
-        Some(ms) if ms / 1e3 >= summary.seconds / 2.0 => format!("≥ {}", short(ms)),
+        Some(ms) if summary.is_bystander_capped() => format!("≥ {}", short(ms)),
         Some(ms) => short(ms),
         None => "-".to_owned(),
     }

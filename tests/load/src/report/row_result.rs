@@ -103,7 +103,10 @@ impl RowResult {
         let tidings = self.figure(Contender::Tidings, measure)?;
         let other = self.figure(beside, measure)?;
         let ratio = tidings / other;
-        let bystander_ms = self.summary(Contender::Tidings)?.bystander_p50_ms;
+        let ours = self.summary(Contender::Tidings)?;
+        let bystander_ms = ours
+            .bystander_p50_ms
+            .filter(|_| !ours.is_bystander_capped());
         let reaches = |goal| match goal {
             Goal::RatioAtLeast(least) => ratio >= least,
             Goal::RatioAtMost(most) => ratio <= most,
@@ -172,6 +175,7 @@ mod tests {
         };
         let outcome = |figure| Outcome {
             lost,
+            seconds: 4.0,
             delivered_per_second: figure,
             latency: Some(latency(figure)),
             bystander: Bystander {

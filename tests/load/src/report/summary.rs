@@ -85,6 +85,13 @@ impl Summary {
                 .collect(),
         }
     }
+
+    /// Returns whether the bystander's median across a link is only a lower bound. The link becomes
+    /// ideal after the measured time, which ends all waits and so caps the median near half that time.
+    pub(crate) fn is_bystander_capped(&self) -> bool {
+        self.bystander_p50_ms
+            .is_some_and(|ms| ms / 1e3 >= self.seconds / 2.0)
+    }
 }
 
 impl Ratios {
