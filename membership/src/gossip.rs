@@ -154,7 +154,7 @@ impl Gossip {
                     // Detects silent peers when no other event triggers a pull.
                     self.pull().await;
                     self.contact_seeds();
-                    self.renew_signatures(peers_max).await;
+                    self.renew_heartbeat_anchors().await;
                 }
                 _ = rejoin.tick() => self.contact_rejoin_candidate(),
                 Ok(()) = changed.changed() => {
@@ -271,7 +271,7 @@ impl Gossip {
             }
             if !self.unwritten.is_empty() {
                 self.pull().await;
-                self.renew_signatures(peers_max).await;
+                self.renew_heartbeat_anchors().await;
             }
         }
     }
@@ -290,16 +290,11 @@ impl Gossip {
         }
     }
 
-    /// Renews the heartbeat anchors, and all signatures if another key must make them.
-    async fn renew_signatures(&mut self, peers_max: usize) {
+    /// Writes new heartbeat anchors when a new epoch has begun.
+    async fn renew_heartbeat_anchors(&mut self) {
         let signer = &self.record_signer;
-        let renew = |c: &mut Chitchat| {
-            log_unsigned(signer.renew_heartbeat_anchors(c.self_node_state()));
-            signer.is_key_outdated(c)
-        };
-        if self.handle.with_chitchat(renew).await {
-            self.rewrite_all(peers_max).await;
-        }
+        let renew = |c: &mut Chitchat| signer.renew_heartbeat_anchors(c.self_node_state());
+        log_unsigned(self.handle.with_chitchat(renew).await);
     }
 
     /// Signs and writes all records again.

@@ -141,11 +141,6 @@ impl RecordSigner {
         Ok(())
     }
 
-    /// Returns false, because only a renewal of the certificate changes the key.
-    pub(crate) fn is_key_outdated(&self, _: &Chitchat) -> bool {
-        false
-    }
-
     /// Signs all records again, after a renewal of the certificate.
     ///
     /// The certificate comes first, because peers check all later records against it. All records
