@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub use explain::{
     DifferenceAnswer, ExplainAnswer, NodeExplanation, ObservedMembers, PeerView, ViewComparison,
 };
-pub use nodes::{DrainAnswer, LinkAnswer, NodeAnswer, ReadyAnswer};
+pub use nodes::{DrainAnswer, LinkAnswer, MissingLinkAnswer, NodeAnswer, ReadyAnswer};
 pub use overview::{LinkOverview, NodeMetrics, NodeOverview, NodeState, OverviewAnswer, TopicRate};
 pub use publish::{AssuredAnswer, OutcomeAnswer, ReceiptAnswer};
 pub use topics::{DescribeRequest, MemberAnswer, TopicAnswer, TopicDescription};

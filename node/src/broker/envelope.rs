@@ -14,7 +14,7 @@ use tidings_identity::{NameError, NodeId};
 use tidings_membership::{
     MemberId, QueueGroup, QueueGroupError, Scope, ScopeError, Topic, TopicError,
 };
-use tidings_transport::{Frame, Peer};
+use tidings_transport::Frame;
 
 use crate::assured::control::{AssuredHeader, MemberIdBytes};
 use crate::headers::Headers;

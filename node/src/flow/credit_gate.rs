@@ -2,7 +2,7 @@
 //! fill mailboxes here.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -10,7 +10,7 @@ use tidings_identity::NodeId;
 use tidings_transport::{Credit, Peer};
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, yield_now};
-use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use super::full_queues::{BlockingQueue, FullQueues};
 
@@ -95,14 +95,14 @@ impl CreditGate {
     pub(crate) fn room(&self, peer: &NodeId) -> Option<impl Future<Output = ()> + Send + use<>> {
         let all = self.withheld.lock();
         let of_peer = all.get(peer)?.values();
-        // Weak, because `release_one` takes a further holder for one that is adding mailboxes.
-        let lists = of_peer.map(|withheld| Arc::downgrade(&withheld.full_queues));
-        let lists: Vec<_> = lists.collect();
+        let full_queues = FullQueues::default();
+        for withheld in of_peer {
+            full_queues.add(withheld.full_queues.queues());
+        }
         let wait_max = self.wait_max;
         Some(async move {
-            for full_queues in lists.iter().filter_map(Weak::upgrade) {
-                full_queues.room(wait_max).await;
-            }
+            // Other publishers may fill a mailbox again and again.
+            let _ = timeout(wait_max, full_queues.room(wait_max)).await;
         })
     }
 

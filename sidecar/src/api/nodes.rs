@@ -39,6 +39,12 @@ pub struct NodeAnswer {
 pub struct LinkAnswer {
     /// Whether the link is up. If not, it is being dialled.
     pub up: bool,
+    /// Whether the peer is down, and broadcasts are held for its return.
+    #[serde(default)]
+    pub held: bool,
+    /// Set if the peer is live, but has had no working link for some seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing: Option<MissingLinkAnswer>,
     /// The estimated round-trip time in microseconds, if the link is up.
     pub round_trip_us: Option<u64>,
     /// The source address of the peer's packets, if the link is up.
@@ -59,6 +65,15 @@ pub struct LinkAnswer {
     pub lost_frames_there: u64,
     /// How often an unknown number of frames from the peer may have been lost.
     pub unknown_gaps: u64,
+}
+
+/// The lack of a link to a live peer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MissingLinkAnswer {
+    /// For how many seconds nothing has got to the peer.
+    pub seconds: u64,
+    /// The likely cause, for people.
+    pub cause: String,
 }
 
 /// The answer of a node that is ready for clients.
@@ -117,6 +132,11 @@ impl From<LinkInfo> for LinkAnswer {
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         Self {
             up: up.is_some(),
+            held: link.is_held,
+            missing: link.missing.map(|missing| MissingLinkAnswer {
+                seconds: missing.duration.as_secs(),
+                cause: missing.cause,
+            }),
             round_trip_us: up.map(|up| micros(up.round_trip)),
             remote: up.map(|up| up.remote),
             dialled: up.map(|up| up.dialled),

@@ -90,6 +90,9 @@ pub struct LinkOverview {
     pub to: NodeId,
     /// The estimated round-trip time in microseconds, or `None` while the link is down.
     pub round_trip_us: Option<u64>,
+    /// For how many seconds the link has been missing although `to` is live, from five on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_s: Option<u64>,
     /// The messages sent, or `None` if the caller may not see metrics.
     pub sent_per_s: Option<f64>,
     /// The bytes that wait to be sent.

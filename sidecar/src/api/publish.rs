@@ -6,8 +6,11 @@ use tidings::{AgentName, MemberId, NodeId, Outcome, Outcomes, Receipt, WaitFor};
 pub struct ReceiptAnswer {
     /// The number of subscriptions on this node that took the message.
     pub local: usize,
-    /// The number of other nodes to which it was handed.
+    /// The number of other live nodes to which it was handed.
     pub nodes: usize,
+    /// The number of nodes that are down, and that get it if they return within the hold.
+    #[serde(default)]
+    pub held: usize,
     /// The number of subscriptions on this node, and of other
     /// nodes, for which it was dropped because a queue was full.
     pub dropped: usize,
@@ -42,6 +45,7 @@ impl From<Receipt> for ReceiptAnswer {
         Self {
             local: receipt.local,
             nodes: receipt.nodes,
+            held: receipt.held,
             dropped: receipt.dropped,
         }
     }

@@ -1,5 +1,5 @@
 use clap::Args;
-use tidings_sidecar::api::{LinkAnswer, NodeAnswer};
+use tidings_sidecar::api::{LinkAnswer, MissingLinkAnswer, NodeAnswer};
 
 use crate::cli::client::http::HttpArgs;
 use crate::cli::output::{or_dash, table};
@@ -25,7 +25,18 @@ fn render(nodes: &[NodeAnswer], long: bool) -> String {
         let reason = node.alone.as_ref()?;
         Some(format!("\n{} is alone: {reason}\n", node.node))
     });
-    render_table(nodes, long) + &alone.collect::<String>()
+    let unlinked = nodes.iter().filter_map(|node| {
+        let MissingLinkAnswer { seconds, cause } = missing_link(node)?;
+        Some(format!(
+            "\nno link to {} for {seconds} s: {cause}\n",
+            node.node
+        ))
+    });
+    render_table(nodes, long) + &alone.chain(unlinked).collect::<String>()
+}
+
+fn missing_link(node: &NodeAnswer) -> Option<&MissingLinkAnswer> {
+    node.link.as_ref()?.missing.as_ref()
 }
 
 fn render_table(nodes: &[NodeAnswer], long: bool) -> String {
@@ -47,6 +58,7 @@ fn cells(node: &NodeAnswer) -> Vec<String> {
         (_, true) if node.draining => "draining, this node",
         (_, true) if node.alone.is_some() => "alone, this node",
         (_, true) => "live, this node",
+        (true, false) if missing_link(node).is_some() => "live, no link",
         (true, false) if node.draining => "draining",
         (true, false) => "live",
         (false, false) => "not live",
@@ -64,9 +76,14 @@ pub(crate) fn link_cells(link: Option<&LinkAnswer>) -> Vec<String> {
     let Some(link) = link else {
         return vec!["-".into(); LINK_HEADINGS.len()];
     };
+    let state = match link.up {
+        true => "up",
+        false if link.held => "holding",
+        false => "dialling",
+    };
     let round_trip = |us: u64| format!("{}.{:03} ms", us / 1000, us % 1000);
     vec![
-        if link.up { "up" } else { "dialling" }.into(),
+        state.into(),
         or_dash(link.round_trip_us.map(round_trip)),
         format!("{} ({} B)", link.queued_frames, link.queued_bytes),
         link.dropped_frames.to_string(),

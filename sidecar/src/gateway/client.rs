@@ -275,6 +275,7 @@ impl Client {
                     let sum = self.receipts.get_or_insert_with(none);
                     sum.local += receipt.local;
                     sum.nodes += receipt.nodes;
+                    sum.held += receipt.held;
                     sum.dropped += receipt.dropped;
                 }
                 if receipt == Receipt::default()
@@ -282,7 +283,7 @@ impl Client {
                 {
                     self.report_no_responders(subject, reply_to);
                 }
-                Ok(receipt.local + receipt.nodes)
+                Ok(receipt.local + receipt.nodes + receipt.held)
             }
             Err(error) => not_published(subject, error),
         }

@@ -21,6 +21,8 @@ pub(super) struct PublishResult {
     pub(super) local: usize,
     /// The number of other nodes with subscribers to which it was sent.
     pub(super) nodes: usize,
+    /// Nodes that are down, and that get the message if they return soon.
+    pub(super) held: usize,
     /// The number of subscriptions and nodes that lost the message, because a queue was full.
     pub(super) dropped: usize,
 }
@@ -206,6 +208,7 @@ impl From<Receipt> for PublishResult {
         Self {
             local: receipt.local,
             nodes: receipt.nodes,
+            held: receipt.held,
             dropped: receipt.dropped,
         }
     }

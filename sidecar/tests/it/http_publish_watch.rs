@@ -124,7 +124,10 @@ async fn http_post_publishes_and_reports_the_recipients() {
     let (status, receipt) = server.post("/v1/topics/a", &[], r#"{"c":18}"#).await;
     assert_eq!(
         (status, receipt),
-        (200, json!({ "local": 2, "nodes": 0, "dropped": 0 }))
+        (
+            200,
+            json!({ "local": 2, "nodes": 0, "held": 0, "dropped": 0 })
+        )
     );
     assert_eq!(payload(&mut inbox).await, r#"{"c":18}"#);
     assert_eq!(payload(&mut inbox).await, r#"{"c":18}"#);
@@ -147,7 +150,10 @@ async fn http_post_publishes_and_reports_the_recipients() {
     let nobody = server.post("/v1/topics/nobody.here", &[], "x").await;
     assert_eq!(
         nobody,
-        (200, json!({ "local": 0, "nodes": 0, "dropped": 0 }))
+        (
+            200,
+            json!({ "local": 0, "nodes": 0, "held": 0, "dropped": 0 })
+        )
     );
     let own = server.post("/v1/topics/a?node=n1", &[], "direct").await;
     assert_eq!(own.1["local"], 2);

@@ -7,8 +7,8 @@ use tidings_tests::{Cluster, Inbox, Node, wait_until};
 use tokio::time::sleep;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_was_suspended_knows_that_it_missed_messages() -> Result<()> {
-    let cluster = Cluster::up(2)?;
+async fn a_node_that_was_suspended_beyond_the_hold_knows_that_it_missed_messages() -> Result<()> {
+    let cluster = Cluster::with_config(2, "links.hold = \"0s\"")?;
     let (near, far) = (cluster.node(1)?, cluster.node(2)?);
     let _inboxes = [
         Inbox::open(&near, "t").await?,

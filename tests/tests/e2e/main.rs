@@ -14,6 +14,7 @@ mod last_values;
 mod libraries;
 mod mcp;
 mod metrics;
+mod outages;
 mod page;
 mod rogue;
 mod rolling_upgrade;

@@ -101,7 +101,7 @@ async fn curl_publishes_and_every_node_hears_it() -> Result<()> {
     for number in 0..20 {
         let body = format!("{{\"c\":{number}}}");
         let receipt = curl(&first, &["-d", &body], "/v1/topics/a")?.finish()?;
-        assert_eq!(receipt, r#"{"local":1,"nodes":1,"dropped":0}"#);
+        assert_eq!(receipt, r#"{"local":1,"nodes":1,"held":0,"dropped":0}"#);
         assert_eq!(here.text().await?, body);
         assert_eq!(there.text().await?, body);
     }

@@ -233,3 +233,131 @@ const YIELDED_WINDOW_MIN: u64 = 32 << 10;
 const GROWTH_ROUNDS: u64 = 32;
 const PACKETS_MIN: u64 = 4;
 const BASE_PERIOD: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    const MTU: u16 = 1_400;
+    const PACKET: u64 = MTU as u64;
+    const ROUND_TRIP: Duration = Duration::from_millis(30);
+
+    /// A path of 20 Mbit/s with a tail-drop queue.
+    struct Bottleneck {
+        queue_max: Duration,
+        loss: f64,
+    }
+
+    /// What one flow has achieved after its first seconds.
+    #[derive(Debug, Default)]
+    struct Achieved {
+        /// The part of the path's rate.
+        share: f64,
+        longest_queue: Duration,
+    }
+
+    /// The window of a flow: ours, or that of Reno, which halves it once for each round with a loss.
+    enum Flow {
+        Adaptive(Adaptive),
+        Reno { window: f64, halved_at: Instant },
+    }
+
+    impl Flow {
+        fn window(&self) -> u64 {
+            match self {
+                Self::Adaptive(adaptive) => adaptive.window,
+                Self::Reno { window, .. } => *window as u64,
+            }
+        }
+
+        fn learn(&mut self, now: Instant, sent: Instant, is_lost: bool) {
+            match self {
+                Self::Adaptive(own) if is_lost => own.on_congestion_event(now, sent, false, PACKET),
+                Self::Adaptive(adaptive) => {
+                    adaptive.acknowledge(now, sent, PACKET);
+                    adaptive.on_end_acks(now, 0, false, None);
+                }
+                Self::Reno { window, .. } if !is_lost => {
+                    *window += (PACKET * PACKET) as f64 / *window
+                }
+                Self::Reno { window, halved_at } if sent > *halved_at => {
+                    *window = (*window / 2.0).max(2.0 * PACKET as f64);
+                    *halved_at = now;
+                }
+                Self::Reno { .. } => {}
+            }
+        }
+    }
+
+    impl Bottleneck {
+        /// Floods the path for a minute with our flow, and with this many of Reno.
+        fn flood(&self, renos: usize) -> Vec<Achieved> {
+            let packet_time = Duration::from_micros(560);
+            let (warm_up, measured) = (Duration::from_secs(10), Duration::from_secs(50));
+            let start = tokio::time::Instant::now().into_std();
+            let mut random = StdRng::seed_from_u64(1);
+            let mut flows = vec![Flow::Adaptive(Adaptive::new(65_000, MTU, start))];
+            flows.extend((0..renos).map(|_| Flow::Reno {
+                window: 65_000.0,
+                halved_at: start,
+            }));
+            let mut achieved: Vec<_> = flows.iter().map(|_| Achieved::default()).collect();
+            let mut in_flight = vec![0; flows.len()];
+            let mut returning = VecDeque::new();
+            let (mut now, mut busy_until) = (start, start);
+            while now < start + warm_up + measured {
+                for (index, flow) in flows.iter().enumerate() {
+                    while in_flight[index] + PACKET <= flow.window() {
+                        in_flight[index] += PACKET;
+                        busy_until = busy_until.max(now);
+                        let queue = busy_until - now;
+                        let is_lost = queue > self.queue_max || random.random_bool(self.loss);
+                        if !is_lost {
+                            busy_until += packet_time;
+                        }
+                        if !is_lost && now > start + warm_up {
+                            let own = &mut achieved[index];
+                            own.share += packet_time.div_duration_f64(measured);
+                            own.longest_queue = own.longest_queue.max(queue);
+                        }
+                        returning.push_back((busy_until + ROUND_TRIP, index, now, is_lost));
+                    }
+                }
+                let (at, index, sent, is_lost) = returning.pop_front().unwrap();
+                now = at;
+                in_flight[index] -= PACKET;
+                flows[index].learn(now, sent, is_lost);
+            }
+            achieved
+        }
+    }
+
+    #[test]
+    fn path_stays_full_and_its_queue_short_whatever_its_buffer_and_random_loss() {
+        for (queue_ms, loss) in [(10, 0.0), (1_000, 0.0), (30, 0.01), (1_000, 0.01)] {
+            let queue_max = Duration::from_millis(queue_ms);
+            let own = &Bottleneck { queue_max, loss }.flood(0)[0];
+            assert!(own.share > 0.85, "{queue_ms} ms, {loss}: {own:?}");
+            assert!(own.longest_queue < 2 * ROUND_TRIP, "{queue_ms} ms: {own:?}");
+        }
+    }
+
+    #[test]
+    fn reno_on_the_same_path_neither_starves_nor_starves_us() {
+        for queue_ms in [15, 30, 250] {
+            let queue_max = Duration::from_millis(queue_ms);
+            let achieved = Bottleneck {
+                queue_max,
+                loss: 0.0,
+            }
+            .flood(1);
+            let is_fed = |flow: &Achieved| flow.share > 0.15;
+            assert!(achieved.iter().all(is_fed), "{queue_ms} ms: {achieved:?}");
+        }
+    }
+}

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use tidings_identity::Incarnation;
-use tidings_transport::{Direction, Frame, Gap};
+use tidings_transport::{Direction, Frame, Gap, Local};
 use tokio::time::timeout;
 
 use crate::cluster::{
-    Cluster, DEADLINE, INCARNATION, Node, eventually, later, linked, name, numbered,
+    Cluster, DEADLINE, INCARNATION, Node, eventually, later, linked, local, name, number, numbered,
 };
 
 /// The sum of the gaps that a node reports about its only peer. Each direction has the number of
@@ -79,7 +79,7 @@ async fn refused_frames_are_reported_at_both_ends_of_an_idle_link() {
 }
 
 #[tokio::test]
-async fn frames_lost_with_a_link_are_reported_at_both_ends() {
+async fn frames_given_up_with_a_link_are_reported_at_both_ends() {
     let cluster = Cluster::new("c");
     let (a, b) = (cluster.start("a"), cluster.start("b"));
     a.keep(&b);
@@ -92,26 +92,67 @@ async fn frames_lost_with_a_link_are_reported_at_both_ends() {
         }
         tokio::task::yield_now().await;
         let closed = b.transport.stats().links_closed;
-        b.transport.forget(&name("a"));
+        a.transport.forget(&name("b"));
         eventually("the link is lost", || {
             b.transport.stats().links_closed > closed
         })
         .await;
+        a.keep(&b);
         linked(&a, &b).await;
         eventually("each frame is received or counted as lost", || {
             let stats = b.transport.stats();
-            stats.frames_received + stats.dropped_link_lost == sent
+            let unsent = a.transport.stats().dropped_peer_forgotten;
+            stats.frames_received + stats.dropped_link_lost + unsent == sent
         })
         .await;
     }
     let lost = b.transport.stats().dropped_link_lost;
     let mut at_a = ReportedGaps::default();
-    at_a.follow(&a, |reported| reported.outbound.0 == lost)
+    let missing = lost + a.transport.stats().dropped_peer_forgotten;
+    at_a.follow(&a, |reported| reported.outbound.0 == missing)
         .await;
     assert_eq!(a.link_to(&b).unwrap().lost_frames_there, lost);
     assert!(!at_a.outbound.1, "how many is known");
     let mut at_b = ReportedGaps::default();
-    at_b.follow(&b, |reported| reported.inbound.1).await;
+    at_b.follow(&b, |reported| reported.inbound == (missing, false))
+        .await;
+}
+
+#[tokio::test]
+async fn frames_of_a_broken_link_are_sent_again() {
+    let cluster = Cluster::new("c");
+    let (a, b) = (cluster.start("a"), cluster.start("b"));
+    a.keep(&b);
+    let mut sent = 0;
+    while a.transport.stats().frames_resent < 100 {
+        linked(&a, &b).await;
+        for _ in 0..200 {
+            a.send(&b, 0, numbered(sent, 5_000));
+            sent += 1;
+        }
+        tokio::task::yield_now().await;
+        b.transport.hold(&a.run());
+        let received = || b.transport.stats().frames_received;
+        eventually("all frames arrive", || received() >= sent.into()).await;
+    }
+    assert!(b.frames_from(&a).iter().map(number).eq(0..sent));
+    assert_eq!(b.transport.stats().dropped_link_lost, 0);
+}
+
+#[tokio::test]
+async fn frame_beyond_the_limit_of_the_peer_is_not_sent_again() {
+    let cluster = Cluster::new("c");
+    let strict = Local {
+        frame_bytes_max: 1_000,
+        ..local()
+    };
+    let (a, b) = (cluster.start("a"), cluster.start_at("b", strict));
+    a.keep(&b);
+    a.send(&b, 0, numbered(0, 2_000));
+    let lost = || b.transport.stats().dropped_link_lost;
+    eventually("the frame is counted as lost", || lost() == 1).await;
+    a.send(&b, 0, numbered(1, 8));
+    eventually("the next one arrives", || b.frames_from(&a).len() == 1).await;
 }
 
 #[tokio::test]

@@ -16,6 +16,7 @@ pub(super) fn describe(
     let ReceiptAnswer {
         local,
         nodes,
+        held,
         dropped,
     } = *sum;
     let mut lines = Vec::new();
@@ -31,6 +32,12 @@ pub(super) fn describe(
                 counted(local, "copy", "copies"),
             ),
         });
+    }
+    if held > 0 {
+        let copies = counted(held, "copy", "copies");
+        lines.push(format!(
+            "holding {copies} for nodes that are down, in case they return"
+        ));
     }
     if dropped > 0 {
         let copies = counted(dropped, "copy", "copies");
@@ -54,18 +61,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dropped_copies_are_a_warning_and_do_not_count_as_sent() {
-        let describe = |local, nodes, dropped| {
+    fn dropped_and_held_copies_do_not_count_as_sent() {
+        let describe = |local, nodes, held, dropped| {
             let sum = ReceiptAnswer {
                 local,
                 nodes,
+                held,
                 dropped,
             };
             describe(&sum, &Topic::parse("t").unwrap(), 1, false)
         };
         let warning = "warning: dropped 1 copy for lack of room";
-        assert_eq!(describe(0, 0, 1), [warning]);
+        assert_eq!(describe(0, 0, 0, 1), [warning]);
         let sent = "sent to 2 subscribers on this node and to 1 other node";
-        assert_eq!(describe(2, 1, 1), [sent, warning]);
+        assert_eq!(describe(2, 1, 0, 1), [sent, warning]);
+        let held = "holding 1 copy for nodes that are down, in case they return";
+        assert_eq!(describe(0, 0, 1, 0), [held]);
     }
 }

@@ -62,12 +62,21 @@ impl Collector for HttpState {
         let help = "1 if the node has seeds and no live peer, otherwise 0";
         to.gauge("alone", help, i64::from(self.node.alone().is_some()))?;
         to.gauge("links", "Links to peers that are up", transport.links)?;
+        let links = self.node.links();
+        let missing = links.iter().filter(|link| link.missing.is_some());
+        let help = "Live peers that have had no working link for five seconds or more";
+        to.gauge("links_missing", help, missing.count())?;
+        let held = links.iter().filter(|link| link.is_held);
+        let help = "Peers that are down, and for which broadcasts are held";
+        to.gauge("peers_held", help, held.count())?;
 
         let help = "Messages accepted for broadcast by this node";
         to.counter("broadcasts", help, stats.broadcasts)?;
         let sent = [("local", stats.sent_local), ("remote", stats.sent_remote)];
         let help = "Messages put into mailboxes of local subscribers, or handed to links to peers";
         to.counters("messages_sent", help, "to", &sent)?;
+        let help = "Messages sent again over a new link, because the peer had not confirmed them";
+        to.counter("messages_resent", help, transport.frames_resent)?;
         let help = "Messages received from peers";
         to.counter("messages_received", help, stats.received)?;
         let help = "Messages received by local subscribers";

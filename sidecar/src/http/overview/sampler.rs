@@ -99,6 +99,10 @@ impl Sample {
                 from: from.clone(),
                 to: link.peer.clone(),
                 round_trip_us: link.up.as_ref().map(|up| up.round_trip.as_micros() as u64),
+                missing_s: link
+                    .missing
+                    .as_ref()
+                    .map(|missing| missing.duration.as_secs()),
                 sent_per_s: Some(rate(before, link.carried.sent, self.at - old.at)),
                 queued_bytes: link.queued_bytes,
                 lost: link.dropped_frames.saturating_add(link.lost_frames_there),
@@ -185,6 +189,8 @@ mod tests {
             from: name.clone(),
             to: name,
             round_trip_us: Some(u64::MAX),
+            // A link that is missing has no round trip.
+            missing_s: None,
             sent_per_s: Some(f64::MAX),
             queued_bytes: usize::MAX,
             lost: u64::MAX,

@@ -46,7 +46,10 @@ async fn agents_of_two_nodes_find_each_other_and_talk() {
 
     let text = json!({ "topic": "builds.ui", "payload": "größe", "headers": [{ "name": "content-type", "value": "text/plain" }] });
     let published = second.tool("publish", text).await.unwrap();
-    assert_eq!(published, json!({ "local": 0, "nodes": 1, "dropped": 0 }));
+    assert_eq!(
+        published,
+        json!({ "local": 0, "nodes": 1, "held": 0, "dropped": 0 })
+    );
     let binary =
         json!({ "topic": "news", "payload": "AP8=", "encoding": "base64", "reply_to": "answers" });
     second.tool("publish", binary).await.unwrap();

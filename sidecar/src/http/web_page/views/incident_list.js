@@ -1,4 +1,4 @@
-// Tells of nodes that are unreachable, and of the difference that their return has made.
+// Tells of missing links, of nodes that are unreachable, and of the difference that their return has made.
 
 import { byId, element, place } from "../dom.js";
 import { byName, count, cut, duration, plural, time } from "../format.js";
@@ -10,8 +10,18 @@ const NAMES_MAX = 8;
 export function renderIncidents({ incidents, overview }) {
   const list = byId("incidents");
   const cards = incidents.all.slice(0, SHOWN_MAX).map((incident) => card(incident, overview.node));
+  const missing = overview.links.filter((link) => link.missing_s != null);
+  if (missing.length) cards.unshift(missingLinksCard(missing));
   // Screen readers announce each replacement.
   if (list.textContent !== cards.map((one) => one.textContent).join("")) list.replaceChildren(...cards);
+}
+
+function missingLinksCard(links) {
+  const pairs = new Set(links.map(({ from, to }) => [from, to].sort(byName).join(" – ")));
+  const text =
+    `No link between the live nodes ${names([...pairs].map((pair) => [pair]))}, so their messages wait. ` +
+    "Probably a firewall blocks UDP, or both are behind NAT. “tidings nodes” on either one says more.";
+  return frame("bad", `✕ ${plural(pairs.size, "link")} missing`, text);
 }
 
 function card(incident, ownNode) {
