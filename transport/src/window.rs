@@ -13,6 +13,7 @@ use tokio::time::Instant;
 pub struct PathWindow {
     bytes: usize,
     bytes_max: usize,
+    round_trips: u32,
     /// When the present measurement began. `None` before the first confirmation.
     since: Option<Instant>,
     /// The bytes confirmed since then.
@@ -25,11 +26,15 @@ impl PathWindow {
     /// The size below which a window does not shrink, unless its maximum is very low.
     pub(crate) const BYTES_MIN: usize = 32 << 10;
 
-    /// Creates a small window that may grow to `bytes_max`.
-    pub fn new(bytes_max: usize) -> Self {
+    /// Creates a small window that may grow to `bytes_max`, and that covers this many round trips.
+    ///
+    /// A confirmation takes one round trip, and one more for each time that a packet before it is
+    /// lost. So fewer than three slow a sender on a lossy path.
+    pub fn new(bytes_max: usize, round_trips: u32) -> Self {
         Self {
             bytes: INITIAL_BYTES,
             bytes_max,
+            round_trips,
             since: None,
             confirmed: 0,
             was_full: false,
@@ -48,8 +53,8 @@ impl PathWindow {
 
     /// Records that the receiver has confirmed more bytes.
     pub fn confirm(&mut self, bytes: usize, round_trip: Duration, now: Instant) {
-        let on_path = round_trip * ROUND_TRIPS;
-        let period = on_path.max(SCHEDULING_DELAY);
+        let on_path = round_trip * self.round_trips;
+        let period = on_path.max(PERIOD_MIN);
         let elapsed = now - *self.since.get_or_insert(now);
         self.confirmed = self.confirmed.saturating_add(bytes);
         let rate = self.confirmed as f64 / elapsed.max(period).as_secs_f64();
@@ -68,12 +73,11 @@ impl PathWindow {
 
 /// Twice QUIC's initial congestion window, so that a new link starts as fast as QUIC allows.
 const INITIAL_BYTES: usize = 128 << 10;
-/// A confirmation takes one round trip, and one more for each time that a packet before it is lost.
-/// The rest leaves room to grow.
-const ROUND_TRIPS: u32 = 5;
+/// The shortest time over which the rate is measured.
+const PERIOD_MIN: Duration = Duration::from_millis(50);
 /// On a short path, confirmations mostly wait for a processor. The window covers this much of
 /// that delay, up to this many bytes.
-const SCHEDULING_DELAY: Duration = Duration::from_millis(50);
+const SCHEDULING_DELAY: Duration = Duration::from_millis(25);
 const SCHEDULING_BYTES_MAX: usize = 1 << 20;
 
 #[cfg(test)]
@@ -99,7 +103,7 @@ mod tests {
 
     #[test]
     fn window_fills_a_long_path_and_shrinks_when_it_gets_slow() {
-        let (mut window, mut now) = (PathWindow::new(BYTES_MAX), Instant::now());
+        let (mut window, mut now) = (PathWindow::new(BYTES_MAX, 3), Instant::now());
         let round_trip = Duration::from_millis(150);
         assert!(flood(&mut window, 50e6, round_trip, &mut now) > 49e6);
         assert!(window.bytes() < 40_000_000, "{window:?}");
@@ -109,14 +113,14 @@ mod tests {
 
     #[test]
     fn window_of_a_short_path_covers_only_the_wait_for_a_processor() {
-        let (mut window, mut now) = (PathWindow::new(BYTES_MAX), Instant::now());
+        let (mut window, mut now) = (PathWindow::new(BYTES_MAX, 3), Instant::now());
         flood(&mut window, 1e9, Duration::from_micros(100), &mut now);
         assert_eq!(window.bytes(), SCHEDULING_BYTES_MAX);
     }
 
     #[test]
     fn quiet_sender_keeps_its_window() {
-        let (mut window, mut now) = (PathWindow::new(BYTES_MAX), Instant::now());
+        let (mut window, mut now) = (PathWindow::new(BYTES_MAX, 3), Instant::now());
         for _ in 0..100 {
             now += Duration::from_secs(1);
             window.confirm(10, Duration::from_millis(30), now);
@@ -126,7 +130,7 @@ mod tests {
 
     #[test]
     fn window_never_exceeds_its_maximum() {
-        let (mut window, mut now) = (PathWindow::new(1_000), Instant::now());
+        let (mut window, mut now) = (PathWindow::new(1_000, 3), Instant::now());
         assert_eq!(window.bytes(), 1_000);
         flood(&mut window, 1e9, Duration::from_secs(1), &mut now);
         assert_eq!(window.bytes(), 1_000);

@@ -90,7 +90,7 @@ impl SendWindow {
             under_way_max,
             lane,
             flow: Mutex::new(FlowState {
-                limit: PathWindow::new(under_way_max),
+                limit: PathWindow::new(under_way_max, ROUND_TRIPS),
                 sent: 0,
                 asked: 0,
                 credited: 0,
@@ -181,7 +181,7 @@ impl SendWindow {
         let mut flow = self.flow.lock();
         let now = Instant::now();
         if position == CREDIT_WITHHELD {
-            flow.limit = PathWindow::new(self.under_way_max);
+            flow.limit = PathWindow::new(self.under_way_max, ROUND_TRIPS);
         } else if (flow.credited + 1..=flow.sent).contains(&position) {
             let bytes = usize::try_from(position - flow.credited).unwrap_or(usize::MAX);
             flow.limit.confirm(bytes, self.lane.round_trip(), now);
@@ -283,6 +283,9 @@ impl FlowState {
 /// Bytes that a frame counts for in addition to its payload and headers, so that the
 /// number of small messages is bounded too.
 const FRAME_BYTES: usize = 128;
+/// The round trips that may be under way. It is more than a lane allows, because the publisher
+/// continues only when half of them have credit.
+const ROUND_TRIPS: u32 = 5;
 /// More messages under way than this are a backlog. It is a quarter of a default mailbox.
 const UNPACED_MAX: usize = 16 << 10;
 /// How often the publisher asks for credit within one window, and the most bytes

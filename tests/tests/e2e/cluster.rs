@@ -7,7 +7,8 @@ use tidings_tests::{Agent, Cluster, Inbox, Node, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_are_served_through_a_split_a_crash_a_restart_and_a_leave() -> Result<()> {
-    let cluster = Cluster::up(5)?;
+    // The split is one that outlasts the hold.
+    let cluster = Cluster::with_config(5, "links.hold = \"0s\"")?;
     let nodes = cluster.nodes()?;
     let all = cluster.all();
     let (left, right) = ([1, 2, 3], [4, 5]);

@@ -33,7 +33,8 @@ async fn wait_for_texts(program: &Program, texts: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watch_reports_the_changes_of_a_split_and_its_end() -> Result<()> {
-    let cluster = Cluster::up(2)?;
+    // Only a split that outlasts the hold leaves a gap.
+    let cluster = Cluster::with_config(2, "links.hold = \"0s\"")?;
     let (first, second) = (cluster.node(1)?, cluster.node(2)?);
     let _here = Inbox::open(&first, "kb").await?;
     let there = Inbox::open(&second, "kb").await?;

@@ -8,7 +8,7 @@
 //! | --- | --- | --- |
 //! | any | heavy, or reported by ECN | shrinks by 30 % |
 //! | yes | some | shrinks by the part that is queued, 30 % at most |
-//! | longer than the path itself | none | shrinks until the queue is gone |
+//! | longer than the path and 100 ms | none | shrinks by the part that is queued, about half at most |
 //! | yes | none | grows by one packet, like Reno, so that TCP keeps its share |
 //! | no | little or none | grows, the faster the longer it has not shrunk |
 
@@ -217,15 +217,15 @@ fn scaled(bytes: u64, factor: f64) -> u64 {
 
 /// A round trip that is longer by less than this, or by less than an eighth, shows no queue.
 const QUEUE_NOISE: Duration = Duration::from_millis(2);
-/// A queue up to this long is accepted even on a shorter path.
-const QUEUE_ALLOWED: Duration = Duration::from_millis(20);
+/// A queue up to this long is accepted even on a shorter path. A busy processor causes as much.
+const QUEUE_ALLOWED: Duration = Duration::from_millis(100);
 /// Loss is heavy above one part in this many, and this many packets more. The packets keep chance
 /// from making the loss of a small window heavy.
 const HEAVY_LOSS: u64 = 16;
 const HEAVY_PACKETS: u64 = 4;
 /// The factor by which Cubic shrinks its window.
 const SHRINK_MAX: f64 = 0.7;
-/// A window that drains a queue ends below the size of the path, so that the base is measured again.
+/// A window that drains a queue aims below the size of the path, so that the base is measured again.
 const DRAIN: f64 = 0.9;
 /// Delay alone does not shrink the window below this, because the queue may be that of others.
 const YIELDED_WINDOW_MIN: u64 = 32 << 10;
@@ -343,7 +343,10 @@ mod tests {
             let queue_max = Duration::from_millis(queue_ms);
             let own = &Bottleneck { queue_max, loss }.flood(0)[0];
             assert!(own.share > 0.85, "{queue_ms} ms, {loss}: {own:?}");
-            assert!(own.longest_queue < 2 * ROUND_TRIP, "{queue_ms} ms: {own:?}");
+            assert!(
+                own.longest_queue < 4 * QUEUE_ALLOWED,
+                "{queue_ms} ms: {own:?}"
+            );
         }
     }
 

@@ -135,7 +135,7 @@ impl LaneQueue {
             publishers: BTreeMap::new(),
             ready: VecDeque::new(),
             taken: 0,
-            unconfirmed: Unconfirmed::new(PathWindow::new(usize::MAX)),
+            unconfirmed: Unconfirmed::new(),
             is_confirming: false,
             bytes_done: 0,
             is_backlog: false,
@@ -213,16 +213,16 @@ impl LaneQueue {
     }
 
     /// Makes `writer` the only link that may take frames. Returns how the lane begins on it.
-    /// `window` is `None` if the peer speaks a version without confirmations.
+    /// `window_bytes_max` is `None` if the peer speaks a version without confirmations.
     pub(crate) fn attach(
         &mut self,
         writer: LinkNumber,
         lane: u8,
-        window: Option<PathWindow>,
+        window_bytes_max: Option<usize>,
     ) -> LaneHeader {
-        self.is_confirming = window.is_some();
-        match window {
-            Some(window) => self.unconfirmed.rewind(window),
+        self.is_confirming = window_bytes_max.is_some();
+        match window_bytes_max {
+            Some(bytes_max) => self.unconfirmed.rewind(bytes_max),
             None => self.give_up_unconfirmed(),
         }
         self.writer = Some(writer);
@@ -408,7 +408,8 @@ impl LaneQueue {
     }
 
     fn charge_budget(&mut self) {
-        self.budget.set(self.bytes + self.unconfirmed.bytes);
+        let unconfirmed = self.unconfirmed.bytes.saturating_sub(UNCHARGED_BYTES);
+        self.budget.set(self.bytes + unconfirmed);
     }
 
     /// Drops empty queues that are kept for their negative allowance. It matters only while other
@@ -434,6 +435,9 @@ impl LaneQueue {
 /// A batch is full once it has this size. Its bytes no longer count as queued, so it must be small
 /// compared with the bound of the queue.
 const BATCH_BYTES: usize = 256 << 10;
+/// This many unconfirmed bytes do not count against the budget. A quiet lane nearly always has a few,
+/// and must not lose the part of the budget that is reserved for holders of nothing.
+const UNCHARGED_BYTES: usize = 256 << 10;
 /// The longest turn of a publisher, and the number of shorter turns that fill the window.
 const TURN_BYTES_MAX: usize = 64 << 10;
 const TURNS_IN_WINDOW: usize = 8;

@@ -43,7 +43,7 @@ pub(crate) struct ConfirmError {
 }
 
 impl Unconfirmed {
-    pub(super) fn new(window: PathWindow) -> Self {
+    pub(super) fn new() -> Self {
         Self {
             chunks: VecDeque::new(),
             chunks_written: 0,
@@ -51,16 +51,16 @@ impl Unconfirmed {
             bytes: 0,
             stream_written: 0,
             stream_confirmed: 0,
-            window,
+            window: PathWindow::new(usize::MAX, ROUND_TRIPS),
         }
     }
 
     /// Begins the stream of a new link, which has to send all chunks again.
-    pub(super) fn rewind(&mut self, window: PathWindow) {
+    pub(super) fn rewind(&mut self, window_bytes_max: usize) {
         self.chunks_written = 0;
         self.stream_written = 0;
         self.stream_confirmed = 0;
-        self.window = window;
+        self.window = PathWindow::new(window_bytes_max, ROUND_TRIPS);
     }
 
     /// Returns the bytes of the stream that the peer has not confirmed.
@@ -148,6 +148,8 @@ impl Unconfirmed {
     }
 }
 
+/// The round trips that the window covers. A new frame waits that long behind a flood in its lane.
+const ROUND_TRIPS: u32 = 3;
 /// The memory of a chunk besides its bytes.
 const CHUNK_OVERHEAD_BYTES: usize = 128;
 /// An emptied list frees its memory if it had room for more chunks than this.

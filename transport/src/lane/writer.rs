@@ -7,7 +7,6 @@ use bytes::Bytes;
 use quinn::{SendStream, VarInt, WriteError};
 use tracing::debug;
 
-use crate::PathWindow;
 use crate::lane::queue::{Limit, Taken};
 use crate::link::Link;
 use crate::link::links::Links;
@@ -30,7 +29,7 @@ async fn send(link: &Link, links: &Links, number: u8) -> Result<(), WriteError> 
     let lane = &link.peer.send_lanes[usize::from(number)];
     let mut stream = Unfinished(link.connection.open_uni().await?);
     let bytes_max = links.config.unconfirmed_bytes_max();
-    let window = link.is_confirming.then(|| PathWindow::new(bytes_max));
+    let window = link.is_confirming.then_some(bytes_max);
     let (header, repeated) = {
         let mut queue = lane.queue.lock();
         let header = queue.attach(link.number, number, window);

@@ -137,6 +137,7 @@ async fn frames_of_a_broken_link_are_sent_again() {
     }
     assert!(b.frames_from(&a).iter().map(number).eq(0..sent));
     assert_eq!(b.transport.stats().dropped_link_lost, 0);
+    assert!(a.transport.stats().redials > 0);
 }
 
 #[tokio::test]

@@ -114,40 +114,6 @@ async fn leaving_peer_is_read_to_the_end_and_sent_nothing() {
 }
 
 #[tokio::test]
-async fn a_lost_link_is_dialled_again_and_what_was_lost_is_counted() {
-    const ROUNDS: u32 = 20;
-    const FRAMES: u32 = 200;
-    let cluster = Cluster::new("c");
-    let (a, b) = (cluster.start("a"), cluster.start("b"));
-    a.keep(&b);
-    linked(&a, &b).await;
-    for round in 0..ROUNDS {
-        for n in 0..FRAMES {
-            a.send(&b, 0, numbered(round * FRAMES + n, 5000));
-        }
-        tokio::task::yield_now().await;
-        // The other side closes the link while frames are under way.
-        b.transport.forget(&name("a"));
-        eventually("the link is lost", || {
-            b.transport.stats().links_closed > u64::from(round)
-        })
-        .await;
-        linked(&a, &b).await;
-    }
-    let accepted = u64::from(ROUNDS * FRAMES);
-    eventually("each frame is received or counted as lost", || {
-        let stats = b.transport.stats();
-        stats.frames_received + stats.dropped_link_lost == accepted
-    })
-    .await;
-    let lost = b.link_to(&a).unwrap().lost_frames;
-    assert_eq!(lost, b.transport.stats().dropped_link_lost);
-    let numbers: Vec<_> = b.frames_from(&a).iter().map(number).collect();
-    assert!(numbers.is_sorted_by(|a, b| a < b), "order or a duplicate");
-    assert!(a.transport.stats().redials >= u64::from(ROUNDS));
-}
-
-#[tokio::test]
 async fn peer_info_reports_its_link_and_its_queued_and_dropped_frames() {
     let cluster = Cluster::new("c");
     let (a, b) = (cluster.start("a"), cluster.start("b"));

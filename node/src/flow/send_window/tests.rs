@@ -127,7 +127,7 @@ async fn the_window_is_small_at_first_and_after_withheld_credit() {
     };
     let first = round();
     assert_eq!(first, 128 << 10);
-    assert_eq!((0..10).map(|_| round()).max(), Some(1 << 20));
+    assert_eq!((0..20).map(|_| round()).max(), Some(1 << 20));
     window.credit(CREDIT_WITHHELD);
     assert_eq!(round(), first);
 }

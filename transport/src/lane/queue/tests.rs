@@ -348,7 +348,7 @@ fn frames_with_one_header_are_queued_or_withheld_together() {
 }
 
 fn attach_confirming(queue: &mut LaneQueue, link: u64) -> LaneHeader {
-    queue.attach(number(link), 0, Some(PathWindow::new(usize::MAX)))
+    queue.attach(number(link), 0, Some(usize::MAX))
 }
 
 fn confirm(queue: &mut LaneQueue, link: u64, bytes: usize) -> Result<usize, ConfirmError> {
@@ -398,7 +398,7 @@ proptest! {
             carry(&mut queue, link, 1.0, 1.0);
         }
         prop_assert!(received == sent);
-        prop_assert_eq!((queue.taken, queue.budget.bytes()), (sent.len() as u64, 0));
+        prop_assert_eq!((queue.taken, queue.unconfirmed.bytes), (sent.len() as u64, 0));
     }
 }
 
@@ -420,6 +420,18 @@ fn full_window_keeps_frames_queued_until_the_peer_confirms() {
 }
 
 #[test]
+fn quiet_lane_with_unconfirmed_frames_may_use_the_reserve_of_the_budget() {
+    let budget = Arc::new(Budget::new(8 << 20));
+    let mut queue = LaneQueue::new(usize::MAX, &budget);
+    attach_confirming(&mut queue, 1);
+    budget.take(7 << 20);
+    for _ in 0..10 {
+        queue.push(1, &frame(100)).unwrap();
+        drain(&mut queue, number(1));
+    }
+}
+
+#[test]
 fn frames_that_were_given_up_leave_a_jump_in_the_numbers() {
     let mut queue = queue(100);
     attach_confirming(&mut queue, 1);
@@ -428,7 +440,7 @@ fn frames_that_were_given_up_leave_a_jump_in_the_numbers() {
     queue.push(1, &frame(1)).unwrap();
     assert_eq!(attach_confirming(&mut queue, 2).first, 0);
     assert_eq!(queue.shut(), 1, "the peer counts the one that was sent");
-    assert_eq!(queue.budget.bytes(), 0);
+    assert_eq!(queue.unconfirmed.bytes, 0);
     let taken = queue.take(number(2), Limit::Window, &mut Vec::new());
     assert_eq!(taken, Taken::Detached);
     assert_eq!(attach_confirming(&mut queue, 3).first, 1);
