@@ -3,6 +3,8 @@
 //!
 //! It never looks into a running simulation: it passes a plan in, and gets an outcome back.
 
+/// Spreads runs over threads.
+pub mod parallel;
 /// Planted bugs, which the oracles must find.
 pub mod planted_bug;
 /// Line plots.

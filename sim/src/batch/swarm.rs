@@ -1,9 +1,8 @@
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc;
-use std::thread;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::batch::parallel;
 use crate::batch::runner::{RunReport, Runner};
 use crate::plan::Plan;
 
@@ -29,39 +28,23 @@ pub fn run(
 ) {
     #[expect(clippy::disallowed_methods, reason = "the budget is in real time")]
     let began = Instant::now();
-    let (next, stop) = (AtomicU64::new(batch.seeds.start), AtomicBool::new(false));
+    let stop = AtomicBool::new(false);
     let is_late = || batch.budget.is_some_and(|budget| began.elapsed() >= budget);
-    let (results, collected) = mpsc::channel();
-    thread::scope(|scope| {
-        for _ in 0..batch.jobs.max(1) {
-            let (results, next, stop, plan, is_late) =
-                (results.clone(), &next, &stop, &plan, &is_late);
-            scope.spawn(move || {
-                while !stop.load(Ordering::Relaxed) && !is_late() {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= batch.seeds.end {
-                        return;
-                    }
-                    let result = runner.run(seed, &plan(seed), false);
-                    let violation = match &result {
-                        Ok(ran) => ran.outcome.violation.clone(),
-                        // A run that panicked or got stuck, which are violations, too.
-                        Err(error) => Some(error.to_string()),
-                    };
-                    if violation.is_some_and(|text| is_of(&text, &batch.until)) {
-                        stop.store(true, Ordering::Relaxed);
-                    }
-                    if results.send((seed, result)).is_err() {
-                        return;
-                    }
-                }
-            });
+    let seeds = batch.seeds.clone();
+    let seeds = seeds.take_while(|_| !stop.load(Ordering::Relaxed) && !is_late());
+    let run = |seed| {
+        let result = runner.run(seed, &plan(seed), false);
+        let violation = match &result {
+            Ok(ran) => ran.outcome.violation.clone(),
+            // A run that panicked or got stuck, which are violations, too.
+            Err(error) => Some(error.to_string()),
+        };
+        if violation.is_some_and(|text| is_of(&text, &batch.until)) {
+            stop.store(true, Ordering::Relaxed);
         }
-        drop(results);
-        for (seed, result) in collected {
-            ended(seed, result);
-        }
-    });
+        (seed, result)
+    };
+    parallel::run(batch.jobs, seeds, run, |(seed, result)| ended(seed, result));
 }
 
 /// Returns whether a violation is of one of these invariants.

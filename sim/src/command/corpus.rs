@@ -1,8 +1,12 @@
 use std::fs;
-use std::path::PathBuf;
+use std::num::NonZero;
+use std::path::{Path, PathBuf};
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use tidings_sim::batch::parallel;
+use tidings_sim::batch::runner::{RunReport, Runner};
 use tidings_sim::plan::Plan;
 
 use crate::command::one;
@@ -17,6 +21,9 @@ pub(crate) struct Corpus {
     /// Run each scenario only once, without checking that it is repeatable.
     #[arg(long)]
     once: bool,
+    /// The number of parallel runs; the default is the number of processors.
+    #[arg(long, default_value_t = processors())]
+    jobs: usize,
 }
 
 impl Corpus {
@@ -24,6 +31,7 @@ impl Corpus {
         let options = [
             ("dir", self.dir.display().to_string()),
             ("once", self.once.to_string()),
+            ("jobs", self.jobs.to_string()),
         ];
         report::begin("corpus", &options);
         let listed = fs::read_dir(&self.dir).with_context(|| self.dir.display().to_string())?;
@@ -40,22 +48,19 @@ impl Corpus {
         }
         let (mut hash, mut failed, mut cpu) = (0_u64, 0, Duration::ZERO);
         let runner = one::runner(false)?;
-        for path in &paths {
+        let run = |path| (path, self.run_scenario(&runner, path));
+        let scenarios = paths.iter().map(PathBuf::as_path);
+        parallel::run(self.jobs, scenarios, run, |(path, result)| {
             let name = path.file_stem().unwrap_or_default().to_string_lossy();
-            let plan = Plan::parse(&fs::read_to_string(path)?).with_context(|| name.to_string())?;
-            let ran = runner
-                .run(plan.seed, &plan, false)
-                .with_context(|| name.to_string())?;
-            cpu += ran.cpu;
-            let outcome = ran.outcome;
-            hash = hash.wrapping_add(outcome.hash);
-            let mut violation = outcome.violation;
-            if !self.once {
-                let again = runner.run(plan.seed, &plan, false)?;
-                if again.outcome.hash != outcome.hash {
-                    violation = Some("determinism: two runs of the same seed differ".into());
+            let violation = match result {
+                Ok(ran) => {
+                    cpu += ran.cpu;
+                    // Runs end in any order, and a sum does not depend on it.
+                    hash = hash.wrapping_add(ran.outcome.hash);
+                    ran.outcome.violation
                 }
-            }
+                Err(error) => Some(format!("{error:#}")),
+            };
             match violation {
                 None => println!("ok     {name}"),
                 Some(violation) => {
@@ -63,7 +68,7 @@ impl Corpus {
                     println!("FAILED {name}: {violation}");
                 }
             }
-        }
+        });
         println!(
             "{} scenarios, {failed} failed; {:.1} s of CPU",
             paths.len(),
@@ -72,4 +77,18 @@ impl Corpus {
         report::end(hash, &format!("corpus --dir {}", self.dir.display()));
         Ok(failed == 0)
     }
+
+    /// Runs a scenario, and returns the report of its first run.
+    fn run_scenario(&self, runner: &Runner, path: &Path) -> anyhow::Result<RunReport> {
+        let plan = Plan::parse(&fs::read_to_string(path)?)?;
+        let mut ran = runner.run(plan.seed, &plan, false)?;
+        if !self.once && runner.run(plan.seed, &plan, false)?.outcome.hash != ran.outcome.hash {
+            ran.outcome.violation = Some("determinism: two runs of the same seed differ".into());
+        }
+        Ok(ran)
+    }
+}
+
+fn processors() -> usize {
+    thread::available_parallelism().map_or(1, NonZero::get)
 }
