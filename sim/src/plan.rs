@@ -37,6 +37,9 @@ pub struct Plan {
     pub payload_bytes: usize,
     /// The part of them that is published as assured messages, from 0 to 1.
     pub assured: f64,
+    /// The most messages that an agent publishes in one call, at least 1. Above 1, floods and
+    /// repeated messages are published in batches, and the workload adds short bursts.
+    pub batch: usize,
     /// The conditions of the network, until an event changes them.
     pub network: Conditions,
     /// The length of the chaos phase, in seconds. All events happen in it.
@@ -110,6 +113,7 @@ impl Default for Plan {
             rate: 0.0,
             payload_bytes: 100,
             assured: 0.0,
+            batch: 1,
             network: Conditions::default(),
             chaos_s: 10.0,
             quiet_s: 3.0,
@@ -138,6 +142,9 @@ impl Plan {
         let wrong = |what: String| Err(PlanError::Value(what));
         if plan.nodes == 0 || plan.topics == 0 {
             return wrong("a plan needs at least one node and one topic".into());
+        }
+        if plan.batch == 0 {
+            return wrong("a batch needs at least one message".into());
         }
         if plan.scopes.is_empty() {
             return wrong("a plan needs at least one scope".into());

@@ -4,7 +4,7 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 use tidings::{
     AssuredOptions, Audience, BroadcastError, BroadcastOptions, Congestion, Delivery, Inbox,
-    MailboxConfig, MemberId, Message, Metadata, Node, NodeId, NotEverywhere, OpenError, Pattern,
+    MailboxConfig, MemberId, Message, Metadata, Node, NotEverywhere, OpenError, Pattern,
     PresenceError, Receipt, RecvError, Scope, Session, SessionOptions, SubscribeError, Topic,
     WaitFor,
 };
@@ -164,40 +164,72 @@ impl Agent {
         self.set_reading(true);
     }
 
-    /// Publishes its next message.
+    /// Publishes its next message, followed in the same call by up to `count - 1` more, as far as
+    /// the node takes them as a batch. Returns their receipt and their number.
     pub fn publish(
         &mut self,
         topic: &Topic,
         bytes: usize,
         reach: Reach,
-        name: impl Fn(usize) -> NodeId,
-    ) -> Result<Receipt, BroadcastError> {
-        let number = self.published;
-        let mut payload = format!("{} {number} ", self.number).into_bytes();
-        payload.resize(payload.len().max(bytes), b'.');
-        let message = Message::new(topic.clone(), payload);
+        count: usize,
+    ) -> Result<(Receipt, usize), BroadcastError> {
+        let first = self.published;
+        let payload = |number: u64| {
+            let mut payload = format!("{} {number} ", self.number).into_bytes();
+            payload.resize(payload.len().max(bytes), b'.');
+            payload
+        };
+        let message = Message::new(topic.clone(), payload(first));
+        let more: Vec<_> = (first..).take(count).skip(1).map(payload).collect();
         let members = self.node.members(self.session.scope(), &topic.into());
         self.journal.record_links(self.host, &self.node.links());
         let to = match reach {
             Reach::All | Reach::Others => Audience::Everyone,
             Reach::Local => Audience::ThisNode,
-            Reach::Direct(host) => Audience::Node(name(host)),
+            Reach::Direct(host) => Audience::Node(name::of(host)),
         };
         let skip_own = reach == Reach::Others;
         let options = BroadcastOptions { to, skip_own };
-        let receipt = self.session.broadcast_with(message, options)?;
-        let shown = members.iter().map(|member| member.member).collect();
-        self.published += 1;
-        let (session, topic) = (self.number, topic.clone());
-        self.journal.record(TraceEvent::Published {
-            session,
-            number,
-            topic,
-            reach,
-            shown,
-            nodes: receipt.nodes,
-        });
-        Ok(receipt)
+        let (receipt, followers) = if more.is_empty() {
+            (self.session.broadcast_with(message, options)?, 0)
+        } else {
+            let more = more.iter().map(Vec::as_slice);
+            self.session.broadcast_batch(message, more, options)?
+        };
+        let count = 1 + followers;
+        self.published += count as u64;
+        if count > 1 {
+            let session = self.number;
+            self.journal.record(TraceEvent::Batched { session, count });
+        }
+        for number in first..self.published {
+            self.journal.record(TraceEvent::Published {
+                session: self.number,
+                number,
+                topic: topic.clone(),
+                reach,
+                shown: members.iter().map(|member| member.member).collect(),
+                // A receipt is the sum over the batch, which a node takes whole or not at all.
+                nodes: receipt.nodes / count,
+            });
+        }
+        Ok((receipt, count))
+    }
+
+    /// Publishes `times` messages without waiting, in batches of up to `batch` messages.
+    pub fn publish_all(
+        &mut self,
+        topic: &Topic,
+        bytes: usize,
+        reach: Reach,
+        mut times: usize,
+        batch: usize,
+    ) -> Result<(), BroadcastError> {
+        while times > 0 {
+            let (_, count) = self.publish(topic, bytes, reach, batch.min(times))?;
+            times -= count;
+        }
+        Ok(())
     }
 
     /// Publishes its next assured message. Records the
@@ -238,17 +270,20 @@ impl Agent {
         Ok(())
     }
 
-    /// Publishes `times` messages as fast as flow control allows, then ends its session.
-    pub async fn flood(mut self, topic: Topic, times: usize, bytes: usize) {
+    /// Publishes `times` messages as fast as flow control allows,
+    /// in batches of up to `batch` messages. Then ends its session.
+    pub async fn flood(mut self, topic: Topic, mut times: usize, bytes: usize, batch: usize) {
         self.record_flooding(true);
-        for _ in 0..times {
-            match self.publish(&topic, bytes, Reach::All, name::of) {
-                Ok(receipt) if receipt.must_wait() => {
-                    let session = self.number;
-                    self.journal.record(TraceEvent::Waiting { session });
-                    self.session.room().await;
+        while times > 0 {
+            match self.publish(&topic, bytes, Reach::All, batch.min(times)) {
+                Ok((receipt, count)) => {
+                    times -= count;
+                    if receipt.must_wait() {
+                        let session = self.number;
+                        self.journal.record(TraceEvent::Waiting { session });
+                        self.session.room().await;
+                    }
                 }
-                Ok(_) => {}
                 // The node is leaving, or has disconnected the session. The reader records that.
                 Err(BroadcastError::Ended) => return self.record_flooding(false),
                 Err(error) => {

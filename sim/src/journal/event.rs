@@ -130,6 +130,13 @@ pub enum TraceEvent {
         /// The session.
         session: SessionNumber,
     },
+    /// A node has accepted several messages in one call. A [`TraceEvent::Published`] follows for each.
+    Batched {
+        /// The publisher.
+        session: SessionNumber,
+        /// The number of messages.
+        count: usize,
+    },
     /// A node has accepted a message.
     Published {
         /// The publisher.

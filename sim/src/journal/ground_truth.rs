@@ -26,6 +26,8 @@ pub struct GroundTruth {
     pub was_cut: bool,
     /// The number of times that a publisher waited for room.
     pub publisher_waits: u64,
+    /// The number of batches of several messages.
+    pub batches: u64,
     /// The number of sessions that their nodes disconnected.
     pub disconnected_sessions: u64,
     /// The number of metadata updates.
@@ -143,6 +145,7 @@ impl GroundTruth {
             false_deaths_uncut: 0,
             was_cut: false,
             publisher_waits: 0,
+            batches: 0,
             disconnected_sessions: 0,
             metadata_updates: 0,
             failed_barriers: 0,
@@ -357,6 +360,7 @@ impl GroundTruth {
                 *self.stream_results.entry(what).or_default() += 1;
             }
             TraceEvent::Waiting { .. } => self.publisher_waits += 1,
+            TraceEvent::Batched { .. } => self.batches += 1,
             TraceEvent::Lied { liar, lie, .. } => *self.lies.entry((*liar, *lie)).or_default() += 1,
             TraceEvent::Everywhere {
                 session, lacking, ..

@@ -50,6 +50,10 @@ pub fn plan(number: u64, nodes: usize) -> Plan {
     if seed::stream(number, "kept", &[]).random_bool(0.2) {
         plan = with_kept(plan);
     }
+    let mut batches = seed::stream(number, "batches", &[]);
+    if batches.random_bool(0.5) {
+        plan.batch = batches.random_range(2..100);
+    }
     // The sort is stable, so events of the same moment keep their order.
     plan.event.sort_by(|a, b| a.at.total_cmp(&b.at));
     let liars = seed::stream(number, "liars", &[]).random_bool(0.3);

@@ -8,7 +8,6 @@ use tidings::{
 
 use crate::clients::agent::Agent;
 use crate::host::NodeInstance;
-use crate::host::name;
 use crate::journal::event::TraceEvent;
 use crate::plan;
 use crate::plan::event::PlanEvent;
@@ -171,19 +170,18 @@ impl Simulation {
                 refused,
             } => {
                 let topic = plan::topic(topic);
+                let batch = self.env.plan.batch;
                 let Some(agent) = self.agent(*host, *agent) else {
                     return;
                 };
-                for _ in 0..*times {
-                    let published = agent.publish(&topic, *bytes, *reach, name::of);
-                    let has_ended = matches!(published, Err(BroadcastError::Ended));
-                    // A disconnected session refuses every message, which is no violation.
-                    if published.is_err() != *refused && !has_ended {
-                        let text = format!(
-                            "host {host} published on {topic} with an unexpected result: {published:?}"
-                        );
-                        return self.env.journal.record_violation(text);
-                    }
+                let published = agent.publish_all(&topic, *bytes, *reach, *times, batch);
+                let has_ended = matches!(published, Err(BroadcastError::Ended));
+                // A disconnected session refuses every message, which is no violation.
+                if published.is_err() != *refused && !has_ended {
+                    let text = format!(
+                        "host {host} published on {topic} with an unexpected result: {published:?}"
+                    );
+                    self.env.journal.record_violation(text);
                 }
             }
             PlanEvent::Assure {
@@ -220,7 +218,8 @@ impl Simulation {
                 if instance.agent(&self.env, (*host, *agent)).is_some()
                     && let Some(agent) = instance.agents.remove(agent)
                 {
-                    instance.tasks.spawn(agent.flood(topic, *times, *bytes));
+                    let flood = agent.flood(topic, *times, *bytes, self.env.plan.batch);
+                    instance.tasks.spawn(flood);
                 }
             }
             _ => self.apply_to_client(event),

@@ -51,6 +51,8 @@ impl Simulation {
             .add("live node taken for dead", false_deaths);
         let waits = self.env.journal.truth(|truth| truth.publisher_waits);
         self.situations.add("publisher made to wait", waits);
+        let batches = self.env.journal.truth(|truth| truth.batches);
+        self.situations.add("batch published", batches);
         let notifications = self.env.journal.truth(|truth| truth.change_notifications);
         self.situations
             .add("listener notified of a change", notifications);

@@ -10,7 +10,7 @@ pub struct SituationCounts {
 }
 
 /// All situations.
-pub const SITUATIONS: [&str; 43] = [
+pub const SITUATIONS: &[&str] = &[
     "assured message received again",
     "assured message refused",
     "assured message sent again",
@@ -20,6 +20,7 @@ pub const SITUATIONS: [&str; 43] = [
     "assured message to a node that was lost",
     "barrier lacked a node",
     "barrier passed",
+    "batch published",
     "certificate expired",
     "crash during a split",
     "cut during a handshake",
@@ -60,8 +61,8 @@ impl Default for SituationCounts {
     fn default() -> Self {
         Self {
             counts: SITUATIONS
-                .into_iter()
-                .map(|situation| (situation.into(), 0))
+                .iter()
+                .map(|situation| (situation.to_string(), 0))
                 .collect(),
         }
     }

@@ -4,13 +4,12 @@ use rand::Rng;
 use tidings::{BroadcastError, SubscribeError};
 
 use crate::clients::agent::{self, Agent};
-use crate::host::name;
 use crate::journal::event::Reach;
 use crate::plan::workload_topic;
 use crate::simulation::Simulation;
 
 impl Simulation {
-    /// Lets a random agent of a host publish a message.
+    /// Lets a random agent of a host publish a message, or a short burst.
     pub(super) fn publish_random_message(&mut self, host: usize) {
         let plan = &self.env.plan;
         let number = self.random.random_range(0..plan.agents.max(1));
@@ -21,6 +20,13 @@ impl Simulation {
             _ => Reach::All,
         };
         let is_assured = plan.assured > 0.0 && self.random.random_bool(plan.assured);
+        let batch = plan.batch;
+        let is_burst = batch > 1 && self.random.random_bool(0.2);
+        let times = if is_burst {
+            self.random.random_range(2..=6)
+        } else {
+            1
+        };
         let (bytes, own) = (plan.payload_bytes, &mut self.hosts[host]);
         if own.is_frozen() {
             return;
@@ -41,7 +47,7 @@ impl Simulation {
             let timeout_ms = self.random.random_range(500..timeout_ms_max);
             return self.assure((host, number), &topic, bytes, (timeout_ms, acknowledged));
         }
-        let published = agent.publish(&topic, bytes, reach, name::of);
+        let published = agent.publish_all(&topic, bytes, reach, times, batch);
         // A session that was just disconnected refuses every message, which is no violation.
         if let Err(error) = published
             && error != BroadcastError::Ended
