@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::Context;
 use tidings::{
     Authority, Config, Count, Event, GossipConfig, Identity, Limits, LinksConfig, MailboxConfig,
-    Net, Node, NodeRun, NodeSummary, Time, Validity, Watch,
+    MemberId, Net, Node, NodeId, NodeRun, NodeSummary, Time, Validity, Watch,
 };
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::TaskTracker;
@@ -104,6 +104,9 @@ impl Environment {
                     .outbound_bytes_max
                     .try_into()
                     .expect("a plan has what nodes can be told"),
+                hold: Duration::from_secs_f64(plan.hold_s)
+                    .try_into()
+                    .expect("plans have a hold of some seconds at most"),
                 ..LinksConfig::default()
             },
             limits: Limits {
@@ -314,6 +317,8 @@ fn within<const MIN: usize, const MAX: usize>(number: usize) -> Count<MIN, MAX> 
 async fn record_watch(mut watch: Watch, on: usize, journal: Journal) {
     let mut replay = WatchReplay::new(name::of(on));
     while let Some(events) = watch.next().await {
+        // The members of a node leave the view together with it, in the same list of events.
+        let mut left: BTreeMap<NodeId, Vec<MemberId>> = BTreeMap::new();
         for event in events {
             if replica::is_of_replicas(&event) {
                 continue;
@@ -322,6 +327,7 @@ async fn record_watch(mut watch: Watch, on: usize, journal: Journal) {
                 journal.record_violation(format!("monitor: on host {on}, {wrong}"));
             }
             match event {
+                Event::Left { node, member, .. } => left.entry(node).or_default().push(member),
                 Event::NodeUp {
                     run:
                         NodeRun {
@@ -351,6 +357,7 @@ async fn record_watch(mut watch: Watch, on: usize, journal: Journal) {
                         on,
                         host,
                         incarnation,
+                        members: left.remove(&node).unwrap_or_default(),
                     });
                 }
                 Event::Gap { from, to, frames } => {

@@ -3,6 +3,8 @@
 //!
 //! The journal passes all of it to the oracles. It never influences what happens.
 
+/// The periods in which nodes took others for down.
+pub mod absences;
 /// The events that the journal records.
 pub mod event;
 /// The ground truth, which oracles compare with what nodes report.
@@ -22,10 +24,12 @@ use serde::{Deserialize, Serialize};
 use tidings::{LinkInfo, Stats};
 use tokio::time::Instant;
 
+use crate::journal::absences::Absences;
 use crate::journal::event::TraceEvent;
 use crate::journal::ground_truth::GroundTruth;
 use crate::journal::links::{LinkEnd, LinkTraffic};
 use crate::oracle::Oracle;
+use crate::plan::Plan;
 use crate::seed;
 
 /// Records everything that happens in a simulation. Each event goes into
@@ -58,18 +62,16 @@ struct State {
 }
 
 impl Journal {
-    /// Starts the journal of a simulation with this number of hosts and of
-    /// Byzantine members. It keeps the trace only if `keep_lines` is set.
-    pub fn new(
-        oracles: Vec<Box<dyn Oracle>>,
-        hosts: usize,
-        liars: usize,
-        keep_lines: bool,
-    ) -> Self {
+    /// Starts the journal of a simulation. It keeps the trace only if `keep_lines` is set.
+    pub fn new(oracles: Vec<Box<dyn Oracle>>, plan: &Plan, keep_lines: bool) -> Self {
         let state = State {
             truth: GroundTruth {
-                liars,
-                ..GroundTruth::new(hosts)
+                liars: plan.liar.len(),
+                absences: Absences::new(Duration::from_secs_f64(plan.hold_s)),
+                // An expired certificate cuts its node off.
+                was_lossy: !plan.network.is_sound() || !plan.expiring.is_empty(),
+                has_small_budget: plan.waiting_bytes_max < Plan::default().waiting_bytes_max,
+                ..GroundTruth::new(plan.nodes)
             },
             oracles,
             hash: TraceHash(0),
@@ -92,6 +94,7 @@ impl Journal {
     pub fn record_counters(&self, host: usize, stats: &Stats) {
         let at = self.began.elapsed();
         let mut state = self.state.lock();
+        state.truth.at = at;
         let State { oracles, truth, .. } = &mut *state;
         let found = oracles
             .iter_mut()
@@ -103,6 +106,7 @@ impl Journal {
     pub fn record_links(&self, host: usize, links: &[LinkInfo]) {
         let at = self.began.elapsed();
         let mut state = self.state.lock();
+        state.truth.at = at;
         let State { oracles, truth, .. } = &mut *state;
         let ends = LinkEnd::all_of(host, links);
         let carriages = LinkTraffic::all_of(host, links);

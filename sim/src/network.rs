@@ -264,6 +264,12 @@ impl Network {
         self.state.lock().traffic
     }
 
+    /// Returns the number of packets that slow paths dropped because their queues were full.
+    pub(crate) fn overflows(&self) -> u64 {
+        let state = self.state.lock();
+        state.paths.values().map(|path| path.overflows).sum()
+    }
+
     /// Returns the rare situations that were seen in the packets.
     pub(crate) fn handshakes(&self) -> HandshakeObserver {
         self.state.lock().handshakes.clone()

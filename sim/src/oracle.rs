@@ -2,7 +2,7 @@
 //! Oracles only observe, and never change what happens.
 //!
 //! - At any time they check [`order`], [`members_only`], [`mailbox`], [`accounting`],
-//!   [`gossip`], [`barrier`], [`assurance`], [`questions`] and [`streams`].
+//!   [`needless_loss`], [`gossip`], [`barrier`], [`assurance`], [`questions`] and [`streams`].
 //! - Once the network is whole, they check [`views`], [`detection`] and [`links`].
 //! - At the end they check [`delivery`], [`gaps`], [`monitor`], [`changes`], [`kept`] and [`progress`],
 //!   and once more [`accounting`], [`assurance`], [`barrier`], [`questions`] and [`streams`].
@@ -41,9 +41,11 @@ pub mod mailbox;
 pub mod members_only;
 /// Watches report everything exactly once.
 pub mod monitor;
+/// Living nodes lose nothing while hold and room last.
+pub mod needless_loss;
 /// Messages arrive in order, and none arrives twice.
 pub mod order;
-/// No publisher waits for ever.
+/// No publisher waits for ever, or for a node that is down.
 pub mod progress;
 /// Every request gets a reply, or the reason why there is none.
 pub mod questions;

@@ -8,7 +8,7 @@ pub mod draw;
 pub mod event;
 
 use serde::{Deserialize, Serialize};
-use tidings::{Metadata, Overflow, Pattern, QueueGroup, Scope, Topic};
+use tidings::{LinksConfig, Metadata, Overflow, Pattern, QueueGroup, Scope, Topic};
 
 use crate::network::conditions::Conditions;
 use crate::plan::byzantine_config::ByzantineConfig;
@@ -73,6 +73,8 @@ pub struct Plan {
     pub waiting_bytes_max: usize,
     /// The time that nodes remember dead ones, in seconds.
     pub dead_node_grace_s: f64,
+    /// The time that nodes hold messages for a peer that is down, in seconds; 0 for none.
+    pub hold_s: f64,
     /// The Byzantine members, on hosts of their own. Their
     /// numbers follow on those of the hosts with nodes.
     pub liar: Vec<ByzantineConfig>,
@@ -129,6 +131,7 @@ impl Default for Plan {
             payload_bytes_max: 1 << 20,
             waiting_bytes_max: 256 << 20,
             dead_node_grace_s: 600.0,
+            hold_s: LinksConfig::default().hold.get().as_secs_f64(),
             liar: Vec::new(),
             event: Vec::new(),
         }

@@ -119,7 +119,7 @@ impl Simulation {
             .clone()
             .run_until_cancelled_owned(network.clone().drive());
         TaskTracker::new().spawn(driving);
-        let journal = Journal::new(oracle::all::all(), nodes, liars, keep_lines);
+        let journal = Journal::new(oracle::all::all(), &plan, keep_lines);
         let began = Instant::now();
         let clock = SimNet::new(network.clone(), 0, began, 0, TaskGroup::default());
         // This is longer than the error of any clock.

@@ -4,12 +4,12 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 use tidings::{
     AssuredOptions, Audience, BroadcastError, BroadcastOptions, Congestion, Delivery, Inbox,
-    MailboxConfig, MemberId, Message, Metadata, Node, NotEverywhere, OpenError, Pattern,
+    LinkInfo, MailboxConfig, MemberId, Message, Metadata, Node, NotEverywhere, OpenError, Pattern,
     PresenceError, Receipt, RecvError, Scope, Session, SessionOptions, SubscribeError, Topic,
     WaitFor,
 };
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::clients::session;
 use crate::host::name;
@@ -27,8 +27,10 @@ pub struct Agent {
     host: usize,
     node: Node,
     session: Session,
+    congestion: Congestion,
     members: Vec<(MemberId, Pattern)>,
-    reading: watch::Sender<bool>,
+    /// The reader's pause after each message, or none while it does not read.
+    reading: watch::Sender<Option<Duration>>,
     published: u64,
     assured: u64,
     journal: Journal,
@@ -56,7 +58,7 @@ impl Agent {
             ..SessionOptions::default()
         };
         let (number, session, inbox) = session::open(node, (host, agent), options, journal)?;
-        let (reading, is_reading) = watch::channel(true);
+        let (reading, is_reading) = watch::channel(Some(Duration::ZERO));
         let acknowledges = agent % 2 == 0;
         let reader = read(inbox, number, acknowledges, is_reading, journal.clone());
         tasks.spawn(reader);
@@ -66,6 +68,7 @@ impl Agent {
             host,
             node: node.clone(),
             session,
+            congestion,
             members,
             reading,
             published: 0,
@@ -149,9 +152,10 @@ impl Agent {
         }
     }
 
-    /// Starts or stops reading its inbox.
-    pub fn set_reading(&self, reading: bool) {
-        if self.reading.send_replace(reading) != reading {
+    /// Reads its inbox with this pause after each message. Without a pause, it stops reading.
+    pub fn set_reading(&self, pause: Option<Duration>) {
+        let reading = pause.is_some();
+        if self.reading.send_replace(pause).is_some() != reading {
             self.journal.record(TraceEvent::Reading {
                 session: self.number,
                 reading,
@@ -159,9 +163,9 @@ impl Agent {
         }
     }
 
-    /// Reads its inbox again, if it had stopped.
+    /// Reads its inbox at full speed again.
     pub fn resume(&self) {
-        self.set_reading(true);
+        self.set_reading(Some(Duration::ZERO));
     }
 
     /// Publishes its next message, followed in the same call by up to `count - 1` more, as far as
@@ -182,7 +186,8 @@ impl Agent {
         let message = Message::new(topic.clone(), payload(first));
         let more: Vec<_> = (first..).take(count).skip(1).map(payload).collect();
         let members = self.node.members(self.session.scope(), &topic.into());
-        self.journal.record_links(self.host, &self.node.links());
+        let links = self.node.links();
+        self.journal.record_links(self.host, &links);
         let to = match reach {
             Reach::All | Reach::Others => Audience::Everyone,
             Reach::Local => Audience::ThisNode,
@@ -197,6 +202,10 @@ impl Agent {
             self.session.broadcast_batch(message, more, options)?
         };
         let count = 1 + followers;
+        let refused = match receipt.dropped {
+            0 => Vec::new(),
+            _ => dropped_for(&links, &self.node.links()),
+        };
         self.published += count as u64;
         if count > 1 {
             let session = self.number;
@@ -211,6 +220,8 @@ impl Agent {
                 shown: members.iter().map(|member| member.member).collect(),
                 // A receipt is the sum over the batch, which a node takes whole or not at all.
                 nodes: receipt.nodes / count,
+                held: receipt.held / count,
+                refused: refused.clone(),
             });
         }
         Ok((receipt, count))
@@ -300,6 +311,7 @@ impl Agent {
         self.journal.record(TraceEvent::Flooding {
             session: self.number,
             flooding,
+            waits: self.congestion == Congestion::Ask,
         });
     }
 
@@ -308,6 +320,16 @@ impl Agent {
         drop(self.session);
         session::record_end(self.number, "it died", &self.journal);
     }
+}
+
+/// Returns the hosts for which a node dropped frames between two reports of its links.
+fn dropped_for(before: &[LinkInfo], after: &[LinkInfo]) -> Vec<usize> {
+    let has_dropped = |link: &&LinkInfo| {
+        let earlier = before.iter().find(|earlier| earlier.peer == link.peer);
+        link.dropped_frames > earlier.map_or(0, |earlier| earlier.dropped_frames)
+    };
+    let links = after.iter().filter(has_dropped);
+    links.filter_map(|link| name::host(&link.peer)).collect()
 }
 
 /// Returns the patterns that an agent of the workload subscribes to when it
@@ -347,11 +369,15 @@ async fn read(
     mut inbox: Inbox,
     session: SessionNumber,
     acknowledges: bool,
-    mut reading: watch::Receiver<bool>,
+    mut reading: watch::Receiver<Option<Duration>>,
     journal: Journal,
 ) {
     loop {
-        if reading.wait_for(|reading| *reading).await.is_err() {
+        let pause = reading.borrow().filter(|pause| !pause.is_zero());
+        if let Some(pause) = pause {
+            sleep(pause).await;
+        }
+        if reading.wait_for(Option::is_some).await.is_err() {
             // The agent is gone. Go on reading to record what is left in the mailbox.
         }
         let received = tokio::select! {

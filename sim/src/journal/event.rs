@@ -21,6 +21,8 @@ pub enum TraceEvent {
         event: String,
         /// Whether any host cannot reach another now.
         cut: bool,
+        /// Whether the network now loses packets for another reason than load.
+        lossy: bool,
     },
     /// A host has started a node.
     Started {
@@ -124,6 +126,8 @@ pub enum TraceEvent {
         session: SessionNumber,
         /// Whether it does so now.
         flooding: bool,
+        /// Whether it waits when it is asked to. Otherwise its messages are dropped then.
+        waits: bool,
     },
     /// A publisher was asked to wait for room, and waits.
     Waiting {
@@ -151,6 +155,10 @@ pub enum TraceEvent {
         shown: Vec<MemberId>,
         /// The number of other nodes to which the message was handed.
         nodes: usize,
+        /// The number of nodes that are down, and for which the message is held.
+        held: usize,
+        /// The hosts for which the publisher's node counted the message as dropped at once.
+        refused: Vec<usize>,
     },
     /// A session has received a message.
     Delivered {
@@ -383,6 +391,8 @@ pub enum TraceEvent {
         host: usize,
         /// The incarnation of the other node.
         incarnation: Incarnation,
+        /// The members of the other node that it showed last.
+        members: Vec<MemberId>,
     },
     /// A node reports a gap: messages from one node to another are missing.
     Gap {

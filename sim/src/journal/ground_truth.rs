@@ -1,8 +1,9 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidings::{Incarnation, MemberId, Metadata, Outcome, Pattern, Scope, Topic};
 
+use crate::journal::absences::{Absences, Run};
 use crate::journal::event::{Phase, Reach, RequestResult, SessionNumber, StreamItem, TraceEvent};
 use crate::plan::byzantine_config::Lie;
 
@@ -24,6 +25,19 @@ pub struct GroundTruth {
     pub false_deaths_uncut: u64,
     /// Whether there has been a cut.
     pub was_cut: bool,
+    /// Whether the network has lost packets for another reason than load, such as a cut.
+    pub was_lossy: bool,
+    /// Whether a few publishers or subscribers can use up the memory budget of a node.
+    pub has_small_budget: bool,
+    /// The periods in which nodes took others for down.
+    pub absences: Absences,
+    /// The number of messages that arrived, although the subscriber's node was down when they
+    /// were published.
+    pub held_deliveries: u64,
+    /// The number of messages that were dropped for a node that was down, within the hold.
+    pub held_refusals: u64,
+    /// The gaps that were reported, by the reporting host, the sending one and the receiving one.
+    pub gaps: BTreeSet<(usize, usize, usize)>,
     /// The number of times that a publisher waited for room.
     pub publisher_waits: u64,
     /// The number of batches of several messages.
@@ -71,6 +85,8 @@ pub struct HostState {
     pub running: Option<Incarnation>,
     /// Whether the host is frozen.
     pub frozen: bool,
+    /// Whether its present incarnation was ever frozen.
+    pub was_frozen: bool,
     /// The number of incarnations so far.
     pub runs: u64,
 }
@@ -131,6 +147,15 @@ pub struct AcceptedMessage {
     pub topic: Topic,
     /// The recipients.
     pub reach: Reach,
+    /// Whether it was held for any node.
+    pub is_held: bool,
+}
+
+impl SessionState {
+    /// Returns the incarnation of its node, with the host.
+    pub fn run(&self) -> Run {
+        (self.host, self.incarnation)
+    }
 }
 
 impl GroundTruth {
@@ -144,6 +169,12 @@ impl GroundTruth {
             false_deaths: 0,
             false_deaths_uncut: 0,
             was_cut: false,
+            was_lossy: false,
+            has_small_budget: false,
+            absences: Absences::default(),
+            held_deliveries: 0,
+            held_refusals: 0,
+            gaps: BTreeSet::new(),
             publisher_waits: 0,
             batches: 0,
             disconnected_sessions: 0,
@@ -170,6 +201,16 @@ impl GroundTruth {
     pub fn running(&self) -> impl Iterator<Item = (usize, Incarnation)> {
         let hosts = self.hosts.iter().enumerate();
         hosts.filter_map(|(host, truth)| Some((host, truth.running?)))
+    }
+
+    /// Returns the incarnation that runs on a host.
+    pub fn run(&self, host: usize) -> Option<Run> {
+        Some((host, self.hosts[host].running?))
+    }
+
+    /// Returns whether a host has run the same node since the simulation began.
+    pub fn is_first_run(&self, host: usize) -> bool {
+        self.hosts[host].runs == 1 && self.hosts[host].running.is_some()
     }
 
     /// Returns all present memberships on running nodes.
@@ -229,7 +270,10 @@ impl GroundTruth {
                     ..HostState::default()
                 };
             }
-            TraceEvent::Frozen { host, frozen } => self.hosts[*host].frozen = *frozen,
+            TraceEvent::Frozen { host, frozen } => {
+                self.hosts[*host].frozen = *frozen;
+                self.hosts[*host].was_frozen = true;
+            }
             TraceEvent::Opened {
                 host,
                 scope,
@@ -294,28 +338,63 @@ impl GroundTruth {
                 number,
                 topic,
                 reach,
+                held,
+                refused,
                 ..
             } => {
+                let on = self.sessions[*session].run();
+                let peers = refused.iter().filter_map(|host| self.run(*host));
+                let down = peers.filter_map(|peer| self.absences.held(on, peer, self.at));
+                self.held_refusals += down.count() as u64;
                 let message = AcceptedMessage {
                     step: self.step,
                     topic: topic.clone(),
                     reach: *reach,
+                    is_held: *held > 0,
                 };
                 self.messages.insert((*session, *number), message);
             }
-            TraceEvent::Delivered { session, .. } => self.sessions[*session].received += 1,
-            TraceEvent::Missed { session, count } => self.sessions[*session].missed += count,
-            TraceEvent::NodeDown {
-                host, incarnation, ..
+            TraceEvent::Delivered {
+                session,
+                from,
+                number,
+                ..
             } => {
+                self.sessions[*session].received += 1;
+                self.held_deliveries += u64::from(self.was_held(*from, *number, *session));
+            }
+            TraceEvent::Missed { session, count } => self.sessions[*session].missed += count,
+            TraceEvent::NodeUp {
+                on,
+                host,
+                incarnation,
+            } => {
+                if let Some(on) = self.run(*on) {
+                    self.absences
+                        .end(on, (*host, *incarnation), (self.step, self.at));
+                }
+            }
+            TraceEvent::NodeDown {
+                on,
+                host,
+                incarnation,
+                members,
+            } => {
+                if let Some(on) = self.run(*on) {
+                    let now = (self.step, self.at);
+                    self.absences.begin(on, (*host, *incarnation), now, members);
+                }
                 let is_false = u64::from(self.hosts[*host].running == Some(*incarnation));
                 self.false_deaths += is_false;
                 self.false_deaths_uncut += if self.was_cut { 0 } else { is_false };
             }
-            TraceEvent::Fault { cut, .. } => self.was_cut |= cut,
-            TraceEvent::Flooding { session, flooding } => {
-                self.sessions[*session].flooding = *flooding
+            TraceEvent::Fault { cut, lossy, .. } => {
+                self.was_cut |= cut;
+                self.was_lossy |= lossy;
             }
+            TraceEvent::Flooding {
+                session, flooding, ..
+            } => self.sessions[*session].flooding = *flooding,
             TraceEvent::Resolved {
                 session, outcomes, ..
             } => {
@@ -359,6 +438,7 @@ impl GroundTruth {
                 };
                 *self.stream_results.entry(what).or_default() += 1;
             }
+            TraceEvent::Gap { on, from, to, .. } => _ = self.gaps.insert((*on, *from, *to)),
             TraceEvent::Waiting { .. } => self.publisher_waits += 1,
             TraceEvent::Batched { .. } => self.batches += 1,
             TraceEvent::Lied { liar, lie, .. } => *self.lies.entry((*liar, *lie)).or_default() += 1,
@@ -382,11 +462,18 @@ impl GroundTruth {
             | TraceEvent::Blamed { .. }
             | TraceEvent::StreamPushed { .. }
             | TraceEvent::StreamFinished { .. }
-            | TraceEvent::NodeUp { .. }
-            | TraceEvent::Gap { .. }
             | TraceEvent::View { .. }
             | TraceEvent::Violation { .. } => {}
         }
+    }
+
+    /// Returns whether a message was held for the node of a session.
+    fn was_held(&self, from: SessionNumber, number: u64, to: SessionNumber) -> bool {
+        let (on, peer) = (self.sessions[from].run(), self.sessions[to].run());
+        let message = self.messages.get(&(from, number));
+        message.is_some_and(|message| {
+            message.is_held && self.absences.was_absent(on, peer, message.step)
+        })
     }
 
     fn ended(&mut self, question: u64, ending: RequestResult) {

@@ -1,21 +1,6 @@
-use std::collections::BTreeMap;
-
 use tidings::{Carried, Incarnation, LinkInfo, LinkNumber};
 
 use crate::host::name;
-
-/// The links that nodes reported, each time the simulator looked.
-///
-/// No two links of a pair have the same number, so a link that is
-/// seen twice held in between. A few reports are therefore enough: one
-/// after the moment in question shows that the link held until then.
-#[derive(Debug, Default)]
-pub(crate) struct LinkHistory {
-    /// The links that each host reported last, by the host at the other end.
-    newest: BTreeMap<usize, BTreeMap<usize, LinkEnd>>,
-    /// The step at which each link end was last seen.
-    seen: BTreeMap<LinkEnd, u64>,
-}
 
 /// A link as the node at one of its ends reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +24,8 @@ pub struct LinkTraffic {
     pub in_run: Carried,
     /// The messages from the other node that are missing here, since this node started.
     pub missing: u64,
+    /// The messages to the other node that this node has dropped since it started.
+    pub dropped: u64,
 }
 
 impl LinkTraffic {
@@ -52,6 +39,7 @@ impl LinkTraffic {
             end,
             in_run: link.carried,
             missing: link.lost_frames + link.dropped_frames_there,
+            dropped: link.dropped_frames,
         };
         ends.into_iter().zip(up).map(carriage).collect()
     }
@@ -70,24 +58,5 @@ impl LinkEnd {
             })
         };
         links.iter().filter_map(end).collect()
-    }
-}
-
-impl LinkHistory {
-    /// Records the links that a host reports at this step.
-    pub(crate) fn record(&mut self, on: usize, ends: &[LinkEnd], step: u64) {
-        let ends: BTreeMap<usize, LinkEnd> = ends.iter().map(|end| (end.to, *end)).collect();
-        self.seen.extend(ends.values().map(|end| (*end, step)));
-        self.newest.insert(on, ends);
-    }
-
-    /// Returns the last link that one host reported to another.
-    pub(crate) fn newest(&self, on: usize, to: usize) -> Option<LinkEnd> {
-        self.newest.get(&on)?.get(&to).copied()
-    }
-
-    /// Returns whether a link that was up before was still up at this step.
-    pub(crate) fn held_until(&self, end: LinkEnd, step: u64) -> bool {
-        self.seen.get(&end).is_some_and(|seen| *seen >= step)
     }
 }

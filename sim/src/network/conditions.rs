@@ -1,5 +1,8 @@
 use serde::{Deserialize, Serialize};
 
+/// The most jitter of a sound path, in milliseconds. QUIC takes much reordering for loss.
+const JITTER_MS_MAX: f64 = 10.0;
+
 /// The conditions on one direction of a path through the network.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -15,9 +18,11 @@ pub struct Conditions {
     pub jitter_ms: f64,
     /// The probability that a packet arrives twice, from 0 to 1.
     pub duplicate: f64,
-    /// The bandwidth, in bytes a second; 0 means unlimited. Packets
-    /// queue for up to half a second, and are lost beyond that.
+    /// The bandwidth, in bytes a second; 0 means unlimited.
     pub bytes_per_second: u64,
+    /// The longest wait for that bandwidth, in milliseconds.
+    /// A packet that finds a longer queue is dropped.
+    pub queue_ms: f64,
     /// The longest datagram that passes in one piece, in bytes without headers.
     pub mtu: usize,
     /// Whether longer datagrams are fragmented, and lost with
@@ -35,6 +40,7 @@ impl Default for Conditions {
             jitter_ms: 1.0,
             duplicate: 0.0,
             bytes_per_second: 0,
+            queue_ms: 500.0,
             mtu: 1472,
             fragments: false,
         }
@@ -42,6 +48,26 @@ impl Default for Conditions {
 }
 
 impl Conditions {
+    /// The lowest bandwidth of a sound path, in bytes a second: 0.5 Mbit/s.
+    pub(crate) const BYTES_PER_SECOND_MIN: u64 = 62_500;
+    /// The longest queue of a sound path, in milliseconds.
+    pub(crate) const QUEUE_MS_MAX: f64 = 1_000.0;
+    /// The longest delay of a sound path, in milliseconds: half of a round trip of a second.
+    pub(crate) const DELAY_MS_MAX: f64 = 500.0;
+
+    /// Returns whether the path is at worst slow: it loses packets only to its
+    /// queue, and nodes must work on it under any load as they do on a fast one.
+    pub(crate) fn is_sound(&self) -> bool {
+        let rate = self.bytes_per_second;
+        self.loss == 0.0
+            && self.burst == 0.0
+            && self.mtu >= Self::default().mtu
+            && self.delay_ms <= Self::DELAY_MS_MAX
+            && self.jitter_ms <= JITTER_MS_MAX
+            && self.queue_ms <= Self::QUEUE_MS_MAX
+            && (rate == 0 || rate >= Self::BYTES_PER_SECOND_MIN)
+    }
+
     /// Returns the probability that a datagram of this length is lost,
     /// if each of its fragments is lost with probability `loss`.
     pub(crate) fn loss_of(&self, bytes: usize, loss: f64) -> f64 {

@@ -7,8 +7,6 @@ use tokio::time::Instant;
 use crate::network::conditions::Conditions;
 use crate::seed;
 
-/// The longest time that packets queue for a slow path.
-const QUEUE_MAX: Duration = Duration::from_millis(500);
 /// The probability that a burst of losses ends with
 /// each packet, and the part of packets that it loses.
 const BURST_END: f64 = 0.1;
@@ -22,6 +20,8 @@ pub(crate) struct Path {
     in_burst: bool,
     /// The time when a slow path has carried everything that queues for it.
     free_at: Instant,
+    /// The number of packets that found the queue full.
+    pub(crate) overflows: u64,
 }
 
 /// The outcome of sending a packet.
@@ -39,6 +39,7 @@ impl Path {
             conditions: Conditions::default(),
             in_burst: false,
             free_at: now,
+            overflows: 0,
         }
     }
 
@@ -61,17 +62,18 @@ impl Path {
         if loss < conditions.loss_of(bytes, rate) {
             return PacketOutcome::Lost;
         }
+        let millis = |ms: f64| Duration::from_secs_f64(ms / 1e3);
         let mut leaves = now;
         if conditions.bytes_per_second > 0 {
             let begins = self.free_at.max(now);
-            if begins.duration_since(now) > QUEUE_MAX {
+            if begins.duration_since(now) > millis(conditions.queue_ms) {
+                self.overflows += 1;
                 return PacketOutcome::Lost;
             }
             let takes = bytes as f64 / conditions.bytes_per_second as f64;
             self.free_at = begins + Duration::from_secs_f64(takes);
             leaves = self.free_at;
         }
-        let millis = |ms: f64| Duration::from_secs_f64(ms / 1e3);
         let at = leaves + millis(conditions.delay_ms + conditions.jitter_ms * jitter);
         let twin = (again < conditions.duplicate)
             .then(|| at + millis((conditions.delay_ms + conditions.jitter_ms) * later));
@@ -116,6 +118,7 @@ mod tests {
     async fn a_slow_path_queues_and_then_drops() {
         let slow = Conditions {
             bytes_per_second: 10_000,
+            queue_ms: 250.0,
             jitter_ms: 0.0,
             ..Conditions::default()
         };
@@ -124,7 +127,7 @@ mod tests {
             .iter()
             .filter(|fate| **fate != PacketOutcome::Lost)
             .collect();
-        // Each packet takes a tenth of a second, until more than half a second of them waits.
-        assert_eq!(arrived.len(), 6, "{fates:?}");
+        // Each packet takes a tenth of a second, until more than a quarter of a second waits.
+        assert_eq!(arrived.len(), 3, "{fates:?}");
     }
 }

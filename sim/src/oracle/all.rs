@@ -1,6 +1,6 @@
 use crate::oracle::{
     Oracle, accounting, assurance, barrier, changes, delivery, detection, gaps, gossip, kept,
-    links, mailbox, members_only, monitor, order, progress, questions, streams,
+    links, mailbox, members_only, monitor, needless_loss, order, progress, questions, streams,
 };
 
 /// Returns the oracles that observe a running simulation.
@@ -16,6 +16,7 @@ pub(crate) fn all() -> Vec<Box<dyn Oracle>> {
         Box::<assurance::Assurance>::default(),
         Box::<barrier::Barrier>::default(),
         Box::<gaps::Gaps>::default(),
+        Box::<needless_loss::NeedlessLoss>::default(),
         Box::<gossip::Gossip>::default(),
         Box::<monitor::Monitor>::default(),
         Box::<questions::Questions>::default(),

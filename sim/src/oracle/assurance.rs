@@ -63,6 +63,7 @@ impl Oracle for Assurance {
                 on,
                 host,
                 incarnation,
+                ..
             } => {
                 self.down.insert((*on, *host, *incarnation));
             }
@@ -390,6 +391,7 @@ mod tests {
             on: 0,
             host: 1,
             incarnation: 7.into(),
+            members: Vec::new(),
         };
         assert!(with(down, Outcome::NodeLost));
         let quiet = TraceEvent::Phase {

@@ -178,6 +178,8 @@ mod tests {
                 reach: Reach::All,
                 shown: shown.to_vec(),
                 nodes: shown.len(),
+                held: 0,
+                refused: Vec::new(),
             });
         }
 
@@ -186,6 +188,7 @@ mod tests {
                 on: 0,
                 host: 1,
                 incarnation: 7.into(),
+                members: Vec::new(),
             });
         }
 

@@ -4,33 +4,31 @@ use tidings::{Incarnation, MemberId, Stats, Topic};
 
 use crate::journal::event::{Phase, Reach, SessionNumber, TraceEvent};
 use crate::journal::ground_truth::{GroundTruth, SessionState};
-use crate::journal::links::{LinkEnd, LinkHistory};
 use crate::oracle::Oracle;
 use crate::oracle::arrival_log::{Arrival, ArrivalLog};
 
-/// Every message reaches each member that the publisher's node showed when it was
-/// published, if the link between the two nodes held until the delivery. It also reaches
-/// every member on the publisher's own node. (`order` checks that it arrives only once.)
+/// Every message reaches each member that the publisher's node showed when it was published,
+/// whatever happens to their links. It also reaches the members that the publisher's node showed
+/// last of a node for which it holds messages, and every member on the publisher's own node.
+/// (`order` checks that it arrives only once.)
 ///
-/// A message that never arrived has no time of delivery. But frames of one publisher
-/// arrive in order. If a later one arrived over the same link, an earlier one must have
-/// arrived, too, even if the link broke afterwards. If the link still holds at the end,
-/// everything must have arrived. Mailboxes keep the order as well: a session receives a
-/// message, or is notified that it missed it, before anything that came after it.
+/// A message that never arrived has no time of delivery. But frames of one publisher arrive in
+/// order. If a later one arrived before any hold ran out, an earlier one must have arrived, too. If
+/// no hold has run out by the end, everything must have arrived. Mailboxes keep the order as well:
+/// a session receives a message, or is notified that it missed it, before anything after it.
 ///
 /// So a member may lack a message in these cases:
 ///
 /// - Its membership ended before the message must have been there.
 /// - Its session ended, and received no later message.
 /// - Its session had been notified of as many missed messages by then.
-/// - Its node is one of those to which the publisher's node refused to
-///   send. Only their number is known, and the refusals must be counted.
+/// - The publisher's node had no room for it, and counted it as dropped for the member's node.
+/// - The hold for its node ran out. Then one of the two nodes must count the message.
 ///
 /// The oracle cannot find every loss: a publisher's last messages to
 /// a node that dies are not due, because nothing arrives after them.
 #[derive(Debug, Default)]
 pub struct Delivery {
-    links: LinkHistory,
     /// The session of each membership.
     owners: BTreeMap<MemberId, SessionNumber>,
     /// The messages that have not reached all members yet, by publisher and number.
@@ -55,21 +53,19 @@ struct Message {
     topic: Topic,
     /// The members that have not received it yet, and the route to each.
     waiting: BTreeMap<(SessionNumber, MemberId), Route>,
-    /// The number of nodes with members to which it was not sent.
-    refused: usize,
-    /// The hosts on which a member received it.
-    arrived: BTreeSet<usize>,
 }
 
 /// The route of a message to a member.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Route {
     /// The member is on the same node.
     Local,
-    /// Over this link.
-    Over(LinkEnd),
-    /// Over the next link, because there is none at the moment.
-    Away,
+    /// The member is on a node that is up.
+    Sent,
+    /// The member is on a node that is down, and the hold has not run out.
+    Held,
+    /// The publisher's node dropped the message for the member's node.
+    Refused,
 }
 
 /// A message that a member should have received, but did not.
@@ -95,7 +91,7 @@ impl Oracle for Delivery {
                 let run = truth.hosts[*host].running.unwrap_or_default();
                 self.gone.insert((*host, run), step);
             }
-            TraceEvent::Published { .. } => self.record_published(event, truth),
+            TraceEvent::Published { .. } => return self.check_published(event, truth),
             TraceEvent::Delivered {
                 session,
                 member,
@@ -106,7 +102,6 @@ impl Oracle for Delivery {
                 let receiver = &truth.sessions[*session];
                 if let Some(message) = self.messages.get_mut(&(*from, *number)) {
                     message.waiting.remove(&(*session, *member));
-                    message.arrived.insert(receiver.host);
                     if message.waiting.is_empty() {
                         self.messages.remove(&(*from, *number));
                     }
@@ -123,16 +118,6 @@ impl Oracle for Delivery {
             }
             _ => {}
         }
-        Ok(())
-    }
-
-    fn check_links(
-        &mut self,
-        host: usize,
-        links: &[LinkEnd],
-        truth: &GroundTruth,
-    ) -> Result<(), String> {
-        self.links.record(host, links, truth.step);
         Ok(())
     }
 
@@ -179,7 +164,8 @@ impl Oracle for Delivery {
 }
 
 impl Delivery {
-    fn record_published(&mut self, event: &TraceEvent, truth: &GroundTruth) {
+    /// Records to whom a message is owed, and checks that its receipt covers their nodes.
+    fn check_published(&mut self, event: &TraceEvent, truth: &GroundTruth) -> Result<(), String> {
         let TraceEvent::Published {
             session: from,
             number,
@@ -187,60 +173,68 @@ impl Delivery {
             reach,
             shown,
             nodes,
+            held,
+            refused,
         } = event
         else {
-            return;
+            return Ok(());
         };
         let publisher = &truth.sessions[*from];
-        let is_meant = |session: SessionNumber| truth.is_meant(*from, session, *reach);
-        let shown = shown.iter().filter_map(|member| {
-            let session = *self.owners.get(member)?;
-            Some((session, *member))
-        });
-        let remote: Vec<(SessionNumber, MemberId)> = shown
-            .filter(|(s, _)| truth.sessions[*s].host != publisher.host && is_meant(*s))
-            .collect();
-        let mut hosts: BTreeSet<usize> = remote
-            .iter()
-            .map(|(session, _)| truth.sessions[*session].host)
-            .collect();
-        if let Reach::Direct(host) = reach
-            && *host != publisher.host
-        {
-            hosts.insert(*host);
-        }
-        let refused = hosts.len().saturating_sub(*nodes);
-        let run = (publisher.host, publisher.incarnation);
-        *self.refused.entry(run).or_default() += refused as u64;
-
-        let route = |session: SessionNumber| {
-            let receiver = &truth.sessions[session];
-            match self.links.newest(publisher.host, receiver.host) {
-                Some(link) if link.incarnation == receiver.incarnation => Route::Over(link),
-                _ => Route::Away,
+        *self.refused.entry(publisher.run()).or_default() += refused.len() as u64;
+        let host = |session: SessionNumber| truth.sessions[session].host;
+        let mut waiting = BTreeMap::new();
+        for (session, member, pattern) in truth.members() {
+            if !pattern.matches(topic) {
+                continue;
             }
-        };
-        let remote = remote
-            .into_iter()
-            .map(|(session, member)| ((session, member), route(session)));
-        let local = truth.members().filter(|(session, _, pattern)| {
-            truth.sessions[*session].host == publisher.host
-                && is_meant(*session)
-                && pattern.matches(topic)
+            let absence =
+                truth
+                    .absences
+                    .held(publisher.run(), truth.sessions[session].run(), truth.at);
+            if host(session) == publisher.host {
+                waiting.insert((session, member), Route::Local);
+            } else if absence.is_some_and(|absence| absence.members.contains(&member))
+                && !matches!(reach, Reach::Direct(_))
+            {
+                waiting.insert((session, member), Route::Held);
+            }
+        }
+        for member in shown {
+            if let Some(session) = self.owners.get(member)
+                && host(*session) != publisher.host
+            {
+                waiting.insert((*session, *member), Route::Sent);
+            }
+        }
+        waiting.retain(|(session, _), route| {
+            if refused.contains(&host(*session)) {
+                *route = Route::Refused;
+            }
+            truth.is_meant(*from, *session, *reach)
         });
-        let local = local.map(|(session, member, _)| ((session, member), Route::Local));
-        let waiting: BTreeMap<_, _> = local.chain(remote).collect();
+        let count_hosts = |wanted: Route| {
+            let members = waiting.iter().filter(|(_, route)| **route == wanted);
+            let hosts: BTreeSet<usize> = members.map(|((session, _), _)| host(*session)).collect();
+            hosts.len()
+        };
+        let (up, down) = (count_hosts(Route::Sent), count_hosts(Route::Held));
+        if *nodes < up || *held < down {
+            return Err(format!(
+                "delivery: message {number} of session {from} on host {} has members on {up} nodes \
+                 that are up and {down} that are down, but was sent to {nodes} and held for {held}",
+                publisher.host
+            ));
+        }
         if !waiting.is_empty() {
             let message = Message {
                 step: truth.step + 1,
                 phase: truth.phase,
                 topic: topic.clone(),
                 waiting,
-                refused,
-                arrived: BTreeSet::new(),
             };
             self.messages.insert((*from, *number), message);
         }
+        Ok(())
     }
 
     /// Returns the members that should have this message, but do not.
@@ -275,20 +269,7 @@ impl Delivery {
                 missed,
             })
         });
-        let mut missing_deliveries: Vec<MissingDelivery> = missing_deliveries.collect();
-        // A frame that was not sent reached no member on its node. Only
-        // the number of these nodes is known. A node whose members were
-        // notified of missed messages may or may not be one of them.
-        let host = |missing: &MissingDelivery| truth.sessions[missing.session].host;
-        let reached = |missing: &MissingDelivery| message.arrived.contains(&host(missing));
-        let unreached = missing_deliveries
-            .iter()
-            .filter(|missing| !reached(missing) && missing.missed == 0);
-        let hosts: BTreeSet<usize> = unreached.map(host).collect();
-        if hosts.len() <= message.refused {
-            missing_deliveries.retain(|missing| message.refused == 0 || reached(missing));
-        }
-        missing_deliveries
+        missing_deliveries.collect()
     }
 
     /// Returns the step by which the message must have been on the
@@ -300,23 +281,28 @@ impl Delivery {
         (session, route): (SessionNumber, Route),
         truth: &GroundTruth,
     ) -> Option<u64> {
-        let link = match route {
+        match route {
             Route::Local => return Some(message.step),
-            Route::Over(link) => link,
-            Route::Away => return None,
-        };
-        let on_host = self.on_host.get(&(truth.sessions[session].host, from));
-        match on_host.and_then(|log| log.after(number)) {
-            Some(later) if self.links.held_until(link, later.step) => Some(later.step),
-            _ => self
-                .links
-                .held_until(link, truth.step)
-                .then_some(truth.step),
+            Route::Refused => return None,
+            Route::Sent | Route::Held => {}
         }
+        let (on, peer) = (truth.sessions[from].run(), truth.sessions[session].run());
+        let run_out = truth
+            .absences
+            .run_out_after(on, peer, message.step, truth.at);
+        let ends = [
+            run_out.map(|absence| absence.step),
+            self.gone.get(&on).copied(),
+        ];
+        let end = ends.into_iter().flatten().min();
+        let on_host = self.on_host.get(&(truth.sessions[session].host, from));
+        let later = on_host.and_then(|log| log.after(number));
+        let step = later.map_or(truth.step, |later| later.step);
+        end.is_none_or(|end| step < end).then_some(step)
     }
 
     /// Checks that lost messages between live nodes are
-    /// counted by one of the two, even if their links broke.
+    /// counted by one of the two, even if a hold ran out.
     fn check_losses(&self, truth: &GroundTruth) -> Result<(), String> {
         // The frames that certainly did not reach each host, by publisher and number.
         let mut lost: BTreeMap<usize, BTreeSet<(SessionNumber, u64)>> = BTreeMap::new();
@@ -373,12 +359,8 @@ impl Delivery {
         let host = |session: SessionNumber| truth.sessions[session].host;
         let message = self.messages.get(&(*from, *number));
         let about = message.map_or_else(String::new, |message| {
-            let refused = match message.refused {
-                0 => String::new(),
-                refused => format!(" and not handed over to {refused} nodes"),
-            };
             format!(
-                "published on {} in phase {:?}{refused}",
+                "published on {} in phase {:?}",
                 message.topic, message.phase
             )
         });
@@ -401,40 +383,16 @@ fn refused_by(stats: &tidings_transport::Stats) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::oracle::scene::{self, member};
 
     type Scene = scene::Scene<Delivery>;
 
     impl Scene {
-        fn new() -> Self {
-            let mut scene = Self::with_member();
-            scene.link(1);
-            scene
-        }
-
-        /// Lets host 0 report this link to host 1.
-        fn link(&mut self, counter: u64) {
-            let number = serde_json::json!({ "incarnation": 7, "counter": counter });
-            let link = LinkEnd {
-                on: 0,
-                to: 1,
-                incarnation: 7.into(),
-                number: serde_json::from_value(number).unwrap(),
-            };
-            self.oracle.check_links(0, &[link], &self.truth).unwrap();
-        }
-
         fn publish(&mut self, shown: &[MemberId], nodes: usize) {
-            let number = self.truth.messages.len() as u64;
-            self.record(TraceEvent::Published {
-                session: 0,
-                number,
-                topic: "a".parse().unwrap(),
-                reach: Reach::All,
-                shown: shown.to_vec(),
-                nodes,
-            });
+            self.record(self.published(shown, nodes, 0, &[]));
         }
 
         fn deliver(&mut self, number: u64) {
@@ -463,56 +421,69 @@ mod tests {
 
     /// Returns a scene with two messages for the member.
     fn two() -> Scene {
-        let mut scene = Scene::new();
+        let mut scene = Scene::with_member();
         (0..2).for_each(|_| scene.publish(&[member()], 1));
         scene
     }
 
     #[test]
-    fn an_earlier_message_is_owed_once_a_later_one_came_over_a_link_that_held() {
-        let mut scene = two();
-        scene.deliver(1);
-        scene.link(1);
-        scene.link(2);
-        assert!(!scene.holds());
-        let mut scene = two();
-        scene.deliver(0);
-        scene.deliver(1);
-        scene.link(2);
-        assert!(scene.holds());
+    fn an_earlier_message_is_owed_once_a_later_one_came_before_the_hold_ran_out() {
+        for (is_before, holds) in [(true, false), (false, true)] {
+            let mut scene = two();
+            if is_before {
+                scene.deliver(1);
+            }
+            scene.be_absent(scene::HOLD);
+            if !is_before {
+                scene.deliver(1);
+            }
+            scene.count_lost(1);
+            assert_eq!(scene.holds(), holds);
+        }
     }
 
     #[test]
-    fn message_lost_with_a_link_is_not_owed() {
-        let mut scene = two();
-        scene.link(2);
-        scene.deliver(1);
-        scene.link(2);
-        scene.count_lost(1);
-        assert!(
-            scene.holds(),
-            "it broke after the first and before the second arrived"
-        );
+    fn everything_is_owed_unless_a_hold_ran_out() {
+        for (absence, holds) in [(scene::HOLD / 2, false), (scene::HOLD, true)] {
+            let mut scene = two();
+            scene.be_absent(absence);
+            scene.count_lost(2);
+            assert_eq!(scene.holds(), holds);
+        }
     }
 
     #[test]
-    fn everything_is_owed_if_the_link_holds_in_the_end() {
-        let mut scene = two();
-        scene.link(1);
-        assert!(!scene.holds());
-        let mut scene = two();
-        scene.link(2);
-        scene.count_lost(2);
-        assert!(scene.holds());
+    fn members_that_were_shown_last_are_owed_messages_during_the_hold() {
+        for is_delivered in [false, true] {
+            let mut scene = Scene::with_member();
+            scene.take_for_down();
+            scene.record(scene.published(&[], 0, 1, &[]));
+            scene.take_back();
+            if is_delivered {
+                scene.deliver(0);
+            }
+            scene.count_lost(1);
+            assert_eq!(scene.holds(), is_delivered);
+        }
+    }
+
+    #[test]
+    fn receipt_counts_a_held_node_until_the_hold_runs_out() {
+        for (absence, holds) in [(Duration::ZERO, false), (scene::HOLD, true)] {
+            let mut scene = Scene::with_member();
+            scene.take_for_down();
+            scene.truth.at += absence;
+            let published = scene.published(&[], 0, 0, &[]);
+            assert_eq!(scene.try_record(published).is_ok(), holds);
+        }
     }
 
     #[test]
     fn a_member_that_the_publishers_node_does_not_show_is_owed_nothing() {
-        let mut scene = Scene::new();
+        let mut scene = Scene::with_member();
         scene.publish(&[], 0);
         scene.publish(&[member()], 1);
         scene.deliver(1);
-        scene.link(1);
         assert!(scene.holds());
     }
 
@@ -531,7 +502,6 @@ mod tests {
             if !is_before {
                 scene.record(missed);
             }
-            scene.link(1);
             assert_eq!(scene.holds(), holds);
         }
     }
@@ -552,18 +522,16 @@ mod tests {
             if !is_before {
                 scene.record(ended);
             }
-            scene.link(1);
             assert_eq!(scene.holds(), holds);
         }
     }
 
     #[test]
     fn a_message_that_was_refused_and_counted_is_not_owed() {
-        let mut scene = Scene::new();
-        scene.publish(&[member()], 0);
+        let mut scene = Scene::with_member();
+        scene.record(scene.published(&[member()], 0, 0, &[1]));
         scene.publish(&[member()], 1);
         scene.deliver(1);
-        scene.link(1);
         let mut stats = Stats::default();
         assert!(
             scene
@@ -579,10 +547,10 @@ mod tests {
     }
 
     #[test]
-    fn running_node_must_count_messages_lost_with_a_link() {
+    fn running_node_must_count_messages_lost_after_the_hold() {
         for (lost, holds) in [(1, false), (2, true)] {
             let mut scene = two();
-            scene.link(2);
+            scene.be_absent(scene::HOLD);
             scene.count_lost(lost);
             assert_eq!(scene.holds(), holds);
         }
@@ -593,7 +561,7 @@ mod tests {
 
     #[test]
     fn a_member_on_the_publishers_own_node_is_owed_everything() {
-        let mut scene = Scene::new();
+        let mut scene = Scene::with_member();
         scene.record(TraceEvent::Subscribed {
             session: 0,
             member: MemberId::from_bytes([2; 16]),

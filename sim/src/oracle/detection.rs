@@ -29,6 +29,10 @@ pub fn detection_bound(config: &Config) -> Duration {
 }
 
 /// In a quiet network no live node is declared dead.
+///
+/// Neither is one before the network has first lost packets for another reason than load, however
+/// slow and busy its links are. Then only a node that was frozen may be taken for dead. It must not
+/// blame the others for the silence when it resumes.
 #[derive(Debug, Default)]
 pub struct FalseDeath;
 
@@ -38,12 +42,14 @@ impl Oracle for FalseDeath {
             on,
             host,
             incarnation,
+            ..
         } = event
         else {
             return Ok(());
         };
         let is_quiet = matches!(truth.phase, Phase::Quiet | Phase::Detection);
-        if is_quiet && truth.hosts[*host].running == Some(*incarnation) {
+        let is_excused = truth.was_lossy || truth.hosts[*host].was_frozen;
+        if (is_quiet || !is_excused) && truth.hosts[*host].running == Some(*incarnation) {
             return Err(format!(
                 "false death: host {on} takes host {host} for dead, although it runs"
             ));

@@ -2,6 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidings::{Incarnation, MemberId, Topic};
 
+use crate::journal::absences::Run;
 use crate::journal::event::{Reach, SessionNumber, TraceEvent};
 use crate::journal::ground_truth::GroundTruth;
 use crate::journal::links::LinkTraffic;
@@ -10,8 +11,8 @@ use crate::oracle::Oracle;
 /// A gap is reported for every message that did not reach a node with a subscriber. Both that node
 /// and the publisher's report it, if they are still alive, and the reports match the counters.
 ///
-/// Messages are excused if their node published them while it was considered
-/// dead, and then died. The others reported a gap when they declared it dead.
+/// Messages are excused if their node published them after the hold for it had run out, and then
+/// died. The others reported a gap at the end of that hold. Until then they need not report one.
 ///
 /// The oracle does not ask which subscribers a node should know, only which ones its view has
 /// shown. If a subscriber is no longer shown because its node was declared dead, it still counts.
@@ -38,8 +39,8 @@ struct Message {
     topic: Topic,
     /// The hosts where it must arrive, with the members there.
     waiting: BTreeMap<usize, Vec<(SessionNumber, MemberId)>>,
-    /// The hosts that considered the publisher's node up.
-    seen_up_by: BTreeSet<usize>,
+    /// The hosts that considered the publisher's node up, or still waited for it.
+    awaited_by: BTreeSet<usize>,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
@@ -139,7 +140,7 @@ impl Oracle for Gaps {
             let runs = truth.hosts[publisher.host].running == Some(publisher.incarnation);
             let waiting = message.waiting.iter();
             for (host, members) in
-                waiting.filter(|(host, _)| runs || message.seen_up_by.contains(host))
+                waiting.filter(|(host, _)| runs || message.awaited_by.contains(host))
             {
                 let is_there = |(session, member): &(SessionNumber, MemberId)| {
                     let receiver = &truth.sessions[*session];
@@ -155,6 +156,10 @@ impl Oracle for Gaps {
             }
         }
         for ((from, run, to), messages) in lost {
+            let is_held = |on| truth.absences.may_be_held(on, (from, run), truth.at);
+            if truth.run(to).is_some_and(is_held) {
+                continue;
+            }
             self.check_reported(from, to, to, &messages)?;
             if truth.hosts[from].running == Some(run) {
                 self.check_reported(from, to, from, &messages)?;
@@ -201,8 +206,10 @@ impl Gaps {
         if !waiting.is_empty() {
             let ups = self.up.iter();
             let seen_up_by = ups.filter(|((_, by), up)| *by == host && **up == run);
+            let holds = |on: &Run| truth.absences.held(*on, (host, run), truth.at).is_some();
+            let held_by = truth.running().filter(holds).map(|(on, _)| on);
             let message = Message {
-                seen_up_by: seen_up_by.map(|((on, _), _)| *on).collect(),
+                awaited_by: seen_up_by.map(|((on, _), _)| *on).chain(held_by).collect(),
                 step: truth.step + 1,
                 topic: topic.clone(),
                 waiting,
@@ -274,6 +281,8 @@ mod tests {
             reach: Reach::All,
             shown: shown.to_vec(),
             nodes: 1,
+            held: 0,
+            refused: Vec::new(),
         }
     }
 
@@ -326,6 +335,7 @@ mod tests {
             on: 0,
             host: 1,
             incarnation: 7.into(),
+            members: vec![member()],
         };
         let before = [published(0, &[member()]), delivered(0), down, gap(0, None)];
         let after =

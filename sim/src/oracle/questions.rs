@@ -478,6 +478,7 @@ mod tests {
         let fault = TraceEvent::Fault {
             event: String::new(),
             cut: true,
+            lossy: true,
         };
         let all = [1, 2, 3].as_slice();
         for (shown, meanwhile, holds) in [

@@ -1,10 +1,16 @@
 //! Two hosts with an oracle that watches them, for the tests of the oracles.
 
+use std::time::Duration;
+
 use tidings::{MemberId, Scope};
 
-use crate::journal::event::{SessionNumber, TraceEvent};
+use crate::journal::absences::Absences;
+use crate::journal::event::{Reach, SessionNumber, TraceEvent};
 use crate::journal::ground_truth::GroundTruth;
 use crate::oracle::Oracle;
+
+/// The time that the nodes hold messages for each other.
+pub(super) const HOLD: Duration = Duration::from_secs(10);
 
 /// An oracle, and the ground truth after the events that it has seen.
 pub(super) struct Scene<O> {
@@ -22,7 +28,10 @@ impl<O: Oracle + Default> Scene<O> {
     pub(super) fn with_nodes() -> Self {
         let mut scene = Self {
             oracle: O::default(),
-            truth: GroundTruth::new(2),
+            truth: GroundTruth {
+                absences: Absences::new(HOLD),
+                ..GroundTruth::new(2)
+            },
         };
         for host in 0..2 {
             let incarnation = 7.into();
@@ -66,6 +75,52 @@ impl<O: Oracle + Default> Scene<O> {
             pattern: pattern.parse().unwrap(),
             queue: queue.map(|queue| queue.parse().unwrap()),
         });
+    }
+
+    /// Returns the event of the next message that session 0 publishes on `a`.
+    pub(super) fn published(
+        &self,
+        shown: &[MemberId],
+        nodes: usize,
+        held: usize,
+        refused: &[usize],
+    ) -> TraceEvent {
+        TraceEvent::Published {
+            session: 0,
+            number: self.truth.messages.len() as u64,
+            topic: "a".parse().unwrap(),
+            reach: Reach::All,
+            shown: shown.to_vec(),
+            nodes,
+            held,
+            refused: refused.to_vec(),
+        }
+    }
+
+    /// Lets host 0 take host 1 for down.
+    pub(super) fn take_for_down(&mut self) {
+        self.record(TraceEvent::NodeDown {
+            on: 0,
+            host: 1,
+            incarnation: 7.into(),
+            members: vec![member()],
+        });
+    }
+
+    /// Lets host 0 show host 1 as up.
+    pub(super) fn take_back(&mut self) {
+        self.record(TraceEvent::NodeUp {
+            on: 0,
+            host: 1,
+            incarnation: 7.into(),
+        });
+    }
+
+    /// Lets host 0 take host 1 for down for this long.
+    pub(super) fn be_absent(&mut self, time: Duration) {
+        self.take_for_down();
+        self.truth.at += time;
+        self.take_back();
     }
 
     /// Records an event, and returns what the oracle finds wrong with it.

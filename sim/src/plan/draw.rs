@@ -6,6 +6,7 @@ mod byzantine;
 mod clients;
 mod faults;
 mod memberships;
+mod slow_links;
 
 use rand::Rng;
 use tidings::Scope;
@@ -17,6 +18,7 @@ pub use byzantine::with_liars;
 use clients::{with_kept, with_listeners, with_services, with_streams};
 use faults::with_faults;
 use memberships::{with_barriers, with_updates};
+use slow_links::with_slow_links;
 
 /// Draws a plan from a seed, as in swarm testing: first the kinds of faults that occur at
 /// all, then how often each occurs. Runs with few kinds of faults find bugs that others hide.
@@ -54,6 +56,16 @@ pub fn plan(number: u64, nodes: usize) -> Plan {
     if batches.random_bool(0.5) {
         plan.batch = batches.random_range(2..100);
     }
+    if nodes > 1 && seed::stream(number, "slow", &[]).random_bool(0.25) {
+        plan = with_slow_links(plan);
+    }
+    let mut hold = seed::stream(number, "hold", &[]);
+    plan.hold_s = match hold.random_range(0..5) {
+        0 => 0.0,
+        // Short enough to run out during a split.
+        1 | 2 => f64::from(hold.random_range(1..=6)),
+        _ => plan.hold_s,
+    };
     // The sort is stable, so events of the same moment keep their order.
     plan.event.sort_by(|a, b| a.at.total_cmp(&b.at));
     let liars = seed::stream(number, "liars", &[]).random_bool(0.3);

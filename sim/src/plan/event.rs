@@ -130,12 +130,15 @@ pub enum PlanEvent {
         /// The agent's number.
         agent: usize,
     },
-    /// Lets an agent read its inbox again.
+    /// Lets an agent read its inbox again, or at another speed.
     Resume {
         /// The agent's host.
         host: usize,
         /// The agent's number.
         agent: usize,
+        /// Its pause after each message, in milliseconds.
+        #[serde(default)]
+        pause_ms: u64,
     },
     /// Lets an agent publish messages.
     Publish {
@@ -393,11 +396,41 @@ pub enum PlanEvent {
         /// The greatest number.
         at_most: u64,
     },
-    /// Expects a host to have dropped messages because its queue to a peer was full.
-    ExpectOutboundFull {
+    /// Expects the number of frames that a host has counted as dropped for one reason.
+    ExpectDropped {
         /// The host.
         host: usize,
+        /// The reason.
+        reason: DropReason,
+        /// The smallest number.
+        at_least: u64,
+        /// The greatest number, if there is a limit.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        at_most: Option<u64>,
     },
+    /// Expects that some hosts have reported a gap between two hosts, or that they have not.
+    ExpectGap {
+        /// The reporting hosts.
+        on: Vec<usize>,
+        /// The host where the messages were published.
+        from: usize,
+        /// The host where they are missing.
+        to: usize,
+        /// Whether there was a gap.
+        any: bool,
+    },
+}
+
+/// A reason why frames between nodes are dropped, named as in the metrics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DropReason {
+    /// The queue to the peer was full.
+    OutboundFull,
+    /// The publisher would rather drop messages than wait.
+    Congested,
+    /// The peer was down for longer than the hold.
+    PeerForgotten,
 }
 
 fn one() -> usize {
@@ -454,7 +487,8 @@ impl PlanEvent {
                 | Self::ExpectEverywhere { .. }
                 | Self::ExpectReplies { .. }
                 | Self::ExpectRequests { .. }
-                | Self::ExpectOutboundFull { .. }
+                | Self::ExpectDropped { .. }
+                | Self::ExpectGap { .. }
         )
     }
 
@@ -464,6 +498,7 @@ impl PlanEvent {
             Self::Heal | Self::ExpectReplies { .. } => Vec::new(),
             Self::Split { groups } => groups.concat(),
             Self::OneWay { from, to } => vec![*from, *to],
+            Self::ExpectGap { on, from, to, .. } => [on.as_slice(), &[*from, *to]].concat(),
             Self::Path { from, to, .. } => from.iter().chain(to).copied().collect(),
             Self::ExpectMembers { on, .. }
             | Self::ExpectTold { on, .. }
@@ -506,7 +541,7 @@ impl PlanEvent {
             | Self::ExpectOutcomes { host, .. }
             | Self::ExpectMissed { host, .. }
             | Self::ExpectEverywhere { host, .. }
-            | Self::ExpectOutboundFull { host } => vec![*host],
+            | Self::ExpectDropped { host, .. } => vec![*host],
         }
     }
 }

@@ -18,12 +18,17 @@ impl Simulation {
     pub(crate) async fn apply(&mut self, event: &PlanEvent) -> anyhow::Result<()> {
         self.count_before_event(event);
         if event.is_fault() {
-            // Record the links first. They show which messages had arrived before the fault.
+            // Record the traffic first, because a node that dies takes its counters with it.
             self.check_links();
             self.apply_fault(event).await?;
+            let is_unsound =
+                matches!(event, PlanEvent::Path { conditions, .. } if !conditions.is_sound());
             let event = toml::to_string(event)?.trim_end().replace('\n', ", ");
             let cut = self.env.network.is_cut();
-            self.env.journal.record(TraceEvent::Fault { event, cut });
+            let lossy = cut || is_unsound;
+            self.env
+                .journal
+                .record(TraceEvent::Fault { event, cut, lossy });
             return Ok(());
         }
         // No simulated time passes between events of the same
@@ -158,8 +163,14 @@ impl Simulation {
                 }
                 self.restore_agents(*host);
             }
-            PlanEvent::Pause { host, agent } => self.set_reading(*host, *agent, false),
-            PlanEvent::Resume { host, agent } => self.set_reading(*host, *agent, true),
+            PlanEvent::Pause { host, agent } => self.set_reading(*host, *agent, None),
+            PlanEvent::Resume {
+                host,
+                agent,
+                pause_ms,
+            } => {
+                self.set_reading(*host, *agent, Some(Duration::from_millis(*pause_ms)));
+            }
             PlanEvent::Publish {
                 host,
                 agent,
@@ -271,12 +282,12 @@ impl Simulation {
         }
     }
 
-    fn set_reading(&mut self, host: usize, agent: usize, reading: bool) {
+    fn set_reading(&mut self, host: usize, agent: usize, pause: Option<Duration>) {
         if let Some(agent) = self.hosts[host]
             .instance()
             .and_then(|instance| instance.agents.get(&agent))
         {
-            agent.set_reading(reading);
+            agent.set_reading(pause);
         }
     }
 

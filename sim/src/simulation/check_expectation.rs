@@ -4,7 +4,7 @@ use tidings::{Metadata, Node, Scope};
 
 use crate::clients::agent::Agent;
 use crate::plan;
-use crate::plan::event::PlanEvent;
+use crate::plan::event::{DropReason, PlanEvent};
 use crate::simulation::Simulation;
 
 impl Simulation {
@@ -170,15 +170,27 @@ impl Simulation {
                     "host {host} received {received} requests on {topic}, not {at_least} to {at_most}"
                 ))
             }),
-            PlanEvent::ExpectOutboundFull { host } => {
+            PlanEvent::ExpectDropped { host, reason, at_least, at_most } => {
                 let transport = node(*host).and_then(|node| node.stats().transport);
-                match transport.map_or(0, |transport| transport.dropped_outbound_full) {
-                    0 => Err(format!(
-                        "host {host} dropped no message because of a full queue"
-                    )),
-                    _ => Ok(()),
+                let transport = transport.ok_or(format!("host {host} runs no node"))?;
+                let dropped = match reason {
+                    DropReason::OutboundFull => transport.dropped_outbound_full,
+                    DropReason::Congested => transport.dropped_congested,
+                    DropReason::PeerForgotten => transport.dropped_peer_forgotten,
+                };
+                if (*at_least..=at_most.unwrap_or(u64::MAX)).contains(&dropped) {
+                    return Ok(());
                 }
+                Err(format!("host {host} counts {dropped} frames as dropped for {reason:?}"))
             }
+            PlanEvent::ExpectGap { on, from, to, any } => on.iter().try_for_each(|host| {
+                let gap = (*host, *from, *to);
+                if self.env.journal.truth(|truth| truth.gaps.contains(&gap)) == *any {
+                    return Ok(());
+                }
+                let reported = if *any { "no gap" } else { "a gap" };
+                Err(format!("host {host} has reported {reported} from host {from} to host {to}"))
+            }),
             _ => Ok(()),
         }
     }

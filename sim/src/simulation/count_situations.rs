@@ -49,6 +49,17 @@ impl Simulation {
         let false_deaths = self.env.journal.truth(|truth| truth.false_deaths);
         self.situations
             .add("live node taken for dead", false_deaths);
+        let overflows = self.env.network.overflows();
+        self.situations.add("queue of a slow link full", overflows);
+        self.env.journal.truth(|truth| {
+            let (in_time, late) = truth.absences.count_returns();
+            self.situations.add("node back within the hold", in_time);
+            self.situations.add("node back after the hold", late);
+            self.situations
+                .add("held message delivered", truth.held_deliveries);
+            self.situations
+                .add("message dropped during a hold", truth.held_refusals);
+        });
         let waits = self.env.journal.truth(|truth| truth.publisher_waits);
         self.situations.add("publisher made to wait", waits);
         let batches = self.env.journal.truth(|truth| truth.batches);
@@ -138,6 +149,8 @@ impl Simulation {
             let Some(transport) = stats.transport else {
                 continue;
             };
+            self.situations
+                .add("frames sent again", transport.frames_resent);
             self.situations.add("liar paused", transport.violations);
             counted[0] += transport.dropped_link_lost;
             counted[1] += transport.dropped_peer_forgotten;

@@ -336,7 +336,14 @@ impl Draw {
                 };
                 self.later(at, publish);
             }
-            self.later(at, PlanEvent::Resume { host, agent: 1 });
+            self.later(
+                at,
+                PlanEvent::Resume {
+                    host,
+                    agent: 1,
+                    pause_ms: 0,
+                },
+            );
         }
     }
 
