@@ -6,6 +6,7 @@ mod byzantine;
 mod clients;
 mod faults;
 mod memberships;
+mod outages;
 mod slow_links;
 
 use rand::Rng;
@@ -18,6 +19,7 @@ pub use byzantine::with_liars;
 use clients::{with_kept, with_listeners, with_services, with_streams};
 use faults::with_faults;
 use memberships::{with_barriers, with_updates};
+use outages::with_flooded_outage;
 use slow_links::with_slow_links;
 
 /// Draws a plan from a seed, as in swarm testing: first the kinds of faults that occur at
@@ -55,6 +57,9 @@ pub fn plan(number: u64, nodes: usize) -> Plan {
     let mut batches = seed::stream(number, "batches", &[]);
     if batches.random_bool(0.5) {
         plan.batch = batches.random_range(2..100);
+    }
+    if seed::stream(number, "outage", &[]).random_bool(0.15) {
+        plan = with_flooded_outage(plan);
     }
     if nodes > 1 && seed::stream(number, "slow", &[]).random_bool(0.25) {
         plan = with_slow_links(plan);
