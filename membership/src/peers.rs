@@ -96,7 +96,8 @@ impl Peers {
         }
     }
 
-    /// Records the newest incarnation of each other node in gossip. Forgets peers that are missing.
+    /// Records the newest incarnation of each other node in gossip. Forgets peers that are missing,
+    /// once they are neither live nor held.
     pub(crate) fn observe(&mut self, nodes: Vec<ObservedNode>, now: Instant) -> Observed {
         let late = self.health.observe(now);
         for peer in self.peers.values_mut() {
@@ -118,8 +119,22 @@ impl Peers {
         let known = self.peers.len();
         let book = &mut self.book;
         self.peers.retain(|node, peer| {
+            let is_missing = is_settled && !seen.contains(node);
+            // While this node is patient after a pause, gossip may forget a peer that is still shown.
+            if is_missing && peer.live_view().is_some() {
+                if peer
+                    .liveness
+                    .observe(0, false, now, self.health.silence_min())
+                {
+                    return true;
+                }
+                peer.state = PeerState::Down;
+                peer.held_until = Some(now + self.hold);
+                book.record(&peer.run, peer.state);
+                observed.changed = true;
+            }
             observed.changed |= peer.held_until.take_if(|until| now >= *until).is_some();
-            let keep = seen.contains(node) || !is_settled || peer.held_until.is_some();
+            let keep = !is_missing || peer.held_until.is_some();
             if !keep && peer.state != PeerState::Left {
                 book.record(&peer.run, PeerState::Down);
             }
@@ -470,6 +485,19 @@ mod tests {
         assert_eq!(peers.held().len(), 1);
         assert!(peers.observe(vec![], now + Duration::from_secs(10)).changed);
         assert!(peers.held().is_empty());
+    }
+
+    #[test]
+    fn live_peer_that_gossip_forgets_goes_down_after_its_silence_and_is_held() {
+        let (mut peers, mut now) = (peers(), Instant::now());
+        peers.hold = Duration::from_secs(10);
+        peers.observe(vec![observed_node("n1", 1, 2)], now);
+        assert!(!peers.observe(vec![], now).changed);
+        for _ in 0..8 {
+            now += ROUND;
+            peers.observe(vec![], now);
+        }
+        assert_eq!((peers.live().len(), peers.held().len()), (0, 1));
     }
 
     #[test]
