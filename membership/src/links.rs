@@ -16,8 +16,8 @@ pub trait Links: Debug + Send + Sync {
     /// Returns how long the sink keeps a peer that is down.
     fn hold(&self) -> Duration;
 
-    /// Returns when each linked peer last sent a packet of any kind. A peer whose packets arrive is
-    /// not down, even if its heartbeats are late.
+    /// Returns when each linked peer last sent a packet of any kind, or a later time if its round
+    /// trip explains a pause. A peer whose packets arrive is not down, even if its heartbeats are late.
     fn heard(&self) -> Vec<(NodeRun, Instant)>;
 
     /// Learns that a peer is down and held, before the view drops it.

@@ -170,11 +170,17 @@ impl Transport {
             .decide(|mesh| mesh.hold(&run.node, run.incarnation));
     }
 
-    /// Returns the peers that have a link, each with the time of its last packet. The times may be
-    /// a quarter of a second too late.
+    /// Returns the peers that have a link, each with the time from which on it counts as silent: two
+    /// round trips after its last packet, or now. A peer whose congestion window is full sends
+    /// nothing until an acknowledgement comes. The times may be a quarter of a second too late.
     pub fn heard(&self) -> Vec<(NodeRun, Instant)> {
+        let now = Instant::now();
         let links = self.links.links_up().into_iter();
-        let heard = links.filter_map(|link| Some((link.run.clone(), link.peer.path().heard_at()?)));
+        let heard = links.filter_map(|link| {
+            let path = link.peer.path();
+            let silent_from = path.heard_at()? + 2 * path.round_trip();
+            Some((link.run.clone(), silent_from.min(now)))
+        });
         heard.collect()
     }
 
