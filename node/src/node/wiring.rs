@@ -119,7 +119,9 @@ pub(crate) fn events(broker: Arc<Broker>, transport: Transport, window_bytes: us
                     let (node, incarnation) = (&run.node, run.incarnation);
                     pending.apply(&broker);
                     let was_held = broker.remote(node).is_none();
-                    broker.remotes.pin().remove(node);
+                    if let Some(remote) = broker.remotes.pin().remove(node) {
+                        remote.record_gone();
+                    }
                     broker.assured_tracker.node_lost(node, incarnation);
                     if left {
                         info!(%node, %incarnation, "node has left");

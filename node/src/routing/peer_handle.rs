@@ -1,5 +1,6 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use rustc_hash::FxBuildHasher;
@@ -17,6 +18,8 @@ pub(crate) struct PeerHandle {
     pub(crate) peer: Arc<Peer>,
     /// Whether the peer is draining: it will leave, and its clients move to other nodes.
     pub(crate) is_draining: AtomicBool,
+    /// Whether this incarnation is gone. `peer` may lead to a later one then.
+    is_gone: Arc<AtomicBool>,
     window_bytes: usize,
     /// The windows of this node's sessions that have sent something to the peer: one for each open
     /// session, so at most `sessions_max`.
@@ -26,6 +29,7 @@ pub(crate) struct PeerHandle {
 /// The lane of one publisher to a peer.
 struct PublisherLane {
     peer: Arc<Peer>,
+    is_gone: Arc<AtomicBool>,
     publisher: u64,
 }
 
@@ -37,9 +41,15 @@ impl PeerHandle {
             incarnation,
             peer,
             is_draining: AtomicBool::new(false),
+            is_gone: Arc::default(),
             window_bytes,
             windows: papaya::HashMap::default(),
         }
+    }
+
+    /// Records that this incarnation is gone, so that no publisher waits for its credit any longer.
+    pub(crate) fn record_gone(&self) {
+        self.is_gone.store(true, Relaxed);
     }
 
     /// Whether the peer is down. Its routes stay for a while, and broadcasts wait for its return.
@@ -55,6 +65,7 @@ impl PeerHandle {
         }
         let lane = PublisherLane {
             peer: Arc::clone(&self.peer),
+            is_gone: Arc::clone(&self.is_gone),
             publisher: publisher.number(),
         };
         let window = Arc::new(SendWindow::new(self.window_bytes, Box::new(lane)));
@@ -64,7 +75,10 @@ impl PeerHandle {
 
 impl Lane for PublisherLane {
     fn path(&self) -> PathState {
-        self.peer.path().state()
+        match self.is_gone.load(Relaxed) {
+            true => PathState::Unreachable,
+            false => self.peer.path().state(),
+        }
     }
 
     fn round_trip(&self) -> Duration {
