@@ -291,7 +291,7 @@ const UNPACED_MAX: usize = 16 << 10;
 /// How often the publisher asks for credit within one window, and the most bytes
 /// between two requests.
 const ASKS: usize = 8;
-const ASK_BYTES_MAX: usize = 64 << 10;
+const ASK_BYTES_MAX: usize = 256 << 10;
 /// After this many doublings, a window never fills.
 const DOUBLINGS_MAX: u32 = 24;
 /// A peer that has all frames and says nothing about them for this long, and three round trips,
