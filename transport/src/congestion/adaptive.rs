@@ -8,9 +8,12 @@
 //! | --- | --- | --- |
 //! | any | heavy, or reported by ECN | shrinks by 30 % |
 //! | yes | some | shrinks by the part that is queued, 30 % at most |
-//! | longer than the path and 100 ms | none | shrinks by the part that is queued, about half at most |
+//! | longer than the path and 100 ms | none | shrinks by a little more than half |
 //! | yes | none | grows by one packet, like Reno, so that TCP keeps its share |
 //! | no | little or none | grows, the faster the longer it has not shrunk |
+//!
+//! A longer round trip may also be a new route, or a queue that other traffic keeps full. So it
+//! becomes the new base if the link is nearly idle, or if a smaller window does not shorten it.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -36,6 +39,8 @@ struct Adaptive {
     calm_rounds: Option<u64>,
     /// Packets from before this time say nothing about the present window.
     shrunk_at: Instant,
+    /// The window and the round-trip time before a queue was drained, until the next round ends.
+    drained_from: Option<(u64, Duration)>,
     round: Round,
     base: BaseRoundTrip,
 }
@@ -75,12 +80,9 @@ impl Adaptive {
             target: initial_window,
             calm_rounds: None,
             shrunk_at: now,
+            drained_from: None,
             round: Round::new(now),
-            base: BaseRoundTrip {
-                period_began: now,
-                present: Duration::MAX,
-                previous: Duration::MAX,
-            },
+            base: BaseRoundTrip::new(now),
         }
     }
 
@@ -103,23 +105,38 @@ impl Adaptive {
 
     fn end_round(&mut self, now: Instant) {
         let round = std::mem::replace(&mut self.round, Round::new(now));
+        let sent = round.acknowledged + round.lost;
+        let is_underused = sent < self.window / 3;
+        if let Some((window, round_trip)) = self.drained_from.take()
+            && round.round_trip_min > round_trip.mul_f64(DRAINED_ROUND_TRIP)
+        {
+            // The queue was not this link's, so it need not have given way.
+            self.base = BaseRoundTrip::new(now);
+            self.base.update(round.round_trip_min, now);
+            self.calm_rounds = Some(GROWTH_ROUNDS);
+            self.window = window;
+            self.target = window;
+            return;
+        }
+        if is_underused && sent < PACKETS_MIN * self.packet_bytes {
+            self.base = BaseRoundTrip::new(now);
+        }
         let base = self.base.update(round.round_trip_min, now);
         let queue = round.round_trip_min - base;
         let has_queue = queue > (base / 8).max(QUEUE_NOISE);
         let unqueued = base.div_duration_f64(round.round_trip_min);
-        let sent = round.acknowledged + round.lost;
         let used = self.window.min(sent);
         if round.is_marked || round.lost > sent / HEAVY_LOSS + HEAVY_PACKETS * self.packet_bytes {
             self.shrink(scaled(used, SHRINK_MAX), now);
-        } else if sent < self.window / 3 {
+        } else if is_underused {
             // A sender that uses so little of its window learns nothing about it. Its round trips
             // also look long, because the peer delays the acknowledgements of single packets.
             self.target = self.window;
         } else if has_queue && round.lost > 0 {
             self.shrink(scaled(used, unqueued.max(SHRINK_MAX)), now);
-        } else if queue > base.max(QUEUE_ALLOWED) && self.window > YIELDED_WINDOW_MIN {
-            let drained = scaled(used, unqueued.max(0.5) * DRAIN);
-            self.shrink(drained.max(YIELDED_WINDOW_MIN), now);
+        } else if queue > base.max(QUEUE_ALLOWED) && used > 2 * DRAINED_BYTES_MIN {
+            self.drained_from = Some((self.window, round.round_trip_min));
+            self.shrink(scaled(used, DRAINED_WINDOW), now);
         } else if has_queue {
             self.calm_rounds = Some(self.calm_rounds.unwrap_or(GROWTH_ROUNDS));
             self.target = self.window + self.packet_bytes;
@@ -157,6 +174,7 @@ impl Controller for Adaptive {
             // Nothing has got through for several round trips, so the path may be another one.
             self.shrink(0, now);
             self.calm_rounds = None;
+            self.drained_from = None;
         } else if sent >= self.shrunk_at {
             self.round.lost += lost;
             self.round.is_marked |= lost == 0;
@@ -200,6 +218,14 @@ impl Round {
 }
 
 impl BaseRoundTrip {
+    fn new(now: Instant) -> Self {
+        Self {
+            period_began: now,
+            present: Duration::MAX,
+            previous: Duration::MAX,
+        }
+    }
+
     /// Takes in a round-trip time, and returns the base.
     fn update(&mut self, round_trip: Duration, now: Instant) -> Duration {
         if now.saturating_duration_since(self.period_began) >= BASE_PERIOD {
@@ -225,10 +251,14 @@ const HEAVY_LOSS: u64 = 16;
 const HEAVY_PACKETS: u64 = 4;
 /// The factor by which Cubic shrinks its window.
 const SHRINK_MAX: f64 = 0.7;
-/// A window that drains a queue aims below the size of the path, so that the base is measured again.
-const DRAIN: f64 = 0.9;
-/// Delay alone does not shrink the window below this, because the queue may be that of others.
-const YIELDED_WINDOW_MIN: u64 = 32 << 10;
+/// The factor that drains a queue. The queue is at least as long as the path, so the window may end
+/// below the size of the path, and the base is measured again.
+const DRAINED_WINDOW: f64 = 0.45;
+/// Delay alone does not shrink the window much below this. Acknowledgements may queue behind the
+/// peer's own traffic, and a smaller window would then starve.
+const DRAINED_BYTES_MIN: u64 = 32 << 10;
+/// If the round trip stays above this part of what it was, the queue was not this link's.
+const DRAINED_ROUND_TRIP: f64 = 0.85;
 /// The growth in a round reaches its maximum, a quarter, after this many calm rounds.
 const GROWTH_ROUNDS: u64 = 32;
 const PACKETS_MIN: u64 = 4;
@@ -344,10 +374,27 @@ mod tests {
             let own = &Bottleneck { queue_max, loss }.flood(0)[0];
             assert!(own.share > 0.85, "{queue_ms} ms, {loss}: {own:?}");
             assert!(
-                own.longest_queue < 4 * QUEUE_ALLOWED,
+                own.longest_queue < 2 * QUEUE_ALLOWED,
                 "{queue_ms} ms: {own:?}"
             );
         }
+    }
+
+    #[test]
+    fn window_recovers_within_some_rounds_when_the_route_gets_longer() {
+        let mut now = tokio::time::Instant::now().into_std();
+        let mut adaptive = Adaptive::new(65_000, MTU, now);
+        let mut run = |rounds, round_trip| {
+            for _ in 0..rounds {
+                let sent = now;
+                now += round_trip;
+                adaptive.acknowledge(now, sent, adaptive.window);
+                adaptive.on_end_acks(now, 0, false, None);
+            }
+            adaptive.window
+        };
+        let before = run(5, ROUND_TRIP);
+        assert!(run(12, 10 * ROUND_TRIP) > before);
     }
 
     #[test]
