@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
-    AsyncUdpSocket, ClientConfig, Endpoint, IdleTimeout, MtuDiscoveryConfig, ServerConfig,
-    TransportConfig, VarInt,
+    AckFrequencyConfig, AsyncUdpSocket, ClientConfig, Endpoint, IdleTimeout, MtuDiscoveryConfig,
+    ServerConfig, TransportConfig, VarInt,
 };
 
 use crate::config::LANES_MAX;
@@ -73,6 +73,11 @@ fn limits(config: &Config) -> TransportConfig {
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.upper_bound(PACKET_BYTES_MAX);
     limits.mtu_discovery_config(Some(discovery));
+    // On a fast link, acknowledging every second packet costs several percent of the throughput.
+    let mut acknowledgements = AckFrequencyConfig::default();
+    acknowledgements.ack_eliciting_threshold(VarInt::from_u32(UNACKNOWLEDGED_PACKETS_MAX));
+    acknowledgements.max_ack_delay(Some(ACKNOWLEDGEMENT_DELAY));
+    limits.ack_frequency_config(Some(acknowledgements));
     limits.datagram_receive_buffer_size(None);
     limits.congestion_controller_factory(config.congestion_control.factory(INITIAL_WINDOW_BYTES));
     limits
@@ -108,6 +113,10 @@ const PACKET_BYTES_MAX: u16 = 6_500;
 /// quinn's default holds ten small packets, but not two large ones. One MTU probe would then block
 /// everything else until it is acknowledged, and a close would never be sent.
 const INITIAL_WINDOW_BYTES: u64 = 10 * PACKET_BYTES_MAX as u64;
+/// The peer acknowledges after more packets than this, or after this delay. The delay is short,
+/// because a small congestion window waits for it in each round trip.
+const UNACKNOWLEDGED_PACKETS_MAX: u32 = 31;
+const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(1);
 const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(20);
 /// The number of connection attempts that may wait for the acceptor. quinn ignores further ones.
 const INCOMING_MAX: usize = 1024;
