@@ -373,8 +373,9 @@ mod tests {
             let queue_max = Duration::from_millis(queue_ms);
             let own = &Bottleneck { queue_max, loss }.flood(0)[0];
             assert!(own.share > 0.85, "{queue_ms} ms, {loss}: {own:?}");
+            // The base may include a queue of up to the allowed length.
             assert!(
-                own.longest_queue < 2 * QUEUE_ALLOWED,
+                own.longest_queue < 2 * QUEUE_ALLOWED + ROUND_TRIP,
                 "{queue_ms} ms: {own:?}"
             );
         }
