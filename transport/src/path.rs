@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::{LinkNumber, MissingLink};
 
-/// What a node knows about the network path to one peer.
+/// A node's measurements of the network path to one peer.
 #[derive(Debug, Default)]
 pub struct Path {
     is_down: AtomicBool,

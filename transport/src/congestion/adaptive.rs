@@ -283,7 +283,7 @@ mod tests {
         loss: f64,
     }
 
-    /// What one flow has achieved after its first seconds.
+    /// The results of one flow after its first seconds.
     #[derive(Debug, Default)]
     struct Achieved {
         /// The part of the path's rate.

@@ -41,7 +41,7 @@ pub(crate) enum LaneItem {
     Notice(Notice),
 }
 
-/// What the sender of a lane says between frames.
+/// A notice from a lane's sender, between two frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Notice {
     /// The number of frames that the sender has withheld, at most [`WITHHELD_MAX`]. 0 stands for an

@@ -100,7 +100,7 @@ pub struct LaneProgress {
     pub has_frames: bool,
 }
 
-/// What bounds the unconfirmed bytes of a lane.
+/// The limit on the unconfirmed bytes of a lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Limit {
     /// The window of the lane.

@@ -1,4 +1,4 @@
-//! What happens to the link during a run, and which part of the run is measured.
+//! The changes of the link during a run, and the part of the run that is measured.
 
 use std::ops::Range;
 use std::thread::sleep;

@@ -58,7 +58,10 @@ impl ServerProgram {
                     mine.http
                 );
                 if addresses.len() > 1 {
-                    let routes: Vec<_> = others().map(|o| format!("\"nats://{o}\"")).collect();
+                    // Only one side dials. Routes that cross on a long link are closed as
+                    // duplicates, and the servers may then take long to connect.
+                    let earlier = addresses[..number].iter().map(|other| other.peer);
+                    let routes: Vec<_> = earlier.map(|o| format!("\"nats://{o}\"")).collect();
                     let (routes, tls) = (routes.join(", "), self.tls_settings(number, dir));
                     let listen = mine.peer;
                     writeln!(
@@ -120,8 +123,8 @@ mod tests {
             tls,
         };
         let addresses = Addresses::free(nodes).unwrap();
-        nats.command(0, &addresses, dir.path()).unwrap();
-        fs::read_to_string(dir.path().join("nats-n1.conf")).unwrap()
+        nats.command(nodes - 1, &addresses, dir.path()).unwrap();
+        fs::read_to_string(dir.path().join(format!("nats-n{nodes}.conf"))).unwrap()
     }
 
     #[test]
@@ -129,6 +132,6 @@ mod tests {
         assert!(!settings(true, 1).contains("cluster"));
         let plain = settings(false, 2);
         assert!(plain.contains("routes: [\"nats://127.0.0.1:") && !plain.contains("tls"));
-        assert!(settings(true, 2).contains("/n1/node-key.pem\""));
+        assert!(settings(true, 2).contains("/n2/node-key.pem\""));
     }
 }
