@@ -146,8 +146,8 @@ impl Streams {
             let Some(due) = due else { continue };
             let silent = waiting.since.max(due);
             let lacking = self.quiet.map(|since| waiting.for_more.max(due).max(since));
-            let late = |since: Duration| truth.at.saturating_sub(since) > LATE;
-            if late(silent) || lacking.is_some_and(late) {
+            let elapsed = |since: Duration| truth.at.saturating_sub(since);
+            if elapsed(silent) > SILENCE_MAX || lacking.map(elapsed) > Some(LACK_MAX) {
                 return Err(format!(
                     "streams: the follower of stream {} on host {} waits without news after {} chunks of {}",
                     follower.stream,
@@ -220,9 +220,11 @@ impl Oracle for Streams {
     }
 }
 
-/// The longest silence: three seconds, and the time of a
-/// question to the stream's node that was about to be answered.
-const LATE: Duration = Duration::from_millis(4_200);
+/// The longest silence. A follower is told that a node is unreachable three seconds after the
+/// node's last answer. That answer may be empty, and may have been held up for as long itself.
+const SILENCE_MAX: Duration = Duration::from_millis(6_200);
+/// The longest wait for a chunk in the quiet, where no answer is held up.
+const LACK_MAX: Duration = Duration::from_millis(4_200);
 
 #[cfg(test)]
 mod tests {
@@ -347,8 +349,9 @@ mod tests {
 
     #[test]
     fn silence_and_false_unreachable_reports_are_found() {
-        assert!(Scene::new(Phase::Chaos).holds_after(4_000));
-        assert!(!Scene::new(Phase::Chaos).holds_after(5_000));
+        assert!(Scene::new(Phase::Chaos).holds_after(6_000));
+        assert!(!Scene::new(Phase::Chaos).holds_after(7_000));
+        assert!(!Scene::new(Phase::Quiet).holds_after(5_000));
         let mut read = Scene::new(Phase::Chaos);
         assert!(read.chunk(0, true).chunk(1, true).holds_after(60_000));
         let unreachable = |phase| {
@@ -362,7 +365,7 @@ mod tests {
         dead.chunk(0, true).chunk(1, true);
         dead.record(TraceEvent::Crashed { host: 0 });
         assert!(
-            !dead.holds_after(5_000),
+            !dead.holds_after(7_000),
             "nobody reports that the node is gone"
         );
         let mut frozen = Scene::new(Phase::Chaos);
