@@ -12,6 +12,9 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
+/// The organizational unit in the subject of a certificate that its authority may renew.
+pub(crate) const RENEWABLE_UNIT: &str = "renewable";
+
 /// The certificate authority of one cluster. The holder of its key decides which nodes may join.
 ///
 /// Keys are Ed25519. An authority does not record the certificates that it issues or revokes. Store
@@ -95,7 +98,27 @@ impl Authority {
     /// # Errors
     /// [`AuthorityError::Create`], which no input is known to cause.
     pub fn create(cluster: &ClusterName, validity: Validity) -> Result<Self, AuthorityError> {
-        let key = KeyPair::generate_for(&PKCS_ED25519)?;
+        Self::of_key(cluster, KeyPair::generate_for(&PKCS_ED25519)?, validity)
+    }
+
+    /// Creates the authority of `cluster` with a key that exists already, as PEM.
+    ///
+    /// # Errors
+    /// [`AuthorityError::Key`] when the key cannot be read.
+    pub fn create_with_key(
+        cluster: &ClusterName,
+        key_pem: &str,
+        validity: Validity,
+    ) -> Result<Self, AuthorityError> {
+        let key = KeyPair::from_pem(&normalized(key_pem)).map_err(AuthorityError::Key)?;
+        Self::of_key(cluster, key, validity)
+    }
+
+    fn of_key(
+        cluster: &ClusterName,
+        key: KeyPair,
+        validity: Validity,
+    ) -> Result<Self, AuthorityError> {
         let mut params = params(&format!("{cluster} tidings authority"), validity);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -183,7 +206,22 @@ impl Authority {
         public_key: [u8; 32],
         validity: Validity,
     ) -> Result<String, AuthorityError> {
-        self.sign_certificate(node, &Ed25519PublicKey(public_key), validity)
+        self.sign_certificate(node, &Ed25519PublicKey(public_key), validity, None)
+    }
+
+    /// Like [`issue_for_public_key`](Self::issue_for_public_key), for a certificate that says that
+    /// the authority may [renew](Self::read_renewable) it.
+    ///
+    /// # Errors
+    /// [`AuthorityError::Create`], which no input is known to cause.
+    pub fn issue_renewable(
+        &self,
+        node: &NodeId,
+        public_key: [u8; 32],
+        validity: Validity,
+    ) -> Result<String, AuthorityError> {
+        let key = Ed25519PublicKey(public_key);
+        self.sign_certificate(node, &key, validity, Some(RENEWABLE_UNIT))
     }
 
     fn certify(
@@ -193,7 +231,7 @@ impl Authority {
         validity: Validity,
     ) -> Result<NodeCertificate, AuthorityError> {
         Ok(NodeCertificate {
-            certificate_pem: self.sign_certificate(node, key, validity)?,
+            certificate_pem: self.sign_certificate(node, key, validity, None)?,
             key_pem: key.serialize_pem(),
         })
     }
@@ -203,8 +241,13 @@ impl Authority {
         node: &NodeId,
         key: &impl PublicKeyData,
         validity: Validity,
+        unit: Option<&str>,
     ) -> Result<String, AuthorityError> {
         let mut params = params(&self.cluster.node(node), validity);
+        if let Some(unit) = unit {
+            let name = &mut params.distinguished_name;
+            name.push(DnType::OrganizationalUnitName, unit);
+        }
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         // Every node both dials and accepts.
@@ -237,22 +280,43 @@ impl Authority {
         node: &NodeId,
         unix_time: Duration,
     ) -> Result<RevocationList, RevokeError> {
+        self.sign_union(before.as_slice(), Some((node, unix_time)))
+    }
+
+    /// Returns a list that replaces all these lists, and has all their revocations. Lists diverge
+    /// when two copies of an authority revoke, for example after a restore from a backup.
+    ///
+    /// # Errors
+    /// See [`RevokeError`].
+    pub fn merge_revocations(
+        &self,
+        lists: &[&RevocationList],
+    ) -> Result<RevocationList, RevokeError> {
+        self.sign_union(lists, None)
+    }
+
+    fn sign_union(
+        &self,
+        lists: &[&RevocationList],
+        added: Option<(&NodeId, Duration)>,
+    ) -> Result<RevocationList, RevokeError> {
         let key = self.public_key().ok_or(RevokeError::Key)?;
         let is_ours =
-            |list: &RevocationList| *list.authority() == key && *list.cluster() == self.cluster;
-        if before.is_some_and(|list| !is_ours(list)) {
+            |list: &&RevocationList| *list.authority() == key && *list.cluster() == self.cluster;
+        if !lists.iter().all(is_ours) {
             return Err(RevokeError::Foreign);
         }
-        let entries = before.into_iter().flat_map(RevocationList::entries);
-        let entries = entries.map(|(node, at)| (node.clone(), at.as_secs()));
-        let mut revoked: BTreeMap<_, _> = entries.collect();
-        let at = revoked.entry(node.clone()).or_default();
-        // If the clock has stepped back, the earlier revocation still holds.
-        *at = unix_time.as_secs().max(*at);
+        let mut revoked = BTreeMap::new();
+        for (node, at) in lists.iter().flat_map(|list| list.entries()).chain(added) {
+            let latest = revoked.entry(node.clone()).or_default();
+            // If the clock has stepped back, the earlier revocation still holds.
+            *latest = at.as_secs().max(*latest);
+        }
         if revoked.len() > RevocationList::ENTRIES_MAX {
             return Err(RevokeError::Full);
         }
-        let sequence = before.map_or(0, RevocationList::sequence).saturating_add(1);
+        let last = lists.iter().map(|list| list.sequence()).max();
+        let sequence = last.unwrap_or(0).saturating_add(1);
         let sign = |list: &[u8]| self.sign(list);
         let list = RevocationList::signed(key, &self.cluster, sequence, revoked, sign);
         list.map_err(RevokeError::Sign)

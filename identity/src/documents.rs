@@ -41,7 +41,11 @@ struct Inner<D> {
     known: ArcSwap<Newest<D>>,
     /// Its lock serialises all changes of `known`.
     changes: watch::Sender<()>,
+    /// The last [`SUPERSEDED_MAX`] documents that have lost against a newer one.
+    superseded: ArcSwap<Vec<D>>,
 }
+
+const SUPERSEDED_MAX: usize = 8;
 
 /// The trusted authorities, each with its newest document if there is one.
 type Newest<D> = BTreeMap<AuthorityKey, Option<D>>;
@@ -71,6 +75,7 @@ impl<D: Document> Documents<D> {
             cluster: identity.cluster().clone(),
             known: ArcSwap::default(),
             changes: watch::Sender::new(()),
+            superseded: ArcSwap::default(),
         });
         let documents = Self { inner };
         documents.trust(identity);
@@ -91,6 +96,12 @@ impl<D: Document> Documents<D> {
     pub fn lists(&self) -> Vec<D> {
         let known = self.inner.known.load();
         known.values().flatten().cloned().collect()
+    }
+
+    /// Returns the last few documents that were replaced, or that arrived after a newer one. An
+    /// authority that was restored from a backup finds in them what its own documents lack.
+    pub fn superseded(&self) -> Vec<D> {
+        Vec::clone(&self.inner.superseded.load())
     }
 
     /// Returns whether these bytes are the newest document of an authority. It does not parse them.
@@ -143,6 +154,9 @@ impl<D: Document> Documents<D> {
             return Ok(LearnOutcome::Stranger);
         };
         ForeignListError::check(document.cluster(), &self.inner.cluster)?;
+        if let Some(known) = newest.as_ref().filter(|known| *known != document) {
+            self.remember(std::cmp::min_by_key(known, document, |own| rank(*own)));
+        }
         let learnt = match newest {
             Some(known) if rank(document) <= rank(known) => return Ok(LearnOutcome::Known),
             Some(known) if known.sequence() == document.sequence() => LearnOutcome::Conflict,
@@ -150,6 +164,16 @@ impl<D: Document> Documents<D> {
         };
         *newest = Some(document.clone());
         Ok(learnt)
+    }
+
+    fn remember(&self, superseded: &D) {
+        let earlier = self
+            .superseded()
+            .into_iter()
+            .filter(|own| own != superseded);
+        let all = [superseded.clone()].into_iter().chain(earlier);
+        let last = all.take(SUPERSEDED_MAX).collect();
+        self.inner.superseded.store(Arc::new(last));
     }
 }
 

@@ -30,11 +30,15 @@ pub struct Identity {
     authorities: Vec<AuthorityKey>,
     revoked: Vec<RevocationList>,
     policies: Vec<SignedPolicy>,
+    damaged: Vec<DamagedFile>,
     chain: Vec<CertificateDer<'static>>,
     /// Its debug output is without the key.
     key: PrivateKeyDer<'static>,
     signing: Arc<dyn SigningKey>,
 }
+
+/// The name of a policy or revocation file that cannot be used, and the reason.
+pub type DamagedFile = (&'static str, IdentityError);
 
 /// An identity could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -148,6 +152,19 @@ impl Identity {
     /// As [`Identity::from_pem`], and when one of these two files has other content, or is for
     /// another cluster. Every error names its file.
     pub fn load(directory: &Path) -> Result<Self, IdentityError> {
+        let mut identity = Self::load_despite_damage(directory)?;
+        match identity.take_damaged().into_iter().next() {
+            Some((_, error)) => Err(error),
+            None => Ok(identity),
+        }
+    }
+
+    /// Like [`load`](Self::load), but leaves out a policy or revocation file that cannot be used.
+    /// A node that starts with the identity makes up for such a file, or refuses to start.
+    ///
+    /// # Errors
+    /// As [`Identity::from_pem`].
+    pub fn load_despite_damage(directory: &Path) -> Result<Self, IdentityError> {
         let read = |file: &str| {
             let path = directory.join(file);
             let name = path.display().to_string();
@@ -158,18 +175,32 @@ impl Identity {
         };
         let files = [read("ca.pem")?, read("node.pem")?, read("node-key.pem")?];
         let files = files.each_ref();
-        let identity = Self::read(files.map(|(name, bytes)| PemFile(name, bytes)))?;
-        let identity = identity.with_policy_in(directory)?;
+        let mut identity = Self::read(files.map(|(name, bytes)| PemFile(name, bytes)))?;
+        if let Err(error) = identity.add_policy_in(directory) {
+            identity.damaged.push((SignedPolicy::FILE, error));
+        }
+        if let Err(error) = identity.add_revoked_in(directory) {
+            identity.damaged.push((RevocationList::FILE, error));
+        }
+        Ok(identity)
+    }
+
+    /// Returns the files that [`load_despite_damage`](Self::load_despite_damage) has left out, once.
+    pub fn take_damaged(&mut self) -> Vec<DamagedFile> {
+        std::mem::take(&mut self.damaged)
+    }
+
+    fn add_revoked_in(&mut self, directory: &Path) -> Result<(), IdentityError> {
         let path = directory.join(RevocationList::FILE);
         let lists = match std::fs::read(&path) {
             Ok(bytes) => RevocationList::parse_all(&bytes),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(identity),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(source) => return Err(IdentityError::File { path, source }),
         };
         let what = path.display().to_string();
         match lists {
-            Ok(lists) => identity
-                .with_revoked(lists)
+            Ok(lists) => self
+                .add_revoked(lists)
                 .map_err(|source| IdentityError::Foreign { what, source }),
             Err(source) => Err(IdentityError::Revoked { what, source }),
         }
@@ -181,11 +212,15 @@ impl Identity {
     /// # Errors
     /// When a list is for another cluster.
     pub fn with_revoked(mut self, lists: Vec<RevocationList>) -> Result<Self, ForeignListError> {
+        self.add_revoked(lists).map(|()| self)
+    }
+
+    fn add_revoked(&mut self, lists: Vec<RevocationList>) -> Result<(), ForeignListError> {
         for list in &lists {
             ForeignListError::check(list.cluster(), self.cluster())?;
         }
         self.revoked.extend(lists);
-        Ok(self)
+        Ok(())
     }
 
     /// Adds the policy in the file `policy.signed` of a directory, if there is one. A policy of an
@@ -194,11 +229,19 @@ impl Identity {
     /// # Errors
     /// When the file is unreadable, has other content, or is for another cluster.
     pub fn with_policy_in(mut self, directory: &Path) -> Result<Self, IdentityError> {
+        self.add_policy_in(directory).map(|()| self)
+    }
+
+    /// Like [`with_policy_in`](Self::with_policy_in), but the identity outlives an error.
+    ///
+    /// # Errors
+    /// As [`with_policy_in`](Self::with_policy_in).
+    pub fn add_policy_in(&mut self, directory: &Path) -> Result<(), IdentityError> {
         let path = directory.join(SignedPolicy::FILE);
         let what = path.display().to_string();
         let policy = match std::fs::read(&path) {
             Ok(bytes) => SignedPolicy::parse(&bytes),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(self),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(source) => return Err(IdentityError::File { path, source }),
         };
         let policy = policy.map_err(|source| IdentityError::Unusable {
@@ -208,7 +251,7 @@ impl Identity {
         ForeignListError::check(&policy.cluster, self.cluster())
             .map_err(|source| IdentityError::Foreign { what, source })?;
         self.policies.push(policy);
-        Ok(self)
+        Ok(())
     }
 
     /// Returns the policies to start with.
@@ -297,6 +340,7 @@ impl Identity {
             authorities,
             revoked: Vec::new(),
             policies: Vec::new(),
+            damaged: Vec::new(),
             chain,
             key: der,
             signing: certified.key,

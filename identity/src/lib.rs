@@ -16,6 +16,7 @@ mod identity;
 mod names;
 mod pem_file;
 mod policies;
+mod renewable;
 mod revocation_list;
 mod revocations;
 mod signed_policy;
@@ -27,12 +28,13 @@ mod validity;
 pub use authority::{Authority, AuthorityError, NodeCertificate, RevokeError, SignPolicyError};
 pub use authority_key::AuthorityKey;
 pub use documents::{Document, DocumentWatch, Documents, LearnOutcome};
-pub use identity::{Identity, IdentityError};
+pub use identity::{DamagedFile, Identity, IdentityError};
 pub use names::{
     CLUSTER_NAME_BYTES_MAX, ClusterName, Incarnation, LABEL_BYTES_MAX, NameError, NodeId, NodeRun,
 };
 pub use pem_file::UnusableFile;
 pub use policies::Policies;
+pub use renewable::Renewable;
 pub use revocation_list::{ForeignListError, RevocationList, RevocationListError};
 pub use revocations::{RevocationWatch, Revocations};
 pub use signed_policy::{SignedPolicy, SignedPolicyError};

@@ -106,8 +106,7 @@ impl From<NodeId> for Arc<str> {
     }
 }
 
-/// The name of a cluster: one or more DNS labels joined by dots, at most 100 bytes. The last one
-/// must not be a number.
+/// The name of a cluster: one or more DNS labels joined by dots, at most 100 bytes.
 ///
 /// Every node certificate contains it, and two nodes link only if their cluster names are
 /// equal. The bound leaves room for the longest node name in front of it within a DNS
@@ -120,20 +119,28 @@ impl ClusterName {
     /// Parses a cluster name.
     ///
     /// # Errors
-    /// When the text is too long, is not DNS labels joined by dots, or ends with a number.
+    /// When the text is too long, or is not DNS labels joined by dots.
     pub fn parse(text: &str) -> Result<Self, NameError> {
         let (bytes, bytes_max) = (text.len(), CLUSTER_NAME_BYTES_MAX);
         if bytes > bytes_max {
             return Err(NameError::TooLong { bytes, bytes_max });
         }
         text.split('.').try_for_each(parse_label)?;
-        // Nodes dial each other by DNS names that end like this one. TLS takes a name for an IP
-        // address if its last label is a decimal or hexadecimal number.
+        Ok(Self(text.into()))
+    }
+
+    /// Checks that nodes of this cluster can dial each other. They use DNS names that end like this
+    /// one, and TLS takes a name for an IP address if its last label is a number.
+    ///
+    /// # Errors
+    /// When the name ends with a number. It only suits a node on its own.
+    pub fn check_linkable(&self) -> Result<(), NameError> {
+        let text = self.as_str();
         if DnsName::try_from(text).is_err() {
             let last = text.rsplit('.').next().unwrap_or(text);
             return Err(NameError::Number(last.to_owned()));
         }
-        Ok(Self(text.into()))
+        Ok(())
     }
 
     /// Returns the DNS name that every node of this cluster answers to.
@@ -321,7 +328,8 @@ mod tests {
             ("a.0x", "0x"),
         ] {
             let number = NameError::Number(number.into());
-            assert_eq!(ClusterName::parse(text), Err(number), "{text}");
+            let name = ClusterName::parse(text).unwrap();
+            assert_eq!(name.check_linkable(), Err(number), "{text}");
         }
         for text in ["1.prod", "2024a", "cluster-2024", "0xbeer", "beef", "1-2"] {
             let cluster = ClusterName::parse(text).unwrap();

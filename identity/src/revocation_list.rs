@@ -181,6 +181,12 @@ impl RevocationList {
         (self.sequence, &self.bytes) > (other.sequence, &other.bytes)
     }
 
+    /// Returns whether this list revokes every certificate that `other` revokes.
+    pub fn covers(&self, other: &Self) -> bool {
+        let mut entries = other.entries();
+        entries.all(|(node, at)| self.revoked_at(node) >= Some(at))
+    }
+
     /// Builds a list with these entries. `sign` returns the signature of the bytes before it.
     pub(crate) fn signed<E>(
         authority: AuthorityKey,

@@ -199,7 +199,10 @@ impl ChangeReceiver {
             match event {
                 // Changes that were published there before did not reach this node.
                 Event::NodeUp { run } => {
-                    self.left.remove(&run.node);
+                    if self.left.remove(&run.node) {
+                        // Since it left, the node may have run without reaching this one.
+                        self.report_loss();
+                    }
                     self.schedule_query();
                 }
                 // Its gap comes only when the hold is over, but its absence counts from now on.

@@ -12,6 +12,7 @@ pub(crate) mod node_delivery;
 pub(crate) mod outcome;
 mod outcome_tracker;
 pub(crate) mod pending;
+pub(crate) mod quorum;
 pub(crate) mod receiver;
 pub(crate) mod tracker;
 

@@ -41,7 +41,7 @@ use crate::message::Message;
 use crate::node::clock::Clock;
 use crate::questions::question_server::PeerQuestion;
 use crate::rates::Rates;
-use crate::routing::inbox_locations::{InboxLocations, is_inbox};
+use crate::routing::inbox_locations::InboxLocations;
 use crate::routing::peer_handle::PeerHandle;
 use crate::routing::queue_groups::ChosenPeers;
 use crate::routing::routes::{Matching, Routes};
@@ -100,7 +100,7 @@ impl Broker {
     /// sessions, and questions of other nodes.
     pub(crate) fn new(
         node: NodeId,
-        incarnation: Incarnation,
+        changes: Changes,
         credit_gate: CreditGate,
         budget: &Arc<Budget>,
         clock: Clock,
@@ -127,7 +127,6 @@ impl Broker {
         );
         let assured_receiver =
             AssuredReceiver::new(Arc::clone(&ended_members), Arc::clone(&counters));
-        let changes = Changes::new(node.clone(), incarnation);
         let broker = Self {
             node,
             scopes: Arc::default(),
@@ -202,12 +201,14 @@ impl Broker {
         }
         let is_elsewhere = || matching.peers().next().is_some() || !chosen.0.is_empty();
         let is_kept = batch.first.life().is_some();
-        if is_everywhere && (is_elsewhere() || is_inbox(topic) || is_kept) {
+        // A kept message goes to all peers anyway.
+        let may_be_answer = !is_kept && self.inbox_locations.may_know(topic);
+        if is_everywhere && (is_elsewhere() || may_be_answer || is_kept) {
             let mut outgoing = self.outgoing(routes, publisher, Recipients::Topic, batch);
             if is_kept {
                 self.send_to_keepers(matching, &chosen, &mut outgoing, &mut dispatch);
             }
-            if is_inbox(topic) {
+            if may_be_answer {
                 let peers = self.inbox_peers(routes, matching, topic);
                 // A peer that was chosen for a queue group gets the message in that frame.
                 for remote in peers.live.iter().filter(|remote| !chosen.has(remote)) {

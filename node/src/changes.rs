@@ -29,12 +29,18 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
-    /// Starts an empty log for this incarnation of the node.
-    pub(crate) fn new(node: NodeId, incarnation: Incarnation) -> Self {
+    /// Starts an empty log for this incarnation of the node. If the node has run before, it may have
+    /// published changes while it was cut off, in an incarnation that subscribers never heard of.
+    pub(crate) fn new(node: NodeId, incarnation: Incarnation, has_run_before: bool) -> Self {
+        let log = ChangeLog::new(BOUNDS);
         Self {
             node,
             incarnation,
-            log: Mutex::new(ChangeLog::new(BOUNDS)),
+            log: Mutex::new(if has_run_before {
+                log.after_loss()
+            } else {
+                log
+            }),
         }
     }
 
@@ -112,7 +118,7 @@ mod tests {
     use crate::headers::Headers;
 
     fn changes() -> Changes {
-        Changes::new("n1".parse().unwrap(), 7.into())
+        Changes::new("n1".parse().unwrap(), 7.into(), false)
     }
 
     fn message(topic: &str) -> Message {

@@ -33,8 +33,8 @@ pub struct Config {
     /// second until it has found a peer, and then every ten seconds. Its own address does no harm
     /// here. Default none: the node waits until others find it.
     pub seeds: Vec<Seed>,
-    /// The directory for what must survive a restart: the last incarnation and the revocation
-    /// lists. Default none.
+    /// The directory for what must survive a restart: the last incarnation, the addresses of peers,
+    /// revocation lists, the policy, schemas and kept messages. Default none.
     ///
     /// Without it, the incarnation is the wall clock. If the clock has stepped back, the node has
     /// to start again ([`Node::outdated`](crate::Node::outdated)). The node learns the revocations

@@ -123,6 +123,14 @@ impl Headers {
         values.find_map(|line| text(&line[name.len() + 1..]))
     }
 
+    /// Returns a name as the block spells it, or unchanged if the block does not have it. Some
+    /// clients look names up with regard to case.
+    pub fn spelling<'a>(&'a self, name: &'a str) -> &'a str {
+        let line = self.lines().find(|line| has_name(line, name));
+        line.and_then(|line| text(&line[..name.len()]))
+            .unwrap_or(name)
+    }
+
     /// Returns all pairs of text in order, with values without surrounding white space.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.pairs()

@@ -7,6 +7,7 @@
 
 mod access;
 mod assured;
+mod atomic_file;
 mod batch;
 mod broker;
 mod changes;
@@ -15,6 +16,7 @@ mod flow;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod headers;
+mod instructions;
 mod last_values;
 mod limits;
 mod local_cluster;
@@ -24,6 +26,7 @@ mod node;
 mod policy;
 mod questions;
 mod rates;
+mod resumable;
 mod routing;
 mod schemas;
 mod sender;
@@ -40,6 +43,8 @@ pub use access::permissions::{
 pub use assured::Assured;
 pub use assured::acknowledger::Acknowledger;
 pub use assured::outcome::{AssuredOptions, MemberOutcome, Outcome, Outcomes, WaitFor};
+pub use assured::quorum::MIN_MEMBERS_HEADER;
+pub use atomic_file::replace_file;
 pub use changes::number::{CHANGE_HEADER, ChangeNumber};
 pub use changes::position::Position;
 pub use changes::recall::{Recall, Recalled};
@@ -69,6 +74,7 @@ pub use questions::gateway_questions::{
 };
 pub use rates::RateRule;
 pub use rates::rate::{Rate, RateError};
+pub use resumable::{InboxItem, ResumableInbox};
 pub use schemas::SchemaRule;
 pub use sender::Sender;
 pub use session::publishing::{Audience, BroadcastOptions};
@@ -77,7 +83,7 @@ pub use session::registry::OpenError;
 pub use session::requests::{Answer, AnswerError, Asker, FROM_HEADER, Gathered, RequestError};
 pub use session::session_error::{BroadcastError, PresenceError, SubscribeError, UnsubscribeError};
 pub use session::{Observer, Session, SessionOptions, SubscribeOptions};
-pub use spans::{Span, Spans, Step, TRACEPARENT_HEADER};
+pub use spans::{Span, Spans, Step, TRACEPARENT_HEADER, TRACESTATE_HEADER};
 pub use stats::Stats;
 pub use stats::histogram::Distribution;
 pub use stats::usage::{Published, Usage};
@@ -89,9 +95,9 @@ pub use streams::stream_id::{StreamId, StreamIdError};
 pub use streams::stream_writer::{STREAM_END_HEADER, STREAM_OFFSET_HEADER, StreamWriter};
 pub use tidings_bounds::{Count, CountError, Time, TimeError};
 pub use tidings_identity::{
-    Authority, AuthorityError, AuthorityKey, ClusterName, Document, DocumentWatch, Documents,
-    ForeignListError, Identity, IdentityError, Incarnation, LearnOutcome, NameError,
-    NodeCertificate, NodeId, NodeRun, Policies, RevocationList, RevocationListError,
+    Authority, AuthorityError, AuthorityKey, ClusterName, DamagedFile, Document, DocumentWatch,
+    Documents, ForeignListError, Identity, IdentityError, Incarnation, LearnOutcome, NameError,
+    NodeCertificate, NodeId, NodeRun, Policies, Renewable, RevocationList, RevocationListError,
     RevocationWatch, Revocations, RevokeError, SignPolicyError, SignedPolicy, SignedPolicyError,
     Validity, ValidityError,
 };

@@ -8,10 +8,14 @@ pub(crate) mod data_dir;
 mod descriptions;
 pub(crate) mod error;
 mod expiry;
+mod kept_file;
+mod known_peers;
+mod recovery;
 mod repair;
 mod search;
 pub(crate) mod seeds;
 mod start;
+mod succession;
 pub(crate) mod telemetry;
 mod wiring;
 
@@ -26,12 +30,13 @@ use tidings_membership::{
 };
 use tidings_transport::{LinkInfo, Net, Transport};
 use tokio::sync::OnceCell;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
 use self::error::RenewError;
+use self::kept_file::KeptFile;
 use self::search::Search;
 use crate::access::handle::Access;
 use crate::access::permissions::Denied;
@@ -77,6 +82,8 @@ struct Inner {
     incarnation: Incarnation,
     sessions: Arc<Sessions>,
     search: Arc<Search>,
+    /// None without a data directory.
+    kept_file: Option<Arc<KeptFile>>,
     net: Arc<dyn Net>,
     tasks: TaskTracker,
     /// The tasks that a graceful leave waits for. They are in `tasks` as well.
@@ -151,7 +158,7 @@ impl Node {
 
     /// The time since the Unix epoch. It never steps back while the node runs.
     pub fn unix_time(&self) -> Duration {
-        self.inner.sessions.clock.unix()
+        self.inner.sessions.clock.unix_steady()
     }
 
     /// Opens a session and its inbox.
@@ -311,8 +318,9 @@ impl Node {
         self.inner.sessions.membership.view()
     }
 
-    /// Whether programs may rely on this node's view: it has found a peer, or has looked for its
-    /// seeds for 8 s. Then it stays ready. A node without seeds is ready at once.
+    /// Whether programs may rely on this node's view: it has found a peer and has fetched its kept
+    /// messages and schemas, or it has found nobody for 8 s. Then it stays ready. A node is ready at
+    /// once if it has no seeds, and no peers in its data directory.
     pub fn is_ready(&self) -> bool {
         self.inner.search.is_over(self.view().has_live_peer())
     }
@@ -345,11 +353,21 @@ impl Node {
 
     /// Leaves the cluster.
     ///
-    /// The node sends what was published, delivers what waits for its agents, and announces that
-    /// it leaves, so peers remove it from their views at once. Then all tasks end, at the latest
-    /// after the configured `drain` time. A second call waits for the first one to finish.
+    /// The node sends what was published, delivers what waits for its agents, and announces that it
+    /// leaves, so peers remove it from their views at once. It [hands over](Self::hand_over) its
+    /// kept messages. Then all tasks end, at the latest after the configured `drain` time. A second
+    /// call waits for the first one to finish.
     pub async fn leave(&self) {
         self.inner.left.get_or_init(|| self.inner.leave()).await;
+    }
+
+    /// Waits until a peer has all kept messages and schemas of this node, for at most `limit`. Logs
+    /// a warning if there are peers and none has confirmed that.
+    ///
+    /// [`leave`](Self::leave) does the same within a part of its `drain` time. Call this before it
+    /// to allow more time.
+    pub async fn hand_over(&self, limit: Duration) {
+        succession::hand_over(&self.inner.sessions, limit).await;
     }
 
     /// Resolves when the node cannot go on because something in it has broken.
@@ -419,16 +437,24 @@ impl Inner {
         self.sessions.stop();
         self.draining.close();
         let goodbye = async {
+            let until = Instant::now() + drain;
+            let left = || until.saturating_duration_since(Instant::now());
             self.sessions.membership.depart(drain / 2).await;
+            succession::hand_over(&self.sessions, left() / 2).await;
             // Peers know now that this node leaves. They keep their links until they
             // have received what was published here.
             if let Some(transport) = &self.sessions.transport {
-                transport.close(drain / 2).await;
+                transport.close(left().min(drain / 2)).await;
             }
         };
         // Clients that do not read their messages in time are closed regardless.
         let _ = tokio::join!(timeout(drain, self.draining.wait()), goodbye);
         self.token.cancel();
+        if let Some(kept_file) = &self.kept_file
+            && timeout(FLUSH_MAX, kept_file.flush()).await.is_err()
+        {
+            warn!("the disk has not taken the last kept messages in time");
+        }
         self.tasks.close();
         if timeout(TASKS_END, self.tasks.wait()).await.is_err() {
             warn!("some tasks did not end in time");
@@ -444,3 +470,5 @@ impl Drop for Inner {
 
 /// The longest time that tasks may take to end after they are cancelled.
 const TASKS_END: Duration = Duration::from_secs(1);
+/// The longest time that a leaving node waits for its disk.
+const FLUSH_MAX: Duration = Duration::from_secs(5);

@@ -53,6 +53,19 @@ impl Node {
         has_peer
     }
 
+    /// If the node has started with a damaged policy, returns a future that ends once it has the
+    /// newest one again. Until then, [`policies`](Self::policies) may have an older and weaker one.
+    pub fn policy_recovery(&self) -> Option<impl Future<Output = ()> + Send + use<>> {
+        let has_policy = self.sessions().has_policy.clone();
+        (!has_policy.is_cancelled()).then(|| has_policy.cancelled_owned())
+    }
+
+    /// Whether the node refuses to publish, because no peer has replaced its damaged policy or
+    /// schemas yet.
+    pub fn lacks_rules(&self) -> bool {
+        self.sessions().schemas.is_incomplete()
+    }
+
     /// Replaces the node's own publish rates. Those of the policy apply as well.
     pub fn limit_rates(&self, rules: Vec<RateRule>) {
         self.sessions()

@@ -6,6 +6,7 @@
 pub(crate) mod rate;
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -18,11 +19,13 @@ use tokio::time::Instant;
 
 use self::rate::Rate;
 use crate::access::handle::Access;
+use crate::routing::inbox_locations::is_inbox;
 
 /// A rate, and the messages that it applies to: those that match all parts that are set.
 ///
 /// Each publisher has the rate for itself. A publisher is an identity with an agent's name. A rule
 /// for a role counts all agents of an identity together, so that another name is no way out.
+/// Agents without a name cannot be told apart, so other rules count each of their topics by itself.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -50,6 +53,8 @@ pub(crate) struct Publication<'a> {
     pub(crate) topic: &'a Topic,
     pub(crate) agent: Option<&'a AgentName>,
     pub(crate) access: &'a Access,
+    /// The number of the publisher's session.
+    pub(crate) session: u64,
 }
 
 /// The rate that a message exceeds.
@@ -74,6 +79,7 @@ pub(crate) struct Rates {
     any: AtomicBool,
     rules: [ArcSwap<Vec<Arc<RateRule>>>; 2],
     buckets: Mutex<Buckets>,
+    hasher: RandomState,
 }
 
 /// At most [`BUCKETS_MAX`] buckets. Further publishers share one for each rule.
@@ -83,8 +89,18 @@ struct Buckets {
     pruned: Option<Instant>,
 }
 
-/// A rule, an identity and an agent.
-type BucketKey = (Arc<RateRule>, String, Option<AgentName>);
+/// A rule, an identity, and the part of its messages that is counted together.
+type BucketKey = (Arc<RateRule>, String, Counted);
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+enum Counted {
+    All,
+    Agent(AgentName),
+    /// Messages without an agent's name, by the hash of their scope and topic.
+    Topic(u64),
+    /// The answers of a session without an agent's name. Each has another topic.
+    Answers(u64),
+}
 
 #[derive(Debug)]
 struct Bucket {
@@ -156,8 +172,13 @@ impl Rates {
         let mut keys = Vec::new();
         for rules in &self.rules {
             for rule in rules.load().iter().filter(|rule| rule.matches(message)) {
-                let agent = message.agent.filter(|_| rule.role.is_none()).cloned();
-                let key = (Arc::clone(rule), message.access.name().to_owned(), agent);
+                let counted = match message.agent {
+                    _ if rule.role.is_some() => Counted::All,
+                    Some(agent) => Counted::Agent(agent.clone()),
+                    None if is_inbox(message.topic) => Counted::Answers(message.session),
+                    None => Counted::Topic(self.hasher.hash_one((message.scope, message.topic))),
+                };
+                let key = (Arc::clone(rule), message.access.name().to_owned(), counted);
                 // A rule that stands in both the settings and the policy counts once.
                 if !keys.contains(&key) {
                     keys.push(key);
@@ -195,7 +216,7 @@ impl Buckets {
     fn get(&mut self, key: &BucketKey, now: Instant) -> &mut Bucket {
         let key = match self.by_key.len() < BUCKETS_MAX || self.by_key.contains_key(key) {
             true => key.clone(),
-            false => (Arc::clone(&key.0), String::new(), None),
+            false => (Arc::clone(&key.0), String::new(), Counted::All),
         };
         self.by_key
             .entry(key)
@@ -223,13 +244,23 @@ mod tests {
     fn take(rates: &Rates, agent: &str, topic: &str, now: Instant) -> Result<(), Exceeded> {
         let access = Access::everything("bots");
         access.set_role("agents");
+        let agent = (!agent.is_empty()).then(|| agent.parse().unwrap());
         let message = Publication {
             scope: &Scope::default(),
             topic: &topic.parse().unwrap(),
-            agent: Some(&agent.parse().unwrap()),
+            agent: agent.as_ref(),
             access: &access,
+            session: 1,
         };
         rates.take(message, || now)
+    }
+
+    #[test]
+    fn loop_without_a_name_uses_up_only_the_rate_of_its_own_topic() {
+        let rates = rates(serde_json::json!([{ "publish_rate": "1/h" }]));
+        let topics = ["loop", "loop", "other", "_INBOX.a.1", "_INBOX.a.2"];
+        let taken = topics.map(|topic| take(&rates, "", topic, Instant::now()).is_ok());
+        assert_eq!(taken, [true, false, true, true, false]);
     }
 
     #[test]

@@ -6,9 +6,10 @@
 //!
 //! Schemas come from other clients, and messages are checked on their publishers'
 //! threads. So the node refuses schemas that could take long: those that refer to other
-//! documents or to themselves, are very deep, or branch very often. It also refuses
-//! messages that are too large for their schema.
+//! documents, are very deep, or branch very often. It also refuses messages that are too
+//! large for their schema, or too deep for a recursive one.
 
+mod recursion;
 mod schema_cost;
 
 use std::collections::HashMap;
@@ -54,9 +55,12 @@ impl SchemaRule {
 /// The schemas of all topics that have one.
 #[derive(Debug, Default)]
 pub(crate) struct Schemas {
-    /// Whether any description has one, and whether the policy has any.
+    /// Whether any description has one.
     any: AtomicBool,
+    /// Whether the policy has any, or some rules are missing.
     any_rule: AtomicBool,
+    /// Whether a damaged file had rules that no peer has replaced yet. Nothing is published then.
+    is_incomplete: AtomicBool,
     rules: ArcSwap<PatternTree<Vec<(SchemaRule, SchemaDigest)>>>,
     of_topics: ArcSwap<HashMap<(Scope, Topic), RequiredSchema>>,
     /// The schemas that were used, compiled.
@@ -67,7 +71,15 @@ pub(crate) struct Schemas {
 type RequiredSchema = (SchemaDigest, Option<Schema>);
 
 /// A compiled schema with the cost of checking it, or why it cannot be used.
-type CompiledSchema = Result<(Validator, SchemaCost), String>;
+type CompiledSchema = Result<Checker, String>;
+
+#[derive(Debug)]
+pub(crate) struct Checker {
+    validator: Validator,
+    cost: SchemaCost,
+    /// The schema, if it is recursive. Its cost then depends on the shape of each payload.
+    recursive: Option<Value>,
+}
 
 impl Schemas {
     /// Takes over the schemas from the topic descriptions in this view.
@@ -102,7 +114,24 @@ impl Schemas {
             });
         }
         self.rules.store(Arc::new(tree));
-        self.any_rule.store(!rules.is_empty(), Relaxed);
+        self.update_any_rule();
+    }
+
+    /// Records whether rules are missing because of a damaged file.
+    pub(crate) fn set_incomplete(&self, is_incomplete: bool) {
+        self.is_incomplete.store(is_incomplete, Relaxed);
+        self.update_any_rule();
+    }
+
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.is_incomplete.load(Relaxed)
+    }
+
+    fn update_any_rule(&self) {
+        // Two updates must not overtake each other.
+        let _updating = self.ready.lock();
+        let any_rule = self.is_incomplete() || !self.rules.load().is_empty();
+        self.any_rule.store(any_rule, Relaxed);
     }
 
     /// Checks a message before it is published.
@@ -129,6 +158,9 @@ impl Schemas {
         topic: &Topic,
         payload: &[u8],
     ) -> Result<(), BroadcastError> {
+        if self.is_incomplete() {
+            return Err(BroadcastError::RulesMissing);
+        }
         let mut result = Ok(());
         self.rules.load().for_each_match(topic, &mut |rules| {
             for (rule, digest) in rules {
@@ -165,7 +197,7 @@ impl Schemas {
         payload: &[u8],
     ) -> Result<(), BroadcastError> {
         match &*self.ready(digest, schema) {
-            Ok((validator, cost)) => check(validator, cost, payload),
+            Ok(checker) => check(checker, payload),
             Err(problem) => Err(BroadcastError::Schema {
                 problem: problem.clone(),
             }),
@@ -202,22 +234,32 @@ pub(crate) fn compile(schema: &Schema) -> CompiledSchema {
         let problem = shorten(error.masked().to_string());
         format!("at {:?}, {problem}", error.instance_path().as_str())
     })?;
-    Ok((validator, cost))
+    Ok(Checker {
+        validator,
+        cost,
+        recursive: cost.is_recursive().then_some(value),
+    })
 }
 
-fn check(validator: &Validator, cost: &SchemaCost, payload: &[u8]) -> Result<(), BroadcastError> {
+fn check(checker: &Checker, payload: &[u8]) -> Result<(), BroadcastError> {
     let refuse = |pointer: &str, problem| BroadcastError::Payload {
         pointer: pointer.to_owned(),
         problem,
     };
-    let (bytes, bytes_max) = (payload.len(), cost.payload_bytes_max());
+    let (bytes, bytes_max) = (payload.len(), checker.cost.payload_bytes_max());
     if bytes > bytes_max {
         let problem = format!("it has {bytes} bytes, the limit for this schema is {bytes_max}");
         return Err(refuse("", problem));
     }
     let value: Value = serde_json::from_slice(payload)
         .map_err(|error| refuse("", format!("it is not JSON: {}", cause(payload, &error))))?;
-    validator.validate(&value).map_err(|error| {
+    if let Some(schema) = &checker.recursive
+        && !recursion::is_affordable(schema, &value)
+    {
+        let problem = "it is nested too deeply to be checked against this recursive schema";
+        return Err(refuse("", problem.to_owned()));
+    }
+    checker.validator.validate(&value).map_err(|error| {
         let pointer = error.instance_path();
         let problem = match error.kind() {
             ValidationErrorKind::Required {

@@ -32,6 +32,7 @@ use tidings_membership::{
 use tidings_transport::{Budget, BudgetShare, Transport};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::loops::LoggedLoops;
 use self::registry::{OpenError, Registry, SessionId};
@@ -144,6 +145,8 @@ pub(crate) struct Sessions {
     pub(crate) schemas: Schemas,
     /// The policy whose rules were applied last.
     pub(crate) applied_policy: Mutex<Option<SignedPolicy>>,
+    /// Cancelled once the node has no reason to think that it lacks the newest policy.
+    pub(crate) has_policy: CancellationToken,
     pub(crate) logged_loops: LoggedLoops,
     pub(crate) usage: UsageSwitch,
     pub(crate) member_ids: Mutex<MemberIds>,

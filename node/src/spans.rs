@@ -21,6 +21,8 @@ use crate::stats::counters::Counters;
 
 /// The header with the context of a trace, as W3C Trace Context defines it.
 pub const TRACEPARENT_HEADER: &str = "traceparent";
+/// The header with the data that tracing systems add to that context.
+pub const TRACESTATE_HEADER: &str = "tracestate";
 
 /// One step of a traced message on one node.
 #[derive(Debug, Clone)]
@@ -30,6 +32,8 @@ pub struct Span {
     pub step: Step,
     /// The id of the trace.
     pub trace_id: u128,
+    /// The header `tracestate` of the message. Empty if there is none, or one of over 512 bytes.
+    pub trace_state: String,
     /// The id of this span.
     pub id: u64,
     /// The id of the span before it; none if the trace begins here.
@@ -164,11 +168,16 @@ impl Tracer {
             return None;
         }
         let (own, now) = (parent.child(), self.clock.unix());
-        message.headers.set(TRACEPARENT_HEADER, &own.to_string());
+        let name = message.headers.spelling(TRACEPARENT_HEADER).to_owned();
+        message.headers.set(&name, &own.to_string());
+        let state = message.headers.get(TRACESTATE_HEADER);
+        let state = state.filter(|state| state.len() <= TRACE_STATE_BYTES_MAX);
+        let trace_state = state.unwrap_or_default().to_owned();
         message.set_traced_at(now);
         let span = Span {
             step: step(),
             trace_id: own.trace_id,
+            trace_state,
             id: own.span_id,
             parent: Some(parent.span_id).filter(|id| *id != 0),
             start: now,
@@ -186,7 +195,7 @@ impl Drop for OpenSpan<'_> {
         let (tracer, Some(mut span)) = (self.0, self.1.take()) else {
             return;
         };
-        span.end = tracer.clock.unix();
+        span.end = tracer.clock.unix().max(span.start);
         if tracer.finished.try_send(*span).is_err() {
             tracer.counters.spans_dropped.fetch_add(1, Relaxed);
         }
@@ -194,3 +203,5 @@ impl Drop for OpenSpan<'_> {
 }
 
 const WAITING_MAX: usize = 8_192;
+/// The length that W3C Trace Context asks every system to pass on.
+const TRACE_STATE_BYTES_MAX: usize = 512;

@@ -42,11 +42,12 @@ pub struct Stats {
     /// Repeated assured messages from peers that were not delivered again.
     pub assured_known: u64,
     /// Messages that waited for a member of a queue group when its session ended or was
-    /// cut off, or its inbox was dropped, and that went to another member or its node.
+    /// cut off, or its inbox was dropped, and that went to another member or its node. Also those
+    /// that a member [declined](crate::Session::decline).
     pub handed_over: u64,
     /// Messages for a queue group that another member or its node received, because a peer sent
-    /// them here and no member was left, or because a member [declined](crate::Session::decline)
-    /// them. [`sent_remote`](Self::sent_remote) includes those that went to a node.
+    /// them here and no member was left. [`sent_remote`](Self::sent_remote) includes those that
+    /// went to a node.
     pub passed_on: u64,
     /// Messages for a queue group that nobody received: a peer sent them here and no
     /// member was known anywhere, or a member declined them and no other member had room.

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use tidings::{
-    Authority, Config, Count, Event, GossipConfig, Identity, Limits, LinksConfig, MailboxConfig,
-    MemberId, Net, Node, NodeId, NodeRun, NodeSummary, Time, Validity, Watch,
+    Authority, Config, Count, Event, GossipConfig, Identity, Incarnation, Limits, LinksConfig,
+    MailboxConfig, MemberId, Net, Node, NodeId, NodeRun, NodeSummary, Time, Validity, Watch,
 };
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::TaskTracker;
@@ -47,6 +47,7 @@ pub struct Host {
     instance: Option<NodeInstance>,
     /// The start of its last node.
     started: Option<Instant>,
+    last_incarnation: Option<Incarnation>,
     /// Tracks the task in which a node leaves.
     leaving: TaskTracker,
 }
@@ -126,6 +127,7 @@ impl Host {
             number,
             instance: None,
             started: None,
+            last_incarnation: None,
             leaving: TaskTracker::new(),
         }
     }
@@ -186,10 +188,15 @@ impl Host {
         };
         let ca = env.authority.certificate_pem();
         let identity = Identity::from_pem(ca, &certificate.certificate_pem, &certificate.key_pem)?;
-        let config = env.config(self.number);
+        let config = Config {
+            // Hosts have no disks. This stands for the incarnation in a data directory.
+            incarnation_min: self.last_incarnation.map_or(0, |last| last.next().get()),
+            ..env.config(self.number)
+        };
         let node = Node::start_on(config, Some(identity), Arc::new(net)).await;
         let node = node.with_context(|| format!("host {} does not start", self.number))?;
         let (host, incarnation) = (self.number, node.incarnation());
+        self.last_incarnation = Some(incarnation);
         env.journal
             .record(TraceEvent::Started { host, incarnation });
         let (_, watch) = node.watch();

@@ -7,6 +7,7 @@
 pub(crate) mod acceptor;
 mod admission;
 pub(crate) mod dialler;
+pub(crate) mod namesake;
 pub(crate) mod refusal;
 pub(crate) mod suspensions;
 
@@ -50,6 +51,11 @@ pub(crate) enum HandshakeError {
     /// The peer broke the protocol, and is suspended for this much longer.
     #[error("{SUSPENDED}{} ms", .0.as_millis() + 1)]
     Suspended(Duration),
+    /// An earlier incarnation of the peer is alive at this address.
+    #[error(
+        "a node called {0} already runs at {1}, and stays; a copy of a machine must join under a new name"
+    )]
+    Namesake(NodeId, SocketAddr),
     /// This node refuses the peer, or this connection to it.
     #[error("{0}")]
     Refused(CloseCode),
@@ -102,6 +108,11 @@ impl Handshake {
                 CloseCode::NameTaken
             }));
         }
+        if let Some(earlier) = links.link_before(&peer, hello.incarnation)
+            && namesake::is_still_running(&earlier, connection.remote_address()).await
+        {
+            return Err(HandshakeError::Namesake(peer, earlier.run.addr));
+        }
         let guard = ConnectionGuard::new(links.clone(), peer, connection);
         let number = links.decide(|mesh| mesh.answer(&guard.peer, &hello, guard.id));
         hello.number = number.map_err(refused)?;
@@ -130,6 +141,7 @@ impl Handshake {
             HandshakeError::Refused(code) => *code,
             HandshakeError::Control(ControlError::Version(_)) => CloseCode::Version,
             HandshakeError::Suspended(_) => CloseCode::Violation,
+            HandshakeError::Namesake(..) => CloseCode::NameTaken,
             // A node that stops drops its streams before its connection. That is no violation.
             HandshakeError::Control(ControlError::Read(_)) | HandshakeError::Write(_) => {
                 CloseCode::Gone

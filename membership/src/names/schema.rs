@@ -28,7 +28,7 @@ pub struct SchemaDigest([u8; 32]);
 #[non_exhaustive]
 pub enum SchemaError {
     /// The text is not JSON.
-    #[error("a schema must be JSON")]
+    #[error("a schema must be JSON, but this one has an error in line {}, column {}", .0.line(), .0.column())]
     Json(#[source] serde_json::Error),
     /// The text is neither an object nor `true` or `false`.
     #[error("a schema must be a JSON object, true or false")]

@@ -89,7 +89,8 @@ impl Default for AssuredOptions {
 
 impl Outcomes {
     /// Whether every member has taken the message, or acknowledged it if the publisher
-    /// waited for that. True if there are no members.
+    /// waited for that. True if there are no members, so
+    /// [require](crate::Message::requiring_members) some.
     pub fn is_complete(&self) -> bool {
         let is_met = |member: &MemberOutcome| match member.outcome {
             Outcome::Acknowledged => true,

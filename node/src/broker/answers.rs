@@ -1,4 +1,4 @@
-//! The way of an answer to the reply inbox that the question named.
+//! The path of an answer to the reply topic that the request named.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,7 +9,7 @@ use tidings_transport::Peer;
 
 use super::Broker;
 use crate::message::Message;
-use crate::routing::inbox_locations::{InboxLocation, is_inbox};
+use crate::routing::inbox_locations::{InboxLocation, are_many, is_inbox};
 use crate::routing::peer_handle::PeerHandle;
 use crate::routing::routes::{Matching, Routes};
 
@@ -23,24 +23,23 @@ pub(super) struct InboxPeers {
 }
 
 impl Broker {
-    /// Returns the node of the reply inbox that a message names. A subscriber on
-    /// this node takes precedence.
+    /// Returns the node on which a message's reply topic has its subscriber. One on this node takes
+    /// precedence.
     pub(super) fn inbox_location(&self, routes: &Routes, message: &Message) -> InboxLocation {
-        let reply_to = message.reply_to.as_ref();
-        let Some(inbox) = reply_to.filter(|topic| is_inbox(topic)) else {
+        let Some(reply_to) = &message.reply_to else {
             return InboxLocation::Unknown;
         };
-        let nodes = self.inbox_locations.find(&routes.scope, inbox);
-        match nodes.into_iter().next() {
-            _ if routes.matching(inbox).has_inbox() => InboxLocation::Sender,
-            Some(node) => InboxLocation::Node(node),
-            None => InboxLocation::Unknown,
+        if is_here(&routes.matching(reply_to), reply_to) {
+            return InboxLocation::Sender;
         }
+        let nodes = self.inbox_locations.find(&routes.scope, reply_to);
+        let last = nodes.into_iter().next();
+        last.map_or(InboxLocation::Unknown, InboxLocation::Node)
     }
 
-    /// Returns the peers that get a message for an inbox in addition to those with subscribers: the
-    /// nodes on which the inbox may live. If none is known, these are all peers, unless the inbox
-    /// is here. The same holds if one of them drains, because its clients move to unknown nodes.
+    /// Returns the peers that get an answer in addition to those with subscribers: the nodes that
+    /// requests have named. For an inbox without a known node these are all peers, unless it is
+    /// here. The same holds if one of them drains, because its clients move to unknown nodes.
     pub(super) fn inbox_peers(
         &self,
         routes: &Routes,
@@ -48,16 +47,18 @@ impl Broker {
         topic: &Topic,
     ) -> InboxPeers {
         let mut peers = InboxPeers::default();
-        for node in self.inbox_locations.find(&routes.scope, topic) {
-            match self.routed_peer(&node) {
+        let nodes = self.inbox_locations.find(&routes.scope, topic);
+        for node in &nodes {
+            match self.routed_peer(node) {
                 Some(remote) => peers.live.push(remote),
-                None => peers.new.extend(self.asker(&node)),
+                None => peers.new.extend(self.asker(node)),
             }
         }
         let InboxPeers { live, new } = &mut peers;
         let is_draining = |peer: &Arc<PeerHandle>| peer.is_draining.load(Relaxed);
         let is_unknown = live.is_empty() && new.is_empty();
-        if (is_unknown || live.iter().any(is_draining)) && !matching.has_inbox() {
+        let may_be_anywhere = is_inbox(topic) && (is_unknown || live.iter().any(is_draining));
+        if are_many(&nodes) || (may_be_anywhere && !matching.has_inbox()) {
             *live = self.remotes.pin().values().cloned().collect();
         }
         live.retain(|peer| matching.peers().all(|own| own.node != peer.node));
@@ -69,5 +70,13 @@ impl Broker {
         let askers = self.askers.pin();
         let is_there = |peer: &&Arc<Peer>| peer.is_linked() || !peer.is_forgotten();
         askers.get(node).filter(is_there).map(Arc::clone)
+    }
+}
+
+/// Whether the asker of a request with this reply topic may be on this node.
+fn is_here(matching: &Matching, reply_to: &Topic) -> bool {
+    match is_inbox(reply_to) {
+        true => matching.has_inbox(),
+        false => matching.has_local(),
     }
 }

@@ -22,7 +22,7 @@ use crate::mailbox::local_delivery::{Arrival, ignore};
 use crate::mailbox::publisher_id::PublisherId;
 use crate::mailbox::{PushOutcome, Subscriber};
 use crate::questions::question_server::PeerQuestion;
-use crate::routing::inbox_locations::{InboxLocation, is_inbox};
+use crate::routing::inbox_locations::InboxLocation;
 use crate::routing::peer_handle::PeerHandle;
 use crate::routing::routes::Matching;
 use crate::session::receipt::{Dispatch, Receipt};
@@ -188,10 +188,9 @@ impl Broker {
         Ok(dispatch.receipt)
     }
 
-    /// Records the node on which the message's reply inbox lives, as the sender names it.
+    /// Records the node that the sender names for the message's reply topic.
     fn learn_inbox_location(&self, from: &Arc<Peer>, envelope: &mut Envelope<'_>) {
-        let reply_to = envelope.message.reply_to.as_ref();
-        let Some(reply_to) = reply_to.filter(|topic| is_inbox(topic)) else {
+        let Some(reply_to) = &envelope.message.reply_to else {
             return;
         };
         if envelope.inbox_location == InboxLocation::Sender {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_membership::{Pattern, Scope, Topic};
+use tracing::warn;
 
 use super::outgoing::{Outgoing, Publisher};
 use super::{Broker, Reach};
@@ -37,6 +38,7 @@ impl Broker {
         match map.insert(Value::of(&routes.scope, &message, &self.node, life), now) {
             Merged::Full => return Err(KeepError::Full),
             Merged::Invalid => return Err(KeepError::TooLarge(message.size_bytes())),
+            Merged::Untimely => return Err(KeepError::Clock),
             _ => message.set_life(life),
         }
         let matching = match keep {
@@ -107,11 +109,29 @@ impl Broker {
 
     /// Stores the kept message of another node.
     pub(super) fn merge_kept(&self, map: &mut LastValueMap, value: Value) -> Merged {
+        let node = value.node.clone();
         let merged = map.merge(value, self.last_values.now_us());
-        if merged == Merged::Full {
+        if matches!(merged, Merged::Full | Merged::Untimely) {
             self.counters.kept_refused.fetch_add(1, Relaxed);
         }
+        if merged == Merged::Untimely {
+            warn!(%node, "cannot keep a message of another node: check the clocks of both machines");
+        }
         merged
+    }
+
+    /// Removes the kept messages and tombstones that are no longer needed.
+    pub(crate) fn tidy_kept(&self) {
+        let (mut map, now) = (self.last_values.kept.write(), self.last_values.now_us());
+        map.forget(now);
+        let messages = map.remove_future(now) as u64;
+        if messages > 0 {
+            self.counters.kept_refused.fetch_add(messages, Relaxed);
+            warn!(
+                messages,
+                "dropped kept messages, because the clock has stepped back by over a day"
+            );
+        }
     }
 
     fn deliver_copy<'s>(

@@ -83,6 +83,16 @@ impl ChangeLog {
         }
     }
 
+    /// Makes a new log count as one that has forgotten a change. So each subscriber that knows
+    /// nothing of it is told once that anything may have changed.
+    pub(crate) fn after_loss(self) -> Self {
+        Self {
+            number: 1,
+            forgotten: 1,
+            ..self
+        }
+    }
+
     /// Adds a publication. Returns the number of the server's previous publication, as far as it is
     /// known, and the number of this one.
     pub(crate) fn add(&mut self, server: &Server, topic: &Topic, payload: &Bytes) -> (u64, u64) {

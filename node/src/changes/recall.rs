@@ -292,7 +292,7 @@ mod tests {
     fn asked(after: Option<u64>) -> ChangeQuery {
         let run: NodeRun =
             NodeRun::new("n1".parse().unwrap(), 7.into(), ([127, 0, 0, 1], 1).into());
-        let changes = Changes::new(run.node.clone(), run.incarnation);
+        let changes = Changes::new(run.node.clone(), run.incarnation, false);
         ChangeQuery {
             run,
             changes: Arc::new(changes),

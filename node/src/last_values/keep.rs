@@ -39,6 +39,9 @@ pub enum KeepError {
         "payload and headers have {0} bytes, the limit for a kept message is {CONTENT_BYTES_MAX}"
     )]
     TooLarge(usize),
+    /// The kept message of the topic is from the far future. The node drops it within seconds.
+    #[error("the node's clock has just stepped back by over a day: try again in some seconds")]
+    Clock,
     /// There is no room.
     #[error(
         "the cluster keeps {KEPT_MAX} messages or {} MiB already: clear some, or let them expire sooner",

@@ -44,8 +44,11 @@ pub(crate) enum Merged {
     Known,
     /// The map has a newer one.
     Stale,
-    /// It is too large, from the future or forgotten. Nothing has changed.
+    /// It is too large, or has just been forgotten. Nothing has changed.
     Invalid,
+    /// It is from the far future, or was over long before it arrived. So the clocks of two nodes
+    /// differ. Nothing has changed.
+    Untimely,
     /// There is no room for it. Nothing has changed.
     Full,
 }
@@ -112,10 +115,10 @@ impl LastValueMap {
         let latest = life.set.saturating_add(self.bounds.life_us_max);
         life.expires = life.expires.min(latest);
         life.forgotten = life.forgotten.clamp(life.expires, latest);
-        if life.set > now + CLOCK_AHEAD_US_MAX
-            || value.content_bytes() > CONTENT_BYTES_MAX
-            || value.bytes() > PAGE_BYTES_MAX
-        {
+        if life.set > now + CLOCK_AHEAD_US_MAX {
+            return Merged::Untimely;
+        }
+        if value.content_bytes() > CONTENT_BYTES_MAX || value.bytes() > PAGE_BYTES_MAX {
             return Merged::Invalid;
         }
         let key = key(&value.scope, value.topic.as_str());
@@ -131,6 +134,9 @@ impl LastValueMap {
             value.life.forgotten = forgotten;
         }
         let id = value.id();
+        if value.life.forgotten < now.saturating_sub(LATE_US_MAX) {
+            return Merged::Untimely;
+        }
         if value.life.forgotten <= now || self.by_id.contains_key(&id) {
             return Merged::Invalid;
         }
@@ -139,10 +145,11 @@ impl LastValueMap {
         }
         old.inspect(|old| self.remove(*old));
         self.by_key.insert(key, id);
-        self.by_expiry.insert((expiry(&value), id));
         self.checksum ^= id;
         self.bytes += value.bytes();
-        self.by_id.insert(id, Entry { value, stored: now });
+        let entry = Entry { value, stored: now };
+        self.by_expiry.insert((entry.expiry(), id));
+        self.by_id.insert(id, entry);
         Merged::New
     }
 
@@ -166,6 +173,26 @@ impl LastValueMap {
         for id in expired.filter(is_forgotten).collect::<Vec<_>>() {
             self.remove(id);
         }
+    }
+
+    /// Removes the values that were set while the clock was far ahead. Peers have refused them,
+    /// and nothing could replace them. Returns their number.
+    pub(crate) fn remove_future(&mut self, now: u64) -> usize {
+        let is_ahead = |(_, own): &(&u64, &Entry)| own.value.life.set > now + CLOCK_AHEAD_US_MAX;
+        let ahead = self.by_id.iter().filter(is_ahead);
+        let ids: Vec<_> = ahead.map(|(id, _)| *id).collect();
+        ids.iter().for_each(|id| self.remove(*id));
+        ids.len()
+    }
+
+    /// Returns all values with their ids.
+    pub(crate) fn with_ids(&self) -> impl Iterator<Item = (u64, &Value)> {
+        self.by_id.iter().map(|(id, entry)| (*id, &entry.value))
+    }
+
+    /// Returns the bytes that all values count for.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Returns the ids from this one on, in order.
@@ -199,8 +226,8 @@ impl LastValueMap {
         self.by_id.get(&id).map(|entry| &entry.value)
     }
 
-    /// Removes expired values until this one fits in place of the `old` one. A tombstone removes
-    /// none, or two full nodes would exchange theirs for ever.
+    /// Removes tombstones, the oldest first, until this value fits in place of the `old` one. A
+    /// tombstone removes only older ones, or two full nodes would exchange theirs for ever.
     fn make_room(&mut self, value: &Value, old: Option<u64>, now: u64) -> bool {
         loop {
             let old = old.and_then(|id| self.value(id));
@@ -209,17 +236,22 @@ impl LastValueMap {
             if values <= self.bounds.values_max && bytes <= self.bounds.bytes_max {
                 return true;
             }
+            let gives_way = |oldest: &Value| {
+                oldest.life.is_over(now)
+                    && (!value.life.is_over(now) || oldest.life.expires < value.life.expires)
+            };
             match self.by_expiry.first() {
-                Some(&(expiry, id)) if expiry <= now && !value.life.is_over(now) => self.remove(id),
+                Some(&(_, id)) if self.value(id).is_some_and(gives_way) => self.remove(id),
                 _ => return false,
             }
         }
     }
 
     fn remove(&mut self, id: u64) {
-        if let Some(Entry { value, .. }) = self.by_id.remove(&id) {
+        if let Some(entry) = self.by_id.remove(&id) {
+            let value = &entry.value;
             self.by_key.remove(&key(&value.scope, value.topic.as_str()));
-            self.by_expiry.remove(&(expiry(&value), id));
+            self.by_expiry.remove(&(entry.expiry(), id));
             self.checksum ^= id;
             self.bytes -= value.bytes();
         }
@@ -231,12 +263,14 @@ fn key(scope: &Scope, topic: &str) -> String {
     format!("{scope} {topic}")
 }
 
-/// A tombstone has expired whatever the clocks say.
-fn expiry(value: &Value) -> u64 {
-    if value.life.is_clear() {
-        0
-    } else {
-        value.life.expires
+impl Entry {
+    /// A value that clears its topic has expired, even if the clock of its node is ahead.
+    fn expiry(&self) -> u64 {
+        let life = self.value.life;
+        match life.is_clear() {
+            true => life.expires.min(self.stored),
+            false => life.expires,
+        }
     }
 }
 
@@ -246,6 +280,8 @@ pub(crate) const CONTENT_BYTES_MAX: usize = 48 << 10;
 const PAGE_BYTES_MAX: usize = 60 << 10;
 /// Without this bound, one node could set a value that nobody can replace or outlive.
 const CLOCK_AHEAD_US_MAX: u64 = 86_400_000_000;
+/// A value may expire on its way, but hardly this long before it arrives.
+const LATE_US_MAX: u64 = 60_000_000;
 
 #[cfg(test)]
 mod tests {
@@ -320,10 +356,22 @@ mod tests {
     }
 
     #[test]
+    fn full_map_gives_up_its_oldest_tombstones() {
+        let mut map = map(20);
+        (1..=60).for_each(|n| _ = map.insert(value(&format!("t{n}"), n, 0), n));
+        assert_eq!(map.merge(value("early", 5, 0), 60), Merged::Full);
+        let mut left: Vec<_> = map.values().map(|own| own.life.set).collect();
+        left.sort_unstable();
+        assert_eq!(left, Vec::from_iter(41..=60));
+    }
+
+    #[test]
     fn no_value_is_from_the_far_future_or_lasts_beyond_the_bound() {
         let mut map = map(9);
         let future = value("a", CLOCK_AHEAD_US_MAX + 2, 9);
-        assert_eq!(map.merge(future, 1), Merged::Invalid);
+        assert_eq!(map.merge(future.clone(), 1), Merged::Untimely);
+        assert_eq!(map.merge(future, 2), Merged::New);
+        assert_eq!(map.remove_future(1), 1, "after a step back of the clock");
         map.merge(value("a", 1, u64::MAX - 1), 1);
         assert_eq!((map.count_live(1_000), map.count_live(1_001)), (1, 0));
     }

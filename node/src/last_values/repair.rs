@@ -3,6 +3,8 @@
 //! A node that has values offers their checksum to a peer that is new or has lost frames, and to all
 //! when a node has died. In between it offers it to one peer after the other. A peer with another
 //! checksum lists the ids that it has, and pulls the rest. Nodes without values send nothing.
+//!
+//! A node that starts pulls without an offer, and one that leaves waits until a peer has pulled.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,6 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tidings_identity::{Incarnation, NodeId};
+use tidings_transport::Answering;
 use tokio::sync::Notify;
 
 use super::map::LastValueMap;
@@ -20,6 +23,10 @@ use super::value::{Value, micros};
 pub(crate) enum MapKind {
     Kept,
     Schemas,
+}
+
+impl MapKind {
+    pub(crate) const ALL: [Self; 2] = [Self::Kept, Self::Schemas];
 }
 
 /// The checksum of one map of a node.
@@ -45,27 +52,39 @@ pub(crate) struct Pull {
 /// The offers that wait for their pull: at most one for each peer and map.
 #[derive(Debug, Default)]
 pub(crate) struct Offers {
-    waiting: Mutex<VecDeque<(NodeId, Incarnation, Offer)>>,
+    waiting: Mutex<VecDeque<PeerOffer>>,
     added: Notify,
+}
+
+/// The offer of an incarnation of a peer.
+#[derive(Debug)]
+pub(crate) struct PeerOffer {
+    pub(crate) node: NodeId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) offer: Offer,
+    /// Set if the peer waits for the end of the pull.
+    pub(crate) answering: Option<Answering>,
 }
 
 impl Offers {
     /// Queues an offer, in place of the peer's earlier one.
-    pub(crate) fn add(&self, node: NodeId, incarnation: Incarnation, mut offer: Offer) {
+    pub(crate) fn add(&self, mut new: PeerOffer) {
         let mut waiting = self.waiting.lock();
-        let mut all = waiting.iter_mut();
-        match all.find(|(other, _, earlier)| *other == node && earlier.kind == offer.kind) {
+        let is_same =
+            |own: &&mut PeerOffer| own.node == new.node && own.offer.kind == new.offer.kind;
+        match waiting.iter_mut().find(is_same) {
             Some(earlier) => {
-                offer.is_urgent |= earlier.2.is_urgent;
-                *earlier = (node, incarnation, offer);
+                new.offer.is_urgent |= earlier.offer.is_urgent;
+                new.answering = new.answering.or(earlier.answering.take());
+                *earlier = new;
             }
-            None => waiting.push_back((node, incarnation, offer)),
+            None => waiting.push_back(new),
         }
         self.added.notify_one();
     }
 
     /// Waits for the next offer.
-    pub(crate) async fn next(&self) -> (NodeId, Incarnation, Offer) {
+    pub(crate) async fn next(&self) -> PeerOffer {
         loop {
             if let Some(next) = self.waiting.lock().pop_front() {
                 return next;
@@ -83,6 +102,15 @@ impl Offer {
             checksum: map.checksum(),
             is_urgent,
         })
+    }
+
+    /// Returns an offer that stands for whatever a peer has.
+    pub(crate) fn unknown(kind: MapKind, own: &LastValueMap) -> Self {
+        Self {
+            kind,
+            checksum: !own.checksum(),
+            is_urgent: true,
+        }
     }
 
     /// Returns the next pull for this node's map, from this id on; none if the maps are the same.

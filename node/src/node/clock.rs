@@ -1,21 +1,28 @@
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidings_transport::Net;
 use tokio::time::Instant;
 
-/// The wall clock at the node's start, advanced by monotonic time. It never steps
-/// back while the node runs.
-#[derive(Debug, Clone)]
+/// The wall clock of the machine. It may step in either direction, for example after a sleep. The
+/// node follows it, because peers compare its times with their own clocks.
+#[derive(Clone)]
 pub(crate) struct Clock {
+    net: Arc<dyn Net>,
     unix_at_start: Duration,
-    started: Instant,
+    /// The last result of [`unix_steady`](Self::unix_steady), and when that was.
+    latest: Arc<Mutex<(Duration, Instant)>>,
 }
 
 impl Clock {
-    pub(crate) fn start(net: &dyn Net) -> Self {
+    pub(crate) fn start(net: Arc<dyn Net>) -> Self {
+        let unix_at_start = net.unix_time();
         Self {
-            unix_at_start: net.unix_time(),
-            started: Instant::now(),
+            net,
+            unix_at_start,
+            latest: Arc::new(Mutex::new((unix_at_start, Instant::now()))),
         }
     }
 
@@ -31,6 +38,21 @@ impl Clock {
 
     /// Returns the time since the Unix epoch.
     pub(crate) fn unix(&self) -> Duration {
-        self.unix_at_start + self.started.elapsed()
+        self.net.unix_time()
+    }
+
+    /// Like [`unix`](Self::unix), but it follows only steps forward.
+    pub(crate) fn unix_steady(&self) -> Duration {
+        let mut latest = self.latest.lock();
+        let (before, at) = *latest;
+        let now = Instant::now();
+        *latest = (self.unix().max(before + (now - at)), now);
+        latest.0
+    }
+}
+
+impl fmt::Debug for Clock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Clock").field(&self.unix()).finish()
     }
 }

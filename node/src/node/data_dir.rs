@@ -1,8 +1,8 @@
 //! The data directory: the last incarnation of the node, the revocations, the policy and the schemas.
 //! A node has to know them at start, before it has a link.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,9 @@ use tidings_identity::{
 use tidings_membership::TopicRecord;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
-use tracing::error;
+use tracing::{error, warn};
+
+use crate::atomic_file::replace_file;
 
 /// The file that holds the last incarnation as text.
 const INCARNATION: &str = "incarnation";
@@ -24,36 +26,53 @@ const REVOCATIONS: &str = RevocationList::FILE;
 /// The file that holds the descriptions with schemas, each as a line of JSON.
 const SCHEMAS: &str = "schemas.jsonl";
 
-/// Returns the number of this incarnation of the node, greater than those of all earlier ones.
+/// A run of the node that begins.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Run {
+    pub(crate) incarnation: Incarnation,
+    /// Whether the data directory shows an earlier run.
+    pub(crate) follows_another: bool,
+    /// Whether the disk was too full for the incarnation.
+    pub(crate) is_unrecorded: bool,
+}
+
+/// Chooses and records the incarnation of this run, greater than those of all earlier ones.
 ///
 /// It is the wall clock in milliseconds. If the clock has stepped back, it is one more than the
-/// last number in the data directory.
-pub(crate) fn next_incarnation(
-    data_dir: Option<&Path>,
-    unix_ms: u64,
-) -> Result<Incarnation, IncarnationError> {
-    let Some(dir) = data_dir else {
-        return Ok(unix_ms.into());
+/// last number in the data directory. A damaged file or a full disk is no error: if the number is
+/// too low, peers [say so](crate::Node::outdated).
+pub(crate) fn begin_run(data_dir: Option<&Path>, unix_ms: u64) -> Result<Run, IncarnationError> {
+    let mut run = Run {
+        incarnation: unix_ms.into(),
+        follows_another: false,
+        is_unrecorded: false,
     };
-    let failed = |path: &Path, source| IncarnationError::Write {
-        path: path.into(),
-        source,
-    };
-    fs::create_dir_all(dir).map_err(|source| failed(dir, source))?;
+    let Some(dir) = data_dir else { return Ok(run) };
     let path = dir.join(INCARNATION);
-    let last: u64 = match fs::read_to_string(&path) {
-        Ok(text) => {
-            let text = text.trim();
-            text.parse()
-                .map_err(|_| IncarnationError::Content { path: path.clone() })?
+    match fs::read(&path) {
+        Ok(bytes) => {
+            run.follows_another = true;
+            match String::from_utf8_lossy(&bytes).trim().parse::<u64>() {
+                Ok(last) => run.incarnation = unix_ms.max(last.saturating_add(1)).into(),
+                Err(_) => warn!(path = %path.display(), "replacing a file that holds no number"),
+            }
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
         Err(source) => return Err(IncarnationError::Read { path, source }),
-    };
-    let next = unix_ms.max(last.saturating_add(1));
-    let written = replace(&path, format!("{next}\n").as_bytes());
-    written.map_err(|source| failed(&path, source))?;
-    Ok(next.into())
+    }
+    let text = format!("{}\n", run.incarnation);
+    match write(&path, text.as_bytes()) {
+        Ok(()) => {}
+        Err(error) if DISK_FULL.contains(&error.kind()) => run.is_unrecorded = true,
+        Err(source) => return Err(IncarnationError::Write { path, source }),
+    }
+    Ok(run)
+}
+
+/// Records an incarnation as soon as the disk has room for it.
+pub(crate) async fn store_incarnation(data_dir: PathBuf, incarnation: Incarnation) {
+    let text = format!("{incarnation}\n");
+    store(&data_dir.join(INCARNATION), text.into()).await;
 }
 
 /// Returns the identity together with the revocations that an earlier run stored.
@@ -67,7 +86,7 @@ pub(crate) fn load_revocations(
     let path = dir.join(REVOCATIONS);
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(identity),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(identity),
         Err(source) => return Err(RevokedError::Read { path, source }),
     };
     match RevocationList::parse_all(&bytes) {
@@ -105,20 +124,24 @@ async fn store_documents<D: Document>(
     }
 }
 
-/// Returns the descriptions with schemas that an earlier run stored.
-pub(crate) fn load_schemas(data_dir: Option<&Path>) -> Result<Vec<TopicRecord>, SchemasError> {
+/// Returns the descriptions with schemas that an earlier run stored. If the file is damaged, returns
+/// the readable ones and the error.
+pub(crate) fn load_schemas(data_dir: Option<&Path>) -> (Vec<TopicRecord>, Option<SchemasError>) {
     let Some(path) = data_dir.map(|dir| dir.join(SCHEMAS)) else {
-        return Ok(Vec::new());
+        return (Vec::new(), None);
     };
-    let invalid = || io::Error::new(io::ErrorKind::InvalidData, "a line is no description");
-    let records = fs::read_to_string(&path).and_then(|text| {
-        let records = text.lines().map(TopicRecord::from_json);
-        records.collect::<Option<_>>().ok_or_else(invalid)
+    let text = match fs::read(&path) {
+        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+        Err(error) if error.kind() == ErrorKind::NotFound => return (Vec::new(), None),
+        Err(source) => return (Vec::new(), Some(SchemasError { path, source })),
+    };
+    let records: Vec<_> = text.lines().map(TopicRecord::from_json).collect();
+    let error = records.iter().position(Option::is_none).map(|index| {
+        let problem = format!("line {} is not a valid topic description", index + 1);
+        let source = io::Error::new(ErrorKind::InvalidData, problem);
+        SchemasError { path, source }
     });
-    match records {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        records => records.map_err(|source| SchemasError { path, source }),
-    }
+    (records.into_iter().flatten().collect(), error)
 }
 
 /// Stores descriptions with schemas.
@@ -128,10 +151,10 @@ pub(crate) async fn store_schemas(data_dir: &Path, records: Vec<Arc<TopicRecord>
 }
 
 /// Replaces a file on a thread that may block, and tries again until that works.
-async fn store(path: &Path, bytes: Bytes) {
+pub(super) async fn store(path: &Path, bytes: Bytes) {
     loop {
         let (file, bytes) = (path.to_owned(), bytes.clone());
-        let written = spawn_blocking(move || replace(&file, &bytes)).await;
+        let written = spawn_blocking(move || write(&file, &bytes)).await;
         let Ok(Err(error)) = written else { return };
         error!(
             path = %path.display(),
@@ -142,13 +165,9 @@ async fn store(path: &Path, bytes: Bytes) {
     }
 }
 
-/// Replaces a file. After a crash or a loss of power it has either the old content or the new one.
-fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let aside = path.with_extension("new");
-    let mut file = File::create(&aside)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&aside, path)
+fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    fs::create_dir_all(path.with_file_name(""))?;
+    replace_file(path, bytes, 0o644)
 }
 
 /// Why the incarnation could not be determined. The node does not start then: with a number that it
@@ -173,7 +192,7 @@ pub enum IncarnationError {
         #[source]
         source: io::Error,
     },
-    /// The file does not hold a number.
+    /// The file does not hold a number. Nodes replace such a file, and do not return this.
     #[error(
         "{path} does not hold a number; remove it if no node of this name ran in the last minute"
     )]
@@ -217,8 +236,8 @@ pub enum RevokedError {
     },
 }
 
-/// The stored schemas cannot be read. The node does not start then, because it would let messages
-/// pass unchecked.
+/// The stored schemas cannot be read. A node on its own does not start then, because it would let
+/// messages pass unchecked. Others learn the schemas from a peer.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot read the schemas in {path}; remove the file to learn them from peers again")]
 pub struct SchemasError {
@@ -226,8 +245,9 @@ pub struct SchemasError {
     source: io::Error,
 }
 
+const DISK_FULL: [ErrorKind; 2] = [ErrorKind::StorageFull, ErrorKind::QuotaExceeded];
 /// The delay before the next attempt after a failed write.
-const AGAIN: Duration = Duration::from_secs(10);
+pub(super) const AGAIN: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
@@ -250,7 +270,12 @@ mod tests {
     #[test]
     fn incarnations_grow_also_when_the_clock_steps_back() {
         let dir = tempfile::tempdir().unwrap();
-        let at = |unix_ms| next_incarnation(Some(dir.path()), unix_ms).unwrap().get();
+        let at = |unix_ms| {
+            begin_run(Some(dir.path()), unix_ms)
+                .unwrap()
+                .incarnation
+                .get()
+        };
         assert_eq!(
             [at(1_000), at(5_000), at(4_000), at(4_000), at(9_000)],
             [1_000, 5_000, 5_001, 5_002, 9_000]
@@ -258,15 +283,14 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_file_is_an_error_and_stays() {
+    fn damaged_incarnation_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join(INCARNATION), "x").unwrap();
-        let error = next_incarnation(Some(dir.path()), 1).unwrap_err();
-        assert!(matches!(error, IncarnationError::Content { .. }), "{error}");
-        assert_eq!(
-            fs::read_to_string(dir.path().join(INCARNATION)).unwrap(),
-            "x"
-        );
+        let path = dir.path().join(INCARNATION);
+        for damaged in [&b""[..], b"\xff\0"] {
+            fs::write(&path, damaged).unwrap();
+            assert!(begin_run(Some(dir.path()), 7).unwrap().follows_another);
+            assert_eq!(fs::read_to_string(&path).unwrap(), "7\n");
+        }
     }
 
     #[tokio::test]

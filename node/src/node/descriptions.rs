@@ -15,14 +15,16 @@ use crate::session::Sessions;
 type Remembered = Vec<Arc<TopicRecord>>;
 
 /// Applies the descriptions of an earlier run, and returns the task that follows all later ones.
+/// A damaged file is replaced at the next change or repair.
 pub(super) fn follow(
     sessions: Arc<Sessions>,
     stored: &[TopicRecord],
+    is_damaged: bool,
     data_dir: Option<PathBuf>,
 ) -> impl Future<Output = ()> + use<> {
     let values = &sessions.broker.last_values;
     values.restore_schemas(stored);
-    let mut shown = values.schemas.read().checksum();
+    let mut shown = (!is_damaged).then(|| values.schemas.read().checksum());
     let (remembered, to_store) = watch::channel(values.show_schemas(&sessions.membership));
     sessions.schemas.follow(&sessions.membership.view());
     let following = async move {
@@ -35,7 +37,7 @@ pub(super) fn follow(
                 () = values.schemas_repaired.notified() => {}
             }
             let checksum = values.schemas.read().checksum();
-            if std::mem::replace(&mut shown, checksum) != checksum {
+            if shown.replace(checksum) != Some(checksum) {
                 remembered.send_replace(values.show_schemas(membership));
             }
             sessions.schemas.follow(&membership.view());

@@ -20,6 +20,9 @@ pub enum StartError {
     /// The stored policy cannot be used.
     #[error("cannot load the stored policy")]
     Policy(#[source] tidings_identity::IdentityError),
+    /// A file of the identity is damaged or foreign, and the node cannot do without it.
+    #[error(transparent)]
+    Identity(tidings_identity::IdentityError),
     /// The stored schemas cannot be used.
     #[error(transparent)]
     Schemas(#[from] SchemasError),

@@ -12,7 +12,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::broker::Broker;
 use crate::last_values::map::Merged;
-use crate::last_values::repair::{MapKind, Offer};
+use crate::last_values::repair::{MapKind, Offer, PeerOffer};
 use crate::last_values::value::Value;
 use crate::questions::node_questions::{NodeQuestions, ask_until_answered};
 use crate::questions::question::{Question, Reply, decode, encode};
@@ -33,7 +33,7 @@ pub(super) async fn offer(
     drop(view);
     loop {
         let offer = |kind| Offer::of(kind, &values.map(kind).read(), is_urgent);
-        let offers = [MapKind::Kept, MapKind::Schemas].map(offer);
+        let offers = MapKind::ALL.map(offer);
         let offers: Vec<_> = offers.into_iter().flatten().collect();
         if let Some(transport) = transport.as_ref().filter(|_| !offers.is_empty()) {
             for run in peers {
@@ -47,7 +47,7 @@ pub(super) async fn offer(
             Some(_) = open.next() => (Vec::new(), false),
             Some(events) = watch.next() => (affected(events, &membership.view()), true),
             _ = ticks.tick() => {
-                values.kept.write().forget(values.now_us());
+                broker.tidy_kept();
                 let peers = live_peers(&membership.view());
                 turn = (turn + 1) % peers.len().max(1);
                 (Vec::from_iter(peers.get(turn).cloned()), false)
@@ -57,7 +57,7 @@ pub(super) async fn offer(
 }
 
 /// Returns the live peers, beginning after this node. So nodes in the same turn choose different ones.
-fn live_peers(view: &View) -> Vec<NodeRun> {
+pub(super) fn live_peers(view: &View) -> Vec<NodeRun> {
     let mut nodes = view.nodes();
     let own = nodes.iter().position(|node| node.is_self);
     nodes.rotate_left(own.unwrap_or(0));
@@ -96,17 +96,26 @@ async fn send(transport: Transport, run: NodeRun, offers: Vec<Offer>) {
 /// Pulls from the peers whose offers differ from the values here, one at a time.
 pub(super) async fn pull(broker: Arc<Broker>, transport: Transport) {
     loop {
-        let (node, incarnation, offer) = broker.last_values.offers.next().await;
+        let PeerOffer {
+            node,
+            incarnation,
+            offer,
+            answering,
+        } = broker.last_values.offers.next().await;
+        let pulling = pull_from(&broker, &transport, (&node, incarnation), offer);
         // The next offer continues a pull that has failed.
-        let _ = timeout(
-            PULL_MAX,
-            pull_from(&broker, &transport, (&node, incarnation), offer),
-        )
-        .await;
+        let reply = match timeout(PULL_MAX, pulling).await {
+            Ok(Some(())) => Reply::Yes,
+            _ => Reply::NotYet,
+        };
+        if let Some(answering) = answering {
+            answering.answer(encode(&reply));
+        }
     }
 }
 
-async fn pull_from(
+/// Pulls all values of an offer that this node lacks. Returns none if that has failed.
+pub(super) async fn pull_from(
     broker: &Broker,
     transport: &Transport,
     (node, incarnation): (&NodeId, Incarnation),
@@ -114,7 +123,9 @@ async fn pull_from(
 ) -> Option<()> {
     let mut first = 0;
     loop {
-        let pull = offer.pull(&broker.last_values.map(offer.kind).read(), first)?;
+        let Some(pull) = offer.pull(&broker.last_values.map(offer.kind).read(), first) else {
+            return Some(());
+        };
         let (last, question) = (pull.last, Question::Pull(pull));
         let answer = transport
             .ask(node, incarnation, encode(&question))
@@ -129,7 +140,10 @@ async fn pull_from(
             merge(broker, offer.kind, value);
             yield_now().await;
         }
-        first = next.filter(|next| *next > first).or(last.checked_add(1))?;
+        match next.filter(|next| *next > first).or(last.checked_add(1)) {
+            Some(next) => first = next,
+            None => return Some(()),
+        }
     }
 }
 
@@ -149,4 +163,4 @@ fn merge(broker: &Broker, kind: MapKind, value: Value) {
 const INTERVAL: Duration = Duration::from_secs(2);
 const OFFER_MAX: Duration = Duration::from_secs(5);
 /// How long one peer may keep the offers of others waiting.
-const PULL_MAX: Duration = Duration::from_secs(10);
+pub(super) const PULL_MAX: Duration = Duration::from_secs(10);

@@ -45,6 +45,8 @@ struct Sought {
     addrs: Vec<SocketAddr>,
     /// The problem with the last lookup.
     problem: Option<String>,
+    /// Whether it is the address of a peer in an earlier run, and not from the settings.
+    is_remembered: bool,
 }
 
 /// Goes on with the search for as long as the node runs.
@@ -74,12 +76,13 @@ impl Search {
     /// Begins the search of a node that listens on the first address and announces the second.
     pub(crate) fn new(
         seeds: &[Seed],
+        remembered: &[SocketAddr],
         own: [SocketAddr; 2],
         net: Arc<dyn Net>,
         transport: Option<Transport>,
     ) -> Self {
         let search = Self {
-            has_seeds: !seeds.is_empty(),
+            has_seeds: !seeds.is_empty() || !remembered.is_empty(),
             sought: Mutex::default(),
             addrs: watch::Sender::default(),
             own,
@@ -88,10 +91,13 @@ impl Search {
             began: Instant::now(),
             is_over: AtomicBool::new(false),
         };
-        let is_own = |seed: &&Seed| seed.addr().is_some_and(|addr| search.is_own(addr));
-        let others = seeds.iter().filter(|seed| !is_own(seed));
-        let sought = others.map(|seed| Sought {
-            seed: seed.clone(),
+        let is_own = |seed: &Seed| seed.addr().is_some_and(|addr| search.is_own(addr));
+        let remembered = remembered.iter().map(|addr| Seed::from(*addr));
+        let all = seeds.iter().cloned().chain(remembered).enumerate();
+        let others = all.filter(|(_, seed)| !is_own(seed));
+        let sought = others.map(|(index, seed)| Sought {
+            seed,
+            is_remembered: index >= seeds.len(),
             addrs: Vec::new(),
             problem: None,
         });
@@ -109,15 +115,24 @@ impl Search {
         self.addrs.subscribe()
     }
 
-    /// Returns whether the node has found a peer, or has searched for long enough. Once it is over,
-    /// it stays over: a node that loses its peers goes on serving.
+    /// Returns whether the search has [finished](Self::finish), or has found no peer for long
+    /// enough. Once it is over, it stays over: a node that loses its peers goes on serving.
     pub(crate) fn is_over(&self, has_peer: bool) -> bool {
-        let is_over = has_peer
-            || self.sought.lock().is_empty()
-            || self.began.elapsed() >= SEARCH_MAX
-            || self.is_over.load(Relaxed);
-        self.is_over.store(is_over, Relaxed);
-        is_over
+        if self.sought.lock().is_empty() || (!has_peer && self.began.elapsed() >= SEARCH_MAX) {
+            self.is_over.store(true, Relaxed);
+        }
+        self.is_over.load(Relaxed)
+    }
+
+    /// Records that the node has found a peer, and has the cluster's state. Gossip knows the present
+    /// addresses now, so the remembered ones are not tried any more.
+    pub(crate) fn finish(&self) {
+        self.is_over.store(true, Relaxed);
+        let mut all = self.sought.lock();
+        for remembered in all.iter_mut().filter(|sought| sought.is_remembered) {
+            remembered.addrs.clear();
+        }
+        self.publish(&all);
     }
 
     /// Returns why a node without peers is alone, or `None` if it has no seeds.
@@ -206,6 +221,10 @@ impl Search {
             None if is_news => info!(%seed, ?addrs, "a seed can be used again"),
             _ => {}
         }
+        self.publish(&all);
+    }
+
+    fn publish(&self, all: &[Sought]) {
         let addrs: BTreeSet<_> = all.iter().flat_map(|sought| &sought.addrs).collect();
         let addrs: Vec<_> = addrs.into_iter().copied().collect();
         self.addrs.send_if_modified(|known| {
@@ -271,7 +290,7 @@ mod tests {
     fn search(listen: &str, seeds: &[&str]) -> Search {
         let seeds: Vec<Seed> = seeds.iter().map(|seed| seed.parse().unwrap()).collect();
         let own = listen.parse().unwrap();
-        Search::new(&seeds, [own; 2], Arc::new(SystemNet), None)
+        Search::new(&seeds, &[], [own; 2], Arc::new(SystemNet), None)
     }
 
     fn addrs(addrs: &[&str]) -> Vec<SocketAddr> {
@@ -322,6 +341,7 @@ mod tests {
     fn a_problem_is_reported_once_and_again_when_it_changes() {
         let mut sought = Sought {
             seed: "n2:1".parse().unwrap(),
+            is_remembered: false,
             addrs: Vec::new(),
             problem: None,
         };
@@ -344,7 +364,8 @@ mod tests {
         assert!(only_itself.is_over(false));
         let joins = search_of(&seeds);
         assert!(!joins.is_over(false));
-        assert!(joins.is_over(true));
+        assert!(!joins.is_over(true), "it lacks the state of its peer");
+        joins.finish();
         assert!(joins.is_over(false), "it has lost its peer and goes on");
         let first = search_of(&seeds);
         sleep(SEARCH_MAX - RETRY).await;

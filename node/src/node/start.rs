@@ -11,12 +11,17 @@ use tokio::sync::{OnceCell, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tracing::warn;
 
 use super::clock::Clock;
 use super::error::StartError;
+use super::kept_file::KeptFile;
 use super::search::{self, Search};
-use super::{Inner, Node, data_dir, descriptions, expiry, repair, wiring};
+use super::{
+    Inner, Node, data_dir, descriptions, expiry, known_peers, recovery, repair, succession, wiring,
+};
 use crate::broker::Broker;
+use crate::changes::Changes;
 use crate::config::Config;
 use crate::flow::credit_gate::CreditGate;
 use crate::questions::question_server;
@@ -51,10 +56,24 @@ impl Node {
         config.check(identity.as_ref())?;
         let name = config.name_with(identity.as_ref());
         let cluster = config.cluster_with(identity.as_ref());
-        let clock = Clock::start(&*net);
+        let clock = Clock::start(Arc::clone(&net));
         let least = clock.unix_ms().max(config.incarnation_min);
-        let incarnation = data_dir::next_incarnation(config.data_dir.as_deref(), least)?;
-        let stored_schemas = data_dir::load_schemas(config.data_dir.as_deref())?;
+        let dir = config.data_dir.clone();
+        let run = data_dir::begin_run(dir.as_deref(), least)?;
+        let incarnation = run.incarnation;
+        let (stored_schemas, schemas_error) = data_dir::load_schemas(dir.as_deref());
+        let are_schemas_lost = schemas_error.is_some();
+        match schemas_error {
+            Some(error) if identity.is_none() => return Err(error.into()),
+            Some(error) => recovery::report_schemas(&error),
+            None => {}
+        }
+        let load_documents = |identity| recovery::load_documents(dir.as_deref(), identity);
+        let (identity, is_policy_lost) = identity.map(load_documents).transpose()?.unzip();
+        let is_policy_lost = is_policy_lost == Some(true);
+        let stored_peers = dir.as_deref().filter(|_| identity.is_some());
+        let stored_peers = stored_peers.map(known_peers::load).unwrap_or_default();
+        let has_run_before = run.follows_another || config.incarnation_min > 0;
         let (tasks, token) = (TaskTracker::new(), CancellationToken::new());
         // If a later step fails, this guard ends the tasks that were started.
         let unfinished = token.clone().drop_guard();
@@ -62,19 +81,19 @@ impl Node {
         let budget = Arc::new(Budget::new(config.limits.waiting_bytes_max.get()));
         let (broker, session_tasks, questions) = Broker::new(
             name.clone(),
-            incarnation,
+            Changes::new(name.clone(), incarnation, has_run_before),
             credit_gate,
             &budget,
             clock.clone(),
         );
         let broker = Arc::new(broker);
+        let load_kept = |dir| KeptFile::load(dir, &broker.last_values);
+        let kept_file = dir.as_deref().map(load_kept);
 
         let (transport, credentials, pipe, events): (_, _, _, EventSink) = match identity {
             Some(identity) => {
-                let mut identity =
-                    data_dir::load_revocations(config.data_dir.as_deref(), identity)?;
-                if let Some(dir) = &config.data_dir {
-                    identity = identity.with_policy_in(dir).map_err(StartError::Policy)?;
+                if let Err(error) = cluster.check_linkable() {
+                    warn!(%error, "this node cannot link with others");
                 }
                 let has_ipv6 = net.has_addr((Ipv6Addr::UNSPECIFIED, 0).into());
                 let source_addr = |target| net.source_addr(target).ok();
@@ -104,7 +123,15 @@ impl Node {
             [transport.local_addr(), transport.advertise()]
         });
         let own = NodeRun::new(name.clone(), incarnation, own_addrs[1]);
-        let search = Search::new(&config.seeds, own_addrs, net.clone(), transport.clone());
+        let remembered: Vec<_> = stored_peers.iter().map(|(_, addr)| *addr).collect();
+        let has_seeds = !config.seeds.is_empty() || !remembered.is_empty();
+        let search = Search::new(
+            &config.seeds,
+            &remembered,
+            own_addrs,
+            net.clone(),
+            transport.clone(),
+        );
         let search = Arc::new(search);
         let membership = Membership::start(
             config.gossip.clone(),
@@ -137,9 +164,10 @@ impl Node {
             limits: config.limits.clone(),
             budget,
             clock,
-            joins_until: (!config.seeds.is_empty()).then(|| Instant::now() + JOIN_MAX),
+            joins_until: has_seeds.then(|| Instant::now() + JOIN_MAX),
             schemas: Schemas::default(),
             applied_policy: Mutex::default(),
+            has_policy: CancellationToken::new(),
             logged_loops: LoggedLoops::default(),
             usage: UsageSwitch::off(),
             member_ids: Mutex::default(),
@@ -147,12 +175,19 @@ impl Node {
             gateways: Arc::default(),
             ended,
         });
+        sessions
+            .schemas
+            .set_incomplete(is_policy_lost || are_schemas_lost);
+        if !is_policy_lost {
+            sessions.has_policy.cancel();
+        }
         let inner = Inner {
             config,
             cluster,
             incarnation,
             sessions: Arc::clone(&sessions),
             search: Arc::clone(&search),
+            kept_file: kept_file.clone(),
             net: Arc::clone(&net),
             tasks,
             draining: TaskTracker::new(),
@@ -163,18 +198,23 @@ impl Node {
         let node = Self {
             inner: Arc::new(inner),
         };
-        let config = node.config();
         node.spawn(Arc::clone(&sessions).end(ended_sessions, session_tasks));
         node.spawn(Arc::clone(&broker.credit_gate).give(withheld));
         node.spawn(Arc::clone(&broker.assured_tracker).retry_loop());
-        node.spawn(search::follow(search, membership.clone()));
+        node.spawn(search::follow(Arc::clone(&search), membership.clone()));
         let gateways = Arc::clone(&sessions.gateways);
-        let dir = config.data_dir.clone();
         node.spawn(descriptions::follow(
             Arc::clone(&sessions),
             &stored_schemas,
-            dir,
+            are_schemas_lost,
+            dir.clone(),
         ));
+        if let Some(kept_file) = kept_file {
+            node.spawn(kept_file.follow());
+        }
+        if let Some(dir) = dir.clone().filter(|_| run.is_unrecorded) {
+            node.spawn(data_dir::store_incarnation(dir, incarnation));
+        }
         node.spawn(repair::offer(
             Arc::clone(&broker),
             transport.clone(),
@@ -184,13 +224,33 @@ impl Node {
         if let Some(transport) = transport {
             node.spawn(expiry::log_expiry(transport.clone(), net));
             let policies = transport.policies().clone();
-            if let Some(dir) = config.data_dir.clone() {
-                node.spawn(data_dir::store_policy(dir.clone(), policies.clone()));
+            if let Some(dir) = dir {
+                let has_policy = sessions.has_policy.clone();
+                let storing = data_dir::store_policy(dir.clone(), policies.clone());
+                node.spawn(async move {
+                    // Until then, an older policy would replace the damaged file.
+                    has_policy.cancelled().await;
+                    storing.await;
+                });
                 let revocations = transport.revocations().clone();
-                node.spawn(data_dir::store_revocations(dir, revocations));
+                node.spawn(data_dir::store_revocations(dir.clone(), revocations));
+                node.spawn(known_peers::store(dir, stored_peers, membership.clone()));
             }
+            if is_policy_lost || are_schemas_lost {
+                let (sessions, transport) = (Arc::clone(&sessions), transport.clone());
+                node.spawn(recovery::recover(sessions, transport, are_schemas_lost));
+            }
+            let (own, links) = (Arc::clone(&sessions), transport.clone());
+            node.spawn(async move {
+                if !succession::catch_up(&own, &links).await {
+                    warn!(
+                        "no peer has sent all kept messages and schemas yet; serving without them"
+                    );
+                }
+                search.finish();
+                repair::pull(Arc::clone(&own.broker), links).await;
+            });
             node.spawn(async move { sessions.follow_policy(policies).await });
-            node.spawn(repair::pull(Arc::clone(&broker), transport.clone()));
             let (stream_questions, asked) = mpsc::unbounded_channel();
             node.spawn(stream_tasks.run(asked, transport.clone()));
             node.spawn(question_server::answer(

@@ -25,6 +25,8 @@ pub(crate) enum Question {
     Offer(Offer),
     /// Which last values do you have besides these?
     Pull(Pull),
+    /// Like `Offer`, but the peer answers after its pull: `Yes` if that is complete, else `NotYet`.
+    HandOver(Offer),
 }
 
 /// A question to a gateway.

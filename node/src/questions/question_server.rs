@@ -15,6 +15,7 @@ use super::gateway_questions::Gateways;
 use super::question::{Question, Reply, decode, encode};
 use crate::changes::Changes;
 use crate::last_values::LastValues;
+use crate::last_values::repair::PeerOffer;
 use crate::streams::local_streams::StreamQuestion;
 
 /// A question from another node.
@@ -100,6 +101,12 @@ impl PendingQuestions {
     /// Answers a quick question at once, and queues any other.
     fn accept(&mut self, asked: PeerQuestion, changes: &Changes, last_values: &LastValues) {
         let answering = asked.answering;
+        let of_peer = |offer, answering| PeerOffer {
+            node: asked.node.clone(),
+            incarnation: asked.incarnation,
+            offer,
+            answering,
+        };
         match decode(&asked.question) {
             Some(Question::Routes { version }) => self.routes.push(PendingRoutesQuestion {
                 node: asked.node,
@@ -122,8 +129,11 @@ impl PendingQuestions {
             }
             Some(Question::Gateway(query)) => self.gateways.receive(asked.node, query, answering),
             Some(Question::Offer(offer)) => {
-                last_values.offers.add(asked.node, asked.incarnation, offer);
+                last_values.offers.add(of_peer(offer, None));
                 answering.answer(encode(&Reply::Yes));
+            }
+            Some(Question::HandOver(offer)) => {
+                last_values.offers.add(of_peer(offer, Some(answering)));
             }
             Some(Question::Pull(pull)) => {
                 let map = last_values.map(pull.kind);

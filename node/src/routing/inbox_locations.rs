@@ -9,16 +9,23 @@
 //!
 //! An inbox moves with its client. A node cannot tell that from a second client that subscribes to
 //! the same inbox and sends a request, too. So an answer goes to each of the last few nodes that
-//! were named as its location. A second client may get copies of answers, as on any other topic,
-//! but cannot divert them from their owner. On a node where the inbox no longer exists, its answers
-//! find no subscriber.
+//! were named as its location, and to all nodes if there are more. A second client may get copies
+//! of answers, as on any other topic, but cannot divert them from their owner. On a node where the
+//! inbox no longer exists, its answers find no subscriber.
+//!
+//! The subscriber of any other reply topic is a member, but an answer may be quicker than gossip.
+//! So requests name its node, too. Such a location counts only for [`GOSSIP_MAX`].
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings_identity::NodeId;
 use tidings_membership::{Pattern, QueueGroup, Scope, Topic};
+use tokio::time::Instant;
 
 /// The node of the reply inbox that a message names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -33,19 +40,30 @@ pub(crate) enum InboxLocation {
 }
 
 /// The recently learnt locations of inboxes on other nodes: up to 65,536 clients, each with up to
-/// four nodes. The least recently used are forgotten, and answers to them go to all nodes.
+/// five nodes. The least recently used are forgotten, and answers to them go to all nodes.
 #[derive(Debug, Default)]
 pub(crate) struct InboxLocations {
     hasher: RandomState,
     known: Mutex<Generations>,
+    /// The [slots](prefix_slot) of all recorded reply topics that are not inboxes. Messages on
+    /// other topics need no lookup.
+    prefixes: OnceLock<Box<[AtomicBool; PREFIX_SLOTS]>>,
+}
+
+/// The nodes that were named for a reply topic, the last one first.
+#[derive(Debug)]
+struct Location {
+    nodes: Vec<NodeId>,
+    /// None for an inbox.
+    expires: Option<Instant>,
 }
 
 /// Two generations of entries. When the young one is full, it replaces the old one. An old entry
 /// that is used becomes young again.
 #[derive(Debug, Default)]
 struct Generations {
-    young: HashMap<u64, Vec<NodeId>>,
-    old: HashMap<u64, Vec<NodeId>>,
+    young: HashMap<u64, Location>,
+    old: HashMap<u64, Location>,
 }
 
 /// Returns whether a topic is an inbox.
@@ -62,52 +80,84 @@ pub(crate) fn is_private(pattern: &Pattern, queue: Option<&QueueGroup>) -> bool 
     queue.is_none() && own.is_some_and(is_of_one)
 }
 
+/// Returns whether these locations are too many to be all.
+pub(crate) fn are_many(nodes: &[NodeId]) -> bool {
+    nodes.len() > NODES_MAX
+}
+
 impl InboxLocations {
-    /// Records that an inbox of this scope lives on that node.
-    pub(crate) fn learn(&self, scope: &Scope, inbox: &Topic, node: &NodeId) {
-        let key = self.key(scope, inbox);
+    /// Records that the subscriber of a reply topic in this scope is on that node.
+    pub(crate) fn learn(&self, scope: &Scope, reply_to: &Topic, node: &NodeId) {
+        let expires = (!is_inbox(reply_to)).then(|| Instant::now() + GOSSIP_MAX);
+        if expires.is_some() {
+            let empty = || Box::new([const { AtomicBool::new(false) }; PREFIX_SLOTS]);
+            self.prefixes.get_or_init(empty)[prefix_slot(reply_to)].store(true, Relaxed);
+        }
+        let key = self.key(scope, reply_to);
         let mut known = self.known.lock();
         let nodes = known.get(key);
-        if nodes.first() == Some(node) {
+        if expires.is_none() && nodes.first() == Some(node) {
             return;
         }
-        let others = nodes.iter().filter(|own| *own != node).cloned();
-        let nodes = std::iter::once(node.clone()).chain(others);
-        let nodes = nodes.take(NODES_MAX).collect();
-        known.insert(key, nodes);
+        let others = nodes.iter().filter(|own| *own != node).take(NODES_MAX);
+        let nodes = std::iter::once(node).chain(others).cloned().collect();
+        known.insert(key, Location { nodes, expires });
     }
 
-    /// Returns the nodes on which an inbox of this scope may live, the last one learnt first.
-    pub(crate) fn find(&self, scope: &Scope, inbox: &Topic) -> Vec<NodeId> {
-        let key = self.key(scope, inbox);
+    /// Returns false if messages on this topic certainly go only where the routes lead.
+    #[inline]
+    pub(crate) fn may_know(&self, topic: &Topic) -> bool {
+        let has_prefix = |prefixes: &[AtomicBool; _]| prefixes[prefix_slot(topic)].load(Relaxed);
+        is_inbox(topic)
+            || self
+                .prefixes
+                .get()
+                .map(AsRef::as_ref)
+                .is_some_and(has_prefix)
+    }
+
+    /// Returns the nodes on which a reply topic may have its subscriber, the last one learnt first.
+    pub(crate) fn find(&self, scope: &Scope, reply_to: &Topic) -> Vec<NodeId> {
+        let key = self.key(scope, reply_to);
         let mut known = self.known.lock();
         known.get(key).to_vec()
     }
 
-    /// Returns the key of all inboxes of one client, which have their first two tokens in common.
-    /// The hash has a random seed, so that nobody can construct two inboxes with the same key.
-    fn key(&self, scope: &Scope, inbox: &Topic) -> u64 {
-        let client = inbox.as_str()[PREFIX.len()..].split('.').next();
-        self.hasher.hash_one((scope, client))
+    /// Returns the key of a reply topic. The inboxes of one client differ only in their last token,
+    /// and share a key. The hash has a random seed, so that nobody can construct a collision.
+    fn key(&self, scope: &Scope, reply_to: &Topic) -> u64 {
+        let own = reply_to.as_str().strip_prefix(PREFIX);
+        let client = own.map(|own| own.rsplit_once('.').map_or(own, |(client, _)| client));
+        let name = client.ok_or(reply_to.as_str());
+        self.hasher.hash_one((scope, name))
     }
+}
+
+/// Maps the beginning of a topic's first token to a number below [`PREFIX_SLOTS`].
+fn prefix_slot(topic: &Topic) -> usize {
+    let token = topic.as_str().bytes().take_while(|byte| *byte != b'.');
+    let add = |slot: usize, byte: u8| (slot * 31 + usize::from(byte)) % PREFIX_SLOTS;
+    token.take(PREFIX_BYTES_MAX).fold(0, add)
 }
 
 impl Generations {
     /// Returns the nodes of a key, and makes its entry young.
     fn get(&mut self, key: u64) -> &[NodeId] {
-        if let Some(nodes) = self.old.remove(&key)
+        if let Some(location) = self.old.remove(&key)
             && !self.young.contains_key(&key)
         {
-            self.insert(key, nodes);
+            self.insert(key, location);
         }
-        self.young.get(&key).map_or(&[], Vec::as_slice)
+        let counts = |own: &&Location| own.expires.is_none_or(|at| Instant::now() < at);
+        let location = self.young.get(&key).filter(counts);
+        location.map_or(&[], |own| &own.nodes)
     }
 
-    fn insert(&mut self, key: u64, nodes: Vec<NodeId>) {
+    fn insert(&mut self, key: u64, location: Location) {
         if self.young.len() >= LOCATIONS_MAX && !self.young.contains_key(&key) {
             self.old = std::mem::take(&mut self.young);
         }
-        self.young.insert(key, nodes);
+        self.young.insert(key, location);
     }
 }
 
@@ -115,8 +165,12 @@ impl Generations {
 pub(crate) const PREFIX: &str = "_INBOX.";
 /// The number of entries in one generation. Both together take some megabytes.
 const LOCATIONS_MAX: usize = 32 << 10;
-/// The number of nodes to remember for an inbox.
+/// With more nodes than this, the answers for an inbox go to all nodes.
 const NODES_MAX: usize = 4;
+/// The time after which the routes have a new member, also over a slow link.
+const GOSSIP_MAX: Duration = Duration::from_secs(10);
+const PREFIX_SLOTS: usize = 1_024;
+const PREFIX_BYTES_MAX: usize = 16;
 
 #[cfg(test)]
 mod tests {
@@ -135,7 +189,7 @@ mod tests {
         let (homes, scope) = (InboxLocations::default(), Scope::default());
         let other = Scope::parse("other").unwrap();
         homes.learn(&scope, &inbox("_INBOX.x.1"), &node(1));
-        for text in ["_INBOX.x.1", "_INBOX.x.2.3", "_INBOX.x"] {
+        for text in ["_INBOX.x.1", "_INBOX.x.2", "_INBOX.x"] {
             assert_eq!(homes.find(&scope, &inbox(text)), [node(1)]);
             assert_eq!(homes.find(&other, &inbox(text)), []);
         }
@@ -157,10 +211,22 @@ mod tests {
             homes.learn(&scope, &own, &node(2));
         }
         assert_eq!(homes.find(&scope, &own), [node(2), node(1)]);
-        // Only the last few nodes are remembered.
+        assert!(!are_many(&homes.find(&scope, &own)));
         (3..9).for_each(|n| homes.learn(&scope, &own, &node(n)));
-        let last = [8, 7, 6, 5].map(node);
-        assert_eq!(homes.find(&scope, &own), last);
+        assert!(are_many(&homes.find(&scope, &own)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn location_of_another_reply_topic_counts_until_gossip_has_spread() {
+        let (homes, scope) = (InboxLocations::default(), Scope::default());
+        let own = inbox("replies.x.1");
+        assert!(!homes.may_know(&own));
+        homes.learn(&scope, &own, &node(1));
+        assert!(homes.may_know(&own) && !homes.may_know(&inbox("weather.x.1")));
+        assert_eq!(homes.find(&scope, &own), [node(1)]);
+        assert_eq!(homes.find(&scope, &inbox("replies.x.2")), []);
+        tokio::time::sleep(GOSSIP_MAX).await;
+        assert_eq!(homes.find(&scope, &own), []);
     }
 
     #[test]

@@ -4,19 +4,29 @@ use jsonschema::Draft;
 use serde_json::Value;
 
 /// The cost of checking a payload against a schema. Each reference counts as much as
-/// the part that it refers to.
+/// the part that it refers to, unless it leads back into that part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SchemaCost {
     parts: usize,
     depth: usize,
+    is_recursive: bool,
 }
 
 /// Measures a schema.
 struct Measure<'a> {
     root: &'a Value,
-    /// The size of each part that was referred to, by JSON pointer; none while it is
-    /// being measured.
-    referred: HashMap<&'a str, Option<SchemaCost>>,
+    /// The parts that were referred to, by JSON pointer.
+    referred: HashMap<&'a str, Referred>,
+    /// How many of the enclosing keywords apply to a member or item of their value.
+    descents: usize,
+    has_unevaluated: bool,
+}
+
+#[derive(Clone, Copy)]
+enum Referred {
+    /// It is being measured, since this number of descents.
+    Open(usize),
+    Measured(SchemaCost),
 }
 
 impl SchemaCost {
@@ -24,9 +34,21 @@ impl SchemaCost {
     pub(crate) fn of(schema: &Value) -> Result<Self, String> {
         let mut measure = Measure {
             root: schema,
-            referred: HashMap::new(),
+            referred: HashMap::from([("#", Referred::Open(0))]),
+            descents: 0,
+            has_unevaluated: false,
         };
-        measure.value(schema, Content::Schema(Draft::default()))
+        let cost = measure.value(schema, Content::Schema(Draft::default()))?;
+        if cost.is_recursive && measure.has_unevaluated {
+            // They check each level again, so the cost doubles with each.
+            return Err("it is recursive and has unevaluatedProperties or unevaluatedItems".into());
+        }
+        Ok(cost)
+    }
+
+    /// Whether the schema refers to a part from within that part.
+    pub(crate) fn is_recursive(&self) -> bool {
+        self.is_recursive
     }
 
     /// The longest payload that is checked against this schema.
@@ -38,6 +60,7 @@ impl SchemaCost {
         let size = Self {
             parts: self.parts.saturating_add(other.parts),
             depth: self.depth.max(other.depth + 1),
+            is_recursive: self.is_recursive || other.is_recursive,
         };
         if size.parts > PARTS_MAX {
             return Err(format!(
@@ -91,7 +114,7 @@ impl Content {
 
 impl<'a> Measure<'a> {
     fn value(&mut self, value: &'a Value, content: Content) -> Result<SchemaCost, String> {
-        let mut size = SchemaCost { parts: 1, depth: 1 };
+        let mut size = SINGLE;
         for item in value.as_array().into_iter().flatten() {
             size = size.and(self.value(item, content)?)?;
         }
@@ -107,7 +130,10 @@ impl<'a> Measure<'a> {
                 Content::Named(draft) => Content::Schema(draft),
                 Content::Data => Content::Data,
             };
+            let descends = matches!(content, Content::Schema(_)) && descends(name);
+            self.descents += usize::from(descends);
             size = size.and(self.value(member, inner)?)?;
+            self.descents -= usize::from(descends);
         }
         Ok(size)
     }
@@ -133,6 +159,10 @@ impl<'a> Measure<'a> {
             {
                 return Err(format!("only its root may have an {name}"));
             }
+            ("unevaluatedItems" | "unevaluatedProperties", _) => {
+                self.has_unevaluated = true;
+                return Ok(None);
+            }
             ("pattern", Value::String(_)) => PATTERN,
             ("patternProperties", Value::Object(patterns)) => SchemaCost {
                 parts: PATTERN.parts.saturating_mul(patterns.len()),
@@ -146,8 +176,13 @@ impl<'a> Measure<'a> {
     /// The size of the part that a reference points to.
     fn referred(&mut self, pointer: &'a str, draft: Draft) -> Result<SchemaCost, String> {
         match self.referred.get(pointer) {
-            Some(Some(size)) => return Ok(*size),
-            Some(None) => return Err(format!("{pointer:?} in it refers to itself")),
+            Some(Referred::Measured(size)) => return Ok(*size),
+            Some(Referred::Open(descents)) if *descents < self.descents => return Ok(RECURSION),
+            Some(Referred::Open(_)) => {
+                return Err(format!(
+                    "{pointer:?} in it refers to itself for the same value, so a check would never end"
+                ));
+            }
             None => {}
         }
         let path = pointer.strip_prefix('#');
@@ -156,25 +191,44 @@ impl<'a> Measure<'a> {
         let target = target.ok_or_else(|| {
             format!("it refers to {pointer:?}; a reference must point into the schema itself, as \"#/$defs/name\"")
         })?;
-        self.referred.insert(pointer, None);
+        self.referred.insert(pointer, Referred::Open(self.descents));
         let size = self.value(target, Content::Schema(draft))?;
-        self.referred.insert(pointer, Some(size));
+        self.referred.insert(pointer, Referred::Measured(size));
         Ok(size)
     }
 }
 
+/// Whether the schemas under this keyword apply to other values than the present one.
+fn descends(keyword: &str) -> bool {
+    !IN_PLACE.contains(&keyword) && !IN_PLACE_BY_NAME.contains(&keyword)
+}
+
+/// The keywords with a schema, or a list of them, for the present value.
+pub(super) const IN_PLACE: [&str; 7] = ["allOf", "anyOf", "oneOf", "not", "if", "then", "else"];
+/// The keywords with named schemas for the present value.
+pub(super) const IN_PLACE_BY_NAME: [&str; 2] = ["dependencies", "dependentSchemas"];
+const SINGLE: SchemaCost = SchemaCost {
+    parts: 1,
+    depth: 1,
+    is_recursive: false,
+};
+const RECURSION: SchemaCost = SchemaCost {
+    is_recursive: true,
+    ..SINGLE
+};
 /// The most parts that a schema may have.
 const PARTS_MAX: usize = 2_000;
 /// The deepest nesting that a schema may have.
 const DEPTH_MAX: usize = 64;
 /// The size that a regular expression counts for.
 const PATTERN: SchemaCost = SchemaCost {
-    parts: 50,
-    depth: 1,
+    parts: PATTERN_PARTS,
+    ..SINGLE
 };
+pub(super) const PATTERN_PARTS: usize = 50;
 /// The largest product of a schema's parts and a payload's bytes. In the worst case,
 /// each part is checked against each value of the payload.
-const WORK_MAX: usize = 4_000_000;
+pub(super) const WORK_MAX: usize = 4_000_000;
 
 #[cfg(test)]
 mod tests {
@@ -217,7 +271,11 @@ mod tests {
             (json!({ "allOf": patterns }), "parts"),
             (deep, "deep"),
             (json!({ "enum": vec![1; 3_000] }), "parts"),
-            (json!({ "$ref": "#" }), "refers to"),
+            (json!({ "$ref": "#" }), "itself"),
+            (
+                json!({ "items": { "$ref": "#" }, "unevaluatedItems": false }),
+                "unevaluated",
+            ),
             (
                 json!({ "$ref": "#/properties/a", "properties": { "a": { "$ref": "#/properties/a" } } }),
                 "itself",
@@ -276,7 +334,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_schema_with_more_parts_has_a_lower_payload_limit(one in 1..2_000_usize, other in 1..2_000_usize) {
-            let max = |parts| SchemaCost { parts, depth: 1 }.payload_bytes_max();
+            let max = |parts| SchemaCost { parts, ..SINGLE }.payload_bytes_max();
             prop_assert!(max(one.min(other)) >= max(one.max(other)));
             prop_assert!(max(one) >= WORK_MAX / PARTS_MAX);
         }

@@ -9,10 +9,10 @@ use super::Sender;
 use crate::headers::{Headers, VERSION};
 
 const AGENT: &str = "Tidings-Agent";
-const IDENTITY: &str = "Tidings-Identity";
+pub(crate) const IDENTITY: &str = "Tidings-Identity";
 const ROLE: &str = "Tidings-Role";
 /// Publishers may set this one, because it also chooses the node that gets a message.
-const NODE: &str = "Tidings-Node";
+pub(crate) const NODE: &str = "Tidings-Node";
 /// The header that marks a kept message. Like a sender, it must come from the node.
 pub(crate) const AGE: &str = "Tidings-Age";
 /// The header with the times of a message to keep, which only frames have.

@@ -108,6 +108,7 @@ impl SessionState {
             topic,
             agent: self.agent.as_ref(),
             access: &self.access,
+            session: self.id.number(),
         }
     }
 

@@ -64,7 +64,7 @@ impl Session {
         let SessionState { node, routes, .. } = &*self.state;
         let broker = &node.broker;
         let counted = match broker.give_to_another(routes, self.state.id, queue, message) {
-            true => &broker.counters.passed_on,
+            true => &broker.counters.handed_over,
             false => &broker.counters.dropped_queue_empty,
         };
         counted.fetch_add(1, Relaxed);

@@ -45,7 +45,7 @@ impl Session {
 
 /// Whether the view shows a peer, and every known node as live unless it has left. The state of the
 /// first peer names all nodes, and each of them counts as live once it is heard.
-fn shows_all(view: &View) -> bool {
+pub(crate) fn shows_all(view: &View) -> bool {
     let nodes = view.nodes();
     let others = || nodes.iter().filter(|node| !node.is_self);
     let is_settled = |node: &NodeSummary| node.live || node.left;

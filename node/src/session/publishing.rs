@@ -10,6 +10,7 @@ use super::session_error::BroadcastError;
 use super::{Session, SessionState};
 use crate::assured::Assured;
 use crate::assured::outcome::AssuredOptions;
+use crate::assured::quorum::{count_receivers, members_min};
 use crate::batch::Batch;
 use crate::broker::Reach;
 use crate::broker::batch_limit::BatchLimit;
@@ -244,10 +245,12 @@ impl Session {
     /// message is never dropped because of [congestion](Congestion). Like any other, it
     /// may ask the session to wait for [room](Self::room).
     ///
+    /// A message to nobody is complete, unless it [requires members](Message::requiring_members).
+    ///
     /// # Errors
-    /// As [`broadcast`](Self::broadcast), and when more than 256 queue groups on one
-    /// other node would receive the message, or too many assured messages are open. The
-    /// limits are 256 messages of a session, 4,096 messages and 262,144 members of the
+    /// As [`broadcast`](Self::broadcast), when required members are missing, and when more than 256
+    /// queue groups on one other node would receive the message, or too many assured messages are
+    /// open. The limits are 256 messages of a session, 4,096 messages and 262,144 members of the
     /// node, and their share of the bytes that may wait on the node.
     pub fn broadcast_assured(
         &self,
@@ -255,6 +258,7 @@ impl Session {
         options: AssuredOptions,
     ) -> Result<Assured, BroadcastError> {
         let _span = self.state.accept(&mut message)?;
+        let members_min = members_min(&message)?;
         let mut message = self.state.number(message);
         self.state.stamp(&mut message);
         let message = Arc::new(message);
@@ -266,6 +270,13 @@ impl Session {
         let view = node.membership.view();
         let topic = Pattern::from(&message.topic);
         let members = view.members(&routes.scope, &topic);
+        let count = count_receivers(&members);
+        if count < members_min {
+            return Err(BroadcastError::TooFewMembers {
+                members: count,
+                min: members_min,
+            });
+        }
         let members = (members, &*view);
         let (accepted, dispatch) = node
             .broker

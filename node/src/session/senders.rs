@@ -1,5 +1,6 @@
 //! The sender that a session puts on its messages, and its wish to see the senders of others.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use arc_swap::ArcSwap;
@@ -37,6 +38,13 @@ impl Session {
             self.state.node.broker.sender_askers.fetch_add(1, Relaxed);
         }
     }
+
+    /// Returns whether a received message is one that this session has published. That is known
+    /// for messages that name their sender, which all do that have a `Tidings-` header.
+    pub fn has_published(&self, message: &Message) -> bool {
+        let is_own = |sender| Arc::ptr_eq(sender, &self.state.sender.load());
+        message.shared_sender().is_some_and(is_own)
+    }
 }
 
 impl SessionState {
@@ -46,14 +54,12 @@ impl SessionState {
         message.set_sender(Some(self.sender.load_full()));
     }
 
-    /// Like [`stamp`](Self::stamp), but leaves the sender out while no session here asks for it.
-    /// Publisher and subscribers would contend for its reference count.
+    /// Like [`stamp`](Self::stamp), but leaves the sender out of ordinary messages while no session
+    /// here asks for it. Publisher and subscribers would contend for its reference count.
     #[inline]
     pub(super) fn stamp_if_asked(&self, message: &mut Message) {
-        if self.node.broker.shows_senders() {
+        if self.node.broker.shows_senders() || message.headers.may_concern_node() {
             self.stamp(message);
-        } else if !message.headers.is_empty() {
-            message.headers.remove_claims();
         }
     }
 

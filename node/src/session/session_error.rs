@@ -165,6 +165,23 @@ pub enum BroadcastError {
         /// The topic.
         topic: Topic,
     },
+    /// The topic has fewer members than the assured message
+    /// [requires](crate::Message::requiring_members).
+    #[error("the topic has {members} members, but the message requires {min}; nobody has got it")]
+    TooFewMembers {
+        /// The number of members that this node shows. A queue group counts as one.
+        members: usize,
+        /// The required number.
+        min: usize,
+    },
+    /// The header [`MIN_MEMBERS_HEADER`](crate::MIN_MEMBERS_HEADER) is not a number.
+    #[error("Tidings-Min-Members must be a whole number")]
+    MinMembers,
+    /// The node waits for a peer to replace a damaged file with rules for messages.
+    #[error(
+        "the node's stored policy or schemas are damaged, and no peer has replaced them yet; its log names the file"
+    )]
+    RulesMissing,
     /// The session or the node has too many open assured messages.
     #[error("{max} assured messages are open, which is the limit")]
     TooManyAssured {

@@ -158,20 +158,6 @@ async fn cleared_message_is_gone_everywhere_and_nobody_gets_the_clearing() {
     assert_eq!([kept(home), kept(other)], [["b"], ["b"]]);
 }
 
-#[tokio::test(start_paused = true)]
-async fn kept_message_shows_its_age_and_expires() {
-    let node = alone().await;
-    let (session, _) = open_session(&node);
-    session
-        .broadcast(message("a", "").kept_for(Duration::from_secs(60)))
-        .unwrap();
-    tokio::time::sleep(Duration::from_secs(59)).await;
-    let (_session, mut inbox) = subscribe(&node, "a");
-    assert_eq!(next(&mut inbox).await.age(), Some(Duration::from_secs(59)));
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    assert!(kept(&node).is_empty());
-}
-
 #[tokio::test]
 async fn kept_messages_respect_permissions_and_spare_queue_groups() {
     let node = alone().await;

@@ -19,6 +19,7 @@ mod newcomers;
 mod policy;
 mod presence;
 mod queues;
+mod restarts;
 mod schemas;
 mod search;
 mod senders;
@@ -28,6 +29,7 @@ mod streams;
 mod support;
 mod topics;
 mod violation;
+mod wall_clock;
 
 use std::time::Duration;
 

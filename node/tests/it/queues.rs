@@ -363,10 +363,7 @@ async fn messages_that_a_member_does_not_take_go_to_others_of_its_group() {
         got.sort_unstable();
         assert_eq!(got, (taken..MANY).collect::<Vec<_>>(), "{way}");
         let after = nodes[0].stats();
-        let counted = match way {
-            "declines" => after.passed_on - before.passed_on,
-            _ => after.handed_over - before.handed_over,
-        };
+        let counted = after.handed_over - before.handed_over;
         assert_eq!(counted, got.len() as u64, "{way}");
         let lost = after.dropped_session_ended - before.dropped_session_ended;
         assert_eq!(lost, 0, "{way}");

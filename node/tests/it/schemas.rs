@@ -162,3 +162,34 @@ async fn no_schema_and_payload_take_long_to_check() {
         "{refused}"
     );
 }
+
+#[tokio::test]
+async fn recursive_schema_of_pydantic_checks_every_level() {
+    let node = Node::start(Config::default(), None).await.unwrap();
+    let (session, _inbox) = open_session(&node);
+    let task = json!({ "$ref": "#/$defs/Task" });
+    let properties = json!({
+        "name": { "type": "string" },
+        "steps": { "type": "array", "items": task, "default": [] },
+        "next": { "anyOf": [task, { "type": "null" }], "default": null },
+    });
+    let model = json!({ "type": "object", "properties": properties, "required": ["name"] });
+    let schema = json!({ "$defs": { "Task": model }, "$ref": "#/$defs/Task" });
+    describe(&node, "a", carrying(&schema)).unwrap();
+    let nested = |last: Value| {
+        let wrap = |inner, _| json!({ "name": "", "steps": [inner], "next": null });
+        (0..20).fold(last, wrap).to_string()
+    };
+    publish(&session, "a", &nested(json!({ "name": "last" }))).unwrap();
+    let refused = publish(&session, "a", &nested(json!({}))).unwrap_err();
+    assert!(refused.to_string().contains("/name"), "{refused}");
+}
+
+#[test]
+fn schema_that_is_not_json_is_refused_with_the_place_of_the_error() {
+    let refused = Schema::parse("{\n  \"type\": object\n}").unwrap_err();
+    assert!(
+        refused.to_string().contains("line 2, column 11"),
+        "{refused}"
+    );
+}

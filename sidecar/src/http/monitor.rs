@@ -23,6 +23,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use serde_json::{Value, json};
+use tidings::BroadcastError;
 
 use self::metrics_format::MetricsFormat;
 use super::caller::ClusterObserver;
@@ -58,11 +59,14 @@ async fn live() -> Json<Value> {
 }
 
 async fn ready(State(state): State<HttpState>) -> Result<Json<ReadyAnswer>, Error> {
-    let searches = "the node is looking for its cluster";
+    let searches = "the node is looking for its cluster, or fetching its kept messages";
     match departure(&state) {
         Some(problem) => Err(Error::unavailable(problem)),
         None if !state.node.is_ready() => Err(Error::unavailable(searches)),
         None if state.identities.lacks_policy() => Err(NotAuthenticated::NoPolicy.into()),
+        None if state.node.lacks_rules() => {
+            Err(Error::unavailable(BroadcastError::RulesMissing.to_string()))
+        }
         None => Ok(Json(ReadyAnswer::of(&state.node))),
     }
 }

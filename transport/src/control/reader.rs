@@ -19,6 +19,7 @@ use crate::Violation;
 use crate::control::{
     ANSWER_BYTES_MAX, Control, ControlError, KIND_BYTES, QUESTION_OVERHEAD_BYTES,
 };
+use crate::handshake::namesake;
 use crate::lane::unconfirmed::ConfirmError;
 use crate::link::link_reader::LinkReader;
 
@@ -72,7 +73,10 @@ impl LinkReader {
             Control::Policy(policy) => self.learn(&own.policies, &policy, SignedPolicy::parse)?,
             Control::Ask { number, body } => {
                 let answering = link.questions.accept_question(number)?;
-                receiver.question(peer, incarnation, body, answering);
+                match namesake::parse(&body) {
+                    Some(copy) => self.links.refusals.log_namesake(copy, peer.name()),
+                    None => receiver.question(peer, incarnation, body, answering),
+                }
             }
             Control::Answer { number, body } => link.questions.accept_answer(number, body)?,
             Control::Hello(_) | Control::Ready => {

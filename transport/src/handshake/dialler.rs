@@ -193,7 +193,8 @@ fn longest_backoff(config: &Config, failures: u32) -> Duration {
     longest.min(config.redial_max.get())
 }
 
-const NO_ANSWER: &str = "no answer";
+const NO_ANSWER: &str =
+    "no answer; check that the node runs, and that no firewall blocks its UDP port";
 /// How long the node remembers a failed address after its last use. Without that, frequent requests
 /// for the address would get around the backoff.
 const LINGER: Duration = Duration::from_secs(10);

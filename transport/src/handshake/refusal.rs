@@ -6,6 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quinn::{ConnectionError, TransportErrorCode};
 use rustls::AlertDescription;
+use tidings_identity::NodeId;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
@@ -118,6 +119,26 @@ impl fmt::Display for Refusal {
 impl RefusalLog {
     /// Logs a warning, or only a debug message if the same refusal was logged a short while ago.
     pub(crate) fn log(&self, remote: SocketAddr, refusal: Refusal, detail: &dyn fmt::Display) {
+        if !self.is_news(remote, refusal) {
+            debug!(%remote, reason = %refusal, %detail, "handshake refused again");
+        } else if refusal.by_peer {
+            warn!(%remote, reason = %refusal, %detail, "a peer refused our handshake");
+        } else {
+            warn!(%remote, reason = %refusal, %detail, "refused a peer's handshake");
+        }
+    }
+
+    /// Logs that a peer has refused a copy of this node.
+    pub(crate) fn log_namesake(&self, copy: SocketAddr, peer: &NodeId) {
+        if self.is_news(copy, Refusal::ours(CloseCode::NameTaken)) {
+            warn!(
+                %copy, refused_by = %peer,
+                "another node runs under the same name as this one, perhaps from a cloned disk; this one stays"
+            );
+        }
+    }
+
+    fn is_news(&self, remote: SocketAddr, refusal: Refusal) -> bool {
         let now = Instant::now();
         // A stranger's port differs with each attempt.
         let key = (remote.ip(), refusal);
@@ -128,17 +149,9 @@ impl RefusalLog {
             // repeat some warnings.
             logged.clear();
         }
-        if logged.contains_key(&key) {
-            debug!(%remote, reason = %refusal, %detail, "handshake refused again");
-            return;
-        }
-        logged.insert(key, now);
-        drop(logged);
-        if refusal.by_peer {
-            warn!(%remote, reason = %refusal, %detail, "a peer refused our handshake");
-        } else {
-            warn!(%remote, reason = %refusal, %detail, "refused a peer's handshake");
-        }
+        let is_news = !logged.contains_key(&key);
+        logged.entry(key).or_insert(now);
+        is_news
     }
 }
 

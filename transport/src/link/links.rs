@@ -132,6 +132,13 @@ impl Links {
         (link.run.incarnation == incarnation).then(|| Arc::clone(link))
     }
 
+    /// Returns the link to a peer, if it leads to an earlier incarnation than this one.
+    pub(crate) fn link_before(&self, peer: &NodeId, incarnation: Incarnation) -> Option<Arc<Link>> {
+        let state = self.state.lock();
+        let link = state.links.get(&state.mesh.link(peer)?)?;
+        (link.run.incarnation < incarnation).then(|| Arc::clone(link))
+    }
+
     pub(crate) fn peer(&self, name: &NodeId) -> Arc<Peer> {
         self.peer_in(&mut self.state.lock(), name).clone()
     }

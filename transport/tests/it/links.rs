@@ -204,7 +204,7 @@ async fn frames_of_a_peer_that_returns_with_a_lower_incarnation_arrive() {
 }
 
 #[tokio::test]
-async fn a_later_run_that_dials_replaces_the_link_of_the_earlier_at_once() {
+async fn a_later_run_that_dials_replaces_the_earlier_once_that_has_ended() {
     let cluster = Cluster::new("c");
     for (old, other) in [("a", "b"), ("b", "a")] {
         let other = cluster.start(other);
@@ -213,12 +213,15 @@ async fn a_later_run_that_dials_replaces_the_link_of_the_earlier_at_once() {
         linked(&earlier, &other).await;
         let later = cluster.start_at(old, later());
         later.keep(&other);
+        let is_refused = || later.transport.stats().handshakes_refused > 0;
+        eventually("the later run is refused", is_refused).await;
+        assert_eq!(other.links_up()[0].incarnation, INCARNATION);
+        drop(earlier);
         eventually("the later run has the link", || {
             let links = other.links_up();
             links.len() == 1 && links[0].incarnation == INCARNATION.next()
         })
         .await;
-        eventually("the earlier has none", || earlier.links_up().is_empty()).await;
     }
 }
 

@@ -1,3 +1,4 @@
+use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -65,18 +66,12 @@ fn create(args: &InitArgs, place: &Place) -> anyhow::Result<Identity> {
         args.validity.lasting() >= VALID_MIN,
         "--valid-for must be at least {VALID_MIN:?}, or certificates end before their renewal"
     );
+    let cluster = args.cluster.clone().unwrap_or_default();
+    cluster.check_linkable().context("--cluster")?;
     place.prepare()?;
     let tls = &place.tls;
-    if !tls.join(CA).exists() && !tls.join(CA_KEY).exists() {
-        let validity = Validity::starting(SystemNet.unix_time(), AUTHORITY_VALID_FOR)?;
-        let authority = Authority::create(&args.cluster.clone().unwrap_or_default(), validity)?;
-        let (certificate, key) = (authority.certificate_pem(), authority.key_pem());
-        let files = [
-            (CA_KEY, key.as_bytes(), PRIVATE),
-            (CA, certificate.as_bytes(), PUBLIC),
-        ];
-        place.hand_over()?;
-        tls_files::write(tls, &files, false)?;
+    if !tls.join(CA).exists() {
+        create_authority(&cluster, place)?;
     }
     let key = NodeKey::read_or_create(tls)?;
     place.hand_over()?;
@@ -88,6 +83,27 @@ fn create(args: &InitArgs, place: &Place) -> anyhow::Result<Identity> {
     place.write_settings(settings)?;
     tls_files::write(tls, &[(NODE, certificate.as_bytes(), PUBLIC)], false)?;
     Ok(Identity::load(tls)?)
+}
+
+/// Creates the authority. A key that an interrupted run has left stays, because it may be in use.
+fn create_authority(cluster: &ClusterName, place: &Place) -> anyhow::Result<()> {
+    let validity = Validity::starting(SystemNet.unix_time(), AUTHORITY_VALID_FOR)?;
+    let path = place.tls.join(CA_KEY);
+    place.hand_over()?;
+    if !path.exists() {
+        let key = Authority::create(cluster, validity)?.key_pem();
+        tls_files::write(&place.tls, &[(CA_KEY, key.as_bytes(), PRIVATE)], false)?;
+    }
+    let read = || {
+        anyhow::Ok(Authority::create_with_key(
+            cluster,
+            &fs::read_to_string(&path)?,
+            validity,
+        )?)
+    };
+    let authority = read().with_context(|| format!("cannot use {}", path.display()))?;
+    let certificate = authority.certificate_pem().as_bytes();
+    tls_files::write(&place.tls, &[(CA, certificate, PUBLIC)], false)
 }
 
 fn settings(args: &InitArgs, place: &Place) -> anyhow::Result<toml::Table> {

@@ -28,6 +28,11 @@ pub(crate) fn ca_create(args: &CaCreateArgs) -> anyhow::Result<()> {
         .validity
         .validity()
         .context("cannot compute the validity period")?;
+    if let Err(error) = args.cluster.check_linkable() {
+        output::write_stderr(format_args!(
+            "warning: only a lone node can use this name: {error}"
+        ));
+    }
     let authority = Authority::create(&args.cluster, validity)?;
     let (certificate, key) = (authority.certificate_pem(), authority.key_pem());
     let files = [

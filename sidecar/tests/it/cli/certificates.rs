@@ -150,9 +150,11 @@ fn revoked_node_stays_excluded_after_restarts() {
     // After a restart, the nodes know the revocation from their data directories.
     let outcast = addr(third);
     fs::remove_file(ca.file("n1", "revoked.list")).unwrap();
-    for (name, node) in [("n1", &first), ("n2", second)] {
+    for node in [&first, second] {
         node.running.signal(Signal::TERM);
         node.running.says("left");
+    }
+    for name in ["n1", "n2"] {
         let again = ca.start(name, &["--seed", &outcast]);
         again.running.has_said("its certificate is revoked");
         // The revoked node knows the list, too, and would

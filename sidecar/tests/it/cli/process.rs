@@ -4,10 +4,12 @@ use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
+use tokio::time::Instant;
 
 use crate::DEADLINE;
 
@@ -17,7 +19,7 @@ pub(crate) fn tidings(arguments: &[&str]) -> Command {
     for (name, _) in std::env::vars_os() {
         if name
             .to_str()
-            .is_some_and(|name| name.starts_with("TIDINGS_"))
+            .is_some_and(|name| name.starts_with("TIDINGS_") || name.starts_with("OTEL_"))
         {
             command.env_remove(name);
         }
@@ -162,6 +164,15 @@ impl Node {
         Self::of(change(command))
     }
 
+    /// Starts a node with these environment variables.
+    pub(crate) fn start_with(variables: &[(&str, &str)]) -> Self {
+        let change = |mut command: Command| {
+            command.envs(variables.iter().copied());
+            command
+        };
+        Self::start_as(change, &[])
+    }
+
     /// Starts a node with the ports 24222 and 28222 of this IP address.
     pub(crate) fn start_at(ip: &str) -> Self {
         let (client, http) = (format!("{ip}:24222"), format!("{ip}:28222"));
@@ -215,6 +226,16 @@ pub(crate) fn own_ip() -> String {
     // A process has an id of up to 22 bits, and few tests of one process need an address.
     let [_, a, b, c] = (std::process::id() * 4 + LAST.fetch_add(1, Relaxed)).to_be_bytes();
     format!("127.{a}.{b}.{c}")
+}
+
+/// Waits until the condition is true.
+#[track_caller]
+pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + DEADLINE;
+    while !condition() {
+        assert!(Instant::now() < deadline, "not in time: {what}");
+        thread::sleep(Duration::from_millis(20));
+    }
 }
 
 pub(crate) fn lines(reader: impl Read) -> Vec<String> {

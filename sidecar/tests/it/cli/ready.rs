@@ -60,7 +60,9 @@ async fn node_without_its_seeds_becomes_ready_and_says_that_it_is_alone() {
     let metrics = get("/metrics").await;
     assert!(metrics.contains("\ntidings_alone 1\n"), "{metrics}");
 
-    let reason = format!("{seed}: no answer");
+    let reason = format!(
+        "{seed}: no answer; check that the node runs, and that no firewall blocks its UDP port"
+    );
     assert!(node.running.says("this node is alone").contains(&reason));
     let nodes = printed(&["nodes", "--http", &node.http]);
     assert!(nodes.contains("alone, this node"), "{nodes}");
@@ -130,4 +132,19 @@ fn certificates_need_no_address_to_advertise() {
     ];
     let problem = complaint(tidings(&wrong));
     assert!(problem.contains("--advertise"), "{problem}");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn systemd_learns_of_readiness_at_an_abstract_socket() {
+    use std::os::linux::net::SocketAddrExt;
+    use std::os::unix::net::SocketAddr;
+
+    let name = format!("tidings-test-{}", std::process::id());
+    let systemd = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+    systemd.set_read_timeout(Some(DEADLINE)).unwrap();
+    let _node = Node::start_with(&[("NOTIFY_SOCKET", &format!("@{name}"))]);
+    let mut message = [0; 64];
+    let length = systemd.recv(&mut message).unwrap();
+    assert_eq!(text(&message[..length]), "READY=1\n");
 }

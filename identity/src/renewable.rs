@@ -1,0 +1,68 @@
+//! Certificates that say that their authority may renew them.
+//!
+//! So an authority that has lost its records can tell them from those that were made by hand, whose
+//! end must stay their end.
+
+use rustls::pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use crate::authority::{Authority, RENEWABLE_UNIT};
+use crate::{AuthorityKey, NodeId, Subject, Validity};
+
+/// The content of a certificate from [`Authority::issue_renewable`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Renewable {
+    /// The node.
+    pub node: NodeId,
+    /// The public half of its Ed25519 key.
+    pub public_key: [u8; 32],
+    /// The period in which the certificate is valid.
+    pub validity: Validity,
+}
+
+impl Authority {
+    /// Reads a certificate in PEM. Returns none unless this authority has issued it as renewable.
+    pub fn read_renewable(&self, pem: &[u8]) -> Option<Renewable> {
+        let der = CertificateDer::from_pem_slice(pem).ok()?;
+        let (_, certificate) = X509Certificate::from_der(&der).ok()?;
+        let (signed, signature) = (&certificate.tbs_certificate, &certificate.signature_value);
+        let mut units = certificate.subject().iter_organizational_unit();
+        let is_renewable = units.any(|unit| unit.as_str() == Ok(RENEWABLE_UNIT));
+        if !is_renewable
+            || !self
+                .public_key()?
+                .has_signed(signed.as_ref(), &signature.data)
+        {
+            return None;
+        }
+        let (subject, validity) = Subject::with_validity(&der).ok()?;
+        Some(Renewable {
+            node: subject.node,
+            public_key: *AuthorityKey::of_certificate(&der)?.as_bytes(),
+            validity,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn only_renewable_certificates_of_this_authority_are_read() {
+        let hour = Duration::from_secs(3_600);
+        let validity = Validity::starting(500_000 * hour, hour).unwrap();
+        let create = || Authority::create(&"c".parse().unwrap(), validity).unwrap();
+        let (ours, node) = (create(), "n1".parse().unwrap());
+        let renewable = ours.issue_renewable(&node, [7; 32], validity).unwrap();
+        let read = ours.read_renewable(renewable.as_bytes()).unwrap();
+        assert_eq!((&read.node, read.public_key), (&node, [7; 32]));
+        assert_eq!(create().read_renewable(renewable.as_bytes()), None);
+        let by_hand = ours.issue(&node, validity).unwrap().certificate_pem;
+        assert_eq!(ours.read_renewable(by_hand.as_bytes()), None);
+    }
+}

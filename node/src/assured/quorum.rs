@@ -1,0 +1,34 @@
+//! The least number of members that an assured message requires.
+
+use std::collections::HashSet;
+
+use tidings_membership::Member;
+
+use crate::message::Message;
+use crate::session::session_error::BroadcastError;
+
+/// The header with the least number of members for an assured message.
+pub const MIN_MEMBERS_HEADER: &str = "Tidings-Min-Members";
+
+impl Message {
+    /// Makes [`broadcast_assured`](crate::Session::broadcast_assured) refuse the message unless the
+    /// topic has at least this many members. A queue group counts as one. The requirement is a
+    /// header, so call this after [`with_headers`](Self::with_headers).
+    pub fn requiring_members(mut self, members: usize) -> Self {
+        self.headers.set(MIN_MEMBERS_HEADER, &members.to_string());
+        self
+    }
+}
+
+/// Returns the number of members that a message requires.
+pub(crate) fn members_min(message: &Message) -> Result<usize, BroadcastError> {
+    let required = message.headers.get(MIN_MEMBERS_HEADER);
+    let parsed = required.map_or(Ok(0), str::parse);
+    parsed.map_err(|_| BroadcastError::MinMembers)
+}
+
+/// Returns how many of these members get a message.
+pub(crate) fn count_receivers(members: &[Member]) -> usize {
+    let groups: HashSet<_> = members.iter().flat_map(|own| &own.queue).collect();
+    groups.len() + members.iter().filter(|own| own.queue.is_none()).count()
+}

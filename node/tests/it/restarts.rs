@@ -1,0 +1,81 @@
+//! Kept messages and schemas outlive the nodes that have them.
+
+use std::path::Path;
+
+use tidings::{BroadcastError, Config, Message, Node, Schema, Scope, TopicInfo};
+
+use crate::support::{authority, open_session, start_node, until};
+
+/// More than one answer between nodes can carry.
+const MESSAGES: usize = 3_000;
+
+fn stored_in(dir: &Path) -> Config {
+    Config {
+        data_dir: Some(dir.into()),
+        ..Config::default()
+    }
+}
+
+fn keep_many(node: &Node) {
+    let (session, _) = open_session(node);
+    for number in 0..MESSAGES {
+        let message = Message::new(format!("t.{number}").parse().unwrap(), vec![0; 200]);
+        session.broadcast(message.kept()).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn node_is_ready_only_once_it_has_the_kept_messages() {
+    let authority = authority();
+    let first = start_node(&authority, "n1", None, Config::default()).await;
+    keep_many(&first);
+    let second = start_node(&authority, "n2", Some(&first), Config::default()).await;
+    until("it is ready", || second.is_ready()).await;
+    assert_eq!(second.stats().kept, MESSAGES);
+}
+
+#[tokio::test]
+async fn node_hands_its_kept_messages_to_a_peer_that_has_just_come() {
+    let authority = authority();
+    let first = start_node(&authority, "n1", None, Config::default()).await;
+    keep_many(&first);
+    let second = start_node(&authority, "n2", Some(&first), Config::default()).await;
+    until("they have met", || first.view().has_live_peer()).await;
+    first.hand_over(crate::DEADLINE).await;
+    assert_eq!(second.stats().kept, MESSAGES);
+}
+
+#[tokio::test]
+async fn kept_messages_survive_a_restart_of_all_nodes() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = async || Node::start(stored_in(dir.path()), None).await.unwrap();
+    let node = start().await;
+    keep_many(&node);
+    node.leave().await;
+    assert_eq!(start().await.stats().kept, MESSAGES);
+}
+
+#[tokio::test]
+async fn node_with_damaged_schemas_publishes_nothing_until_a_peer_has_replaced_them() {
+    let (authority, dir) = (authority(), tempfile::tempdir().unwrap());
+    let file = dir.path().join("schemas.jsonl");
+    std::fs::write(&file, "{\"topic\":").unwrap();
+    let damaged = start_node(&authority, "n1", None, stored_in(dir.path())).await;
+    let publish = |topic: &str| {
+        let message = Message::new(topic.parse().unwrap(), "{}");
+        open_session(&damaged).0.broadcast(message).map(drop)
+    };
+    assert_eq!(publish("free"), Err(BroadcastError::RulesMissing));
+
+    let whole = start_node(&authority, "n2", Some(&damaged), Config::default()).await;
+    let info = TopicInfo {
+        json_schema: Some(Schema::parse(r#"{"required":["temp"]}"#).unwrap()),
+        ..TopicInfo::default()
+    };
+    let described = whole.describe_topic(&Scope::default(), &"weather".parse().unwrap(), info);
+    described.unwrap();
+    until("it has recovered", || publish("free").is_ok()).await;
+    assert!(publish("weather").is_err());
+    let is_stored = || std::fs::read_to_string(&file).unwrap().contains("temp");
+    until("the file is replaced", is_stored).await;
+}
