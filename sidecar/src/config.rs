@@ -82,7 +82,7 @@ pub struct MetricsConfig {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HttpConfig {
-    /// The maximum number of HTTP connections. Default 64, from 1 to 65,536, and never more than
+    /// The maximum number of HTTP connections. Default 1,024, from 1 to 65,536, and never more than
     /// an eighth of the process's limit of open files. When all are in use, a new connection
     /// replaces the oldest idle one. Up to half of them may be long-lived: clients that
     /// watch the cluster, and agents that wait over MCP. Those never count as idle.
@@ -148,10 +148,10 @@ pub struct GatewayConfig {
     /// The address for WebSocket clients, under any path.
     /// Default none: they connect to `http`, under `/nats`.
     pub websocket: Option<SocketAddr>,
-    /// The web pages that may connect by WebSocket, as browsers name them in `Origin`, such as
-    /// `https://app.example`. Default none. `:*` at the end allows every port, and `*` alone every
-    /// page, but that counts only while all clients have to show credentials. Clients that are not
-    /// browsers may always connect.
+    /// The web pages that may connect by WebSocket and read over HTTP, as browsers name them in
+    /// `Origin`, such as `https://app.example`. Default none. `:*` at the end allows every port,
+    /// and `*` alone every page, but that counts only while all clients have to show credentials.
+    /// Clients that are not browsers may always connect.
     #[serde(deserialize_with = "web_origin::deserialize_origins")]
     pub origins: Vec<String>,
     /// The bounds of each client's mailbox, where messages wait for a client that reads
@@ -237,7 +237,7 @@ impl Default for MetricsConfig {
 impl Default for HttpConfig {
     fn default() -> Self {
         Self {
-            http_connections_max: Count::of::<64>(),
+            http_connections_max: Count::of::<1_024>(),
             http_hosts: Vec::new(),
             mcp: McpConfig::default(),
             metrics: MetricsConfig::default(),

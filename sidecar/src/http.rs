@@ -9,6 +9,7 @@
 //!
 //! HTTP never decides what a caller may do: the library does.
 
+mod browsers;
 mod caller;
 mod drops;
 mod error;
@@ -102,6 +103,7 @@ fn serve_all(
     let listens = listener.local_addr().ok();
     let (ip, identities) = (listens.map(|addr| addr.ip()), config.identities.clone());
     let hosts = HostPolicy::new(ip, config.http_hosts, identities);
+    let hosts = hosts.with_readers(clients.config().origins.clone());
     let connections = descriptors::http_slots(config.http_connections_max.get());
     let acceptor = Acceptor::new(listener, acceptor::slots(connections));
     let builder = LongAnswerPool::new();

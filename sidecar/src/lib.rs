@@ -13,6 +13,7 @@
 
 pub mod address;
 pub mod api;
+mod assured_options;
 mod audience;
 pub mod auth;
 mod caller;

@@ -2,9 +2,11 @@
 //! deliveries of the session into the protocol. It does no I/O and never decides what is allowed.
 
 mod acks;
+mod assured;
 mod first_requests;
 mod gaps;
 mod missed_changes;
+mod no_responders;
 mod node_requests;
 mod pages;
 mod pending_requests;
@@ -28,14 +30,15 @@ use super::protocol::op::{Op, Publication, SERVICE_PREFIX};
 use super::protocol::repeats::Repeats;
 use super::protocol::reply;
 use crate::api::ReceiptAnswer;
+use crate::assured_options::ASSURED_HEADER;
 use crate::audience;
 use acks::PendingAcks;
 use pending_requests::PendingRequests;
 use streams::StreamWriters;
 use subscription::Subscription;
 use tidings::{
-    AssuredOptions, Audience, BroadcastError, BroadcastOptions, Delivery, Headers, Message,
-    Outcomes, Receipt, Session, TimeError, Topic, TopicError, WaitFor,
+    Audience, BroadcastError, BroadcastOptions, Delivery, Headers, Message, Outcomes, Receipt,
+    Session, Topic, TopicError,
 };
 
 /// A connected client. Its output is appended to `out`.
@@ -182,11 +185,16 @@ impl Client {
             &subscription.sid,
             ack.as_deref().or(own).unwrap_or_default(),
         );
-        let message = match self.senders.is_empty() {
-            true => &**message,
-            false => {
-                &Message::clone(message).with_headers(message.headers.with_sender(message.sender()))
-            }
+        // Its own messages return to a publisher byte for byte.
+        let mut headers = message.headers.with_applied();
+        headers.take_if(|_| self.session.has_published(message));
+        if !self.senders.is_empty() {
+            let others = headers.as_ref().unwrap_or(&message.headers);
+            headers = Some(others.with_sender(message.sender()));
+        }
+        let message = match headers {
+            None => &**message,
+            Some(headers) => &Message::clone(message).with_headers(headers),
         };
         reply::message(&mut self.out, sid, message, reply_to, self.options.headers);
         if subscription.is_used_up() {
@@ -242,14 +250,17 @@ impl Client {
             if !self.options.headers {
                 return Err(ClientError::HeadersNotAnnounced);
             }
-            message.headers = Headers::from_block(Bytes::copy_from_slice(block));
+            message.headers = Headers::from_block(Bytes::copy_from_slice(block)).without_applied();
+            if is_dry_run(&message.headers) {
+                return Ok(0);
+            }
             let asked = audience::from_headers(&message.headers);
             to = asked.map_err(|error| ClientError::publish(subject, error))?;
-            if message.headers.get(ASSURED).is_some() {
+            if message.headers.get(ASSURED_HEADER).is_some() {
                 return self.publish_assured(subject, message, &to);
             }
         }
-        let asks = self.options.no_responders.then(|| message.reply_to.clone());
+        let asks = message.reply_to.clone();
         let options = BroadcastOptions {
             to,
             skip_own: !self.options.echo,
@@ -279,50 +290,13 @@ impl Client {
                     sum.dropped += receipt.dropped;
                 }
                 if receipt == Receipt::default()
-                    && let Some(reply_to) = asks.flatten()
+                    && let Some(reply_to) = asks
                 {
                     self.report_no_responders(subject, reply_to);
                 }
                 Ok(receipt.local + receipt.nodes + receipt.held)
             }
             Err(error) => not_published(subject, error),
-        }
-    }
-
-    /// Publishes an assured message. The outcome goes to its reply
-    /// subject, on which no subscriber may answer.
-    fn publish_assured(
-        &mut self,
-        subject: &str,
-        mut message: Message,
-        to: &Audience,
-    ) -> Result<usize, ClientError> {
-        let options = assured_options(&mut message, to);
-        let (reply_to, options) =
-            options.map_err(|reason| ClientError::publish(subject, reason))?;
-        match self.session.broadcast_assured(message, options) {
-            Ok(assured) => {
-                let members = assured.members();
-                self.assured.spawn(async move { (reply_to, assured.await) });
-                // `Session::room` returns at once if the client need not wait.
-                self.has_backpressure = true;
-                Ok(members)
-            }
-            Err(error) => not_published(subject, error),
-        }
-    }
-
-    /// Gives the NATS server's answer to a request that nobody
-    /// received, if the client itself waits for the answer.
-    fn report_no_responders(&mut self, subject: &str, reply_to: Topic) {
-        let mut own = self.subscriptions.values();
-        // As in the NATS server, the answer goes to a plain subscription.
-        let own = own.find(|own| own.queue.is_none() && own.pattern.matches(&reply_to));
-        if let Some(own) = own {
-            let status = format!("NATS/1.0 503\r\nNats-Subject: {subject}\r\n\r\n");
-            let headers = Headers::from_block(status.into());
-            let answer = Message::new(reply_to, "").with_headers(headers);
-            reply::message(&mut self.out, &own.sid, &answer, "", true);
         }
     }
 }
@@ -333,34 +307,14 @@ const GAPS: &str = "$TIDINGS.gaps";
 /// request, every client library repeats it on a new connection.
 const SENDERS: &str = "$TIDINGS.senders";
 
-/// The header that makes a message assured. Its value is the publisher's timeout.
-const ASSURED: &str = "Tidings-Assured";
-/// The header that says what to wait for with each member.
-const WAIT_FOR: &str = "Tidings-Wait-For";
-
-/// Takes the reply subject of an assured message, and reads its
-/// options from its headers. Returns a readable error if it is invalid.
-fn assured_options(
-    message: &mut Message,
-    to: &Audience,
-) -> Result<(Topic, AssuredOptions), String> {
-    if *to != Audience::Everyone {
-        return Err("an assured message always goes to all members of its topic".into());
-    }
-    let reply_to = message.reply_to.take();
-    let reply_to = reply_to.ok_or("an assured message needs a reply subject for the outcome")?;
-    let timeout = message.headers.get(ASSURED).unwrap_or_default().parse();
-    let timeout = timeout.map_err(|error: TimeError| format!("{ASSURED}: {error}"))?;
-    let wait_for = match message.headers.get(WAIT_FOR) {
-        None | Some("taken") => WaitFor::Taken,
-        Some("acknowledged") => WaitFor::Acknowledged,
-        Some(other) => {
-            return Err(format!(
-                "{WAIT_FOR} must be taken or acknowledged, not {other}"
-            ));
-        }
+/// Whether a message only tests its route, as `nats trace` does. These are the NATS server's values.
+fn is_dry_run(headers: &Headers) -> bool {
+    let is_on = |value: &str| {
+        ["1", "true", "on"]
+            .iter()
+            .any(|on| on.eq_ignore_ascii_case(value))
     };
-    Ok((reply_to, AssuredOptions { timeout, wait_for }))
+    headers.get("Nats-Trace-Only").is_some_and(is_on)
 }
 
 /// Returns the outcome for a client whose message was not published.

@@ -182,12 +182,20 @@ impl Clients {
     pub(super) async fn follow(self) {
         let node = &self.inner.node;
         let mut doors = node.watch_listeners();
+        let mut has_had_others = false;
         loop {
-            let doors = doors.next().await;
-            let own = node.name();
-            self.announce(|announcement| {
-                announcement.connect_urls = connect_urls(own, &doors, announcement.is_draining);
-            });
+            let (doors, own) = (doors.next().await, node.name());
+            let takes_clients = |(name, door): &(NodeId, Arc<ClientListeners>)| {
+                name != own && !door.is_draining() && !door.addrs().is_empty()
+            };
+            has_had_others |= doors.iter().any(takes_clients);
+            // As with the NATS server, the list is empty only until there is a second node. Clients
+            // ignore an empty list, so they would keep the address of the last node that has gone.
+            if has_had_others {
+                self.announce(|announcement| {
+                    announcement.connect_urls = connect_urls(own, &doors, announcement.is_draining);
+                });
+            }
         }
     }
 
@@ -203,28 +211,25 @@ impl Clients {
     }
 }
 
-/// Returns the addresses that clients of this node can go to, its own first. As with the NATS
-/// server, the list is empty if no other node has an address.
+/// Returns the addresses that clients of this node can go to, its own first.
 fn connect_urls(
     own: &NodeId,
     doors: &[(NodeId, Arc<ClientListeners>)],
     is_draining: bool,
 ) -> Vec<ClientAddr> {
     let mut urls: Vec<ClientAddr> = Vec::new();
-    let mut has_others = false;
     for (node, door) in doors {
         let is_own = node == own;
         if door.is_draining() || (is_own && is_draining) {
             continue;
         }
-        has_others |= !is_own && !door.addrs().is_empty();
         for addr in door.addrs() {
             if !urls.contains(addr) && urls.len() < CONNECT_URLS_MAX {
                 urls.push(addr.clone());
             }
         }
     }
-    if has_others { urls } else { Vec::new() }
+    urls
 }
 
 /// The number of disconnected clients that are remembered.
@@ -255,17 +260,13 @@ mod tests {
             urls.iter().map(ToString::to_string).collect::<Vec<_>>()
         };
         let own = ("n1", door(&["a:1"], false));
-        assert!(
-            urls(std::slice::from_ref(&own), false).is_empty(),
-            "it is the only one"
-        );
         let closed = ("n2", door(&[], false));
-        assert!(urls(&[own.clone(), closed.clone()], false).is_empty());
+        assert_eq!(urls(&[own.clone(), closed.clone()], false), ["a:1"]);
         let other = ("n3", door(&["c:1", "a:1"], false));
         let all = [own.clone(), closed, other];
         assert_eq!(urls(&all, false), ["a:1", "c:1"]);
         assert_eq!(urls(&all, true), ["c:1", "a:1"]);
         let draining = ("n4", door(&["d:1"], true));
-        assert!(urls(&[own, draining], false).is_empty());
+        assert_eq!(urls(&[own, draining], false), ["a:1"]);
     }
 }

@@ -1,13 +1,13 @@
 //! Subscriptions of HTTP callers. Each outlives its connection for a while, so that a caller can
 //! come back and miss nothing.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidings::{BudgetShare, Delivery, Inbox, Node, Pattern, Session};
+use tidings::{Inbox, InboxItem, Node, Pattern, ResumableInbox, Session};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -27,13 +27,8 @@ pub(super) struct Feed {
 
 #[derive(Debug)]
 struct State {
-    inbox: Inbox,
-    /// The last deliveries, which a broken connection may have swallowed. The oldest go beyond
-    /// [`SENT_BYTES_MAX`], or when the budget of the node is short.
-    sent: VecDeque<Delivery>,
-    /// The number of deliveries before those.
-    forgotten: u64,
-    held: BudgetShare,
+    /// It retains up to [`SENT_BYTES_MAX`], which a broken connection may have swallowed.
+    inbox: ResumableInbox,
     /// Ends the present reader.
     replaced: CancellationToken,
     idle_since: Option<Instant>,
@@ -65,10 +60,7 @@ impl Feeds {
     pub(super) fn add(&self, session: Session, inbox: Inbox, pattern: Pattern) -> FeedReader {
         self.trim();
         let state = Mutex::new(State {
-            inbox,
-            sent: VecDeque::new(),
-            forgotten: 0,
-            held: session.hold(),
+            inbox: ResumableInbox::new(&session, inbox),
             replaced: CancellationToken::new(),
             idle_since: None,
         });
@@ -123,7 +115,7 @@ impl Feed {
         let mut state = self.state.lock();
         std::mem::replace(&mut state.replaced, replaced.clone()).cancel();
         state.idle_since = None;
-        let position = position.clamp(state.forgotten, state.forgotten + state.sent.len() as u64);
+        let position = state.inbox.nearest(position);
         drop(state);
         FeedReader {
             feed: self,
@@ -139,18 +131,14 @@ impl Feed {
 
 impl FeedReader {
     /// Returns the next delivery; none if this reader gets no more.
-    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Delivery>> {
+    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<InboxItem>> {
         let mut state = self.feed.state.lock();
         if self.replaced.is_cancelled() {
             return Poll::Ready(None);
         }
-        let next = match state.sent.get((self.position - state.forgotten) as usize) {
-            Some(again) => Some(again.clone()),
-            None => ready!(state.inbox.poll_recv(cx))
-                .ok()
-                .inspect(|new| state.remember(new)),
-        };
+        let next = ready!(state.inbox.poll_at(self.position, cx)).ok();
         self.position += u64::from(next.is_some());
+        state.inbox.trim(self.position, SENT_BYTES_MAX, IDLE_MAX);
         Poll::Ready(next)
     }
 }
@@ -164,33 +152,9 @@ impl Drop for FeedReader {
     }
 }
 
-impl State {
-    fn remember(&mut self, delivery: &Delivery) {
-        let mut bytes = self.held.bytes() + cost(delivery);
-        self.sent.push_back(delivery.clone());
-        let bytes_max = SENT_BYTES_MAX.min(self.held.share() / IDLE_MAX);
-        while bytes > bytes_max
-            && let Some(oldest) = self.sent.pop_front()
-        {
-            bytes -= cost(&oldest);
-            self.forgotten += 1;
-        }
-        self.held.set(bytes);
-    }
-}
-
-fn cost(delivery: &Delivery) -> usize {
-    match delivery {
-        Delivery::Message { message, .. } => DELIVERY_BYTES + message.size_bytes(),
-        Delivery::Missed(_) => DELIVERY_BYTES,
-    }
-}
-
 const IDLE_MAX: usize = 64;
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 const SENT_BYTES_MAX: usize = 1 << 20;
-/// The memory of a delivery besides its payload and headers.
-const DELIVERY_BYTES: usize = 256;
 
 #[cfg(test)]
 mod tests {

@@ -6,18 +6,20 @@ use axum::http::{HeaderMap, HeaderValue, Request, StatusCode, Uri};
 
 use super::error::Error;
 use crate::auth::Identities;
-use crate::web_origin::{WebOrigin, has_host, host_form};
+use crate::web_origin::{WebOrigin, has_host, host_form, is_from};
 
 /// The host names under which the node answers.
 ///
-/// A web page in a browser on this machine can reach a listener on loopback,
-/// and can read the answers if its own host name resolves to loopback. So on
-/// loopback the node answers only to names that no stranger controls. It never
-/// answers pages of other sites, and no page at all may change anything.
+/// A web page in a browser on this machine can reach a listener on loopback, and can read the
+/// answers if its own host name resolves to loopback. So on loopback the node answers only to names
+/// that no stranger controls. It answers pages of other sites only if the settings name their
+/// origins, and no page at all may change anything.
 #[derive(Debug, Clone)]
 pub(super) struct HostPolicy {
     /// `None` allows every name.
     names: Option<Vec<String>>,
+    /// The origins of the pages that may read.
+    readers: Vec<String>,
     identities: Identities,
 }
 
@@ -32,8 +34,21 @@ impl HostPolicy {
         let is_loopback = listener.is_none_or(|addr| addr.to_canonical().is_loopback());
         Self {
             names: is_loopback.then_some(names),
+            readers: Vec::new(),
             identities,
         }
+    }
+
+    /// Lets pages of these origins read.
+    pub(super) fn with_readers(self, readers: Vec<String>) -> Self {
+        Self { readers, ..self }
+    }
+
+    /// Returns the origin of the page that has sent a request, if it may read the answer.
+    pub(super) fn reader<B>(&self, request: &Request<B>) -> Option<HeaderValue> {
+        let origin = request.headers().get(ORIGIN)?;
+        let is_reader = is_from(request.headers(), &self.readers, &self.identities);
+        (is_reader && request.method().is_safe()).then(|| origin.clone())
     }
 
     /// Checks whether a request may be answered.
@@ -41,8 +56,10 @@ impl HostPolicy {
         let mut sites = request.headers().get_all("sec-fetch-site").iter();
         // The gateway decides which pages its clients may connect from.
         let is_client = request.uri().path() == CLIENTS_PATH;
-        if !is_client && !is_link_to_the_page(request) && sites.any(|site| site == "cross-site") {
-            let problem = "pages of other sites may not send requests to this node";
+        let is_welcome =
+            is_client || is_link_to_the_page(request) || self.reader(request).is_some();
+        if !is_welcome && sites.any(|site| site == "cross-site") {
+            let problem = "pages of other sites may not send requests to this node; `gateway.origins` lets them read";
             return Err(Error::new(StatusCode::FORBIDDEN, problem));
         }
         let is_mcp = request.uri().path() == MCP_PATH;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use axum::Router;
-use axum::http::{Request, Response};
+use axum::http::{Method, Request, Response, StatusCode};
 use axum::response::IntoResponse;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -21,6 +21,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info};
 
+use super::browsers;
 use super::host_policy::HostPolicy;
 use super::stall_timeout::StallTimeout;
 use crate::listeners::acceptor::Acceptor;
@@ -132,12 +133,26 @@ impl Server {
             if let Err(refusal) = self.host_policy.check(&request) {
                 return Ok::<Response<_>, Infallible>(refusal.into_response());
             }
+            let reader = self.host_policy.reader(&request);
+            let wants_events = browsers::wants_events(&request);
             let extensions = request.extensions_mut();
             extensions.insert(Arc::clone(connection));
             extensions.insert(remote);
             connection.is_answering.store(true, Relaxed);
-            let Ok(answer) = app.call(request).await;
+            let Ok(mut answer) = match reader.is_some() && request.method() == Method::OPTIONS {
+                true => Ok(browsers::preflight()),
+                false => app.call(request).await,
+            };
+            if wants_events && answer.status() == StatusCode::SERVICE_UNAVAILABLE {
+                answer = browsers::try_later();
+            }
+            if let Some(origin) = reader {
+                browsers::share_with(origin, &mut answer);
+            }
             let is_long_lived = answer.extensions().get::<LongLivedResponse>().is_some();
+            if is_long_lived {
+                browsers::unbuffered(&mut answer);
+            }
             connection.is_long_lived.store(is_long_lived, Relaxed);
             connection.is_answering.store(is_long_lived, Relaxed);
             Ok(answer)

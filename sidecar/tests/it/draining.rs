@@ -100,7 +100,8 @@ async fn clients_that_want_it_learn_of_nodes_that_come_and_go() {
     assert_eq!(urls(&gateway.moving_client().await.1), both);
 
     second.leave().await;
-    assert!(urls(&client.info().await).is_empty());
+    // Clients would ignore an empty list, and keep the address that is gone.
+    assert_eq!(urls(&client.info().await), both[..1]);
     old.tell("").await;
 }
 
@@ -168,7 +169,7 @@ async fn draining_node_delivers_pending_messages_before_it_closes_clients() {
     // The other node must not send its clients here.
     let told = publisher.info().await;
     assert!(
-        urls(&told).is_empty() && told.get("ldm").is_none(),
+        urls(&told) == [second.addr.to_string()] && told.get("ldm").is_none(),
         "{told}"
     );
     assert!(first.clients().is_draining());

@@ -1,5 +1,6 @@
 //! The client gateway over TCP, tested with raw protocol text and with a client library.
 
+mod answers;
 mod first_requests;
 mod limits;
 mod protocol;

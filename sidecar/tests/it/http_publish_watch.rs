@@ -481,3 +481,16 @@ async fn topics_are_listed_by_scope_in_pages() {
     }
     assert_eq!(seen, ["a", "b", "c"]);
 }
+
+#[tokio::test]
+async fn headers_make_a_message_assured_and_require_members() {
+    let server = HttpServer::start().await;
+    let headers = [("Tidings-Assured", "50ms"), ("Tidings-Min-Members", "1")];
+    let (status, refusal) = server.post("/v1/topics/a", &headers, "").await;
+    assert_eq!(status, 404, "{refusal}");
+    let _subscriber = server.subscriber("default", &["a"]);
+    let (_, outcomes) = server.post("/v1/topics/a", &headers, "").await;
+    assert_eq!(outcomes["members"].as_array().map(Vec::len), Some(1));
+    let two = "/v1/topics/a?assured=50ms&min_members=2";
+    assert_eq!(server.post(two, &[], "").await.0, 404);
+}

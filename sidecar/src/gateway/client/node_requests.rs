@@ -2,29 +2,20 @@
 
 use bytes::Bytes;
 use serde_json::json;
-use tidings::{BroadcastError, Headers, Message, Metadata, Outcomes, Pattern, Session, Topic};
+use tidings::{BroadcastError, Headers, Message, Metadata, Pattern, Session, Topic};
 use tracing::debug;
 
 use super::acks::ACK;
 use super::pending_requests::AnswerTarget;
 use super::{Client, not_published, reply_to};
-use crate::api::AssuredAnswer;
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::Publication;
 use crate::log::with_cause;
 
 impl Client {
-    /// Sends the outcomes of an assured message to the client.
-    pub(in crate::gateway) fn send_outcomes(&self, reply_to: &Topic, outcomes: Outcomes) {
-        let answer = serde_json::to_vec(&AssuredAnswer::from(outcomes));
-        let answer = answer.expect("answers have nothing that JSON cannot hold");
-        let too_long = "the message has so many members that the list of outcomes is too long";
-        self.answer(reply_to, answer, too_long);
-    }
-
     /// Publishes an answer on the reply subject, or the error `too_long`
     /// if that is so. Returns false if nobody subscribes to it.
-    fn answer(&self, reply: &Topic, answer: impl Into<Bytes>, too_long: &str) -> bool {
+    pub(super) fn answer(&self, reply: &Topic, answer: impl Into<Bytes>, too_long: &str) -> bool {
         let send = |answer| {
             let message = Message::new(reply.clone(), answer);
             self.session.answered_by_node(message)
@@ -127,7 +118,7 @@ impl Client {
             return Err(ClientError::publish(subject, reason));
         };
         let block = publication.headers.unwrap_or_default();
-        let headers = Headers::from_block(Bytes::copy_from_slice(block));
+        let headers = Headers::from_block(Bytes::copy_from_slice(block)).without_applied();
         let payload = Bytes::copy_from_slice(publication.payload);
         match self.session.answer_to(&asker, headers, payload) {
             Ok(receipt) => Ok(receipt.local + receipt.nodes),

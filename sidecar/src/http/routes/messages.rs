@@ -12,7 +12,7 @@ use futures::StreamExt;
 use futures::stream::{iter, unfold};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tidings::{Delivery, Overflow, Pattern, Scope, SessionOptions, SubscribeError};
+use tidings::{InboxItem, Overflow, Pattern, Scope, SessionOptions, SubscribeError};
 use tokio::task::consume_budget;
 use tokio::time::sleep;
 
@@ -121,8 +121,8 @@ async fn next(reader: &mut FeedReader, feeds: &Feeds) -> Option<String> {
             None
         }
         delivery = poll_fn(|cx| reader.poll_next(cx)) => Some(match delivery? {
-            Delivery::Missed(count) => event("missed", &json!({ "messages": count }), reader),
-            Delivery::Message { message, .. } => {
+            InboxItem::Missed(count) => event("missed", &json!({ "messages": count }), reader),
+            InboxItem::Message(message) => {
                 event("message", &json!(MessageResult::new(&message)), reader)
             }
         }),

@@ -8,14 +8,12 @@ use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use serde::Deserialize;
-use tidings::{
-    AssuredOptions, Audience, BroadcastError, BroadcastOptions, Headers, KeepError, Message, Scope,
-    Time, Topic,
-};
+use tidings::{BroadcastError, BroadcastOptions, Headers, KeepError, Message, Scope, Time, Topic};
 use tokio::time::timeout;
 
 use super::body;
 use crate::api::{AssuredAnswer, ReceiptAnswer};
+use crate::assured_options::{self, ASSURED_HEADER};
 use crate::audience;
 use crate::caller::Caller;
 use crate::gateway::SERVICE_PREFIX;
@@ -31,6 +29,8 @@ pub(super) struct PublishQuery {
     member: Option<String>,
     /// How long to wait for the outcome of an assured message.
     assured: Option<Time<1, 600_000>>,
+    /// The least number of members for an assured message.
+    min_members: Option<usize>,
 }
 
 /// Publishes the body of the request. Answers when the next message may follow, or when the outcome
@@ -57,9 +57,11 @@ pub(super) async fn publish(
         (reach, node, member) => audience::from_parts(reach, node, member),
     };
     let to = to.map_err(|e| Error::bad_request(e.to_string()))?;
-    if query.assured.is_some() && to != Audience::Everyone {
-        let problem = "an assured message always goes to all members of its topic";
-        return Err(Error::bad_request(problem.to_owned()));
+    let is_assured = query.assured.is_some() || headers.get(ASSURED_HEADER).is_some();
+    let assured = is_assured.then(|| assured_options::read(&headers, query.assured, &to));
+    let assured = assured.transpose().map_err(Error::bad_request)?;
+    if query.min_members.is_some() && !is_assured {
+        return Err(Error::bad_request("min_members: needs `assured`"));
     }
     let scope = caller.publish_scope(query.scope)?;
     let session = state.publishers.session(&caller, &scope)?;
@@ -67,12 +69,11 @@ pub(super) async fn publish(
     let bytes_max = limits.payload_bytes_max.get();
     let (payload, held) = body::read(&connection, session.hold(), body, bytes_max).await?;
     let refusal = |error| refusal(&error, &topic);
-    let message = Message::new(topic.clone(), payload).with_headers(headers);
-    if let Some(timeout) = query.assured {
-        let options = AssuredOptions {
-            timeout,
-            ..AssuredOptions::default()
-        };
+    let mut message = Message::new(topic.clone(), payload).with_headers(headers);
+    if let Some(members) = query.min_members {
+        message = message.requiring_members(members);
+    }
+    if let Some(options) = assured {
         let outcomes = session
             .broadcast_assured(message, options)
             .map_err(refusal)?;
@@ -113,7 +114,7 @@ fn message_headers(headers: &HeaderMap) -> Result<Headers, String> {
                 .map_err(|e| e.to_string())?;
         }
     }
-    Ok(carried)
+    Ok(carried.without_applied())
 }
 
 fn refusal(error: &BroadcastError, topic: &Topic) -> Error {
@@ -127,10 +128,11 @@ fn refusal(error: &BroadcastError, topic: &Topic) -> Error {
         BroadcastError::PayloadTooLarge { .. } | BroadcastError::Keep(KeepError::TooLarge(_)) => {
             StatusCode::PAYLOAD_TOO_LARGE
         }
-        BroadcastError::UnknownNode { .. } | BroadcastError::UnknownMember { .. } => {
-            StatusCode::NOT_FOUND
-        }
+        BroadcastError::UnknownNode { .. }
+        | BroadcastError::UnknownMember { .. }
+        | BroadcastError::TooFewMembers { .. } => StatusCode::NOT_FOUND,
         BroadcastError::Ended
+        | BroadcastError::RulesMissing
         | BroadcastError::TooManyAssured { .. }
         | BroadcastError::TooManyMembers { .. }
         | BroadcastError::TooManyGroups { .. }

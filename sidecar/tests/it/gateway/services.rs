@@ -24,7 +24,7 @@ async fn client_gets_the_outcome_of_its_assured_message() {
         (&"quiet".into(), &"taken".into())
     );
     // The message has no reply subject for its other subscribers.
-    let headers = "NATS/1.0\r\nTidings-Assured: 30s\r\n\r\n".len();
+    let headers = "NATS/1.0\r\nTidings-Assured: 30s\r\nTidings-Applied: Assured=30s\r\n\r\n".len();
     let expected = format!("HMSG a 1 {headers} {}", headers + 2);
     assert_eq!(other.line().await, expected);
     for refused in [
@@ -157,6 +157,7 @@ async fn a_client_acknowledges_an_assured_message_by_answering_it() {
         "NATS/1.0",
         "Tidings-Assured: 20s",
         "Tidings-Wait-For: acknowledged",
+        "Tidings-Applied: Assured=20s, Wait-For=acknowledged",
         "",
         "go",
     ] {

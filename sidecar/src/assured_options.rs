@@ -1,0 +1,33 @@
+//! The headers with which NATS clients and HTTP callers make a message assured.
+
+use tidings::{AssuredOptions, Audience, Headers, Time, TimeError, WaitFor};
+
+/// The header that makes a message assured. Its value is the publisher's timeout.
+pub(crate) const ASSURED_HEADER: &str = "Tidings-Assured";
+/// The header that says what to wait for with each member.
+const WAIT_FOR: &str = "Tidings-Wait-For";
+
+/// Reads the options of an assured message. A `timeout` replaces that of the headers. Returns a
+/// readable error if they are invalid.
+pub(crate) fn read(
+    headers: &Headers,
+    timeout: Option<Time<1, 600_000>>,
+    to: &Audience,
+) -> Result<AssuredOptions, String> {
+    if *to != Audience::Everyone {
+        return Err("an assured message always goes to all members of its topic".into());
+    }
+    let of_header = || headers.get(ASSURED_HEADER).unwrap_or_default().parse();
+    let timeout = timeout.map_or_else(of_header, Ok);
+    let timeout = timeout.map_err(|error: TimeError| format!("{ASSURED_HEADER}: {error}"))?;
+    let wait_for = match headers.get(WAIT_FOR) {
+        None | Some("taken") => WaitFor::Taken,
+        Some("acknowledged") => WaitFor::Acknowledged,
+        Some(other) => {
+            return Err(format!(
+                "{WAIT_FOR} must be taken or acknowledged, not {other}"
+            ));
+        }
+    };
+    Ok(AssuredOptions { timeout, wait_for })
+}

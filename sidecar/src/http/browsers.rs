@@ -1,0 +1,58 @@
+//! The parts of an answer that only browsers and proxies need.
+
+use axum::http::header::{
+    ACCEPT, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
+    ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE,
+    CACHE_CONTROL, CONNECTION, CONTENT_TYPE, VARY,
+};
+use axum::http::{HeaderValue, Method, Request, StatusCode};
+use axum::response::{IntoResponse, Response};
+
+/// Whether a request may come from an `EventSource`, which accepts nothing but events.
+pub(super) fn wants_events<B>(request: &Request<B>) -> bool {
+    let accepted = request.headers().get(ACCEPT);
+    request.method() == Method::GET && accepted.is_some_and(|own| own == "text/event-stream")
+}
+
+/// Returns what an `EventSource` gets in place of status 503. After any error status it gives up for
+/// good, but after the end of a stream it connects again.
+pub(super) fn try_later() -> Response {
+    let headers = [
+        (CONTENT_TYPE, "text/event-stream"),
+        (CACHE_CONTROL, "no-store"),
+        (CONNECTION, "close"),
+    ];
+    let event =
+        "retry: 2000\nevent: busy\ndata: {\"error\":\"the node cannot serve this now\"}\n\n";
+    (headers, event).into_response()
+}
+
+/// Answers the question of a browser whether a page may send its request. Pages may only read.
+pub(super) fn preflight() -> Response {
+    let headers = [
+        (ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD"),
+        (
+            ACCESS_CONTROL_ALLOW_HEADERS,
+            "authorization, cache-control, last-event-id",
+        ),
+        (ACCESS_CONTROL_MAX_AGE, "600"),
+    ];
+    (StatusCode::NO_CONTENT, headers).into_response()
+}
+
+/// Lets the page of this origin read an answer.
+pub(super) fn share_with(origin: HeaderValue, answer: &mut Response) {
+    let headers = answer.headers_mut();
+    headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    headers.insert(
+        ACCESS_CONTROL_EXPOSE_HEADERS,
+        HeaderValue::from_static("link"),
+    );
+    headers.append(VARY, HeaderValue::from_static("origin"));
+}
+
+/// Makes nginx pass an answer on as it comes. By default it waits until its buffer is full.
+pub(super) fn unbuffered(answer: &mut Response) {
+    let no = HeaderValue::from_static("no");
+    answer.headers_mut().insert("x-accel-buffering", no);
+}
