@@ -7,9 +7,9 @@
 
 mod agent_inbox;
 mod arguments;
-mod batch;
 mod calls;
 mod config;
+mod cursor;
 mod followed;
 mod found_inbox;
 mod hand_over;
@@ -20,17 +20,22 @@ mod inbox_server;
 mod inboxes;
 mod json_size;
 mod last_message;
+mod message_result;
 mod parsing;
 mod pending_receives;
+mod reader;
 mod remote_inbox;
 mod resource_listener;
 mod resources;
+mod result_size;
 mod results;
 mod server;
 mod shared;
 mod stream_page;
 mod tool_error;
+mod tool_schema;
 mod tools;
+mod uploads;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,8 +51,8 @@ use tokio_util::task::TaskTracker;
 pub use config::McpConfig;
 use inboxes::Inboxes;
 pub(crate) use json_size::parsed_bytes;
+pub(crate) use message_result::MessageResult;
 use pending_receives::PendingReceives;
-pub(crate) use results::MessageResult;
 use server::Handler;
 use shared::Shared;
 

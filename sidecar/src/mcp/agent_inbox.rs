@@ -1,21 +1,22 @@
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tidings::{BroadcastOptions, BudgetShare, Delivery, Inbox, Message, RecvError, Session};
+use tidings::{BroadcastOptions, Inbox, InboxItem, Message, RecvError, ResumableInbox, Session};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::arguments::PublishArguments;
-use super::batch::{BYTES_MAX, Batch};
+use super::cursor::Cursor;
 use super::hand_over::HandOver;
 use super::parsing::build_published;
+use super::reader::{Reader, Wanted};
 use super::results::{PublishResult, ReceiveResult, to_json};
 use super::tool_error::ToolError;
+use super::uploads::Uploads;
 
 /// An agent's subscriptions and the messages that wait for it.
 #[derive(Debug)]
@@ -25,130 +26,91 @@ pub(super) struct AgentInbox {
     pub(super) identity: Option<String>,
     /// The messages on their way to an agent at another node.
     pub(super) hand_over: HandOver,
-    /// The arguments of a long message that an agent at another node publishes.
-    pub(super) upload: Mutex<Upload>,
-    inbox: Mutex<Inbox>,
-    returned: Mutex<Returned>,
-    /// Lets one call receive at a time. Otherwise messages could arrive out of order.
+    pub(super) uploads: Mutex<Uploads>,
+    reader: Mutex<Reader>,
+    /// Lets one call wait at a time. Otherwise messages could arrive out of order.
     turn: Semaphore,
     used: Mutex<Instant>,
-}
-
-/// The first parts of something that is too long for one question between nodes.
-#[derive(Debug)]
-pub(super) struct Upload {
-    call: u64,
-    parts: Vec<u8>,
-    held: BudgetShare,
-}
-
-/// Messages that have not reached another node. They come before everything in the inbox.
-#[derive(Debug)]
-struct Returned {
-    items: VecDeque<Item>,
-    held: BudgetShare,
-}
-
-/// One thing that an inbox reports.
-#[derive(Debug)]
-enum Item {
-    Message(Arc<Message>),
-    Missed(u64),
-}
-
-impl From<Delivery> for Item {
-    fn from(delivery: Delivery) -> Self {
-        match delivery {
-            Delivery::Message { message, .. } => Self::Message(message),
-            Delivery::Missed(count) => Self::Missed(count),
-        }
-    }
-}
-
-impl Upload {
-    /// Adds a part. Returns false if there are more than `bytes_max` bytes, or if the node's memory
-    /// budget has no room.
-    pub(super) fn add(&mut self, call: u64, part: &[u8], bytes_max: usize) -> bool {
-        if self.call != call {
-            self.take(call);
-            self.call = call;
-        }
-        let bytes = self.parts.len() + part.len();
-        let has_room = bytes <= bytes_max && self.held.admits(part.len());
-        if has_room {
-            self.parts.extend_from_slice(part);
-            self.held.set(self.parts.capacity());
-        }
-        has_room
-    }
-
-    /// Returns the parts of this call, and forgets all others.
-    pub(super) fn take(&mut self, call: u64) -> Vec<u8> {
-        self.held.set(0);
-        let parts = std::mem::take(&mut self.parts);
-        if self.call == call { parts } else { Vec::new() }
-    }
+    /// Whether the inbox only holds the answer to a request.
+    is_for_answer: AtomicBool,
 }
 
 impl AgentInbox {
     pub(super) fn new(session: Session, inbox: Inbox, identity: Option<String>) -> Self {
-        let returned = Returned {
-            items: VecDeque::new(),
-            held: session.hold(),
-        };
-        let upload = Upload {
-            call: 0,
-            parts: Vec::new(),
-            held: session.hold(),
+        let reader = Reader {
+            inbox: ResumableInbox::new(&session, inbox),
+            next: Cursor::default(),
         };
         Self {
+            uploads: Mutex::new(Uploads::new(session.hold())),
             session,
             identity,
             hand_over: HandOver::default(),
-            upload: Mutex::new(upload),
-            inbox: Mutex::new(inbox),
-            returned: Mutex::new(returned),
+            reader: Mutex::new(reader),
             turn: Semaphore::new(1),
             used: Mutex::new(Instant::now()),
+            is_for_answer: AtomicBool::new(false),
         }
     }
 
-    /// Waits for a message until `until`. Returns it with the messages that wait behind it, up
-    /// to `max`. The batch is empty if no message came. Cancelling the call loses no message.
-    pub(super) async fn receive(&self, until: Instant, max: usize) -> Result<Batch, RecvError> {
-        // The semaphore never closes, so this is always a time-out.
-        let Ok(Ok(_turn)) = timeout_at(until, self.turn.acquire()).await else {
-            return Ok(Batch::default());
-        };
-        self.take(until, max).await
+    /// Makes a new inbox hold a long answer, of which the agent has everything before `rest`.
+    pub(super) fn hold_answer(&self, answer: Arc<Message>, rest: Cursor) {
+        let mut reader = self.reader.lock();
+        reader.inbox.push(InboxItem::Message(answer));
+        reader.next = rest;
+        self.is_for_answer.store(true, Relaxed);
     }
 
-    /// Receives for an agent at another node. `send` gets the result. If that node does not confirm
-    /// that it has arrived, the messages return to the inbox, where the next call gets them.
+    /// Whether the inbox only holds an answer, and the agent has read all of it.
+    pub(super) fn is_used_up(&self) -> bool {
+        self.is_for_answer.load(Relaxed) && self.reader.lock().next.position > 0
+    }
+
+    /// Waits for a message until `until`. Returns it with the messages that wait behind it. The
+    /// result is empty if no message came. Cancelling the call loses no message.
+    pub(super) async fn receive(
+        &self,
+        until: Instant,
+        wanted: Wanted,
+    ) -> Result<ReceiveResult, RecvError> {
+        // A call that its agent has given up may still hold the turn, and must not delay this.
+        if let Some(cursor) = wanted
+            .cursor
+            .filter(|own| self.reader.lock().is_behind(*own))
+        {
+            self.touch();
+            return Ok(self.reader.lock().read(cursor, wanted));
+        }
+        // The semaphore never closes, so this is always a time-out.
+        let Ok(Ok(_turn)) = timeout_at(until, self.turn.acquire()).await else {
+            return Ok(self.nothing(wanted));
+        };
+        Ok(self.take(until, wanted).await?.1)
+    }
+
+    /// Receives for an agent at another node that has no cursor. `send` gets the result. If that
+    /// node does not confirm that it has arrived, the next call gets the same messages.
     pub(super) async fn receive_for_other_node(
         &self,
         call: u64,
         until: Instant,
-        max: usize,
+        wanted: Wanted,
         send: impl FnOnce(Result<Bytes, RecvError>),
     ) {
         let Ok(Ok(_turn)) = timeout_at(until, self.turn.acquire()).await else {
-            return send(Ok(to_json(&ReceiveResult::new(&Batch::default()))));
+            return send(Ok(to_json(&self.nothing(wanted))));
         };
-        let batch = match self.take(until, max).await {
-            Ok(batch) => batch,
+        let (from, result) = match self.take(until, wanted).await {
+            Ok((_, result)) if result.is_empty() => return send(Ok(to_json(&result))),
+            Ok((from, result)) => (from, to_json(&result)),
             Err(error) => return send(Err(error)),
         };
-        let result = to_json(&ReceiveResult::new(&batch));
-        if batch.is_empty() {
-            return send(Ok(result));
-        }
         let mut held = self.session.hold();
-        held.set(result.len() + batch.bytes());
+        held.set(result.len());
         self.hand_over.begin(call, result.clone());
         send(Ok(result));
         if !self.hand_over.is_confirmed(call).await {
-            self.put_back(batch);
+            self.reader.lock().next = from;
         }
         self.touch();
     }
@@ -177,60 +139,33 @@ impl AgentInbox {
         Ok(receipt.into())
     }
 
-    /// Takes the next messages. Only the call whose turn it is may do so.
-    async fn take(&self, until: Instant, max: usize) -> Result<Batch, RecvError> {
+    /// Takes the next messages, and also returns where they begin. Only the call whose turn it is
+    /// may do so.
+    async fn take(
+        &self,
+        until: Instant,
+        wanted: Wanted,
+    ) -> Result<(Cursor, ReceiveResult), RecvError> {
         self.touch();
-        let mut batch = Batch::default();
-        let first = timeout_at(until, poll_fn(|cx| self.poll_next(cx)));
-        let mut next = first.await.ok().transpose()?;
-        let mut bytes = 0;
-        while let Some(item) = next {
-            match item {
-                Item::Missed(count) => batch.missed += count,
-                Item::Message(message) => {
-                    bytes += message.size_bytes();
-                    batch.messages.push(message);
-                }
-            }
-            batch.more = batch.messages.len() >= max || bytes >= BYTES_MAX;
-            if batch.more {
-                break;
-            }
-            // If the inbox has ended, the next call returns the error.
-            next = self.next_returned().or_else(|| {
-                let next = self.inbox.lock().try_recv();
-                next.unwrap_or_default().map(Item::from)
-            });
-        }
+        let from = |reader: &Reader| wanted.cursor.unwrap_or(reader.next);
+        let ready = poll_fn(|cx| {
+            let mut reader = self.reader.lock();
+            let from = from(&reader);
+            reader.poll_ready(from, cx)
+        });
+        timeout_at(until, ready).await.ok().transpose()?;
         self.touch();
-        Ok(batch)
+        let mut reader = self.reader.lock();
+        let from = from(&reader);
+        Ok((from, reader.read(from, wanted)))
     }
 
-    fn poll_next(&self, cx: &mut Context<'_>) -> Poll<Result<Item, RecvError>> {
-        match self.next_returned() {
-            Some(item) => Poll::Ready(Ok(item)),
-            None => self.inbox.lock().poll_recv(cx).map_ok(Item::from),
-        }
-    }
-
-    fn next_returned(&self) -> Option<Item> {
-        let mut returned = self.returned.lock();
-        let next = returned.items.pop_front();
-        if returned.items.is_empty() {
-            returned.held.set(0);
-        }
-        next
-    }
-
-    fn put_back(&self, batch: Batch) {
-        let mut returned = self.returned.lock();
-        let bytes = returned.held.bytes() + batch.bytes();
-        returned.held.set(bytes);
-        for message in batch.messages.into_iter().rev() {
-            returned.items.push_front(Item::Message(message));
-        }
-        if batch.missed > 0 {
-            returned.items.push_front(Item::Missed(batch.missed));
+    /// Returns the result of a call that has not had its turn.
+    fn nothing(&self, wanted: Wanted) -> ReceiveResult {
+        let cursor = wanted.cursor.unwrap_or_else(|| self.reader.lock().next);
+        ReceiveResult {
+            cursor: Some(cursor.to_string()),
+            ..ReceiveResult::default()
         }
     }
 

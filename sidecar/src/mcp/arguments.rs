@@ -1,8 +1,9 @@
 //! The arguments of the tools. Models see the comments
 //! on the fields as descriptions in the tools' schemas.
 
-use rmcp::schemars::{self, JsonSchema};
-use serde::{Deserialize, Serialize};
+use rmcp::schemars::{self, JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
 
 /// The encoding of a payload.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -32,7 +33,9 @@ pub(super) struct PublishArguments {
     /// The topic to publish on, such as `builds.frontend`: tokens separated by
     /// dots, without spaces and wildcards. To answer a message, use its `reply_to`.
     pub(super) topic: String,
-    /// The content of the message.
+    /// The content of the message: a text, or any other JSON value, which is sent as JSON.
+    #[serde(deserialize_with = "payload")]
+    #[schemars(schema_with = "any_value")]
     pub(super) payload: String,
     /// The encoding of `payload`.
     #[serde(default)]
@@ -58,7 +61,8 @@ pub(super) struct PublishArguments {
 pub(super) struct SubscribeArguments {
     /// Topics or patterns: `*` matches one token, `>` at the end
     /// matches all that follow, as in `builds.*` and `builds.>`.
-    #[schemars(length(min = 1, max = 100))]
+    #[serde(alias = "topic", deserialize_with = "one_or_more")]
+    #[schemars(schema_with = "one_or_more_texts")]
     pub(super) topics: Vec<String>,
     /// Your name in lists of members.
     pub(super) agent: Option<String>,
@@ -66,7 +70,7 @@ pub(super) struct SubscribeArguments {
     /// goes to one of them. By default you get every message.
     pub(super) queue: Option<String>,
     /// Information about yourself for lists of members.
-    pub(super) metadata: Option<serde_json::Map<String, serde_json::Value>>,
+    pub(super) metadata: Option<serde_json::Map<String, Value>>,
     /// The scope of the topics, if it is not your own.
     pub(super) scope: Option<String>,
 }
@@ -76,9 +80,11 @@ pub(super) struct SubscribeArguments {
 pub(super) struct ReceiveArguments {
     /// The inbox that `subscribe` returned.
     pub(super) inbox: String,
-    /// How many seconds to wait for a message if there is none. 0 does not wait. Wait
-    /// for less time than your host does, which is often 60 seconds: not every host
-    /// reports that it has given up, and then the messages of this call are lost.
+    /// The `cursor` of the last result that you got. With it, no message is lost if a call fails
+    /// or times out. By default the call continues after the last result that the node has sent.
+    pub(super) cursor: Option<String>,
+    /// How many seconds to wait for a message if there is none. 0 does not wait. Wait for less
+    /// time than your host does: some give up after 5 seconds, and many after 60.
     #[serde(default = "wait_seconds")]
     #[schemars(range(min = 0, max = 240))]
     pub(super) wait_seconds: u64,
@@ -100,7 +106,9 @@ pub(super) struct UnsubscribeArguments {
 pub(super) struct RequestArguments {
     /// The topic to send the request to.
     pub(super) topic: String,
-    /// The content of the request.
+    /// The content of the request: a text, or any other JSON value, which is sent as JSON.
+    #[serde(deserialize_with = "payload")]
+    #[schemars(schema_with = "any_value")]
     pub(super) payload: String,
     /// The encoding of `payload`.
     #[serde(default)]
@@ -109,7 +117,7 @@ pub(super) struct RequestArguments {
     #[serde(default)]
     pub(super) headers: Vec<Header>,
     /// How many seconds to wait for the answer. Many hosts give up a call after 60 seconds.
-    #[serde(default = "wait_seconds")]
+    #[serde(default = "timeout_seconds")]
     #[schemars(range(min = 1, max = 240))]
     pub(super) timeout_seconds: u64,
     /// The scope of the topic, if it is not your own.
@@ -147,9 +155,49 @@ pub(super) struct TopicsArguments {
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct NodesArguments {}
+pub(super) struct NodesArguments {
+    /// The `next` of the previous answer, to continue the list.
+    pub(super) after: Option<String>,
+}
 
+fn payload<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    Ok(match Value::deserialize(deserializer)? {
+        Value::String(text) => text,
+        other => other.to_string(),
+    })
+}
+
+/// Names the types, because some hosts refuse a schema without any.
+fn any_value(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({ "anyOf": [
+        { "type": "string" },
+        { "type": "object" },
+        { "type": "array", "items": {} },
+        { "type": "number" },
+        { "type": "boolean" },
+    ] })
+}
+
+fn one_or_more<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    match Value::deserialize(deserializer)? {
+        Value::String(one) => Ok(vec![one]),
+        more => Vec::deserialize(more).map_err(serde::de::Error::custom),
+    }
+}
+
+fn one_or_more_texts(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({ "anyOf": [
+        { "type": "array", "items": { "type": "string" }, "minItems": 1, "maxItems": 100 },
+        { "type": "string" },
+    ] })
+}
+
+/// Less than the 5 s after which the OpenAI Agents SDK gives up.
 fn wait_seconds() -> u64 {
+    4
+}
+
+fn timeout_seconds() -> u64 {
     20
 }
 

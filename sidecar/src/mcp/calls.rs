@@ -1,5 +1,6 @@
 //! The tools' implementations.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rmcp::RoleServer;
@@ -10,24 +11,30 @@ use rmcp::model::{
 use rmcp::service::RequestContext;
 use serde::Serialize;
 use serde_json::Value;
-use tidings::{AgentName, Metadata, Pattern, QueueGroup, Scope, SubscribeOptions};
+use tidings::{
+    AgentName, Message, Metadata, Pattern, QueueGroup, Scope, SubscribeOptions, TRACEPARENT_HEADER,
+    TRACESTATE_HEADER,
+};
 use tokio::time::{Instant, interval_at, timeout};
 
 use super::arguments::{
-    MembersArguments, NodesArguments, PublishArguments, ReceiveArguments, RequestArguments,
+    Header, MembersArguments, NodesArguments, PublishArguments, ReceiveArguments, RequestArguments,
     SubscribeArguments, TopicsArguments, UnsubscribeArguments,
 };
-use super::batch::Batch;
+use super::cursor::Cursor;
 use super::found_inbox::FoundInbox;
 use super::inbox_error::InboxError;
 use super::json_size::is_too_long;
+use super::message_result::MessageResult;
 use super::parsing::{
     build_message, build_published, check_range, parse_argument, parse_arguments,
     parse_member_cursor, parse_optional,
 };
+use super::reader::Wanted;
+use super::result_size::ITEMS_BYTES_MAX;
 use super::results::{
-    MembersResult, MessageResult, NodesResult, PublishResult, ReceiveResult, RequestResult,
-    SubscribeResult, TopicsResult, UnsubscribeResult,
+    MembersResult, NodesResult, PublishResult, ReceiveResult, RequestResult, SubscribeResult,
+    TopicsResult, UnsubscribeResult,
 };
 use super::shared::Shared;
 use super::tool_error::ToolError;
@@ -45,7 +52,7 @@ impl Call<'_> {
     pub(super) async fn call(&self, name: &str, given: JsonObject) -> Option<CallToolResult> {
         Some(match self.run(name, given).await.transpose()? {
             Ok(value) => CallToolResult::structured(value),
-            Err(ToolError(problem)) => CallToolResult::error(vec![ContentBlock::text(problem)]),
+            Err(error) => CallToolResult::error(vec![ContentBlock::text(error.shortened())]),
         })
     }
 
@@ -64,7 +71,29 @@ impl Call<'_> {
         Ok(Some(result))
     }
 
-    async fn publish(&self, given: PublishArguments) -> Result<PublishResult, ToolError> {
+    /// Adds the context of the call's trace, unless the agent has set one itself.
+    fn continue_trace(&self, headers: &mut Vec<Header>) {
+        let meta = &self.context.meta;
+        let is_parent = |header: &Header| header.name.eq_ignore_ascii_case(TRACEPARENT_HEADER);
+        if meta.get_traceparent().is_none() || headers.iter().any(is_parent) {
+            return;
+        }
+        for (name, value) in [
+            (TRACEPARENT_HEADER, meta.get_traceparent()),
+            (TRACESTATE_HEADER, meta.get_tracestate()),
+        ] {
+            // A host's broken context must not fail the call.
+            let is_plain =
+                |text: &&str| text.len() <= CONTEXT_BYTES_MAX && !text.contains(char::is_control);
+            headers.extend(value.filter(is_plain).map(|value| Header {
+                name: name.to_owned(),
+                value: value.to_owned(),
+            }));
+        }
+    }
+
+    async fn publish(&self, mut given: PublishArguments) -> Result<PublishResult, ToolError> {
+        self.continue_trace(&mut given.headers);
         if let Some(handle) = &given.inbox {
             return self.inbox(handle)?.publish(given).await;
         }
@@ -123,6 +152,7 @@ impl Call<'_> {
         Ok(SubscribeResult {
             inbox: handle.to_string(),
             everywhere: known.is_ok(),
+            cursor: Cursor::default().to_string(),
             expires_after_seconds: self.shared.config.inbox_expiry.get().as_secs(),
         })
     }
@@ -131,8 +161,15 @@ impl Call<'_> {
         check_range("wait_seconds", given.wait_seconds, 0..=WAIT_SECONDS_MAX)?;
         check_range("messages_max", given.messages_max, 1..=ITEMS_MAX)?;
         let inbox = self.inbox(&given.inbox)?;
+        let cursor = given.cursor.filter(|cursor| !cursor.is_empty());
+        let wanted = Wanted {
+            messages_max: given.messages_max,
+            cursor: parse_optional("cursor", cursor)?,
+            takes_parts: true,
+        };
         let now = Instant::now();
-        let mut received = inbox.receive(now, given.messages_max).await?;
+        let mut received = inbox.receive(now, wanted).await?;
+        let before = received.cursor.clone();
         if received.is_empty() && given.wait_seconds > 0 {
             let _place = self.shared.long_requests.acquire()?;
             let until = now + Duration::from_secs(given.wait_seconds);
@@ -143,11 +180,19 @@ impl Call<'_> {
                 tokio::select! {
                     biased;
                     // Checked first, so that a cancelled call takes no messages.
-                    () = cancelled.cancelled() => Ok(ReceiveResult::new(&Batch::default())),
-                    received = inbox.receive(until, given.messages_max) => received,
+                    () = cancelled.cancelled() => Ok(ReceiveResult::default()),
+                    received = inbox.receive(until, wanted) => received,
                 }
             };
             received = self.with_progress(waiting).await??;
+        }
+        if received.is_empty() {
+            received.cursor = received.cursor.or(before);
+            received.hint = Some(format!(
+                "No message arrived within {} s. Call receive again. To wait longer, set wait_seconds, \
+                 up to {WAIT_SECONDS_MAX} and below the time after which your host gives up a call.",
+                given.wait_seconds
+            ));
         }
         Ok(received)
     }
@@ -160,12 +205,13 @@ impl Call<'_> {
         Ok(UnsubscribeResult { ended: true })
     }
 
-    async fn request(&self, given: RequestArguments) -> Result<RequestResult, ToolError> {
+    async fn request(&self, mut given: RequestArguments) -> Result<RequestResult, ToolError> {
+        self.continue_trace(&mut given.headers);
         let seconds = given.timeout_seconds;
         check_range("timeout_seconds", seconds, 1..=WAIT_SECONDS_MAX)?;
         let message = build_message(&given.topic, given.payload, given.encoding, &given.headers)?;
         let scope = self.publish_scope(given.scope)?;
-        let opened = self.caller.open_session(scope);
+        let opened = self.caller.open_session(scope.clone());
         let (session, _inbox) = opened.map_err(|error| {
             ToolError(format!(
                 "The request was not sent: {error}. Try again later."
@@ -177,9 +223,34 @@ impl Call<'_> {
         let answer = self
             .with_progress(session.request(message, limit))
             .await??;
-        Ok(RequestResult {
-            answer: MessageResult::new(&answer),
-        })
+        drop(session);
+        self.present(answer, scope)
+    }
+
+    /// Returns an answer, or its first part and an inbox with the others.
+    fn present(&self, message: Arc<Message>, scope: Scope) -> Result<RequestResult, ToolError> {
+        let (answer, within) = match MessageResult::whole(&message, ITEMS_BYTES_MAX) {
+            Some((whole, _)) => (whole, None),
+            None => MessageResult::part(&message, None),
+        };
+        let mut result = RequestResult {
+            answer,
+            inbox: None,
+        };
+        if within.is_some() {
+            let (handle, inbox) = self.shared.inboxes.open(self.caller, scope, None).map_err(|error| {
+                ToolError(format!("The answer has arrived, but it is too long to return without an inbox: {error}."))
+            })?;
+            inbox.hold_answer(
+                message,
+                Cursor {
+                    position: 0,
+                    within,
+                },
+            );
+            result.inbox = Some(handle.to_string());
+        }
+        Ok(result)
     }
 
     async fn members(&self, given: MembersArguments) -> Result<MembersResult, ToolError> {
@@ -189,7 +260,8 @@ impl Call<'_> {
         let after = after.transpose()?;
         let scope = self.readable_scope(given.scope)?;
         let view = self.shared.node.view();
-        let build = move || MembersResult::new(&view, &scope, &pattern, after, given.items_max);
+        let build =
+            move || MembersResult::new(&view, &scope, &pattern, after, given.items_max).shortened();
         Ok(self.shared.long_answers.build(build).await?)
     }
 
@@ -198,14 +270,15 @@ impl Call<'_> {
         let after: Option<Pattern> = parse_optional("after", given.after)?;
         let scope = self.readable_scope(given.scope)?;
         let view = self.shared.node.view();
-        let build = move || TopicsResult::new(&view, &scope, after.as_ref(), given.items_max);
+        let build =
+            move || TopicsResult::new(&view, &scope, after.as_ref(), given.items_max).shortened();
         Ok(self.shared.long_answers.build(build).await?)
     }
 
-    fn nodes(&self, NodesArguments {}: NodesArguments) -> Result<NodesResult, ToolError> {
+    fn nodes(&self, given: NodesArguments) -> Result<NodesResult, ToolError> {
         // Nodes belong to no scope. A caller that may see its own scope may see them.
         self.caller.readable_scope(None)?;
-        Ok(NodesResult::new(&self.shared.node.view()))
+        Ok(NodesResult::new(&self.shared.node.view()).page(given.after.as_deref()))
     }
 
     fn publish_scope(&self, named: Option<String>) -> Result<Scope, ToolError> {
@@ -261,5 +334,6 @@ const BARRIER_MAX: Duration = Duration::from_secs(2);
 /// The interval between progress notifications.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const WAIT_SECONDS_MAX: u64 = 240;
+const CONTEXT_BYTES_MAX: usize = 512;
 const TOPICS_MAX: usize = 100;
 const ITEMS_MAX: usize = 1_000;

@@ -5,6 +5,7 @@ use tokio::time::Instant;
 use super::agent_inbox::AgentInbox;
 use super::arguments::PublishArguments;
 use super::inbox_handle::InboxHandle;
+use super::reader::Wanted;
 use super::remote_inbox::RemoteInbox;
 use super::results::{PublishResult, ReceiveResult};
 use super::shared::Shared;
@@ -55,14 +56,11 @@ impl<'a> FoundInbox<'a> {
     pub(super) async fn receive(
         &self,
         until: Instant,
-        messages_max: usize,
+        wanted: Wanted,
     ) -> Result<ReceiveResult, ToolError> {
         match self {
-            Self::Here { inbox, .. } => {
-                let batch = inbox.receive(until, messages_max).await?;
-                Ok(ReceiveResult::new(&batch))
-            }
-            Self::Elsewhere(inbox) => inbox.receive(until, messages_max).await,
+            Self::Here { inbox, .. } => Ok(inbox.receive(until, wanted).await?),
+            Self::Elsewhere(inbox) => inbox.receive(until, wanted).await,
         }
     }
 

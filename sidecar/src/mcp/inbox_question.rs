@@ -19,11 +19,19 @@ pub(super) struct InboxQuestion {
     pub(super) action: InboxAction,
 }
 
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum InboxAction {
     /// Take messages out of the inbox. The node has the first `from` bytes of the result.
-    Receive { messages_max: usize, from: usize },
+    Receive {
+        messages_max: usize,
+        from: usize,
+        /// The agent's cursor. A result for it fits into one answer, and needs no confirmation.
+        #[serde(default)]
+        cursor: Option<String>,
+        #[serde(default)]
+        takes_parts: bool,
+    },
     /// The node has the whole result of `Receive`.
     Confirm,
     /// The data is the next part of the arguments of `Publish`.
@@ -80,6 +88,8 @@ mod tests {
             action: InboxAction::Receive {
                 messages_max: 1_000,
                 from: usize::MAX,
+                cursor: Some("0".repeat(64)),
+                takes_parts: true,
             },
         };
         let text = encode(&question, &[b'\n'; PART_BYTES]);

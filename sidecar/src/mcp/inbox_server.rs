@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use super::agent_inbox::AgentInbox;
 use super::inbox_question::{InboxAction, InboxAnswer, InboxQuestion, PAGE_BYTES, decode, encode};
 use super::inboxes::Inboxes;
+use super::reader::Wanted;
 use super::results::to_json;
 use super::tool_error::ToolError;
 
@@ -26,8 +27,18 @@ pub(super) async fn serve(node: Node, inboxes: Arc<Inboxes>, mut questions: Gate
             continue;
         };
         match asked.action {
-            InboxAction::Receive { messages_max, from } => {
-                node.spawn(receive(inbox, asked.call, messages_max, from, question));
+            InboxAction::Receive {
+                messages_max,
+                from,
+                cursor,
+                takes_parts,
+            } => {
+                let wanted = Wanted {
+                    messages_max: messages_max.max(1),
+                    cursor: cursor.and_then(|cursor| cursor.parse().ok()),
+                    takes_parts,
+                };
+                node.spawn(receive(inbox, asked.call, wanted, from, question));
             }
             InboxAction::Confirm => {
                 question.answer(match inbox.hand_over.confirm(asked.call) {
@@ -36,14 +47,14 @@ pub(super) async fn serve(node: Node, inboxes: Arc<Inboxes>, mut questions: Gate
                 });
             }
             InboxAction::Part => {
-                let added = inbox.upload.lock().add(asked.call, data, upload_bytes_max);
+                let added = inbox.uploads.lock().add(asked.call, data, upload_bytes_max);
                 question.answer(match added {
                     true => page(&Bytes::new(), 0),
                     false => failure(&ToolError::no_room()),
                 });
             }
             InboxAction::Publish => {
-                let mut arguments = inbox.upload.lock().take(asked.call);
+                let mut arguments = inbox.uploads.lock().take(asked.call);
                 arguments.extend_from_slice(data);
                 node.spawn(publish(inbox, arguments, question));
             }
@@ -58,7 +69,7 @@ pub(super) async fn serve(node: Node, inboxes: Arc<Inboxes>, mut questions: Gate
 async fn receive(
     inbox: Arc<AgentInbox>,
     call: u64,
-    messages_max: usize,
+    wanted: Wanted,
     from: usize,
     question: GatewayQuestion,
 ) {
@@ -75,10 +86,14 @@ async fn receive(
             Err(error) => failure(&ToolError::from(error)),
         });
     };
-    let messages_max = messages_max.max(1);
-    inbox
-        .receive_for_other_node(call, until, messages_max, send)
-        .await;
+    match wanted.cursor {
+        Some(_) => send(inbox.receive(until, wanted).await.map(|own| to_json(&own))),
+        None => {
+            inbox
+                .receive_for_other_node(call, until, wanted, send)
+                .await
+        }
+    }
 }
 
 async fn publish(inbox: Arc<AgentInbox>, arguments: Vec<u8>, question: GatewayQuestion) {

@@ -120,7 +120,7 @@ impl Inboxes {
         options: SessionOptions,
     ) -> Result<(Session, Inbox), InboxError> {
         open.agents
-            .retain(|_, own| !own.session.access().is_withdrawn());
+            .retain(|_, own| !own.session.access().is_withdrawn() && !own.is_used_up());
         let max = self.config.inboxes_max.get();
         if open.agents.len() + open.last.len() >= max {
             return Err(InboxError::TooMany { max });

@@ -80,7 +80,7 @@ pub(super) fn build_message(
     let with = |headers: Headers, own: &Header| headers.with(&own.name, &own.value);
     let headers = headers.iter().try_fold(Headers::default(), with);
     let headers = headers.map_err(|error| ToolError::argument("headers", error))?;
-    Ok(Message::new(topic, payload).with_headers(headers))
+    Ok(Message::new(topic, payload).with_headers(headers.without_applied()))
 }
 
 /// Builds the message that `publish` is to publish.

@@ -4,11 +4,11 @@ use tidings::{AskGatewayError, Node};
 use tokio::time::{Instant, sleep};
 
 use super::arguments::PublishArguments;
-use super::batch::Batch;
 use super::inbox_handle::InboxHandle;
 use super::inbox_question::{
     GATEWAY, InboxAction, InboxAnswer, InboxQuestion, PART_BYTES, decode, encode,
 };
+use super::reader::Wanted;
 use super::results::{PublishResult, ReceiveResult, to_json};
 use super::tool_error::ToolError;
 
@@ -27,11 +27,11 @@ impl RemoteInbox<'_> {
     pub(super) async fn receive(
         &self,
         until: Instant,
-        messages_max: usize,
+        wanted: Wanted,
     ) -> Result<ReceiveResult, ToolError> {
         loop {
             let wait = until.saturating_duration_since(Instant::now());
-            let result = self.receive_once(messages_max, wait).await?;
+            let result = self.receive_once(wanted, wait).await?;
             if !result.is_empty() || wait.is_zero() {
                 return Ok(result);
             }
@@ -42,15 +42,20 @@ impl RemoteInbox<'_> {
     /// lets a question wait.
     async fn receive_once(
         &self,
-        messages_max: usize,
+        wanted: Wanted,
         wait: Duration,
     ) -> Result<ReceiveResult, ToolError> {
-        let nothing = || Ok(ReceiveResult::new(&Batch::default()));
+        let nothing = || Ok(ReceiveResult::default());
         let (call, mut json) = (rand::random(), Vec::new());
         loop {
             let from = json.len();
             let wait = if from == 0 { wait } else { Duration::ZERO };
-            let action = InboxAction::Receive { messages_max, from };
+            let action = InboxAction::Receive {
+                messages_max: wanted.messages_max,
+                from,
+                cursor: wanted.cursor.map(|cursor| cursor.to_string()),
+                takes_parts: wanted.takes_parts,
+            };
             let Some((part, rest)) = self.ask_until_answered(call, action, wait).await? else {
                 return nothing();
             };
@@ -64,7 +69,7 @@ impl RemoteInbox<'_> {
         }
         let result: Option<ReceiveResult> = serde_json::from_slice(&json).ok();
         let result = result.ok_or_else(|| ToolError::not_understood(&self.handle.node))?;
-        if result.is_empty() {
+        if result.is_empty() || (wanted.cursor.is_some() && result.cursor.is_some()) {
             return Ok(result);
         }
         // Until the inbox's node knows that the messages have arrived, another call may get them.
@@ -117,7 +122,7 @@ impl RemoteInbox<'_> {
     ) -> Result<Option<(Vec<u8>, usize)>, ToolError> {
         let mut tries = TRIES_MAX;
         loop {
-            match self.ask(call, action, &[], wait).await {
+            match self.ask(call, action.clone(), &[], wait).await {
                 Ok(answer) => return self.result(answer),
                 Err(AskGatewayError::Unreachable { .. }) if tries > 0 && !self.is_gone()? => {}
                 Err(error) => return Err(error.into()),

@@ -9,9 +9,8 @@ use tidings::{
 };
 
 use super::inbox_error::InboxError;
-use super::results::{
-    JSON, LastMessageResult, MembersResult, MessageResult, NodesResult, TopicsResult, json,
-};
+use super::message_result::MessageResult;
+use super::results::{JSON, LastMessageResult, MembersResult, NodesResult, TopicsResult, json};
 use super::shared::Shared;
 use super::stream_page;
 use crate::caller::Caller;
@@ -90,7 +89,7 @@ impl ResourceUri {
                 let last = LastMessageResult {
                     topic: topic.to_string(),
                     seen: seen.count,
-                    last: seen.message.as_ref().map(MessageResult::new),
+                    last: seen.message.as_deref().map(MessageResult::new),
                 };
                 Ok(vec![json(&last, uri)])
             }

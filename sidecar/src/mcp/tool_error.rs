@@ -52,6 +52,20 @@ impl ToolError {
         Self(format!("Nothing was published. {}", self.0))
     }
 
+    /// Returns the sentence. If it quotes a long argument, the middle is left out.
+    pub(super) fn shortened(self) -> String {
+        const HALF: usize = 2_000;
+        let text = self.0;
+        if text.len() <= 2 * HALF {
+            return text;
+        }
+        let (head, tail) = (
+            text.floor_char_boundary(HALF),
+            text.floor_char_boundary(text.len() - HALF),
+        );
+        format!("{}…{}", &text[..head], &text[tail..])
+    }
+
     /// The node is leaving.
     pub(super) fn leaving() -> Self {
         Self(

@@ -1,5 +1,6 @@
 //! The node as an MCP server, as agents use it.
 
+mod hosts;
 mod limits;
 mod messages;
 mod other_nodes;
@@ -106,11 +107,10 @@ struct Agent {
 
 impl Agent {
     fn request(&self, method: &str, name: &str, mut params: Value) -> reqwest::RequestBuilder {
-        params["_meta"] = json!({
-            "io.modelcontextprotocol/protocolVersion": "2026-07-28",
-            "io.modelcontextprotocol/clientInfo": { "name": "agent", "version": "1" },
-            "io.modelcontextprotocol/clientCapabilities": {},
-        });
+        let meta = &mut params["_meta"];
+        meta["io.modelcontextprotocol/protocolVersion"] = json!("2026-07-28");
+        meta["io.modelcontextprotocol/clientInfo"] = json!({ "name": "agent", "version": "1" });
+        meta["io.modelcontextprotocol/clientCapabilities"] = json!({});
         let body = json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params });
         let request = self.http.post(&self.url).json(&body);
         let request = match self.token {
@@ -140,6 +140,7 @@ impl Agent {
             .as_str()
             .expect("a text")
             .to_owned();
+        assert!(text.chars().count() <= 32_000, "some hosts cut this result");
         match result["isError"].as_bool() {
             Some(true) => Err(text),
             _ => {
@@ -158,6 +159,24 @@ impl Agent {
     async fn receive(&self, inbox: &str, seconds: u64) -> Result<Value, String> {
         let arguments = json!({ "inbox": inbox, "wait_seconds": seconds });
         self.tool("receive", arguments).await
+    }
+
+    /// Receives the next message, and joins its parts.
+    async fn whole_payload(&self, inbox: &str) -> String {
+        let arguments = json!({ "inbox": inbox, "wait_seconds": 30, "messages_max": 1 });
+        let mut payload = String::new();
+        loop {
+            let received = self.tool("receive", arguments.clone()).await.unwrap();
+            payload += payloads(&received)[0];
+            if received["messages"][0]["part"]["last"] != false {
+                return payload;
+            }
+        }
+    }
+
+    async fn publish(&self, topic: &str, payload: &str) {
+        let message = json!({ "topic": topic, "payload": payload });
+        self.tool("publish", message).await.unwrap();
     }
 
     async fn read(&self, uri: &str) -> Value {

@@ -70,10 +70,7 @@ async fn agents_of_two_nodes_find_each_other_and_talk() {
     // An agent that names its inbox does not receive its own messages.
     let own = json!({ "topic": "news", "payload": "own", "inbox": inbox });
     assert_eq!(first.tool("publish", own).await.unwrap()["local"], 0);
-    assert_eq!(
-        first.receive(inbox, 0).await.unwrap(),
-        json!({ "messages": [], "missed": 0, "more": false })
-    );
+    assert!(payloads(&first.receive(inbox, 0).await.unwrap()).is_empty());
     first
         .tool("unsubscribe", json!({ "inbox": inbox }))
         .await

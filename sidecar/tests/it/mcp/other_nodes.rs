@@ -24,11 +24,6 @@ impl Cluster {
     }
 }
 
-async fn publish(agent: &Agent, topic: &str, payload: &str) {
-    let message = json!({ "topic": topic, "payload": payload });
-    agent.tool("publish", message).await.unwrap();
-}
-
 #[tokio::test]
 async fn agent_receives_at_every_node_what_waits_in_its_inbox() {
     let _clock = SteadyClock::start();
@@ -39,20 +34,19 @@ async fn agent_receives_at_every_node_what_waits_in_its_inbox() {
 
     // More than one answer between nodes can carry, also after escaping.
     let long = "\"ä\n".repeat(100_000);
-    publish(&home, "news", "first").await;
-    publish(&other, "news", &long).await;
-    let mut received = Vec::new();
-    while received.len() < 2 {
-        let some = other.receive(&inbox, 30).await.unwrap();
-        received.extend(payloads(&some).into_iter().map(str::to_owned));
-    }
+    home.publish("news", "first").await;
+    other.publish("news", &long).await;
+    let mut received = [
+        other.whole_payload(&inbox).await,
+        other.whole_payload(&inbox).await,
+    ];
     received.sort_unstable();
-    assert!(received == [long, "first".to_owned()], "{}", received.len());
+    assert!(received == [long, "first".to_owned()]);
 
     let waiting = other.receive(&inbox, 30);
     let later = async {
         sleep(QUIET).await;
-        publish(&home, "news", "later").await;
+        home.publish("news", "later").await;
     };
     let (received, ()) = tokio::join!(waiting, later);
     assert_eq!(payloads(&received.unwrap()), ["later"]);
@@ -71,7 +65,7 @@ async fn agent_publishes_from_its_inbox_and_ends_it_at_every_node() {
     let question = json!({ "topic": "work.a", "payload": "?" });
     let answering = async {
         let received = other.receive(&inbox, 30).await.unwrap();
-        let long = "\"x\" ".repeat(50_000);
+        let long = "\"x\" ".repeat(4_000);
         let answer = json!({ "topic": received["messages"][0]["reply_to"], "payload": long });
         let denied = other.tool("publish", answer.clone()).await.unwrap_err();
         assert!(denied.starts_with("Denied: "), "{denied}");
@@ -113,7 +107,7 @@ async fn message_that_no_agent_has_taken_returns_to_its_inbox() {
     let given_up = timeout(QUIET, other.receive(&inbox, 30)).await;
     assert!(given_up.is_err(), "{given_up:?}");
     for payload in ["first", "second"] {
-        publish(&home, "news", payload).await;
+        home.publish("news", payload).await;
     }
     let mut received = Vec::new();
     while received.len() < 2 {
@@ -136,4 +130,45 @@ async fn inbox_of_a_node_that_is_gone_is_reported_at_once() {
     };
     timeout(DEADLINE, left).await.unwrap();
     cluster.local.leave().await;
+}
+
+#[tokio::test]
+async fn long_messages_from_one_inbox_at_once_arrive_whole() {
+    let _clock = SteadyClock::start();
+    let cluster = Cluster::start(|_| ()).await;
+    let [home, other] = cluster.agents(None);
+    let (own, receiver) = (home.subscribe("own").await, home.subscribe("news").await);
+    let sent = ["a", "b"].map(|letter| letter.repeat(200_000));
+    let publish = |payload| {
+        let message = json!({ "topic": "news", "payload": payload, "inbox": own });
+        other.tool("publish", message)
+    };
+    for published in join_all(sent.iter().map(publish)).await {
+        published.unwrap();
+    }
+    let mut received = [
+        home.whole_payload(&receiver).await,
+        home.whole_payload(&receiver).await,
+    ];
+    received.sort_unstable();
+    assert!(received == sent);
+}
+
+#[tokio::test]
+async fn cursor_reads_a_lost_result_again_at_every_node() {
+    let cluster = Cluster::start(|_| ()).await;
+    let [home, other] = cluster.agents(None);
+    let subscribed = home.tool("subscribe", json!({ "topics": ["a"] })).await;
+    let Value::Object(subscribed) = subscribed.unwrap() else {
+        panic!("a result is an object");
+    };
+    let mut cursor = subscribed["cursor"].clone();
+    for (payload, first, second) in [("1", &home, &other), ("2", &other, &home)] {
+        home.publish("a", payload).await;
+        let arguments = json!({ "inbox": subscribed["inbox"], "cursor": cursor });
+        let lost = first.tool("receive", arguments.clone()).await.unwrap();
+        assert_eq!(payloads(&lost), [payload]);
+        assert_eq!(second.tool("receive", arguments).await.unwrap(), lost);
+        cursor = lost["cursor"].clone();
+    }
 }

@@ -1,0 +1,102 @@
+//! Reads an agent's inbox in results of a bounded size, each of which can be read again.
+
+use std::task::{Context, Poll};
+
+use tidings::{InboxItem, RecvError, ResumableInbox};
+
+use super::cursor::Cursor;
+use super::message_result::MessageResult;
+use super::result_size::ITEMS_BYTES_MAX;
+use super::results::ReceiveResult;
+
+/// An inbox, and the place after its last result.
+#[derive(Debug)]
+pub(super) struct Reader {
+    pub(super) inbox: ResumableInbox,
+    pub(super) next: Cursor,
+}
+
+/// What a call asks of an inbox.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Wanted {
+    pub(super) messages_max: usize,
+    /// Where to begin, if not after the last result.
+    pub(super) cursor: Option<Cursor>,
+    /// False for a node of version 0.2, which would pass a part on as a whole message.
+    pub(super) takes_parts: bool,
+}
+
+impl Reader {
+    /// Whether there is something at this place that was read before.
+    pub(super) fn is_behind(&self, cursor: Cursor) -> bool {
+        cursor.position < self.inbox.end()
+    }
+
+    /// Waits until there is something at this place.
+    pub(super) fn poll_ready(
+        &mut self,
+        at: Cursor,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), RecvError>> {
+        self.inbox.poll_at(at.position, cx).map_ok(drop)
+    }
+
+    /// Returns what the inbox has from this place on, as much as is wanted and fits.
+    pub(super) fn read(&mut self, from: Cursor, wanted: Wanted) -> ReceiveResult {
+        let mut result = ReceiveResult::default();
+        let nearest = self.inbox.nearest(from.position);
+        result.missed = nearest.saturating_sub(from.position);
+        let mut at = if nearest == from.position {
+            from
+        } else {
+            Cursor::before(nearest)
+        };
+        let mut room = ITEMS_BYTES_MAX;
+        while !result.more
+            && let Some(item) = self.inbox.try_at(at.position)
+        {
+            if result.is_empty() {
+                // Only new reading pushes older results out, so that waiting forgets nothing.
+                self.inbox
+                    .trim(at.position, RETAINED_BYTES_MAX, INBOXES_EXPECTED);
+            }
+            let mut next = Cursor::before(at.position + 1);
+            match item {
+                InboxItem::Missed(count) => result.missed += count,
+                InboxItem::Message(message) => {
+                    let whole =
+                        MessageResult::whole(&message, room).filter(|_| at.within.is_none());
+                    let (shown, bytes) = match whole {
+                        Some(whole) => whole,
+                        None if !result.messages.is_empty() => {
+                            result.more = true;
+                            break;
+                        }
+                        None if !wanted.takes_parts => (MessageResult::new(&message), room),
+                        None => {
+                            let (part, within) = MessageResult::part(&message, at.within);
+                            next = if within.is_some() {
+                                Cursor { within, ..at }
+                            } else {
+                                next
+                            };
+                            (part, room)
+                        }
+                    };
+                    room -= bytes;
+                    result.messages.push(shown);
+                    result.more = room == 0 || result.messages.len() >= wanted.messages_max;
+                }
+            }
+            at = next;
+        }
+        self.next = at;
+        result.cursor = Some(at.to_string());
+        result
+    }
+}
+
+/// How much of earlier results can be read again. The last one always can.
+const RETAINED_BYTES_MAX: usize = 256 << 10;
+/// With a small budget, so many inboxes have room for their earlier results.
+const INBOXES_EXPECTED: usize = 1_000;
