@@ -40,6 +40,6 @@ pub use config::{
     Config, FileMode, GatewayConfig, HttpConfig, MetricsConfig, PolicyNeed, TlsConfig,
 };
 pub use mcp::McpConfig;
-pub use otlp::{Endpoint, TracingConfig};
+pub use otlp::{Attribute, Endpoint, ExportHeader, TracingConfig};
 pub use sidecar::{Sidecar, SidecarError};
 pub use tls_dir::ReloadError;

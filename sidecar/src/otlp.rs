@@ -2,56 +2,43 @@
 //!
 //! The export never delays a message. Spans that the collector does not take are dropped and counted.
 
+mod collector;
 mod config;
 mod encode;
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use bytes::Bytes;
 use futures::FutureExt;
-use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTracePartialSuccess;
+use opentelemetry_proto::tonic::resource::v1::Resource;
 use prost::Message as _;
-use reqwest::header::CONTENT_TYPE;
 use tidings::{Node, Span, Spans};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-pub use self::config::{Endpoint, TracingConfig};
-use crate::tls_client;
+pub(crate) use self::collector::Collector;
+pub use self::config::{Attribute, Endpoint, ExportHeader, TracingConfig};
 
 struct Exporter {
     node: Node,
-    endpoint: Endpoint,
-    client: reqwest::Client,
+    resource: Resource,
+    collector: Collector,
     spans: Spans,
     is_failing: bool,
 }
 
-/// Returns an HTTP client for the collector, if the config names one.
-pub(crate) fn client(config: &TracingConfig) -> anyhow::Result<Option<reqwest::Client>> {
-    let Some(endpoint) = &config.endpoint else {
-        return Ok(None);
-    };
-    let mut client = reqwest::Client::builder().no_proxy().timeout(ANSWER_MAX);
-    if endpoint.is_tls() {
-        client = client.use_preconfigured_tls(tls_client::config()?);
-    }
-    Ok(Some(client.build()?))
-}
-
 /// Exports the spans of this node until it leaves.
-pub(crate) fn export(node: &Node, config: &TracingConfig, client: reqwest::Client) {
+pub(crate) fn export(node: &Node, config: &TracingConfig, collector: Collector) {
     let sample = match config.sample_one_in.get() {
         0 => 0.0,
         messages => 1.0 / messages as f64,
     };
-    if let Some(endpoint) = config.endpoint.clone()
-        && let Some(spans) = node.trace(sample)
-    {
+    if let Some(spans) = node.trace(sample) {
         let exporter = Exporter {
             node: node.clone(),
-            endpoint,
-            client,
+            resource: encode::resource(node, config),
+            collector,
             spans,
             is_failing: false,
         };
@@ -76,40 +63,70 @@ impl Exporter {
         }
     }
 
-    /// Sends spans once. Newer ones wait meanwhile, and are worth as much.
+    /// Sends spans, and counts those that the collector does not get.
     async fn export(&mut self, spans: &[Span]) {
-        let sent = self.send(spans).await;
+        let request = encode::request(self.resource.clone(), spans);
+        let sent = self.send(request.encode_to_vec().into()).await;
         let all = spans.len() as u64;
-        self.spans
-            .count_dropped(sent.as_ref().map_or(all, |rejected| all.min(*rejected)));
-        match (
-            &sent,
-            std::mem::replace(&mut self.is_failing, sent.is_err()),
-        ) {
-            (Err(error), false) => warn!("cannot export spans, so they are dropped: {error:#}"),
-            (Ok(_), true) => info!("the collector takes spans again"),
-            _ => {}
-        }
+        let dropped = match sent {
+            Ok(ExportTracePartialSuccess {
+                rejected_spans,
+                error_message,
+            }) => {
+                if std::mem::take(&mut self.is_failing) {
+                    info!("the collector takes spans again");
+                }
+                if rejected_spans > 0 || !error_message.is_empty() {
+                    let reason =
+                        &error_message[..error_message.floor_char_boundary(REASON_BYTES_MAX)];
+                    warn!(
+                        rejected_spans,
+                        ?reason,
+                        "the collector has rejected spans, or warns of them"
+                    );
+                }
+                all.min(rejected_spans.try_into().unwrap_or(0))
+            }
+            Err(error) => {
+                if !std::mem::replace(&mut self.is_failing, true) {
+                    warn!("cannot export spans, so they are dropped: {error:#}");
+                }
+                all
+            }
+        };
+        self.spans.count_dropped(dropped);
     }
 
-    /// Returns the number of spans that the collector has rejected.
-    async fn send(&self, spans: &[Span]) -> anyhow::Result<u64> {
-        let body = encode::request(&self.node, spans).encode_to_vec();
-        let request = self.endpoint.post(&self.client);
-        let request = request.header(CONTENT_TYPE, "application/x-protobuf");
-        let mut answer = request.body(body).send().await?;
-        let status = answer.status();
-        ensure!(status.is_success(), "the collector answers {status}");
-        // The answer is a few bytes. One chunk bounds what a broken collector can make us hold.
-        let body = answer.chunk().await?.unwrap_or_default();
-        let partial = ExportTraceServiceResponse::decode(body)
-            .unwrap_or_default()
-            .partial_success;
-        Ok(partial.map_or(0, |own| own.rejected_spans.try_into().unwrap_or(0)))
+    /// Sends a request, and repeats it with growing pauses for up to [`RETRIES_MAX`]. A node that
+    /// leaves does not repeat it.
+    async fn send(&self, body: Bytes) -> anyhow::Result<ExportTracePartialSuccess> {
+        let (began, mut backoff) = (Instant::now(), FIRST_BACKOFF);
+        loop {
+            let failure = match self.collector.send(body.clone()).await {
+                Ok(rejected) => return Ok(rejected),
+                Err(failure) if failure.is_retryable => failure,
+                Err(failure) => return Err(failure.error),
+            };
+            let own = backoff.mul_f64(rand::random_range(0.5..=1.0));
+            let pause = own.max(failure.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX));
+            let is_last = began.elapsed() + own > RETRIES_MAX;
+            // The collector's wish holds for the next spans, too.
+            let pause = if is_last { pause - own } else { pause };
+            let paused = self.node.leaving().run_until_cancelled(sleep(pause)).await;
+            if is_last || paused.is_none() {
+                return Err(failure.error);
+            }
+            backoff *= 2;
+        }
     }
 }
 
 const BATCH_MAX: usize = 512;
 /// The time in which spans gather for the next request.
 const PAUSE: Duration = Duration::from_millis(200);
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const FIRST_BACKOFF: Duration = Duration::from_millis(500);
+/// The time in which a request is repeated. Newer spans wait meanwhile, as far as they have room.
+const RETRIES_MAX: Duration = Duration::from_secs(30);
+/// The longest pause that a collector can ask for.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
+const REASON_BYTES_MAX: usize = 500;

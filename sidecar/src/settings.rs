@@ -14,6 +14,7 @@ pub(crate) mod file;
 mod host_names;
 mod known;
 mod layer;
+mod open_telemetry;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -126,11 +127,12 @@ impl SettingsArgs {
     }
 
     fn load_with(&self, environment: BTreeMap<OsString, OsString>) -> anyhow::Result<Settings> {
-        let (variables, unknown_variables) = environment::read(environment)?;
+        let (variables, unknown_variables) = environment::read(environment.clone())?;
         let file = self.config.as_deref().map(file::read).transpose()?;
         let (file, access) = file.unzip();
         let layers = file.into_iter().chain(variables).chain(self.flags()?);
         let mut layers: Vec<_> = layers.collect();
+        layers.splice(..0, open_telemetry::read(&environment, &layers));
         host_names::resolve(&mut layers, host_names::system_lookup)?;
         let (mut config, identity) = combine(layers)?;
         config.access = access.unwrap_or_default();
@@ -178,8 +180,9 @@ fn evaluate(merged: &Json) -> Result<(Config, Option<Identity>), String> {
         Some(cause) => format!("{error}: {cause}"),
         None => error.to_string(),
     };
-    let identity = config
-        .identity()
+    let identity = config.tls_dir.as_deref().map(Identity::load_despite_damage);
+    let identity = identity
+        .transpose()
         .map_err(|error| format!("tls_dir: {}", with_cause(&error)))?;
     gateway::check_tls(&config.gateway).map_err(|error| with_cause(&error))?;
     config
@@ -619,14 +622,6 @@ mod tests {
         ] {
             let told = given(file, &[]).error();
             assert!(told.contains(meant), "{told}");
-        }
-    }
-
-    #[test]
-    fn a_mode_without_quotes_is_refused() {
-        for mode in ["0o660", "660"] {
-            let told = given(&format!("gateway.unix_mode = {mode}"), &[]).error();
-            assert!(told.contains("in quotes, such as \"0660\""), "{told}");
         }
     }
 

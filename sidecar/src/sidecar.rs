@@ -150,8 +150,8 @@ impl BoundListeners {
         config: &Config,
         identities: Identities,
     ) -> Result<Sidecar, SidecarError> {
-        let collector =
-            otlp::client(&config.tracing).map_err(|error| SidecarError::Tracing(error.into()))?;
+        let collector = otlp::Collector::new(&config.tracing)
+            .map_err(|error| SidecarError::Tracing(error.into()))?;
         let addr = |listener: &Option<TcpListener>| {
             listener
                 .as_ref()
@@ -169,8 +169,8 @@ impl BoundListeners {
         let gateway = is_open.then(|| Gateway::new(&node, gateway_config.clone(), client_addr));
         let gateway = gateway.transpose()?;
         policy::follow(&node, &identities, config.policy).await;
-        if let Some(client) = collector {
-            otlp::export(&node, &config.tracing, client);
+        if let Some(collector) = collector {
+            otlp::export(&node, &config.tracing, collector);
         }
         if let Some(gateway) = &gateway {
             if let Some(listener) = self.client {

@@ -1,5 +1,6 @@
+use reqwest::header::{HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
-use tidings::Count;
+use tidings::{Count, Time};
 
 use crate::address::{Address, AddressError, AddressRules, Scheme};
 
@@ -9,13 +10,25 @@ use crate::address::{Address, AddressError, AddressRules, Scheme};
 pub struct TracingConfig {
     /// The collector, which takes OTLP over HTTP. Default none: the node records no spans.
     pub endpoint: Option<Endpoint>,
+    /// Whether `/v1/traces` is added to an endpoint that does not end with it. Default true.
+    pub append_path: bool,
+    /// Headers for each request to the collector, such as its API key: a table, or a list of
+    /// `name=value`. Default none.
+    pub headers: Vec<ExportHeader>,
+    /// How long the collector may take to answer one request. Default 10 s, at most 10 min.
+    pub timeout: Time<1, 600_000>,
+    /// The `service.name` of the node's spans. Default `tidings`.
+    pub service_name: Option<String>,
+    /// Further attributes that describe the node in its spans: a table, or a list of `name=value`.
+    /// Default none.
+    pub attributes: Vec<Attribute>,
     /// Begins a trace for one in this many messages that have no `traceparent`. Default 1. With 0,
     /// the node only continues the traces of publishers.
     pub sample_one_in: Count<0, 1_000_000_000>,
 }
 
-/// The address of a collector, such as `http://127.0.0.1:4318`. The path `/v1/traces` is added unless
-/// the address ends with it. A user and password in it are sent along.
+/// The address of a collector, such as `http://127.0.0.1:4318`. A user and password in it are sent
+/// along.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Endpoint {
@@ -23,10 +36,67 @@ pub struct Endpoint {
     address: Address,
 }
 
+/// A name and its value, written as `name=value`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Attribute {
+    pub(super) name: String,
+    pub(super) value: String,
+}
+
+/// An HTTP header, written as `name=value`. Its debug output is without the value.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(try_from = "Attribute", into = "Attribute")]
+pub struct ExportHeader(pub(super) HeaderName, pub(super) HeaderValue);
+
+impl TryFrom<String> for Attribute {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let (name, value) = text.split_once('=').ok_or("an entry must be name=value")?;
+        Ok(Self {
+            name: name.trim().to_owned(),
+            value: value.trim().to_owned(),
+        })
+    }
+}
+
+impl From<Attribute> for String {
+    fn from(Attribute { name, value }: Attribute) -> Self {
+        format!("{name}={value}")
+    }
+}
+
+impl TryFrom<Attribute> for ExportHeader {
+    type Error = &'static str;
+
+    fn try_from(Attribute { name, value }: Attribute) -> Result<Self, Self::Error> {
+        let name = name.parse().map_err(|_| "a header has an invalid name")?;
+        let value = HeaderValue::try_from(value);
+        let mut value = value.map_err(|_| "the value of a header has a control character")?;
+        value.set_sensitive(true);
+        Ok(Self(name, value))
+    }
+}
+
+impl From<ExportHeader> for Attribute {
+    fn from(ExportHeader(name, value): ExportHeader) -> Self {
+        Self {
+            name: name.to_string(),
+            value: String::from_utf8_lossy(value.as_bytes()).into_owned(),
+        }
+    }
+}
+
 impl Default for TracingConfig {
     fn default() -> Self {
         Self {
             endpoint: None,
+            append_path: true,
+            headers: Vec::new(),
+            timeout: Time::of_ms::<10_000>(),
+            service_name: None,
+            attributes: Vec::new(),
             sample_one_in: Count::of::<1>(),
         }
     }
@@ -38,16 +108,27 @@ impl Endpoint {
     }
 
     /// Begins a request to the collector.
-    pub(super) fn post(&self, client: &reqwest::Client) -> reqwest::RequestBuilder {
-        let request = client.post(self.url());
+    pub(super) fn post(
+        &self,
+        client: &reqwest::Client,
+        append_path: bool,
+    ) -> reqwest::RequestBuilder {
+        let request = client.post(self.url(append_path));
         match &self.address.credentials {
             Some(own) => request.basic_auth(&own.user, own.password.as_ref()),
             None => request,
         }
     }
 
-    fn url(&self) -> String {
+    fn url(&self, append_path: bool) -> String {
         let scheme = self.address.scheme.unwrap_or(Scheme::Http).name();
+        if !append_path {
+            return format!(
+                "{scheme}://{}{}",
+                self.address.host_and_port(),
+                self.address.path
+            );
+        }
         let base = self
             .address
             .path
@@ -93,7 +174,7 @@ mod tests {
             ("http://c:6006/v1/traces/", "http://c:6006/v1/traces"),
             ("https://u:p@c/otlp", "https://c:443/otlp/v1/traces"),
         ] {
-            assert_eq!(Endpoint::try_from(text.to_owned()).unwrap().url(), url);
+            assert_eq!(Endpoint::try_from(text.to_owned()).unwrap().url(true), url);
         }
         assert!(Endpoint::try_from("grpc://c:4317".to_owned()).is_err());
     }

@@ -1,5 +1,6 @@
 //! Translates spans into OTLP, with the names that OpenTelemetry has for messaging.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
@@ -10,15 +11,31 @@ use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use opentelemetry_proto::tonic::trace::v1::{self as otlp, ResourceSpans, ScopeSpans};
 use tidings::{Node, Span, Step};
 
-pub(super) fn request(node: &Node, spans: &[Span]) -> ExportTraceServiceRequest {
-    let resource = Resource {
-        attributes: vec![
-            text("service.name", "tidings"),
-            text("service.namespace", node.cluster()),
-            text("service.instance.id", node.name()),
-        ],
+use super::config::TracingConfig;
+
+/// Describes the node. Attributes of the settings replace those that the node would choose.
+pub(super) fn resource(node: &Node, config: &TracingConfig) -> Resource {
+    let mut attributes = BTreeMap::from([
+        ("service.name", "tidings"),
+        ("service.namespace", node.cluster().as_str()),
+        ("service.instance.id", node.name().as_str()),
+    ]);
+    for own in &config.attributes {
+        attributes.insert(&own.name, &own.value);
+    }
+    if let Some(name) = &config.service_name {
+        attributes.insert("service.name", name);
+    }
+    Resource {
+        attributes: attributes
+            .into_iter()
+            .map(|(key, value)| text(key, value))
+            .collect(),
         ..Default::default()
-    };
+    }
+}
+
+pub(super) fn request(resource: Resource, spans: &[Span]) -> ExportTraceServiceRequest {
     let scope = InstrumentationScope {
         name: "tidings".into(),
         version: env!("CARGO_PKG_VERSION").into(),
@@ -59,10 +76,16 @@ fn span(span: &Span) -> otlp::Span {
             vec![text("tidings.member", member)],
         ),
     };
+    let operation = match span.step {
+        Step::Publish(_) => "send",
+        Step::Link(_) => "receive",
+        Step::Deliver(_) => "process",
+    };
     let bytes = Value::IntValue(span.payload_bytes.try_into().unwrap_or(i64::MAX));
     attributes.extend([
         text("messaging.system", "tidings"),
         text("messaging.operation.name", name),
+        text("messaging.operation.type", operation),
         text("messaging.destination.name", &span.topic),
         attribute("messaging.message.body.size", bytes),
         text("tidings.scope", &span.scope),
@@ -71,6 +94,7 @@ fn span(span: &Span) -> otlp::Span {
     otlp::Span {
         trace_id: span.trace_id.to_be_bytes().into(),
         span_id: span.id.to_be_bytes().into(),
+        trace_state: span.trace_state.clone(),
         parent_span_id: span.parent.map_or(Vec::new(), |id| id.to_be_bytes().into()),
         // Collectors group spans by name, and each reply inbox is another topic.
         name: match span.topic.as_str().starts_with("_INBOX.") {

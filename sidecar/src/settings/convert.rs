@@ -1,5 +1,8 @@
+use reqwest::Url;
 use serde_json::{Map, Value as Json};
-use tidings_sidecar::address::{Address, AddressRules, Scheme, list_items, unquoted};
+use tidings_sidecar::address::{
+    Address, AddressProblem, AddressRules, Scheme, list_items, unquoted,
+};
 
 use super::known::unknown_key;
 
@@ -12,6 +15,9 @@ pub(crate) fn convert(key: &str, value: &Json, default: &Json) -> Result<Json, S
     let wrong = |expected: &str| Err(format!("{key}: {value} is not {expected}"));
     if let Some(rules) = address_rules(key) {
         return convert_address(key, value, default, &rules);
+    }
+    if PAIRS.contains(&key) {
+        return pairs(value).map_or_else(|| wrong("a table of texts"), |pairs| Ok(pairs.into()));
     }
     match (default, value) {
         (_, Json::Null) => Ok(Json::Null),
@@ -27,10 +33,6 @@ pub(crate) fn convert(key: &str, value: &Json, default: &Json) -> Result<Json, S
             None => wrong("a list of texts"),
         },
         (_, Json::String(text)) => Ok(unquoted(text).into()),
-        // TOML reads 0o660 as 432, which is another mode.
-        (_, Json::Number(_)) if key == "gateway.unix_mode" => {
-            wrong("a file mode in quotes, such as \"0660\"")
-        }
         // The name 1.0 is `1`, as it always was.
         (_, Json::Number(number)) if number.is_f64() => {
             Ok(number.as_f64().unwrap_or_default().to_string().into())
@@ -132,7 +134,12 @@ fn convert_address(
         }),
         [word] if default == AUTO && word.eq_ignore_ascii_case(AUTO) => Ok(AUTO.into()),
         items if is_list && (!items.is_empty() || value.is_array()) => {
-            let parse = |item: &String| Address::parse(item, rules);
+            let parse = |item: &String| match Address::parse(item, rules) {
+                Err(error) if key == "seeds" && error.problem == AddressProblem::Number => {
+                    Address::parse(&expand_ipv4(item).ok_or(error)?, rules)
+                }
+                parsed => parsed,
+            };
             let addresses = items.iter().map(parse);
             let texts = addresses.map(|address| Ok(Json::from(address?.host_and_port())));
             texts.collect::<Result<Json, _>>().map_err(problem)
@@ -145,6 +152,31 @@ fn convert_address(
             "{key}: {value} is not an address, such as {}",
             rules.example
         )),
+    }
+}
+
+/// Writes out a short IPv4 address with a port, such as `127.1:7000`, as resolvers read it.
+fn expand_ipv4(text: &str) -> Option<String> {
+    let (host, port) = text.rsplit_once(':')?;
+    let url = Url::parse(&format!("http://{host}")).ok()?;
+    Some(format!("{}:{port}", url.host_str()?))
+}
+
+/// The settings with names and values of the user's choice.
+const PAIRS: [&str; 2] = ["tracing.headers", "tracing.attributes"];
+
+/// Returns a text `name=value` for each entry of a table, a list, or one text with commas.
+fn pairs(value: &Json) -> Option<Vec<String>> {
+    let text = |value: &Json| match value {
+        Json::String(text) => Some(text.clone()),
+        Json::Number(_) | Json::Bool(_) => Some(value.to_string()),
+        _ => None,
+    };
+    let pair = |(name, value): (&String, &Json)| Some(format!("{name}={}", text(value)?));
+    match value {
+        Json::Object(table) => table.iter().map(pair).collect(),
+        Json::Array(list) => list.iter().map(text).collect(),
+        _ => items(value),
     }
 }
 
@@ -254,11 +286,6 @@ mod tests {
             ),
             ("gossip", json!("1s"), "\"1s\" is not a table"),
             ("name", json!(["n1"]), "[\"n1\"] is not a text"),
-            (
-                "gateway.unix_mode",
-                json!(0o660),
-                "432 is not a file mode in quotes, such as \"0660\"",
-            ),
             (
                 "client",
                 json!(["a:1", "b:1"]),

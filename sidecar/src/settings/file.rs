@@ -4,6 +4,7 @@ use anyhow::{Context, anyhow};
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 use tidings_sidecar::auth::{Identities, IdentitiesConfig};
+use toml::de::DeTable;
 
 use super::known::WITHOUT_DEFAULT;
 use super::layer::Layer;
@@ -40,7 +41,20 @@ pub(crate) fn read_toml(path: &Path) -> anyhow::Result<Json> {
         anyhow!("in {source} line {line}: {}{hint}", error.message())
     })?;
     expand_short_forms(&mut values);
+    if let Some(mode) = values.pointer_mut("/gateway/unix_mode")
+        && let Some(digits) = mode_digits(&text)
+    {
+        *mode = digits.into();
+    }
     Ok(values)
+}
+
+/// Returns the digits of a `gateway.unix_mode` without quotes. Its value would not do, because `660`
+/// and `0o660` are the same mode and different numbers.
+fn mode_digits(text: &str) -> Option<String> {
+    let table = DeTable::parse(text).ok()?.into_inner();
+    let mode = table.get("gateway")?.get_ref().get("unix_mode")?;
+    Some(mode.get_ref().as_integer()?.as_str().to_owned())
 }
 
 /// Returns the identities, roles and rates among the values of a file, if they are valid.

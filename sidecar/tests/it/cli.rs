@@ -2,6 +2,7 @@
 
 mod certificates;
 mod clusters;
+mod collector;
 mod draining;
 mod failover;
 mod identities;

@@ -1,21 +1,11 @@
-//! Metrics by topic and identity, and a collector that is away. `scripts/demo agents` has a real trace.
+//! Metrics by topic and identity.
 
 use super::certificates::metric;
-use super::process::{Node, own_ip};
-
-fn start_with(variables: &[(&str, &str)]) -> Node {
-    Node::start_as(
-        |mut command| {
-            command.envs(variables.iter().copied());
-            command
-        },
-        &[],
-    )
-}
+use super::process::Node;
 
 #[tokio::test]
 async fn only_the_busiest_topics_have_metrics_and_their_names_stay_text() {
-    let node = start_with(&[
+    let node = Node::start_with(&[
         ("TIDINGS_METRICS__TOPICS_MAX", "2"),
         ("TIDINGS_METRICS__IDENTITIES_MAX", "1"),
     ]);
@@ -40,12 +30,4 @@ async fn only_the_busiest_topics_have_metrics_and_their_names_stay_text() {
         .await
         .unwrap();
     assert!(!all.text().await.unwrap().contains("quiet"));
-}
-
-#[test]
-fn spans_for_a_collector_that_is_away_are_counted() {
-    let node = start_with(&[("TIDINGS_TRACING__ENDPOINT", &format!("{}:24318", own_ip()))]);
-    node.publish(&["a", ""]);
-    node.running.says("cannot export spans");
-    assert_eq!(metric(&node, "tidings_spans_dropped_total"), 1.0);
 }
