@@ -12,6 +12,7 @@ mod ledger;
 mod messages;
 mod node_key;
 mod renewal;
+mod revocations;
 mod server;
 mod tls;
 mod token;
@@ -34,6 +35,7 @@ pub(crate) fn start(node: &Node, tls_dir: &Path, listener: Option<TcpListener>) 
     if let Some(listener) = listener {
         node.spawn(server::serve(node.clone(), tls_dir.into(), listener));
         node.spawn(renewal::answer(node.clone(), tls_dir.into()));
+        node.spawn(revocations::keep_whole(node.clone(), tls_dir.into()));
     }
     node.spawn(renewal::keep_renewed(node.clone(), tls_dir.into()));
 }

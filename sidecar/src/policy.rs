@@ -43,13 +43,15 @@ impl ShownPolicy {
 
 /// Applies the policy of the node's first peer, and from then on each newer one.
 pub(crate) async fn follow(node: &Node, identities: &Identities, need: PolicyNeed) {
-    if need == PolicyNeed::Required {
+    let recovery = node.policy_recovery();
+    if need == PolicyNeed::Required || recovery.is_some() {
         identities.require_policy();
     }
     let has_peer = node.learn_policy().await;
     if let Some(policies) = node.policies().cloned() {
         let mut watch = policies.watch();
         match policies.newest() {
+            _ if recovery.is_some() => {}
             Some(policy) => apply(identities, &policy),
             None if has_peer || need == PolicyNeed::Required => {}
             None => info!(
@@ -59,13 +61,16 @@ pub(crate) async fn follow(node: &Node, identities: &Identities, need: PolicyNee
         }
         let identities = identities.clone();
         node.spawn(async move {
+            match recovery {
+                Some(recovery) => recovery.await,
+                None => watch.changed().await,
+            }
             loop {
+                if let (identities, Some(policy)) = (identities.clone(), policies.newest()) {
+                    // Ending many subscriptions takes time. It fails only when the process ends.
+                    let _ = spawn_blocking(move || apply(&identities, &policy)).await;
+                }
                 watch.changed().await;
-                let (identities, Some(policy)) = (identities.clone(), policies.newest()) else {
-                    continue;
-                };
-                // Ending many subscriptions takes time. It fails only when the process ends.
-                let _ = spawn_blocking(move || apply(&identities, &policy)).await;
             }
         });
     }

@@ -2,12 +2,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tidings::{Identity, IdentityError, Node, RenewError};
+use tidings::{Identity, IdentityError, Node, RenewError, RevocationList, Revocations};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{error, info};
 
-/// Why the certificates were not reloaded. The node keeps its present ones.
+/// Why the files were not reloaded, or not all. The node keeps what it has in their place.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReloadError {
@@ -17,6 +17,16 @@ pub enum ReloadError {
     /// The files cannot be read, or do not belong together.
     #[error(transparent)]
     Read(#[from] IdentityError),
+    /// The certificates are reloaded, but the policy or the revocation list cannot be used.
+    #[error(transparent)]
+    Damaged(IdentityError),
+    /// The certificates are reloaded, but the cluster has a newer revocation list that lacks some
+    /// revocations in the file.
+    #[error(
+        "the cluster has a newer revoked.list, so some revocations in this one have no effect; copy \
+         the list in a node's data directory to the authority, and revoke again"
+    )]
+    Superseded,
     /// The node cannot use the certificates in the files.
     #[error(transparent)]
     Renew(#[from] RenewError),
@@ -33,9 +43,21 @@ type FileStamp = Option<(i64, i64, u64, u64)>;
 pub(crate) async fn reload(dir: &Path, node: &Node) -> Result<(), ReloadError> {
     let dir = dir.to_owned();
     // The directory may be on a slow disk.
-    let load = spawn_blocking(move || Identity::load(&dir));
-    let identity = load.await.map_err(|_| ReloadError::Ending)??;
-    Ok(node.renew(&identity)?)
+    let load = spawn_blocking(move || Identity::load_despite_damage(&dir));
+    let mut identity = load.await.map_err(|_| ReloadError::Ending)??;
+    node.renew(&identity)?;
+    if let Some((_, error)) = identity.take_damaged().pop() {
+        return Err(ReloadError::Damaged(error));
+    }
+    let known = node.revocations().map(Revocations::lists);
+    let is_superseded = |read: &RevocationList| {
+        let mut known = known.iter().flatten();
+        known.any(|own| own.authority() == read.authority() && !own.covers(read))
+    };
+    match identity.revoked().iter().any(is_superseded) {
+        true => Err(ReloadError::Superseded),
+        false => Ok(()),
+    }
 }
 
 /// Reads the files again after each change. A new certificate comes as
@@ -60,10 +82,13 @@ pub(crate) fn report(reloaded: &Result<(), ReloadError>) {
         Ok(()) => info!("reloaded certificates and revocations"),
         Err(error) => {
             let cause = std::error::Error::source(error).map(|cause| format!(": {cause}"));
-            error!(
-                "cannot reload the certificates, the present ones stay in use: {error}{}",
-                cause.unwrap_or_default()
-            );
+            let outcome = match error {
+                ReloadError::Damaged(_) | ReloadError::Superseded => {
+                    "reloaded the certificates, but the present policy and revocations stay in use"
+                }
+                _ => "cannot reload the certificates, the present ones stay in use",
+            };
+            error!("{outcome}: {error}{}", cause.unwrap_or_default());
         }
     }
 }

@@ -1,12 +1,11 @@
 //! Reads and writes the files in the directories of authorities and nodes.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
-use tidings::{Authority, RevocationList};
+use tidings::{Authority, RevocationList, replace_file};
 
 /// The mode of a file that everybody may read.
 pub const PUBLIC: u32 = 0o644;
@@ -41,33 +40,19 @@ pub fn write(directory: &Path, files: &[(&str, &[u8], u32)], force: bool) -> any
         }
     }
     for (name, bytes, mode) in files {
-        let written = replace(directory, name, bytes, *mode);
+        let written = replace_file(&directory.join(name), bytes, *mode);
         written.with_context(|| format!("cannot write {}", directory.join(name).display()))?;
     }
     Ok(())
 }
 
-fn replace(directory: &Path, name: &str, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let aside = directory.join(format!(".{name}.new"));
-    let mut file = create(&aside, mode)?;
-    if mode == PUBLIC {
-        // A service must be able to read what root writes into its directory, whatever the umask.
-        // Other users may not give files away, and need not.
-        let _ = fchown(&file, Some(fs::metadata(directory)?.uid()), None);
-    }
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&aside, directory.join(name))?;
-    // Some file systems cannot flush a directory.
-    let _ = File::open(directory).and_then(|directory| directory.sync_all());
-    Ok(())
-}
-
-/// Creates a file with its final mode, so that nobody else can read a key at any time.
-fn create(path: &Path, mode: u32) -> io::Result<File> {
-    remove(path)?;
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true).mode(mode).open(path)
+/// Locks a directory against other commands and the running node, until the result is dropped.
+///
+/// # Errors
+/// When the directory cannot be opened.
+pub fn lock(directory: &Path) -> anyhow::Result<File> {
+    let lock = File::open(directory).and_then(|file| file.lock().map(|()| file));
+    lock.with_context(|| format!("cannot lock {}", directory.display()))
 }
 
 /// Removes a file, if there is one.
@@ -86,6 +71,16 @@ pub fn remove(path: &Path) -> io::Result<()> {
 /// # Errors
 /// When a file is unreadable, or the files do not belong together.
 pub fn read_authority(directory: &Path) -> anyhow::Result<(Authority, Option<RevocationList>)> {
+    let authority = read_keys(directory)?;
+    let list = read_revoked(directory, &authority)?;
+    Ok((authority, list))
+}
+
+/// Reads the certificate and the key of an authority.
+///
+/// # Errors
+/// When a file is unreadable, or the files do not belong together.
+pub fn read_keys(directory: &Path) -> anyhow::Result<Authority> {
     let read = |name: &str| {
         let path = directory.join(name);
         let bytes = fs::read(&path).with_context(|| {
@@ -97,14 +92,21 @@ pub fn read_authority(directory: &Path) -> anyhow::Result<(Authority, Option<Rev
         // PEM may also be saved as UTF-16, which remains readable this way.
         anyhow::Ok(String::from_utf8_lossy(&bytes).into_owned())
     };
-    let authority = Authority::from_pem(&read(CA)?, &read(CA_KEY)?)
-        .with_context(|| format!("the authority in {} is invalid", directory.display()))?;
+    Authority::from_pem(&read(CA)?, &read(CA_KEY)?)
+        .with_context(|| format!("the authority in {} is invalid", directory.display()))
+}
+
+/// Reads the revocation list beside an authority, if there is one.
+pub(crate) fn read_revoked(
+    directory: &Path,
+    authority: &Authority,
+) -> anyhow::Result<Option<RevocationList>> {
     let path = directory.join(REVOKED);
     let file = path.display();
     let list = match fs::read(&path) {
         Ok(bytes) => RevocationList::parse(&bytes)
             .with_context(|| format!("{file} is not a valid revocation list"))?,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok((authority, None)),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error).with_context(|| format!("cannot read {file}")),
     };
     ensure!(
@@ -112,7 +114,7 @@ pub fn read_authority(directory: &Path) -> anyhow::Result<(Authority, Option<Rev
         "{file} belongs to another authority; replace it with the newest list of this one, which any \
          of its nodes has in its data directory"
     );
-    Ok((authority, Some(list)))
+    Ok(Some(list))
 }
 
 #[cfg(test)]

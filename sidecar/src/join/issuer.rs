@@ -7,7 +7,7 @@ use tidings::{Authority, Net, Node, NodeId, RevocationList, SystemNet, Validity}
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use super::hex::PublicKey;
+use super::hex::{Hex, PublicKey};
 use super::ledger::{Facts, Holder, Ledger, Offer};
 use super::messages::{Refusal, Request, Welcome};
 use super::node_key::NodeKey;
@@ -45,8 +45,7 @@ impl Issuer {
 
     /// Reads the authority and its ledger.
     pub fn open(dir: &Path) -> anyhow::Result<Self> {
-        let lock = File::open(dir).and_then(|file| file.lock().map(|()| file));
-        let lock = lock.with_context(|| format!("cannot lock {}", dir.display()))?;
+        let lock = tls_files::lock(dir)?;
         let (authority, revoked) = read_authority(dir)?;
         let path = dir.join(Self::FILE);
         let read = || anyhow::Ok(serde_json::from_slice(&fs::read(&path)?)?);
@@ -115,7 +114,21 @@ impl Issuer {
     }
 
     /// Returns the next certificate of a member. Fails with a [`Refusal`] if it gets none.
-    pub(super) fn renew(&mut self, node: &NodeId) -> anyhow::Result<String> {
+    ///
+    /// The member's `present` certificate stands in for a ledger that is older than its join.
+    pub(super) fn renew(&mut self, node: &NodeId, present: &[u8]) -> anyhow::Result<String> {
+        if let Some(shown) = self.authority.read_renewable(present)
+            && shown.node == *node
+            && !shown.validity.is_over(SystemNet.unix_time())
+        {
+            let holder = Holder {
+                key: Some(Hex(shown.public_key)),
+                not_before: shown.validity.not_before().as_secs(),
+            };
+            if self.ledger.adopt(node, holder) {
+                self.store()?;
+            }
+        }
         let (key, not_before) = self.decide(|ledger, facts| ledger.renew(node, facts))??;
         self.sign(node, key, not_before)
     }
@@ -168,7 +181,7 @@ impl Issuer {
         let valid_for = Duration::from_secs(self.ledger.valid_seconds);
         let not_after = SystemNet.unix_time().saturating_add(valid_for);
         let validity = Validity::between(Duration::from_secs(not_before), not_after)?;
-        Ok(self.authority.issue_for_public_key(node, key.0, validity)?)
+        Ok(self.authority.issue_renewable(node, key.0, validity)?)
     }
 
     fn store(&self) -> anyhow::Result<()> {

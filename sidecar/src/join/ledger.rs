@@ -95,6 +95,17 @@ impl Ledger {
         self.nodes.insert(node.clone(), holder);
     }
 
+    /// Records a holder that the ledger has missed, unless it knows one that is as new. Returns
+    /// whether the ledger has changed.
+    pub(super) fn adopt(&mut self, node: &NodeId, holder: Holder) -> bool {
+        let known = self.nodes.get(node);
+        let is_newer = known.is_none_or(|known| known.not_before < holder.not_before);
+        if is_newer {
+            self.assign(node, holder);
+        }
+        is_newer
+    }
+
     /// Spends a use of the token, and returns the name and the beginning of its certificate. A
     /// repeated request gets the same result for free, because its answer may have been lost.
     pub(super) fn admit(

@@ -1,6 +1,6 @@
 //! Renews the certificate of a member over its links.
 //!
-//! The question is empty: the link names the member, and the ledger has its key. The issuer always
+//! The link names the member, and the question has its present certificate. The issuer always
 //! answers with a new certificate. The member keeps it once it lasts twice as long as the present
 //! one. So only the issuer needs to know the lifetime, and a member learns early when renewal fails.
 
@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
+use bytes::Bytes;
 use tidings::{Identity, Net, Node, NodeId, NodeSummary, SystemNet};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -31,13 +32,13 @@ pub fn enable_renewal(tls_dir: &Path) -> anyhow::Result<()> {
 pub(super) async fn answer(node: Node, dir: PathBuf) {
     let mut questions = node.gateway_questions(GATEWAY);
     while let Some(question) = questions.next().await {
-        let answer = issue(&node, &dir, question.node.clone()).await;
+        let answer = issue(&node, &dir, question.node.clone(), question.body.clone()).await;
         question.answer(serde_json::to_vec(&answer).unwrap_or_default());
     }
 }
 
-async fn issue(node: &Node, dir: &Path, member: NodeId) -> Result<String, Refusal> {
-    Issuer::run(node, dir, move |issuer| issuer.renew(&member)).await
+async fn issue(node: &Node, dir: &Path, member: NodeId, present: Bytes) -> Result<String, Refusal> {
+    Issuer::run(node, dir, move |issuer| issuer.renew(&member, &present)).await
 }
 
 /// Replaces the certificate's file in time. The node reads it as it reads any changed file.
@@ -64,9 +65,9 @@ async fn renew(node: &Node, dir: &Path, issuer: &mut Option<NodeId>) -> anyhow::
     let mut nodes = node.nodes();
     nodes.retain(|asked| asked.live && (present.is_issuer || !asked.is_self));
     nodes.sort_by_key(|asked| (Some(&asked.run.node) != issuer.as_ref(), !asked.is_self));
-    let mut outcome = Err(anyhow!("no live node has the authority's key"));
+    let mut problem = anyhow!("no live node has the authority's key");
     for asked in nodes {
-        let Some(answer) = ask(node, dir, &asked).await else {
+        let Some(answer) = ask(node, dir, &asked, present.certificate.clone()).await else {
             continue;
         };
         let checked = answer.map_err(Into::into).and_then(|certificate| {
@@ -84,19 +85,29 @@ async fn renew(node: &Node, dir: &Path, issuer: &mut Option<NodeId>) -> anyhow::
                 return Ok(());
             }
             // Every member can repeat an old certificate or invent a refusal, so ask the others too.
-            checked => outcome = outcome.or(checked.map(drop)),
+            Ok(_) => {
+                let name = asked.run.node;
+                problem =
+                    anyhow!("{name} offers a certificate that ends no later than the present one");
+            }
+            Err(error) => problem = error,
         }
     }
-    outcome
+    Err(problem)
 }
 
 /// Returns the answer of a node, or none if it is no issuer.
-async fn ask(node: &Node, dir: &Path, asked: &NodeSummary) -> Option<Result<String, Refusal>> {
+async fn ask(
+    node: &Node,
+    dir: &Path,
+    asked: &NodeSummary,
+    present: Bytes,
+) -> Option<Result<String, Refusal>> {
     if asked.is_self {
-        return Some(issue(node, dir, node.name().clone()).await);
+        return Some(issue(node, dir, node.name().clone(), present).await);
     }
     let run = &asked.run;
-    let answer = node.ask_gateway(&run.node, run.incarnation, GATEWAY, "", Duration::ZERO);
+    let answer = node.ask_gateway(&run.node, run.incarnation, GATEWAY, present, Duration::ZERO);
     serde_json::from_slice(&timeout(ANSWER_MAX, answer).await.ok()?.ok()?).ok()
 }
 
@@ -110,6 +121,7 @@ async fn store(dir: &Path, certificate: String) -> anyhow::Result<()> {
 struct Present {
     ca: String,
     key: String,
+    certificate: Bytes,
     node: NodeId,
     not_after: Duration,
     is_issuer: bool,
@@ -121,10 +133,11 @@ impl Present {
         if !dir.join(MARKER).exists() {
             return Ok(None);
         }
-        let identity = Identity::load(dir)?;
+        let identity = Identity::load_despite_damage(dir)?;
         Ok(Some(Self {
             ca: fs::read_to_string(dir.join(CA))?,
             key: fs::read_to_string(dir.join(NODE_KEY))?,
+            certificate: fs::read(dir.join(NODE))?.into(),
             node: identity.name().clone(),
             not_after: identity.validity().not_after(),
             is_issuer: Issuer::is_in(dir),
