@@ -9,6 +9,7 @@ mod dev;
 mod drain;
 mod example;
 mod explain;
+mod keyboard;
 mod logging;
 mod man;
 mod members;
@@ -17,12 +18,14 @@ mod notify;
 pub(crate) mod output;
 mod passwd;
 mod policy;
+mod process_one;
 mod program;
 mod publish;
 mod ready;
 mod reply;
 mod request;
 mod run;
+mod run_lock;
 mod setup;
 mod signals;
 mod stream;
@@ -150,22 +153,25 @@ impl Command {
         let done = |()| ExitCode::SUCCESS;
         let (node, client) = (Builder::new_multi_thread, Builder::new_current_thread);
         match self {
+            Self::Subscribe(_) | Self::Reply(_) | Self::Watch(_) if std::process::id() == 1 => {
+                block_on(client(), process_one::supervise())
+            }
             Self::Init(args) => setup::init(&args).map(done),
             Self::Join(args) => block_on(client(), setup::join(&args)).map(done),
             Self::Token(args) => setup::token(&args).map(done),
             Self::Run(args) => block_on(node(), run::run(&args)),
             Self::Dev(args) => block_on(node(), dev::dev(&args)),
             Self::Publish(args) => block_on(client(), publish::publish(args)).map(done),
-            Self::Subscribe(args) => block_on(client(), subscribe::subscribe(args)).map(done),
+            Self::Subscribe(args) => block_on(client(), subscribe::subscribe(args)),
             Self::Request(args) => block_on(client(), request::request(args)).map(done),
-            Self::Reply(args) => block_on(client(), reply::reply(args)).map(done),
+            Self::Reply(args) => block_on(client(), reply::reply(args)),
             Self::Stream(command) => block_on(client(), command.execute()).map(done),
             Self::Nodes(args) => block_on(client(), nodes::nodes(&args)).map(done),
             Self::Topics(args) => block_on(client(), topics::topics(&args)).map(done),
             Self::Members(args) => block_on(client(), members::members(&args)).map(done),
             Self::Explain(args) => block_on(client(), explain::explain(&args)).map(done),
             Self::Watch(args) => block_on(client(), watch::watch(&args)).map(done),
-            Self::Top(args) => block_on(client(), top::top(&args)).map(done),
+            Self::Top(args) => block_on(client(), top::top(&args)),
             Self::Ready(args) => block_on(client(), ready::ready(&args)).map(done),
             Self::Drain(args) => block_on(client(), drain::drain(&args)).map(done),
             Self::Mcp(McpCommand::Notify(args)) => {
@@ -191,7 +197,7 @@ fn block_on<T>(
         .build()
         .context("cannot start the runtime")?;
     let result = runtime.block_on(command);
-    // Do not wait for a DNS lookup that is still running.
+    // This drops all tasks, but does not wait for a DNS lookup that is still running.
     runtime.shutdown_background();
     result
 }

@@ -1,4 +1,6 @@
+use anyhow::Context;
 use clap::Args;
+use tidings::Identity;
 
 use crate::cli::output;
 use crate::settings::SettingsArgs;
@@ -12,7 +14,11 @@ pub(crate) struct CheckArgs {
 
 /// Prints the settings as TOML, in the form of a settings file.
 pub(crate) fn check(args: &CheckArgs) -> anyhow::Result<()> {
-    let settings = args.settings.load()?;
+    let mut settings = args.settings.load()?;
+    let damaged = settings.identity.as_mut().map(Identity::take_damaged);
+    if let Some((_, error)) = damaged.into_iter().flatten().next() {
+        return Err(error).context("tls_dir");
+    }
     for variable in settings.unknown_variables {
         output::write_stderr(format_args!(
             "warning: environment variable {variable} matches no setting"

@@ -3,7 +3,6 @@
 mod source;
 
 use std::fs;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -12,6 +11,7 @@ use clap::{Args, Subcommand};
 use reqwest::Method;
 use tidings::{Document, Net, SignedPolicy, SystemNet};
 use tidings_sidecar::auth::Policy;
+use tidings_sidecar::join::Issuer;
 use tidings_sidecar::policy::ShownPolicy;
 
 use crate::cli::client::http::HttpArgs;
@@ -27,6 +27,7 @@ pub(crate) enum PolicyCommand {
     ///
     /// The command writes policy.signed into the authority's directory. Copy that file into
     /// the TLS directory of any running node. The other nodes receive it from there.
+    /// The node of `tidings init` reads it without a copy.
     Sign(SignArgs),
     /// Print the policy of a node or of a signed file, without passwords and tokens
     Show(ShowArgs),
@@ -44,8 +45,9 @@ pub(crate) struct SignArgs {
     #[command(flatten)]
     policy: SourceArgs,
     /// The directory of the cluster's authority
-    #[arg(long, value_name = "DIR", default_value = "ca")]
-    ca_dir: PathBuf,
+    /// [default: ca, or if that does not exist, the one that `tidings init` has made]
+    #[arg(long, value_name = "DIR")]
+    ca_dir: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
@@ -72,19 +74,26 @@ impl PolicyCommand {
 
 fn sign(args: &SignArgs) -> anyhow::Result<()> {
     let (policy, text) = source::read(&args.policy.source)?;
-    let (authority, _) = files::read_authority(&args.ca_dir)?;
-    let path = args.ca_dir.join(SignedPolicy::FILE);
-    let before = match fs::metadata(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => None,
-        _ => Some(read_signed(&path)?),
-    };
+    let ca_dir = args.ca_dir.clone().unwrap_or_else(files::default_ca_dir);
+    let authority = files::read_keys(&ca_dir)?;
+    let path = ca_dir.join(SignedPolicy::FILE);
+    // The version is the time of signing, so a damaged file can be replaced.
+    let before = read_signed(&path).ok();
     let signed = authority.sign_policy(before.as_ref(), &text, SystemNet.unix_time())?;
     let file = (SignedPolicy::FILE, signed.as_bytes(), PUBLIC);
-    files::write(&args.ca_dir, &[file], true)?;
+    files::write(&ca_dir, &[file], true)?;
     let (path, version, cluster) = (path.display(), signed.version(), signed.cluster());
+    let next = match Issuer::is_in(&ca_dir) {
+        true => format!(
+            "The node that runs from {} passes it on within seconds.",
+            ca_dir.display()
+        ),
+        false => format!(
+            "Next, on any running node:  copy {path} into its --tls-dir; the other nodes receive it from there"
+        ),
+    };
     output::write_stdout(format!(
-        "{path} is version {version} of the policy of cluster `{cluster}`: {}.\n\
-         Next, on any running node:  copy {path} into its --tls-dir; the other nodes receive it from there\n",
+        "{path} is version {version} of the policy of cluster `{cluster}`: {}.\n{next}\n",
         summary(&policy)
     ))
 }

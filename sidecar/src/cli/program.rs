@@ -1,23 +1,30 @@
 //! Runs a shell command for a message. The message never becomes a part of the command's text.
 
+use std::io;
+use std::pin::pin;
 use std::process::Stdio;
+use std::time::Duration;
 
-use anyhow::Context;
 use bytes::Bytes;
-use tidings::{Headers, Message, Pattern, TRACEPARENT_HEADER, Topic};
+use rustix::process::{Pid, Signal, kill_process_group};
+use tidings::{Headers, Message, Pattern, TRACEPARENT_HEADER, TRACESTATE_HEADER, Topic};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::process::Command;
+use tokio::process::{Child, ChildStdout, Command};
+use tokio::time::timeout;
 
 use crate::cli::output;
 
-/// The variable in which OpenTelemetry passes the context of a trace to a program.
-pub(crate) const TRACEPARENT_VARIABLE: &str = "TRACEPARENT";
+/// The headers with the context of a trace, each with the variable that OpenTelemetry has for it.
+pub(crate) const TRACE_CONTEXT: [(&str, &str); 2] = [
+    (TRACEPARENT_HEADER, "TRACEPARENT"),
+    (TRACESTATE_HEADER, "TRACESTATE"),
+];
 
 /// The output of a program, or why it has failed.
 pub(crate) type ProgramResult = Result<Bytes, String>;
 
 /// Whether the node made this reply topic, to learn that the message is done.
-pub(crate) fn is_acknowledgement(reply_to: &Topic) -> bool {
+fn is_acknowledgement(reply_to: &Topic) -> bool {
     reply_to.as_str().starts_with("$TIDINGS.ack.")
 }
 
@@ -31,80 +38,139 @@ pub(crate) fn restrict_reply(message: &mut Message, allowed: &Pattern) {
     }
 }
 
+/// A program in a process group of its own, so that Ctrl-C does not interrupt it. If it is dropped
+/// before the program has exited, the whole group is killed.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let leader = self
+            .0
+            .id()
+            .and_then(|id| Pid::from_raw(id.try_into().ok()?));
+        if let Some(leader) = leader {
+            // The group may have ended just now.
+            let _ = kill_process_group(leader, Signal::KILL);
+        }
+    }
+}
+
 /// Runs the command with the payload as its input. If the message asks for no answer, the program
-/// writes to standard output.
+/// writes to standard output. Cancelling the call kills the program.
 pub(crate) async fn run(
     command: &str,
     message: &Message,
     variables: &[(&str, &str)],
-) -> anyhow::Result<ProgramResult> {
+) -> ProgramResult {
     let mut program = Command::new("sh");
     program.args(["-c", command]).stdin(Stdio::piped());
+    let context =
+        TRACE_CONTEXT.map(|(header, name)| (name, context(message, header).unwrap_or_default()));
     program
+        .process_group(0)
         .env("TIDINGS_TOPIC", message.topic.as_str())
-        .env(
-            TRACEPARENT_VARIABLE,
-            traceparent(message).unwrap_or_default(),
-        )
+        .envs(context)
         .envs(variables.iter().copied());
     if message.reply_to.is_some() {
         program.stdout(Stdio::piped());
     }
-    let mut program = program.spawn().context("cannot run sh")?;
-    let (input, output) = (program.stdin.take(), program.stdout.take());
+    let program = program.spawn().map(Running);
+    let program = program.map_err(|error| format!("cannot run sh: {error}"))?;
+    finish(program, &message.payload).await
+}
+
+/// Feeds a program, and returns its output once it has exited.
+async fn finish(mut program: Running, payload: &[u8]) -> ProgramResult {
+    let (input, output) = (program.0.stdin.take(), program.0.stdout.take());
     let writing = async move {
         if let Some(mut input) = input {
             // The program may exit without reading its input.
-            let _ = input.write_all(&message.payload).await;
+            let _ = input.write_all(payload).await;
         }
-        Ok(())
     };
-    let reading = async move {
-        let mut bytes = Vec::new();
-        if let Some(output) = output {
-            output
-                .take(OUTPUT_BYTES_MAX + 1)
-                .read_to_end(&mut bytes)
-                .await?;
-        }
-        Ok(bytes)
+    let mut bytes = Vec::new();
+    let status = {
+        let mut serving = pin!(async { tokio::join!(read(output, &mut bytes), writing).0 });
+        let (status, read) = tokio::select! {
+            read = &mut serving => (program.0.wait().await, read),
+            status = program.0.wait() => {
+                // A child in the background may keep the pipes open for ever.
+                let rest = timeout(LAST_OUTPUT_MAX, serving).await;
+                (status, rest.unwrap_or(Ok(())))
+            }
+        };
+        read.and(status).map_err(|error| error.to_string())?
     };
-    let ended = tokio::try_join!(program.wait(), reading, writing);
-    let (status, bytes, ()) = ended.with_context(|| format!("cannot run {command}"))?;
-    Ok(match status.success() {
+    match status.success() {
         _ if bytes.len() as u64 > OUTPUT_BYTES_MAX => Err("the output is too long".into()),
         true => Ok(bytes.into()),
         false => Err(status.to_string()),
-    })
+    }
 }
 
-/// Returns the answer to a question, in its trace. It reports a failure as the services of NATS do.
+async fn read(output: Option<ChildStdout>, bytes: &mut Vec<u8>) -> io::Result<()> {
+    if let Some(output) = output {
+        output.take(OUTPUT_BYTES_MAX + 1).read_to_end(bytes).await?;
+    }
+    Ok(())
+}
+
+/// Returns the answer to a question, in its trace. It reports a failure as the services of NATS do,
+/// and so an output beyond `bytes_max`. Returns none for a failure that any answer would acknowledge.
 pub(crate) fn answer(
     question: &Message,
-    reply_to: Topic,
-    result: ProgramResult,
-) -> anyhow::Result<Message> {
+    mut result: ProgramResult,
+    bytes_max: usize,
+) -> anyhow::Result<Option<Message>> {
+    let Some(reply_to) = question.reply_to.clone() else {
+        return Ok(None);
+    };
     let mut headers = Headers::default();
-    if let Some(parent) = traceparent(question) {
-        headers = headers.with(TRACEPARENT_HEADER, parent)?;
+    for (header, _) in TRACE_CONTEXT {
+        if let Some(value) = context(question, header) {
+            headers = headers.with(question.headers.spelling(header), value)?;
+        }
+    }
+    if let Ok(bytes) = result.as_ref().map(Bytes::len)
+        && bytes + headers.as_block().len() > bytes_max
+    {
+        let problem = format!("the output has {bytes} bytes, the node's limit is {bytes_max}");
+        output::write_stderr(format_args!(
+            "cannot answer on {}: {problem}",
+            question.topic
+        ));
+        result = Err(problem);
     }
     if let Err(problem) = &result {
         headers = headers
             .with("Nats-Service-Error-Code", "500")?
             .with("Nats-Service-Error", problem)?;
     }
-    Ok(Message::new(reply_to, result.unwrap_or_default()).with_headers(headers))
+    let is_withheld = result.is_err() && is_acknowledgement(&reply_to);
+    let answer = Message::new(reply_to, result.unwrap_or_default()).with_headers(headers);
+    Ok(Some(answer).filter(|answer| !is_withheld && answer.size_bytes() <= bytes_max))
 }
 
-/// Returns the context of a message's trace, unless it could not stand in a variable or an answer.
-fn traceparent(message: &Message) -> Option<&str> {
-    let parent = message.headers.get(TRACEPARENT_HEADER)?;
-    let is_plain = parent
-        .bytes()
-        .all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
-    (is_plain && parent.len() <= TRACEPARENT_BYTES).then_some(parent)
+/// Returns a part of the context of a message's trace, unless it could not stand in a variable or
+/// an answer.
+fn context<'a>(message: &'a Message, header: &str) -> Option<&'a str> {
+    let value = message.headers.get(header)?;
+    let is_plain = match header {
+        TRACEPARENT_HEADER => {
+            let is_hex = |byte: u8| byte.is_ascii_hexdigit() || byte == b'-';
+            value.len() <= TRACEPARENT_BYTES && value.bytes().all(is_hex)
+        }
+        _ => {
+            value.len() <= TRACESTATE_BYTES_MAX
+                && value.bytes().all(|byte| matches!(byte, b' '..=b'~'))
+        }
+    };
+    is_plain.then_some(value)
 }
 
 const TRACEPARENT_BYTES: usize = 55;
+const TRACESTATE_BYTES_MAX: usize = 512;
 /// No node takes a larger message.
 const OUTPUT_BYTES_MAX: u64 = 64 << 20;
+/// How long the output may go on after the program has exited.
+const LAST_OUTPUT_MAX: Duration = Duration::from_millis(250);

@@ -6,15 +6,15 @@ use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
 use tidings::{
-    Headers, KEEP_HEADER, MemberId, Message, NodeId, Outcome, TRACEPARENT_HEADER, Time, Topic,
-    WaitFor,
+    Headers, KEEP_HEADER, MIN_MEMBERS_HEADER, MemberId, Message, NodeId, Outcome,
+    TRACEPARENT_HEADER, Time, Topic, WaitFor,
 };
 use tidings_sidecar::api::{AssuredAnswer, ErrorAnswer, OutcomeAnswer};
 
 use crate::cli::client::connection::Client;
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::output::{self, or_dash, table};
-use crate::cli::program::TRACEPARENT_VARIABLE;
+use crate::cli::program::TRACE_CONTEXT;
 
 /// Publish a message, and return once the node has
 /// taken it, or with --assured once all members have
@@ -25,15 +25,8 @@ use crate::cli::program::TRACEPARENT_VARIABLE;
 pub(crate) struct PublishArgs {
     #[command(flatten)]
     message: MessageArgs,
-    /// Send only to subscribers on the node that this command connects to
-    #[arg(long, conflicts_with = "node")]
-    local: bool,
-    /// Send only to subscribers on the node of this name
-    #[arg(long, value_name = "NAME")]
-    node: Option<NodeId>,
-    /// Send only to the member with this id, on any node; `tidings members` shows the ids
-    #[arg(long, value_name = "ID", conflicts_with_all = ["local", "node"])]
-    member: Option<MemberId>,
+    #[command(flatten)]
+    audience: AudienceArgs,
     /// Keep the message for subscribers that come later: for a day, or as in --keep=1h
     #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "1day", conflicts_with_all = ["assured", "local", "node", "member"])]
     keep: Option<Time<1, 2_592_000_000>>,
@@ -47,6 +40,9 @@ pub(crate) struct PublishArgs {
     /// the outcome for each, and fail unless all have taken it
     #[arg(long, conflicts_with_all = ["count", "local", "node", "member"])]
     assured: bool,
+    /// Fail, and send nothing, unless the topic has this many members; a queue group counts as one
+    #[arg(long, value_name = "N", requires = "assured")]
+    min_members: Option<usize>,
     /// How long to wait for the members, 1 ms to 10 min
     #[arg(long, value_name = "TIME", default_value = "5s", requires = "assured")]
     timeout: Time<1, 600_000>,
@@ -55,6 +51,33 @@ pub(crate) struct PublishArgs {
     json: bool,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+/// The receivers of a message, if not all subscribers.
+#[derive(Debug, Args)]
+pub(crate) struct AudienceArgs {
+    /// Send only to subscribers on the node that this command connects to
+    #[arg(long, conflicts_with = "node")]
+    local: bool,
+    /// Send only to subscribers on the node of this name
+    #[arg(long, value_name = "NAME")]
+    node: Option<NodeId>,
+    /// Send only to the member with this id, on any node; `tidings members` shows the ids
+    #[arg(long, value_name = "ID", conflicts_with_all = ["local", "node"])]
+    member: Option<MemberId>,
+}
+
+impl AudienceArgs {
+    /// Returns the header that chooses the receivers.
+    pub(crate) fn header(&self) -> Option<(&'static str, String)> {
+        let local = self.local.then(|| ("Tidings-Reach", "local".into()));
+        let node = self
+            .node
+            .as_ref()
+            .map(|node| ("Tidings-Node", node.to_string()));
+        let member = self.member.map(|id| ("Tidings-Member", id.to_string()));
+        local.or(node).or(member)
+    }
 }
 
 /// The message to send.
@@ -72,18 +95,23 @@ pub(crate) struct MessageArgs {
 }
 
 impl MessageArgs {
-    /// Builds the message, and reads its payload.
-    pub(crate) fn read(self) -> anyhow::Result<Message> {
+    /// Builds the message, and reads its payload. The headers of `flags` come first, because the
+    /// first header of a name counts.
+    pub(crate) fn read(self, flags: &[Option<(&str, String)>]) -> anyhow::Result<Message> {
         let mut headers = Headers::default();
+        for (name, value) in flags.iter().flatten() {
+            headers = headers.with(name, value)?;
+        }
         for (name, value) in self.header {
             headers = headers.with(&name, &value)?;
         }
         // A script that `tidings sub --run` has started continues the trace of its message.
-        if let Ok(parent) = std::env::var(TRACEPARENT_VARIABLE)
-            && !parent.is_empty()
-            && headers.get(TRACEPARENT_HEADER).is_none()
-        {
-            headers = headers.with(TRACEPARENT_HEADER, &parent)?;
+        if headers.get(TRACEPARENT_HEADER).is_none() {
+            for (header, variable) in TRACE_CONTEXT {
+                if let Some(value) = std::env::var(variable).ok().filter(|own| !own.is_empty()) {
+                    headers = headers.with(header, &value)?;
+                }
+            }
         }
         Ok(Message::new(self.topic, read_payload(self.payload)?).with_headers(headers))
     }
@@ -91,22 +119,17 @@ impl MessageArgs {
 
 /// Publishes the message as the flags say.
 pub(crate) async fn publish(mut args: PublishArgs) -> anyhow::Result<()> {
-    let target = [
-        args.local.then(|| ("Tidings-Reach".into(), "local".into())),
-        args.node
-            .map(|node| ("Tidings-Node".into(), node.to_string())),
-        args.member
-            .map(|id| ("Tidings-Member".into(), id.to_string())),
-        args.keep.map(|time| (KEEP_HEADER.into(), time.to_string())),
-        args.clear.then(|| (KEEP_HEADER.into(), "clear".into())),
+    let flags = [
+        args.audience.header(),
+        args.keep.map(|time| (KEEP_HEADER, time.to_string())),
+        args.clear.then(|| (KEEP_HEADER, "clear".into())),
+        args.min_members
+            .map(|min| (MIN_MEMBERS_HEADER, min.to_string())),
     ];
     if args.clear {
         args.message.payload = Some(String::new());
     }
-    // These headers come first, because the first header of a name counts.
-    let target = target.into_iter().flatten();
-    args.message.header.splice(..0, target);
-    let message = args.message.read()?;
+    let message = args.message.read(&flags)?;
     let mut client = args.client.connect().await?;
     if args.assured {
         return assured(&mut client, message, args.timeout, args.json).await;
@@ -149,7 +172,9 @@ async fn assured(
     })?;
     if answer.members.is_empty() {
         let topic = &message.topic;
-        output::write_stderr(format_args!("warning: {topic} has no members"));
+        output::write_stderr(format_args!(
+            "warning: {topic} has no members; --min-members 1 makes that an error"
+        ));
     }
     let wanted = match answer.wait_for {
         WaitFor::Acknowledged => Outcome::Acknowledged,

@@ -1,15 +1,22 @@
+use std::process::ExitCode;
+
 use clap::Args;
 use tidings::{Metadata, Pattern, QueueGroup};
+use tokio_util::sync::CancellationToken;
 
 use crate::cli::client::nats::ClientArgs;
+use crate::cli::client::retry::RetryArgs;
 use crate::cli::client::subscriber::{Subscriber, Subscription};
-use crate::cli::{output, program};
+use crate::cli::{output, program, signals};
 
 /// Answer requests with a text or with the output of a program
 ///
 /// Requests are answered one after the other. Messages that ask for no answer are ignored.
 /// The command waits for a node that does not answer, and connects again, there or at
 /// another node of the cluster, if it loses its connection.
+///
+/// With --run, SIGTERM or Ctrl-C ends the subscription. The command answers the requests that
+/// it has, and exits. A second signal kills the program.
 #[derive(Debug, Args)]
 pub(crate) struct ReplyArgs {
     /// The topic, or a pattern
@@ -33,11 +40,21 @@ pub(crate) struct ReplyArgs {
     #[arg(long, value_name = "N")]
     count: Option<u64>,
     #[command(flatten)]
+    retry: RetryArgs,
+    #[command(flatten)]
     client: ClientArgs,
 }
 
-/// Answers requests until the count is reached.
-pub(crate) async fn reply(args: ReplyArgs) -> anyhow::Result<()> {
+/// Answers requests until the count is reached, or a signal arrives.
+pub(crate) async fn reply(args: ReplyArgs) -> anyhow::Result<ExitCode> {
+    if args.run.is_some() {
+        return signals::stop_gracefully(async |stop| serve(args, stop).await).await;
+    }
+    serve(args, CancellationToken::new()).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn serve(args: ReplyArgs, stop: CancellationToken) -> anyhow::Result<()> {
     let subscription = Subscription {
         patterns: vec![args.topic],
         queue: args.queue,
@@ -45,29 +62,31 @@ pub(crate) async fn reply(args: ReplyArgs) -> anyhow::Result<()> {
         senders: false,
         barrier: None,
         ready: "answering",
+        retry: args.retry,
     };
-    let mut subscriber = Subscriber::start(args.client, subscription).await?;
+    let mut subscriber = Subscriber::start(args.client, subscription, stop).await?;
     let mut answered = 0;
-    while args.count.is_none_or(|count| answered < count) {
-        let mut question = subscriber.next().await?;
+    while args.count.is_none_or(|count| answered < count)
+        && let Some(mut question) = subscriber.next().await?
+    {
         program::restrict_reply(&mut question, &args.answer_on);
-        let Some(reply_to) = question.reply_to.clone() else {
+        if question.reply_to.is_none() {
             continue;
-        };
+        }
         let result = match &args.run {
             Some(command) => {
                 let result = subscriber
                     .during(program::run(command, &question, &[]))
-                    .await??;
+                    .await?;
                 result.inspect_err(|problem| {
                     output::write_stderr(format_args!("{command}: {problem}"))
                 })
             }
             None => Ok(args.answer.clone().unwrap_or_default().into()),
         };
-        subscriber
-            .publish(&program::answer(&question, reply_to, result)?)
-            .await?;
+        if let Some(answer) = program::answer(&question, result, subscriber.payload_bytes_max())? {
+            subscriber.publish(&answer).await?;
+        }
         answered += 1;
     }
     Ok(())

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use crate::cli::client::connection::is_no_responders;
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::output;
-use crate::cli::publish::MessageArgs;
+use crate::cli::publish::{AudienceArgs, MessageArgs};
 use crate::cli::subscribe::format_line;
 
 /// Publish a request and print the answers, one line each
@@ -17,6 +17,8 @@ use crate::cli::subscribe::format_line;
 pub(crate) struct RequestArgs {
     #[command(flatten)]
     message: MessageArgs,
+    #[command(flatten)]
+    audience: AudienceArgs,
     /// How many answers to wait for
     #[arg(long, value_name = "N", default_value_t = 1)]
     count: usize,
@@ -31,7 +33,7 @@ pub(crate) struct RequestArgs {
 }
 
 pub(crate) async fn request(args: RequestArgs) -> anyhow::Result<()> {
-    let mut message = args.message.read()?;
+    let mut message = args.message.read(&[args.audience.header()])?;
     let mut client = args.client.connect().await?;
     message.reply_to = Some(client.open_inbox().await?);
     client.publish(&message).await?;

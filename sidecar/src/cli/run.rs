@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};
 
 use crate::cli::signals::{self, StopSignals};
-use crate::cli::systemd;
+use crate::cli::{run_lock, systemd};
 use crate::settings::{Settings, SettingsArgs};
 
 /// Run a node until SIGTERM or SIGINT asks it to leave; a second signal ends it at once
@@ -103,6 +103,7 @@ async fn run_once(
     log_listening(&sidecar, clients_wanted);
 
     let node = sidecar.node();
+    let _lock = node.config().data_dir.as_deref().and_then(run_lock::hold);
     node.spawn(systemd::notify_when_ready(node.clone()));
     node.spawn(reload(sidecar.clone(), args.settings.clone(), reloads));
     let clients = sidecar.clients();
@@ -111,7 +112,7 @@ async fn run_once(
             _ = drains.recv() => {}
             () = clients.drain_asked() => {}
         }
-        clients.drain().await;
+        tokio::join!(clients.drain(), node.hand_over(HAND_OVER_MAX));
     };
     tokio::select! {
         stop = signals.next() => info!(signal = ?stop, "leaving"),
@@ -222,6 +223,9 @@ fn log_who_may_connect(sidecar: &Sidecar) {
     }
 }
 
+/// How long a draining node waits until a peer has its kept messages: as long as it has, by
+/// default, to close its clients.
+const HAND_OVER_MAX: Duration = Duration::from_secs(30);
 /// How long the ports of the previous run may still be in use.
 const PORTS_FREE_MAX: Duration = Duration::from_secs(2);
 const PORTS_RETRY_DELAY: Duration = Duration::from_millis(20);

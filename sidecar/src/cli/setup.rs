@@ -7,10 +7,9 @@ mod addresses;
 mod init;
 mod join;
 mod node_args;
-mod place;
+pub(crate) mod place;
 mod token;
 
 pub(crate) use init::{InitArgs, init};
 pub(crate) use join::{JoinArgs, join};
-pub(crate) use place::Place;
 pub(crate) use token::{TokenArgs, token};

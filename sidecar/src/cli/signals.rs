@@ -2,6 +2,9 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use crate::cli::output;
 
 /// The signals that ask the process to end.
 #[derive(Debug)]
@@ -32,6 +35,26 @@ impl StopSignals {
             _ = self.interrupt.recv() => Stop::Interrupt,
             _ = self.terminate.recv() => Stop::Terminate,
         }
+    }
+}
+
+/// Runs work that ends by itself once its token is cancelled. The first signal cancels the token.
+/// The second one drops the work.
+pub(crate) async fn stop_gracefully(
+    work: impl AsyncFnOnce(CancellationToken) -> anyhow::Result<()>,
+) -> anyhow::Result<ExitCode> {
+    let (mut signals, stop) = (StopSignals::listen()?, CancellationToken::new());
+    let second_signal = async {
+        signals.next().await;
+        stop.cancel();
+        output::write_stderr(format_args!(
+            "finishing the messages that have arrived; a second signal ends their programs"
+        ));
+        signals.next().await
+    };
+    tokio::select! {
+        done = work(stop.clone()) => done.map(|()| ExitCode::SUCCESS),
+        signal = second_signal => Ok(signal.exit_code()),
     }
 }
 

@@ -2,17 +2,20 @@ mod worker;
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
+use std::process::ExitCode;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use serde_json::{Value, json};
 use tidings::{Message, Metadata, Pattern, QueueGroup, Time, Topic};
+use tokio_util::sync::CancellationToken;
 
 use self::worker::WorkerArgs;
 use crate::cli::client::nats::ClientArgs;
+use crate::cli::client::retry::RetryArgs;
 use crate::cli::client::subscriber::{Subscriber, Subscription};
-use crate::cli::output;
+use crate::cli::{output, signals};
 
 /// Subscribe to topics and print each message on a line, or run a program for it
 ///
@@ -23,6 +26,9 @@ use crate::cli::output;
 /// Standard error reports when the subscription is active. The command waits for a
 /// node that does not answer. If it loses its connection, it subscribes again, there
 /// or at another node of the cluster, and says that messages may be missing.
+///
+/// With --run, SIGTERM or Ctrl-C ends the subscription. The command finishes the
+/// messages that it has, and exits. A second signal kills the programs.
 #[derive(Debug, Args)]
 pub(crate) struct SubscribeArgs {
     /// Topics or patterns: `*` matches one token of a topic, `>` all that follow
@@ -59,11 +65,13 @@ pub(crate) struct SubscribeArgs {
     #[arg(long, value_name = "TIME", default_value = "5s", requires = "barrier")]
     timeout: Time<0, 60_000>,
     #[command(flatten)]
+    retry: RetryArgs,
+    #[command(flatten)]
     client: ClientArgs,
 }
 
 /// Prints messages until the count is reached or the reader of standard output has gone.
-pub(crate) async fn subscribe(args: SubscribeArgs) -> anyhow::Result<()> {
+pub(crate) async fn subscribe(args: SubscribeArgs) -> anyhow::Result<ExitCode> {
     let metadata = Metadata::try_from(args.meta.into_iter().collect::<BTreeMap<_, _>>())?;
     let is_one_topic = matches!(&args.topics[..], [topic] if topic.is_literal());
     let shows_topics = !is_one_topic && !args.json && io::stdout().is_terminal();
@@ -74,21 +82,29 @@ pub(crate) async fn subscribe(args: SubscribeArgs) -> anyhow::Result<()> {
         senders: args.senders || args.run.is_some(),
         barrier: args.barrier.then_some(args.timeout.get()),
         ready: "subscribed",
+        retry: args.retry,
     };
-    let mut subscriber = Subscriber::start(args.client, subscription).await?;
     let count = args.count.unwrap_or(usize::MAX);
     if let Some(command) = args.run {
-        return args.worker.work(command.into(), subscriber, count).await;
+        let work = async |stop| {
+            let subscriber = Subscriber::start(args.client, subscription, stop).await?;
+            args.worker.work(command.into(), subscriber, count).await
+        };
+        return signals::stop_gracefully(work).await;
     }
+    let never = CancellationToken::new();
+    let mut subscriber = Subscriber::start(args.client, subscription, never).await?;
     for _ in 0..count {
-        let message = subscriber.next().await?;
+        let Some(message) = subscriber.next().await? else {
+            break;
+        };
         let mut line = format_line(&message, args.json);
         if shows_topics {
             line.splice(..0, format!("[{}] ", message.topic).into_bytes());
         }
         output::write_stdout(line)?;
     }
-    Ok(())
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Parses a `KEY=VALUE` argument.

@@ -1,4 +1,5 @@
 use std::io::{self, IsTerminal, Write};
+use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Args;
@@ -7,13 +8,15 @@ use tidings_sidecar::api::{LinkOverview, NodeMetrics, OverviewAnswer, TopicRate}
 
 use crate::cli::client::http::HttpArgs;
 use crate::cli::client::retry::Retry;
+use crate::cli::keyboard::Keyboard;
 use crate::cli::output::{self, or_dash, table};
+use crate::cli::signals::StopSignals;
 
 /// Show the busiest topics and links of the cluster
 ///
-/// On a terminal the tables are renewed every second, until Ctrl-C. Into a pipe or a file, and
-/// with --json, the command measures for a second, prints once and ends. Rates are means over up
-/// to five seconds. LOST and GAPS count since the start of the node in FROM.
+/// On a terminal the tables are renewed every second, until `q` or Ctrl-C. Into a pipe or a file,
+/// and with --json, the command measures for a second, prints once and ends. Rates are means over
+/// up to five seconds. LOST and GAPS count since the start of the node in FROM.
 #[derive(Debug, Args)]
 pub(crate) struct TopArgs {
     /// The number of rows in each table
@@ -32,7 +35,21 @@ pub(crate) struct TopArgs {
     http: HttpArgs,
 }
 
-pub(crate) async fn top(args: &TopArgs) -> anyhow::Result<()> {
+pub(crate) async fn top(args: &TopArgs) -> anyhow::Result<ExitCode> {
+    let done = |()| ExitCode::SUCCESS;
+    let Some(keyboard) = args.redraws().then(Keyboard::open).flatten() else {
+        return follow(args).await.map(done);
+    };
+    // A signal must not end the process before the keyboard has restored the terminal.
+    let mut signals = StopSignals::listen()?;
+    tokio::select! {
+        followed = follow(args) => followed.map(done),
+        () = keyboard.pressed(b'q') => Ok(ExitCode::SUCCESS),
+        signal = signals.next() => Ok(signal.exit_code()),
+    }
+}
+
+async fn follow(args: &TopArgs) -> anyhow::Result<()> {
     let mut retry = Retry::default();
     loop {
         retry.pause().await;

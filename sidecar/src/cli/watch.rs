@@ -5,7 +5,7 @@ use tidings::{Pattern, Scope};
 use tidings_sidecar::api::{LiveNode, MembershipAnswer, WatchAnswer};
 
 use crate::cli::client::http::HttpArgs;
-use crate::cli::client::retry::Retry;
+use crate::cli::client::retry::{Retry, RetryArgs};
 use crate::cli::{members, output};
 
 /// Watch members join and leave, and nodes come and go, one line for each change
@@ -29,12 +29,14 @@ pub(crate) struct WatchArgs {
     #[arg(long, conflicts_with_all = ["topic", "scope"])]
     nodes: bool,
     #[command(flatten)]
+    retry: RetryArgs,
+    #[command(flatten)]
     http: HttpArgs,
 }
 
 /// Prints changes until the reader of standard output has gone.
 pub(crate) async fn watch(args: &WatchArgs) -> anyhow::Result<()> {
-    let mut retry = Retry::default();
+    let mut retry = Retry::new(args.retry);
     loop {
         retry.pause().await;
         let Err(error) = print_changes(args, &mut retry).await;

@@ -12,6 +12,7 @@ use tidings_sidecar::api::ReceiptAnswer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
+use crate::cli::client::credentials::MISSING_CREDENTIALS;
 use crate::cli::client::protocol::{Operation, take_operation};
 use crate::cli::client::retry::temporary;
 use crate::cli::client::tls;
@@ -39,6 +40,8 @@ pub(crate) struct Client {
     /// Messages that arrived while the client waited for an answer of the node.
     early: VecDeque<Message>,
     receipt: Option<ReceiptAnswer>,
+    /// Whether the user has named no identity.
+    pub(super) lacks_credentials: bool,
 }
 
 /// The part of INFO, the node's first message, that this client uses.
@@ -96,6 +99,7 @@ const OUTPUT_BYTES: usize = 64 << 10;
 /// How many bytes to read at once.
 const INPUT_BYTES: usize = 16 << 10;
 
+const UNAUTHORIZED: &str = "Authorization Violation";
 /// The errors of a node that may pass. All others concern what the client is or does.
 const PASSING_ERRORS: [&str; 5] = [
     "Authentication Timeout",
@@ -118,6 +122,7 @@ impl Client {
             unanswered_pings: 0,
             early: VecDeque::new(),
             receipt: None,
+            lacks_credentials: false,
         };
         match client.read().await? {
             Operation::Info(json) => client.learn(&json)?,
@@ -309,6 +314,26 @@ impl Client {
         }
     }
 
+    /// Ends all subscriptions, and returns the next message that was still under way; none after
+    /// the last one. Dropping the future before it is done loses nothing.
+    pub(super) async fn drain(&mut self) -> anyhow::Result<Option<Message>> {
+        if self.subscriptions > 0 {
+            // The first one may ask for senders, which the messages of the others need.
+            for sid in (1..=std::mem::take(&mut self.subscriptions)).rev() {
+                self.output.extend(format!("UNSUB {sid}\r\n").bytes());
+            }
+            self.output.extend(b"PING\r\n");
+            self.unanswered_pings += 1;
+        }
+        self.send().await?;
+        while self.early.is_empty() && self.unanswered_pings > 0 {
+            let received = timeout(ANSWER_TIMEOUT, self.receive()).await;
+            self.early
+                .extend(received.unwrap_or_else(|_| Err(silent()))?);
+        }
+        Ok(self.early.pop_front())
+    }
+
     /// Returns the messages that have arrived and were not taken.
     pub(super) fn into_early(self) -> VecDeque<Message> {
         self.early
@@ -333,6 +358,9 @@ impl Client {
             }
             Operation::Receipt(json) => self.receipt = serde_json::from_str(&json).ok(),
             Operation::Info(json) => self.learn(&json)?,
+            Operation::Error(reason) if self.lacks_credentials && reason == UNAUTHORIZED => {
+                return Err(refusal(&reason).context(MISSING_CREDENTIALS));
+            }
             Operation::Error(reason) => return Err(refusal(&reason)),
             Operation::Other => {}
         }

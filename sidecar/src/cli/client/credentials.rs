@@ -3,6 +3,10 @@ use reqwest::RequestBuilder;
 use serde_json::Value;
 use tidings_sidecar::address::{Address, Credentials};
 
+/// The next step for a user whom a node refuses, and who has shown no credentials.
+pub(super) const MISSING_CREDENTIALS: &str =
+    "the node needs credentials (set TIDINGS_TOKEN, or --user with TIDINGS_PASSWORD)";
+
 /// The identity to use, for nodes that have identities. Passwords and tokens come from
 /// the environment, because other users of the machine can see a command's arguments.
 #[derive(Debug, Clone, Default, Args)]
@@ -19,16 +23,17 @@ pub(crate) struct CredentialsArgs {
 }
 
 impl CredentialsArgs {
-    /// Adds the credentials for this server to the options of CONNECT.
-    pub(crate) fn add_to(&self, options: &mut Value, server: &Address) {
+    /// Adds the credentials for this server to the options of CONNECT. Returns whether there are any.
+    pub(crate) fn add_to(&self, options: &mut Value, server: &Address) -> bool {
         match self.for_server(server) {
             Some((user, Some(password))) => {
                 options["user"] = user.into();
                 options["pass"] = password.into();
             }
             Some((token, None)) => options["auth_token"] = token.into(),
-            None => {}
+            None => return false,
         }
+        true
     }
 
     /// Adds the credentials for this server to an HTTP request.

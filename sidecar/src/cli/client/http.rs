@@ -2,16 +2,16 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
-use reqwest::header::LINK;
+use reqwest::header::{AUTHORIZATION, LINK};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 use serde::de::DeserializeOwned;
 use tidings_sidecar::address::{Address, Scheme};
 use tidings_sidecar::api::{DescribeRequest, ErrorAnswer};
 use tokio::time::timeout;
 
-use crate::cli::client::credentials::CredentialsArgs;
+use crate::cli::client::credentials::{CredentialsArgs, MISSING_CREDENTIALS};
 use crate::cli::client::events::Events;
-use crate::cli::client::retry::temporary;
+use crate::cli::client::retry::{not_connected, temporary};
 use crate::cli::client::servers::Servers;
 use crate::cli::client::tls;
 use crate::cli::output;
@@ -161,6 +161,7 @@ impl HttpArgs {
         let request = request?;
         // A node that is asked to drain does so even if its answer gets lost.
         let is_repeatable = request.method() != Method::POST;
+        let has_credentials = request.headers().contains_key(AUTHORIZATION);
         let answer = client.execute(request).await;
         let answer = answer.map_err(|error| failure(node, error, is_repeatable))?;
         let status = answer.status();
@@ -177,6 +178,7 @@ impl HttpArgs {
             StatusCode::BAD_GATEWAY
             | StatusCode::SERVICE_UNAVAILABLE
             | StatusCode::GATEWAY_TIMEOUT => temporary(refusal),
+            StatusCode::UNAUTHORIZED if !has_credentials => refusal.context(MISSING_CREDENTIALS),
             _ => refusal,
         })
     }
@@ -185,7 +187,8 @@ impl HttpArgs {
 /// Makes an error name the node as the user did, and not the URL of the request.
 fn failure(node: &Address, error: reqwest::Error, is_repeatable: bool) -> anyhow::Error {
     let may_pass = (is_repeatable || error.is_connect()) && !tls::is_refusal(&error);
-    let error = anyhow!(error.without_url()).context(format!("cannot ask the node at {node}"));
+    let error =
+        not_connected(error.without_url()).context(format!("cannot ask the node at {node}"));
     match may_pass {
         true => temporary(error),
         false => error,

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::cli::client::connection::{ANSWER_TIMEOUT, Client, silent};
 use crate::cli::client::credentials::CredentialsArgs;
-use crate::cli::client::retry::temporary;
+use crate::cli::client::retry::{not_connected, temporary};
 use crate::cli::client::servers::Servers;
 
 /// The node to connect to, and the identity to use.
@@ -66,7 +66,7 @@ impl ClientArgs {
 
     async fn greet(&self, server: &Address, tls_name: Option<&str>) -> anyhow::Result<Client> {
         let stream = TcpStream::connect((&server.host[..], server.port)).await;
-        let stream = stream.map_err(temporary)?;
+        let stream = stream.map_err(|error| temporary(not_connected(error)))?;
         stream.set_nodelay(true)?;
         let mut client = Client::open(stream).await?;
         let is_tls = tls_name.is_some() || server.scheme.is_some_and(Scheme::is_tls);
@@ -86,7 +86,9 @@ impl ClientArgs {
         if let Some(scope) = &self.scope {
             options["user"] = format!("scope={scope}").into();
         }
-        self.credentials.add_to(&mut options, server);
+        if !self.credentials.add_to(&mut options, server) {
+            client.lacks_credentials = true;
+        }
         client.introduce(&options).await?;
         Ok(client)
     }

@@ -1,5 +1,7 @@
+use std::io;
 use std::time::Duration;
 
+use clap::Args;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::output;
@@ -15,14 +17,37 @@ pub(crate) fn temporary(error: impl Into<anyhow::Error>) -> anyhow::Error {
     Temporary(error.into()).into()
 }
 
+/// Returns the error for a connection that could not be made. It names the next step if nothing
+/// listens at the address.
+pub(super) fn not_connected(error: impl Into<anyhow::Error>) -> anyhow::Error {
+    let error = error.into();
+    let mut causes = error
+        .chain()
+        .filter_map(|cause| cause.downcast_ref::<io::Error>());
+    match causes.any(|cause| cause.kind() == io::ErrorKind::ConnectionRefused) {
+        true => error.context("no node is running there (start one with `tidings run`)"),
+        false => error,
+    }
+}
+
 /// Whether another attempt can succeed after this error.
 pub(crate) fn is_temporary(error: &anyhow::Error) -> bool {
     error.is::<Temporary>()
 }
 
+/// Whether a command outlives its node.
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub(crate) struct RetryArgs {
+    /// Exit with an error when the node does not answer or the connection ends, instead of
+    /// connecting again
+    #[arg(long, visible_alias = "no-reconnect")]
+    exit_with_node: bool,
+}
+
 /// Paces the attempts to reach a node, and tells the user once when they begin.
 #[derive(Debug, Default)]
 pub(crate) struct Retry {
+    args: RetryArgs,
     /// The failures since a connection lasted for longer than [`PAUSE_MAX`].
     failures: u32,
     connected_at: Option<Instant>,
@@ -35,9 +60,16 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const FIRST_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 impl Retry {
+    pub(crate) fn new(args: RetryArgs) -> Self {
+        Self {
+            args,
+            ..Self::default()
+        }
+    }
+
     /// Takes note of a failure. Returns the error if no other attempt can succeed.
     pub(crate) fn failed(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
-        if !is_temporary(&error) {
+        if !is_temporary(&error) || self.args.exit_with_node {
             return Err(error);
         }
         let connected_at = self.connected_at.take();

@@ -3,6 +3,9 @@
 //! A subscriber waits for a node that does not answer yet. When it loses its connection, it
 //! subscribes again, at its own node or at another one that this node has named. Messages that
 //! are published in between are lost to it, and it says so.
+//!
+//! A subscriber that is stopped unsubscribes, and hands out the messages that were under way. It
+//! may still answer them, but waits for no node any more.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -10,12 +13,13 @@ use std::time::Duration;
 
 use tidings::{Message, Metadata, Pattern, QueueGroup};
 use tidings_sidecar::address::Address;
+use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use crate::cli::client::connection::{Client, is_denial, is_line_too_long};
 use crate::cli::client::discovered::Discovered;
 use crate::cli::client::nats::ClientArgs;
-use crate::cli::client::retry::{Retry, is_temporary, temporary};
+use crate::cli::client::retry::{Retry, RetryArgs, is_temporary, temporary};
 use crate::cli::output;
 
 /// The subscription to make at each node.
@@ -31,6 +35,7 @@ pub(crate) struct Subscription {
     pub(crate) barrier: Option<Duration>,
     /// Tells the user that the subscription is active, unless the barrier has more to say.
     pub(crate) ready: &'static str,
+    pub(crate) retry: RetryArgs,
 }
 
 /// A subscription at one node at a time.
@@ -43,6 +48,9 @@ pub(crate) struct Subscriber {
     /// The addresses that the last node has named. They are tried after the user's.
     others: Discovered,
     retry: Retry,
+    stop: CancellationToken,
+    /// The size of the largest message that the last node takes.
+    payload_bytes_max: usize,
     /// The number of connections so far.
     connections: u64,
     /// Messages that arrived before they were asked for, up to about [`WAITING_BYTES_MAX`].
@@ -52,21 +60,25 @@ pub(crate) struct Subscriber {
 /// While so many bytes wait here, no more are read. Then they wait at the node. If its
 /// mailbox for this client gets full, it ends the connection or drops messages.
 const WAITING_BYTES_MAX: usize = 64 << 20;
+const NOT_CONNECTED: &str = "an answer is lost: there is no connection";
 /// The memory that a waiting message takes in addition to its payload and headers.
 const MESSAGE_OVERHEAD_BYTES: usize = 256;
 
 impl Subscriber {
-    /// Subscribes as soon as a node answers.
+    /// Subscribes as soon as a node answers, until `stop` is cancelled.
     pub(crate) async fn start(
         args: ClientArgs,
         subscription: Subscription,
+        stop: CancellationToken,
     ) -> anyhow::Result<Self> {
         let mut subscriber = Self {
             args,
+            retry: Retry::new(subscription.retry),
             subscription,
             connection: None,
             others: Discovered::default(),
-            retry: Retry::default(),
+            stop,
+            payload_bytes_max: 0,
             connections: 0,
             waiting: VecDeque::new(),
         };
@@ -74,44 +86,59 @@ impl Subscriber {
         Ok(subscriber)
     }
 
-    /// Waits for the next message.
-    pub(crate) async fn next(&mut self) -> anyhow::Result<Message> {
-        loop {
-            if let Some(message) = self.waiting.pop_front() {
-                return Ok(message);
-            }
-            match self.client().await?.next().await {
-                Ok(message) => return Ok(message),
+    /// Waits for the next message. Returns none after the last one of a stopped subscriber.
+    pub(crate) async fn next(&mut self) -> anyhow::Result<Option<Message>> {
+        if self.waiting.is_empty() {
+            self.receive().await?;
+        }
+        Ok(self.waiting.pop_front())
+    }
+
+    /// Adds at least one message to those that wait. Returns false if no more will come.
+    async fn receive(&mut self) -> anyhow::Result<bool> {
+        let (stop, before) = (self.stop.clone(), self.waiting.len());
+        while self.waiting.len() == before {
+            let Some(client) = self.client().await? else {
+                return Ok(false);
+            };
+            let received = match stop.run_until_cancelled(client.next()).await {
+                Some(received) => received.map(Some),
+                None => client.drain().await,
+            };
+            match received {
+                Ok(Some(message)) => self.waiting.push_back(message),
+                Ok(None) => return Ok(false),
                 Err(error) => self.recover(error)?,
             }
         }
+        Ok(true)
     }
 
     /// Publishes a message and waits until a node has taken it. If the
     /// connection ends before the node confirms that, the message is sent again.
     pub(crate) async fn publish(&mut self, message: &Message) -> anyhow::Result<()> {
-        loop {
-            let client = self.client().await?;
+        while let Some(client) = self.client().await? {
             let published = match client.publish(message).await {
                 Ok(()) => client.flush().await,
                 failed => failed,
             };
             match published {
                 Ok(()) => return Ok(()),
-                // The right to answer a request ends with the connection that brought it.
-                Err(error) if self.connections > 1 && is_denial(&error) => {
-                    output::write_stderr(format_args!("an answer is lost: {error:#}"));
-                    return Ok(());
-                }
-                Err(error) => self.lose(error)?,
+                Err(error) if is_temporary(&error) => self.lose(error)?,
+                Err(error) => return self.recover(error),
             }
         }
+        output::write_stderr(format_args!("{NOT_CONNECTED}"));
+        Ok(())
     }
 
     /// Sends an answer once, and reports if it is lost. Waiting for a confirmation would move all
     /// messages that wait at the node into this process.
     pub(crate) async fn answer(&mut self, message: &Message) -> anyhow::Result<()> {
-        let client = self.client().await?;
+        let Some(client) = self.client().await? else {
+            output::write_stderr(format_args!("{NOT_CONNECTED}"));
+            return Ok(());
+        };
         let sent = match client.publish(message).await {
             Ok(()) => client.send().await,
             failed => failed,
@@ -128,8 +155,9 @@ impl Subscriber {
     }
 
     /// Returns the size of the largest message that the node takes.
-    pub(crate) async fn payload_bytes_max(&mut self) -> anyhow::Result<usize> {
-        Ok(self.client().await?.payload_bytes_max())
+    pub(crate) fn payload_bytes_max(&self) -> usize {
+        let client = self.connection.as_ref().map(|(_, client)| client);
+        client.map_or(self.payload_bytes_max, Client::payload_bytes_max)
     }
 
     /// Waits until `work` is done. In the meantime, keeps the connection alive and arriving
@@ -145,16 +173,25 @@ impl Subscriber {
         }
     }
 
-    /// Keeps arriving messages. Returns when there is no more room, or if the subscription fails.
+    /// Keeps arriving messages, as far as there is room. Returns if the subscription fails, or if a
+    /// stopped subscriber has no connection.
     async fn gather(&mut self) -> anyhow::Result<()> {
         let size = |message: &Message| message.size_bytes() + MESSAGE_OVERHEAD_BYTES;
         let mut bytes: usize = self.waiting.iter().map(size).sum();
-        while bytes < WAITING_BYTES_MAX {
-            match self.client().await?.next().await {
-                Ok(message) => {
-                    bytes += size(&message);
-                    self.waiting.push_back(message);
-                }
+        loop {
+            if bytes >= WAITING_BYTES_MAX {
+                // After a stop, only the node's mailbox for this client is left to read.
+                self.stop.cancelled().await;
+            }
+            if !self.receive().await? {
+                break;
+            }
+            bytes += self.waiting.back().map_or(0, size);
+        }
+        // The node closes a connection that leaves its pings unanswered.
+        while let Some((_, client)) = &mut self.connection {
+            match client.next().await {
+                Ok(message) => self.waiting.push_back(message),
                 Err(error) => self.recover(error)?,
             }
         }
@@ -180,18 +217,20 @@ impl Subscriber {
             return Err(error);
         };
         self.others.learn(&server, &client);
+        self.payload_bytes_max = client.payload_bytes_max();
         self.waiting.extend(client.into_early());
         let what = format!("the connection to {server} is lost");
         self.retry.failed(error.context(what))
     }
 
     /// Returns the connection. If there is none, tries all nodes until one takes the subscription.
-    async fn client(&mut self) -> anyhow::Result<&mut Client> {
-        let connection = match self.connection.take() {
-            Some(connection) => connection,
-            None => self.connect().await?,
-        };
-        Ok(&mut self.connection.insert(connection).1)
+    /// Returns none if the subscriber is stopped before that.
+    async fn client(&mut self) -> anyhow::Result<Option<&mut Client>> {
+        if self.connection.is_none() {
+            let stop = self.stop.clone();
+            self.connection = stop.run_until_cancelled(self.connect()).await.transpose()?;
+        }
+        Ok(self.connection.as_mut().map(|(_, client)| client))
     }
 
     async fn connect(&mut self) -> anyhow::Result<(Address, Client)> {
@@ -342,12 +381,14 @@ mod tests {
             senders: false,
             barrier: None,
             ready: "subscribed",
+            retry: RetryArgs::default(),
         };
-        Subscriber::start(ClientArgs::for_test(&server.to_string()), subscription)
+        let args = ClientArgs::for_test(&server.to_string());
+        Subscriber::start(args, subscription, CancellationToken::new())
     }
 
     async fn payload(subscriber: &mut Subscriber) -> String {
-        let message = subscriber.next().await.unwrap();
+        let message = subscriber.next().await.unwrap().unwrap();
         String::from_utf8(message.payload.to_vec()).unwrap()
     }
 
@@ -369,7 +410,12 @@ mod tests {
         let (two, mut connection) = tokio::join!(payload(&mut subscriber), serve);
         assert_eq!(two, "two");
         connection.say("-ERR 'Authorization Violation'\r\n").await;
-        let error = subscriber.next().await.unwrap_err().to_string();
+        let error = subscriber
+            .next()
+            .await
+            .unwrap_err()
+            .root_cause()
+            .to_string();
         assert_eq!(error, "the node refuses: Authorization Violation");
     }
 

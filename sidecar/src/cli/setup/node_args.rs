@@ -107,6 +107,12 @@ impl NodeArgs {
 
     /// Starts the node, or says how.
     pub(super) fn start(&self, place: &Place) -> anyhow::Result<()> {
+        if place.is_running() {
+            output::write_stderr(format_args!(
+                "The node is already running. `tidings nodes` shows the cluster."
+            ));
+            return Ok(());
+        }
         if self.no_start {
             let command = place.start_command();
             output::write_stderr(format_args!("To start the node:  {command}"));

@@ -9,7 +9,7 @@ use rustix::process::geteuid;
 use tidings::Identity;
 use tidings_sidecar::tls_files::{self, CA_KEY, NODE, NODE_KEY, PUBLIC};
 
-use crate::cli::output;
+use crate::cli::{output, run_lock};
 use crate::settings::file::read_toml;
 
 /// The files of a node: in the places of the package's service, or in one directory.
@@ -45,7 +45,14 @@ impl Place {
     /// Returns the identity of the node that is set up here, if any.
     pub(super) fn identity(&self) -> anyhow::Result<Option<Identity>> {
         let is_set_up = self.tls.join(NODE).exists();
-        Ok(is_set_up.then(|| Identity::load(&self.tls)).transpose()?)
+        Ok(is_set_up
+            .then(|| Identity::load_despite_damage(&self.tls))
+            .transpose()?)
+    }
+
+    /// Whether a node runs with the data directory of this place.
+    pub(super) fn is_running(&self) -> bool {
+        run_lock::is_held(&self.dir.join("data"))
     }
 
     /// Creates the directories. Fails if there are settings that would not use them.

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use clap::{Args, value_parser};
 use tidings::{Message, Pattern, Sender, Time};
 use tokio::task::JoinSet;
@@ -31,7 +30,8 @@ pub(super) struct WorkerArgs {
 }
 
 impl WorkerArgs {
-    /// Runs the command for `count` messages, and publishes the answers that they ask for.
+    /// Runs the command for `count` messages, or until the subscriber is stopped. Publishes the
+    /// answers that they ask for.
     pub(super) async fn work(
         self,
         command: Arc<str>,
@@ -43,8 +43,17 @@ impl WorkerArgs {
             let ended = if count > 0 && running.len() < self.parallel.into() {
                 tokio::select! {
                     message = subscriber.next() => {
-                        running.spawn(self.clone().run(Arc::clone(&command), message?));
-                        count -= 1;
+                        match message {
+                            Ok(Some(message)) => {
+                                running.spawn(self.clone().run(Arc::clone(&command), message));
+                                count -= 1;
+                            }
+                            Ok(None) => count = 0,
+                            Err(error) => {
+                                running.join_all().await;
+                                return Err(error);
+                            }
+                        }
                         continue;
                     }
                     Some(ended) = running.join_next() => Some(ended),
@@ -52,38 +61,19 @@ impl WorkerArgs {
             } else {
                 subscriber.during(running.join_next()).await?
             };
-            let Some(ended) = ended else {
+            let Some((question, result)) = ended.transpose()? else {
                 return subscriber.finish().await;
             };
-            let (question, mut result) = ended??;
-            if let Some(reply_to) = question.reply_to.clone() {
-                let max = subscriber.payload_bytes_max().await?;
-                let empty = program::answer(&question, reply_to.clone(), Ok(Bytes::new()))?;
-                if let Ok(output) = &result
-                    && output.len() + empty.size_bytes() > max
-                {
-                    let problem = format!(
-                        "the output has {} bytes, the node's limit is {max}",
-                        output.len()
-                    );
-                    output::write_stderr(format_args!("{command}: {problem}"));
-                    result = Err(problem);
-                }
-                // Any answer there would acknowledge the message.
-                if result.is_ok() || !program::is_acknowledgement(&reply_to) {
-                    let answer = program::answer(&question, reply_to, result)?;
-                    subscriber.answer(&answer).await?;
-                }
+            if let Some(answer) =
+                program::answer(&question, result, subscriber.payload_bytes_max())?
+            {
+                subscriber.answer(&answer).await?;
             }
         }
     }
 
     /// Runs the command until it succeeds or has no retries left. Also returns the message.
-    async fn run(
-        mut self,
-        command: Arc<str>,
-        mut message: Message,
-    ) -> anyhow::Result<(Message, ProgramResult)> {
+    async fn run(mut self, command: Arc<str>, mut message: Message) -> (Message, ProgramResult) {
         program::restrict_reply(&mut message, &self.answer_on);
         // A missing name is set as empty, because the program would inherit this process's own.
         let names = Sender::HEADERS.map(|name| message.headers.get(name).unwrap_or_default());
@@ -92,7 +82,7 @@ impl WorkerArgs {
         variables.push(("TIDINGS_AGE", age.as_deref().unwrap_or_default()));
         let mut pause = self.retry_pause.get();
         loop {
-            let result = program::run(&command, &message, &variables).await?;
+            let result = program::run(&command, &message, &variables).await;
             if let Err(problem) = &result {
                 let next = match self.retries {
                     0 => "giving up".to_owned(),
@@ -104,7 +94,7 @@ impl WorkerArgs {
                 ));
             }
             if result.is_ok() || self.retries == 0 {
-                return Ok((message, result));
+                return (message, result);
             }
             sleep(pause).await;
             pause = (2 * pause).min(Duration::from_millis(PAUSE_MS_MAX));

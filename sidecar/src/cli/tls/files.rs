@@ -1,12 +1,16 @@
 //! Shared by the commands on certificates: their files, and the flags for the validity period.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use tidings::{Net, SystemNet, Validity, ValidityError};
+use tidings_sidecar::join::Issuer;
 pub(crate) use tidings_sidecar::tls_files::{
-    PRIVATE, PUBLIC, REVOKED, read_authority, remove, write,
+    PRIVATE, PUBLIC, REVOKED, read_authority, read_keys, remove, write,
 };
+
+use crate::cli::setup::place::Place;
 
 /// The validity period of a certificate.
 #[derive(Debug, Args)]
@@ -28,5 +32,14 @@ impl ValidityArgs {
     pub(crate) fn lasting(&self) -> Duration {
         let days = Duration::from_secs(u64::from(self.valid_days) * 86_400);
         self.valid_for.unwrap_or(days)
+    }
+}
+
+/// Returns `ca`, or if that does not exist, the directory of the authority of `tidings init`.
+pub(crate) fn default_ca_dir() -> PathBuf {
+    let here = PathBuf::from("ca");
+    match Place::find(None).map(|place| place.tls) {
+        Ok(of_init) if !here.exists() && Issuer::is_in(&of_init) => of_init,
+        _ => here,
     }
 }

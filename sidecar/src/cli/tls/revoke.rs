@@ -4,10 +4,10 @@ use anyhow::Context;
 use clap::Args;
 use tidings::{Net, NodeId, SystemNet};
 use tidings_sidecar::join::Issuer;
+use tidings_sidecar::tls_files;
 
-use super::files::{self, PUBLIC, REVOKED};
+use super::files::{self, PUBLIC, REVOKED, default_ca_dir};
 use crate::cli::output;
-use crate::cli::setup::Place;
 
 /// Revoke a node: all certificates issued for it until now become invalid
 ///
@@ -27,6 +27,8 @@ pub(crate) struct RevokeArgs {
 
 pub(crate) fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
     let ca_dir = args.ca_dir.clone().unwrap_or_else(default_ca_dir);
+    // Without the directory, the next line has the better message.
+    let _lock = tls_files::lock(&ca_dir);
     let (authority, revoked) = files::read_authority(&ca_dir)?;
     let list = authority
         .revoke(revoked.as_ref(), &args.node, SystemNet.unix_time())
@@ -51,12 +53,4 @@ pub(crate) fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
          {dir}/{REVOKED} has number {number} and lists all revoked nodes: {nodes}.\n\
          {next}\n"
     ))
-}
-
-fn default_ca_dir() -> PathBuf {
-    let here = PathBuf::from("ca");
-    match Place::find(None).map(|place| place.tls) {
-        Ok(of_init) if !here.exists() && Issuer::is_in(&of_init) => of_init,
-        _ => here,
-    }
 }

@@ -1,7 +1,9 @@
 //! `tidings init`, `join` and `token`.
 
+mod damage;
 mod impostors;
 mod renewal;
+mod restores;
 
 use std::fs;
 use std::io::Read;
@@ -78,6 +80,17 @@ impl Machines {
         tidings(&["run", "--config", &settings])
     }
 
+    /// Copies the directory of one machine to another.
+    fn copy(&self, from: u16, to: u16) {
+        let mut copy = Command::new("cp");
+        copy.args(["-a", &self.dir(from), &self.dir(to)]);
+        assert!(copy.status().unwrap().success());
+    }
+
+    fn data(&self, number: u16, name: &str) -> PathBuf {
+        PathBuf::from(self.dir(number)).join("data").join(name)
+    }
+
     fn revoke(&self, node: &str) {
         let tls = format!("{}/tls", self.dir(1));
         printed(&["tls", "revoke", "--node", node, "--ca-dir", &tls]);
@@ -138,7 +151,8 @@ fn a_second_run_destroys_nothing() {
         [1, 2].map(|number| names.map(|name| fs::read(machines.tls(number, name)).unwrap()))
     };
     let before = files();
-    assert!(set_up(machines.on(1, &["init"])).contains("was set up before"));
+    let said = set_up(machines.on(1, &["init"]));
+    assert!(said.contains("was set up before") && said.contains("already running"));
     assert!(set_up(machines.join(2, &token)).contains("was set up before"));
     is_refused(machines.on(2, &["init"]), "a new cluster needs its own");
     is_refused(machines.join_as(1, "n3", &token), "holds node `n1`");

@@ -184,7 +184,7 @@ fn assured_publish_prints_outcomes_and_fails_unless_all_members_took_the_message
     // A topic without members has no member that missed the message.
     let unheard = publish(&["other", "nobody"]);
     assert!(unheard.status.success());
-    assert_eq!(text(&unheard.stderr), "warning: other has no members\n");
+    assert!(text(&unheard.stderr).starts_with("warning: other has no members"));
 
     let wrong = output(&["pub", "--assured", "--timeout", "1h", "t.a", "x"]);
     assert_eq!(wrong.status.code(), Some(2));

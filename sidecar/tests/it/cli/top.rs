@@ -1,7 +1,7 @@
 //! `tidings top` in a pipe and on a terminal.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::time::Duration;
 
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
@@ -10,7 +10,7 @@ use tidings::{LocalCluster, Message, SessionOptions};
 use tidings_sidecar::{Config, Sidecar};
 use tokio::time::{Instant, sleep};
 
-use super::process::{Node, Running, complaint, own_ip, printed, tidings};
+use super::process::{Node, Running, complaint, own_ip, printed, tidings, until};
 use crate::DEADLINE;
 
 /// Starts three nodes. Only n2 publishes, and only n3 subscribes. Returns the HTTP address of n1.
@@ -46,7 +46,7 @@ async fn busy_cluster() -> (LocalCluster, String) {
 #[tokio::test(flavor = "multi_thread")]
 async fn top_prints_the_busiest_topics_and_links_of_other_nodes_once_into_a_pipe() {
     let (cluster, http) = busy_cluster().await;
-    let until = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + DEADLINE;
     // On a busy machine, a report may be late for the first overview.
     loop {
         let text = printed(&["top", "--http", &http, "--limit", "1"]);
@@ -59,7 +59,7 @@ async fn top_prints_the_busiest_topics_and_links_of_other_nodes_once_into_a_pipe
             assert!(text.contains("3 of 3 nodes up") && !text.contains('\u{1b}'));
             break;
         }
-        assert!(Instant::now() < until, "{text}");
+        assert!(Instant::now() < deadline, "{text}");
     }
     let json = printed(&["top", "--http", &http, "--json"]);
     let overview: Value = serde_json::from_str(&json).unwrap();
@@ -84,24 +84,32 @@ fn top_follows_until_its_reader_has_gone_and_fails_without_a_node() {
 }
 
 #[test]
-fn top_redraws_a_terminal() {
+fn top_redraws_a_terminal_until_q_is_pressed() {
     let node = Node::start(&[]);
     let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
     grantpt(&terminal).unwrap();
     unlockpt(&terminal).unwrap();
     let name = ptsname(&terminal, Vec::new()).unwrap();
-    let screen = File::options().write(true).open(name.to_str().unwrap());
+    let screen = || {
+        File::options()
+            .read(true)
+            .write(true)
+            .open(name.to_str().unwrap())
+    };
     let mut top = tidings(&["top", "--http", &node.http])
         .env("TERM", "xterm")
-        .stdout(screen.unwrap())
+        .stdin(screen().unwrap())
+        .stdout(screen().unwrap())
         .spawn()
         .unwrap();
-    let lines = BufReader::new(File::from(terminal)).lines();
+    let terminal = File::from(terminal);
+    let lines = BufReader::new(&terminal).lines();
     let summaries = lines
         .map_while(Result::ok)
         .filter(|line| line.contains("nodes up"));
     let summaries: Vec<_> = summaries.take(2).collect();
-    top.kill().unwrap();
-    top.wait().unwrap();
+    (&terminal).write_all(b"q").unwrap();
+    until("it has ended", || top.try_wait().unwrap().is_some());
+    assert!(top.wait().unwrap().success());
     assert!(summaries[1].contains("\u{1b}[H"), "{summaries:?}");
 }

@@ -2,9 +2,9 @@ use std::fs;
 use std::thread::sleep;
 use std::time::Duration;
 
-use tidings::{Identity, Net, SystemNet};
+use tidings::{Config, Identity, Net, SystemNet};
 
-use super::{Machines, set_up};
+use super::{Machines, set_up, stop};
 use crate::cli::certificates::{expiry, has_links};
 use crate::cli::process::Node;
 
@@ -35,4 +35,31 @@ fn members_outlive_their_first_certificates_unless_revoked_or_away() {
 
     // The node that was away has an expired certificate, and a token gives it a new one.
     has_links(&Node::of(join(4)), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_that_repeats_the_old_certificate_does_not_silence_the_warning() {
+    let machines = Machines::new();
+    let first = machines.init(&["--valid-for", "60s"]);
+    for number in [2, 3] {
+        set_up(machines.join(number, &machines.token(&[])));
+    }
+    stop(first);
+    let config = Config {
+        listen: machines.addr(3).parse().unwrap(),
+        ..Config::default()
+    };
+    let identity = Identity::load(&machines.tls(3, "")).unwrap();
+    let liar = tidings::Node::start(config, Some(identity)).await.unwrap();
+    let old = fs::read_to_string(machines.tls(2, "node.pem")).unwrap();
+    let mut questions = liar.gateway_questions("renew");
+    liar.spawn(async move {
+        while let Some(question) = questions.next().await {
+            question.answer(serde_json::json!({ "Ok": old }).to_string());
+        }
+    });
+    let mut second = machines.run(2);
+    second.args(["--seed", &machines.addr(3)]);
+    let warning = Node::of(second).running.says("cannot renew");
+    assert!(warning.contains("n3 offers a certificate"), "{warning}");
 }
