@@ -1,6 +1,7 @@
 //! The choice of a link's congestion controller, which decides how many bytes may be in the network.
 
 mod adaptive;
+mod spare_packet;
 
 use std::sync::Arc;
 

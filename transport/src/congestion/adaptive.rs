@@ -22,6 +22,8 @@ use std::time::{Duration, Instant};
 use quinn::congestion::{Controller, ControllerFactory};
 use quinn_proto::RttEstimator;
 
+use super::spare_packet::SparePacket;
+
 #[derive(Debug)]
 pub(super) struct AdaptiveFactory {
     pub(super) initial_window: u64,
@@ -43,6 +45,7 @@ struct Adaptive {
     drained_from: Option<(u64, Duration)>,
     round: Round,
     base: BaseRoundTrip,
+    spare: SparePacket,
 }
 
 /// The measurements of one round trip. It ends when a packet is acknowledged that was sent in it.
@@ -83,6 +86,7 @@ impl Adaptive {
             drained_from: None,
             round: Round::new(now),
             base: BaseRoundTrip::new(now),
+            spare: SparePacket::new(),
         }
     }
 
@@ -105,6 +109,7 @@ impl Adaptive {
 
     fn end_round(&mut self, now: Instant) {
         let round = std::mem::replace(&mut self.round, Round::new(now));
+        self.spare.record_round_trip(round.round_trip_min);
         let sent = round.acknowledged + round.lost;
         let is_underused = sent < self.window / 3;
         if let Some((window, round_trip)) = self.drained_from.take()
@@ -159,17 +164,23 @@ impl Adaptive {
 }
 
 impl Controller for Adaptive {
+    fn on_sent(&mut self, _: Instant, bytes: u64, _: u64) {
+        self.spare.record_sent(bytes);
+    }
+
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, _: bool, _: &RttEstimator) {
         self.acknowledge(now, sent, bytes);
     }
 
-    fn on_end_acks(&mut self, now: Instant, _: u64, _: bool, _: Option<u64>) {
+    fn on_end_acks(&mut self, now: Instant, in_flight: u64, _: bool, _: Option<u64>) {
+        self.spare.record_in_flight(in_flight);
         if self.round.is_over {
             self.end_round(now);
         }
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost: u64) {
+        self.spare.record_lost(lost);
         if is_persistent {
             // Nothing has got through for several round trips, so the path may be another one.
             self.shrink(0, now);
@@ -188,7 +199,7 @@ impl Controller for Adaptive {
     }
 
     fn window(&self) -> u64 {
-        self.window
+        self.spare.widen(self.window, self.packet_bytes)
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {

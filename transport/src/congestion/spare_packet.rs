@@ -1,0 +1,80 @@
+//! Lets a sender whose window is full send one more packet from time to time.
+//!
+//! quinn holds back acknowledgements while it has data that the window does not admit. If both ends
+//! of a link are in that state, each waits for the other until a probe timeout. That wait counts as a
+//! round trip, so the next timeout is even longer. The spare packet carries the acknowledgements.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+#[derive(Debug, Clone)]
+pub(super) struct SparePacket {
+    /// At least as many bytes as quinn counts as in flight.
+    in_flight: u64,
+    /// None before the first packet.
+    sent_at: Option<Instant>,
+    /// Half a round trip, so that spare packets stay below the rate of the smallest window.
+    pause: Duration,
+}
+
+impl SparePacket {
+    pub(super) fn new() -> Self {
+        Self {
+            in_flight: 0,
+            sent_at: None,
+            pause: PAUSE_MIN,
+        }
+    }
+
+    pub(super) fn record_sent(&mut self, bytes: u64) {
+        self.in_flight += bytes;
+        self.sent_at = Some(Instant::now());
+    }
+
+    pub(super) fn record_lost(&mut self, bytes: u64) {
+        self.in_flight = self.in_flight.saturating_sub(bytes);
+    }
+
+    pub(super) fn record_in_flight(&mut self, bytes: u64) {
+        self.in_flight = bytes;
+    }
+
+    pub(super) fn record_round_trip(&mut self, round_trip: Duration) {
+        self.pause = PAUSE_MIN.max(round_trip / 2);
+    }
+
+    /// Returns the window, widened by one packet if it is full and nothing was sent for a while.
+    pub(super) fn widen(&self, window: u64, packet_bytes: u64) -> u64 {
+        let for_one_more = self.in_flight + packet_bytes + 1;
+        let is_due = |at: Instant| at.elapsed() >= self.pause;
+        match for_one_more > window && self.sent_at.is_some_and(is_due) {
+            true => for_one_more,
+            false => window,
+        }
+    }
+}
+
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn full_window_admits_one_packet_in_each_half_of_a_round_trip() {
+        let mut spare = SparePacket::new();
+        spare.record_round_trip(Duration::from_secs(1));
+        spare.record_sent(9_000);
+        for expected in [10_001, 11_001] {
+            advance(Duration::from_millis(499)).await;
+            assert_eq!(spare.widen(4_000, 1_000), 4_000);
+            advance(Duration::from_millis(1)).await;
+            assert_eq!(spare.widen(4_000, 1_000), expected);
+            assert_eq!(spare.widen(50_000, 1_000), 50_000);
+            spare.record_sent(1_000);
+        }
+    }
+}
