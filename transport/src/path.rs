@@ -43,6 +43,7 @@ pub(crate) struct PacketCounts {
     pub(crate) acknowledgements: u64,
     /// Changes with each packet that the peer has to acknowledge.
     pub(crate) sent: u64,
+    pub(crate) lost_bytes: u64,
 }
 
 #[derive(Debug, Default)]
@@ -56,6 +57,7 @@ struct History {
     /// For how long the peer has owed an acknowledgement, or has had no link.
     unanswered: Duration,
     heard_at: Option<Instant>,
+    losses: u64,
     /// Why the last dial of the peer failed, unless nobody answered it.
     refusal: Option<String>,
 }
@@ -82,6 +84,11 @@ impl Path {
     /// Returns the round-trip time of the present or last link.
     pub fn round_trip(&self) -> Duration {
         Duration::from_micros(self.round_trip_us.load(Relaxed).into())
+    }
+
+    /// Returns a number that changes while the path loses full packets, as it does under load.
+    pub fn losses(&self) -> u64 {
+        self.history.lock().losses
     }
 
     pub(crate) fn record_down(&self) {
@@ -159,6 +166,9 @@ impl History {
             return;
         };
         let last = last.filter(|last| last.link == counts.link);
+        if last.is_some_and(|last| counts.lost_bytes >= last.lost_bytes + FULL_PACKET_BYTES) {
+            self.losses += 1;
+        }
         if last.is_none_or(|last| last.received != counts.received) {
             self.silent = Duration::ZERO;
             self.heard_at = Some(now);
@@ -174,6 +184,8 @@ impl History {
     }
 }
 
+/// The smallest size that QUIC allows. The gossip of an idle link is mostly smaller.
+const FULL_PACKET_BYTES: u64 = 1_200;
 const STALLED_AFTER: Duration = Duration::from_millis(500);
 /// As long as membership takes to call a silent peer down, by default.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);

@@ -9,9 +9,9 @@
 //! when the peer holds credit back. Then a mailbox there is half full already, and the other half
 //! has to hold what some dozens of publishers have under way.
 //!
-//! A publisher waits for as long as its frames are in a lane that moves, however slowly. While the
-//! path is stalled, it waits only if the lane is nearly full, so that a broken link does not delay
-//! its other subscribers. It never waits for an unreachable peer.
+//! A publisher waits for as long as its frames are in a lane that moves, however slowly, or that
+//! repeats lost packets. While the path is stalled, it waits only if the lane is nearly full, so that
+//! a broken link does not delay its other subscribers. It never waits for an unreachable peer.
 //!
 //! Credit can be lost with a link or for lack of room. The next credit includes it, and no
 //! publisher waits long without news. After a wait in vain, the bytes under way are
@@ -46,6 +46,8 @@ pub(crate) trait Lane: Send + Sync {
     fn path(&self) -> PathState;
     fn round_trip(&self) -> Duration;
     fn progress(&self) -> LaneProgress;
+    /// A number that changes while the path loses packets.
+    fn losses(&self) -> u64;
     /// Tells the peer to read the next frames only as fast as its mailboxes have room.
     fn mark_backlog(&self);
 }
@@ -73,7 +75,7 @@ struct FlowState {
     forgiven: u64,
     /// Whether the last frame found little room in the lane.
     is_scarce: bool,
-    /// The progress of the lane during this wait, and when it last changed.
+    /// The activity of the lane during this wait, and when it last changed.
     moved: Option<(u64, Instant)>,
     /// The number of consecutive waits in vain.
     vain: u32,
@@ -212,7 +214,10 @@ impl BlockingQueue for SendWindow {
         }
         let progress = self.lane.progress();
         let round_trips = 3 * self.lane.round_trip();
-        if flow.is_in_transit(progress, now, LANE_STALL_MAX + round_trips) {
+        // A lane can stand still for long while its oldest packet is lost again and again.
+        let activity = progress.bytes_done + self.lane.losses();
+        let is_active = flow.is_active(activity, now, LANE_STALL_MAX + round_trips);
+        if progress.has_frames && is_active {
             // The time limits are for the peer's answer, so they count once it has all frames.
             flow.backpressure.restart(now);
         }
@@ -252,12 +257,11 @@ impl FlowState {
         }
     }
 
-    /// Whether frames of the publisher are in the lane, and it has moved within `stall_max`.
-    fn is_in_transit(&mut self, progress: LaneProgress, now: Instant, stall_max: Duration) -> bool {
-        self.moved
-            .take_if(|(bytes, _)| *bytes != progress.bytes_done);
-        let (_, moved_at) = *self.moved.get_or_insert((progress.bytes_done, now));
-        progress.has_frames && now < moved_at + stall_max
+    /// Whether this measure of the lane's activity has changed within `stall_max`.
+    fn is_active(&mut self, activity: u64, now: Instant, stall_max: Duration) -> bool {
+        self.moved.take_if(|(before, _)| *before != activity);
+        let (_, moved_at) = *self.moved.get_or_insert((activity, now));
+        now < moved_at + stall_max
     }
 
     fn ask_after(&self) -> u64 {

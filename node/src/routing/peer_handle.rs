@@ -89,6 +89,10 @@ impl Lane for PublisherLane {
         self.peer.progress(self.publisher)
     }
 
+    fn losses(&self) -> u64 {
+        self.peer.path().losses()
+    }
+
     fn mark_backlog(&self) {
         self.peer.mark_backlog(self.publisher);
     }

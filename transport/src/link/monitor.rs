@@ -43,6 +43,7 @@ fn inspect_link(link: &Link, idle_timeout: Duration) {
         received: received.acks + received.stream + received.ping,
         acknowledgements: received.acks,
         sent: sent.stream + sent.ping,
+        lost_bytes: stats.path.lost_bytes,
     };
     let path = link.peer.path();
     path.record_round_trip(stats.path.rtt);

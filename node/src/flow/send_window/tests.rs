@@ -42,6 +42,10 @@ impl Lane for TestLane {
         lane.progress
     }
 
+    fn losses(&self) -> u64 {
+        0
+    }
+
     fn mark_backlog(&self) {
         self.0.lock().is_backlog = true;
     }
