@@ -32,6 +32,9 @@ impl Broker {
         if is_here(&routes.matching(reply_to), reply_to) {
             return InboxLocation::Sender;
         }
+        if !self.inbox_locations.may_know(reply_to) {
+            return InboxLocation::Unknown;
+        }
         let nodes = self.inbox_locations.find(&routes.scope, reply_to);
         let last = nodes.into_iter().next();
         last.map_or(InboxLocation::Unknown, InboxLocation::Node)
