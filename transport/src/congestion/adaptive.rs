@@ -304,7 +304,7 @@ mod tests {
 
     /// The window of a flow: ours, or that of Reno, which halves it once for each round with a loss.
     enum Flow {
-        Adaptive(Adaptive),
+        Adaptive(Box<Adaptive>),
         Reno { window: f64, halved_at: Instant },
     }
 
@@ -342,7 +342,7 @@ mod tests {
             let (warm_up, measured) = (Duration::from_secs(10), Duration::from_secs(50));
             let start = tokio::time::Instant::now().into_std();
             let mut random = StdRng::seed_from_u64(1);
-            let mut flows = vec![Flow::Adaptive(Adaptive::new(65_000, MTU, start))];
+            let mut flows = vec![Flow::Adaptive(Box::new(Adaptive::new(65_000, MTU, start)))];
             flows.extend((0..renos).map(|_| Flow::Reno {
                 window: 65_000.0,
                 halved_at: start,
