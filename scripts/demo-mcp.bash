@@ -166,10 +166,10 @@ done
 notified=$(cat "$dir"/agents/*-client.heard | grep -c '^told' || true)
 printf '  %-62s %9s\n' "notifications to all clients together" "$notified"
 printf '  %-62s %9s\n' "of these, notifications without a new change" "$((notified - due))"
-# Allowed extra notifications: each resource once for the killed node, and each
-# change a second time.
+# Allowed extra notifications: each resource once when the node is killed and once when it
+# returns, and each change a second time.
 check "no more than one killed node explains" \
-    "$((notified - due <= ${#clients[@]} * (RESOURCES + changes) ? 1 : 0))" 1
+    "$((notified - due <= ${#clients[@]} * (2 * RESOURCES + changes) ? 1 : 0))" 1
 
 say "Two agents talk. Each is an ordinary MCP client of the node beside it."
 since=$(now_ms)
