@@ -155,7 +155,7 @@ impl<D: Document> Documents<D> {
         };
         ForeignListError::check(document.cluster(), &self.inner.cluster)?;
         if let Some(known) = newest.as_ref().filter(|known| *known != document) {
-            self.remember(std::cmp::min_by_key(known, document, |own| rank(*own)));
+            self.remember(std::cmp::min_by_key(known, document, |rival| rank(*rival)));
         }
         let learnt = match newest {
             Some(known) if rank(document) <= rank(known) => return Ok(LearnOutcome::Known),
@@ -170,7 +170,7 @@ impl<D: Document> Documents<D> {
         let earlier = self
             .superseded()
             .into_iter()
-            .filter(|own| own != superseded);
+            .filter(|earlier| earlier != superseded);
         let all = [superseded.clone()].into_iter().chain(earlier);
         let last = all.take(SUPERSEDED_MAX).collect();
         self.inner.superseded.store(Arc::new(last));

@@ -47,7 +47,11 @@ impl Headers {
         let names_sender = self.get(IDENTITY).is_some();
         let applied = self.get(APPLIED).unwrap_or_default();
         let is_copied = |name: &&str| {
-            let is_listed = |value| applied.split(", ").any(|own| own == entry(name, value));
+            let is_listed = |value| {
+                applied
+                    .split(", ")
+                    .any(|listed| listed == entry(name, value))
+            };
             (*name == NODE && names_sender) || self.get(name).is_some_and(is_listed)
         };
         let copied = INSTRUCTIONS.into_iter().filter(is_copied);

@@ -29,6 +29,10 @@ pub(crate) fn members_min(message: &Message) -> Result<usize, BroadcastError> {
 
 /// Returns how many of these members get a message.
 pub(crate) fn count_receivers(members: &[Member]) -> usize {
-    let groups: HashSet<_> = members.iter().flat_map(|own| &own.queue).collect();
-    groups.len() + members.iter().filter(|own| own.queue.is_none()).count()
+    let groups: HashSet<_> = members.iter().flat_map(|member| &member.queue).collect();
+    groups.len()
+        + members
+            .iter()
+            .filter(|member| member.queue.is_none())
+            .count()
 }

@@ -280,7 +280,7 @@ pub(crate) const CONTENT_BYTES_MAX: usize = 48 << 10;
 const PAGE_BYTES_MAX: usize = 60 << 10;
 /// Without this bound, one node could set a value that nobody can replace or outlive.
 const CLOCK_AHEAD_US_MAX: u64 = 86_400_000_000;
-/// A value may expire on its way, but hardly this long before it arrives.
+/// A value that expired longer than this before its arrival shows that the clocks differ.
 const LATE_US_MAX: u64 = 60_000_000;
 
 #[cfg(test)]

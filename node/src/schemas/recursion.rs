@@ -23,7 +23,8 @@ struct Walk<'a> {
     work_left: usize,
     /// The number of schemas that are being visited.
     depth: usize,
-    /// How many of them have alternatives. To explain a misfit, each checks its own once more.
+    /// The number of those schemas with `anyOf` or `oneOf`. To explain an error, the validator
+    /// checks their alternatives a second time.
     alternatives: usize,
 }
 

@@ -223,8 +223,8 @@ fn log_who_may_connect(sidecar: &Sidecar) {
     }
 }
 
-/// How long a draining node waits until a peer has its kept messages: as long as it has, by
-/// default, to close its clients.
+/// How long a draining node waits until a peer has its kept messages. It equals the default of
+/// `gateway.lame_duck_duration`, so the wait does not lengthen a drain.
 const HAND_OVER_MAX: Duration = Duration::from_secs(30);
 /// How long the ports of the previous run may still be in use.
 const PORTS_FREE_MAX: Duration = Duration::from_secs(2);

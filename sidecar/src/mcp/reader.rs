@@ -16,11 +16,11 @@ pub(super) struct Reader {
     pub(super) next: Cursor,
 }
 
-/// What a call asks of an inbox.
+/// The options of one `receive` call.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Wanted {
     pub(super) messages_max: usize,
-    /// Where to begin, if not after the last result.
+    /// The place to read from. Without it, reading continues after the last result.
     pub(super) cursor: Option<Cursor>,
     /// False for a node of version 0.2, which would pass a part on as a whole message.
     pub(super) takes_parts: bool,
@@ -96,7 +96,7 @@ impl Reader {
     }
 }
 
-/// How much of earlier results can be read again. The last one always can.
+/// The bytes of earlier results that an inbox retains. It always retains its last result.
 const RETAINED_BYTES_MAX: usize = 256 << 10;
-/// With a small budget, so many inboxes have room for their earlier results.
+/// A small memory budget is divided among this many inboxes, so each retains less.
 const INBOXES_EXPECTED: usize = 1_000;
