@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # scripts/test-packages sets the other variables
-# Follows docs/tutorial.md on three bare machines. Sourced by scripts/test-packages, never run.
+# Follows docs/guides/tutorial.md on three bare machines. Sourced by scripts/test-packages, never run.
 #
 # It types each command of the page on a terminal, and expects the lines that the page shows after
 # it, in which `…` stands for anything. It also acts on these words of the page:
@@ -8,7 +8,7 @@
 #   on NODE prints `LINE`          that terminal shows the line
 #   Save this as `FILE` on NODE    the next block of Python is that file
 
-readonly TUTORIAL=$root/docs/tutorial.md
+readonly TUTORIAL=$root/docs/guides/tutorial.md
 
 # Runs a line of shell as root on a terminal, and prints what the terminal shows.
 type_on() { # NODE LINE [WRAPPER...]

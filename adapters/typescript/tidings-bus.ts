@@ -5,7 +5,7 @@
  *     const handler = bus.serve(createMcpHandler(factory, { bus }));
  *
  * It needs the MCP SDK (`@modelcontextprotocol/server` 2.4), `@nats-io/transport-node` 3.4 and a Tidings node
- * beside the server. Copy this file into your project. docs/mcp-replicas.md describes the convention and the
+ * beside the server. Copy this file into your project. docs/guides/mcp-replicas.md describes the convention and the
  * guarantees.
  */
 

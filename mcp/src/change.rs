@@ -2,7 +2,7 @@
 //!
 //! The MCP notification `notifications/a/b` of the server `weather` is a message on the topic
 //! `mcp.weather.a.b`, with its `params` as payload. Every publisher may send it; see
-//! `docs/mcp-replicas.md`.
+//! `docs/guides/mcp-replicas.md`.
 
 use std::sync::Arc;
 

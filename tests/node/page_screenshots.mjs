@@ -1,4 +1,4 @@
-// Takes the screenshots of docs/page.md. Arguments: the directory of a cluster, and that of the images.
+// Takes the screenshots of docs/operations/dashboard.md. Arguments: the directory of a cluster, and that of the images.
 
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";

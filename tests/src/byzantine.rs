@@ -1,6 +1,6 @@
 //! A Byzantine member: it has a valid certificate and sends whatever a test wants.
 //!
-//! It implements docs/protocol.md independently and shares no code with the nodes, except for TLS
+//! It implements docs/reference/protocol.md independently and shares no code with the nodes, except for TLS
 //! and QUIC. So the tests also check that the nodes follow the documentation.
 
 pub mod codec;

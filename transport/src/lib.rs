@@ -9,7 +9,7 @@
 //! decides which peers exist or are alive. Its user reports that with [`Transport::keep`],
 //! [`Transport::hold`] and [`Transport::forget`].
 //!
-//! `docs/protocol.md` describes the wire format.
+//! `docs/reference/protocol.md` describes the wire format.
 
 mod auth;
 mod budget;

@@ -1,6 +1,6 @@
 //! Parses and writes gossip messages of chitchat 0.11.2, with a bound on every count and length.
 //!
-//! `docs/protocol.md` has the format. The parser also enforces rules that all messages of a node
+//! `docs/reference/protocol.md` has the format. The parser also enforces rules that all messages of a node
 //! keep, and that chitchat relies on:
 //!
 //! - The nodes of a digest are sorted, and a delta names each node once.

@@ -7,7 +7,7 @@ use crate::last_values::repair::{Offer, Pull};
 use crate::last_values::value::Value;
 use crate::streams::chunk_log::{StreamQuery, StreamSlice};
 
-/// A question of one node to another. `docs/protocol.md` has the encoding.
+/// A question of one node to another. `docs/reference/protocol.md` has the encoding.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Question {
     /// Do your routes have my gossip state up to this version? The peer answers once they do.

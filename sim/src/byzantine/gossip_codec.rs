@@ -1,4 +1,4 @@
-//! Reads and writes gossip messages as docs/protocol.md defines them, without the code
+//! Reads and writes gossip messages as docs/reference/protocol.md defines them, without the code
 //! that nodes use for it. It reads only what honest nodes send, and can write anything.
 
 use std::net::{IpAddr, SocketAddr};

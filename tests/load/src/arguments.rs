@@ -15,7 +15,7 @@ pub(crate) struct Arguments {
     /// A workload, or the common beginning of several names; may be repeated [default: all]
     #[arg(long, value_name = "NAME")]
     pub(crate) workload: Vec<String>,
-    /// Without --workload, run only the workloads of docs/performance.md
+    /// Without --workload, run only the workloads of docs/reference/performance.md
     #[arg(long)]
     pub(crate) goals: bool,
     /// Choose from the workloads over an emulated link, instead of those on loopback. They need

@@ -1,4 +1,4 @@
-//! Checks the delays in docs/operations.md and what idle nodes cost, on a machine without other
+//! Checks the delays in docs/operations/running.md and what idle nodes cost, on a machine without other
 //! load.
 
 use std::time::Duration;

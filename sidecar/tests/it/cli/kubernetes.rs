@@ -16,7 +16,7 @@ use tidings::{Authority, Identity, Net, SystemNet, Validity};
 
 use super::process::{Node, path, text, tidings};
 
-const MANIFEST: &str = include_str!("../../../../docs/kubernetes.yaml");
+const MANIFEST: &str = include_str!("../../../../docs/operations/kubernetes.yaml");
 const POD: &str = "tidings-1";
 
 fn document(kind: &str, name: &str) -> Value {

@@ -1,4 +1,4 @@
-//! `tidings config example` and `docs/configuration.md`. Both are made here, from the doc comments
+//! `tidings config example` and `docs/reference/configuration.md`. Both are made here, from the doc comments
 //! of the settings. The program embeds the result, because its package lacks the other crates.
 
 mod doc_comments;
@@ -26,13 +26,13 @@ const EXAMPLE_HEAD: &str = "\
 #[test]
 fn reference_is_current() {
     let tables = tables();
-    let page = fs::read_to_string(in_repository("docs/configuration.md")).unwrap();
+    let page = fs::read_to_string(in_repository("docs/reference/configuration.md")).unwrap();
     let (written, _) = page.split_once(MARKER).unwrap();
     let sections: String = tables.iter().map(as_markdown).collect();
     let example: String = tables.iter().map(as_toml).collect();
     for (file, text) in [
         (
-            "docs/configuration.md",
+            "docs/reference/configuration.md",
             [written, MARKER, &sections].concat(),
         ),
         (
