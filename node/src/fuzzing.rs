@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use crate::broker::envelope::{self, Envelope};
+use crate::core::broker::envelope;
+use crate::core::broker::envelope::Envelope;
 
 #[cfg(test)]
 #[path = "../../fuzz/mutations.rs"]

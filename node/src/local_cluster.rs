@@ -8,8 +8,8 @@ use tidings_transport::{Net, SystemNet};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 
-use crate::config::Config;
 use crate::node::Node;
+use crate::node::config::Config;
 use crate::node::error::StartError;
 use crate::node::seeds::Seed;
 

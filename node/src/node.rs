@@ -3,19 +3,22 @@
 //! This is the only place that knows both membership and transport. It decides nothing about
 //! messages: its sessions do that, and the broker delivers.
 
-pub(crate) mod clock;
+mod answering;
+pub(crate) mod config;
 pub(crate) mod data_dir;
-mod descriptions;
 pub(crate) mod error;
 mod expiry;
-mod kept_file;
+mod gateways;
 mod known_peers;
+mod last_values;
+pub(crate) mod policy;
+mod receiving;
 mod recovery;
-mod repair;
 mod search;
 pub(crate) mod seeds;
 mod start;
-mod succession;
+mod stored;
+mod tasks;
 pub(crate) mod telemetry;
 mod wiring;
 
@@ -25,8 +28,8 @@ use std::time::Duration;
 
 use tidings_identity::{ClusterName, Identity, Incarnation, NodeId, Revocations, Validity};
 use tidings_membership::{
-    ClientListeners, DescribeError, GossipError, ListenerWatch, Member, NodeSummary, Pattern,
-    Scope, Topic, TopicInfo, TopicRecord, TopicSummary, View, Watch, WatchFilter,
+    DescribeError, GossipError, Member, NodeSummary, Pattern, Scope, Topic, TopicInfo, TopicRecord,
+    TopicSummary, View, Watch, WatchFilter,
 };
 use tidings_transport::{LinkInfo, Net, Transport};
 use tokio::sync::OnceCell;
@@ -35,18 +38,17 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
+use self::config::Config;
 use self::error::RenewError;
-use self::kept_file::KeptFile;
+use self::last_values::succession;
 use self::search::Search;
-use crate::access::handle::Access;
-use crate::access::permissions::Denied;
-use crate::config::Config;
-use crate::mailbox::inbox::Inbox;
-use crate::questions::explanation::{self, Explanation};
-use crate::schemas;
-use crate::session::registry::OpenError;
+use crate::core::registry::OpenError;
+use crate::core::stats::Stats;
+use crate::features::explanation::Explanation;
+use crate::features::kept::file::KeptFile;
+use crate::features::{explanation, schemas};
+use crate::session::inbox::Inbox;
 use crate::session::{Session, SessionOptions, Sessions};
-use crate::stats::Stats;
 
 /// A node of a cluster. It stores the memberships of its sessions, knows those of all
 /// other nodes, and delivers broadcasts among them.
@@ -169,37 +171,6 @@ impl Node {
         self.inner.sessions.open(options)
     }
 
-    /// Checks that a session with this access in the scope `own` may see what is in `scope`, or
-    /// in all scopes if `scope` is none. For callers that show the [view](Self::view) to others.
-    ///
-    /// # Errors
-    /// When the access does not allow it. The refusal is counted and logged.
-    #[doc(hidden)]
-    pub fn shows(&self, access: &Access, own: &Scope, scope: Option<&Scope>) -> Result<(), Denied> {
-        access.sees(own, scope, &self.inner.sessions.broker.counters)
-    }
-
-    /// Checks that a session with this access in the scope `own` may publish in
-    /// `scope`. Unrestricted access may publish in every scope, any other only in its
-    /// own. For callers that publish on behalf of others.
-    ///
-    /// # Errors
-    /// When the access does not allow it. The refusal is counted and logged.
-    #[doc(hidden)]
-    pub fn lets_enter(&self, access: &Access, own: &Scope, scope: &Scope) -> Result<(), Denied> {
-        access.enters(own, scope, &self.inner.sessions.broker.counters)
-    }
-
-    /// Checks that this access may [describe](Self::describe_topic) this topic. For
-    /// callers that describe topics on behalf of others.
-    ///
-    /// # Errors
-    /// When the access does not allow it. The refusal is counted and logged.
-    #[doc(hidden)]
-    pub fn lets_describe(&self, access: &Access, topic: &Topic) -> Result<(), Denied> {
-        access.describes(topic, &self.inner.sessions.broker.counters)
-    }
-
     /// Returns the members that a broadcast on this topic would reach, as far as this node
     /// knows, in no particular order. For a pattern with wildcards it returns the members
     /// that subscribed to exactly that pattern. An unknown scope or topic has no members.
@@ -252,7 +223,10 @@ impl Node {
         let unix_ms = sessions.clock.unix_ms();
         sessions.membership.describe(scope, topic, info, unix_ms)?;
         // The schema applies to the next message that is published here.
-        sessions.schemas.follow(&sessions.membership.view());
+        sessions
+            .features
+            .schemas
+            .follow(&sessions.membership.view());
         Ok(())
     }
 
@@ -281,25 +255,6 @@ impl Node {
     /// Returns this node, its live peers, and the peers that died recently.
     pub fn nodes(&self) -> Vec<NodeSummary> {
         self.view().nodes()
-    }
-
-    /// Announces where this node's clients connect, in place of the previous
-    /// announcement. The [summary](NodeSummary::door) of this node has it when this
-    /// returns, on other nodes soon after.
-    #[doc(hidden)]
-    pub fn open_door(&self, door: ClientListeners) {
-        self.inner.sessions.membership.open_door(door);
-    }
-
-    /// Watches where the clients of all live nodes connect.
-    pub fn watch_listeners(&self) -> ListenerWatch {
-        self.inner.sessions.membership.watch_doors()
-    }
-
-    /// The former name of [`watch_listeners`](Self::watch_listeners).
-    #[doc(hidden)]
-    pub fn watch_doors(&self) -> ListenerWatch {
-        self.watch_listeners()
     }
 
     /// Returns the current view of the cluster and the stream of changes that follows it.
@@ -340,7 +295,7 @@ impl Node {
     /// Returns what the node has done since it started.
     pub fn stats(&self) -> Stats {
         let sessions = &self.inner.sessions;
-        let values = &sessions.broker.last_values;
+        let values = &sessions.features.last_values;
         Stats {
             sessions: sessions.open.count(),
             waiting_bytes: sessions.budget.held(),

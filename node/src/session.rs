@@ -6,16 +6,20 @@
 
 mod admission;
 mod ending;
+pub(crate) mod errors;
+mod gateways;
+pub(crate) mod inbox;
+mod instructions;
 pub(crate) mod joining;
 mod loops;
 mod other_nodes;
 mod permissions;
-pub(crate) mod publishing;
-pub(crate) mod receipt;
-pub(crate) mod registry;
+mod publishing;
 pub(crate) mod requests;
+pub(crate) mod resumable;
+pub(crate) mod send_path;
 mod senders;
-pub(crate) mod session_error;
+mod streams;
 mod subscriptions;
 
 use std::collections::HashMap;
@@ -29,29 +33,30 @@ use tidings_membership::{
     AgentName, MemberId, MemberIds, Membership, MembershipQuota, Metadata, Pattern, QueueGroup,
     Scope,
 };
-use tidings_transport::{Budget, BudgetShare, Transport};
+use tidings_transport::{Budget, Transport};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use self::inbox::Inbox;
 pub(crate) use self::loops::LoggedLoops;
-use self::registry::{OpenError, Registry, SessionId};
-use crate::access::grant::Grant;
-use crate::access::handle::{Access, Holder, SessionSlot};
-use crate::broker::Broker;
-use crate::flow::congestion::Congestion;
-use crate::flow::full_queues::FullQueues;
-use crate::limits::Limits;
-use crate::mailbox::delivery::RecvError;
-use crate::mailbox::inbox::Inbox;
-use crate::mailbox::{Mailbox, MailboxConfig, Undelivered};
-use crate::node::clock::Clock;
-use crate::questions::gateway_questions::Gateways;
-use crate::routing::scopes::HeldRoutes;
-use crate::schemas::Schemas;
-use crate::sender::Sender;
-use crate::stats::usage::UsageSwitch;
-use crate::streams::local_streams::SharedStreams;
+use crate::core::access::grant::Grant;
+use crate::core::access::handle::{Access, Holder, SessionSlot};
+use crate::core::broker::Broker;
+use crate::core::clock::Clock;
+use crate::core::flow::congestion::Congestion;
+use crate::core::flow::full_queues::FullQueues;
+use crate::core::limits::Limits;
+use crate::core::mailbox::delivery::RecvError;
+use crate::core::mailbox::{Mailbox, MailboxConfig, Undelivered};
+use crate::core::message::sender::Sender;
+use crate::core::questions::long_polls::LongPolls;
+use crate::core::registry::{OpenError, Registry, SessionId};
+use crate::core::routing::scopes::HeldRoutes;
+use crate::core::stats::usage::UsageSwitch;
+use crate::features::Features;
+use crate::features::calls::CallReceivers;
+use crate::features::streams::local_streams::LocalStreams;
 
 /// How a session is opened.
 #[derive(Debug, Clone, Default)]
@@ -133,6 +138,7 @@ pub struct Observer(Weak<SessionState>);
 pub(crate) struct Sessions {
     pub(crate) node: NodeId,
     pub(crate) broker: Arc<Broker>,
+    pub(crate) features: Arc<Features>,
     pub(crate) membership: Membership,
     /// None for a node on its own.
     pub(crate) transport: Option<Transport>,
@@ -142,7 +148,6 @@ pub(crate) struct Sessions {
     /// Until then the node may not know who subscribes elsewhere. None for a node without seeds.
     pub(crate) joins_until: Option<Instant>,
     pub(crate) open: Registry<SessionState>,
-    pub(crate) schemas: Schemas,
     /// The policy whose rules were applied last.
     pub(crate) applied_policy: Mutex<Option<SignedPolicy>>,
     /// Cancelled once the node has no reason to think that it lacks the newest policy.
@@ -150,8 +155,9 @@ pub(crate) struct Sessions {
     pub(crate) logged_loops: LoggedLoops,
     pub(crate) usage: UsageSwitch,
     pub(crate) member_ids: Mutex<MemberIds>,
-    pub(crate) streams: SharedStreams,
-    pub(crate) gateways: Arc<Gateways>,
+    pub(crate) streams: Arc<LocalStreams>,
+    pub(crate) polls: LongPolls,
+    pub(crate) calls: CallReceivers,
     /// Sends ended sessions with many memberships or waiting messages to the task that cleans them
     /// up. Their number is bounded by `sessions_max`, because a session counts as open until the
     /// task is done with it.
@@ -170,7 +176,7 @@ pub(crate) struct SessionState {
     pub(crate) routes: HeldRoutes,
     agent: Option<AgentName>,
     sender: ArcSwap<Sender>,
-    /// Whether the broker counts it among the sessions that ask for senders.
+    /// Whether it counts among the sessions that ask for senders.
     shows_senders: AtomicBool,
     mailbox: Arc<Mailbox>,
     pub(crate) congestion: Congestion,
@@ -246,8 +252,17 @@ impl Sessions {
         }
         // The role may have changed before the access knew of this session.
         state.update_sender();
-        let inbox = Inbox::new(mailbox, &self.broker, (state.id, options.scope), grant);
+        let inbox = self.inbox(mailbox, (state.id, options.scope), grant);
         Ok((Session { state }, inbox))
+    }
+
+    fn inbox(
+        &self,
+        mailbox: Arc<Mailbox>,
+        owner: (SessionId, Scope),
+        grant: Option<Arc<Grant>>,
+    ) -> Inbox {
+        Inbox::new(mailbox, &self.broker, &self.features, owner, grant)
     }
 
     /// Whether the node is leaving or has left.
@@ -262,13 +277,6 @@ impl Sessions {
 }
 
 impl Session {
-    /// Reserves a part of the bytes that may wait on the node (`waiting_bytes_max` of [`Limits`]).
-    /// For callers that buffer data for the session outside its mailbox, as gateways do.
-    #[doc(hidden)]
-    pub fn hold(&self) -> BudgetShare {
-        self.state.node.budget.part()
-    }
-
     /// Returns the scope of the session.
     pub fn scope(&self) -> &Scope {
         &self.state.routes.scope

@@ -5,7 +5,6 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tidings_identity::{
@@ -17,7 +16,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{error, warn};
 
-use crate::atomic_file::replace_file;
+use crate::core::atomic_file::{WRITE_AGAIN, replace_file};
 
 /// The file that holds the last incarnation as text.
 const INCARNATION: &str = "incarnation";
@@ -161,7 +160,7 @@ pub(super) async fn store(path: &Path, bytes: Bytes) {
             %error,
             "cannot write the file, so this node would forget its content when it stops; trying again"
         );
-        sleep(AGAIN).await;
+        sleep(WRITE_AGAIN).await;
     }
 }
 
@@ -246,11 +245,11 @@ pub struct SchemasError {
 }
 
 const DISK_FULL: [ErrorKind; 2] = [ErrorKind::StorageFull, ErrorKind::QuotaExceeded];
-/// The delay before the next attempt after a failed write.
-pub(super) const AGAIN: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use tidings_identity::{Authority, Validity};
     use tokio::time::timeout;
 

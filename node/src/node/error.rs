@@ -1,5 +1,5 @@
+use super::config::ConfigError;
 use super::data_dir::{IncarnationError, RevokedError, SchemasError};
-use crate::config::ConfigError;
 
 /// Why a node did not start. Nothing of it is left running.
 #[derive(Debug, thiserror::Error)]

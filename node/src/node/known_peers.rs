@@ -11,7 +11,7 @@ use tidings_membership::{Membership, WatchFilter};
 use tokio::time::sleep;
 
 use super::data_dir;
-use super::repair::live_peers;
+use super::last_values::repair::live_peers;
 
 /// The file, with a line `NAME ADDRESS` for each peer.
 const FILE: &str = "peers";

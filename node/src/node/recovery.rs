@@ -10,9 +10,10 @@ use tidings_identity::{Identity, IdentityError, Policies, RevocationList};
 use tidings_transport::Transport;
 use tracing::{info, warn};
 
-use super::data_dir::{self, SchemasError};
+use super::data_dir;
+use super::data_dir::SchemasError;
 use super::error::StartError;
-use super::succession::catch_up;
+use super::last_values::succession::catch_up;
 use crate::session::Sessions;
 
 /// Adds the stored revocations and the stored policy to an identity. Also returns whether the
@@ -67,7 +68,7 @@ pub(super) async fn recover(sessions: Arc<Sessions>, transport: Transport, are_s
     if are_schemas_lost {
         recover_schemas(&sessions, &transport).await;
     }
-    sessions.schemas.set_incomplete(false);
+    sessions.features.schemas.set_incomplete(false);
     sessions.has_policy.cancel();
 }
 
@@ -93,9 +94,12 @@ async fn recover_policy(sessions: &Sessions, policies: &Policies) {
 /// Waits until a peer has sent its schemas, and applies them.
 async fn recover_schemas(sessions: &Sessions, transport: &Transport) {
     while !catch_up(sessions, transport).await {}
-    let values = &sessions.broker.last_values;
+    let values = &sessions.features.last_values;
     values.show_schemas(&sessions.membership);
-    sessions.schemas.follow(&sessions.membership.view());
+    sessions
+        .features
+        .schemas
+        .follow(&sessions.membership.view());
     // Makes the node store them.
     values.schemas_repaired.notify_one();
     info!("recovered the cluster's schemas");

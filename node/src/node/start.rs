@@ -4,8 +4,8 @@ use std::net::Ipv6Addr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tidings_identity::{Identity, NodeRun};
-use tidings_membership::{EventSink, Membership};
+use tidings_identity::{ClusterName, Identity, NodeRun};
+use tidings_membership::{Credentials, EventSink, Membership, Pipe};
 use tidings_transport::{Budget, Local, Net, SystemNet, Transport};
 use tokio::sync::{OnceCell, mpsc};
 use tokio::time::Instant;
@@ -13,24 +13,26 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
-use super::clock::Clock;
+use super::config::Config;
 use super::error::StartError;
-use super::kept_file::KeptFile;
-use super::search::{self, Search};
-use super::{
-    Inner, Node, data_dir, descriptions, expiry, known_peers, recovery, repair, succession, wiring,
-};
-use crate::broker::Broker;
-use crate::changes::Changes;
-use crate::config::Config;
-use crate::flow::credit_gate::CreditGate;
-use crate::questions::question_server;
-use crate::schemas::Schemas;
+use super::receiving::Receiver;
+use super::search::Search;
+use super::stored::Stored;
+use super::tasks::Queues;
+use super::{Inner, Node, wiring};
+use crate::core::broker::Broker;
+use crate::core::clock::Clock;
+use crate::core::flow::credit_gate::CreditGate;
+use crate::core::questions::long_polls::LongPolls;
+use crate::core::registry::Registry;
+use crate::core::stats::usage::UsageSwitch;
+use crate::features::Features;
+use crate::features::calls::CallReceivers;
+use crate::features::changes::Changes;
+use crate::features::kept::file::KeptFile;
+use crate::features::streams::local_streams::LocalStreams;
 use crate::session::joining::JOIN_MAX;
-use crate::session::registry::Registry;
 use crate::session::{LoggedLoops, Sessions};
-use crate::stats::usage::UsageSwitch;
-use crate::streams::local_streams::SharedStreams;
 
 impl Node {
     /// Starts a node on the machine's own network. Without an identity it runs alone.
@@ -56,218 +58,198 @@ impl Node {
         config.check(identity.as_ref())?;
         let name = config.name_with(identity.as_ref());
         let cluster = config.cluster_with(identity.as_ref());
+        let limits = config.limits.clone();
         let clock = Clock::start(Arc::clone(&net));
-        let least = clock.unix_ms().max(config.incarnation_min);
-        let dir = config.data_dir.clone();
-        let run = data_dir::begin_run(dir.as_deref(), least)?;
-        let incarnation = run.incarnation;
-        let (stored_schemas, schemas_error) = data_dir::load_schemas(dir.as_deref());
-        let are_schemas_lost = schemas_error.is_some();
-        match schemas_error {
-            Some(error) if identity.is_none() => return Err(error.into()),
-            Some(error) => recovery::report_schemas(&error),
-            None => {}
-        }
-        let load_documents = |identity| recovery::load_documents(dir.as_deref(), identity);
-        let (identity, is_policy_lost) = identity.map(load_documents).transpose()?.unzip();
-        let is_policy_lost = is_policy_lost == Some(true);
-        let stored_peers = dir.as_deref().filter(|_| identity.is_some());
-        let stored_peers = stored_peers.map(known_peers::load).unwrap_or_default();
-        let has_run_before = run.follows_another || config.incarnation_min > 0;
-        let (tasks, token) = (TaskTracker::new(), CancellationToken::new());
-        // If a later step fails, this guard ends the tasks that were started.
-        let unfinished = token.clone().drop_guard();
-        let (credit_gate, withheld) = CreditGate::new(config.limits.publish_wait_max.get());
-        let budget = Arc::new(Budget::new(config.limits.waiting_bytes_max.get()));
-        let (broker, session_tasks, questions) = Broker::new(
-            name.clone(),
-            Changes::new(name.clone(), incarnation, has_run_before),
-            credit_gate,
-            &budget,
-            clock.clone(),
-        );
-        let broker = Arc::new(broker);
-        let load_kept = |dir| KeptFile::load(dir, &broker.last_values);
-        let kept_file = dir.as_deref().map(load_kept);
+        let (stored, identity) = Stored::load(&config, identity, clock.unix_ms())?;
+        let incarnation = stored.run.incarnation;
 
-        let (transport, credentials, pipe, events): (_, _, _, EventSink) = match identity {
-            Some(identity) => {
-                if let Err(error) = cluster.check_linkable() {
-                    warn!(%error, "this node cannot link with others");
-                }
-                let has_ipv6 = net.has_addr((Ipv6Addr::UNSPECIFIED, 0).into());
-                let source_addr = |target| net.source_addr(target).ok();
-                let (listen, advertise) = config.own_addrs(source_addr, has_ipv6)?;
-                let local = Local {
-                    listen,
-                    advertise,
-                    incarnation,
-                    frame_bytes_max: config.limits.frame_bytes_max(),
-                    budget: Arc::clone(&budget),
-                };
-                let links = config.links.clone();
-                let receive = Arc::clone(&broker);
-                let (signer, trust) = (identity.signer(), identity.trust()?);
-                let (clock, tasks, token) = (net.clone(), tasks.clone(), token.clone());
-                let (transport, inbound) =
-                    Transport::start(links, local, identity, clock, receive, tasks, token)?;
-                let credentials = wiring::credentials(signer, trust, &transport, &net);
-                let pipe = wiring::pipe(&transport, inbound);
-                let window_bytes = config.limits.publish_window_bytes.get();
-                let events = wiring::events(Arc::clone(&broker), transport.clone(), window_bytes);
-                (Some(transport), Some(credentials), pipe, events)
-            }
-            None => (None, None, wiring::closed_pipe(), Box::new(|_| {})),
-        };
-        let own_addrs = transport.as_ref().map_or([config.listen; 2], |transport| {
-            [transport.local_addr(), transport.advertise()]
-        });
-        let own = NodeRun::new(name.clone(), incarnation, own_addrs[1]);
-        let remembered: Vec<_> = stored_peers.iter().map(|(_, addr)| *addr).collect();
-        let has_seeds = !config.seeds.is_empty() || !remembered.is_empty();
-        let search = Search::new(
-            &config.seeds,
-            &remembered,
-            own_addrs,
-            net.clone(),
-            transport.clone(),
-        );
-        let search = Arc::new(search);
-        let membership = Membership::start(
-            config.gossip.clone(),
-            own,
-            cluster.clone(),
-            credentials,
-            pipe,
-            search.addrs(),
-            events,
-            |task| net.spawn(Box::pin(tasks.track_future(task))),
-            token.clone(),
-        )
-        .await?;
-        if let Some(transport) = &transport {
-            membership.attach_links(wiring::PeerLinks {
-                transport: transport.clone(),
+        // The core and the features.
+        let budget = Arc::new(Budget::new(limits.waiting_bytes_max.get()));
+        let (credit_gate, withheld_credit) = CreditGate::new(limits.publish_wait_max.get());
+        let (broker, session_tasks) = Broker::new(name.clone(), credit_gate);
+        let has_run_before = stored.run.follows_another || config.incarnation_min > 0;
+        let changes = Changes::new(name.clone(), incarnation, has_run_before);
+        let features = Arc::new(Features::new(&broker, changes, &budget, clock.clone()));
+        features.schemas.set_incomplete(stored.lacks_rules());
+        let load_kept = |dir| KeptFile::load(dir, &features.last_values);
+        let kept_file = config.data_dir.as_deref().map(load_kept);
+
+        // The links and the membership. If either fails, the guard ends the tasks that were started.
+        let (to_answer, questions) = mpsc::unbounded_channel();
+        let network = Network {
+            config: &config,
+            cluster: &cluster,
+            stored: &stored,
+            net: &net,
+            budget: &budget,
+            receiver: Arc::new(Receiver {
                 broker: Arc::clone(&broker),
-                hold: config.links.hold.get(),
-            });
-        }
+                features: Arc::clone(&features),
+                questions: to_answer,
+            }),
+            tasks: TaskTracker::new(),
+            token: CancellationToken::new(),
+        };
+        let unfinished = network.token.clone().drop_guard();
+        let (transport, membership, search) = network.join(identity).await?;
+        let tasks = network.tasks;
 
-        let (streams, stream_tasks) = SharedStreams::new(name.clone(), incarnation, &config.limits);
+        // The sessions.
+        let has_seeds = !config.seeds.is_empty() || !stored.peers.is_empty();
+        let (polls, long_polls) = LongPolls::new();
         let (ended, ended_sessions) = mpsc::unbounded_channel();
-        let sessions = Arc::new(Sessions {
-            node: name,
-            broker: Arc::clone(&broker),
-            membership: membership.clone(),
-            transport: transport.clone(),
-            open: Registry::new(config.limits.sessions_max.get()),
-            limits: config.limits.clone(),
-            budget,
-            clock,
+        let sessions = Sessions {
+            broker,
+            features,
+            membership,
+            transport,
+            open: Registry::new(limits.sessions_max.get()),
             joins_until: has_seeds.then(|| Instant::now() + JOIN_MAX),
-            schemas: Schemas::default(),
             applied_policy: Mutex::default(),
             has_policy: CancellationToken::new(),
             logged_loops: LoggedLoops::default(),
             usage: UsageSwitch::off(),
             member_ids: Mutex::default(),
-            streams,
-            gateways: Arc::default(),
+            streams: Arc::new(LocalStreams::new(name.clone(), incarnation, &limits)),
+            calls: CallReceivers::new(&budget),
+            node: name,
+            polls,
+            limits,
+            budget,
+            clock,
             ended,
-        });
-        sessions
-            .schemas
-            .set_incomplete(is_policy_lost || are_schemas_lost);
-        if !is_policy_lost {
-            sessions.has_policy.cancel();
-        }
-        let inner = Inner {
-            config,
-            cluster,
-            incarnation,
-            sessions: Arc::clone(&sessions),
-            search: Arc::clone(&search),
-            kept_file: kept_file.clone(),
-            net: Arc::clone(&net),
-            tasks,
-            draining: TaskTracker::new(),
-            leaving: token.child_token(),
-            left: OnceCell::new(),
-            token: unfinished.disarm(),
         };
+        let token = unfinished.disarm();
         let node = Self {
-            inner: Arc::new(inner),
+            inner: Arc::new(Inner {
+                config,
+                cluster,
+                incarnation,
+                sessions: Arc::new(sessions),
+                search: Arc::new(search),
+                kept_file,
+                net,
+                tasks,
+                draining: TaskTracker::new(),
+                leaving: token.child_token(),
+                left: OnceCell::new(),
+                token,
+            }),
         };
-        node.spawn(Arc::clone(&sessions).end(ended_sessions, session_tasks));
-        node.spawn(Arc::clone(&broker.credit_gate).give(withheld));
-        node.spawn(Arc::clone(&broker.assured_tracker).retry_loop());
-        node.spawn(search::follow(Arc::clone(&search), membership.clone()));
-        let gateways = Arc::clone(&sessions.gateways);
-        node.spawn(descriptions::follow(
-            Arc::clone(&sessions),
-            &stored_schemas,
-            are_schemas_lost,
-            dir.clone(),
-        ));
-        if let Some(kept_file) = kept_file {
-            node.spawn(kept_file.follow());
-        }
-        if let Some(dir) = dir.clone().filter(|_| run.is_unrecorded) {
-            node.spawn(data_dir::store_incarnation(dir, incarnation));
-        }
-        node.spawn(repair::offer(
-            Arc::clone(&broker),
-            transport.clone(),
-            membership.clone(),
-        ));
-        sessions.apply_policy();
-        if let Some(transport) = transport {
-            node.spawn(expiry::log_expiry(transport.clone(), net));
-            let policies = transport.policies().clone();
-            if let Some(dir) = dir {
-                let has_policy = sessions.has_policy.clone();
-                let storing = data_dir::store_policy(dir.clone(), policies.clone());
-                node.spawn(async move {
-                    // Until then, an older policy would replace the damaged file.
-                    has_policy.cancelled().await;
-                    storing.await;
-                });
-                let revocations = transport.revocations().clone();
-                node.spawn(data_dir::store_revocations(dir.clone(), revocations));
-                node.spawn(known_peers::store(dir, stored_peers, membership.clone()));
-            }
-            if is_policy_lost || are_schemas_lost {
-                let (sessions, transport) = (Arc::clone(&sessions), transport.clone());
-                node.spawn(recovery::recover(sessions, transport, are_schemas_lost));
-            }
-            let (own, links) = (Arc::clone(&sessions), transport.clone());
-            node.spawn(async move {
-                if !succession::catch_up(&own, &links).await {
-                    warn!(
-                        "no peer has sent all kept messages and schemas yet; serving without them"
-                    );
-                }
-                search.finish();
-                repair::pull(Arc::clone(&own.broker), links).await;
-            });
-            node.spawn(async move { sessions.follow_policy(policies).await });
-            let (stream_questions, asked) = mpsc::unbounded_channel();
-            node.spawn(stream_tasks.run(asked, transport.clone()));
-            node.spawn(question_server::answer(
-                questions,
-                membership.clone(),
-                Arc::clone(&broker.changes),
-                Arc::clone(&broker.last_values),
-                stream_questions,
-                gateways,
-            ));
-            node.spawn(wiring::watch_live_peers(
-                transport.clone(),
-                membership.clone(),
-            ));
-            node.spawn(wiring::watch_draining(broker, membership.clone()));
-            node.spawn(wiring::report_gaps(transport, membership));
-        }
+        let queues = Queues {
+            ended_sessions,
+            session_tasks,
+            withheld_credit,
+            questions,
+            long_polls,
+        };
+        node.spawn_tasks(stored, queues);
         Ok(node)
+    }
+}
+
+/// The parts of a starting node that its links and its membership need.
+struct Network<'a> {
+    config: &'a Config,
+    cluster: &'a ClusterName,
+    stored: &'a Stored,
+    net: &'a Arc<dyn Net>,
+    budget: &'a Arc<Budget>,
+    receiver: Arc<Receiver>,
+    tasks: TaskTracker,
+    token: CancellationToken,
+}
+
+impl Network<'_> {
+    /// Starts the membership, and the links if the node has an identity.
+    async fn join(
+        &self,
+        identity: Option<Identity>,
+    ) -> Result<(Option<Transport>, Membership, Search), StartError> {
+        let Self { config, net, .. } = *self;
+        let Receiver {
+            broker, features, ..
+        } = &*self.receiver;
+        let assured = &features.assured.tracker;
+        let (transport, credentials, pipe, events): (_, _, _, EventSink) = match identity {
+            Some(identity) => {
+                let (transport, credentials, pipe) = self.start_links(identity)?;
+                let window_bytes = config.limits.publish_window_bytes.get();
+                let events = wiring::events(
+                    Arc::clone(broker),
+                    Arc::clone(assured),
+                    transport.clone(),
+                    window_bytes,
+                );
+                (Some(transport), Some(credentials), pipe, events)
+            }
+            None => (None, None, wiring::closed_pipe(), Box::new(|_| {})),
+        };
+        let addrs @ [_, advertised] = transport.as_ref().map_or([config.listen; 2], |transport| {
+            [transport.local_addr(), transport.advertise()]
+        });
+        let remembered: Vec<_> = self.stored.peers.iter().map(|(_, addr)| *addr).collect();
+        let search = Search::new(
+            &config.seeds,
+            &remembered,
+            addrs,
+            net.clone(),
+            transport.clone(),
+        );
+        let tasks = &self.tasks;
+        let membership = Membership::start(
+            config.gossip.clone(),
+            NodeRun::new(broker.node.clone(), self.stored.run.incarnation, advertised),
+            self.cluster.clone(),
+            credentials,
+            pipe,
+            search.addrs(),
+            events,
+            |task| net.spawn(Box::pin(tasks.track_future(task))),
+            self.token.clone(),
+        )
+        .await?;
+        if let Some(transport) = &transport {
+            membership.attach_links(wiring::PeerLinks {
+                transport: transport.clone(),
+                assured: Arc::clone(assured),
+                hold: config.links.hold.get(),
+            });
+        }
+        Ok((transport, membership, search))
+    }
+
+    /// Starts the transport. Also returns what gossip needs in order to travel over it.
+    fn start_links(
+        &self,
+        identity: Identity,
+    ) -> Result<(Transport, Credentials, Pipe), StartError> {
+        let Self { config, net, .. } = *self;
+        if let Err(error) = self.cluster.check_linkable() {
+            warn!(%error, "this node cannot link with others");
+        }
+        let has_ipv6 = net.has_addr((Ipv6Addr::UNSPECIFIED, 0).into());
+        let source_addr = |target| net.source_addr(target).ok();
+        let (listen, advertise) = config.own_addrs(source_addr, has_ipv6)?;
+        let local = Local {
+            listen,
+            advertise,
+            incarnation: self.stored.run.incarnation,
+            frame_bytes_max: config.limits.frame_bytes_max(),
+            budget: Arc::clone(self.budget),
+        };
+        let (signer, trust) = (identity.signer(), identity.trust()?);
+        let (transport, inbound) = Transport::start(
+            config.links.clone(),
+            local,
+            identity,
+            net.clone(),
+            self.receiver.clone(),
+            self.tasks.clone(),
+            self.token.clone(),
+        )?;
+        let credentials = wiring::credentials(signer, trust, &transport, net);
+        let pipe = wiring::pipe(&transport, inbound);
+        Ok((transport, credentials, pipe))
     }
 }

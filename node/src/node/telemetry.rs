@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::Node;
+use crate::core::stats::usage::Usage;
+use crate::features::spans::{Spans, Tracer};
 use crate::session::Sessions;
-use crate::spans::{Spans, Tracer};
-use crate::stats::usage::Usage;
 
 /// Makes a node count its [usage](Usage) for as long as this exists.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ impl Node {
         let sessions = self.sessions();
         let counters = Arc::clone(&sessions.broker.counters);
         let (tracer, spans) = Tracer::new(sample, sessions.clock.clone(), counters);
-        sessions.broker.tracer.set(tracer).ok().map(|()| spans)
+        sessions.features.tracer.set(tracer).ok().map(|()| spans)
     }
 
     /// Returns the messages that were published here by topic and identity. The node counts them

@@ -16,9 +16,10 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
-use crate::broker::Broker;
-use crate::routing::peer_handle::PeerHandle;
-use crate::routing::route::RouteChange;
+use crate::core::broker::Broker;
+use crate::core::routing::peer_handle::PeerHandle;
+use crate::core::routing::route::RouteChange;
+use crate::features::assured::tracker::AssuredTracker;
 
 /// The credentials with which a node signs its records and checks those of others.
 pub(crate) fn credentials(
@@ -73,7 +74,7 @@ pub(crate) fn closed_pipe() -> Pipe {
 #[derive(Debug)]
 pub(crate) struct PeerLinks {
     pub(crate) transport: Transport,
-    pub(crate) broker: Arc<Broker>,
+    pub(crate) assured: Arc<AssuredTracker>,
     pub(crate) hold: Duration,
 }
 
@@ -90,7 +91,7 @@ impl Links for PeerLinks {
         let (node, incarnation) = (&run.node, run.incarnation);
         info!(%node, %incarnation, hold = ?self.hold, "node is down");
         self.transport.hold(run);
-        self.broker.assured_tracker.node_lost(node, incarnation);
+        self.assured.node_lost(node, incarnation);
     }
 
     fn returned(&self, run: &NodeRun) {
@@ -100,7 +101,12 @@ impl Links for PeerLinks {
 }
 
 /// Returns the event sink through which links and routes follow the membership.
-pub(crate) fn events(broker: Arc<Broker>, transport: Transport, window_bytes: usize) -> EventSink {
+pub(crate) fn events(
+    broker: Arc<Broker>,
+    assured: Arc<AssuredTracker>,
+    transport: Transport,
+    window_bytes: usize,
+) -> EventSink {
     Box::new(move |events| {
         let mut pending = PendingRouteChanges::default();
         for event in events {
@@ -122,7 +128,7 @@ pub(crate) fn events(broker: Arc<Broker>, transport: Transport, window_bytes: us
                     if let Some(remote) = broker.remotes.pin().remove(node) {
                         remote.record_gone();
                     }
-                    broker.assured_tracker.node_lost(node, incarnation);
+                    assured.node_lost(node, incarnation);
                     if left {
                         info!(%node, %incarnation, "node has left");
                         transport.departed_run(&run);

@@ -10,11 +10,11 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::yield_now;
 
 use super::{ENDED_AT_ONCE_MAX, Remains, Session, SessionState, Sessions, Subscription};
-use crate::mailbox::delivery::{Delivery, RecvError};
-use crate::mailbox::local_delivery::SessionTask;
-use crate::mailbox::{Undelivered, can_be_handed_over};
-use crate::message::Message;
-use crate::routing::route::RouteChange;
+use crate::core::broker::mailboxes::SessionTask;
+use crate::core::mailbox::delivery::{Delivery, RecvError};
+use crate::core::mailbox::{Undelivered, can_be_handed_over};
+use crate::core::message::Message;
+use crate::core::routing::route::RouteChange;
 
 impl Session {
     /// Ends all memberships like [`unsubscribe`](Self::unsubscribe) and accepts no new
@@ -116,6 +116,12 @@ impl Sessions {
 }
 
 impl SessionState {
+    /// Whether the session has ended, or its node.
+    #[inline]
+    pub(super) fn has_ended(&self) -> bool {
+        self.ended.load(Relaxed) || self.node.has_stopped()
+    }
+
     /// Ends the session for this reason, unless it has ended already.
     pub(super) fn end(self: &Arc<Self>, reason: RecvError) {
         let Some((memberships, undelivered)) = self.close(reason) else {
@@ -143,9 +149,9 @@ impl SessionState {
         let memberships = std::mem::take(&mut subscriptions.made);
         drop(subscriptions);
         let lost = self.mailbox.end(reason);
-        let broker = &self.node.broker;
-        broker.ended_members.add(memberships.keys().copied());
-        let counters = &broker.counters;
+        let ended_members = &self.node.features.assured.ended_members;
+        ended_members.add(memberships.keys().copied());
+        let counters = &self.node.broker.counters;
         counters.dropped_session_ended.fetch_add(lost, Relaxed);
         Some((memberships, self.mailbox.take_undelivered()))
     }
@@ -205,7 +211,7 @@ impl SessionState {
 impl Drop for SessionState {
     fn drop(&mut self) {
         if *self.shows_senders.get_mut() {
-            self.node.broker.sender_askers.fetch_sub(1, Relaxed);
+            self.node.features.sender_askers.fetch_sub(1, Relaxed);
         }
         self.node.broker.forget_publisher(self.id);
     }

@@ -11,7 +11,6 @@ use super::{Session, SessionState};
 impl Session {
     /// Whether the node has just started, so that nobody may be known to listen on a topic that has
     /// subscribers on other nodes.
-    #[doc(hidden)]
     pub fn is_joining(&self) -> bool {
         let until = self.state.node.joins_until;
         until.is_some_and(|until| Instant::now() < until)
@@ -20,7 +19,6 @@ impl Session {
     /// Returns a future that ends once the node knows whether anybody subscribes to this topic, or
     /// none if it knows already. A caller that reports a lack of subscribers waits for it before it
     /// publishes.
-    #[doc(hidden)]
     pub fn seek_subscriber(
         &self,
         topic: &Topic,

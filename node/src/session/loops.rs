@@ -8,8 +8,8 @@ use tidings_membership::{AgentName, Topic};
 use tracing::warn;
 
 use super::SessionState;
-use crate::mailbox::last_taken::LastTaken;
-use crate::rates::rate::Rate;
+use crate::core::mailbox::last_taken::LastTaken;
+use crate::features::rates::rate::Rate;
 
 /// The loops that were logged: two agents, each with its topic. It starts anew when it is full.
 #[derive(Debug, Default)]

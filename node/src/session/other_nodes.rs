@@ -8,9 +8,9 @@ use tidings_identity::NodeRun;
 use tidings_membership::Topic;
 
 use super::{Session, SessionState};
-use crate::changes::position::Position;
-use crate::changes::recall::{Recall, RecallContext, recall};
-use crate::questions::everywhere::{NotEverywhere, everywhere};
+use crate::features::changes::position::Position;
+use crate::features::changes::recall::{Recall, RecallContext, recall};
+use crate::features::everywhere::{NotEverywhere, everywhere};
 
 impl Session {
     /// Waits for at most `limit` until every live node has the session's subscriptions in its
@@ -78,7 +78,7 @@ impl Session {
     pub fn recall(&self, server: &Topic, since: Option<&Position>, limit: Duration) -> Recall {
         let SessionState { node, routes, .. } = &*self.state;
         let context = RecallContext {
-            changes: Arc::clone(&node.broker.changes),
+            changes: Arc::clone(&node.features.changes),
             membership: node.membership.clone(),
             transport: node.transport.clone(),
         };

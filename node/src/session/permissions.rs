@@ -3,51 +3,18 @@
 use std::future::pending;
 use std::sync::Arc;
 
-use tidings_membership::{Pattern, QueueGroup, Scope};
+use tidings_membership::{QueueGroup, Scope};
 
-use super::session_error::{BroadcastError, SubscribeError};
 use super::{Session, SessionState, Subscription};
-use crate::access::grant::Disallowed;
-use crate::access::handle::{Access, Holder};
-use crate::access::permissions::Denied;
-use crate::mailbox::delivery::RecvError;
+use crate::core::access::grant::Disallowed;
+use crate::core::access::handle::{Access, Holder};
+use crate::core::access::permissions::Denied;
+use crate::core::mailbox::delivery::RecvError;
 
 impl Session {
     /// Returns the access of the session.
     pub fn access(&self) -> &Access {
         &self.state.access
-    }
-
-    /// Checks that the session may send the node a request with this subject, a topic
-    /// or pattern: it needs the permission to publish there.
-    ///
-    /// # Errors
-    /// When the permissions do not allow it. The refusal is counted and logged.
-    #[doc(hidden)]
-    pub fn may_ask(&self, subject: &Pattern) -> Result<(), BroadcastError> {
-        match &self.state.grant {
-            Some(grant) => Ok(grant.publish_all(subject)?),
-            None => Ok(()),
-        }
-    }
-
-    /// Checks that the session may listen to what the node reports under this subject:
-    /// it needs the permission to subscribe to it.
-    ///
-    /// # Errors
-    /// When the permissions do not allow it. The refusal is counted and logged.
-    #[doc(hidden)]
-    pub fn may_listen(&self, subject: &Pattern) -> Result<(), SubscribeError> {
-        match &self.state.grant {
-            Some(grant) => Ok(grant.subscribe(subject, None)?),
-            None => Ok(()),
-        }
-    }
-
-    /// Returns the size of the largest message that the session may publish, headers included.
-    #[doc(hidden)]
-    pub fn payload_bytes_max(&self) -> usize {
-        self.state.payload_bytes_max()
     }
 
     /// Checks that the session may see what is in this scope, or in the whole cluster

@@ -9,18 +9,18 @@ use tidings_bounds::{Count, Time};
 use tidings_membership::{MemberId, Pattern, Topic};
 use tokio::time::{Instant, timeout_at};
 
-use super::receipt::Receipt;
-use super::session_error::BroadcastError;
+use super::errors::BroadcastError;
+use super::inbox::Inbox;
 use super::{Session, SessionState};
-use crate::assured::acknowledger::Acknowledger;
-use crate::assured::outcome::{AssuredOptions, MemberOutcome, Outcome, WaitFor};
-use crate::headers::Headers;
-use crate::mailbox::delivery::{Delivery, RecvError};
-use crate::mailbox::inbox::Inbox;
-use crate::mailbox::{Mailbox, MailboxConfig, Overflow, Subscriber};
-use crate::message::Message;
-use crate::routing::inbox_locations::PREFIX;
-use crate::routing::route::RouteChange;
+use crate::core::broker::receipt::Receipt;
+use crate::core::mailbox::delivery::{Delivery, RecvError};
+use crate::core::mailbox::{Mailbox, MailboxConfig, Overflow, Subscriber};
+use crate::core::message::Message;
+use crate::core::message::acknowledger::Acknowledger;
+use crate::core::message::headers::Headers;
+use crate::core::routing::inbox_locations::PREFIX;
+use crate::core::routing::route::RouteChange;
+use crate::features::assured::outcome::{AssuredOptions, MemberOutcome, Outcome, WaitFor};
 
 /// The header that names the member that sent an answer, if the question was for every member.
 pub const FROM_HEADER: &str = "Tidings-From";
@@ -287,7 +287,7 @@ impl Session {
             session: state,
             topic,
             member,
-            inbox: Inbox::new(mailbox, &state.node.broker, owner, None),
+            inbox: state.node.inbox(mailbox, owner, None),
         }
     }
 }

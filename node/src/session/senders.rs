@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use arc_swap::ArcSwap;
 
 use super::{Session, SessionState};
-use crate::message::Message;
-use crate::sender::Sender;
+use crate::core::message::Message;
+use crate::core::message::sender::Sender;
 
 impl Session {
     /// Makes messages that arrive from now on name their [sender](Message::sender). Call it before
@@ -35,7 +35,7 @@ impl Session {
     /// ```
     pub fn show_senders(&self) {
         if !self.state.shows_senders.swap(true, Relaxed) {
-            self.state.node.broker.sender_askers.fetch_add(1, Relaxed);
+            self.state.node.features.sender_askers.fetch_add(1, Relaxed);
         }
     }
 
@@ -58,7 +58,7 @@ impl SessionState {
     /// here asks for it. Publisher and subscribers would contend for its reference count.
     #[inline]
     pub(super) fn stamp_if_asked(&self, message: &mut Message) {
-        if self.node.broker.shows_senders() || message.headers.may_concern_node() {
+        if self.node.features.shows_senders() || message.headers.may_concern_node() {
             self.stamp(message);
         }
     }

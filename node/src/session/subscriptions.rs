@@ -8,13 +8,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::MutexGuard;
 use tidings_membership::{MemberId, MembershipQuota, Metadata, Pattern, Profile, QueueGroup};
 
-use super::session_error::{PresenceError, SubscribeError, UnsubscribeError};
+use super::errors::{PresenceError, SubscribeError, UnsubscribeError};
 use super::{
     ENDED_AT_ONCE_MAX, Session, SessionState, SubscribeOptions, Subscription, Subscriptions,
 };
-use crate::mailbox::Subscriber;
-use crate::routing::inbox_locations::is_private;
-use crate::routing::route::RouteChange;
+use crate::core::mailbox::Subscriber;
+use crate::core::routing::inbox_locations::is_private;
+use crate::core::routing::route::RouteChange;
 
 impl Session {
     /// Makes the session a member of this topic or pattern, and returns the id of the new
@@ -30,20 +30,6 @@ impl Session {
     /// See [`SubscribeError`]; nothing has changed then.
     pub fn subscribe(&self, pattern: &Pattern) -> Result<MemberId, SubscribeError> {
         self.subscribe_with(pattern, SubscribeOptions::default())
-    }
-
-    /// [`subscribe_with`](Self::subscribe_with) a [tag](SubscribeOptions::tag).
-    #[doc(hidden)]
-    pub fn subscribe_tagged(
-        &self,
-        pattern: &Pattern,
-        tag: u64,
-    ) -> Result<MemberId, SubscribeError> {
-        let options = SubscribeOptions {
-            tag,
-            ..SubscribeOptions::default()
-        };
-        self.subscribe_with(pattern, options)
     }
 
     /// Subscribes with these options: a tag, a queue group, and metadata.
@@ -96,27 +82,6 @@ impl Session {
         // Collected before a lock is taken, because the iterator runs the caller's code.
         let patterns: Vec<_> = patterns.into_iter().collect();
         self.state.subscribe(&patterns, SubscribeOptions::default())
-    }
-
-    /// Checks that the session may make one more subscription like this, and makes none.
-    ///
-    /// # Errors
-    /// As [`subscribe`](Self::subscribe). A denied permission is counted and logged.
-    #[doc(hidden)]
-    pub fn may_subscribe(
-        &self,
-        pattern: &Pattern,
-        queue: Option<QueueGroup>,
-    ) -> Result<(), SubscribeError> {
-        let profile = Profile {
-            agent: self.state.agent.clone(),
-            queue,
-            metadata: Metadata::default(),
-        };
-        let subscriptions = self.state.subscriptions.lock();
-        let (mut count, mut bytes) = (subscriptions.made.len(), subscriptions.share.bytes());
-        let admitted = self.state.admit(pattern, &profile, &mut count, &mut bytes);
-        admitted.map(drop)
     }
 
     /// Ends one membership. The inbox still delivers the messages that wait in it.
@@ -204,19 +169,21 @@ impl SessionState {
         let (mut count, mut bytes) = (subscriptions.made.len(), subscriptions.share.bytes());
         let mut admitted = Vec::new();
         let results = patterns.iter().map(|&pattern| {
-            let member = self.admit(pattern, &profile, &mut count, &mut bytes);
+            let member = self.admit_subscription(pattern, &profile, &mut count, &mut bytes);
             member.inspect(|member| admitted.push((pattern.clone(), *member)))
         });
         let results: Vec<_> = results.collect();
         // The routes come before the memberships, so that messages reach every member
         // that others see.
         for some in admitted.chunks(ENDED_AT_ONCE_MAX) {
-            let broker = &self.node.broker;
-            let kept = broker.last_values.kept.read();
+            let features = &self.node.features;
+            let kept = features.last_values.kept.read();
             let changes = some.iter().map(|(pattern, member)| {
                 let subscriber = self.subscriber(pattern, *member, options.tag, queue.cloned());
                 let subscriber = Arc::new(subscriber);
-                broker.replay(&kept, (&self.routes.scope, pattern), &subscriber);
+                features
+                    .kept
+                    .replay(&kept, (&self.routes.scope, pattern), &subscriber);
                 (pattern, RouteChange::AddLocal(subscriber))
             });
             self.routes.change_all(changes.collect::<Vec<_>>());
@@ -258,7 +225,7 @@ impl SessionState {
     /// Admits a subscription to this pattern and returns its id. `count` and `bytes` include all
     /// that were admitted before. The caller holds the lock of the subscriptions, so ending the
     /// session finds every one that was made before.
-    fn admit(
+    pub(super) fn admit_subscription(
         &self,
         pattern: &Pattern,
         profile: &Profile,

@@ -1,35 +1,124 @@
-//! Questions between the gateways of different nodes.
+//! Calls between the gateways of different nodes.
 
 use std::time::Duration;
 
-use tidings::{AskGatewayError, GATEWAY_QUESTION_BYTES_MAX, LocalCluster, Node};
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+use tidings::config::Count;
+use tidings::gateway::{Call, CallError};
+use tidings::{GATEWAY_QUESTION_BYTES_MAX, LocalCluster, Node};
 use tokio::time::timeout;
 
 use crate::DEADLINE;
+
+/// Asks for the text, repeated this many times.
+#[derive(Serialize, Deserialize)]
+struct Repeat(String, usize);
+
+impl Call for Repeat {
+    const NAME: &str = "repeat";
+    type Answer = String;
+}
+
+fn serve(node: &Node) {
+    let mut calls = node.calls::<Repeat>();
+    node.spawn(async move {
+        while let Some((Repeat(text, times), caller)) = calls.next().await {
+            caller.answer(&text.repeat(times));
+        }
+    });
+}
+
+async fn call(from: &Node, to: &Node, call: Repeat, wait: Duration) -> Result<String, CallError> {
+    let answer = from.call(to.name(), to.incarnation(), &call, wait);
+    timeout(DEADLINE, answer).await.expect("an answer in time")
+}
+
+/// Returns a text of this length in which no part equals another.
+fn text(bytes: usize) -> String {
+    let digits = (0..).flat_map(|number: u64| number.to_string().into_bytes());
+    digits.take(bytes).map(char::from).collect()
+}
+
+#[tokio::test]
+async fn calls_and_answers_of_any_length_arrive_whole() {
+    let cluster = LocalCluster::start(2).await.unwrap();
+    cluster.joined(DEADLINE).await.unwrap();
+    let [here, there] = cluster.nodes() else {
+        panic!("there are two");
+    };
+    serve(there);
+    let around = |limit: usize| limit - 8..limit + 2;
+    let lengths = [0, 1 << 20].into_iter();
+    for bytes in lengths.chain(around(15 << 10)).chain(around(56 << 10)) {
+        for wait in [Duration::ZERO, Duration::from_secs(1)] {
+            let answer = call(here, there, Repeat(text(bytes), 1), wait).await;
+            assert!(answer == Ok(text(bytes)), "{bytes} bytes");
+        }
+    }
+    cluster.leave().await;
+}
+
+#[tokio::test]
+async fn long_calls_in_both_directions_do_not_block_each_other() {
+    let cluster = LocalCluster::start(2).await.unwrap();
+    cluster.joined(DEADLINE).await.unwrap();
+    let nodes = cluster.nodes();
+    nodes.iter().for_each(serve);
+    // Many more than the 32 questions that a link allows.
+    let calls = (0..200).map(|n| async move {
+        let (from, to) = (&nodes[n % 2], &nodes[1 - n % 2]);
+        let text = text(40_000 + n);
+        let answer = call(from, to, Repeat(text.clone(), 2), Duration::ZERO).await;
+        assert!(answer == Ok(text.repeat(2)), "call {n}");
+    });
+    join_all(calls).await;
+    cluster.leave().await;
+}
+
+#[tokio::test]
+async fn call_or_answer_beyond_the_memory_budget_is_refused() {
+    let mut config = tidings::Config::default();
+    config.limits.waiting_bytes_max = Count::of::<{ 1 << 20 }>();
+    let cluster = LocalCluster::start_with(vec![config; 2]).await.unwrap();
+    cluster.joined(DEADLINE).await.unwrap();
+    let [here, there] = cluster.nodes() else {
+        panic!("there are two");
+    };
+    serve(there);
+    let node = there.name().clone();
+    let long_call = call(here, there, Repeat(text(1 << 20), 0), Duration::ZERO).await;
+    assert_eq!(long_call, Err(CallError::NoRoom { node: node.clone() }));
+    let long_answer = call(here, there, Repeat(text(1), 1 << 20), Duration::ZERO).await;
+    assert_eq!(long_answer, Err(CallError::NoRoomForAnswer { node }));
+    let within = call(here, there, Repeat(text(100_000), 1), Duration::ZERO).await;
+    assert!(within == Ok(text(100_000)));
+    cluster.leave().await;
+}
 
 async fn ask(from: &Node, to: &Node, gateway: &str, question: &str, wait: Duration) -> String {
     let question = question.as_bytes().to_vec();
     let asked = from.ask_gateway(to.name(), to.incarnation(), gateway, question, wait);
     match timeout(DEADLINE, asked).await.expect("an answer in time") {
         Ok(answer) => String::from_utf8(answer.into()).unwrap(),
-        Err(AskGatewayError::Unreachable { .. }) => "unreachable".into(),
-        Err(AskGatewayError::NotUnderstood { .. }) => "not understood".into(),
+        Err(CallError::Unreachable { .. }) => "unreachable".into(),
+        Err(CallError::NotUnderstood { .. }) => "not understood".into(),
         Err(error) => error.to_string(),
     }
 }
 
 #[tokio::test]
-async fn gateway_answers_those_of_the_same_name_on_other_nodes() {
+async fn untyped_questions_of_earlier_releases_are_answered() {
     let cluster = LocalCluster::start(2).await.unwrap();
     cluster.joined(DEADLINE).await.unwrap();
     let [here, there] = cluster.nodes() else {
         panic!("there are two");
     };
     let mut questions = there.gateway_questions("echo");
-    let own = there.clone();
+    let answerer = there.clone();
     there.spawn(async move {
         while let Some(question) = questions.next().await {
-            assert_ne!(question.node, *own.name());
+            assert_ne!(question.node, *answerer.name());
             let body = question.body.clone();
             if body != "?" {
                 question.answer(body);

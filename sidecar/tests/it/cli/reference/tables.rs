@@ -11,22 +11,22 @@ use super::in_repository;
 
 /// The table of a settings file, and the file and name of a struct with its keys.
 const SOURCES: &[(&str, &str, &str)] = &[
-    ("", "node/src/config.rs", "Config"),
+    ("", "node/src/node/config.rs", "Config"),
     ("", "sidecar/src/config.rs", "Config"),
     ("", "sidecar/src/config.rs", "HttpConfig"),
     ("[gateway]", "sidecar/src/config.rs", "GatewayConfig"),
     ("[gateway.tls]", "sidecar/src/config/tls.rs", "TlsConfig"),
-    ("[gateway.mailbox]", "node/src/mailbox/config.rs", MAILBOX),
+    ("[gateway.mailbox]", "node/src/core/mailbox/config.rs", MAILBOX),
     ("[mcp]", "sidecar/src/mcp/config.rs", "McpConfig"),
-    ("[mcp.mailbox]", "node/src/mailbox/config.rs", MAILBOX),
+    ("[mcp.mailbox]", "node/src/core/mailbox/config.rs", MAILBOX),
     ("[metrics]", "sidecar/src/config.rs", "MetricsConfig"),
     ("[tracing]", "sidecar/src/otlp/config.rs", "TracingConfig"),
-    ("[limits]", "node/src/limits.rs", "Limits"),
+    ("[limits]", "node/src/core/limits.rs", "Limits"),
     ("[gossip]", "membership/src/config.rs", "Config"),
     ("[links]", "transport/src/config.rs", "Config"),
     ("[[identities]]", AUTH, "IdentityConfig"),
     ("[roles.agents]", AUTH, "RoleConfig"),
-    ("[[rates]]", "node/src/rates.rs", "RateRule"),
+    ("[[rates]]", "node/src/features/rates.rs", "RateRule"),
 ];
 const AUTH: &str = "sidecar/src/auth/config.rs";
 /// Several tables have this struct, each with defaults of its own.

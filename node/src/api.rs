@@ -1,0 +1,191 @@
+//! The public modules of the library. They group names by what users want to do, whichever layer or
+//! crate defines them.
+
+#[cfg(doc)]
+use crate::{Node, Session};
+
+/// Permissions: what the sessions of an identity may publish, subscribe to and see.
+///
+/// Give a session an [`Access`](crate::access::Access) in its [options](crate::SessionOptions::access).
+pub mod access {
+    pub use crate::core::access::grant::Disallowed;
+    pub use crate::core::access::handle::Access;
+    pub use crate::core::access::permissions::{
+        Denied, Permissions, Responses, RuleError, Rules, SubscribeRule, Visibility,
+    };
+}
+
+/// Assured (acknowledged) delivery: the publisher learns the outcome with each member.
+///
+/// Start at [`Session::broadcast_assured`].
+pub mod assured {
+    pub use crate::core::message::acknowledger::Acknowledger;
+    pub use crate::features::assured::Assured;
+    pub use crate::features::assured::outcome::{
+        AssuredOptions, MemberOutcome, Outcome, Outcomes, WaitFor,
+    };
+    pub use crate::features::assured::quorum::MIN_MEMBERS_HEADER;
+}
+
+/// The numbered changes of MCP servers, which a replica can ask for after it has missed some.
+///
+/// Start at [`Session::recall`], or use the crate `tidings-mcp`.
+pub mod changes {
+    pub use crate::features::changes::number::{CHANGE_HEADER, ChangeNumber};
+    pub use crate::features::changes::position::Position;
+    pub use crate::features::changes::recall::{Recall, Recalled};
+}
+
+/// The parts of a node's [`Config`](crate::Config) and of a session's mailbox.
+pub mod config {
+    pub use tidings_bounds::{Count, CountError, Time, TimeError};
+    pub use tidings_membership::Config as GossipConfig;
+    pub use tidings_transport::{Config as LinksConfig, CongestionControl, Net, SystemNet};
+
+    pub use crate::core::limits::Limits;
+    pub use crate::core::mailbox::{MailboxConfig, Overflow};
+    pub use crate::node::config::{ConfigError, PORT};
+    pub use crate::node::seeds::{Seed, SeedError};
+}
+
+/// The errors of nodes, sessions and names. The errors of a feature are in its module.
+pub mod errors {
+    pub use tidings_identity::NameError;
+    pub use tidings_membership::{
+        AgentNameError, GossipError, JoinError, METADATA_BYTES_MAX, MetadataError,
+        QUEUE_GROUP_BYTES_MAX, QueueGroupError, ScopeError, TopicError, UpdateError,
+    };
+
+    pub use crate::core::mailbox::delivery::RecvError;
+    pub use crate::core::message::headers::HeadersError;
+    pub use crate::core::registry::OpenError;
+    pub use crate::local_cluster::{LocalClusterError, NotJoinedError};
+    pub use crate::node::data_dir::{IncarnationError, RevokedError, SchemasError};
+    pub use crate::node::error::StartError;
+    pub use crate::session::errors::{
+        BroadcastError, PresenceError, SubscribeError, UnsubscribeError,
+    };
+}
+
+/// For gateways: programs that serve other programs' sessions over a protocol such as NATS or HTTP.
+///
+/// The servers of the `tidings` program use nothing but the public API. A gateway authenticates each
+/// client, opens a [`Session`](crate::Session) with the client's [`Access`](crate::access::Access),
+/// and translates. These methods exist for that purpose:
+///
+/// | To | Use |
+/// | --- | --- |
+/// | check permissions for something that the gateway serves itself | [`Node::may_see`], [`may_enter`](Node::may_enter), [`may_describe`](Node::may_describe); [`Session::may_ask`], [`may_listen`](Session::may_listen), [`may_subscribe`](Session::may_subscribe) |
+/// | answer a client's request to the node | [`Session::answered_by_node`] |
+/// | avoid reporting "no responders" just after the start | [`Session::seek_subscriber`] |
+/// | count its buffers in the node's memory budget | [`Session::hold`] |
+/// | let a client read again what its connection has lost | [`ResumableInbox`](crate::gateway::ResumableInbox) |
+/// | tell clients where the other nodes listen | [`Node::announce_listeners`], [`watch_listeners`](Node::watch_listeners) |
+/// | call the same gateway on another node | [`Node::call`], [`calls`](Node::calls) |
+/// | run tasks that end with the node | [`Node::spawn`], [`spawn_draining`](Node::spawn_draining) |
+pub mod gateway {
+    pub use tidings_membership::{
+        CLIENT_ADDRS_MAX, ClientAddr, ClientListeners, ClientListenersError, ListenerWatch,
+    };
+    pub use tidings_transport::BudgetShare;
+
+    pub use crate::core::atomic_file::replace_file;
+    pub use crate::features::calls::calling::CallError;
+    pub use crate::features::calls::{Call, CallBody, Caller, Calls};
+    pub use crate::session::Observer;
+    pub use crate::session::resumable::{InboxItem, ResumableInbox};
+}
+
+/// Certificates, the cluster's authority, and the revocation lists that it signs.
+pub mod identity {
+    pub use tidings_identity::{
+        Authority, AuthorityError, AuthorityKey, ClusterName, DamagedFile, Document, DocumentWatch,
+        Documents, ForeignListError, IdentityError, LearnOutcome, NodeCertificate, Renewable,
+        RevocationList, RevocationListError, RevocationWatch, Revocations, RevokeError, Validity,
+        ValidityError,
+    };
+
+    pub use crate::node::error::RenewError;
+}
+
+/// Kept (retained) messages: the last message of a topic, which later subscribers get first.
+///
+/// Start at [`Message::kept`](crate::Message::kept).
+pub mod kept {
+    pub use crate::features::kept::request::{AGE_HEADER, KEEP_HEADER, KeepError};
+}
+
+/// Statistics, the state of links, and spans for distributed tracing.
+///
+/// Start at [`Node::stats`], [`Node::links`] and [`Node::trace`].
+pub mod monitoring {
+    pub use tidings_membership::Fault as GossipFault;
+    pub use tidings_transport::{Carried, LinkInfo, LinkNumber, LinkUp, MissingLink};
+
+    pub use crate::core::stats::Stats;
+    pub use crate::core::stats::histogram::Distribution;
+    pub use crate::core::stats::usage::{Published, Usage};
+    pub use crate::features::spans::{Span, Spans, Step, TRACEPARENT_HEADER, TRACESTATE_HEADER};
+    pub use crate::node::telemetry::UsageMeter;
+}
+
+/// Publish rates and schemas, and the signed policy that gives them to all nodes.
+///
+/// Start at [`Node::limit_rates`] and [`Node::policies`].
+pub mod policy {
+    pub use tidings_identity::{Policies, SignPolicyError, SignedPolicy, SignedPolicyError};
+
+    pub use crate::features::rates::RateRule;
+    pub use crate::features::rates::rate::{Rate, RateError};
+    pub use crate::features::schemas::SchemaRule;
+    pub use crate::node::policy::PolicyRules;
+}
+
+/// Requests and their answers.
+///
+/// Start at [`Session::request`] and [`Session::gather`].
+pub mod requests {
+    pub use crate::session::requests::{
+        Answer, AnswerError, Asker, FROM_HEADER, Gathered, RequestError,
+    };
+}
+
+/// Streams: output that is written bit by bit, and that others can read from any point.
+///
+/// Start at [`Session::stream`].
+pub mod streams {
+    pub use crate::features::streams::StreamOptions;
+    pub use crate::features::streams::chunk_log::StreamEnd;
+    pub use crate::features::streams::following::{Followed, Following};
+    pub use crate::features::streams::stream_error::{FollowError, StreamError};
+    pub use crate::features::streams::stream_id::{StreamId, StreamIdError};
+    pub use crate::features::streams::stream_writer::{
+        STREAM_END_HEADER, STREAM_OFFSET_HEADER, StreamWriter,
+    };
+}
+
+/// Descriptions of topics, and their schemas.
+///
+/// Start at [`Node::describe_topic`].
+pub mod topics {
+    pub use tidings_membership::{
+        DescribeError, SCHEMA_BYTES_MAX, Schema, SchemaDigest, SchemaError, Stamp,
+        TOPIC_DESCRIPTION_BYTES_MAX, TOPIC_LABEL_BYTES_MAX, TopicInfo, TopicInfoError, TopicPart,
+        TopicRecord,
+    };
+}
+
+/// The nodes and members of the cluster as this node sees them, and how other nodes' views compare.
+///
+/// Start at [`Node::view`], [`Node::watch`] and [`Node::explain`].
+pub mod view {
+    pub use tidings_identity::{Incarnation, NodeRun};
+    pub use tidings_membership::{
+        Event, Joins, NodeSummary, TopicSummary, View, Watch, WatchFilter,
+    };
+
+    pub use crate::features::everywhere::{NotEverywhere, UnconfirmedNode, UnconfirmedReason};
+    pub use crate::features::explanation::{
+        Difference, ExplainedNode, Explanation, ObservedState, OtherView, ViewComparison,
+    };
+}

@@ -1,0 +1,298 @@
+use tidings_membership::{Pattern, Topic};
+
+use super::permissions::{Permissions, Rules, SubscribeRule};
+use crate::core::pattern_tree::PatternTree;
+
+/// Permissions in a form that checks messages quickly, however many rules there are.
+#[derive(Debug)]
+pub(super) struct CompiledPermissions {
+    pub(super) permissions: Permissions,
+    /// The listed topics on which messages may be published, and those on which they may not.
+    publish: PatternTree<bool>,
+    /// The denied parts of wider subscriptions. Messages in them are not delivered.
+    receive_deny: PatternTree<Vec<SubscribeRule>>,
+}
+
+impl CompiledPermissions {
+    pub(super) fn new(permissions: Permissions) -> Self {
+        let Rules { allow, deny } = &permissions.publish;
+        let allowed = allow.iter().flatten().map(|pattern| (pattern, true));
+        // A denial replaces the permission for an equal pattern.
+        let denied = deny.iter().map(|pattern| (pattern, false));
+        let mut publish = PatternTree::default();
+        for (pattern, is_allowed) in allowed.chain(denied) {
+            publish.change(pattern, |rule| *rule = Some(is_allowed));
+        }
+        let mut receive_deny = PatternTree::<Vec<_>>::default();
+        for rule in &permissions.subscribe.deny {
+            receive_deny.change(&rule.pattern, |rules| {
+                rules.get_or_insert_default().push(rule.clone());
+            });
+        }
+        Self {
+            publish,
+            receive_deny,
+            permissions,
+        }
+    }
+
+    /// Returns whether a message may be published on this topic.
+    pub(super) fn publishes(&self, topic: &Topic) -> bool {
+        let mut is_allowed = self.permissions.publish.allow.is_none();
+        let mut is_denied = false;
+        self.publish.for_each_match(topic, &mut |allows| {
+            is_allowed |= *allows;
+            is_denied |= !*allows;
+        });
+        is_allowed && !is_denied
+    }
+
+    /// Returns whether messages may be published on every topic that the pattern matches.
+    pub(super) fn publishes_all(&self, pattern: &Pattern) -> bool {
+        let Rules { allow, deny } = &self.permissions.publish;
+        let allowed = allow
+            .as_ref()
+            .is_none_or(|allow| allow.iter().any(|rule| rule.covers(pattern)));
+        allowed && !deny.iter().any(|rule| rule.overlaps(pattern))
+    }
+
+    /// Returns whether a subscription to this pattern is allowed, in this
+    /// queue group if one is given.
+    pub(super) fn subscribes(&self, pattern: &Pattern, queue: Option<&str>) -> bool {
+        let Rules { allow, deny } = &self.permissions.subscribe;
+        let allowed = allow.as_ref().is_none_or(|allow| {
+            let covering = allow.iter().filter(|rule| rule.pattern.covers(pattern));
+            let (groups, plain): (Vec<_>, Vec<_>) = covering.partition(|rule| rule.queue.is_some());
+            match queue {
+                // If some of the covering rules name queue groups, only those groups are allowed.
+                Some(queue) if !groups.is_empty() => groups.iter().any(|rule| rule.has(queue)),
+                _ => !plain.is_empty(),
+            }
+        });
+        if !allowed || deny.is_empty() {
+            return allowed;
+        }
+        let pattern = nearest(pattern);
+        let mut deny = deny.iter().filter(|rule| rule.denies_to(queue));
+        !deny.any(|rule| rule.pattern.covers(&pattern))
+    }
+
+    /// Returns whether a message on this topic may be delivered to an allowed subscription, in this
+    /// queue group if one is given.
+    pub(super) fn receives(&self, topic: &Topic, queue: Option<&str>) -> bool {
+        let mut receives = true;
+        let denies = |rules: &Vec<SubscribeRule>| rules.iter().any(|rule| rule.denies_to(queue));
+        let found = &mut |rules: &Vec<_>| receives &= !denies(rules);
+        self.receive_deny.for_each_match(topic, found);
+        receives
+    }
+}
+
+impl SubscribeRule {
+    /// Returns whether this rule denies subscriptions in this queue group, or in none.
+    fn denies_to(&self, queue: Option<&str>) -> bool {
+        self.queue.is_none() || queue.is_some_and(|queue| self.has(queue))
+    }
+
+    /// Returns whether the rule names this queue group.
+    fn has(&self, queue: &str) -> bool {
+        let Some(own) = self.queue.as_deref() else {
+            return false;
+        };
+        own == queue
+            || match (Pattern::parse(own), Topic::parse(queue)) {
+                (Ok(own), Ok(queue)) => own.matches(&queue),
+                _ => false,
+            }
+    }
+}
+
+/// Replaces a final `>` with `*`, to compare the pattern with denied ones. The NATS server denies
+/// `a.>` where `a.*` is denied, instead of delivering the rest of it.
+fn nearest(pattern: &Pattern) -> Pattern {
+    let shorter = pattern.as_str().strip_suffix('>');
+    let shorter = shorter.filter(|start| start.is_empty() || start.ends_with(['.', ':']));
+    let nearest = shorter.and_then(|start| Pattern::parse(&format!("{start}*")).ok());
+    nearest.unwrap_or_else(|| pattern.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn patterns(texts: &[&str]) -> Vec<Pattern> {
+        texts.iter().map(|text| text.parse().unwrap()).collect()
+    }
+
+    fn book(allow: Option<&[&str]>, deny: &[&str]) -> CompiledPermissions {
+        let rules = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect();
+        let publish = Rules {
+            allow: allow.map(|texts| {
+                let plain = texts.iter().filter(|text| !text.contains(' '));
+                plain.map(|text| text.parse().unwrap()).collect()
+            }),
+            deny: patterns(
+                deny.iter()
+                    .filter(|d| !d.contains(' '))
+                    .copied()
+                    .collect::<Vec<_>>()
+                    .as_slice(),
+            ),
+        };
+        CompiledPermissions::new(Permissions {
+            publish,
+            subscribe: Rules {
+                allow: allow.map(rules),
+                deny: rules(deny),
+            },
+            ..Permissions::default()
+        })
+    }
+
+    /// nats-server 2.9.10 gives the same results, except where a comment says otherwise.
+    #[test]
+    fn subscriptions_are_judged_as_the_nats_server_judges_them() {
+        let book = book(
+            Some(&["s.*", "t.> workers", "u.> v1.*", "w.>"]),
+            &["w.no", "w.x.*", "w.q bad"],
+        );
+        for (subject, queue, allowed) in [
+            ("s.a", None, true),
+            ("s.*", None, true),
+            // The NATS server allows this, and delivers `s.a.b`.
+            ("s.>", None, false),
+            (">", None, false),
+            ("*", None, false),
+            ("*.a", None, false),
+            ("t.a", None, false),
+            ("t.a", Some("workers"), true),
+            ("t.a", Some("others"), false),
+            ("t.>", Some("workers"), true),
+            ("u.x", Some("v1.a"), true),
+            ("u.x", Some("v2.a"), false),
+            ("w.no", None, false),
+            ("w.no", Some("good"), false),
+            ("w.*", None, true),
+            ("w.>", None, true),
+            ("w.x.>", None, false),
+            ("w.x.*", None, false),
+            ("w.*.a", None, true),
+            ("w.q", Some("bad"), false),
+            ("w.q", Some("good"), true),
+            ("w.q", None, true),
+        ] {
+            let pattern = subject.parse().unwrap();
+            assert_eq!(
+                book.subscribes(&pattern, queue),
+                allowed,
+                "{subject} {queue:?}"
+            );
+        }
+        for (topic, received) in [
+            ("w.no", false),
+            ("w.x.a", false),
+            ("w.yes", true),
+            ("w.x.a.b", true),
+        ] {
+            let topic = topic.parse().unwrap();
+            assert_eq!(book.receives(&topic, None), received, "{topic}");
+        }
+    }
+
+    /// nats-server 2.9.10 delivers these messages.
+    #[test]
+    fn a_wider_subscription_does_not_bypass_a_denied_queue_group() {
+        let book = book(None, &["jobs.secret workers", "jobs.*.key v1.*", "jobs.no"]);
+        assert!(book.subscribes(&"jobs.*".parse().unwrap(), Some("workers")));
+        for (topic, queue, received) in [
+            ("jobs.secret", Some("workers"), false),
+            ("jobs.secret", Some("others"), true),
+            ("jobs.secret", None, true),
+            ("jobs.open", Some("workers"), true),
+            ("jobs.a.key", Some("v1.a"), false),
+            ("jobs.a.key", Some("v2.a"), true),
+            ("jobs.no", Some("workers"), false),
+        ] {
+            let topic = topic.parse().unwrap();
+            assert_eq!(book.receives(&topic, queue), received, "{topic} {queue:?}");
+        }
+    }
+
+    #[test]
+    fn without_an_allow_list_everything_that_is_not_denied_is_allowed() {
+        let book = book(None, &["foo.*", "*.bar"]);
+        for (subject, allowed) in [
+            ("foo.*", false),
+            ("foo.>", false),
+            ("foo.a", false),
+            ("z.bar", false),
+            ("*.bar", false),
+            (">", true),
+            ("z.*", true),
+            ("*.*", true),
+            ("foo.a.b", true),
+        ] {
+            assert_eq!(
+                book.subscribes(&subject.parse().unwrap(), None),
+                allowed,
+                "{subject}"
+            );
+        }
+    }
+
+    #[test]
+    fn publishing_needs_an_allow_rule_and_no_deny_rule() {
+        let book = book(Some(&["p.*", "q.>"]), &["q.no"]);
+        for (topic, allowed) in [
+            ("p.a", true),
+            ("p.a.b", false),
+            ("q.no", false),
+            ("q.yes", true),
+            ("$SYS.X", false),
+        ] {
+            assert_eq!(book.publishes(&topic.parse().unwrap()), allowed, "{topic}");
+            assert_eq!(
+                book.publishes_all(&topic.parse().unwrap()),
+                allowed,
+                "{topic}"
+            );
+        }
+        assert!(
+            !book.publishes_all(&"q.*".parse().unwrap()),
+            "a part is denied"
+        );
+        assert!(book.publishes_all(&"p.*".parse().unwrap()));
+    }
+
+    proptest! {
+        /// For all lists, a session gets no message that is denied or not allowed.
+        #[test]
+        fn a_session_receives_only_allowed_messages(
+            allow in proptest::option::of(proptest::collection::vec("([ab*][.]){0,2}[ab*>]", 0..4)),
+            deny in proptest::collection::vec("([ab*][.]){0,2}[ab*>]", 0..4),
+            subscription in "([ab*][.]){0,2}[ab*>]",
+            topic in "([abc][.]){0,3}[abc]",
+        ) {
+            let texts = |all: &'_ Vec<String>| all.iter().map(|text| text.parse::<Pattern>().unwrap()).collect::<Vec<_>>();
+            let (allowed, denied) = (allow.as_ref().map(texts), texts(&deny));
+            let (subscription, topic) = (subscription.parse::<Pattern>().unwrap(), topic.parse::<Topic>().unwrap());
+            let rules = Rules { allow: allowed.clone(), deny: denied.clone() };
+            let book = CompiledPermissions::new(Permissions {
+                subscribe: Rules {
+                    allow: allowed.clone().map(|all| all.into_iter().map(Into::into).collect()),
+                    deny: denied.iter().cloned().map(Into::into).collect(),
+                },
+                publish: rules,
+                ..Permissions::default()
+            });
+            let is_allowed = allowed.is_none_or(|all| all.iter().any(|rule| rule.matches(&topic)));
+            let is_denied = denied.iter().any(|rule| rule.matches(&topic));
+            prop_assert_eq!(book.publishes(&topic), is_allowed && !is_denied);
+            let gets = subscription.matches(&topic)
+                && book.subscribes(&subscription, None)
+                && (subscription.is_literal() || book.receives(&topic, None));
+            prop_assert!(!gets || (is_allowed && !is_denied));
+        }
+    }
+}

@@ -1,0 +1,287 @@
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+
+use arc_swap::{ArcSwap, Guard};
+use parking_lot::Mutex;
+use tidings_identity::NodeId;
+use tidings_membership::{AgentName, Scope, Topic};
+use tracing::info;
+
+use super::compiled_permissions::CompiledPermissions;
+use super::permissions::{Denied, Permissions, Visibility};
+use crate::core::message::sender::Sender;
+use crate::core::registry::OpenError;
+use crate::core::stats::counters::Counters;
+
+/// The permissions of one identity: a person, program or tenant with any number of sessions.
+///
+/// Clones share the same permissions. The default access allows everything, and can be
+/// neither changed nor withdrawn.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use tidings::{Access, Config, Message, Node, Permissions, Rules, SessionOptions};
+///
+/// let node = Node::start(Config::default(), None).await?;
+/// let reader = Access::new("reader", Permissions {
+///     publish: Rules::only([]),
+///     subscribe: Rules::only(["weather.>".parse()?]),
+///     ..Permissions::default()
+/// });
+/// let options = SessionOptions { access: reader.clone(), ..SessionOptions::default() };
+/// let (session, _inbox) = node.session(options)?;
+/// assert!(session.subscribe(&"weather.*".parse()?).is_ok());
+/// assert!(session.subscribe(&"payroll".parse()?).is_err());
+/// assert!(session.broadcast(Message::new("weather.sf".parse()?, "sunny")).is_err());
+///
+/// reader.change(Permissions::default());
+/// assert!(session.subscribe(&"payroll".parse()?).is_ok());
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone, Default)]
+pub struct Access(Option<Arc<AccessState>>);
+
+#[derive(Debug)]
+struct AccessState {
+    name: Box<str>,
+    role: Mutex<Box<str>>,
+    /// None allows everything.
+    rules: Option<ArcSwap<CompiledPermissions>>,
+    holders: Mutex<Holders>,
+}
+
+#[derive(Debug, Default)]
+struct Holders {
+    withdrawn: bool,
+    last: u64,
+    /// The open sessions, by number. None in place of a session that is still being opened.
+    open: HashMap<u64, Option<Weak<dyn Holder>>>,
+}
+
+/// A session, as its access sees it.
+pub(crate) trait Holder: fmt::Debug + Send + Sync {
+    /// Ends the memberships that are no longer allowed.
+    fn review(&self);
+    /// Makes further messages name the present role.
+    fn update_sender(&self);
+    /// Ends the session, because its access was withdrawn.
+    fn withdraw(self: Arc<Self>);
+}
+
+/// The place of one session in its access. Dropping it frees the place.
+#[derive(Debug)]
+pub(crate) struct SessionSlot {
+    identity: Arc<AccessState>,
+    number: u64,
+}
+
+impl Access {
+    /// Creates an identity with these permissions. The name is for the log, and for the
+    /// [`Sender`] of its messages. There it needs 1 to 128 bytes, without control
+    /// characters and without white space around them.
+    pub fn new(name: &str, permissions: Permissions) -> Self {
+        Self::of(name, Some(permissions))
+    }
+
+    /// Creates an identity that may do everything until its access is [withdrawn](Self::withdraw).
+    /// Its permissions cannot be changed, and checking them costs nothing.
+    pub fn everything(name: &str) -> Self {
+        Self::of(name, None)
+    }
+
+    fn of(name: &str, permissions: Option<Permissions>) -> Self {
+        let rules = permissions.map(|own| ArcSwap::from_pointee(CompiledPermissions::new(own)));
+        Self(Some(Arc::new(AccessState {
+            name: name.into(),
+            role: Mutex::default(),
+            rules,
+            holders: Mutex::default(),
+        })))
+    }
+
+    /// Gives all sessions of the identity these permissions at once.
+    ///
+    /// When this returns, the subscriptions that are no longer allowed have ended, and
+    /// [`Session::disallowed`](crate::Session::disallowed) reports them. The call takes time for
+    /// each subscription of each session. It does not change an access to
+    /// [everything](Self::everything).
+    pub fn change(&self, permissions: Permissions) {
+        let Some(identity) = &self.0 else { return };
+        let Some(rules) = &identity.rules else { return };
+        rules.store(Arc::new(CompiledPermissions::new(permissions)));
+        for holder in identity.holders() {
+            holder.review();
+        }
+    }
+
+    /// Names the role that the [`Sender`] of further messages shows. It changes no
+    /// permissions. The default access has no role.
+    pub fn set_role(&self, role: &str) {
+        let Some(identity) = &self.0 else { return };
+        *identity.role.lock() = role.into();
+        for holder in identity.holders() {
+            holder.update_sender();
+        }
+    }
+
+    /// Whether the identity has the role of this name now.
+    pub(crate) fn has_role(&self, role: &str) -> bool {
+        let identity = self.0.as_ref();
+        identity.is_some_and(|identity| **identity.role.lock() == *role)
+    }
+
+    /// Returns the sender of the messages that an agent with this access publishes now.
+    pub(crate) fn sender(&self, node: &NodeId, agent: Option<&AgentName>) -> Sender {
+        let role = self.0.as_ref().map(|identity| identity.role.lock().clone());
+        let names = [
+            agent.map_or("", AgentName::as_str),
+            self.name(),
+            &role.unwrap_or_default(),
+        ];
+        Sender::new(node, names.map(str::as_bytes))
+    }
+
+    /// Ends all sessions of the identity ([`RecvError::Withdrawn`](crate::RecvError::Withdrawn))
+    /// and lets it open no more. The default access cannot be withdrawn.
+    pub fn withdraw(&self) {
+        let Some(identity) = &self.0 else { return };
+        identity.holders.lock().withdrawn = true;
+        for holder in identity.holders() {
+            holder.withdraw();
+        }
+    }
+
+    /// Returns whether both are the same access, and not only two with equal permissions.
+    pub fn is_same(&self, other: &Self) -> bool {
+        match (&self.0, &other.0) {
+            (Some(own), Some(others)) => Arc::ptr_eq(own, others),
+            (None, None) => true,
+            _ => false,
+        }
+    }
+
+    /// Returns whether the access was withdrawn.
+    pub fn is_withdrawn(&self) -> bool {
+        let identity = self.0.as_ref();
+        identity.is_some_and(|identity| identity.holders.lock().withdrawn)
+    }
+
+    /// Returns the current rules; none if everything is allowed.
+    pub(super) fn rules(&self) -> Option<Guard<Arc<CompiledPermissions>>> {
+        Some(self.0.as_ref()?.rules.as_ref()?.load())
+    }
+
+    /// Returns the name of the identity. The default access has none.
+    pub fn name(&self) -> &str {
+        self.0.as_ref().map_or("", |identity| &identity.name)
+    }
+
+    /// Reserves a place for one more session. The caller has to [fill](SessionSlot::fill) it. The
+    /// default access needs no places and returns none.
+    pub(crate) fn reserve_slot(&self) -> Result<Option<SessionSlot>, OpenError> {
+        let Some(identity) = &self.0 else {
+            return Ok(None);
+        };
+        let rules = self.rules();
+        let max = rules.and_then(|rules| rules.permissions.sessions_max);
+        let mut holders = identity.holders.lock();
+        if holders.withdrawn {
+            return Err(OpenError::Withdrawn);
+        }
+        if let Some(max) = max
+            && holders.open.len() >= max.get()
+        {
+            return Err(OpenError::TooManyOfIdentity { max: max.get() });
+        }
+        holders.last += 1;
+        let number = holders.last;
+        holders.open.insert(number, None);
+        Ok(Some(SessionSlot {
+            identity: Arc::clone(identity),
+            number,
+        }))
+    }
+}
+
+impl AccessState {
+    fn holders(&self) -> Vec<Arc<dyn Holder>> {
+        let holders = self.holders.lock();
+        let open = holders.open.values().flatten();
+        open.filter_map(Weak::upgrade).collect()
+    }
+}
+
+impl SessionSlot {
+    /// Gives the place to this session. Returns false if the access was withdrawn meanwhile: the
+    /// caller then has to end the session.
+    pub(crate) fn fill(&self, holder: Arc<dyn Holder>) -> bool {
+        let mut holders = self.identity.holders.lock();
+        let holder = Some(Arc::downgrade(&holder));
+        holders.open.insert(self.number, holder);
+        !holders.withdrawn
+    }
+}
+
+impl Drop for SessionSlot {
+    fn drop(&mut self) {
+        self.identity.holders.lock().open.remove(&self.number);
+    }
+}
+
+/// Checks of what an identity may see of the cluster, and change in it.
+impl Access {
+    /// Checks whether an identity in the scope `own` may see `scope`; without one, all scopes.
+    pub(crate) fn sees(
+        &self,
+        own: &Scope,
+        scope: Option<&Scope>,
+        counters: &Counters,
+    ) -> Result<(), Denied> {
+        let is_shown = match self.sight() {
+            Visibility::Everything => true,
+            Visibility::Scope => scope == Some(own),
+            Visibility::Nothing => false,
+        };
+        self.check(is_shown, &counters.denied_view, Denied::See)
+    }
+
+    /// Returns how much of the cluster the identity may see.
+    pub fn sight(&self) -> Visibility {
+        let rules = self.rules();
+        rules.map_or(Visibility::Everything, |rules| rules.permissions.sight)
+    }
+
+    /// Checks whether an identity in the scope `own` may publish in `scope`. An unrestricted one
+    /// may publish in every scope, any other only in its own.
+    pub(crate) fn enters(
+        &self,
+        own: &Scope,
+        scope: &Scope,
+        counters: &Counters,
+    ) -> Result<(), Denied> {
+        let is_open = own == scope || self.rules().is_none();
+        self.check(is_open, &counters.denied_publish, Denied::Scope)
+    }
+
+    /// Checks whether the identity may describe this topic.
+    pub(crate) fn describes(&self, topic: &Topic, counters: &Counters) -> Result<(), Denied> {
+        let rules = self.rules();
+        let describes = rules
+            .is_none_or(|rules| !rules.permissions.describes_nothing && rules.publishes(topic));
+        self.check(describes, &counters.denied_view, Denied::Describe)
+    }
+
+    /// Counts and logs an action that is not allowed, or whose access was withdrawn.
+    fn check(&self, is_allowed: bool, counter: &AtomicU64, action: Denied) -> Result<(), Denied> {
+        if is_allowed && !self.is_withdrawn() {
+            return Ok(());
+        }
+        counter.fetch_add(1, Relaxed);
+        info!(identity = self.name(), "refused: {action}");
+        Err(action)
+    }
+}

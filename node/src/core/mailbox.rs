@@ -1,0 +1,769 @@
+//! Mailboxes: where messages wait until their session receives them.
+//!
+//! Each session has one bounded mailbox, in which publishers take turns by bytes. Putting a message
+//! in never waits. When a mailbox is full, its overflow policy decides what is lost, and the
+//! subscriber learns of it.
+
+mod backlogs;
+pub(crate) mod budget_charge;
+mod config;
+pub(crate) mod delivery;
+mod fair_queue;
+pub(crate) mod last_taken;
+mod max_heap;
+pub(crate) mod publisher_id;
+mod runs;
+pub(crate) mod taken;
+
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use tidings_membership::{MemberId, QueueGroup, Topic};
+use tidings_transport::Budget;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use self::budget_charge::{BudgetCharge, MESSAGE_BYTES};
+pub use self::config::{MailboxConfig, Overflow};
+use self::delivery::{Addressee, RecvError};
+use self::fair_queue::FairQueue;
+use self::last_taken::LastTaken;
+use self::publisher_id::PublisherId;
+use self::runs::Item;
+use self::taken::Taken;
+use crate::core::access::grant::Grant;
+use crate::core::flow::backpressure::{Backpressure, QueueFill};
+use crate::core::flow::full_queues::BlockingQueue;
+use crate::core::message::{Message, batch};
+use crate::core::registry::SessionId;
+
+/// One subscription of one session, as the broker delivers to it.
+#[derive(Debug)]
+pub(crate) struct Subscriber {
+    pub(crate) member: MemberId,
+    pub(crate) tag: u64,
+    pub(crate) session: SessionId,
+    /// Whether it is for the inboxes of one client, so that no other node learns of it.
+    pub(crate) is_private: bool,
+    /// The queue group that shares its messages.
+    pub(crate) queue: Option<QueueGroup>,
+    pub(crate) mailbox: Arc<Mailbox>,
+    /// Decides which messages it gets. None if it gets all that match.
+    pub(crate) grant: Option<Arc<Grant>>,
+}
+
+/// The outcome of putting a message into a mailbox.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PushOutcome {
+    /// The message waits to be received, and nothing was lost.
+    Kept,
+    /// The same, and the publisher is asked to wait for room.
+    KeptWithBackpressure,
+    /// The message waits, and this many older ones were lost for it.
+    KeptLosing(u64),
+    /// The message was lost. If `backpressure` is set, the publisher is asked to wait for room all
+    /// the same.
+    Lost { backpressure: bool },
+    /// The session was cut off for this message. This many messages were lost, including this one,
+    /// but not those that waited for queue groups.
+    CutOff(u64),
+    /// The mailbox was closed before: its session is ending.
+    Closed,
+    /// The session may not get the message.
+    Denied,
+}
+
+impl Subscriber {
+    /// Returns whether the subscription may get messages on this topic and its mailbox is open.
+    pub(crate) fn may_have(&self, topic: &Topic) -> bool {
+        self.may_receive(topic) && self.mailbox.closed().is_none()
+    }
+
+    /// Returns whether the session may get messages on this topic, which the subscription matches.
+    #[inline]
+    pub(crate) fn may_receive(&self, topic: &Topic) -> bool {
+        let queue = self.queue.as_ref().map(QueueGroup::as_str);
+        let grant = self.grant.as_ref();
+        grant.is_none_or(|grant| grant.receives(topic, queue))
+    }
+}
+
+/// Undelivered messages for queue groups, in order. Other members of the groups can get them.
+pub(crate) type Undelivered = Vec<(QueueGroup, Arc<Message>)>;
+
+/// The deliveries that an inbox has taken from its mailbox.
+pub(crate) type Deliveries = Taken<Addressee, Arc<Message>>;
+
+/// The queue between the broker and the one [`Inbox`](crate::Inbox) that receives. The broker
+/// pushes from any thread and never waits. Publishers take turns in the queue.
+///
+/// Its [config](MailboxConfig) bounds it, and so does its share of the node's memory budget. When
+/// it is full, its [`Overflow`] policy decides.
+#[derive(Debug)]
+pub(crate) struct Mailbox {
+    config: MailboxConfig,
+    state: Mutex<State>,
+    /// Wakes publishers that wait for room.
+    room: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    queue: FairQueue<Addressee, Arc<Message>>,
+    charge: BudgetCharge,
+    closed: Option<RecvError>,
+    /// Undelivered messages for queue groups after an overflow or the drop of the inbox, until they
+    /// are handed over.
+    undelivered: Undelivered,
+    /// The task that waits for something to take, or for the end.
+    receiver: Option<Waker>,
+    backpressure: Backpressure,
+    last_taken: Option<LastTaken>,
+}
+
+impl Mailbox {
+    /// Creates a mailbox with these bounds and a part of the node's memory budget.
+    pub(crate) fn new(config: MailboxConfig, budget: &Arc<Budget>) -> Self {
+        let state = State {
+            queue: FairQueue::default(),
+            charge: BudgetCharge::new(budget),
+            closed: None,
+            undelivered: Undelivered::new(),
+            receiver: None,
+            backpressure: Backpressure::default(),
+            last_taken: None,
+        };
+        Self {
+            config,
+            state: Mutex::new(state),
+            room: Notify::new(),
+        }
+    }
+
+    /// Puts a message in, or applies the overflow policy.
+    pub(crate) fn push(
+        &self,
+        source: PublisherId,
+        subscriber: &Arc<Subscriber>,
+        message: &Arc<Message>,
+    ) -> PushOutcome {
+        let mut state = self.state.lock();
+        if state.closed.is_some() {
+            return PushOutcome::Closed;
+        }
+        let mut lost = 0;
+        while !state.has_room(&self.config, 1, message.size_bytes()) {
+            let overflow = match self.config.overflow {
+                // A new subscriber has had no time to read, and would be cut off each time.
+                Overflow::Disconnect if source == PublisherId::KEPT => Overflow::DropNewest,
+                overflow => overflow,
+            };
+            match overflow {
+                // The mailbox is empty, so others have used up the budget. Its session is not
+                // cut off for that.
+                _ if state.queue.is_empty() => {
+                    state.queue.lose(source);
+                    wake(state);
+                    return PushOutcome::Lost {
+                        backpressure: false,
+                    };
+                }
+                Overflow::DropNewest => {
+                    state.queue.lose(source);
+                    let backpressure = state.backpressure.is_active();
+                    return PushOutcome::Lost { backpressure };
+                }
+                Overflow::DropOldest => {
+                    state.lose_oldest();
+                    lost += 1;
+                }
+                Overflow::Disconnect => {
+                    let missed = state.queue.len() as u64 + 1;
+                    state.closed = Some(RecvError::Overflow { missed });
+                    let lost = state.clear() + 1;
+                    wake(state);
+                    self.room.notify_waiters();
+                    return PushOutcome::CutOff(lost);
+                }
+            }
+        }
+        self.put(
+            state,
+            source,
+            subscriber,
+            std::slice::from_ref(message),
+            lost,
+        )
+    }
+
+    /// Puts messages in if there is room for all and the mailbox is no fuller than `fill_max`.
+    /// Otherwise, or if the mailbox is closed, it returns none: nothing has changed then, and no
+    /// loss is reported.
+    pub(crate) fn offer(
+        &self,
+        source: PublisherId,
+        subscriber: &Arc<Subscriber>,
+        messages: &[Arc<Message>],
+        fill_max: QueueFill,
+    ) -> Option<PushOutcome> {
+        let bytes = messages.iter().map(|message| message.size_bytes()).sum();
+        let state = self.state.lock();
+        let takes = state.takes(&self.config, messages.len(), bytes, fill_max);
+        takes.then(|| self.put(state, source, subscriber, messages, 0))
+    }
+
+    /// Puts in messages for which [`keeps_up`](Self::keeps_up) has just found room. If another
+    /// thread has filled the mailbox since, they exceed its bounds, by less than one batch.
+    pub(crate) fn push_promised(
+        &self,
+        source: PublisherId,
+        subscriber: &Arc<Subscriber>,
+        messages: &[Arc<Message>],
+    ) -> PushOutcome {
+        let state = self.state.lock();
+        match state.closed {
+            Some(_) => PushOutcome::Closed,
+            None => self.put(state, source, subscriber, messages, 0),
+        }
+    }
+
+    /// Returns how many bytes a publisher may add at once, with the fixed cost of each message. The
+    /// batch goes to this many `queues` in all.
+    pub(crate) fn batch_bytes_max(&self, queues: usize) -> usize {
+        let state = self.state.lock();
+        if state.backpressure.is_active() {
+            return 0;
+        }
+        let messages = self.config.messages_max.get().saturating_mul(MESSAGE_BYTES);
+        let share = state.charge.share(state.own());
+        let bound = messages.min(self.config.bytes_max.get());
+        batch::part_of(bound, 1).min(batch::part_of(share, queues))
+    }
+
+    /// Returns whether the mailbox is at most a quarter full, and takes this many messages with
+    /// these bytes in all.
+    pub(crate) fn keeps_up(&self, count: usize, bytes: usize) -> bool {
+        self.state
+            .lock()
+            .takes(&self.config, count, bytes, QueueFill::Low)
+    }
+
+    /// Puts in messages for which there is room, after `lost` older ones were dropped for them.
+    fn put(
+        &self,
+        mut state: MutexGuard<'_, State>,
+        source: PublisherId,
+        subscriber: &Arc<Subscriber>,
+        messages: &[Arc<Message>],
+        lost: u64,
+    ) -> PushOutcome {
+        let was_empty = state.queue.is_empty();
+        let addressee = Addressee {
+            member: subscriber.member,
+            tag: subscriber.tag,
+            queue: subscriber.queue.clone(),
+        };
+        state.queue.extend(source, addressee, messages);
+        state.charge.add(messages.iter().map(Arc::as_ref));
+        // A mailbox that drops the oldest never asks publishers to wait: its subscriber
+        // wants the present.
+        let wants_all = self.config.overflow != Overflow::DropOldest;
+        let fill = state.fill(&self.config);
+        let backpressure = wants_all && state.backpressure.pushed(fill, Instant::now);
+        if was_empty {
+            wake(state);
+        } else {
+            drop(state);
+        }
+        match lost {
+            0 if backpressure => PushOutcome::KeptWithBackpressure,
+            0 => PushOutcome::Kept,
+            lost => PushOutcome::KeptLosing(lost),
+        }
+    }
+
+    /// Drops a message whose publisher prefers that to waiting.
+    pub(crate) fn refuse(&self, source: PublisherId) -> PushOutcome {
+        let mut state = self.state.lock();
+        if state.closed.is_some() {
+            return PushOutcome::Closed;
+        }
+        state.queue.lose(source);
+        // The mailbox may have become empty since it asked publishers to wait.
+        wake(state);
+        PushOutcome::Lost {
+            backpressure: false,
+        }
+    }
+
+    /// Takes the next deliveries, with at most `max` messages. Takes fewer if they are long, and
+    /// none if the queue is empty. `into` is empty.
+    pub(crate) fn take(&self, into: &mut Deliveries, max: usize) -> Result<(), RecvError> {
+        let mut state = self.state.lock();
+        if !state.queue.has_next() {
+            return state.closed.map_or(Ok(()), Err);
+        }
+        // A message counts as read when it is taken. Small batches keep that accurate while
+        // publishers wait for it.
+        let max = if state.backpressure.is_active() {
+            max.min(TAKEN_MAX_UNDER_BACKPRESSURE)
+        } else {
+            max
+        };
+        state.queue.take(into, max, TAKEN_BYTES_MAX);
+        state.queue.shrink();
+        state.charge.remove(into.messages.items().map(Arc::as_ref));
+        let last = into.messages.items().next_back().map(Arc::as_ref);
+        if let Some(last) = last.and_then(LastTaken::of) {
+            state.last_taken = Some(last);
+        }
+        let fill = state.fill(&self.config);
+        if state.backpressure.took(fill, Instant::now) {
+            self.room.notify_waiters();
+        }
+        Ok(())
+    }
+
+    /// Ready when there is something to take, or nothing more will come. Wakes only the
+    /// task that asked last.
+    pub(crate) fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut state = self.state.lock();
+        if state.queue.has_next() || state.closed.is_some() {
+            return Poll::Ready(());
+        }
+        state.receiver = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
+    /// Ready when the mailbox is closed. Wakes only the task that asked last.
+    pub(crate) fn poll_closed(&self, cx: &mut Context<'_>) -> Poll<RecvError> {
+        let mut state = self.state.lock();
+        if state.closed.is_none() {
+            state.receiver = Some(cx.waker().clone());
+        }
+        state.closed.map_or(Poll::Pending, Poll::Ready)
+    }
+
+    /// Accepts no more messages. The inbox can still take those that wait.
+    pub(crate) fn close(&self, reason: RecvError) {
+        let mut state = self.state.lock();
+        state.closed.get_or_insert(reason);
+        wake(state);
+        self.room.notify_waiters();
+    }
+
+    /// Ends the mailbox: nothing more can be taken. Returns the number of lost messages. Those that
+    /// other members of queue groups can get are kept for
+    /// [`take_undelivered`](Self::take_undelivered).
+    pub(crate) fn end(&self, reason: RecvError) -> u64 {
+        let mut state = self.state.lock();
+        state.closed.get_or_insert(reason);
+        let lost = state.clear();
+        wake(state);
+        self.room.notify_waiters();
+        lost
+    }
+
+    /// Returns the undelivered messages for queue groups, in order. Each message is returned once.
+    pub(crate) fn take_undelivered(&self) -> Undelivered {
+        std::mem::take(&mut self.state.lock().undelivered)
+    }
+
+    /// Returns whether there are undelivered messages for queue groups.
+    pub(crate) fn has_undelivered(&self) -> bool {
+        !self.state.lock().undelivered.is_empty()
+    }
+
+    pub(crate) fn last_taken(&self) -> Option<LastTaken> {
+        self.state.lock().last_taken.clone()
+    }
+
+    /// Returns the bytes of the messages that wait.
+    pub(crate) fn waiting_bytes(&self) -> usize {
+        self.state.lock().queue.bytes()
+    }
+
+    /// Marks the messages that wait now.
+    pub(crate) fn mark(&self) {
+        self.state.lock().queue.mark();
+    }
+
+    /// Returns whether all messages that waited at the last mark have been taken.
+    pub(crate) fn is_past_mark(&self) -> bool {
+        self.state.lock().queue.is_past_mark()
+    }
+
+    /// Returns why the mailbox is closed; none if it is open.
+    pub(crate) fn closed(&self) -> Option<RecvError> {
+        self.state.lock().closed
+    }
+}
+
+impl BlockingQueue for Mailbox {
+    fn wait(&self, now: Instant, wait_max: Duration) -> Option<Instant> {
+        let mut state = self.state.lock();
+        match state.closed {
+            Some(_) => None,
+            None => state.backpressure.wait(now, STALL_MAX, wait_max),
+        }
+    }
+
+    fn room(&self) -> &Notify {
+        &self.room
+    }
+}
+
+impl State {
+    fn fill(&self, config: &MailboxConfig) -> QueueFill {
+        let messages = QueueFill::of(self.queue.len(), config.messages_max.get());
+        let bytes = QueueFill::of(self.queue.bytes(), config.bytes_max.get());
+        let share = QueueFill::of(self.own(), self.charge.share(self.own()));
+        messages.max(bytes).max(share)
+    }
+
+    fn takes(
+        &self,
+        config: &MailboxConfig,
+        count: usize,
+        bytes: usize,
+        fill_max: QueueFill,
+    ) -> bool {
+        self.closed.is_none()
+            && self.has_room(config, count, bytes)
+            && self.fill(config) <= fill_max
+    }
+
+    /// Returns whether there is room for this many messages with these bytes in all.
+    fn has_room(&self, config: &MailboxConfig, count: usize, bytes: usize) -> bool {
+        let len = self.queue.len() + count;
+        let is_within = len == 1
+            || (len <= config.messages_max.get()
+                && self.queue.bytes() + bytes <= config.bytes_max.get());
+        // Only the first message may use the reserve of the budget for empty mailboxes.
+        let own = self.own() + (count - 1) * MESSAGE_BYTES;
+        is_within && self.charge.admits(own, bytes + count * MESSAGE_BYTES)
+    }
+
+    /// Returns the bytes that the waiting messages would take of the budget if they
+    /// waited nowhere else.
+    fn own(&self) -> usize {
+        self.queue.bytes() + self.queue.len() * MESSAGE_BYTES
+    }
+
+    fn lose_oldest(&mut self) {
+        if let Some(lost) = self.queue.lose_oldest() {
+            self.charge.remove([&*lost]);
+        }
+    }
+
+    /// Drops all messages except those that other members of queue groups can get. Returns the
+    /// number of lost messages.
+    fn clear(&mut self) -> u64 {
+        let mut lost = 0;
+        for (to, message) in self.queue.clear() {
+            self.charge.remove([&*message]);
+            match to.queue {
+                Some(queue) if can_be_handed_over(&message) => {
+                    self.undelivered.push((queue, message));
+                }
+                _ => lost += 1,
+            }
+        }
+        lost
+    }
+}
+
+impl Item for Arc<Message> {
+    #[inline]
+    fn bytes(&self) -> usize {
+        self.size_bytes()
+    }
+}
+
+/// Returns whether another member of a queue group can get a message. A message to be acknowledged
+/// cannot be handed over: its publisher learns that the member has died.
+pub(crate) fn can_be_handed_over(message: &Message) -> bool {
+    message.ticket().0.is_none()
+}
+
+/// How long nothing may be taken from a mailbox before publishers stop waiting for it.
+const STALL_MAX: Duration = Duration::from_millis(500);
+/// The number of messages to take at a time while publishers wait.
+const TAKEN_MAX_UNDER_BACKPRESSURE: usize = 32;
+/// The bytes after which a batch ends. The messages in a batch no longer take turns with others.
+const TAKEN_BYTES_MAX: usize = 64 << 10;
+
+/// Releases the lock, and then wakes the waiting task.
+fn wake(mut state: MutexGuard<'_, State>) {
+    let receiver = state.receiver.take();
+    drop(state);
+    if let Some(receiver) = receiver {
+        receiver.wake();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+    use std::task::Wake;
+
+    use super::taken::Next;
+    use super::*;
+    use proptest::prelude::*;
+    use tidings_membership::Topic;
+
+    fn subscriber(messages_max: usize, bytes_max: usize, overflow: Overflow) -> Arc<Subscriber> {
+        let config = MailboxConfig {
+            messages_max: messages_max.try_into().unwrap(),
+            bytes_max: bytes_max.try_into().unwrap(),
+            overflow,
+        };
+        let mailbox = Arc::new(Mailbox::new(config, &Arc::new(Budget::new(usize::MAX))));
+        let member = MemberId::from_bytes([0; 16]);
+        Arc::new(Subscriber {
+            member,
+            tag: 1,
+            session: SessionId::new(1),
+            is_private: false,
+            queue: None,
+            mailbox,
+            grant: None,
+        })
+    }
+
+    fn message(content: &str) -> Arc<Message> {
+        Arc::new(Message::new(Topic::parse("t").unwrap(), content.to_owned()))
+    }
+
+    fn push(subscriber: &Arc<Subscriber>, content: &str) -> PushOutcome {
+        push_from(1, subscriber, content)
+    }
+
+    fn push_from(publisher: u64, subscriber: &Arc<Subscriber>, content: &str) -> PushOutcome {
+        let source = PublisherId::local(SessionId::new(publisher));
+        let message = message(content);
+        subscriber.mailbox.push(source, subscriber, &message)
+    }
+
+    /// Returns what the subscriber gets: the contents of messages, and losses as `-n`.
+    fn take(subscriber: &Subscriber, max: usize) -> Result<Vec<String>, RecvError> {
+        let mut taken = Deliveries::default();
+        subscriber.mailbox.take(&mut taken, max)?;
+        let show = |next: Next<_, Arc<Message>>| match next {
+            Next::Message(_, message) => String::from_utf8(message.payload.to_vec()).unwrap(),
+            Next::Missed(count) => format!("-{count}"),
+        };
+        Ok(std::iter::from_fn(|| taken.pop()).map(show).collect())
+    }
+
+    fn take_all(subscriber: &Subscriber) -> Vec<String> {
+        take(subscriber, usize::MAX).unwrap()
+    }
+
+    #[test]
+    fn a_mailbox_grows_only_while_it_holds_less_than_is_free() {
+        let budget = Arc::new(Budget::new(1 << 20));
+        let mailbox = |overflow| {
+            let config = MailboxConfig {
+                overflow,
+                ..MailboxConfig::default()
+            };
+            Arc::new(Subscriber {
+                member: MemberId::from_bytes([0; 16]),
+                tag: 1,
+                session: SessionId::new(1),
+                is_private: false,
+                queue: None,
+                mailbox: Arc::new(Mailbox::new(config, &budget)),
+                grant: None,
+            })
+        };
+        let push = |to: &Arc<Subscriber>| {
+            let message = Message::new(Topic::parse("t").unwrap(), vec![0; 10_000]);
+            let source = PublisherId::local(SessionId::new(2));
+            to.mailbox.push(source, to, &Arc::new(message))
+        };
+        let newest = mailbox(Overflow::DropNewest);
+        let mut pushed: Vec<PushOutcome> = Vec::new();
+        while !matches!(pushed.last(), Some(PushOutcome::Lost { .. })) {
+            pushed.push(push(&newest));
+        }
+        let kept = pushed.len() - 1;
+        assert!(
+            (40..50).contains(&kept),
+            "{kept} of 90 that there is room for"
+        );
+        let backpressure = pushed
+            .iter()
+            .position(|one| *one == PushOutcome::KeptWithBackpressure);
+        assert!((kept / 3..kept * 2 / 3).contains(&backpressure.unwrap()));
+        // The next mailbox still finds room for about half of the rest. One that drops
+        // the oldest goes on.
+        let oldest = mailbox(Overflow::DropOldest);
+        for _ in 0..100 {
+            assert!(matches!(
+                push(&oldest),
+                PushOutcome::Kept | PushOutcome::KeptLosing(1)
+            ));
+        }
+        let cut_off = mailbox(Overflow::Disconnect);
+        let mut last = push(&cut_off);
+        while !matches!(last, PushOutcome::CutOff(_)) {
+            last = push(&cut_off);
+        }
+        // When others have used up the budget, an empty mailbox loses the message and stays open.
+        budget.take(1 << 20);
+        let innocent = mailbox(Overflow::Disconnect);
+        assert_eq!(
+            push(&innocent),
+            PushOutcome::Lost {
+                backpressure: false
+            }
+        );
+        assert_eq!(take_all(&innocent), ["-1"]);
+        budget.give_back(1 << 20);
+        for subscriber in [newest, oldest, innocent] {
+            subscriber.mailbox.end(RecvError::Ended);
+        }
+        assert!(budget.held() <= 4 * 12_000, "{}", budget.held());
+    }
+
+    #[test]
+    fn drop_newest_reports_the_gap_after_the_kept_messages() {
+        let s = subscriber(2, 100, Overflow::DropNewest);
+        let pushed: Vec<_> = ["a", "b", "c", "d"].map(|m| push(&s, m)).to_vec();
+        assert_eq!(
+            pushed,
+            [
+                PushOutcome::KeptWithBackpressure,
+                PushOutcome::KeptWithBackpressure,
+                PushOutcome::Lost { backpressure: true },
+                PushOutcome::Lost { backpressure: true }
+            ]
+        );
+        assert_eq!(take_all(&s), ["a", "b", "-2"]);
+        push(&s, "e");
+        assert_eq!(take_all(&s), ["e"]);
+    }
+
+    #[test]
+    fn drop_newest_reports_the_gap_before_the_next_message() {
+        let s = subscriber(1, 100, Overflow::DropNewest);
+        push(&s, "a");
+        push(&s, "b");
+        assert_eq!(take(&s, 1).unwrap(), ["a", "-1"]);
+        push(&s, "c");
+        assert_eq!(take_all(&s), ["c"]);
+    }
+
+    #[test]
+    fn a_subscriber_that_waits_learns_at_once_of_a_dropped_message() {
+        struct Woken(AtomicBool);
+        impl Wake for Woken {
+            fn wake(self: Arc<Self>) {
+                self.0.store(true, Relaxed);
+            }
+        }
+        let s = subscriber(9, 100, Overflow::DropNewest);
+        let woken = Arc::new(Woken(AtomicBool::new(false)));
+        let waker = Arc::clone(&woken).into();
+        let mut cx = Context::from_waker(&waker);
+        assert!(s.mailbox.poll_ready(&mut cx).is_pending());
+        s.mailbox.refuse(PublisherId::local(SessionId::new(1)));
+        assert!(woken.0.load(Relaxed));
+        assert_eq!(take_all(&s), ["-1"]);
+    }
+
+    #[test]
+    fn drop_oldest_keeps_the_latest_message() {
+        let s = subscriber(2, 100, Overflow::DropOldest);
+        for content in ["a", "b", "c"] {
+            push(&s, content);
+        }
+        assert_eq!(push(&s, "d"), PushOutcome::KeptLosing(1));
+        assert_eq!(take_all(&s), ["-2", "c", "d"]);
+    }
+
+    #[test]
+    fn drop_oldest_drops_from_the_publisher_with_most_waiting() {
+        let s = subscriber(3, 100, Overflow::DropOldest);
+        push_from(1, &s, "quiet");
+        for content in ["a", "b", "c"] {
+            push_from(2, &s, content);
+        }
+        assert_eq!(take_all(&s), ["-1", "quiet", "b", "c"]);
+    }
+
+    #[test]
+    fn a_batch_ends_at_its_byte_limit() {
+        let s = subscriber(9, 1 << 20, Overflow::DropNewest);
+        let long = "x".repeat(TAKEN_BYTES_MAX);
+        for content in ["a", &long, "b"] {
+            push(&s, content);
+        }
+        assert_eq!(take_all(&s).len(), 2);
+    }
+
+    #[test]
+    fn the_byte_limit_always_admits_one_message() {
+        let s = subscriber(10, 4, Overflow::DropNewest);
+        assert_eq!(push(&s, "too long"), PushOutcome::KeptWithBackpressure);
+        assert_eq!(push(&s, "x"), PushOutcome::Lost { backpressure: true });
+        assert_eq!(take_all(&s), ["too long", "-1"]);
+    }
+
+    #[test]
+    fn disconnect_drops_all_messages_and_counts_them() {
+        let s = subscriber(1, 100, Overflow::Disconnect);
+        push(&s, "a");
+        assert_eq!(push(&s, "b"), PushOutcome::CutOff(2));
+        assert_eq!(push(&s, "c"), PushOutcome::Closed);
+        let closed = take(&s, 1).unwrap_err();
+        assert_eq!(closed, RecvError::Overflow { missed: 2 });
+    }
+
+    #[test]
+    fn a_stopped_node_lets_its_sessions_drain() {
+        let s = subscriber(9, 100, Overflow::DropNewest);
+        push(&s, "a");
+        s.mailbox.close(RecvError::NodeStopped);
+        assert_eq!(take_all(&s), ["a"]);
+        assert_eq!(take(&s, 1), Err(RecvError::NodeStopped));
+    }
+
+    proptest! {
+        #[test]
+        fn every_message_is_received_or_reported_missed_in_order(
+            steps in proptest::collection::vec((any::<bool>(), 1_usize..4), 1..60),
+            oldest in any::<bool>(),
+        ) {
+            let overflow = if oldest { Overflow::DropOldest } else { Overflow::DropNewest };
+            let s = subscriber(3, 100, overflow);
+            let (mut sent, mut seen) = (0_u64, 0_u64);
+            let mut check = |taken: Vec<String>| {
+                for text in taken {
+                    if let Some(count) = text.strip_prefix('-') {
+                        seen += count.parse::<u64>().unwrap();
+                    } else {
+                        assert_eq!(text, seen.to_string(), "out of order or not told");
+                        seen += 1;
+                    }
+                }
+            };
+            for (pushing, count) in steps {
+                if pushing {
+                    for _ in 0..count {
+                        push(&s, &sent.to_string());
+                        sent += 1;
+                    }
+                } else {
+                    check(take(&s, count).unwrap());
+                }
+            }
+            check(take_all(&s));
+            prop_assert_eq!(seen, sent);
+        }
+    }
+}

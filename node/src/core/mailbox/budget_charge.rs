@@ -1,0 +1,97 @@
+use std::sync::Arc;
+
+use tidings_transport::{Budget, BudgetShare};
+
+use crate::core::message::Message;
+
+/// The part of the node's memory budget that the messages in one mailbox take.
+///
+/// A large payload that waits in several mailboxes is in memory once, and counts
+/// once. A small message counts in each mailbox. The excess is small, and threads
+/// need not share a counter for it.
+#[derive(Debug)]
+pub(crate) struct BudgetCharge {
+    budget: Arc<Budget>,
+    held: BudgetShare,
+}
+
+impl BudgetCharge {
+    pub(crate) fn new(budget: &Arc<Budget>) -> Self {
+        Self {
+            budget: Arc::clone(budget),
+            held: budget.part(),
+        }
+    }
+
+    /// Returns whether a mailbox that holds `own` bytes may take `bytes` more.
+    pub(crate) fn admits(&self, own: usize, bytes: usize) -> bool {
+        self.budget.admits(own, bytes)
+    }
+
+    /// Returns how many bytes a mailbox that now holds `own` may hold.
+    pub(crate) fn share(&self, own: usize) -> usize {
+        self.budget.share(own)
+    }
+
+    /// Counts messages that were put into the mailbox.
+    pub(crate) fn add<'a>(&mut self, messages: impl IntoIterator<Item = &'a Message>) {
+        let mut held = self.held.bytes();
+        for message in messages {
+            let (own, shared) = split_cost(message);
+            held += own;
+            if shared > 0 && message.mailboxes.enter() {
+                self.budget.take(shared);
+            }
+        }
+        self.held.set(held);
+    }
+
+    /// Stops counting messages that were added before.
+    pub(crate) fn remove<'a>(&mut self, messages: impl IntoIterator<Item = &'a Message>) {
+        let mut held = self.held.bytes();
+        for message in messages {
+            let (own, shared) = split_cost(message);
+            held -= own;
+            if shared > 0 && message.mailboxes.leave() {
+                self.budget.give_back(shared);
+            }
+        }
+        self.held.set(held);
+    }
+}
+
+/// Returns the bytes that count in each mailbox, and those that count once wherever they wait.
+fn split_cost(message: &Message) -> (usize, usize) {
+    match message.size_bytes() {
+        own @ ..SHARED_BYTES_MIN => (own + MESSAGE_BYTES, 0),
+        shared => (MESSAGE_BYTES, shared),
+    }
+}
+
+/// The bytes that a message counts for besides payload and headers.
+pub(crate) const MESSAGE_BYTES: usize = 128;
+const SHARED_BYTES_MIN: usize = 4 << 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_payload_counts_once_wherever_it_waits() {
+        let budget = Arc::new(Budget::new(1 << 20));
+        let mut mailboxes: Vec<BudgetCharge> =
+            (0..100).map(|_| BudgetCharge::new(&budget)).collect();
+        let message = Message::new("t".parse().unwrap(), vec![0; 100_000]);
+        for (count, mailbox) in (1..).zip(&mut mailboxes) {
+            mailbox.add([&message]);
+            assert!((100_000..100_000 + count * 5_000).contains(&budget.held()));
+        }
+        for mailbox in &mut mailboxes {
+            assert!(budget.held() >= 100_000);
+            mailbox.remove([&message]);
+        }
+        assert!(budget.held() <= 100 * 12_000, "it is over");
+        drop(mailboxes);
+        assert_eq!(budget.held(), 0);
+    }
+}

@@ -1,0 +1,65 @@
+//! Questions between nodes, each with one reply over the link.
+//!
+//! This module encodes questions, repeats those that are lost, and schedules those whose replies may
+//! wait. Each feature defines its own questions and replies, and `node/answering.rs` passes the
+//! questions of peers to the features. Questions never travel by gossip.
+
+pub(crate) mod long_polls;
+pub(crate) mod node_questions;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// A question or a reply. It is encoded as its kind, followed by its fields in `postcard`.
+pub(crate) trait Body: Serialize + DeserializeOwned {
+    /// Questions and replies are numbered separately. `docs/reference/protocol.md` lists the kinds.
+    const KIND: u8;
+
+    fn encode(&self) -> Bytes {
+        encode(&(Self::KIND, self))
+    }
+
+    /// Returns none if the bytes are of another kind, or malformed.
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        decode(bytes.strip_prefix(&[Self::KIND])?)
+    }
+}
+
+/// The reply to a question that the node does not know.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct NotUnderstood;
+
+/// The reply that confirms a question.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Yes;
+
+/// The reply of a node that cannot confirm a question at present.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct NotYet;
+
+impl Body for NotUnderstood {
+    const KIND: u8 = 0;
+}
+
+impl Body for Yes {
+    const KIND: u8 = 1;
+}
+
+impl Body for NotYet {
+    const KIND: u8 = 2;
+}
+
+/// Encodes plain data in `postcard`.
+pub(crate) fn encode(value: &impl Serialize) -> Bytes {
+    let bytes = postcard::to_allocvec(value);
+    bytes.expect("plain data always has a postcard form").into()
+}
+
+/// Decodes a value that takes up all of the bytes.
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    match postcard::take_from_bytes(bytes) {
+        Ok((decoded, [])) => Some(decoded),
+        _ => None,
+    }
+}

@@ -1,0 +1,75 @@
+//! The features that build on the [core](crate::core), each in a folder or file of its own.
+//!
+//! A feature knows neither sessions nor the node. Those that act on messages are collected in
+//! [`Features`], and are called at the stages of the send path (`session/publishing.rs`) and of the
+//! receive path (`node/receiving.rs`).
+
+pub(crate) mod assured;
+pub(crate) mod calls;
+pub(crate) mod changes;
+pub(crate) mod everywhere;
+pub(crate) mod explanation;
+pub(crate) mod kept;
+pub(crate) mod last_values;
+pub(crate) mod rates;
+pub(crate) mod schemas;
+pub(crate) mod spans;
+pub(crate) mod streams;
+
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
+
+use tidings_transport::Budget;
+
+use self::assured::exchange::AssuredMessages;
+use self::changes::Changes;
+use self::kept::KeptMessages;
+use self::last_values::LastValues;
+use self::rates::Rates;
+use self::schemas::Schemas;
+use self::spans::Tracer;
+use crate::core::broker::Broker;
+use crate::core::clock::Clock;
+
+/// The state of the features that act on messages.
+#[derive(Debug)]
+pub(crate) struct Features {
+    pub(crate) assured: AssuredMessages,
+    pub(crate) changes: Arc<Changes>,
+    pub(crate) kept: KeptMessages,
+    pub(crate) last_values: Arc<LastValues>,
+    pub(crate) rates: Rates,
+    pub(crate) schemas: Schemas,
+    /// Set once somebody collects spans.
+    pub(crate) tracer: OnceLock<Tracer>,
+    /// The number of sessions that want to know the senders of messages.
+    pub(crate) sender_askers: AtomicUsize,
+}
+
+impl Features {
+    pub(crate) fn new(
+        broker: &Arc<Broker>,
+        changes: Changes,
+        budget: &Arc<Budget>,
+        clock: Clock,
+    ) -> Self {
+        let last_values = Arc::new(LastValues::new(clock));
+        Self {
+            assured: AssuredMessages::new(broker, budget),
+            changes: Arc::new(changes),
+            kept: KeptMessages::new(broker, &last_values),
+            last_values,
+            rates: Rates::default(),
+            schemas: Schemas::default(),
+            tracer: OnceLock::new(),
+            sender_askers: AtomicUsize::new(0),
+        }
+    }
+
+    /// Whether messages in mailboxes need their senders. Rates need them too, to log which two
+    /// agents are answering each other in a loop.
+    pub(crate) fn shows_senders(&self) -> bool {
+        self.sender_askers.load(Relaxed) > 0 || self.rates.any()
+    }
+}

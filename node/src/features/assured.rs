@@ -1,0 +1,82 @@
+//! Assured messages: their publisher learns the outcome with each member.
+//!
+//! One side tracks what this node's sessions have published, asks for outcomes, and sends lost
+//! messages again. The other side remembers what has arrived, so that nothing is delivered twice,
+//! and reports outcomes. Neither side ever delivers a message itself, and nothing here outlives the
+//! node.
+
+mod control;
+mod ended_members;
+pub(crate) mod exchange;
+mod node_delivery;
+pub(crate) mod outcome;
+mod outcome_tracker;
+mod pending;
+pub(crate) mod quorum;
+mod receiver;
+pub(crate) mod tracker;
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use tokio::sync::oneshot;
+use tokio::time::{Sleep, sleep};
+
+use self::outcome::{AssuredOptions, Outcomes};
+use self::tracker::{Accepted, AssuredTracker};
+
+/// The future [`Outcomes`] of an assured message.
+///
+/// It is ready within the timeout of the message. The message is sent even if nobody awaits this.
+/// Once this is dropped, the node does not send the message again.
+#[derive(Debug)]
+#[must_use = "whoever does not want to know what becomes of a message can broadcast it"]
+pub struct Assured {
+    tracker: Arc<AssuredTracker>,
+    id: u64,
+    members: usize,
+    done: oneshot::Receiver<Outcomes>,
+    timeout: Pin<Box<Sleep>>,
+}
+
+impl Assured {
+    pub(crate) fn new(
+        tracker: Arc<AssuredTracker>,
+        accepted: Accepted,
+        options: AssuredOptions,
+    ) -> Self {
+        Self {
+            tracker,
+            id: accepted.id,
+            members: accepted.members,
+            done: accepted.done,
+            timeout: Box::pin(sleep(options.timeout.get())),
+        }
+    }
+
+    /// Returns the number of members whose outcome is reported.
+    pub fn members(&self) -> usize {
+        self.members
+    }
+}
+
+impl Future for Assured {
+    type Output = Outcomes;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Outcomes> {
+        loop {
+            if let Poll::Ready(done) = Pin::new(&mut self.done).poll(cx) {
+                return Poll::Ready(done.expect("every message that is closed has a last word"));
+            }
+            ready!(self.timeout.as_mut().poll(cx));
+            self.tracker.close(self.id);
+        }
+    }
+}
+
+impl Drop for Assured {
+    fn drop(&mut self) {
+        self.tracker.close(self.id);
+    }
+}

@@ -1,0 +1,207 @@
+//! Connects assured messages with the broker: sends them, receives them, and passes their control
+//! messages to the side that they concern.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use tidings_identity::{Incarnation, NodeId};
+use tidings_membership::{Member, MemberId, Pattern, View};
+use tidings_transport::{Budget, Peer, Violation};
+
+use super::control::AssuredControl;
+use super::ended_members::EndedMembers;
+use super::node_delivery::Destination;
+use super::outcome::AssuredOptions;
+use super::pending::AssuredMessage;
+use super::quorum;
+use super::receiver::{AssuredReceiver, PeerReceiver};
+use super::tracker::{Accepted, AssuredRefusal, AssuredTracker};
+use crate::core::broker::Broker;
+use crate::core::broker::envelope::{CHOSEN_MAX, Recipients};
+use crate::core::broker::incoming::Incoming;
+use crate::core::broker::mailboxes::{Arrival, ignore};
+use crate::core::broker::publisher::Publisher;
+use crate::core::broker::receipt::Dispatch;
+use crate::core::mailbox::Subscriber;
+use crate::core::mailbox::publisher_id::PublisherId;
+use crate::core::message::Message;
+use crate::core::message::batch::Batch;
+use crate::core::routing::peer_handle::PeerHandle;
+use crate::core::routing::queue_groups::{ChosenPeers, one_of_each};
+use crate::core::routing::routes::{Matching, Routes};
+
+/// The assured messages that this node has published or received.
+#[derive(Debug)]
+pub(crate) struct AssuredMessages {
+    broker: Arc<Broker>,
+    /// The open messages of this node's sessions.
+    pub(crate) tracker: Arc<AssuredTracker>,
+    /// The messages that this node's sessions have published to members on this node.
+    from_here: Arc<PeerReceiver>,
+    from_peers: AssuredReceiver,
+    pub(crate) ended_members: Arc<EndedMembers>,
+}
+
+impl AssuredMessages {
+    pub(crate) fn new(broker: &Arc<Broker>, budget: &Arc<Budget>) -> Self {
+        let counters = &broker.counters;
+        let ended_members = Arc::<EndedMembers>::default();
+        let tracker = Arc::new(AssuredTracker::new(budget, Arc::clone(counters)));
+        let weak_tracker = Arc::downgrade(&tracker);
+        let node = broker.node.clone();
+        let report = move |report: &AssuredControl| {
+            if let Some(tracker) = weak_tracker.upgrade() {
+                tracker.handle((&node, Incarnation::default()), report);
+            }
+        };
+        let from_here = PeerReceiver::new(Arc::clone(&ended_members), Arc::clone(counters), report);
+        Self {
+            broker: Arc::clone(broker),
+            tracker,
+            from_here: Arc::new(from_here),
+            from_peers: AssuredReceiver::new(Arc::clone(&ended_members), Arc::clone(counters)),
+            ended_members,
+        }
+    }
+
+    /// Sends a message to the members that the view shows, but to only one of each queue group, and
+    /// tracks the outcome with each.
+    pub(crate) fn publish(
+        &self,
+        routes: &Routes,
+        publisher: Publisher,
+        message: &Arc<Message>,
+        options: AssuredOptions,
+        view: &View,
+    ) -> Result<(Accepted, Dispatch), AssuredRefusal> {
+        let broker = &*self.broker;
+        let members = view.members(&routes.scope, &Pattern::from(&message.topic));
+        quorum::check(message, &members)?;
+        let started = broker.counters.traffic().start(1);
+        let matching = routes.matching(&message.topic);
+        let (members, chosen) = self.choose(members, &matching)?;
+        let nodes: HashSet<NodeId> = members.iter().map(|member| member.node.clone()).collect();
+        let chosen_ids: HashSet<MemberId> = chosen.iter().map(|(_, member)| *member).collect();
+
+        let mut dispatch = Dispatch::default();
+        let batch = Batch::single(message);
+        let mut outgoing = broker.outgoing(routes, publisher, Recipients::Topic, &batch);
+        let assured = AssuredMessage {
+            publisher,
+            scope: routes.scope.clone(),
+            inbox_location: outgoing.inbox_location.clone(),
+            message: Arc::clone(message),
+            chosen,
+        };
+        let destination = |node: &NodeId| self.destination(node, view);
+        let send = |remote: &PeerHandle, recipients: Recipients| {
+            outgoing.send_as(remote, Some(&recipients), &mut dispatch)
+        };
+        let tracker = &self.tracker;
+        let accepted = tracker.begin(assured, options, members, destination, send)?;
+        // Peers with members that joined after the view was made get the message, too. Nobody
+        // waits for their outcomes.
+        let is_new = |remote: &PeerHandle| !nodes.contains(&remote.node);
+        let none = ChosenPeers::default();
+        broker.send(&matching, is_new, none, &mut outgoing, &mut dispatch);
+
+        let here = recipients(&matching, |member| chosen_ids.contains(member));
+        let mailboxes = &broker.mailboxes;
+        match &accepted.here {
+            Some((from, header)) => {
+                from.receive(Incarnation::default(), header, |ticket, pushed| {
+                    let messages = [Message::clone(message).with_ticket(ticket)];
+                    let arrival = Arrival::local(publisher, &messages);
+                    mailboxes.push(&arrival, here, pushed, &mut dispatch);
+                })
+            }
+            None => {
+                let arrival = Arrival::local(publisher, batch.messages());
+                mailboxes.push(&arrival, here, ignore, &mut dispatch);
+            }
+        }
+        Ok((accepted, broker.finish(publisher, 1, dispatch, started)))
+    }
+
+    /// Puts a peer's assured message into the mailboxes unless it has arrived before, and reports
+    /// its outcomes to the peer.
+    pub(crate) fn receive(
+        &self,
+        Incoming { from, envelope, .. }: Incoming<'_>,
+        incarnation: Incarnation,
+        matching: &Matching,
+        dispatch: &mut Dispatch,
+    ) {
+        let Recipients::Assured { header, chosen } = &envelope.recipients else {
+            return;
+        };
+        let source = PublisherId::remote(from, envelope.origin.publisher);
+        let here = recipients(matching, |member| chosen.contains(member));
+        let received = self.from_peers.of_peer(from);
+        received.receive(incarnation, header, |ticket, pushed| {
+            let messages = [envelope.message.with_ticket(ticket)];
+            let arrival = Arrival::remote(source, &messages);
+            self.broker.mailboxes.push(&arrival, here, pushed, dispatch);
+        });
+    }
+
+    /// Handles a control message of a peer.
+    pub(crate) fn control(
+        &self,
+        from: &Arc<Peer>,
+        incarnation: Incarnation,
+        message: &[u8],
+    ) -> Result<(), Violation> {
+        let received = || self.from_peers.of_peer(from);
+        match AssuredControl::decode(message).map_err(Violation::new)? {
+            AssuredControl::Ask { number, members } => {
+                received().answer(incarnation, number, members);
+            }
+            AssuredControl::Settled { number } => received().settled(incarnation, number),
+            report => self.tracker.handle((from.name(), incarnation), &report),
+        }
+        Ok(())
+    }
+
+    /// Chooses one member of each queue group, on a reachable node if possible. Returns all members
+    /// that get the message, and the chosen ones among them.
+    fn choose(&self, members: Vec<Member>, matching: &Matching) -> Result<Choice, AssuredRefusal> {
+        let broker = &*self.broker;
+        let is_linked = |remote: Arc<PeerHandle>| remote.peer.is_linked();
+        let is_reachable =
+            |node: &NodeId| *node == broker.node || broker.remote(node).is_some_and(is_linked);
+        let (members, chosen) = one_of_each(members, &matching.groups(), is_reachable);
+        let mut groups_by_peer = HashMap::<_, usize>::new();
+        for (node, _) in chosen.iter().filter(|(node, _)| *node != broker.node) {
+            *groups_by_peer.entry(node).or_default() += 1;
+        }
+        let groups = groups_by_peer.into_values().max().unwrap_or(0);
+        if groups > CHOSEN_MAX {
+            let max = CHOSEN_MAX;
+            return Err(AssuredRefusal::Groups { groups, max });
+        }
+        Ok((members, chosen))
+    }
+
+    /// Returns where to send the message for the members that the view shows on this node. Another
+    /// incarnation of the node does not have these members.
+    fn destination(&self, node: &NodeId, view: &View) -> Option<Destination> {
+        if *node == self.broker.node {
+            return Some(Destination::Local(Arc::clone(&self.from_here)));
+        }
+        let remote = self.broker.remote(node)?;
+        (view.run(node) == Some((remote.incarnation, true))).then_some(Destination::Peer(remote))
+    }
+}
+
+type Choice = (Vec<Member>, Vec<(NodeId, MemberId)>);
+
+/// Returns the subscribers on this node that are in no queue group, or were chosen for theirs.
+fn recipients(
+    matching: &Matching,
+    is_chosen: impl Fn(&MemberId) -> bool,
+) -> impl Iterator<Item = &Arc<Subscriber>> {
+    let subscribers = matching.all_local();
+    subscribers
+        .filter(move |subscriber| subscriber.queue.is_none() || is_chosen(&subscriber.member))
+}

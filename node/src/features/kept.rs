@@ -1,0 +1,194 @@
+//! Kept (retained) messages: the last message of a topic, which every node stores for later
+//! subscribers.
+//!
+//! A message to keep travels like any other, but to all peers. Its stored copy goes to a subscriber
+//! that is new, that has missed the message, or that has just received an older one. Each of these
+//! steps holds the lock of the map, so a subscriber gets a message either from its publisher or as a
+//! copy, and never both.
+
+pub(crate) mod file;
+pub(crate) mod request;
+
+use std::slice;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::RwLockWriteGuard;
+use tidings_membership::{Pattern, Scope, Topic};
+use tracing::warn;
+
+use self::request::{Keep, KeepError};
+use crate::core::broker::incoming::Incoming;
+use crate::core::broker::mailboxes::{Arrival, ignore};
+use crate::core::broker::publisher::Publisher;
+use crate::core::broker::receipt::Dispatch;
+use crate::core::broker::{Broker, Reach};
+use crate::core::mailbox::Subscriber;
+use crate::core::mailbox::publisher_id::PublisherId;
+use crate::core::message::Message;
+use crate::core::message::batch::Batch;
+use crate::core::routing::routes::{Matching, Routes};
+use crate::features::last_values::LastValues;
+use crate::features::last_values::life::Life;
+use crate::features::last_values::map::{LastValueMap, Merged};
+use crate::features::last_values::value::Value;
+
+/// Stores kept messages, and hands them and their copies to the broker.
+#[derive(Debug)]
+pub(crate) struct KeptMessages {
+    broker: Arc<Broker>,
+    values: Arc<LastValues>,
+}
+
+/// Holds the lock of the map while a peer's kept message goes to its subscribers.
+pub(crate) struct Stored<'a> {
+    kept: &'a KeptMessages,
+    map: RwLockWriteGuard<'a, LastValueMap>,
+    /// The topic of the message, if the map has a newer one.
+    outdated: Option<(Scope, Topic)>,
+}
+
+impl KeptMessages {
+    pub(crate) fn new(broker: &Arc<Broker>, values: &Arc<LastValues>) -> Self {
+        Self {
+            broker: Arc::clone(broker),
+            values: Arc::clone(values),
+        }
+    }
+
+    /// Stores a message of this node, and broadcasts it.
+    #[cold]
+    pub(crate) fn publish(
+        &self,
+        routes: &Routes,
+        publisher: Publisher,
+        mut message: Message,
+        keep: Keep,
+    ) -> Result<Dispatch, KeepError> {
+        let (mut map, now) = (self.values.kept.write(), self.values.now_us());
+        let life = keep.life(map.get(&routes.scope, &message.topic), now);
+        let value = Value::of(&routes.scope, &message, &self.broker.node, life);
+        match map.insert(value, now) {
+            Merged::Full => return Err(KeepError::Full),
+            Merged::Invalid => return Err(KeepError::TooLarge(message.size_bytes())),
+            Merged::Untimely => return Err(KeepError::Clock),
+            // The times travel in a header, which needs no agreed version of the protocol. The
+            // version is unknown for frames that wait for the first link.
+            _ => message.set_frame_headers(life.add_to(&message.headers)),
+        }
+        let matching = match keep {
+            Keep::Clear => Matching::default(),
+            Keep::For(_) => routes.matching(&message.topic),
+        };
+        let message = Arc::new(message);
+        let batch = Batch::single(&message);
+        let broker = &self.broker;
+        Ok(broker.broadcast((routes, &matching), publisher, Reach::EveryNode, &batch))
+    }
+
+    /// Stores a message that has arrived from a peer. The caller hands it to its subscribers, and
+    /// then calls [`Stored::finish`].
+    #[cold]
+    pub(crate) fn store(&self, incoming: &mut Incoming<'_>, life: Life) -> Stored<'_> {
+        // A later subscriber may ask for the sender.
+        incoming.add_sender();
+        let (scope, message) = (incoming.envelope.scope, &incoming.envelope.message);
+        let value = Value::of(scope, message, incoming.from.name(), life);
+        let mut map = self.values.kept.write();
+        let is_outdated = self.merge(&mut map, value) == Merged::Stale;
+        Stored {
+            kept: self,
+            map,
+            outdated: is_outdated.then(|| (scope.clone(), message.topic.clone())),
+        }
+    }
+
+    /// Stores a message that this node had missed, and gives its subscribers a copy.
+    pub(crate) fn repair(&self, value: Value) {
+        let (scope, topic) = (value.scope.clone(), value.topic.clone());
+        let mut map = self.values.kept.write();
+        if self.merge(&mut map, value) == Merged::New {
+            self.push_last(&map, &scope, &topic);
+        }
+    }
+
+    /// Gives a subscriber that is not in the routes yet a copy of each kept message that matches.
+    pub(crate) fn replay(
+        &self,
+        map: &LastValueMap,
+        (scope, pattern): (&Scope, &Pattern),
+        subscriber: &Arc<Subscriber>,
+    ) {
+        if map.is_empty() || subscriber.queue.is_some() || subscriber.is_private {
+            return;
+        }
+        let now = self.values.now_us();
+        let values = map.matching(scope, pattern, now);
+        for value in values.take_while(|_| subscriber.mailbox.closed().is_none()) {
+            self.push_copy(value, now, [subscriber].into_iter());
+        }
+    }
+
+    /// Removes the kept messages and tombstones that are no longer needed.
+    pub(crate) fn tidy(&self) {
+        let (mut map, now) = (self.values.kept.write(), self.values.now_us());
+        map.forget(now);
+        let messages = map.remove_future(now) as u64;
+        if messages > 0 {
+            let refused = &self.broker.counters.kept_refused;
+            refused.fetch_add(messages, Relaxed);
+            warn!(
+                messages,
+                "dropped kept messages, because the clock has stepped back by over a day"
+            );
+        }
+    }
+
+    /// Stores the kept message of another node, and counts it if that fails.
+    fn merge(&self, map: &mut LastValueMap, value: Value) -> Merged {
+        let node = value.node.clone();
+        let merged = map.merge(value, self.values.now_us());
+        if matches!(merged, Merged::Full | Merged::Untimely) {
+            self.broker.counters.kept_refused.fetch_add(1, Relaxed);
+        }
+        if merged == Merged::Untimely {
+            warn!(%node, "cannot keep a message of another node: check the clocks of both machines");
+        }
+        merged
+    }
+
+    /// Gives the subscribers on this node a copy of the kept message of a topic.
+    fn push_last(&self, map: &LastValueMap, scope: &Scope, topic: &Topic) {
+        let now = self.values.now_us();
+        if let Some(value) = map.get(scope, topic)
+            && !value.life.is_over(now)
+            && let Some(matching) = self.broker.scopes.matching(scope, topic)
+        {
+            self.push_copy(value, now, matching.local());
+        }
+    }
+
+    fn push_copy<'s>(
+        &self,
+        value: &Value,
+        now: u64,
+        subscribers: impl Iterator<Item = &'s Arc<Subscriber>>,
+    ) {
+        let message = value.to_message(now);
+        let arrival = Arrival::remote(PublisherId::KEPT, slice::from_ref(&message));
+        // No publisher could wait for room, so the overflow policy of a full mailbox decides.
+        let dispatch = &mut Dispatch::default();
+        let mailboxes = &self.broker.mailboxes;
+        mailboxes.push(&arrival, subscribers, ignore, dispatch);
+    }
+}
+
+impl Stored<'_> {
+    /// Releases the lock. If the subscribers have just received an outdated message, they first get
+    /// the newer one again, so that the last message they see is the one that is kept.
+    pub(crate) fn finish(self) {
+        if let Some((scope, topic)) = &self.outdated {
+            self.kept.push_last(&self.map, scope, topic);
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The headers with which a publisher asks to keep a message, and a subscriber learns its age.
+
+use std::time::Duration;
+
+use crate::core::message::Message;
+use crate::core::message::sender_headers::AGE;
+use crate::features::last_values::life::Life;
+use crate::features::last_values::map::CONTENT_BYTES_MAX;
+use crate::features::last_values::value::{Value, micros};
+use crate::features::last_values::{KEEP_MAX, KEPT_BYTES_MAX, KEPT_MAX};
+
+/// The header that asks to keep a message: `true`, a time such as `1h`, or `clear`.
+pub const KEEP_HEADER: &str = "Tidings-Keep";
+/// The header that marks a kept message with its age in seconds, such as `12.345`.
+pub const AGE_HEADER: &str = AGE;
+
+/// What a publisher asks for in [`KEEP_HEADER`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Keep {
+    For(Duration),
+    /// Remove the kept message, and deliver nothing.
+    Clear,
+}
+
+/// Why a message cannot be kept. Nobody has received it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum KeepError {
+    /// The header has another value.
+    #[error("{KEEP_HEADER} must be true, false, clear or a time from 1ms to 30days")]
+    Header,
+    /// The message is not a plain broadcast.
+    #[error(
+        "a kept message is a plain broadcast: not assured, not for one node or member, and not on \
+         a topic that begins with _INBOX. or mcp."
+    )]
+    Audience,
+    /// Payload and headers have this many bytes, which are too many.
+    #[error(
+        "payload and headers have {0} bytes, the limit for a kept message is {CONTENT_BYTES_MAX}"
+    )]
+    TooLarge(usize),
+    /// The kept message of the topic is from the far future. The node drops it within seconds.
+    #[error("the node's clock has just stepped back by over a day: try again in some seconds")]
+    Clock,
+    /// There is no room.
+    #[error(
+        "the cluster keeps {KEPT_MAX} messages or {} MiB already: clear some, or let them expire sooner",
+        KEPT_BYTES_MAX >> 20
+    )]
+    Full,
+}
+
+impl Message {
+    /// Asks the cluster to keep the message for a day, or until another kept one replaces it.
+    ///
+    /// A later subscriber on any node gets the kept message of each matching topic first, with its
+    /// [age](Self::age). Members of queue groups get none. The request is a header, so call this
+    /// after [`with_headers`](Self::with_headers).
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// use tidings::{Config, Delivery, Message, Node, SessionOptions};
+    ///
+    /// let node = Node::start(Config::default(), None).await?;
+    /// let (session, mut inbox) = node.session(SessionOptions::default())?;
+    /// session.broadcast(Message::new("weather.sf".parse()?, "18").kept())?;
+    /// session.subscribe(&"weather.*".parse()?)?;
+    /// if let Delivery::Message { message, .. } = inbox.recv().await? {
+    ///     assert_eq!(message.payload, "18");
+    ///     assert!(message.age().is_some());
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn kept(mut self) -> Self {
+        self.headers.set(KEEP_HEADER, "true");
+        self
+    }
+
+    /// Like [`kept`](Self::kept), for a time from 1 ms to 30 days.
+    pub fn kept_for(mut self, time: Duration) -> Self {
+        let time = humantime::format_duration(time).to_string();
+        self.headers.set(KEEP_HEADER, &time);
+        self
+    }
+
+    /// Returns the age of a kept message at the time when its node put it into the mailbox. A message
+    /// that comes straight from its publisher has none.
+    pub fn age(&self) -> Option<Duration> {
+        Duration::try_from_secs_f64(self.headers.get(AGE)?.parse().ok()?).ok()
+    }
+}
+
+impl Keep {
+    /// Returns the request in the headers of a message.
+    #[inline]
+    pub(crate) fn of(message: &Message) -> Result<Option<Self>, KeepError> {
+        match message.headers.is_empty() {
+            true => Ok(None),
+            false => message
+                .headers
+                .get(KEEP_HEADER)
+                .map_or(Ok(None), Self::parse),
+        }
+    }
+
+    fn parse(text: &str) -> Result<Option<Self>, KeepError> {
+        Ok(Some(match &*text.to_ascii_lowercase() {
+            "false" | "no" | "0" => return Ok(None),
+            "true" | "yes" | "1" => Self::For(KEEP_DEFAULT),
+            "clear" => Self::Clear,
+            time => match humantime::parse_duration(time) {
+                Ok(time) if (Duration::from_millis(1)..=KEEP_MAX).contains(&time) => {
+                    Self::For(time)
+                }
+                _ => return Err(KeepError::Header),
+            },
+        }))
+    }
+
+    /// Returns the times of a value that replaces the `old` one now, also if that one's clock is ahead.
+    pub(crate) fn life(self, old: Option<&Value>, now: u64) -> Life {
+        let set = old.map_or(now, |old| now.max(old.life.set + 1));
+        let (expires, forgotten) = match self {
+            Self::For(time) => (set + micros(time), set + micros(time)),
+            // The other side of a partition may keep a message that this node has never seen.
+            Self::Clear => (set, set + micros(KEEP_MAX)),
+        };
+        Life {
+            set,
+            expires,
+            forgotten: old.map_or(forgotten, |old| forgotten.max(old.life.forgotten)),
+        }
+    }
+}
+
+const KEEP_DEFAULT: Duration = Duration::from_secs(86_400);

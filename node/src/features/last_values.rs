@@ -1,0 +1,76 @@
+//! The last value of a topic, on every node: its kept message, and its description with a schema.
+//!
+//! Each kind is one last-writer-wins map. A value is known by its time and its node, and the later
+//! one replaces the other. So nodes agree once they have the same values, in whatever order these
+//! arrive. New values come over lanes and by gossip, and [repair] brings those that a node lacks.
+//! This module never delivers a message: [kept](super::kept) does.
+
+mod descriptions;
+pub(crate) mod life;
+pub(crate) mod map;
+pub(crate) mod repair;
+pub(crate) mod value;
+
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use tokio::sync::Notify;
+
+use self::map::{Bounds, LastValueMap};
+use self::repair::{MapKind, Offers};
+use self::value::micros;
+use crate::core::clock::Clock;
+
+/// The last values that a node has.
+#[derive(Debug)]
+pub(crate) struct LastValues {
+    /// Subscribing and delivering hold this lock too. So a new subscriber gets a message either
+    /// from here or from its publisher, and not from both.
+    pub(crate) kept: RwLock<LastValueMap>,
+    pub(crate) schemas: RwLock<LastValueMap>,
+    /// Signals that repair has changed `schemas`.
+    pub(crate) schemas_repaired: Notify,
+    /// The peers that may have values which this node lacks.
+    pub(crate) offers: Offers,
+    clock: Clock,
+}
+
+impl LastValues {
+    pub(crate) fn new(clock: Clock) -> Self {
+        let kept = Bounds {
+            values_max: KEPT_MAX,
+            bytes_max: KEPT_BYTES_MAX,
+            life_us_max: micros(KEEP_MAX),
+        };
+        let schemas = Bounds {
+            values_max: 1_024,
+            bytes_max: 4 << 20,
+            life_us_max: u64::MAX,
+        };
+        Self {
+            kept: RwLock::new(LastValueMap::new(kept)),
+            schemas: RwLock::new(LastValueMap::new(schemas)),
+            schemas_repaired: Notify::new(),
+            offers: Offers::default(),
+            clock,
+        }
+    }
+
+    pub(crate) fn map(&self, kind: MapKind) -> &RwLock<LastValueMap> {
+        match kind {
+            MapKind::Kept => &self.kept,
+            MapKind::Schemas => &self.schemas,
+        }
+    }
+
+    /// Returns the microseconds since the Unix epoch.
+    pub(crate) fn now_us(&self) -> u64 {
+        micros(self.clock.unix())
+    }
+}
+
+/// The longest time for which a message can be kept.
+pub(crate) const KEEP_MAX: Duration = Duration::from_secs(30 * 86_400);
+/// The bounds of kept messages are no settings, because nodes agree only if all have the same.
+pub(crate) const KEPT_MAX: usize = 10_000;
+pub(crate) const KEPT_BYTES_MAX: usize = 32 << 20;

@@ -1,0 +1,49 @@
+//! Streams: output that a tool writes bit by bit, stored so that others can read it from any point.
+//!
+//! A stream is an object on its writer's node, not a series of messages. A reader's node
+//! asks the writer's node for what follows the first so many chunks, and the answer waits
+//! there until there is something. So a reader gets every stored chunk once and in order.
+//! A writer never waits for readers, and a node never pushes data that nobody asked for.
+
+pub(crate) mod chunk_log;
+pub(crate) mod following;
+pub(crate) mod local_streams;
+mod store;
+pub(crate) mod stream_error;
+pub(crate) mod stream_id;
+pub(crate) mod stream_writer;
+
+use std::fmt::Debug;
+
+use self::local_streams::LocalStreams;
+use crate::core::access::grant::Grant;
+use crate::core::message::Message;
+use crate::core::routing::routes::Routes;
+
+/// A session, as the streams that it writes or follows see it.
+pub(crate) trait StreamSession: Debug + Send + Sync {
+    /// The streams of the session's node.
+    fn streams(&self) -> &LocalStreams;
+    /// The routes of the session's scope.
+    fn routes(&self) -> &Routes;
+    /// The session's permissions; none if it may do everything.
+    fn grant(&self) -> Option<&Grant>;
+    /// Whether the session has ended, or its node.
+    fn has_ended(&self) -> bool;
+    /// Broadcasts a chunk, unless the session may not.
+    fn broadcast_chunk(&self, chunk: Message);
+}
+
+/// How a stream is written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StreamOptions {
+    /// Whether each chunk is also broadcast on the [topic](StreamId::topic) of the stream, at
+    /// most once like any message. Default true; it costs nothing while nobody is subscribed.
+    pub live: bool,
+}
+
+impl Default for StreamOptions {
+    fn default() -> Self {
+        Self { live: true }
+    }
+}

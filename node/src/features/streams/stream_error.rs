@@ -1,0 +1,66 @@
+use std::time::Duration;
+
+use tidings_identity::NodeId;
+
+use super::stream_id::StreamId;
+use crate::core::access::permissions::Denied;
+
+/// Why a stream was not begun, or cannot be continued.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum StreamError {
+    /// The node stores its maximum of streams, and none of them has ended.
+    #[error(
+        "the node has {max} streams, which is its limit (streams_max), and none of them has ended"
+    )]
+    TooMany {
+        /// The limit.
+        max: usize,
+    },
+    /// The session may not publish on the topic of the stream. The chunk was not written.
+    #[error(transparent)]
+    Denied(#[from] Denied),
+    /// The session has ended, or the node is leaving. The stream has ended as aborted.
+    #[error("the session has ended")]
+    Ended,
+}
+
+/// Why nothing can be read from a stream now. The reader can try again from the same place.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum FollowError {
+    /// The node does not have the stream: it never existed, belongs to another scope,
+    /// or ended too long ago.
+    #[error("there is no stream {id}: it was removed, or never existed")]
+    NoSuchStream {
+        /// The stream.
+        id: StreamId,
+    },
+    /// The stream's node has not answered for this long, and is not considered dead.
+    /// The reader may ask again.
+    #[error("{node}, the node of the stream, has not answered for {} s", silence.as_secs())]
+    Unreachable {
+        /// The node.
+        node: NodeId,
+        /// The time without an answer.
+        silence: Duration,
+    },
+    /// The stream's node runs a version without streams.
+    #[error("{node}, the node of the stream, does not support streams")]
+    NotUnderstood {
+        /// The node.
+        node: NodeId,
+    },
+    /// Too many readers on this node follow streams of other nodes.
+    #[error("{max} readers follow streams on this node, which is the limit")]
+    TooMany {
+        /// The limit.
+        max: usize,
+    },
+    /// The session may not subscribe to the topic of the stream.
+    #[error(transparent)]
+    Denied(#[from] Denied),
+    /// The session has ended, or the node is leaving.
+    #[error("the session has ended")]
+    Ended,
+}

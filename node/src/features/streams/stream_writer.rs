@@ -1,0 +1,172 @@
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::MutexGuard;
+use tidings_membership::Topic;
+use tokio::time::Instant;
+
+use super::StreamSession;
+use super::chunk_log::{CHUNK_BYTES_MAX, StreamEnd};
+use super::store::Store;
+use super::stream_error::StreamError;
+use super::stream_id::StreamId;
+use crate::core::message::Message;
+use crate::core::message::headers::Headers;
+
+/// The header of a broadcast chunk with the number of chunks before it.
+pub const STREAM_OFFSET_HEADER: &str = "Tidings-Stream-Offset";
+/// The header that says how a stream has ended. Its last broadcast, which has no chunk, carries it.
+pub const STREAM_END_HEADER: &str = "Tidings-Stream-End";
+
+/// Writes a stream. Dropping it without [`finish`](Self::finish) or [`fail`](Self::fail)
+/// ends the stream as [aborted](StreamEnd::Aborted), and readers learn that at once.
+#[derive(Debug)]
+pub struct StreamWriter {
+    session: Arc<dyn StreamSession>,
+    id: StreamId,
+    topic: Topic,
+    is_live: bool,
+    has_ended: bool,
+}
+
+impl StreamWriter {
+    /// Begins a stream.
+    pub(crate) fn open(
+        session: Arc<dyn StreamSession>,
+        is_live: bool,
+    ) -> Result<Self, StreamError> {
+        if session.has_ended() {
+            return Err(StreamError::Ended);
+        }
+        let streams = session.streams();
+        let mut store = streams.store.lock();
+        let id = StreamId {
+            node: streams.node.clone(),
+            incarnation: streams.incarnation,
+            number: store.next_number(),
+        };
+        let topic = id.topic();
+        // Checked first, because a new stream may push out one that has ended.
+        if let Some(grant) = session.grant() {
+            grant.publish(&topic)?;
+        }
+        let opened = store.open(session.routes().scope.clone(), Instant::now());
+        let max = streams.streams_max;
+        opened.ok_or(StreamError::TooMany { max })?;
+        drop(store);
+        Ok(Self {
+            session,
+            topic,
+            id,
+            is_live,
+            has_ended: false,
+        })
+    }
+
+    /// Returns the id of the stream, with which others can follow it.
+    pub fn id(&self) -> &StreamId {
+        &self.id
+    }
+
+    /// Adds a chunk and returns the number of chunks so far. It never waits for readers.
+    ///
+    /// More than 32 KiB become several chunks, split between characters if the bytes
+    /// are text. Empty input adds no chunk.
+    ///
+    /// # Errors
+    /// When the session has ended, or may no longer publish on the
+    /// [topic](StreamId::topic) of the stream.
+    pub fn push(&mut self, bytes: impl Into<Bytes>) -> Result<u64, StreamError> {
+        if self.session.has_ended() {
+            self.end(StreamEnd::Aborted);
+            return Err(StreamError::Ended);
+        }
+        if let Some(grant) = self.session.grant() {
+            grant.publish(&self.topic)?;
+        }
+        let mut rest: Bytes = bytes.into();
+        loop {
+            // Copied, so that a chunk keeps no more memory alive than it counts for.
+            let chunk = Bytes::copy_from_slice(&rest.split_to(first_chunk(&rest)));
+            if chunk.is_empty() {
+                return Ok(self.store().written(self.id.number));
+            }
+            let written = self.store().push(self.id.number, chunk.clone());
+            self.broadcast_live(written.saturating_sub(1), chunk, None);
+        }
+    }
+
+    /// Ends the stream as complete. Returns the number of its chunks.
+    pub fn finish(mut self) -> u64 {
+        self.end(StreamEnd::Complete)
+    }
+
+    /// Ends the stream as failed, with the first 1,024 bytes of this reason. Returns
+    /// the number of its chunks.
+    pub fn fail(mut self, reason: &str) -> u64 {
+        self.end(StreamEnd::failed(reason))
+    }
+
+    fn end(&mut self, end: StreamEnd) -> u64 {
+        let now = Instant::now();
+        let written = self.store().end(self.id.number, end.clone(), now);
+        if !std::mem::replace(&mut self.has_ended, true) {
+            self.broadcast_live(written, end.reason().to_owned().into(), Some(&end));
+        }
+        written
+    }
+
+    fn store(&self) -> MutexGuard<'_, Store> {
+        self.session.streams().store.lock()
+    }
+
+    /// Broadcasts a chunk or the end to the subscribers of the stream's topic.
+    fn broadcast_live(&self, offset: u64, payload: Bytes, end: Option<&StreamEnd>) {
+        if !self.is_live || !self.session.routes().matching(&self.topic).has_any() {
+            return;
+        }
+        let headers = Headers::default().with(STREAM_OFFSET_HEADER, &offset.to_string());
+        let headers = headers.and_then(|headers| match end {
+            Some(end) => headers.with(STREAM_END_HEADER, end.name()),
+            None => Ok(headers),
+        });
+        let message = Message::new(self.topic.clone(), payload);
+        let message = message.with_headers(headers.unwrap_or_default());
+        // These broadcasts may be lost. A reader that needs every chunk follows the stream.
+        self.session.broadcast_chunk(message);
+    }
+}
+
+impl Drop for StreamWriter {
+    fn drop(&mut self) {
+        if !self.has_ended {
+            self.end(StreamEnd::Aborted);
+        }
+    }
+}
+
+/// The length of the first chunk: everything, or as much as one chunk may have, up to
+/// the end of a character.
+fn first_chunk(bytes: &[u8]) -> usize {
+    if bytes.len() <= CHUNK_BYTES_MAX {
+        return bytes.len();
+    }
+    let is_inside = |at: &usize| bytes[*at] & 0b1100_0000 == 0b1000_0000;
+    let mut ends = (CHUNK_BYTES_MAX - 3..=CHUNK_BYTES_MAX).rev();
+    ends.find(|at| !is_inside(at)).unwrap_or(CHUNK_BYTES_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_text_is_split_between_characters() {
+        assert_eq!(first_chunk(b"abc"), 3);
+        let text = format!("x{}", "€".repeat(CHUNK_BYTES_MAX / 3 + 1));
+        let end = first_chunk(text.as_bytes());
+        assert!(end <= CHUNK_BYTES_MAX && end > CHUNK_BYTES_MAX - 3);
+        assert!(text.is_char_boundary(end));
+        assert_eq!(first_chunk(&[0x80; CHUNK_BYTES_MAX + 1]), CHUNK_BYTES_MAX);
+    }
+}

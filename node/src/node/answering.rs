@@ -1,0 +1,297 @@
+//! Answers the questions of other nodes, or passes them to the features that do.
+
+use std::collections::VecDeque;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidings_identity::{Incarnation, NodeId};
+use tidings_membership::View;
+use tidings_transport::Answering;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+
+use crate::core::questions::{Body, NotUnderstood, NotYet, Yes};
+use crate::features::calls::wire::{Answer, LongCall, PullPart, PushPart, Query};
+use crate::features::changes::recall::ChangesQuery;
+use crate::features::everywhere::RoutesQuery;
+use crate::features::explanation::TopicQuery;
+use crate::features::last_values::repair::{HandOver, Offer, PeerOffer, Pull};
+use crate::features::streams::chunk_log::StreamQuery;
+use crate::features::streams::local_streams::StreamQuestion;
+use crate::session::Sessions;
+
+/// A question from another node.
+#[derive(Debug)]
+pub(super) struct PeerQuestion {
+    pub(super) node: NodeId,
+    pub(super) incarnation: Incarnation,
+    pub(super) question: Bytes,
+    pub(super) answering: Answering,
+}
+
+/// A node that waits until the routes here include its state up to a version.
+struct RoutesQuestion {
+    node: NodeId,
+    incarnation: Incarnation,
+    version: u64,
+    until: Instant,
+    answering: Answering,
+}
+
+/// The questions that have no answer yet. The queues need no bounds of their own, because each link
+/// allows only a few open questions.
+struct OpenQuestions {
+    routes: Vec<RoutesQuestion>,
+    topics: VecDeque<(TopicQuery, Answering)>,
+    /// Questions about streams, which another task answers.
+    streams: mpsc::UnboundedSender<StreamQuestion>,
+}
+
+/// Answers the questions of other nodes, each as soon as there is an answer.
+pub(super) async fn answer(
+    mut questions: mpsc::UnboundedReceiver<PeerQuestion>,
+    sessions: Arc<Sessions>,
+    streams: mpsc::UnboundedSender<StreamQuestion>,
+) {
+    let mut views = sessions.membership.views();
+    let mut open = OpenQuestions {
+        routes: Vec::new(),
+        topics: VecDeque::new(),
+        streams,
+    };
+    let mut rest_until = Instant::now();
+    loop {
+        let until = open.routes.iter().map(|question| question.until).min();
+        let next = (!open.topics.is_empty()).then_some(rest_until);
+        tokio::select! {
+            question = questions.recv() => match question {
+                Some(question) => open.accept(question, &sessions),
+                None => return,
+            },
+            Ok(()) = views.changed(), if !open.routes.is_empty() => {}
+            () = at(until) => {}
+            () = at(next) => if let Some((query, answering)) = open.topics.pop_front() {
+                // Searching a topic with many members takes time, so it gets a tenth of one thread.
+                let begun = Instant::now();
+                answering.answer(query.reply(&sessions.membership.view()).encode());
+                rest_until = Instant::now() + begun.elapsed() * REST;
+            }
+        }
+        // A node whose link has closed asks again over the next one.
+        open.topics.retain(|(_, answering)| answering.is_wanted());
+        open.routes
+            .retain(|question| question.answering.is_wanted());
+        let view = Arc::clone(&views.borrow_and_update());
+        for question in open
+            .routes
+            .extract_if(.., |question| question.is_met(&view))
+        {
+            question.answering.answer(Yes.encode());
+        }
+        let now = Instant::now();
+        for question in open.routes.extract_if(.., |question| question.until <= now) {
+            question.answering.answer(NotYet.encode());
+        }
+    }
+}
+
+impl OpenQuestions {
+    /// Answers a quick question at once, and queues any other.
+    fn accept(&mut self, asked: PeerQuestion, sessions: &Sessions) {
+        let PeerQuestion {
+            node,
+            incarnation,
+            question,
+            answering,
+        } = asked;
+        let (features, calls) = (&sessions.features, &sessions.calls);
+        let values = &features.last_values;
+        let offer_of = |node, offer, answering| PeerOffer {
+            node,
+            incarnation,
+            offer,
+            answering,
+        };
+        let reply = if let Some(RoutesQuery { version }) = Body::decode(&question) {
+            return self.routes.push(RoutesQuestion {
+                node,
+                incarnation,
+                version,
+                until: Instant::now() + PATIENCE,
+                answering,
+            });
+        } else if let Some(query) = TopicQuery::decode(&question) {
+            return self.topics.push_back((query, answering));
+        } else if let Some(query) = StreamQuery::decode(&question) {
+            // Fails only when the node has stopped.
+            return drop(self.streams.send((query, answering)));
+        } else if let Some(query) = Query::decode(&question) {
+            return calls.receive(node, query, answering);
+        } else if let Some(call) = LongCall::decode(&question) {
+            return calls.receive_long(node, call, answering);
+        } else if let Some(HandOver(offer)) = Body::decode(&question) {
+            return values.offers.add(offer_of(node, offer, Some(answering)));
+        } else if let Some(offer) = Offer::decode(&question) {
+            values.offers.add(offer_of(node, offer, None));
+            Yes.encode()
+        } else if let Some(pull) = Pull::decode(&question) {
+            let map = values.map(pull.kind).read();
+            pull.answer(&map, values.now_us()).encode()
+        } else if let Some(part) = PushPart::decode(&question) {
+            match calls.parts.push(node, &part) {
+                true => Yes.encode(),
+                false => NotYet.encode(),
+            }
+        } else if let Some(part) = PullPart::decode(&question) {
+            let bytes = calls.parts.pull(node, &part);
+            bytes.map_or_else(|| NotYet.encode(), |bytes| Answer(bytes).encode())
+        } else if let Some(ChangesQuery {
+            scope,
+            server,
+            after,
+        }) = Body::decode(&question)
+            && let Some(changes) = features.changes.since(&scope, &server, after)
+        {
+            changes.encode()
+        } else {
+            NotUnderstood.encode()
+        };
+        answering.answer(reply);
+    }
+}
+
+impl RoutesQuestion {
+    /// Returns whether the routes here include the awaited state. They change before the view does.
+    fn is_met(&self, view: &View) -> bool {
+        view.has(&self.node, self.incarnation, self.version)
+    }
+}
+
+async fn at(time: Option<Instant>) {
+    match time {
+        Some(time) => sleep_until(time).await,
+        None => pending().await,
+    }
+}
+
+/// How long to wait for the state before answering that it is not here yet.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// How many times as long as the last answer took to wait before the next.
+const REST: u32 = 9;
+
+#[cfg(test)]
+mod tests {
+    use tidings_membership::TopicFingerprint;
+
+    use super::*;
+    use crate::features::calls::wire::LongAnswer;
+    use crate::features::changes::log::ChangesSince;
+    use crate::features::explanation::TopicReply;
+    use crate::features::streams::chunk_log::{NoStream, StreamEnd, StreamSlice};
+
+    /// Checks that the body has this encoding, and that decoding loses nothing.
+    fn assert_encoding<B: Body>(body: B, parts: &[&[u8]]) {
+        let bytes = parts.concat();
+        assert_eq!(body.encode(), bytes);
+        assert_eq!(B::decode(&bytes).unwrap().encode(), bytes);
+    }
+
+    #[test]
+    fn questions_about_views_and_changes_are_encoded_as_documented() {
+        assert_encoding(RoutesQuery { version: 300 }, &[&[0, 0xac, 2]]);
+        assert_encoding(NotUnderstood, &[&[0]]);
+        assert_encoding(Yes, &[&[1]]);
+        assert_encoding(NotYet, &[&[2]]);
+        let question = TopicQuery {
+            scope: "s".parse().unwrap(),
+            pattern: "a.*".parse().unwrap(),
+        };
+        assert_encoding(question, &[&[1, 1], b"s", &[3], b"a.*"]);
+        let sight = TopicFingerprint {
+            node: "n1".parse().unwrap(),
+            incarnation: 7.into(),
+            version: 300,
+            members: 2,
+            digest: 1,
+        };
+        let reply = TopicReply {
+            sights: vec![sight],
+            is_all: true,
+        };
+        assert_encoding(reply, &[&[3, 1, 2], b"n1", &[7, 0xac, 2, 2, 1, 1]]);
+        let question = ChangesQuery {
+            scope: "s".parse().unwrap(),
+            server: "mcp.w".parse().unwrap(),
+            after: 300,
+        };
+        assert_encoding(question, &[&[2, 1], b"s", &[5], b"mcp.w", &[0xac, 2]]);
+        let reply = ChangesSince {
+            number: 300,
+            messages: vec![("mcp.w.x".parse().unwrap(), "{}".into())],
+            is_complete: true,
+            has_more: false,
+        };
+        let parts: [&[u8]; _] = [&[4, 0xac, 2, 1, 7], b"mcp.w.x", &[2], b"{}", &[1, 0]];
+        assert_encoding(reply, &parts);
+    }
+
+    #[test]
+    fn stream_questions_are_encoded_as_documented() {
+        let question = StreamQuery {
+            scope: "s".parse().unwrap(),
+            number: 3,
+            from: 300,
+            wait_ms: 1_000,
+        };
+        assert_encoding(question, &[&[3, 1, b's', 3, 0xac, 2, 0xe8, 7]]);
+        let reply = StreamSlice {
+            at: 300,
+            chunks: vec!["ab".into(), "c".into()],
+            end: Some(StreamEnd::Failed("no".into())),
+        };
+        assert_encoding(
+            reply,
+            &[&[5, 0xac, 2, 2, 2], b"ab", &[1], b"c", &[1, 1, 2], b"no"],
+        );
+        assert_encoding(NoStream, &[&[6]]);
+    }
+
+    #[test]
+    fn calls_are_encoded_as_documented() {
+        let query = |body: &'static str| Query {
+            name: "mcp".into(),
+            wait_ms: 1_000,
+            body: body.into(),
+        };
+        assert_encoding(query("ab"), &[&[4, 3], b"mcp", &[0xe8, 7, 2], b"ab"]);
+        assert_encoding(Answer("c".into()), &[&[7, 1], b"c"]);
+        let (id, offset, bytes) = (5, 300, 6);
+        let part = PushPart {
+            id,
+            offset,
+            bytes: "ab".into(),
+        };
+        assert_encoding(part, &[&[8, 5, 0xac, 2, 2], b"ab"]);
+        let call = LongCall {
+            id,
+            bytes,
+            query: query(""),
+        };
+        assert_encoding(call, &[&[9, 5, 6, 3], b"mcp", &[0xe8, 7, 0]]);
+        assert_encoding(LongAnswer { id, bytes }, &[&[9, 5, 6]]);
+        assert_encoding(PullPart { id, offset }, &[&[10, 5, 0xac, 2]]);
+    }
+
+    #[test]
+    fn malformed_bodies_and_those_of_other_kinds_are_not_decoded() {
+        for bytes in [&[][..], &[9], &[0], &[0, 1, 1], &[1, 1]] {
+            assert!(RoutesQuery::decode(bytes).is_none(), "{bytes:?}");
+        }
+        let without_scope = [1, 0, 1, b'a'];
+        assert!(TopicQuery::decode(&without_scope).is_none());
+        let fewer_chunks_than_announced = [5, 0, 0xff, 0xff, 3, 1];
+        assert!(StreamSlice::decode(&fewer_chunks_than_announced).is_none());
+    }
+}

@@ -1,0 +1,351 @@
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+use tidings_bounds::Time;
+use tidings_identity::{ClusterName, Identity, NodeId};
+
+use super::seeds::Seed;
+use crate::core::limits::Limits;
+
+/// The default port for links between nodes.
+pub const PORT: u16 = 7946;
+
+/// The settings of a node. Every field has a default: `Config::default()` is a node on its own.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Config {
+    /// The node's name, unique in the cluster. Default: the name in its certificate, else `node`.
+    /// If both are given, they must agree.
+    pub name: Option<NodeId>,
+    /// The cluster's name. Default: the name in the certificate, else `tidings`. If both are given,
+    /// they must agree.
+    pub cluster: Option<ClusterName>,
+    /// The UDP address on which peers reach this node. Default `0.0.0.0:7946`, which goes on working
+    /// when the address of the machine changes. `[::]:7946` serves IPv6 as well, and so does the
+    /// default if `advertise` or a seed is an IPv6 address. Without certificates the node does not
+    /// open it.
+    pub listen: SocketAddr,
+    /// The address that the node announces to others. Default: `listen`, or if that is `0.0.0.0` or
+    /// `::`, the address from which this machine reaches its seeds or the default route.
+    pub advertise: Option<SocketAddr>,
+    /// Addresses of other nodes of the cluster, as `host:port`. The node looks names up every
+    /// second until it has found a peer, and then every ten seconds. Its own address does no harm
+    /// here. Default none: the node waits until others find it.
+    pub seeds: Vec<Seed>,
+    /// The directory for what must survive a restart: the last incarnation, the addresses of peers,
+    /// revocation lists, the policy, schemas and kept messages. Default none.
+    ///
+    /// Without it, the incarnation is the wall clock. If the clock has stepped back, the node has
+    /// to start again ([`Node::outdated`](crate::Node::outdated)). The node learns the revocations
+    /// anew from the first peer that knows them.
+    pub data_dir: Option<PathBuf>,
+    /// The least number for the incarnation of this run. Set it when the cluster already knows a
+    /// later incarnation than the node would choose ([`Node::outdated`](crate::Node::outdated)).
+    /// Default 0: the wall clock or the data directory decides.
+    pub incarnation_min: u64,
+    /// How long a graceful leave may take before the node stops regardless. Default
+    /// 5 s, at most 10 min.
+    pub drain: Time<0, 600_000>,
+    /// The settings of membership and its gossip.
+    pub gossip: tidings_membership::Config,
+    /// The settings of links to peers.
+    pub links: tidings_transport::Config,
+    /// The limits of the node and its sessions.
+    pub limits: Limits,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            name: None,
+            cluster: None,
+            listen: (Ipv4Addr::UNSPECIFIED, PORT).into(),
+            advertise: None,
+            seeds: Vec::new(),
+            data_dir: None,
+            incarnation_min: 0,
+            drain: Time::of_ms::<5_000>(),
+            gossip: tidings_membership::Config::default(),
+            links: tidings_transport::Config::default(),
+            limits: Limits::default(),
+        }
+    }
+}
+
+/// Why settings are not valid: they contradict each other, or the identity of the node.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConfigError {
+    /// The settings of gossip contradict each other.
+    #[error("gossip.{0}")]
+    Gossip(#[from] tidings_membership::ConfigError),
+    /// The settings of links contradict each other or the limits.
+    #[error("links.{0}")]
+    Links(#[from] tidings_transport::ConfigError),
+    /// The configured name differs from the certificate's.
+    #[error("name is {name}, but the certificate is for {certified}")]
+    Name {
+        /// The configured name.
+        name: NodeId,
+        /// The certificate's name.
+        certified: NodeId,
+    },
+    /// The configured cluster differs from the certificate's.
+    #[error("cluster is {cluster}, but the certificate is for {certified}")]
+    Cluster {
+        /// The configured cluster.
+        cluster: ClusterName,
+        /// The certificate's cluster.
+        certified: ClusterName,
+    },
+    /// Peers cannot dial the address that the node would announce.
+    #[error(
+        "peers cannot dial {0}: set `advertise` (--advertise) to an address at which they reach this \
+         node"
+    )]
+    Advertise(SocketAddr),
+    /// The node would listen on IPv4 and have to reach IPv6, or the other way round.
+    #[error(
+        "`{setting}` has {addr}, which a node that listens on {listen} does not reach: set `listen` to \
+         [::]:{} to use IPv4 and IPv6",
+        .listen.port()
+    )]
+    Family {
+        /// The setting: `advertise` or `seeds`.
+        setting: &'static str,
+        /// The address in it.
+        addr: SocketAddr,
+        /// The address to listen on.
+        listen: SocketAddr,
+    },
+    /// Nodes need certificates to talk to each other.
+    #[error(
+        "seeds are set, but the node has no certificates: add certificates or remove the seeds"
+    )]
+    NoCertificates,
+}
+
+impl Config {
+    /// Checks what the types of the fields cannot: that the values agree with each other, and with
+    /// the identity of the node. Starting a node makes the same check. After it, a node can only
+    /// fail to start if the machine refuses something.
+    ///
+    /// # Errors
+    /// The first contradiction.
+    pub fn check(&self, identity: Option<&Identity>) -> Result<(), ConfigError> {
+        self.gossip.check()?;
+        self.links.check(self.limits.frame_bytes_max())?;
+        let Some(identity) = identity else {
+            if self.seeds.is_empty() {
+                return Ok(());
+            }
+            return Err(ConfigError::NoCertificates);
+        };
+        let certified = identity.name().clone();
+        let name = self.name_with(Some(identity));
+        if name != certified {
+            return Err(ConfigError::Name { name, certified });
+        }
+        let certified = identity.cluster().clone();
+        let cluster = self.cluster_with(Some(identity));
+        if cluster != certified {
+            return Err(ConfigError::Cluster { cluster, certified });
+        }
+        let cannot_dial = |addr: &SocketAddr| addr.ip().is_unspecified() || addr.port() == 0;
+        if let Some(advertise) = self.advertise.filter(cannot_dial) {
+            return Err(ConfigError::Advertise(advertise));
+        }
+        self.check_families()
+    }
+
+    /// Checks that the node can reach its own address and at least one seed. Names may lead to
+    /// addresses of both families.
+    fn check_families(&self) -> Result<(), ConfigError> {
+        let listen = self.listen;
+        let is_reached =
+            |addr: &SocketAddr| listen.ip().is_unspecified() || listen.is_ipv4() == addr.is_ipv4();
+        let seeds: Vec<_> = self.seeds.iter().map(Seed::addr).collect();
+        let is_one_reached = seeds
+            .iter()
+            .any(|addr| addr.as_ref().is_none_or(is_reached));
+        let unreached = match self.advertise {
+            Some(addr) if !is_reached(&addr) => Some(("advertise", addr)),
+            _ if is_one_reached => None,
+            _ => seeds.first().copied().flatten().map(|addr| ("seeds", addr)),
+        };
+        match unreached {
+            Some((setting, addr)) => Err(ConfigError::Family {
+                setting,
+                addr,
+                listen,
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the address to bind, and the one to announce if it is another. `source_addr` returns
+    /// the address from which this machine reaches a target.
+    ///
+    /// # Errors
+    /// When the machine has no route that shows at which address others reach it.
+    pub(crate) fn own_addrs(
+        &self,
+        source_addr: impl Fn(SocketAddr) -> Option<IpAddr>,
+        has_ipv6: bool,
+    ) -> Result<(SocketAddr, Option<SocketAddr>), ConfigError> {
+        let mut listen = self.listen;
+        let seeds = || self.seeds.iter().filter_map(Seed::addr);
+        let advertise = match self.advertise {
+            None if listen.ip().is_unspecified() => {
+                let sources: Vec<_> = seeds().chain(FAR_AWAY).filter_map(source_addr).collect();
+                // Loopback is right only for a cluster on one machine without a network.
+                let source = sources.iter().find(|ip| !ip.is_loopback());
+                let source = source.or(sources.first());
+                let source = source.ok_or(ConfigError::Advertise(listen))?;
+                Some((*source, listen.port()).into())
+            }
+            given => given,
+        };
+        // A socket for IPv4 does not reach IPv6, but one for `::` reaches both.
+        let needs_ipv6 = advertise.is_some_and(|own| own.is_ipv6())
+            || has_ipv6 && seeds().any(|seed| seed.is_ipv6());
+        if listen.ip() == Ipv4Addr::UNSPECIFIED && needs_ipv6 {
+            listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
+        }
+        Ok((listen, advertise))
+    }
+
+    /// Returns the name of a node that runs with this identity.
+    pub(crate) fn name_with(&self, identity: Option<&Identity>) -> NodeId {
+        let certified = identity.map(|identity| identity.name().clone());
+        let nobody = || NodeId::parse("node").expect("`node` is a node name");
+        self.name.clone().or(certified).unwrap_or_else(nobody)
+    }
+
+    /// Returns the cluster of a node that runs with this identity.
+    pub(crate) fn cluster_with(&self, identity: Option<&Identity>) -> ClusterName {
+        let certified = identity.map(|identity| identity.cluster().clone());
+        self.cluster.clone().or(certified).unwrap_or_default()
+    }
+}
+
+/// Addresses for documentation (RFC 5737, RFC 3849), which no machine has. The way to them is the
+/// default route. Nothing is ever sent there.
+const FAR_AWAY: [SocketAddr; 2] = [
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), PORT),
+    SocketAddr::new(
+        IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
+        PORT,
+    ),
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    use std::time::Duration;
+
+    use tidings_identity::{Authority, Validity};
+    use tidings_transport::{Net, SystemNet};
+
+    fn identity() -> Identity {
+        let hour = Duration::from_secs(3600);
+        let validity = Validity::starting(SystemNet.unix_time(), hour).unwrap();
+        let authority = Authority::create(&"c".parse().unwrap(), validity).unwrap();
+        let node = authority.issue(&"n1".parse().unwrap(), validity).unwrap();
+        let ca = authority.certificate_pem();
+        Identity::from_pem(ca, &node.certificate_pem, &node.key_pem).unwrap()
+    }
+
+    fn config(listen: &str, advertise: Option<&str>, seeds: &[&str]) -> Config {
+        Config {
+            listen: listen.parse().unwrap(),
+            advertise: advertise.map(|addr| addr.parse().unwrap()),
+            seeds: seeds.iter().map(|seed| seed.parse().unwrap()).collect(),
+            ..Config::default()
+        }
+    }
+
+    #[test]
+    fn node_that_listens_everywhere_announces_the_address_that_leads_out() {
+        let chosen = |own: &[&str], seeds: &[&str]| {
+            let config = config("0.0.0.0:7946", None, seeds);
+            assert_eq!(config.check(Some(&identity())), Ok(()));
+            let source_addr = |target: SocketAddr| {
+                let own = own
+                    .iter()
+                    .map(|addr: &&str| addr.parse::<IpAddr>().unwrap());
+                let mut fitting = own.filter(|own| own.is_ipv4() == target.is_ipv4());
+                fitting.find(|own| own.is_loopback() == target.ip().is_loopback())
+            };
+            let (listen, advertise) = config.own_addrs(source_addr, true)?;
+            Ok::<_, ConfigError>((listen.to_string(), advertise.unwrap().to_string()))
+        };
+        let both = |listen: &str, own: &str| Ok((listen.to_owned(), own.to_owned()));
+        let all = ["127.0.0.1", "10.0.0.5", "::1", "2001:db8::5"].as_slice();
+        assert_eq!(chosen(all, &[]), both("0.0.0.0:7946", "10.0.0.5:7946"));
+        assert_eq!(
+            chosen(all, &["[2001:db8::2]:1"]),
+            both("[::]:7946", "[2001:db8::5]:7946")
+        );
+        assert_eq!(
+            chosen(&all[2..], &[]),
+            both("[::]:7946", "[2001:db8::5]:7946")
+        );
+        assert_eq!(
+            chosen(all, &["127.0.0.2:1"]),
+            both("0.0.0.0:7946", "10.0.0.5:7946")
+        );
+        assert_eq!(
+            chosen(&all[..1], &["127.0.0.2:1"]),
+            both("0.0.0.0:7946", "127.0.0.1:7946")
+        );
+        let refused = chosen(&all[..1], &[]).unwrap_err();
+        assert!(refused.to_string().contains("--advertise"), "{refused}");
+    }
+
+    #[test]
+    fn addresses_of_a_family_that_the_node_does_not_reach_are_refused() {
+        let problem = |listen, advertise, seeds: &[&str]| {
+            let checked = config(listen, advertise, seeds).check(Some(&identity()));
+            checked.err().map(|error| error.to_string())
+        };
+        let (v4, v6) = ("10.0.0.1:7946", "[2001:db8::1]:7946");
+        for (setting, problem) in [
+            ("advertise", problem(v4, Some(v6), &[])),
+            ("advertise", problem(v6, Some(v4), &[])),
+            ("seeds", problem(v4, None, &[v6])),
+            ("seeds", problem(v6, None, &[v4])),
+        ] {
+            let problem = problem.unwrap();
+            let named = [setting, v4, v6, "[::]:7946"]
+                .iter()
+                .all(|name| problem.contains(name));
+            assert!(named, "{problem}");
+        }
+        for seeds in [[v4, v6], ["n2.example:7946", v6]] {
+            assert_eq!(problem(v4, None, &seeds), None);
+        }
+        assert_eq!(problem("[::]:7946", Some(v4), &[v6]), None);
+        assert_eq!(problem("0.0.0.0:7946", Some(v6), &[v6]), None);
+    }
+
+    #[test]
+    fn the_default_is_valid() {
+        assert_eq!(Config::default().check(None), Ok(()));
+    }
+
+    #[test]
+    fn contradicting_settings_are_named() {
+        let mut config = Config::default();
+        config.gossip.silence_min = Time::of_ms::<10>();
+        let error = config.check(None).unwrap_err().to_string();
+        assert!(error.starts_with("gossip.silence_min is 10ms"), "{error}");
+        let config = Config {
+            seeds: vec!["n1:7946".parse().unwrap()],
+            ..Config::default()
+        };
+        assert_eq!(config.check(None), Err(ConfigError::NoCertificates));
+    }
+}

@@ -1,0 +1,94 @@
+//! The parts of a node's API that only gateways need.
+
+use std::time::Duration;
+
+use tidings_identity::{Incarnation, NodeId};
+use tidings_membership::{ClientListeners, ListenerWatch, Scope, Topic};
+
+use super::Node;
+use crate::core::access::handle::Access;
+use crate::core::access::permissions::Denied;
+use crate::features::calls::calling::{CallError, Calling};
+use crate::features::calls::{Call, CallBody, Calls};
+
+/// Methods for [gateways](crate::gateway).
+impl Node {
+    /// Checks that a client with this access, in the scope `home`, may see the [view](Self::view) of
+    /// `scope`, or that of all scopes if `scope` is none.
+    ///
+    /// # Errors
+    /// When the access does not allow it. The refusal is counted and logged.
+    pub fn may_see(
+        &self,
+        access: &Access,
+        home: &Scope,
+        scope: Option<&Scope>,
+    ) -> Result<(), Denied> {
+        access.sees(home, scope, &self.sessions().broker.counters)
+    }
+
+    /// Checks that a client with this access, in the scope `home`, may publish in `scope`.
+    /// Unrestricted access may publish in every scope, and any other only at home.
+    ///
+    /// # Errors
+    /// When the access does not allow it. The refusal is counted and logged.
+    pub fn may_enter(&self, access: &Access, home: &Scope, scope: &Scope) -> Result<(), Denied> {
+        access.enters(home, scope, &self.sessions().broker.counters)
+    }
+
+    /// Checks that a client with this access may [describe](Self::describe_topic) this topic.
+    ///
+    /// # Errors
+    /// When the access does not allow it. The refusal is counted and logged.
+    pub fn may_describe(&self, access: &Access, topic: &Topic) -> Result<(), Denied> {
+        access.describes(topic, &self.sessions().broker.counters)
+    }
+
+    /// Announces where this node's clients connect, in place of the previous announcement. The
+    /// [summary](crate::view::NodeSummary::door) of this node has it when this returns, and on other
+    /// nodes soon after.
+    pub fn announce_listeners(&self, listeners: ClientListeners) {
+        self.sessions().membership.open_door(listeners);
+    }
+
+    /// Watches where the clients of all live nodes connect.
+    pub fn watch_listeners(&self) -> ListenerWatch {
+        self.sessions().membership.watch_doors()
+    }
+
+    /// Returns the calls of this kind that other nodes [make](Self::call).
+    pub fn calls<C: Call>(&self) -> Calls<C> {
+        self.sessions().calls.open(C::NAME)
+    }
+
+    /// Calls an incarnation of another node, and returns its answer. The node may wait for up to
+    /// `wait` until it has something to say, and waits for less if there are many callers.
+    ///
+    /// A call is made at most once. Its length and that of its answer are bounded only by the memory
+    /// budgets of the two nodes ([`waiting_bytes_max`](crate::config::Limits::waiting_bytes_max)).
+    ///
+    /// # Errors
+    /// See [`CallError`].
+    pub async fn call<C: Call>(
+        &self,
+        node: &NodeId,
+        incarnation: Incarnation,
+        call: &C,
+        wait: Duration,
+    ) -> Result<C::Answer, CallError> {
+        let calling = self.calling(node, incarnation);
+        let answer = calling.call(C::NAME, call.to_body(), wait).await?;
+        CallBody::from_body(answer).ok_or_else(|| CallError::NotUnderstood { node: node.clone() })
+    }
+
+    pub(crate) fn calling<'a>(&'a self, node: &'a NodeId, incarnation: Incarnation) -> Calling<'a> {
+        let sessions = self.sessions();
+        Calling {
+            node,
+            incarnation,
+            transport: sessions.transport.as_ref(),
+            polls: &sessions.polls,
+            held: sessions.budget.part(),
+        }
+    }
+}

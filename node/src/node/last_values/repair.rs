@@ -1,0 +1,163 @@
+//! The tasks that exchange offers and pulls of [last values](crate::features::last_values::repair) with peers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidings_identity::{Incarnation, NodeId, NodeRun};
+use tidings_membership::{Event, Membership, View, WatchFilter};
+use tidings_transport::Transport;
+use tokio::task::yield_now;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+use crate::core::questions::node_questions::{NodeQuestions, ask_until_answered};
+use crate::core::questions::{Body, NotYet, Yes};
+use crate::features::Features;
+use crate::features::last_values::map::Merged;
+use crate::features::last_values::repair::{MapKind, Offer, Page, PeerOffer};
+use crate::features::last_values::value::Value;
+
+/// Forgets old tombstones, and offers this node's values to its peers.
+pub(crate) async fn offer(
+    features: Arc<Features>,
+    transport: Option<Transport>,
+    membership: Membership,
+) {
+    let values = &features.last_values;
+    let (view, mut watch) = membership.watch_only(WatchFilter::Nodes);
+    let mut peers: Vec<_> = live_peers(&view);
+    let (mut open, mut turn) = (NodeQuestions::default(), 0);
+    let mut ticks = interval(INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut is_urgent = true;
+    drop(view);
+    loop {
+        let offer = |kind| Offer::of(kind, &values.map(kind).read(), is_urgent);
+        let offers = MapKind::ALL.map(offer);
+        let offers: Vec<_> = offers.into_iter().flatten().collect();
+        if let Some(transport) = transport.as_ref().filter(|_| !offers.is_empty()) {
+            for run in peers {
+                if is_urgent || !open.has(&run) {
+                    open.add(run.clone(), send(transport.clone(), run, offers.clone()));
+                }
+            }
+        }
+        (peers, is_urgent) = tokio::select! {
+            biased;
+            Some(_) = open.next() => (Vec::new(), false),
+            Some(events) = watch.next() => (affected(events, &membership.view()), true),
+            _ = ticks.tick() => {
+                features.kept.tidy();
+                let peers = live_peers(&membership.view());
+                turn = (turn + 1) % peers.len().max(1);
+                (Vec::from_iter(peers.get(turn).cloned()), false)
+            }
+        };
+    }
+}
+
+/// Returns the live peers, beginning after this node. So nodes in the same turn choose different ones.
+pub(crate) fn live_peers(view: &View) -> Vec<NodeRun> {
+    let mut nodes = view.nodes();
+    let own = nodes.iter().position(|node| node.is_self);
+    nodes.rotate_left(own.unwrap_or(0));
+    let peers = nodes.into_iter().filter(|node| node.live && !node.is_self);
+    peers.map(|node| node.run).collect()
+}
+
+/// Returns the peers that may have missed values because of these events.
+fn affected(events: Vec<Event>, view: &View) -> Vec<NodeRun> {
+    let mut names = BTreeSet::new();
+    for event in events {
+        match event {
+            Event::NodeUp { run } => names.insert(run.node),
+            Event::Gap { to, .. } => names.insert(to),
+            // Its last values may have reached only some nodes.
+            Event::NodeDown { .. } => return live_peers(view),
+            _ => false,
+        };
+    }
+    let mut peers = live_peers(view);
+    peers.retain(|run| names.contains(&run.node));
+    peers
+}
+
+async fn send(transport: Transport, run: NodeRun, offers: Vec<Offer>) {
+    for offer in offers {
+        // A later offer makes up for one that is lost.
+        let _ = timeout(
+            OFFER_MAX,
+            ask_until_answered(&transport, &run, &offer, |_| true),
+        )
+        .await;
+    }
+}
+
+/// Pulls from the peers whose offers differ from the values here, one at a time.
+pub(crate) async fn pull(features: Arc<Features>, transport: Transport) {
+    loop {
+        let PeerOffer {
+            node,
+            incarnation,
+            offer,
+            answering,
+        } = features.last_values.offers.next().await;
+        let pulling = pull_from(&features, &transport, (&node, incarnation), offer);
+        // The next offer continues a pull that has failed.
+        let reply = match timeout(PULL_MAX, pulling).await {
+            Ok(Some(())) => Yes.encode(),
+            _ => NotYet.encode(),
+        };
+        if let Some(answering) = answering {
+            answering.answer(reply);
+        }
+    }
+}
+
+/// Pulls all values of an offer that this node lacks. Returns none if that has failed.
+pub(super) async fn pull_from(
+    features: &Features,
+    transport: &Transport,
+    (node, incarnation): (&NodeId, Incarnation),
+    offer: Offer,
+) -> Option<()> {
+    let mut first = 0;
+    loop {
+        let Some(pull) = offer.pull(&features.last_values.map(offer.kind).read(), first) else {
+            return Some(());
+        };
+        let reply = transport.ask(node, incarnation, pull.encode()).await.ok()?;
+        let Page { values, next } = Page::decode(&reply)?;
+        for mut value in values {
+            // No node may speak for another.
+            value.sender.take_if(|_| value.node != *node);
+            merge(features, offer.kind, value);
+            yield_now().await;
+        }
+        match next
+            .filter(|next| *next > first)
+            .or(pull.last.checked_add(1))
+        {
+            Some(next) => first = next,
+            None => return Some(()),
+        }
+    }
+}
+
+fn merge(features: &Features, kind: MapKind, value: Value) {
+    let values = &features.last_values;
+    match kind {
+        MapKind::Kept => features.kept.repair(value),
+        MapKind::Schemas => {
+            if values.schemas.write().merge(value, values.now_us()) == Merged::New {
+                values.schemas_repaired.notify_one();
+            }
+        }
+    }
+}
+
+/// The time between two offers.
+const INTERVAL: Duration = Duration::from_secs(2);
+const OFFER_MAX: Duration = Duration::from_secs(5);
+/// How long one peer may keep the offers of others waiting.
+pub(super) const PULL_MAX: Duration = Duration::from_secs(10);

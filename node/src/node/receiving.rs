@@ -1,0 +1,151 @@
+//! The receive path: everything that the transport hands to the node.
+
+use std::pin::Pin;
+use std::slice::Iter;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tidings_identity::Incarnation;
+use tidings_membership::Scope;
+use tidings_transport::{Answering, Credit, Peer, Receive, Violation};
+use tokio::sync::mpsc;
+
+use super::answering::PeerQuestion;
+use crate::core::broker::Broker;
+use crate::core::broker::envelope::Recipients;
+use crate::core::broker::receipt::{Dispatch, Receipt};
+use crate::core::message::batch::BATCH_DELIVERIES_MAX;
+use crate::features::last_values::life::Life;
+use crate::features::{Features, changes};
+
+/// Passes the frames, credit and questions of peers to the parts that handle them.
+#[derive(Debug)]
+pub(super) struct Receiver {
+    pub(super) broker: Arc<Broker>,
+    pub(super) features: Arc<Features>,
+    /// Each peer may have 32 open questions, and loses its link if it asks more.
+    pub(super) questions: mpsc::UnboundedSender<PeerQuestion>,
+}
+
+impl Receiver {
+    /// Receives a frame, in one batch with those of the `next` frames that have the same header.
+    fn receive(
+        &self,
+        from: &Arc<Peer>,
+        incarnation: Incarnation,
+        frame: &Bytes,
+        next: &mut Iter<'_, Bytes>,
+        last_scope: &mut Option<Scope>,
+    ) -> Result<Receipt, Violation> {
+        let (broker, features) = (&*self.broker, &*self.features);
+
+        // 1. Decode.
+        let mut incoming = broker.decode(from, frame, features.shows_senders(), last_scope)?;
+        let (scope, origin) = (incoming.envelope.scope, incoming.envelope.origin);
+
+        // 2. Verify: remove the headers that the publisher or its node may not set.
+        let message = &mut incoming.envelope.message;
+        let life = Life::of(&message.headers);
+        message.headers.remove_claims();
+        changes::check_number(message, from.name(), incarnation);
+
+        // 3. Store. The map of kept messages stays locked until the subscribers have the message.
+        let stored = life.map(|life| features.kept.store(&mut incoming, life));
+
+        // 4. Route. The message that clears a topic goes to nobody.
+        let matching = broker
+            .scopes
+            .matching(scope, &incoming.envelope.message.topic);
+        let matching = matching.filter(|_| !life.is_some_and(Life::is_clear));
+        let matching = matching.unwrap_or_default();
+
+        // 5. Annotate. A subscriber in the routes may have asked for senders only just now.
+        if features.shows_senders() {
+            incoming.add_sender();
+        }
+        let message = &mut incoming.envelope.message;
+        let tracer = features.tracer.get();
+        let span = tracer.and_then(|tracer| tracer.link(scope, message, from.name()));
+
+        // 6. Dispatch.
+        let mut dispatch = Dispatch::default();
+        if matches!(incoming.envelope.recipients, Recipients::Assured { .. }) {
+            let assured = &features.assured;
+            assured.receive(incoming, incarnation, &matching, &mut dispatch);
+        } else {
+            let more = match stored.is_some() || span.is_some() {
+                true => Vec::new(),
+                false => incoming.take_batch(&matching, next),
+            };
+            broker.receive(incoming, &more, &matching, &mut dispatch);
+        }
+        if let Some(stored) = stored {
+            stored.finish();
+        }
+
+        // 7. Settle.
+        Ok(broker.give_credit(from, origin, dispatch))
+    }
+}
+
+impl Receive for Receiver {
+    fn frame(
+        &self,
+        from: &Arc<Peer>,
+        incarnation: Incarnation,
+        frame: Bytes,
+    ) -> Result<(), Violation> {
+        self.frames(from, incarnation, &mut [frame].iter())
+    }
+
+    /// Ends the link at the first malformed frame. A peer that sends one is broken or of another
+    /// version, and would go on sending them.
+    fn frames(
+        &self,
+        from: &Arc<Peer>,
+        incarnation: Incarnation,
+        frames: &mut Iter<'_, Bytes>,
+    ) -> Result<(), Violation> {
+        let (mut deliveries, mut last_scope) = (0, None);
+        while deliveries < BATCH_DELIVERIES_MAX
+            && let Some(frame) = frames.next()
+        {
+            let receipt = self.receive(from, incarnation, frame, frames, &mut last_scope)?;
+            deliveries += receipt.local + receipt.dropped;
+        }
+        Ok(())
+    }
+
+    fn room(&self, from: &Arc<Peer>) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
+        Some(Box::pin(self.broker.credit_gate.room(from.name())?))
+    }
+
+    fn credit(&self, from: &Arc<Peer>, _: Incarnation, credit: Credit) {
+        self.broker.take_credit(from, credit);
+    }
+
+    fn question(
+        &self,
+        from: &Arc<Peer>,
+        incarnation: Incarnation,
+        question: Bytes,
+        answering: Answering,
+    ) {
+        // Fails only when the node has stopped.
+        let _ = self.questions.send(PeerQuestion {
+            node: from.name().clone(),
+            incarnation,
+            question,
+            answering,
+        });
+    }
+
+    fn assurance(
+        &self,
+        from: &Arc<Peer>,
+        incarnation: Incarnation,
+        message: Bytes,
+    ) -> Result<(), Violation> {
+        self.features.assured.control(from, incarnation, &message)
+    }
+}

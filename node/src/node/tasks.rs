@@ -1,0 +1,143 @@
+//! The tasks that run for as long as a node does, besides those of its links and its membership.
+
+use std::sync::Arc;
+
+use tidings_transport::Transport;
+use tokio::sync::mpsc::{self, UnboundedReceiver};
+use tracing::warn;
+
+use super::answering::PeerQuestion;
+use super::last_values::{descriptions, repair, succession};
+use super::stored::Stored;
+use super::{Node, answering, data_dir, expiry, known_peers, recovery, search, wiring};
+use crate::core::broker::mailboxes::SessionTask;
+use crate::core::flow::credit_gate::Withholding;
+use crate::core::questions::long_polls;
+use crate::core::questions::long_polls::LongPoll;
+use crate::features::streams::local_streams;
+use crate::session::{Remains, SessionState};
+
+/// The receiving ends of the queues through which the parts of a node leave work to its tasks.
+pub(super) struct Queues {
+    pub(super) ended_sessions: UnboundedReceiver<(Arc<SessionState>, Remains)>,
+    pub(super) session_tasks: UnboundedReceiver<SessionTask>,
+    pub(super) withheld_credit: UnboundedReceiver<Withholding>,
+    pub(super) questions: UnboundedReceiver<PeerQuestion>,
+    pub(super) long_polls: UnboundedReceiver<LongPoll>,
+}
+
+impl Node {
+    /// Applies the stored rules, and spawns all tasks.
+    pub(super) fn spawn_tasks(&self, stored: Stored, queues: Queues) {
+        let sessions = self.sessions();
+        let (features, membership) = (&sessions.features, &sessions.membership);
+        let dir = &self.config().data_dir;
+        if !stored.is_policy_lost {
+            sessions.has_policy.cancel();
+        }
+        self.spawn(Arc::clone(sessions).end(queues.ended_sessions, queues.session_tasks));
+        self.spawn(Arc::clone(&sessions.broker.credit_gate).give(queues.withheld_credit));
+        self.spawn(Arc::clone(&features.assured.tracker).retry_loop());
+        self.spawn(search::follow(
+            Arc::clone(&self.inner.search),
+            membership.clone(),
+        ));
+        self.spawn(descriptions::follow(
+            Arc::clone(sessions),
+            &stored.schemas,
+            stored.are_schemas_lost,
+            dir.clone(),
+        ));
+        if let Some(kept_file) = self.inner.kept_file.clone() {
+            self.spawn(kept_file.follow());
+        }
+        if let Some(dir) = dir.clone().filter(|_| stored.run.is_unrecorded) {
+            self.spawn(data_dir::store_incarnation(dir, self.incarnation()));
+        }
+        let transport = sessions.transport.clone();
+        self.spawn(repair::offer(
+            Arc::clone(features),
+            transport,
+            membership.clone(),
+        ));
+        sessions.apply_policy();
+
+        let Some(transport) = self.transport() else {
+            return;
+        };
+        self.spawn_cluster_state(transport, stored);
+        let (stream_questions, about_streams) = mpsc::unbounded_channel();
+        self.spawn(local_streams::serve(
+            about_streams,
+            Arc::clone(&sessions.streams),
+        ));
+        self.spawn(long_polls::send(queues.long_polls, transport.clone()));
+        self.spawn(Arc::clone(&sessions.calls.parts).expire());
+        self.spawn(answering::answer(
+            queues.questions,
+            Arc::clone(sessions),
+            stream_questions,
+        ));
+        self.spawn(wiring::watch_live_peers(
+            transport.clone(),
+            membership.clone(),
+        ));
+        self.spawn(wiring::watch_draining(
+            Arc::clone(&sessions.broker),
+            membership.clone(),
+        ));
+        self.spawn(wiring::report_gaps(transport.clone(), membership.clone()));
+    }
+
+    /// Spawns the tasks that fetch, apply and store what all nodes of a cluster share: the policy,
+    /// the revocations and the last values.
+    fn spawn_cluster_state(&self, transport: &Transport, stored: Stored) {
+        let sessions = self.sessions();
+        let lacks_rules = stored.lacks_rules();
+        self.spawn(expiry::log_expiry(
+            transport.clone(),
+            Arc::clone(&self.inner.net),
+        ));
+        let policies = transport.policies().clone();
+        if let Some(dir) = self.config().data_dir.clone() {
+            let has_policy = sessions.has_policy.clone();
+            let storing = data_dir::store_policy(dir.clone(), policies.clone());
+            self.spawn(async move {
+                // Until then, an older policy would replace the damaged file.
+                has_policy.cancelled().await;
+                storing.await;
+            });
+            let revocations = transport.revocations().clone();
+            self.spawn(data_dir::store_revocations(dir.clone(), revocations));
+            self.spawn(known_peers::store(
+                dir,
+                stored.peers,
+                sessions.membership.clone(),
+            ));
+        }
+        if lacks_rules {
+            let sessions = Arc::clone(sessions);
+            self.spawn(recovery::recover(
+                sessions,
+                transport.clone(),
+                stored.are_schemas_lost,
+            ));
+        }
+        self.spawn({
+            let sessions = Arc::clone(sessions);
+            let search = Arc::clone(&self.inner.search);
+            let transport = transport.clone();
+            async move {
+                if !succession::catch_up(&sessions, &transport).await {
+                    warn!(
+                        "no peer has sent all kept messages and schemas yet; serving without them"
+                    );
+                }
+                search.finish();
+                repair::pull(Arc::clone(&sessions.features), transport).await;
+            }
+        });
+        let sessions = Arc::clone(sessions);
+        self.spawn(async move { sessions.follow_policy(policies).await });
+    }
+}

@@ -1,0 +1,259 @@
+use std::time::Duration;
+
+use tidings_identity::NodeId;
+use tidings_membership::{JoinError, MemberId, Topic, UpdateError};
+
+use crate::core::access::permissions::Denied;
+use crate::features::assured::tracker::AssuredRefusal;
+use crate::features::kept::request::KeepError;
+use crate::features::rates::rate::Rate;
+use crate::features::schemas::SchemaRefusal;
+
+/// Why a subscription was refused. Nothing has changed then.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SubscribeError {
+    /// The topic or pattern is longer than `topic_bytes_max`.
+    #[error("the topic has {bytes} bytes, the limit (topic_bytes_max) is {max}")]
+    TopicTooLong {
+        /// Its length.
+        bytes: usize,
+        /// The limit.
+        max: usize,
+    },
+    /// The metadata is longer than `metadata_bytes_max`.
+    #[error("the metadata has {bytes} bytes, the limit (metadata_bytes_max) is {max}")]
+    MetadataTooLarge {
+        /// Its length.
+        bytes: usize,
+        /// The limit.
+        max: usize,
+    },
+    /// The permissions of the session do not allow it.
+    #[error(transparent)]
+    Denied(#[from] Denied),
+    /// The limit `subscriptions_per_session_max`, or the limit in the session's
+    /// permissions, is reached.
+    #[error("the session has {max} subscriptions, which is its limit")]
+    TooMany {
+        /// The limit.
+        max: usize,
+    },
+    /// The limit `membership_bytes_per_session_max` would be exceeded.
+    #[error(
+        "the memberships of the session would have {bytes} bytes, \
+         the limit (membership_bytes_per_session_max) is {max}"
+    )]
+    TooManyBytes {
+        /// The bytes that the memberships would have.
+        bytes: usize,
+        /// The limit.
+        max: usize,
+    },
+    /// The node has no room for the membership, or cannot gossip it.
+    #[error("the node cannot add this membership")]
+    Join(#[from] JoinError),
+    /// The session was cut off, or its inbox was dropped.
+    #[error("the session has ended")]
+    Ended,
+}
+
+/// Why the metadata of memberships was not replaced. Nothing has changed then.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum PresenceError {
+    /// The metadata is longer than `metadata_bytes_max`.
+    #[error("the metadata has {bytes} bytes, the limit (metadata_bytes_max) is {max}")]
+    TooLarge {
+        /// Its length.
+        bytes: usize,
+        /// The limit.
+        max: usize,
+    },
+    /// The session has no such membership.
+    #[error("the session has no such subscription")]
+    NotSubscribed,
+    /// The limit `membership_bytes_per_session_max` would be exceeded.
+    #[error(
+        "with this metadata the memberships of the session would have {bytes} bytes, \
+         the limit (membership_bytes_per_session_max) is {max}"
+    )]
+    TooManyBytes {
+        /// The bytes that the memberships would have.
+        bytes: usize,
+        /// The limit.
+        max: usize,
+    },
+    /// The node has no room for the metadata, or cannot gossip it.
+    #[error("the node cannot store this metadata")]
+    Update(#[from] UpdateError),
+    /// The session was cut off.
+    #[error("the session has ended")]
+    Ended,
+}
+
+/// The session has no such subscription. Nothing has changed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the session has no subscription {member}")]
+pub struct UnsubscribeError {
+    /// The membership that was to be ended.
+    pub member: MemberId,
+}
+
+/// Why a message was refused. Nobody has received it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum BroadcastError {
+    /// The permissions of the session do not allow it.
+    #[error(transparent)]
+    Denied(#[from] Denied),
+    /// Payload and headers are larger than `payload_bytes_max` of the node or of the
+    /// session's permissions.
+    #[error("payload and headers have {bytes} bytes, the limit (payload_bytes_max) is {max}")]
+    PayloadTooLarge {
+        /// Their size.
+        bytes: usize,
+        /// The limit.
+        max: usize,
+    },
+    /// The topic is longer than `topic_bytes_max`.
+    #[error("the topic has {bytes} bytes, the limit (topic_bytes_max) is {max}")]
+    TopicTooLong {
+        /// Its length.
+        bytes: usize,
+        /// The limit.
+        max: usize,
+    },
+    /// The payload does not fit the schema of its topic.
+    #[error("{}", misfit("its topic", pointer, problem))]
+    Payload {
+        /// The place in the payload as a JSON pointer; empty for the whole payload.
+        pointer: String,
+        /// The error there.
+        problem: String,
+    },
+    /// The topic has a schema that cannot be used.
+    #[error("the schema of the topic cannot be used: {problem}")]
+    Schema {
+        /// Why it cannot be used.
+        problem: String,
+    },
+    /// The publisher has sent as many messages as a [rule](crate::RateRule) allows.
+    #[error(
+        "the publish rate of {rate} is reached; the next message may go in {} ms",
+        retry_after.as_micros().div_ceil(1000)
+    )]
+    RateExceeded {
+        /// The rate.
+        rate: Rate,
+        /// The time until the next message may go.
+        retry_after: Duration,
+    },
+    /// The message cannot be kept.
+    #[error(transparent)]
+    Keep(#[from] KeepError),
+    /// No live node has this name.
+    #[error("no live node is called {node}")]
+    UnknownNode {
+        /// The name.
+        node: NodeId,
+    },
+    /// This node shows no such member of the topic.
+    #[error("no member {member} of {topic} is known: it has left, or never existed")]
+    UnknownMember {
+        /// The member.
+        member: MemberId,
+        /// The topic.
+        topic: Topic,
+    },
+    /// The topic has fewer members than the assured message
+    /// [requires](crate::Message::requiring_members).
+    #[error("the topic has {members} members, but the message requires {min}; nobody has got it")]
+    TooFewMembers {
+        /// The number of members that this node shows. A queue group counts as one.
+        members: usize,
+        /// The required number.
+        min: usize,
+    },
+    /// The header [`MIN_MEMBERS_HEADER`](crate::MIN_MEMBERS_HEADER) is not a number.
+    #[error("Tidings-Min-Members must be a whole number")]
+    MinMembers,
+    /// The node waits for a peer to replace a damaged file with rules for messages.
+    #[error(
+        "the node's stored policy or schemas are damaged, and no peer has replaced them yet; its log names the file"
+    )]
+    RulesMissing,
+    /// The session or the node has too many open assured messages.
+    #[error("{max} assured messages are open, which is the limit")]
+    TooManyAssured {
+        /// The limit.
+        max: usize,
+    },
+    /// The open assured messages would have too many members.
+    #[error(
+        "waiting for {members} more members would exceed {max}, the limit of all assured messages"
+    )]
+    TooManyMembers {
+        /// The number of members of this message.
+        members: usize,
+        /// The limit for all open messages of the node.
+        max: usize,
+    },
+    /// The assured message is for too many queue groups on one other node.
+    #[error("the assured message is for {groups} queue groups on one node, the limit is {max}")]
+    TooManyGroups {
+        /// The number of those groups.
+        groups: usize,
+        /// The limit.
+        max: usize,
+    },
+    /// The open assured messages already take their share of the bytes that may wait on the node.
+    #[error(
+        "assured messages already use their share of the memory for waiting messages (waiting_bytes_max)"
+    )]
+    NoRoom,
+    /// The session was cut off, or the node has stopped.
+    #[error("the session has ended")]
+    Ended,
+}
+
+impl BroadcastError {
+    /// Returns the error's text for a message on this topic, for gateways.
+    pub fn text_for(&self, topic: &str) -> String {
+        match self {
+            Self::Payload { pointer, problem } => misfit(topic, pointer, problem),
+            other => other.to_string(),
+        }
+    }
+}
+
+fn misfit(topic: &str, pointer: &str, problem: &str) -> String {
+    let place = match problem.contains(pointer) {
+        true => String::new(),
+        false => format!("at {pointer}, "),
+    };
+    format!("payload does not fit the schema of {topic}: {place}{problem}")
+}
+
+impl From<AssuredRefusal> for BroadcastError {
+    fn from(refusal: AssuredRefusal) -> Self {
+        match refusal {
+            AssuredRefusal::Messages { max } => Self::TooManyAssured { max },
+            AssuredRefusal::Members { members, max } => Self::TooManyMembers { members, max },
+            AssuredRefusal::Groups { groups, max } => Self::TooManyGroups { groups, max },
+            AssuredRefusal::Bytes => Self::NoRoom,
+            AssuredRefusal::MinMembers => Self::MinMembers,
+            AssuredRefusal::TooFew { members, min } => Self::TooFewMembers { members, min },
+        }
+    }
+}
+
+impl From<SchemaRefusal> for BroadcastError {
+    fn from(refusal: SchemaRefusal) -> Self {
+        match refusal {
+            SchemaRefusal::Payload { pointer, problem } => Self::Payload { pointer, problem },
+            SchemaRefusal::Schema { problem } => Self::Schema { problem },
+            SchemaRefusal::RulesMissing => Self::RulesMissing,
+        }
+    }
+}

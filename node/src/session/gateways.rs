@@ -1,0 +1,85 @@
+//! The parts of a session's API that only gateways need.
+
+use tidings_membership::{Metadata, Pattern, Profile, QueueGroup};
+use tidings_transport::BudgetShare;
+
+use super::Session;
+use super::errors::{BroadcastError, SubscribeError};
+use crate::core::broker::Reach;
+use crate::core::broker::receipt::Receipt;
+use crate::core::message::Message;
+
+/// Methods for [gateways](crate::gateway).
+impl Session {
+    /// Checks that the session may send the node a request with this subject, a topic
+    /// or pattern: it needs the permission to publish there.
+    ///
+    /// # Errors
+    /// When the permissions do not allow it. The refusal is counted and logged.
+    pub fn may_ask(&self, subject: &Pattern) -> Result<(), BroadcastError> {
+        match &self.state.grant {
+            Some(grant) => Ok(grant.publish_all(subject)?),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that the session may listen to what the node reports under this subject:
+    /// it needs the permission to subscribe to it.
+    ///
+    /// # Errors
+    /// When the permissions do not allow it. The refusal is counted and logged.
+    pub fn may_listen(&self, subject: &Pattern) -> Result<(), SubscribeError> {
+        match &self.state.grant {
+            Some(grant) => Ok(grant.subscribe(subject, None)?),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the size of the largest message that the session may publish, headers included.
+    pub fn payload_bytes_max(&self) -> usize {
+        self.state.payload_bytes_max()
+    }
+
+    /// Checks that the session may make one more subscription like this, and makes none.
+    ///
+    /// # Errors
+    /// As [`subscribe`](Self::subscribe). A denied permission is counted and logged.
+    pub fn may_subscribe(
+        &self,
+        pattern: &Pattern,
+        queue: Option<QueueGroup>,
+    ) -> Result<(), SubscribeError> {
+        let profile = Profile {
+            agent: self.state.agent.clone(),
+            queue,
+            metadata: Metadata::default(),
+        };
+        let subscriptions = self.state.subscriptions.lock();
+        let (mut count, mut bytes) = (subscriptions.made.len(), subscriptions.share.bytes());
+        let admitted = self
+            .state
+            .admit_subscription(pattern, &profile, &mut count, &mut bytes);
+        admitted.map(drop)
+    }
+
+    /// Reserves a part of the bytes that may wait on the node (`waiting_bytes_max` of [`Limits`](crate::Limits)).
+    /// For callers that buffer data for the session outside its mailbox, as gateways do.
+    pub fn hold(&self) -> BudgetShare {
+        self.state.node.budget.part()
+    }
+
+    /// Publishes the node's answer to a request of the agent, to the subscribers on this node only.
+    /// The topic may be one that the session may subscribe to, even if it may not publish there.
+    ///
+    /// # Errors
+    /// As [`broadcast`](Self::broadcast).
+    pub fn answered_by_node(&self, answer: Message) -> Result<Receipt, BroadcastError> {
+        if let Some(grant) = &self.state.grant
+            && !grant.subscribes(&Pattern::from(&answer.topic), None)
+        {
+            grant.publish(&answer.topic)?;
+        }
+        self.state.check(&answer, &answer.payload)?;
+        Ok(self.state.broadcast_unchecked(answer, Reach::ThisNode))
+    }
+}

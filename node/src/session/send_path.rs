@@ -1,0 +1,256 @@
+//! The send path: the stages that a published message passes until the broker has it.
+//!
+//! A single message is a batch of one. Messages after the first share its topic and headers, so they
+//! pass only the rules for payloads.
+
+use std::sync::Arc;
+
+use tidings_identity::NodeId;
+use tidings_membership::MemberId;
+
+use super::SessionState;
+use super::errors::BroadcastError;
+use crate::core::broker::Reach;
+use crate::core::broker::batch_limit::BatchLimit;
+use crate::core::broker::envelope::Recipients;
+use crate::core::broker::publisher::Publisher;
+use crate::core::broker::receipt::{Dispatch, Receipt};
+use crate::core::flow::congestion::Congestion;
+use crate::core::message::batch::Batch;
+use crate::core::message::{ExtrasSlot, Message};
+use crate::features::assured::Assured;
+use crate::features::assured::outcome::AssuredOptions;
+use crate::features::changes::is_change;
+use crate::features::kept::request::Keep;
+use crate::features::spans::OpenSpan;
+
+/// How a session publishes a message.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BroadcastOptions {
+    /// The recipients of the message. Default [everyone](Audience::Everyone).
+    pub to: Audience,
+    /// Whether the session's own subscriptions receive nothing. Default false. A
+    /// [member](Audience::Member) that is named receives the message in any case.
+    pub skip_own: bool,
+}
+
+/// The recipients of a message, among the members of its topic.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Audience {
+    /// Every member on every node.
+    #[default]
+    Everyone,
+    /// The members on the publisher's node. The message never leaves it.
+    ThisNode,
+    /// The members on this node.
+    Node(NodeId),
+    /// This member only, on whatever node it is. The message keeps its order among all that the
+    /// session publishes. If the membership ends while the message is under way, nobody receives it.
+    Member(MemberId),
+}
+
+/// The result of annotating a message.
+struct Annotations<'a> {
+    /// Ends when the broker has the message.
+    _span: Option<OpenSpan<'a>>,
+    /// Whether the next message needs annotations of its own, so that no batch is possible.
+    is_single: bool,
+}
+
+impl SessionState {
+    /// Publishes a message, and as many copies with `more` payloads as may form a batch with it.
+    /// Returns the receipt of all, and the number of copies.
+    #[inline]
+    pub(super) fn publish<'a>(
+        &self,
+        mut first: Message,
+        more: impl Iterator<Item = &'a [u8]>,
+        options: &BroadcastOptions,
+    ) -> Result<(Receipt, usize), BroadcastError> {
+        let is_for_all = options.to == Audience::Everyone;
+
+        // 1. Admit: permissions, limits, schemas and rates.
+        let admission = self.admit(&first, is_for_all)?;
+
+        // 2. Annotate: the span, and the number of an MCP change.
+        let annotations = self.annotate(&mut first, is_for_all);
+
+        // 3. Route and dispatch. The sender is added after the lookup of the routes.
+        let publisher = self.publisher(&first, options.skip_own);
+        let may_batch = is_for_all && !admission.is_single && !annotations.is_single;
+        let more = more.take_while(|_| may_batch);
+        let (dispatch, copies) = match (&options.to, admission.keep) {
+            (_, Some(keep)) => (self.keep(first, publisher, keep)?, 0),
+            (Audience::Member(member), _) => (self.send_to_member(first, publisher, *member)?, 0),
+            (Audience::Node(node), _) if *node != self.node.node => {
+                (self.send_to_node(first, publisher, node)?, 0)
+            }
+            (to, _) => {
+                let reach = match to {
+                    Audience::Everyone => Reach::Everywhere,
+                    _ => Reach::ThisNode,
+                };
+                self.broadcast(first, more, publisher, reach)
+            }
+        };
+
+        // 4. Settle: remember the queues for which the publisher should wait.
+        Ok((self.settle(dispatch), copies))
+    }
+
+    /// Publishes an assured message, through the same stages.
+    pub(super) fn publish_assured(
+        &self,
+        mut message: Message,
+        options: AssuredOptions,
+    ) -> Result<Assured, BroadcastError> {
+        self.admit(&message, false)?;
+        let _annotations = self.annotate(&mut message, true);
+        self.stamp(&mut message);
+        let publisher = Publisher {
+            congestion: Congestion::Ask,
+            ..self.publisher(&message, false)
+        };
+        let assured = &self.node.features.assured;
+        let view = self.node.membership.view();
+        let (accepted, dispatch) =
+            assured.publish(&self.routes, publisher, &Arc::new(message), options, &view)?;
+        self.settle(dispatch);
+        Ok(Assured::new(
+            Arc::clone(&assured.tracker),
+            accepted,
+            options,
+        ))
+    }
+
+    /// Broadcasts a message that the node itself makes for the session. The caller has checked it.
+    pub(super) fn broadcast_unchecked(&self, mut message: Message, reach: Reach) -> Receipt {
+        message.extras = ExtrasSlot::default();
+        let publisher = self.publisher(&message, false);
+        let (dispatch, _) = self.broadcast(message, std::iter::empty(), publisher, reach);
+        self.settle(dispatch)
+    }
+
+    /// Adds the headers of the features. Only a message that `is_for_all` gets a change number.
+    #[inline(always)]
+    fn annotate(&self, message: &mut Message, is_for_all: bool) -> Annotations<'_> {
+        // Clear the metadata left from an earlier delivery.
+        message.extras = ExtrasSlot::default();
+        let (features, scope) = (&self.node.features, &self.routes.scope);
+        let tracer = features.tracer.get();
+        let tracer = tracer.filter(|tracer| tracer.may_trace(message));
+        let sender = || self.sender.load_full();
+        let span = tracer.and_then(|tracer| tracer.publish(scope, message, sender));
+        let is_numbered = is_for_all && is_change(&message.topic);
+        if is_numbered {
+            features.changes.number(scope, message);
+        }
+        Annotations {
+            _span: span,
+            is_single: tracer.is_some() || is_numbered,
+        }
+    }
+
+    /// Hands a batch to all subscribers within reach. Also returns how many payloads of `more` it has.
+    #[inline(always)]
+    fn broadcast<'a>(
+        &self,
+        mut first: Message,
+        more: impl Iterator<Item = &'a [u8]>,
+        publisher: Publisher,
+        reach: Reach,
+    ) -> (Dispatch, usize) {
+        let matching = self.routes.matching(&first.topic);
+        // After the lookup, so that every subscriber in the routes has had time to ask for senders.
+        self.stamp_if_asked(&mut first);
+        let first = Arc::new(first);
+        let more = more.take_while(|payload| self.check(&first, payload).is_ok());
+        let mut more = more.peekable();
+        let more = match more.peek() {
+            Some(_) => BatchLimit::of_publisher(&matching, publisher, &first).take(&first, more),
+            None => Vec::new(),
+        };
+        let batch = Batch::new(&first, &more).sent_by(self.named_sender());
+        if !more.is_empty() {
+            let bytes = || batch.size_bytes() - first.size_bytes();
+            self.count_usage(&first.topic, more.len(), bytes);
+        }
+        let routes = (&*self.routes, &matching);
+        let dispatch = self.node.broker.broadcast(routes, publisher, reach, &batch);
+        (dispatch, more.len())
+    }
+
+    #[cold]
+    fn keep(
+        &self,
+        message: Message,
+        publisher: Publisher,
+        keep: Keep,
+    ) -> Result<Dispatch, BroadcastError> {
+        let mut message = match keep {
+            Keep::Clear => Message::new(message.topic, ""),
+            Keep::For(_) => message,
+        };
+        self.stamp(&mut message);
+        let kept = &self.node.features.kept;
+        Ok(kept.publish(&self.routes, publisher, message, keep)?)
+    }
+
+    fn send_to_node(
+        &self,
+        mut message: Message,
+        publisher: Publisher,
+        node: &NodeId,
+    ) -> Result<Dispatch, BroadcastError> {
+        let broker = &self.node.broker;
+        let remote = broker.remote(node);
+        let remote = remote.ok_or_else(|| BroadcastError::UnknownNode { node: node.clone() })?;
+        self.stamp(&mut message);
+        let message = Arc::new(message);
+        Ok(broker.send_to_peer(&self.routes, publisher, &remote, Recipients::Node, &message))
+    }
+
+    fn send_to_member(
+        &self,
+        mut message: Message,
+        publisher: Publisher,
+        member: MemberId,
+    ) -> Result<Dispatch, BroadcastError> {
+        self.stamp(&mut message);
+        let message = Arc::new(message);
+        let (broker, routes) = (&self.node.broker, &self.routes);
+        let unknown = || BroadcastError::UnknownMember {
+            member,
+            topic: message.topic.clone(),
+        };
+        let view = self.node.membership.view();
+        let shown = view.member(&routes.scope, &message.topic, member);
+        let node = shown.ok_or_else(unknown)?.node;
+        if node == broker.node {
+            return Ok(broker.send_to_member(routes, publisher, member, &message));
+        }
+        // The peer may have gone down since the view was made.
+        let remote = broker.remote(&node).ok_or_else(unknown)?;
+        let recipients = Recipients::Member(member);
+        Ok(broker.send_to_peer(routes, publisher, &remote, recipients, &message))
+    }
+
+    fn publisher(&self, message: &Message, skips_itself: bool) -> Publisher {
+        Publisher {
+            session: self.id,
+            skips_itself,
+            congestion: self.congestion.of(message),
+            wait_max: self.node.limits.publish_wait_max.get(),
+        }
+    }
+
+    /// Returns the receipt of a message. [`Session::room`](crate::Session::room) waits for its full
+    /// queues from now on.
+    #[inline]
+    fn settle(&self, dispatch: Dispatch) -> Receipt {
+        if !dispatch.full_queues.is_empty() {
+            self.full_queues.add(dispatch.full_queues);
+        }
+        dispatch.receipt
+    }
+}

@@ -1,0 +1,92 @@
+//! The streams that a session writes and follows.
+
+use std::sync::Arc;
+
+use super::{Session, SessionState};
+use crate::core::access::grant::Grant;
+use crate::core::broker::Reach;
+use crate::core::message::Message;
+use crate::core::routing::routes::Routes;
+use crate::features::streams::following::Following;
+use crate::features::streams::local_streams::LocalStreams;
+use crate::features::streams::stream_error::{FollowError, StreamError};
+use crate::features::streams::stream_id::StreamId;
+use crate::features::streams::stream_writer::StreamWriter;
+use crate::features::streams::{StreamOptions, StreamSession};
+
+impl Session {
+    /// Begins a stream that this node stores. The node keeps the last MiB of it (`stream_bytes_max`
+    /// of [`Limits`](crate::Limits)) until five minutes after its end (`stream_kept`).
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// use tidings::{Config, Followed, Node, SessionOptions, StreamEnd, StreamOptions};
+    ///
+    /// let node = Node::start(Config::default(), None).await?;
+    /// let (session, _inbox) = node.session(SessionOptions::default())?;
+    /// let mut writer = session.stream(StreamOptions::default())?;
+    /// writer.push("it is ")?;
+    /// writer.push("sunny")?;
+    ///
+    /// // Anybody on any node of the cluster, with the id of the stream.
+    /// let mut following = session.follow(writer.id(), 1)?;
+    /// writer.finish();
+    /// let Followed::Chunk { offset, bytes } = following.next().await? else {
+    ///     unreachable!("it is kept");
+    /// };
+    /// assert_eq!((offset, &bytes[..]), (1, &b"sunny"[..]));
+    /// assert_eq!(following.next().await?, Followed::End(StreamEnd::Complete));
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// When the session has ended or may not publish on the topic of the stream, `stream.<id>`.
+    /// Also when the node has 4,096 streams (`streams_max`) and none of them has ended.
+    pub fn stream(&self, options: StreamOptions) -> Result<StreamWriter, StreamError> {
+        StreamWriter::open(Arc::<SessionState>::clone(&self.state), options.live)
+    }
+
+    /// Follows a stream of this scope on any node, from after its first `from` chunks.
+    ///
+    /// # Errors
+    /// When the session has ended or may not subscribe to the [topic](StreamId::topic) of
+    /// the stream. Also when 2,048 readers on this node follow streams of other nodes.
+    pub fn follow(&self, id: &StreamId, from: u64) -> Result<Following, FollowError> {
+        let node = &self.state.node;
+        Following::open(
+            Arc::<SessionState>::clone(&self.state),
+            id,
+            from,
+            &node.polls,
+            node.membership.views(),
+        )
+    }
+}
+
+impl StreamSession for SessionState {
+    fn streams(&self) -> &LocalStreams {
+        &self.node.streams
+    }
+
+    fn routes(&self) -> &Routes {
+        &self.routes
+    }
+
+    fn grant(&self) -> Option<&Grant> {
+        self.grant.as_deref()
+    }
+
+    fn has_ended(&self) -> bool {
+        self.has_ended()
+    }
+
+    /// A chunk is not a message of the agent, so no rate counts it.
+    fn broadcast_chunk(&self, chunk: Message) {
+        let may_publish = |grant: &Grant| grant.publishes(&chunk.topic);
+        if self.grant().is_none_or(may_publish) && self.check(&chunk, &chunk.payload).is_ok() {
+            self.broadcast_unchecked(chunk, Reach::Everywhere);
+        }
+    }
+}
