@@ -12,10 +12,10 @@ pub(crate) fn is_self_signed(der: &[u8]) -> bool {
     };
     // An authority that changes its key signs a certificate for itself with the old one. The two
     // keys have different identifiers.
-    let (mut own, mut issuer) = (None, None);
+    let (mut subject_key, mut issuer) = (None, None);
     for extension in certificate.extensions() {
         match extension.parsed_extension() {
-            ParsedExtension::SubjectKeyIdentifier(id) => own = Some(id.0),
+            ParsedExtension::SubjectKeyIdentifier(id) => subject_key = Some(id.0),
             ParsedExtension::AuthorityKeyIdentifier(by) => {
                 issuer = by.key_identifier.as_ref().map(|id| id.0);
             }
@@ -23,7 +23,7 @@ pub(crate) fn is_self_signed(der: &[u8]) -> bool {
         }
     }
     certificate.subject().as_raw() == certificate.issuer().as_raw()
-        && (issuer.is_none() || issuer == own)
+        && (issuer.is_none() || issuer == subject_key)
 }
 
 /// Returns the kind of a certificate's key if nodes cannot check its signatures.

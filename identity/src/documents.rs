@@ -107,7 +107,10 @@ impl<D: Document> Documents<D> {
     /// Returns whether these bytes are the newest document of an authority. It does not parse them.
     pub fn is_known(&self, bytes: &[u8]) -> bool {
         let known = self.inner.known.load();
-        known.values().flatten().any(|own| own.as_bytes() == bytes)
+        known
+            .values()
+            .flatten()
+            .any(|document| document.as_bytes() == bytes)
     }
 
     /// Trusts the authorities of `identity` and no others.

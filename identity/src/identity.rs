@@ -379,13 +379,13 @@ impl PemFile<'_> {
 fn chain(file: PemFile<'_>) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
     let mut chain = file.certificates()?;
     let names_node = |der: &CertificateDer<'_>| Subject::from_der(der).is_ok();
-    let own = chain.iter().position(names_node).unwrap_or(0);
-    let own = chain.remove(own);
-    if let Some(kind) = unsupported_key(&own) {
+    let position = chain.iter().position(names_node).unwrap_or(0);
+    let leaf = chain.remove(position);
+    if let Some(kind) = unsupported_key(&leaf) {
         return Err(file.unusable(UnusableFile::Key(kind)));
     }
-    chain.retain(|der| *der != own && !is_self_signed(der));
-    chain.insert(0, own);
+    chain.retain(|der| *der != leaf && !is_self_signed(der));
+    chain.insert(0, leaf);
     let bytes = chain.iter().map(|der| der.len() + 2).sum();
     let bytes_max = Identity::CHAIN_BYTES_MAX;
     match bytes > bytes_max {

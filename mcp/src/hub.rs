@@ -131,7 +131,7 @@ impl Hub {
         let place = self.listeners.vacant_entry();
         let id = place.key();
         let mut pending = PendingNotifications::default();
-        let mut own = Vec::with_capacity(distinct.len());
+        let mut listened = Vec::with_capacity(distinct.len());
         let since = since.filter(|since| self.recent.is_complete_since(*since));
         for change in distinct {
             if since.is_some_and(|since| self.recent.has(&change, since)) {
@@ -140,13 +140,13 @@ impl Hub {
             // All listeners share one copy of the URI.
             let shared = self.watched.get_key_value(&change);
             let change = shared.map_or(change, |(shared, _)| shared.clone());
-            own.push(change.clone());
+            listened.push(change.clone());
             self.watched.entry(change).or_default().listeners.insert(id);
         }
         let wake = Arc::new(Notify::new());
         place.insert(Listener {
-            all_from: since.map_or(0, |_| own.len()),
-            changes: own,
+            all_from: since.map_or(0, |_| listened.len()),
+            changes: listened,
             pending,
             wake: Arc::clone(&wake),
         });
@@ -500,12 +500,12 @@ mod tests {
             };
             for step in steps {
                 match step {
-                    Step::Listen(own) => {
-                        let own: Vec<_> = own.into_iter().map(resource).collect();
+                    Step::Listen(numbers) => {
+                        let changes: Vec<_> = numbers.into_iter().map(resource).collect();
                         now += Duration::from_nanos(1);
-                        let (id, _) = hub.listen(own.clone(), Some(now)).unwrap();
-                        let own = own.into_iter().map(|change| (change.clone(), unless_due(&hub, &change)));
-                        listeners.insert(id, own.collect());
+                        let (id, _) = hub.listen(changes.clone(), Some(now)).unwrap();
+                        let expected = changes.into_iter().map(|change| (change.clone(), unless_due(&hub, &change)));
+                        listeners.insert(id, expected.collect());
                     }
                     Step::Leave(n) => if let Some(id) = nth(&listeners, n) {
                         hub.leave(id);
@@ -540,11 +540,11 @@ mod tests {
                     Step::Changed(n) => {
                         hub.record_change(&resource(n), now);
                         let all = listeners.values_mut();
-                        all.filter_map(|own| own.get_mut(&resource(n))).for_each(|own| *own = Expected::Must);
+                        all.filter_map(|changes| changes.get_mut(&resource(n))).for_each(|expected| *expected = Expected::Must);
                     }
                     Step::Lost => {
                         hub.record_loss(now);
-                        listeners.values_mut().flat_map(BTreeMap::values_mut).for_each(|own| *own = Expected::Must);
+                        listeners.values_mut().flat_map(BTreeMap::values_mut).for_each(|expected| *expected = Expected::Must);
                     }
                     Step::Later(ms) => {
                         now += Duration::from_millis(ms);
@@ -554,9 +554,9 @@ mod tests {
             }
             hub.notify_due(now + PAUSE);
             prop_assert_eq!(hub.next_due(), None);
-            for (id, own) in listeners {
+            for (id, changes) in listeners {
                 let notified: BTreeSet<_> = take_all(&mut hub, id).into_iter().collect();
-                for (change, expected) in own {
+                for (change, expected) in changes {
                     let is_notified = notified.contains(&change);
                     prop_assert!(expected == Expected::Perhaps || is_notified == (expected == Expected::Must), "{:?} {:?}", change, expected);
                 }

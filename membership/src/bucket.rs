@@ -78,8 +78,8 @@ impl Bucket {
 
     /// Returns the buckets that a topic may use: its own and those that follow.
     pub(crate) fn places(hash: u64, buckets: usize) -> impl Iterator<Item = usize> {
-        let own = Self::index(hash, buckets);
-        (0..buckets.min(PLACES_MAX)).map(move |further| (own + further) % buckets)
+        let home = Self::index(hash, buckets);
+        (0..buckets.min(PLACES_MAX)).map(move |further| (home + further) % buckets)
     }
 
     /// Whether a topic with this hash may use the bucket at this index.
@@ -126,8 +126,8 @@ impl Bucket {
     /// The patterns with wildcards of one scope.
     pub(crate) fn wildcards_in(&self, scope: &Scope) -> &[(Scope, Pattern)] {
         let wildcards = &self.wildcards;
-        let begin = wildcards.partition_point(|(own, _)| own < scope);
-        let end = wildcards.partition_point(|(own, _)| own <= scope);
+        let begin = wildcards.partition_point(|(other, _)| other < scope);
+        let end = wildcards.partition_point(|(other, _)| other <= scope);
         &wildcards[begin..end]
     }
 
@@ -189,7 +189,7 @@ impl Bucket {
                 self.topics.insert(at, topic);
                 if !pattern.is_literal() {
                     let wildcard = (scope.clone(), pattern.clone());
-                    let at = self.wildcards.partition_point(|own| *own < wildcard);
+                    let at = self.wildcards.partition_point(|other| *other < wildcard);
                     self.wildcards.insert(at, wildcard);
                 }
             }
@@ -253,12 +253,12 @@ impl Bucket {
         let mut topics = take(&mut self.topics);
         topics.retain_mut(|topic| {
             let (scope, pattern) = topic.key();
-            let begin = leaving.partition_point(|own| (own.0, own.1) < (scope, pattern));
-            let end = leaving.partition_point(|own| (own.0, own.1) <= (scope, pattern));
+            let begin = leaving.partition_point(|key| (key.0, key.1) < (scope, pattern));
+            let end = leaving.partition_point(|key| (key.0, key.1) <= (scope, pattern));
             let leaving = &leaving[begin..end];
             if !leaving.is_empty() {
                 let leaves = |m: &mut MemberEntry| {
-                    let found = leaving.binary_search_by_key(&m.member, |own| own.2);
+                    let found = leaving.binary_search_by_key(&m.member, |key| key.2);
                     found.is_ok()
                 };
                 left.extend(Arc::make_mut(&mut topic.members).extract_if(.., leaves));

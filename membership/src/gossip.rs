@@ -260,8 +260,8 @@ impl Gossip {
             self.unwritten.drain(..count);
             let from = self.sent_version;
             let delta = self.handle.with_chitchat(|c| {
-                let own = c.self_chitchat_id().clone();
-                NodeDelta::beyond(from, &own, c.self_node_state())
+                let local_id = c.self_chitchat_id().clone();
+                NodeDelta::beyond(from, &local_id, c.self_node_state())
             });
             if let Some(delta) = delta.await {
                 self.shared.counters.eager_rounds.fetch_add(1, Relaxed);
@@ -354,13 +354,13 @@ impl Gossip {
             return;
         }
         let whole = self.handle.with_chitchat(|c| {
-            let own = c.self_chitchat_id().clone();
+            let local_id = c.self_chitchat_id().clone();
             let state = c.self_node_state();
             let values = state.key_values_including_deleted();
             let bytes: usize = values.map(|(_, value)| value.value.len()).sum();
             let is_short = bytes <= UPDATE_BYTES_MAX;
             is_short
-                .then(|| NodeDelta::beyond(0, &own, state))
+                .then(|| NodeDelta::beyond(0, &local_id, state))
                 .flatten()
         });
         match whole.await {

@@ -57,7 +57,7 @@ use state_budget::StateBudget;
 #[derive(Debug)]
 pub(crate) struct Guard {
     cluster: ClusterName,
-    own: ChitchatId,
+    local_id: ChitchatId,
     heartbeat: Option<HeartbeatSource>,
     origin_verifier: OriginVerifier,
     budget: StateBudget,
@@ -68,14 +68,14 @@ impl Guard {
     /// without credentials accepts nothing.
     pub(crate) fn new(
         cluster: ClusterName,
-        own: ChitchatId,
+        local_id: ChitchatId,
         heartbeat: Option<HeartbeatSource>,
         keyring: Keyring,
     ) -> Self {
         Self {
             origin_verifier: OriginVerifier::new(cluster.clone(), keyring),
             cluster,
-            own,
+            local_id,
             heartbeat,
             budget: StateBudget::default(),
         }
@@ -100,12 +100,14 @@ impl Guard {
         message: &mut GossipMessage,
         states: &BTreeMap<ChitchatId, NodeState>,
     ) -> Result<FilterOutcome, MessageError> {
-        let version = states.get(&self.own).map_or(0, NodeState::max_version);
+        let version = states.get(&self.local_id).map_or(0, NodeState::max_version);
         let about_self = self.drop_claims_about_self(message, version);
-        let own = &self.own;
-        let mut outcome = self.origin_verifier.verify(from, message, own, states)?;
+        let local_id = &self.local_id;
+        let mut outcome = self
+            .origin_verifier
+            .verify(from, message, local_id, states)?;
         outcome.dropped[Fault::Itself as usize] = about_self;
-        outcome.dropped[Fault::Room as usize] = self.budget.filter(message, own, states);
+        outcome.dropped[Fault::Room as usize] = self.budget.filter(message, local_id, states);
         Ok(outcome)
     }
 
@@ -114,15 +116,19 @@ impl Guard {
     ///
     /// Entries of a digest stay: chitchat uses them only to send the peer what it misses.
     fn drop_claims_about_self(&mut self, message: &mut GossipMessage, version: u64) -> u64 {
-        let heartbeat = self.heartbeat.as_mut().map_or(0, |own| own.newest().count);
+        let heartbeat = self
+            .heartbeat
+            .as_mut()
+            .map_or(0, |source| source.newest().count);
         let ahead = message.digest.iter().filter(|entry| {
-            entry.node == self.own && (entry.version > version || entry.heartbeat.count > heartbeat)
+            entry.node == self.local_id
+                && (entry.version > version || entry.heartbeat.count > heartbeat)
         });
         let mut claims = ahead.count();
         message.delta.retain(|changes| {
-            let is_own = changes.node == self.own;
-            claims += usize::from(is_own && changes.version > version);
-            !is_own
+            let is_about_self = changes.node == self.local_id;
+            claims += usize::from(is_about_self && changes.version > version);
+            !is_about_self
         });
         claims as u64
     }
@@ -130,9 +136,9 @@ impl Guard {
     /// Prepares a message of this node's own chitchat for a peer. It truncates the message, adds
     /// the newest heartbeat of each incarnation, and requests from this peer only what it may send.
     pub(crate) fn send(&mut self, to: SocketAddr, bytes: &mut Vec<u8>) {
-        let own = self.heartbeat.as_mut().map(HeartbeatSource::newest);
-        let prepared = outgoing::prepare(bytes, |entry| match own {
-            Some(own) if entry.node == self.own => entry.heartbeat = own,
+        let newest = self.heartbeat.as_mut().map(HeartbeatSource::newest);
+        let prepared = outgoing::prepare(bytes, |entry| match newest {
+            Some(newest) if entry.node == self.local_id => entry.heartbeat = newest,
             _ => self.origin_verifier.complete(to, entry),
         });
         debug_assert!(prepared.is_ok(), "chitchat has said what cannot be read");

@@ -79,7 +79,7 @@ impl Membership {
     /// Starts membership over a pipe. The view first contains only this node. The node finds peers
     /// through the seeds, which may change at any time and need not be up yet.
     ///
-    /// `own` identifies this node. Its incarnation must be greater than all earlier ones, or peers
+    /// `local_run` identifies this node. Its incarnation must be greater than all earlier ones, or peers
     /// ignore it. Gossip of another cluster is rejected.
     ///
     /// The node signs its records with `credentials`. Without them, peers accept nothing from it,
@@ -96,7 +96,7 @@ impl Membership {
     )]
     pub async fn start(
         config: Config,
-        own: NodeRun,
+        local_run: NodeRun,
         cluster: ClusterName,
         credentials: Option<Credentials>,
         pipe: Pipe,
@@ -108,18 +108,20 @@ impl Membership {
         config.check()?;
         let outbound = Arc::clone(&pipe.outbound);
         let gossip_shared = Arc::new(GossipShared::default());
-        let revoked = credentials.as_ref().map(|own| own.revocations.clone());
+        let revoked = credentials
+            .as_ref()
+            .map(|credentials| credentials.revocations.clone());
         let keyring = Keyring::new(credentials);
         let mut starter = ChitchatStarter::new(
             config.clone(),
-            own.clone(),
+            local_run.clone(),
             cluster,
             keyring.clone(),
             pipe,
             gossip_shared.clone(),
         )?;
         let handle = Arc::new(starter.start(None).await?);
-        let views = Arc::new(ViewStore::new(&config, own.clone()));
+        let views = Arc::new(ViewStore::new(&config, local_run.clone()));
         let written = WrittenState::new(&views.snapshot().local);
         let token = token.child_token();
         let write_barrier = Arc::<WriteBarrier>::default();
@@ -141,7 +143,7 @@ impl Membership {
             handles,
             shared: gossip_shared,
             views,
-            peers: Peers::new(&config, own),
+            peers: Peers::new(&config, local_run),
             feed: SinkFeed::new(events),
             record_signer: starter.record_signer(),
             revoked,

@@ -30,7 +30,7 @@ use crate::view::node_view::NodeView;
 /// All other nodes in the gossip state, and the address book.
 #[derive(Debug)]
 pub(crate) struct Peers {
-    own: NodeRun,
+    local_run: NodeRun,
     silence_min: Duration,
     /// How long a peer is held after it has gone down.
     pub(crate) hold: Duration,
@@ -58,7 +58,7 @@ pub(crate) struct Observed {
 
 impl Peers {
     /// Creates an empty set of peers. The node must observe gossip at least once per interval.
-    pub(crate) fn new(config: &Config, own: NodeRun) -> Self {
+    pub(crate) fn new(config: &Config, local_run: NodeRun) -> Self {
         let (silence_min, interval) = (config.silence_min.get(), config.interval.get());
         Self {
             silence_min,
@@ -67,8 +67,8 @@ impl Peers {
             settled_at: None,
             peers: BTreeMap::new(),
             later_incarnation: None,
-            book: AddressBook::new(own.addr, config.address_book_max.get()),
-            own,
+            book: AddressBook::new(local_run.addr, config.address_book_max.get()),
+            local_run,
         }
     }
 
@@ -107,7 +107,7 @@ impl Peers {
         let mut seen = BTreeSet::new();
         for observed_node in nodes {
             let node = observed_node.run.node.clone();
-            if node == self.own.node {
+            if node == self.local_run.node {
                 observed.outdated_by = self.observe_later_incarnation(&observed_node, now);
                 continue;
             }
@@ -217,14 +217,14 @@ impl Peers {
         seen: &ObservedNode,
         now: Instant,
     ) -> Option<Incarnation> {
-        if seen.run.incarnation <= self.own.incarnation {
+        if seen.run.incarnation <= self.local_run.incarnation {
             return None;
         }
         let known = self.later_incarnation.take();
         let known = known.filter(|(run, _)| *run == seen.run);
         let later = known.unwrap_or_else(|| {
             warn!(
-                node = %self.own.node, addr = %seen.run.addr, incarnation = %seen.run.incarnation,
+                node = %self.local_run.node, addr = %seen.run.addr, incarnation = %seen.run.incarnation,
                 "gossip reports a later run of this node"
             );
             // It counts as running until it has been silent.

@@ -77,7 +77,7 @@ impl ByzantineHost {
             tasks.tracker.clone(),
             tasks.token.clone(),
         )?;
-        let own = NodeRun {
+        let local_run = NodeRun {
             name: name.to_string(),
             incarnation,
             addr: transport.advertise(),
@@ -93,7 +93,7 @@ impl ByzantineHost {
             redial_after: BTreeMap::new(),
         };
         let pause = Duration::from_secs_f64(1.0 / liar.rate);
-        let forger = Forger::new(cluster, own, peers, liar, random);
+        let forger = Forger::new(cluster, local_run, peers, liar, random);
         let random = seed::stream(seed, "liar's pauses", &[number as u64]);
         let running = sender.run(forger, gossip, pause, random);
         let running = gossiping.clone().run_until_cancelled_owned(running);

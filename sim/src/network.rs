@@ -178,7 +178,7 @@ impl Network {
         let mut state = self.state.lock();
         let is_plugged = state.ports[from]
             .as_ref()
-            .is_some_and(|own| own.number == port);
+            .is_some_and(|open| open.number == port);
         if is_plugged && state.send(from, to, bytes) {
             drop(state);
             self.changed.notify_one();
@@ -193,13 +193,13 @@ impl Network {
         waker: &Waker,
     ) -> Option<(SocketAddr, Vec<u8>)> {
         let mut state = self.state.lock();
-        let own = state.ports[host]
+        let open = state.ports[host]
             .as_mut()
-            .filter(|own| own.number == port)?;
-        let next = own.waiting.pop_front();
+            .filter(|open| open.number == port)?;
+        let next = open.waiting.pop_front();
         match &next {
-            Some((_, bytes)) => own.waiting_bytes -= bytes.len(),
-            None => own.reader = Some(waker.clone()),
+            Some((_, bytes)) => open.waiting_bytes -= bytes.len(),
+            None => open.reader = Some(waker.clone()),
         }
         next
     }

@@ -196,22 +196,23 @@ impl Simulation {
             .set(None, None, &self.env.plan.network.clone());
         for host in 0..self.hosts.len() {
             let is_down = self.env.plan.down.contains(&host);
-            let own = &mut self.hosts[host];
-            own.freeze(&self.env, false);
+            let machine = &mut self.hosts[host];
+            machine.freeze(&self.env, false);
             if is_down
-                || own
+                || machine
                     .instance()
                     .is_some_and(|instance| instance.expires.is_some())
             {
-                own.crash(&self.env);
+                machine.crash(&self.env);
             }
             // A disconnected session learns of it only by reading on, and so does the ground truth.
-            own.instance()
+            machine
+                .instance()
                 .into_iter()
                 .flat_map(|instance| instance.agents.values())
                 .for_each(Agent::resume);
             if !is_down {
-                own.start(&self.env, None).await?;
+                machine.start(&self.env, None).await?;
                 self.restore_agents(host);
             }
         }

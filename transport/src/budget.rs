@@ -47,16 +47,16 @@ impl Budget {
         self.held.load(Relaxed)
     }
 
-    /// Returns whether a holder of `own` bytes may take `bytes` more.
-    pub fn admits(&self, own: usize, bytes: usize) -> bool {
-        let free = self.free(own);
-        bytes <= free && own <= free
+    /// Returns whether a holder of `holding` bytes may take `bytes` more.
+    pub fn admits(&self, holding: usize, bytes: usize) -> bool {
+        let free = self.free(holding);
+        bytes <= free && holding <= free
     }
 
-    /// Returns the size up to which a holder of `own` bytes may grow: the point where it holds as
+    /// Returns the size up to which a holder of `holding` bytes may grow: the point where it holds as
     /// much as is left free.
-    pub fn share(&self, own: usize) -> usize {
-        own.saturating_add(self.free(own)) / 2
+    pub fn share(&self, holding: usize) -> usize {
+        holding.saturating_add(self.free(holding)) / 2
     }
 
     /// Takes `bytes` from the budget, whether they are free or not.
@@ -69,8 +69,8 @@ impl Budget {
         self.held.fetch_sub(bytes, Relaxed);
     }
 
-    fn free(&self, own: usize) -> usize {
-        let set_aside = if own > 0 {
+    fn free(&self, holding: usize) -> usize {
+        let set_aside = if holding > 0 {
             self.bytes_max / SET_ASIDE
         } else {
             0

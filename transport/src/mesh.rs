@@ -37,7 +37,7 @@ pub(crate) struct Mesh<C> {
     node: NodeId,
     incarnation: Incarnation,
     /// The addresses that this node advertises and listens on.
-    own_addrs: BTreeSet<SocketAddr>,
+    local_addrs: BTreeSet<SocketAddr>,
     /// Never removed, so that link numbers continue when a peer comes back.
     peers: BTreeMap<NodeId, PeerRecord<C>>,
     /// The peers whose links lead to an address.
@@ -64,7 +64,7 @@ impl<C: Copy + Eq> Mesh<C> {
         Self {
             node: run.node.clone(),
             incarnation: run.incarnation,
-            own_addrs: [run.addr, local].into(),
+            local_addrs: [run.addr, local].into(),
             peers: BTreeMap::new(),
             routes: BTreeMap::new(),
             dials: BTreeMap::new(),
@@ -206,7 +206,7 @@ impl<C: Copy + Eq> Mesh<C> {
 
     /// Dials an address to which no link leads, for a message that waits until one does.
     pub(crate) fn wait_for_dial(&mut self, to: SocketAddr, message: Bytes) -> Gossiped {
-        if self.own_addrs.contains(&to) {
+        if self.local_addrs.contains(&to) {
             return Gossiped::Dropped;
         }
         let Some(dial) = self.dial(to, false) else {
@@ -457,7 +457,7 @@ impl<C: Copy + Eq> Mesh<C> {
             return None;
         }
         let is_for_anyone = self.dials.get(&addr)?.is_for_anyone();
-        (is_for_anyone && !self.own_addrs.contains(&addr)).then_some(Target::Anyone)
+        (is_for_anyone && !self.local_addrs.contains(&addr)).then_some(Target::Anyone)
     }
 
     fn count_lost_gossip(&mut self, messages: u64) {

@@ -61,7 +61,7 @@ impl LegacySessions {
     /// Returns the session of the client with this information.
     pub(crate) fn find(&self, info: &Arc<ClientConfig>) -> Option<&LegacySession> {
         let mut open = self.open.iter();
-        open.find(|own| Arc::ptr_eq(&own.info, info))
+        open.find(|session| Arc::ptr_eq(&session.info, info))
     }
 }
 

@@ -35,14 +35,18 @@ impl Notifier {
         })?;
         let uris_max = self.replica.uris_per_listener_max;
         let mut sessions = self.replica.sessions.lock();
-        sessions.open.retain(|own| !own.peer.is_transport_closed());
+        sessions
+            .open
+            .retain(|session| !session.peer.is_transport_closed());
         while sessions.tasks.try_join_next().is_some() {}
-        if let Some(own) = sessions.find(&info) {
+        if let Some(session) = sessions.find(&info) {
             let change = Change::Resource(uri);
             let mut hub = self.replica.state.hub.lock();
-            let uris = hub.add(own.listener, change.clone()).map_err(internal)?;
+            let uris = hub
+                .add(session.listener, change.clone())
+                .map_err(internal)?;
             if uris > uris_max {
-                hub.remove(own.listener, &change);
+                hub.remove(session.listener, &change);
                 let why = format!("a client can subscribe to at most {uris_max} resources");
                 return Err(invalid(why));
             }
@@ -65,9 +69,9 @@ impl Notifier {
         let (Ok(uri), Some(info)) = (Uri::parse(uri), context.peer.peer_info()) else {
             return;
         };
-        if let Some(own) = self.replica.sessions.lock().find(&info) {
+        if let Some(session) = self.replica.sessions.lock().find(&info) {
             let mut hub = self.replica.state.hub.lock();
-            hub.remove(own.listener, &Change::Resource(uri));
+            hub.remove(session.listener, &Change::Resource(uri));
         }
     }
 }

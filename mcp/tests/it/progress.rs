@@ -77,7 +77,10 @@ struct Received {
 impl Received {
     /// Returns the messages, joined.
     fn text(&self) -> String {
-        let messages = self.progress.iter().filter_map(|(_, own)| own.as_deref());
+        let messages = self
+            .progress
+            .iter()
+            .filter_map(|(_, message)| message.as_deref());
         messages.collect()
     }
 }
@@ -106,27 +109,31 @@ impl StreamingServer {
     /// Calls the tool with an optional progress token, over a connection with a small buffer. If
     /// `is_slow`, it reads nothing until all chunks are written.
     async fn call(self, token: Option<&str>, is_slow: bool) -> Received {
-        let (own, other) = tokio::io::duplex(1 << 10);
+        let (client, other) = tokio::io::duplex(1 << 10);
         let has_written = Arc::clone(&self.has_written);
         tokio::spawn(async move { self.serve(other).await.unwrap().waiting().await });
-        let mut own = BufReader::new(own);
+        let mut client = BufReader::new(client);
         let hello = json!({
             "protocolVersion": "2025-11-25", "capabilities": {},
             "clientInfo": { "name": "caller", "version": "1" },
         });
         send(
-            &mut own,
+            &mut client,
             json!({ "id": 1, "method": "initialize", "params": hello }),
         )
         .await;
-        receive(&mut own).await;
-        send(&mut own, json!({ "method": "notifications/initialized" })).await;
+        receive(&mut client).await;
+        send(
+            &mut client,
+            json!({ "method": "notifications/initialized" }),
+        )
+        .await;
         let mut call = json!({ "name": "talk" });
         if let Some(token) = token {
             call["_meta"] = json!({ "progressToken": token });
         }
         send(
-            &mut own,
+            &mut client,
             json!({ "id": 2, "method": "tools/call", "params": call }),
         )
         .await;
@@ -135,7 +142,7 @@ impl StreamingServer {
         }
         let mut received = Received::default();
         loop {
-            let message = receive(&mut own).await;
+            let message = receive(&mut client).await;
             if message["id"] == 2 {
                 let text = &message["result"]["content"][0]["text"];
                 text.as_str().unwrap().clone_into(&mut received.result);

@@ -41,9 +41,9 @@ impl Buckets {
         other: &'a Self,
     ) -> impl Iterator<Item = (&'a Arc<Bucket>, &'a Arc<Bucket>)> {
         let groups = self.groups.iter().zip(&other.groups);
-        let groups = groups.filter(|(own, other)| !Arc::ptr_eq(own, other));
-        let buckets = groups.flat_map(|(own, other)| own.iter().zip(&**other));
-        buckets.filter(|(own, other)| !Arc::ptr_eq(own, other))
+        let groups = groups.filter(|(one, other)| !Arc::ptr_eq(one, other));
+        let buckets = groups.flat_map(|(one, other)| one.iter().zip(&**other));
+        buckets.filter(|(one, other)| !Arc::ptr_eq(one, other))
     }
 
     /// Returns the bucket at this index, which must be below [`len`](Self::len).
@@ -78,8 +78,8 @@ mod tests {
             expected.dedup();
             let found: Vec<_> = new.changed_from(&old).collect();
             assert_eq!(found.len(), expected.len());
-            for ((own, other), index) in found.into_iter().zip(expected) {
-                assert!(Arc::ptr_eq(own, new.get(index)));
+            for ((one, other), index) in found.into_iter().zip(expected) {
+                assert!(Arc::ptr_eq(one, new.get(index)));
                 assert!(Arc::ptr_eq(other, old.get(index)));
             }
             assert_eq!(old.changed_from(&old.clone()).count(), 0);

@@ -186,16 +186,16 @@ mod tests {
 
     #[test]
     fn readers_resolve_each_number_with_the_published_pages() {
-        let (mut own, mut theirs) = (NameNumbers::default(), NameTable::default());
-        let numbers: Vec<u16> = (0..200).map(|n| own.take(&name(n))).collect();
-        let pages = own.take_changed();
+        let (mut local, mut theirs) = (NameNumbers::default(), NameTable::default());
+        let numbers: Vec<u16> = (0..200).map(|n| local.take(&name(n))).collect();
+        let pages = local.take_changed();
         assert_eq!(pages.len(), 4);
         read(pages, &mut theirs);
         for (n, number) in numbers.iter().enumerate() {
             assert_eq!(theirs.get(*number), Some(&name(n)));
-            assert_eq!(own.take(&name(n)), *number);
+            assert_eq!(local.take(&name(n)), *number);
         }
-        assert!(own.take_changed().is_empty());
+        assert!(local.take_changed().is_empty());
         assert_eq!(
             (theirs.get(0), theirs.get(201), theirs.get(999)),
             (None, None, None)
@@ -204,28 +204,28 @@ mod tests {
 
     #[test]
     fn number_is_reused_only_after_all_its_members_are_gone() {
-        let (mut own, mut theirs) = (NameNumbers::default(), NameTable::default());
-        let number = own.take(&name(1));
-        own.take(&name(1));
-        own.release(&bucket([1]));
-        assert_ne!(own.take(&name(2)), number);
-        own.release(&bucket([1]));
-        read(own.take_changed(), &mut theirs);
+        let (mut local, mut theirs) = (NameNumbers::default(), NameTable::default());
+        let number = local.take(&name(1));
+        local.take(&name(1));
+        local.release(&bucket([1]));
+        assert_ne!(local.take(&name(2)), number);
+        local.release(&bucket([1]));
+        read(local.take_changed(), &mut theirs);
         assert_eq!(theirs.get(number), Some(&name(1)), "it is told as it was");
-        assert_eq!(own.take(&name(3)), number);
-        read(own.take_changed(), &mut theirs);
+        assert_eq!(local.take(&name(3)), number);
+        read(local.take_changed(), &mut theirs);
         assert_eq!(theirs.get(number), Some(&name(3)));
     }
 
     #[test]
     fn member_is_published_without_a_name_when_numbers_run_out() {
-        let mut own = NameNumbers::default();
+        let mut local = NameNumbers::default();
         for n in 1..NUMBERS {
-            assert_ne!(own.take(&name(n)), 0);
+            assert_ne!(local.take(&name(n)), 0);
         }
-        assert_eq!(own.take(&name(70_000)), 0);
-        own.release(&bucket([7]));
-        assert_eq!(own.take(&name(70_000)), 7);
+        assert_eq!(local.take(&name(70_000)), 0);
+        local.release(&bucket([7]));
+        assert_eq!(local.take(&name(70_000)), 7);
     }
 
     #[test]

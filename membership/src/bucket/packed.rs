@@ -457,9 +457,9 @@ mod tests {
     #[test]
     fn a_bucket_in_another_format_is_refused_and_not_misread() {
         let one = ("a".to_owned(), 1, None, Metadata::default(), None, true);
-        let own = BASE64.decode(text_and_names(&bucket(vec![one])).0).unwrap();
+        let bytes = BASE64.decode(text_and_names(&bucket(vec![one])).0).unwrap();
         let read = |format: u8| {
-            let text = BASE64.encode([&[format], &own[1..]].concat());
+            let text = BASE64.encode([&[format], &bytes[1..]].concat());
             unpack(&text, BUCKET_BYTES_MAX, 0, 1, &NameTable::default())
         };
         assert!(read(FORMAT).is_ok());
@@ -478,9 +478,9 @@ mod tests {
         let entry = MemberEntry::new(MemberId::from_bytes([1; 16]), Profile::default());
         bucket.join(&Scope::default(), &"a".parse().unwrap(), entry);
         let text = text_and_names(&bucket).0;
-        let own = Bucket::index(Bucket::hash(&Scope::default(), "a"), 1_024);
+        let home = Bucket::index(Bucket::hash(&Scope::default(), "a"), 1_024);
         for (further, is_right) in [(0, true), (127, true), (128, false), (1_023, false)] {
-            let index = (own + further) % 1_024;
+            let index = (home + further) % 1_024;
             let read = unpack(&text, 1_000, index, 1_024, &NameTable::default());
             assert_eq!(read.is_ok(), is_right, "{further}");
         }

@@ -20,7 +20,7 @@ use crate::pipe::Pipe;
 /// Starts chitchat for one incarnation of this node.
 pub(crate) struct ChitchatStarter {
     config: Config,
-    own: NodeRun,
+    local_run: NodeRun,
     cluster: ClusterName,
     keyring: Keyring,
     record_signer: Arc<RecordSigner>,
@@ -34,21 +34,25 @@ pub(crate) struct ChitchatStarter {
 impl ChitchatStarter {
     pub(crate) fn new(
         config: Config,
-        own: NodeRun,
+        local_run: NodeRun,
         cluster: ClusterName,
         keyring: Keyring,
         pipe: Pipe,
         shared: Arc<GossipShared>,
     ) -> Result<Self, StartError> {
         let tick = config.interval.get() / BEATS;
-        let record_signer =
-            RecordSigner::new(cluster.clone(), chitchat_id(&own), keyring.clone(), tick)?;
+        let record_signer = RecordSigner::new(
+            cluster.clone(),
+            chitchat_id(&local_run),
+            keyring.clone(),
+            tick,
+        )?;
         let (back, pipes) = mpsc::channel(1);
         // The channel has room for it.
         let _ = back.try_send(pipe);
         Ok(Self {
             config,
-            own,
+            local_run,
             cluster,
             keyring,
             record_signer: Arc::new(record_signer),
@@ -72,7 +76,7 @@ impl ChitchatStarter {
         let pipe = timeout(PIPE_BACK_MAX, self.pipes.recv()).await;
         let pipe = pipe.ok().flatten().ok_or(StartError::NoPipe)?;
         let state = Arc::new(SetOnce::new());
-        let run = chitchat_id(&self.own);
+        let run = chitchat_id(&self.local_run);
         let guard = Guard::new(
             self.cluster.clone(),
             run.clone(),
@@ -81,16 +85,16 @@ impl ChitchatStarter {
         );
         let (shared, back) = (self.shared.clone(), self.back.clone());
         let transport = PipeTransport::new(pipe, back, shared, guard, state.clone());
-        let config = gossip_config(&self.config, &self.own, &self.cluster);
+        let config = gossip_config(&self.config, &self.local_run, &self.cluster);
         let handle = spawn_chitchat(config, Vec::new(), &transport)
             .await
             .map_err(StartError::Gossip)?;
         if let Some(before) = before {
             let saved = before.with_chitchat(|c| {
-                let own = c.self_node_state();
-                let values = own.key_values_including_deleted();
+                let state = c.self_node_state();
+                let values = state.key_values_including_deleted();
                 let values = values.map(|(key, value)| (key.to_owned(), value.clone()));
-                (values.collect::<Vec<_>>(), own.max_version())
+                (values.collect::<Vec<_>>(), state.max_version())
             });
             let (mut values, version) = saved.await;
             let restore = |c: &mut chitchat::Chitchat| {
@@ -109,7 +113,7 @@ impl ChitchatStarter {
 
 pub(crate) fn gossip_config(
     config: &Config,
-    own: &NodeRun,
+    local_run: &NodeRun,
     cluster: &ClusterName,
 ) -> ChitchatConfig {
     let interval = config.interval.get();
@@ -123,10 +127,10 @@ pub(crate) fn gossip_config(
         ..FailureDetectorConfig::default()
     };
     ChitchatConfig {
-        chitchat_id: chitchat_id(own),
+        chitchat_id: chitchat_id(local_run),
         cluster_id: cluster.to_string(),
         gossip_interval: interval,
-        listen_addr: own.addr,
+        listen_addr: local_run.addr,
         // The address book replaces chitchat's seeds.
         seed_nodes: Vec::new(),
         failure_detector_config: detector,
@@ -181,11 +185,11 @@ mod tests {
 
     async fn member(
         n: u8,
-        own: NodeRun,
+        local_run: NodeRun,
         inbound: mpsc::Receiver<(NodeRun, Bytes)>,
         inboxes: Vec<(NodeRun, Inbox)>,
     ) -> Membership {
-        let from = own.clone();
+        let from = local_run.clone();
         let outbound = move |to, message| {
             let inbox = inboxes.iter().find(|(run, _)| run.addr == to);
             let sent = inbox.map(|(_, inbox)| inbox.try_send((from.clone(), message)));
@@ -202,7 +206,7 @@ mod tests {
         let seeds = watch::channel(vec![run(1, 1).addr, run(2, 1).addr]).1;
         let started = Membership::start(
             Config::default(),
-            own,
+            local_run,
             cluster(),
             Some(credentials(n)),
             pipe,
@@ -266,7 +270,7 @@ mod tests {
         join(&one, "e", 5);
         join(&two, "f", 6);
         until(|| has(&two, "e") && has(&one, "f")).await;
-        for (watch, own) in [
+        for (watch, expected) in [
             (&mut seen_by_one, ["c", "d", "e", "f"]),
             (&mut seen_by_two, ["c", "d", "e", "f"]),
         ] {
@@ -280,7 +284,7 @@ mod tests {
                 }
             }
             joined.sort();
-            assert_eq!(joined, own);
+            assert_eq!(joined, expected);
         }
         assert!(timeout(Duration::from_secs(1), two.failed()).await.is_err());
     }

@@ -255,7 +255,7 @@ mod tests {
         assert!(bytes <= 11 * 1_000 * KILOBYTE + 48 * KILOBYTE, "{bytes}");
         assert!(bytes >= 10 * 1_000 * KILOBYTE, "{bytes}");
         for index in all {
-            let times = sent.iter().filter(|(_, own)| *own == index).count();
+            let times = sent.iter().filter(|(_, bucket)| *bucket == index).count();
             assert!(times >= 3, "bucket {index} was sent {times} times");
         }
     }

@@ -49,8 +49,8 @@ impl RecordSigner {
         let credentials = keyring.credentials();
         let heartbeat = credentials
             .as_ref()
-            .map(|own| HeartbeatSource::new(&run, &own.signer, tick));
-        let key = credentials.map(|own| RecordKey::choose(&cluster, &run, &own));
+            .map(|credentials| HeartbeatSource::new(&run, &credentials.signer, tick));
+        let key = credentials.map(|credentials| RecordKey::choose(&cluster, &run, &credentials));
         Ok(Self {
             heartbeat: heartbeat.transpose()?,
             key: Mutex::new(key.transpose()?),
@@ -146,10 +146,10 @@ impl RecordSigner {
     /// The certificate comes first, because peers check all later records against it. All records
     /// are replaced at once, because a state must not have records of two keys.
     pub(crate) async fn rewrite_all(&self, handle: &ChitchatHandle) -> Result<(), SignError> {
-        let Some(own) = self.keyring.credentials() else {
+        let Some(credentials) = self.keyring.credentials() else {
             return Ok(());
         };
-        let signing = RecordKey::choose(&self.cluster, &self.run, &own)?;
+        let signing = RecordKey::choose(&self.cluster, &self.run, &credentials)?;
         loop {
             let (mut version, mut versions, texts) = handle
                 .with_chitchat(|c| {
@@ -218,16 +218,16 @@ impl RecordKey {
     fn choose(
         cluster: &ClusterName,
         run: &ChitchatId,
-        own: &Credentials,
+        credentials: &Credentials,
     ) -> Result<Self, SignError> {
-        if !own.signer.is_slow() {
-            return Ok(Self::of_certificate(own));
+        if !credentials.signer.is_slow() {
+            return Ok(Self::of_certificate(credentials));
         }
-        let (signer, delegation) = Delegation::create(cluster.as_str(), run, &own.signer)?;
-        let certificate = write_chain(Some(&delegation), own.signer.chain());
+        let (signer, delegation) = Delegation::create(cluster.as_str(), run, &credentials.signer)?;
+        let certificate = write_chain(Some(&delegation), credentials.signer.chain());
         // A long chain leaves no room for a delegation.
         if certificate.len() > CERTIFICATE_BYTES_MAX {
-            return Ok(Self::of_certificate(own));
+            return Ok(Self::of_certificate(credentials));
         }
         Ok(Self {
             signer,
@@ -236,10 +236,10 @@ impl RecordKey {
     }
 
     /// Returns the key of the certificate.
-    fn of_certificate(own: &Credentials) -> Self {
+    fn of_certificate(credentials: &Credentials) -> Self {
         Self {
-            signer: own.signer.clone(),
-            certificate: write_chain(None, own.signer.chain()).into(),
+            signer: credentials.signer.clone(),
+            certificate: write_chain(None, credentials.signer.chain()).into(),
         }
     }
 }
@@ -292,8 +292,8 @@ mod tests {
     async fn slow_signatures_leave_the_gossip_state_to_heartbeats() {
         let tested = start_slow(2).await;
         // The slow key itself signs, as it does with a chain that leaves no room for a delegation.
-        let own = tested.record_signer.keyring.credentials().unwrap();
-        *tested.record_signer.key.lock() = Some(RecordKey::of_certificate(&own));
+        let credentials = tested.record_signer.keyring.credentials().unwrap();
+        *tested.record_signer.key.lock() = Some(RecordKey::of_certificate(&credentials));
         assert!(tested.record_signer.is_slow());
         let texts: Vec<_> = (0..50).map(|n| (bucket_key(n), "x".to_owned())).collect();
         let mut versions = Vec::new();

@@ -142,8 +142,8 @@ mod tests {
             node.join(&scope, &pattern, entry, usize::MAX, 0).unwrap();
         }
         let written = WrittenState::new(&node);
-        let own = node.place_of(&scope, "a", members[0]).unwrap();
-        assert!(written.order(&node, &[own]).is_empty());
+        let home = node.place_of(&scope, "a", members[0]).unwrap();
+        assert!(written.order(&node, &[home]).is_empty());
 
         let large = format!(r#"{{"a":"{}"}}"#, "x".repeat(4_000));
         let large = Metadata::parse(&large).unwrap();
@@ -161,11 +161,11 @@ mod tests {
         let moved: Vec<_> = members
             .map(|m| node.place_of(&scope, "a", m).unwrap())
             .into();
-        assert!(moved.iter().any(|&place| place != own));
-        for due in [&[own][..], &[own, moved[0], moved[2]]] {
+        assert!(moved.iter().any(|&place| place != home));
+        for due in [&[home][..], &[home, moved[0], moved[2]]] {
             let order = written.order(&node, due);
-            let at = |index| order.iter().position(|&own| own == index);
-            assert_eq!(at(own), Some(order.len() - 1), "{order:?}");
+            let at = |index| order.iter().position(|&place| place == index);
+            assert_eq!(at(home), Some(order.len() - 1), "{order:?}");
             assert!(moved.iter().all(|&place| at(place).is_some()));
         }
     }

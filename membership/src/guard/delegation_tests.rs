@@ -86,16 +86,16 @@ async fn delegated_key_speaks_only_for_the_incarnation_that_its_certificate_name
 fn delegated_key_ends_with_its_certificate() {
     let n2 = issue_slow(2).signer();
     let (_, delegation) = Delegation::create("bench", &node(2, 1), &n2).unwrap();
-    let own = credentials(1);
-    let now = (own.unix_time)();
-    let certified = own.trust.check(n2.chain(), now).unwrap();
+    let verifier = credentials(1);
+    let now = (verifier.unix_time)();
+    let certified = verifier.trust.check(n2.chain(), now).unwrap();
     let delegated = delegation.apply("bench", &node(2, 1), &certified).unwrap();
-    assert!(own.is_good(&delegated));
+    assert!(verifier.is_good(&delegated));
     let later = Credentials {
         unix_time: Arc::new(move || now + Duration::from_secs(7_200)),
-        ..own.clone()
+        ..verifier.clone()
     };
     assert!(!later.is_good(&delegated), "it has expired");
-    own.revocations.learn(&revoke(2)).unwrap();
-    assert!(!own.is_good(&delegated), "it is revoked");
+    verifier.revocations.learn(&revoke(2)).unwrap();
+    assert!(!verifier.is_good(&delegated), "it is revoked");
 }

@@ -26,7 +26,7 @@ const HAS: [(&str, u64); 1] = [("cert", 1)];
 #[tokio::test(start_paused = true)]
 async fn node_ignores_what_peers_claim_about_it() {
     let mut tested = TestNode::start(1, 1).await;
-    let own = tested.state_of(&node(1, 1)).await;
+    let before = tested.state_of(&node(1, 1)).await;
     let (peer, shown) = (digest_entry(&id(2), 1, 1), certificate(2));
     for claim in [
         vec![node_delta(&id(1), 1), value("left", "1", 9)],
@@ -43,7 +43,7 @@ async fn node_ignores_what_peers_claim_about_it() {
             .receive(&from(2), syn_ack(std::slice::from_ref(&peer), &delta))
             .await;
     }
-    assert_eq!(tested.state_of(&node(1, 1)).await, own);
+    assert_eq!(tested.state_of(&node(1, 1)).await, before);
     let (version, _) = tested.state_of(&node(2, 1)).await.unwrap();
     assert_eq!(version, 2);
     assert_eq!(

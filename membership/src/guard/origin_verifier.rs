@@ -94,7 +94,7 @@ impl OriginVerifier {
         &mut self,
         from: &NodeRun,
         message: &mut GossipMessage,
-        own: &ChitchatId,
+        local_id: &ChitchatId,
         states: &BTreeMap<ChitchatId, NodeState>,
     ) -> Result<FilterOutcome, MessageError> {
         let now = Instant::now();
@@ -113,7 +113,7 @@ impl OriginVerifier {
             }
         }
         for mut entry in digest {
-            if entry.node == *own
+            if entry.node == *local_id
                 || self.verify_digest_entry(&credentials, from, &mut entry, states, now)?
             {
                 // chitchat reads it as the version of the last deletion. There is none.
@@ -250,21 +250,21 @@ impl OriginVerifier {
         states: &BTreeMap<ChitchatId, NodeState>,
         now: Instant,
     ) -> Result<bool, MessageError> {
-        let is_own = is_run(&entry.node, from);
+        let is_direct = is_run(&entry.node, from);
         let verifier = self.incarnations.get_mut(&entry.node);
         let is_good = |known: &VerifiedCertificate| credentials.is_good(known);
         let verifier = verifier.filter(|known| known.certified.as_ref().is_some_and(is_good));
-        let mut is_genuine = is_own;
+        let mut is_genuine = is_direct;
         if let Some(verifier) = verifier {
             match verifier.heartbeats.take(entry.heartbeat) {
                 HeartbeatCheck::Forged => return Err(MessageError::Heartbeat),
-                HeartbeatCheck::Unknown if is_own => {}
+                HeartbeatCheck::Unknown if is_direct => {}
                 check => {
                     is_genuine |= check != HeartbeatCheck::Unknown;
                     entry.heartbeat = verifier.heartbeats.last();
                 }
             }
-        } else if !is_own {
+        } else if !is_direct {
             entry.heartbeat.count = 0;
         }
         if states.contains_key(&entry.node) {
@@ -273,7 +273,7 @@ impl OriginVerifier {
         // The peer's own entry needs no token: its link proves its name, and its
         // Hello names the incarnation.
         let is_new = is_genuine && is_newest(&entry.node, states);
-        Ok(is_new && (!is_own || self.incarnation_limit(&entry.node, now).take(1, now)))
+        Ok(is_new && (!is_direct || self.incarnation_limit(&entry.node, now).take(1, now)))
     }
 
     /// Returns the limit on new incarnations of this name.

@@ -76,9 +76,9 @@ impl PartialStates {
         if let Some(part) = self.part(to, node, version) {
             return part.version;
         }
-        let is_own = to == node.gossip_advertise_addr;
+        let is_direct = to == node.gossip_advertise_addr;
         let is_wanted = || self.accepts_from(to, node, now) && !self.is_sending(to, now);
-        match is_own || is_wanted() {
+        match is_direct || is_wanted() {
             true => version,
             false => COUNT_MAX - 1,
         }
@@ -101,8 +101,8 @@ impl PartialStates {
     ) -> PartialState {
         let before = self.parts.remove(node);
         let turns = before.as_ref().map_or(0, |part| part.turns + 1);
-        let own = before.filter(|part| part.source == from && part.version > beyond);
-        own.unwrap_or_else(|| PartialState {
+        let continued = before.filter(|part| part.source == from && part.version > beyond);
+        continued.unwrap_or_else(|| PartialState {
             source: from,
             started: now,
             last_received: now,

@@ -29,7 +29,7 @@ impl StateBudget {
     pub(crate) fn filter(
         &mut self,
         message: &mut GossipMessage,
-        own: &ChitchatId,
+        local_id: &ChitchatId,
         states: &BTreeMap<ChitchatId, NodeState>,
     ) -> u64 {
         let before = message.digest.len();
@@ -38,7 +38,7 @@ impl StateBudget {
         if message.delta.is_empty() {
             return dropped as u64;
         }
-        let mut bytes = self.bytes(own, states);
+        let mut bytes = self.bytes(local_id, states);
         let digest = &message.digest;
         message.delta.retain(|changes| {
             let state = states.get(&changes.node);
@@ -78,9 +78,9 @@ impl StateBudget {
     }
 
     /// Measures the states that have changed, and returns the size of all other nodes' states.
-    fn bytes(&mut self, own: &ChitchatId, states: &BTreeMap<ChitchatId, NodeState>) -> usize {
+    fn bytes(&mut self, local_id: &ChitchatId, states: &BTreeMap<ChitchatId, NodeState>) -> usize {
         self.measured.retain(|node, _| states.contains_key(node));
-        for (node, state) in states.iter().filter(|(node, _)| *node != own) {
+        for (node, state) in states.iter().filter(|(node, _)| *node != local_id) {
             let version = state.max_version();
             let measured = self.measured.get(node);
             // The version changes with every change of a state. A state that
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn state_of_peers_takes_bounded_memory() {
-        let (mut budget, own) = (StateBudget::default(), node(1, 1));
+        let (mut budget, local_id) = (StateBudget::default(), node(1, 1));
         let fitting = STATES_BYTES_MAX / value_bytes(&bucket_key(100), &full(0, 0).value);
         // Leaves room for ten buckets. Node 100 has none yet.
         let each = RUN_BYTES_MAX / value_bytes(&bucket_key(100), &full(0, 0).value) - 10;
@@ -205,7 +205,7 @@ mod tests {
         states.insert(node(100, 1), NodeState::for_test());
         let mut fits = |of: &[(u8, usize)]| {
             let mut message = message(of);
-            let dropped = budget.filter(&mut message, &own, &states);
+            let dropped = budget.filter(&mut message, &local_id, &states);
             let fits = message
                 .delta
                 .iter()
@@ -225,13 +225,13 @@ mod tests {
         more.delta[1].values = (1_000..1_006)
             .map(|b| full(b, state.max_version() + 1))
             .collect();
-        assert_eq!(budget.filter(&mut more, &own, &states), 1);
+        assert_eq!(budget.filter(&mut more, &local_id, &states), 1);
         assert_eq!(more.delta.len(), 2);
     }
 
     #[test]
     fn many_runs_of_a_node_get_no_more_memory_than_a_few() {
-        let (mut budget, own) = (StateBudget::default(), node(1, 1));
+        let (mut budget, local_id) = (StateBudget::default(), node(1, 1));
         let most = RUN_BYTES_MAX / value_bytes(&bucket_key(100), &full(0, 0).value);
         let mut states = BTreeMap::new();
         let mut fits = |incarnation, buckets| {
@@ -243,7 +243,7 @@ mod tests {
                 version: buckets as u64,
             };
             states.insert(run.clone(), NodeState::for_test());
-            let dropped = budget.filter(&mut GossipMessage::ack(vec![changes]), &own, &states);
+            let dropped = budget.filter(&mut GossipMessage::ack(vec![changes]), &local_id, &states);
             if dropped == 0 {
                 let state = states.get_mut(&run).unwrap();
                 for bucket in 0..buckets {

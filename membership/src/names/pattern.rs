@@ -55,11 +55,11 @@ impl Pattern {
 
     /// Whether at least one topic matches both patterns.
     pub fn overlaps(&self, other: &Self) -> bool {
-        let Some((mut own, mut others)) = tokens_of_both(&self.0, &other.0) else {
+        let Some((mut tokens, mut others)) = tokens_of_both(&self.0, &other.0) else {
             return false;
         };
         loop {
-            match (own.next(), others.next()) {
+            match (tokens.next(), others.next()) {
                 (None, None) | (Some(">"), Some(_)) | (Some(_), Some(">")) => return true,
                 (Some("*"), Some(_)) | (Some(_), Some("*")) => {}
                 (one, another) if one == another => {}
@@ -118,9 +118,11 @@ fn covers(pattern: &str, other: &str) -> bool {
 /// Returns the tokens of two texts. Returns `None` if they have different separators, so that no
 /// topic is like both.
 fn tokens_of_both<'a>(one: &'a str, other: &'a str) -> Option<(Split<'a, char>, Split<'a, char>)> {
-    let (own, others) = (topic::separator(one), topic::separator(other));
-    let differ = own != others && one.contains(own) && other.contains(others);
-    (!differ).then(|| (one.split(own), other.split(others)))
+    let (one_separator, other_separator) = (topic::separator(one), topic::separator(other));
+    let differ = one_separator != other_separator
+        && one.contains(one_separator)
+        && other.contains(other_separator);
+    (!differ).then(|| (one.split(one_separator), other.split(other_separator)))
 }
 
 #[cfg(test)]

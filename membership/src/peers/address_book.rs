@@ -17,7 +17,7 @@ use tidings_identity::{NodeId, NodeRun};
 /// updates of gossip, so it has more entries while more peers are live.
 #[derive(Debug)]
 pub(crate) struct AddressBook {
-    own: SocketAddr,
+    local_addr: SocketAddr,
     seeds: Vec<SocketAddr>,
     peers: BTreeMap<NodeId, Entry>,
     peers_max: usize,
@@ -44,9 +44,9 @@ pub(crate) enum PeerState {
 }
 
 impl AddressBook {
-    pub(crate) fn new(own: SocketAddr, peers_max: usize) -> Self {
+    pub(crate) fn new(local_addr: SocketAddr, peers_max: usize) -> Self {
         Self {
-            own,
+            local_addr,
             seeds: Vec::new(),
             peers: BTreeMap::new(),
             peers_max,
@@ -56,7 +56,10 @@ impl AddressBook {
 
     /// Replaces the seeds. The node's own address is left out.
     pub(crate) fn set_seeds(&mut self, seeds: &[SocketAddr]) {
-        let seeds: BTreeSet<_> = seeds.iter().filter(|&&seed| seed != self.own).collect();
+        let seeds: BTreeSet<_> = seeds
+            .iter()
+            .filter(|&&seed| seed != self.local_addr)
+            .collect();
         self.seeds = seeds.into_iter().copied().collect();
     }
 
@@ -109,7 +112,7 @@ impl AddressBook {
         let seeds = self.seeds.iter().copied();
         seeds
             .chain(self.with_state(PeerState::Down))
-            .filter(|addr| *addr != self.own && !live.contains(addr))
+            .filter(|addr| *addr != self.local_addr && !live.contains(addr))
             .choose(rng)
     }
 

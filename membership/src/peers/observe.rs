@@ -19,9 +19,13 @@ pub(crate) fn observe_nodes(
     heard: &BTreeMap<NodeId, (NodeRun, Instant)>,
 ) -> Vec<ObservedNode> {
     let live: BTreeSet<&ChitchatId> = chitchat.live_nodes().collect();
-    let own = chitchat.self_chitchat_id();
+    let local_id = chitchat.self_chitchat_id();
     let mut newest: Vec<(&ChitchatId, &NodeState)> = Vec::new();
-    for (id, state) in chitchat.node_states().iter().filter(|(id, _)| *id != own) {
+    for (id, state) in chitchat
+        .node_states()
+        .iter()
+        .filter(|(id, _)| *id != local_id)
+    {
         match newest.last_mut() {
             // States are sorted by name, incarnation and address.
             Some(last) if last.0.node_id == id.node_id => *last = (id, state),

@@ -357,7 +357,8 @@ mod tests {
                     ..
                 } => contents.get_mut(&node).is_some_and(|(_, m)| {
                     let before = m.get_mut(&(pattern.to_string(), member));
-                    before.is_some_and(|own| std::mem::replace(own, metadata.clone()) != metadata)
+                    before
+                        .is_some_and(|known| std::mem::replace(known, metadata.clone()) != metadata)
                 }),
                 Event::Left {
                     node,

@@ -21,7 +21,7 @@ use crate::view::watch_filter::WatchFilter;
 /// # use tidings_membership::*;
 /// # use tokio::sync::{mpsc, watch};
 /// # use tokio_util::{sync::CancellationToken, task::TaskTracker};
-/// # let own = NodeRun::new("n1".parse()?, 1.into(), "10.0.0.1:7946".parse()?);
+/// # let local_run = NodeRun::new("n1".parse()?, 1.into(), "10.0.0.1:7946".parse()?);
 /// # let (_inbound, inbound) = mpsc::channel(1);
 /// # let pipe = Pipe {
 /// #     outbound: Arc::new(|_, _| Handover::Dropped),
@@ -31,7 +31,7 @@ use crate::view::watch_filter::WatchFilter;
 /// # let (_seeds, seeds) = watch::channel(Vec::new());
 /// # let (tasks, token) = (TaskTracker::new(), CancellationToken::new());
 /// # let membership = Membership::start(
-/// #     Config::default(), own, ClusterName::default(), None, pipe, seeds, Box::new(|_| ()),
+/// #     Config::default(), local_run, ClusterName::default(), None, pipe, seeds, Box::new(|_| ()),
 /// #     |task| { tasks.spawn(task); }, token,
 /// # ).await?;
 /// membership.join(&Scope::default(), &"kb.updates".parse()?, MemberIds::default().next(0), None)?;

@@ -100,9 +100,9 @@ impl NodeView {
         let parts = self.places(scope, pattern);
         let mut parts = parts.map(|index| self.bucket(index).members(scope, pattern));
         let mut members: Vec<_> = parts.next().into_iter().flatten().collect();
-        let of_own = members.len();
+        let in_home = members.len();
         members.extend(parts.flatten());
-        if members.len() > of_own {
+        if members.len() > in_home {
             // A member that is moving may be in two buckets. The first one counts.
             members.sort_by_key(|m| m.member);
             members.dedup_by_key(|m| m.member);
@@ -233,8 +233,8 @@ impl NodeView {
             Arc::make_mut(bucket).join(scope, pattern, entry);
         });
         let hash = Bucket::hash(scope, pattern.as_str());
-        let is_own = index == Bucket::index(hash, self.buckets.len());
-        if !is_own && !self.overflow.contains(&(hash, index)) {
+        let is_home = index == Bucket::index(hash, self.buckets.len());
+        if !is_home && !self.overflow.contains(&(hash, index)) {
             self.overflow.insert_mut((hash, index));
         }
     }
@@ -372,7 +372,7 @@ impl NodeView {
             hashes.collect()
         };
         let after = overflowing(&bucket);
-        let before = self.change(index, |own| std::mem::replace(own, Arc::new(bucket)));
+        let before = self.change(index, |slot| std::mem::replace(slot, Arc::new(bucket)));
         self.members_count = self.members_count - before.members_count() + members;
         for hash in overflowing(&before) {
             self.overflow.remove_mut(&(hash, index));
@@ -385,9 +385,9 @@ impl NodeView {
     /// Returns the buckets that may contain this topic, its own first.
     fn places(&self, scope: &Scope, pattern: &str) -> impl Iterator<Item = usize> {
         let hash = Bucket::hash(scope, pattern);
-        let own = Bucket::index(hash, self.buckets.len());
+        let home = Bucket::index(hash, self.buckets.len());
         let overflow = self.overflow.range((hash, 0)..=(hash, usize::MAX));
-        std::iter::once(own).chain(overflow.map(|(_, index)| *index))
+        std::iter::once(home).chain(overflow.map(|(_, index)| *index))
     }
 
     /// Returns the bucket for a new membership: the first with room and few members of this topic,
@@ -580,9 +580,9 @@ mod tests {
         let buckets = || node.buckets().iter().map(|bucket| bucket.packed_bytes());
         assert!(buckets().all(|bytes| bytes <= packed_bytes_max(BUCKET_BYTES_MAX)));
         assert_eq!(buckets().sum::<usize>(), node.packed_bytes);
-        let own = before.place_of(&scope, "a", members[0]).unwrap();
-        let moved = node.moved_from(own, before.bucket(own));
-        assert!(moved.len() >= 6 && moved.iter().all(|&place| place != own));
+        let home = before.place_of(&scope, "a", members[0]).unwrap();
+        let moved = node.moved_from(home, before.bucket(home));
+        assert!(moved.len() >= 6 && moved.iter().all(|&place| place != home));
 
         let shrunk = node.update(&scope, &pattern, &members, &Metadata::default(), 0, 0);
         assert_eq!(shrunk, Ok(Some(-300 * 1_003)), "less may always be");

@@ -33,8 +33,8 @@ pub(crate) struct ViewStore {
 
 impl ViewStore {
     /// Creates a view of this node without members.
-    pub(crate) fn new(config: &Config, own: NodeRun) -> Self {
-        let view = View::new(NodeView::new(own, config.buckets.get()));
+    pub(crate) fn new(config: &Config, local_run: NodeRun) -> Self {
+        let view = View::new(NodeView::new(local_run, config.buckets.get()));
         Self {
             newest: watch::Sender::new(Arc::new(view)),
             bytes_max: config.memberships_bytes_max.get(),

@@ -42,7 +42,7 @@ use crate::view::watch_filter::WatchFilter;
 /// # use tokio_util::{sync::CancellationToken, task::TaskTracker};
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let own = NodeRun::new("n1".parse()?, Incarnation::new(1), "10.0.0.1:7946".parse()?);
+/// # let local_run = NodeRun::new("n1".parse()?, Incarnation::new(1), "10.0.0.1:7946".parse()?);
 /// # let (_inbound, inbound) = mpsc::channel(1);
 /// # let pipe = Pipe {
 /// #     outbound: Arc::new(|_, _| Handover::Dropped),
@@ -52,7 +52,7 @@ use crate::view::watch_filter::WatchFilter;
 /// # let (_seeds, seeds) = watch::channel(Vec::new());
 /// # let (tasks, token) = (TaskTracker::new(), CancellationToken::new());
 /// # let membership = Membership::start(
-/// #     Config::default(), own, ClusterName::default(), None, pipe, seeds, Box::new(|_| ()),
+/// #     Config::default(), local_run, ClusterName::default(), None, pipe, seeds, Box::new(|_| ()),
 /// #     |task| { tasks.spawn(task); }, token,
 /// # ).await?;
 /// let (view, mut watch) = membership.watch();
@@ -224,9 +224,10 @@ impl ListenerWatch {
     pub async fn next(&mut self) -> Vec<(NodeId, Arc<ClientListeners>)> {
         let differs = |view: &Arc<View>| {
             // A cheap check first: most changes concern local members only.
-            let own = self.reported.first();
-            let own_stays = own.is_some_and(|(_, own)| Arc::ptr_eq(own, &view.local.door));
-            if own_stays && Arc::ptr_eq(&self.remote, &view.remote) {
+            let local = self.reported.first();
+            let local_stays =
+                local.is_some_and(|(_, listeners)| Arc::ptr_eq(listeners, &view.local.door));
+            if local_stays && Arc::ptr_eq(&self.remote, &view.remote) {
                 return false;
             }
             self.remote = Arc::clone(&view.remote);

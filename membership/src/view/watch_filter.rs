@@ -27,8 +27,8 @@ impl WatchFilter {
         match self {
             Self::Everything => true,
             Self::Nodes => false,
-            Self::Scope(own) => own == scope,
-            Self::Topic(own, topic) => own == scope && topic.overlaps(pattern),
+            Self::Scope(watched) => watched == scope,
+            Self::Topic(watched, topic) => watched == scope && topic.overlaps(pattern),
         }
     }
 

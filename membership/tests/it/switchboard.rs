@@ -41,10 +41,10 @@ impl Switchboard {
     /// Creates a pipe for this incarnation of a node. It replaces an
     /// earlier one with the same address.
     pub(crate) fn connect(&self, run: NodeRun) -> Pipe {
-        let own = run.addr;
+        let local_addr = run.addr;
         let (outbound, mut sent) = mpsc::channel::<(SocketAddr, Bytes)>(PIPE_MESSAGES);
         let (port, inbound) = mpsc::channel(PIPE_MESSAGES);
-        self.0.lock().ports.insert(own, port);
+        self.0.lock().ports.insert(local_addr, port);
         let board = self.clone();
         let tasks = TaskTracker::new();
         tasks.clone().spawn(async move {
@@ -57,7 +57,7 @@ impl Switchboard {
             }
         });
         let board = self.clone();
-        let hand_over = move |to, message| match board.handover(own, to) {
+        let hand_over = move |to, message| match board.handover(local_addr, to) {
             Handover::Sent if outbound.try_send((to, message)).is_ok() => Handover::Sent,
             Handover::Waiting => Handover::Waiting,
             _ => Handover::Dropped,

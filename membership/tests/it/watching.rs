@@ -39,13 +39,13 @@ async fn dropped_watch_takes_no_events_from_the_others() {
 async fn watcher_sees_its_own_join() {
     let board = Switchboard::default();
     let nodes = cluster(&board, 2).await;
-    let (_, mut own) = nodes[0].membership.watch();
+    let (_, mut local) = nodes[0].membership.watch();
     let (_, mut other) = nodes[1].membership.watch();
     let member = nodes[0].join("a");
-    for watch in [&mut own, &mut other] {
+    for watch in [&mut local, &mut other] {
         assert_eq!(joins(watch, 1).await, BTreeSet::from([member]));
     }
-    drop(own);
+    drop(local);
     let all = [(Scope::default(), pattern("a"), member)];
     nodes[0].membership.leave_all(all).await;
     assert_eq!(left(&next(&mut other).await), [member]);

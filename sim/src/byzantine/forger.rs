@@ -16,7 +16,7 @@ use crate::plan::byzantine_config::{ByzantineConfig, Lie};
 #[derive(Debug)]
 pub(super) struct Forger {
     cluster: String,
-    own: NodeRun,
+    local_run: NodeRun,
     /// The number of messages so far. It is the member's own heartbeat, which nobody can check.
     heartbeat: u64,
     peers: Vec<SocketAddr>,
@@ -37,14 +37,14 @@ pub(super) struct OutgoingGossip {
 impl Forger {
     pub(super) fn new(
         cluster: String,
-        own: NodeRun,
+        local_run: NodeRun,
         peers: Vec<SocketAddr>,
         config: ByzantineConfig,
         random: ChaCha8Rng,
     ) -> Self {
         Self {
             cluster,
-            own,
+            local_run,
             heartbeat: 0,
             peers,
             config,
@@ -103,14 +103,14 @@ impl Forger {
     fn create(&mut self, to: SocketAddr, kind: Kind, delta: Vec<NodeDelta>) -> OutgoingGossip {
         self.heartbeat += 1;
         let mut digest = self.memory.digest();
-        let own = DigestEntry {
-            run: self.own.clone(),
+        let local_entry = DigestEntry {
+            run: self.local_run.clone(),
             heartbeat: self.heartbeat,
             token: 0,
             version: 0,
         };
-        digest.retain(|entry| entry.run != self.own);
-        digest.push(own);
+        digest.retain(|entry| entry.run != self.local_run);
+        digest.push(local_entry);
         let mut message = GossipMessage {
             kind,
             digest,
@@ -200,9 +200,13 @@ impl Forger {
     }
 
     fn falsify_heartbeats(&mut self, message: &mut GossipMessage) {
-        let (random, own) = (&mut self.random, &self.own);
+        let (random, local_run) = (&mut self.random, &self.local_run);
         let few = random.random_bool(0.5);
-        for entry in message.digest.iter_mut().filter(|entry| entry.run != *own) {
+        for entry in message
+            .digest
+            .iter_mut()
+            .filter(|entry| entry.run != *local_run)
+        {
             if few && random.random_bool(0.8) {
                 continue;
             }

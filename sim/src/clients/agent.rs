@@ -99,8 +99,8 @@ impl Agent {
     /// Sets the metadata of all its memberships of this pattern.
     pub fn update(&mut self, pattern: &Pattern, metadata: &Metadata) -> Result<(), PresenceError> {
         self.session.update_all(pattern, metadata.clone())?;
-        let own = self.members.iter().filter(|(_, own)| own == pattern);
-        let members = own.map(|(member, _)| *member).collect();
+        let matching = self.members.iter().filter(|(_, joined)| joined == pattern);
+        let members = matching.map(|(member, _)| *member).collect();
         self.journal.record(TraceEvent::Updated {
             session: self.number,
             members,
@@ -111,7 +111,11 @@ impl Agent {
 
     /// Ends its oldest membership of this pattern, if it has one.
     pub fn unsubscribe(&mut self, pattern: &Pattern) {
-        let Some(at) = self.members.iter().position(|(_, own)| own == pattern) else {
+        let Some(at) = self
+            .members
+            .iter()
+            .position(|(_, joined)| joined == pattern)
+        else {
             return;
         };
         let (member, _) = self.members.remove(at);
@@ -274,7 +278,9 @@ impl Agent {
             journal.record(TraceEvent::Resolved {
                 session,
                 number,
-                outcomes: members.map(|own| (own.member, own.outcome)).collect(),
+                outcomes: members
+                    .map(|report| (report.member, report.outcome))
+                    .collect(),
                 took_ms: began.elapsed().as_millis() as u64,
             });
         });

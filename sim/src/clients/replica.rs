@@ -51,7 +51,7 @@ pub(crate) fn scope() -> Scope {
 /// Returns whether an event is about the memberships
 /// of replicas, which the ground truth leaves out.
 pub(crate) fn is_of_replicas(event: &Event) -> bool {
-    matches!(event, Event::Joined { scope: own, .. } | Event::Left { scope: own, .. } if *own == scope())
+    matches!(event, Event::Joined { scope: of_event, .. } | Event::Left { scope: of_event, .. } if *of_event == scope())
 }
 
 pub(crate) fn server() -> ServerName {

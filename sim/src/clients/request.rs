@@ -62,14 +62,14 @@ impl Request {
     /// Sends the request as clients of the gateway do:
     /// they have subscribed to their reply inboxes before.
     async fn by_inbox(&self, number: SessionNumber, session: &Session, mut inbox: Inbox) {
-        let own = format!("_INBOX.{number}");
-        let pattern: Pattern = format!("{own}.*").parse().expect("it is a pattern");
+        let prefix = format!("_INBOX.{number}");
+        let pattern: Pattern = format!("{prefix}.*").parse().expect("it is a pattern");
         // The node is leaving.
         if session.subscribe(&pattern).is_err() {
             return;
         }
         let (question, mut message, began) = self.begin(number);
-        message.reply_to = Some(format!("{own}.0").parse().expect("it is a topic"));
+        message.reply_to = Some(format!("{prefix}.0").parse().expect("it is a topic"));
         let (ending, answer) = match session.broadcast(message) {
             Err(error) => (self.refused(&error), None),
             Ok(_) => match timeout(self.limit, inbox.recv()).await {
@@ -108,7 +108,10 @@ impl Request {
             }
             read.extend(said);
         }
-        let silent = silent.iter().map(|own| (own.member, own.outcome)).collect();
+        let silent = silent
+            .iter()
+            .map(|report| (report.member, report.outcome))
+            .collect();
         self.journal.record(TraceEvent::Gathered {
             question,
             answers: read,

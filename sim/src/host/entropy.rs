@@ -27,7 +27,7 @@ thread_local! {
 /// Call it first on a fresh thread. A thread that has drawn randomness before
 /// keeps some of it in the generators of `rand` and in the hash seeds of std.
 pub fn seed(source: ChaCha8Rng) {
-    SOURCE.with_borrow_mut(|own| *own = Some(source));
+    SOURCE.with_borrow_mut(|slot| *slot = Some(source));
 }
 
 /// Fills the buffer from this thread's stream. Returns false if it has none.

@@ -16,9 +16,9 @@ pub struct WatchReplay {
 
 impl WatchReplay {
     /// Starts with this node only.
-    pub fn new(own: NodeId) -> Self {
+    pub fn new(local: NodeId) -> Self {
         Self {
-            nodes: [own].into(),
+            nodes: [local].into(),
             ..Self::default()
         }
     }

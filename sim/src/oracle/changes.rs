@@ -36,13 +36,13 @@ impl Oracle for Changes {
         match event {
             TraceEvent::Listening { listener, host } => {
                 if let Some(incarnation) = truth.hosts[*host].running {
-                    let own = Listener {
+                    let state = Listener {
                         host: *host,
                         incarnation,
                         since: truth.step,
                         notified: BTreeMap::new(),
                     };
-                    self.listeners.insert(*listener, own);
+                    self.listeners.insert(*listener, state);
                 }
             }
             TraceEvent::ListeningEnded { listener } => {
@@ -55,14 +55,14 @@ impl Oracle for Changes {
                 }
             }
             TraceEvent::Told { listener, resource } => {
-                let has_changed = self.changed.keys().any(|(own, ..)| own == resource);
+                let has_changed = self.changed.keys().any(|(changed, ..)| changed == resource);
                 if !has_changed && !self.any_gone {
                     return Err(format!(
                         "changes: listener {listener} was told of resource {resource}, which has never changed"
                     ));
                 }
-                if let Some(own) = self.listeners.get_mut(listener) {
-                    own.notified.insert(*resource, truth.step);
+                if let Some(state) = self.listeners.get_mut(listener) {
+                    state.notified.insert(*resource, truth.step);
                 }
             }
             TraceEvent::Crashed { .. } | TraceEvent::Leaving { .. } => self.any_gone = true,
@@ -72,19 +72,19 @@ impl Oracle for Changes {
     }
 
     fn finish(&mut self, truth: &GroundTruth) -> Result<(), String> {
-        for (number, own) in &self.listeners {
-            if truth.hosts[own.host].running != Some(own.incarnation) {
+        for (number, state) in &self.listeners {
+            if truth.hosts[state.host].running != Some(state.incarnation) {
                 continue;
             }
             for ((resource, host, _), step) in &self.changed {
                 let is_excused = truth.hosts[*host].running.is_none();
-                let notified = own.notified.get(resource).copied().unwrap_or(0);
-                let concerned = *step >= own.since && *resource < RESOURCES;
+                let notified = state.notified.get(resource).copied().unwrap_or(0);
+                let concerned = *step >= state.since && *resource < RESOURCES;
                 if concerned && notified < *step && !is_excused {
                     return Err(format!(
                         "changes: resource {resource} changed on host {host} at step {step}, and listener \
                          {number} on host {} was last told of it at step {notified}",
-                        own.host
+                        state.host
                     ));
                 }
             }
@@ -124,15 +124,15 @@ mod tests {
             listener: 0,
             resource,
         };
-        let own = |events: &[&TraceEvent]| -> Vec<TraceEvent> {
+        let trace = |events: &[&TraceEvent]| -> Vec<TraceEvent> {
             events.iter().copied().cloned().collect()
         };
-        judge(&own(&[&changed, &listening])).unwrap();
-        judge(&own(&[&listening, &changed, &notified(1)])).unwrap();
+        judge(&trace(&[&changed, &listening])).unwrap();
+        judge(&trace(&[&listening, &changed, &notified(1)])).unwrap();
         for wrong in [
-            own(&[&listening, &changed]),
-            own(&[&listening, &changed, &notified(1), &changed]),
-            own(&[&listening, &changed, &notified(1), &notified(2)]),
+            trace(&[&listening, &changed]),
+            trace(&[&listening, &changed, &notified(1), &changed]),
+            trace(&[&listening, &changed, &notified(1), &notified(2)]),
         ] {
             assert!(judge(&wrong).unwrap_err().starts_with("changes"));
         }

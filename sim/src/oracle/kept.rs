@@ -44,7 +44,7 @@ impl Oracle for Kept {
             } => _ = self.cleared.insert(topic),
             TraceEvent::Kept { host, topic, .. } => {
                 let running = truth.hosts[host].running;
-                self.held.extend(running.map(|own| (host, own, topic)));
+                self.held.extend(running.map(|run| (host, run, topic)));
             }
             TraceEvent::ReadingKept { reader, host } => {
                 if let Some(incarnation) = truth.hosts[host].running {
@@ -52,14 +52,14 @@ impl Oracle for Kept {
                         .held
                         .range((host, incarnation, 0)..=(host, incarnation, u32::MAX));
                     let held = held.map(|(.., topic)| *topic);
-                    let own = Reader {
+                    let state = Reader {
                         host,
                         incarnation,
                         owed: held.filter(|topic| !self.cleared.contains(topic)).collect(),
                         live: BTreeMap::new(),
                         last: BTreeMap::new(),
                     };
-                    self.readers.insert(reader, own);
+                    self.readers.insert(reader, state);
                 }
             }
             TraceEvent::KeptMissed { reader } => _ = self.readers.remove(&reader),
@@ -69,9 +69,9 @@ impl Oracle for Kept {
                 value,
                 is_copy,
             } => {
-                if let Some(own) = self.readers.get_mut(&reader) {
-                    self.held.insert((own.host, own.incarnation, topic));
-                    let received = own.receive(topic, value, is_copy);
+                if let Some(state) = self.readers.get_mut(&reader) {
+                    self.held.insert((state.host, state.incarnation, topic));
+                    let received = state.receive(topic, value, is_copy);
                     received.map_err(|problem| {
                         format!("kept: reader {reader} got {value:?} {problem}")
                     })?;
@@ -87,22 +87,22 @@ impl Oracle for Kept {
         let readers = self
             .readers
             .iter()
-            .filter(|(_, own)| runs(own.host, own.incarnation));
+            .filter(|(_, state)| runs(state.host, state.incarnation));
         let late: BTreeMap<_, _> = readers
             .clone()
-            .map(|(number, own)| (own.host, *number))
+            .map(|(number, state)| (state.host, *number))
             .collect();
         let Some(agreed) = late.values().next().map(|first| &self.readers[first].last) else {
             return Ok(());
         };
-        for (number, own) in readers {
+        for (number, state) in readers {
             let has_all = agreed
                 .iter()
-                .all(|(topic, value)| own.last.get(topic) == Some(value));
-            if !has_all || (late[&own.host] == *number && own.last != *agreed) {
+                .all(|(topic, value)| state.last.get(topic) == Some(value));
+            if !has_all || (late[&state.host] == *number && state.last != *agreed) {
                 return Err(format!(
                     "kept: reader {number} on host {} ends with {:?}, another with {agreed:?}",
-                    own.host, own.last
+                    state.host, state.last
                 ));
             }
         }

@@ -70,7 +70,7 @@ impl Oracle for Questions {
         match event {
             TraceEvent::Phase { phase } => {
                 self.disturb();
-                let floods = |own: &SessionState| own.flooding && truth.is_open(own);
+                let floods = |session: &SessionState| session.flooding && truth.is_open(session);
                 let goes_on = truth.sessions.iter().any(floods);
                 self.is_calm = matches!(phase, Phase::Chaos | Phase::Quiet) && !goes_on;
             }
@@ -325,7 +325,9 @@ impl Questions {
         let gone: Vec<Gone> = self.gone_meanwhile(question).collect();
         let stays = |member: &MemberId| {
             let server = self.members.get(member);
-            server.is_some_and(|own| own.until.is_none() && own.since + SETTLED <= question.at)
+            server.is_some_and(|server| {
+                server.until.is_none() && server.since + SETTLED <= question.at
+            })
         };
         question.is_calm
             && question.limit_ms >= ENOUGH_MS
@@ -375,7 +377,7 @@ impl Request {
         if of != number {
             return Err(format!("it got an answer to question {of}"));
         }
-        if !received.any(|(_, own)| *own == member) {
+        if !received.any(|(_, receiver)| *receiver == member) {
             return Err(format!("member {member} answered, but never received it"));
         }
         Ok(())
@@ -457,8 +459,10 @@ mod tests {
             let silent = silent.iter();
             self.try_record(TraceEvent::Gathered {
                 question: 0,
-                answers: answers.iter().map(|own| (0, member(*own))).collect(),
-                silent: silent.map(|own| (member(*own), Outcome::Left)).collect(),
+                answers: answers.iter().map(|number| (0, member(*number))).collect(),
+                silent: silent
+                    .map(|number| (member(*number), Outcome::Left))
+                    .collect(),
                 took_ms: 1,
             })
         }
@@ -551,7 +555,7 @@ mod tests {
             let mut scene = Scene::new();
             scene.ask(RequestKind::Gather, &[1, 2, 3]);
             scene.receive(1).unwrap();
-            for number in [2, 3].iter().filter(|own| answers.contains(own)) {
+            for number in [2, 3].iter().filter(|number| answers.contains(number)) {
                 let _ = scene.receive(*number);
             }
             let judged = scene.gather(answers, silent);

@@ -181,8 +181,11 @@ impl Oracle for Streams {
             }
             TraceEvent::Crashed { host } | TraceEvent::Leaving { host } => {
                 self.restart_waiting(*host, truth.at, true);
-                let own = self.streams.iter_mut().filter(|own| own.host == *host);
-                own.for_each(|own| own.gone = own.gone.or(Some(truth.at)));
+                let on_host = self
+                    .streams
+                    .iter_mut()
+                    .filter(|stream| stream.host == *host);
+                on_host.for_each(|stream| stream.gone = stream.gone.or(Some(truth.at)));
             }
             TraceEvent::Frozen { host, .. } => self.restart_waiting(*host, truth.at, false),
             TraceEvent::StreamBegun { host, .. } => self.streams.push(Stream {

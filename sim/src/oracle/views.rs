@@ -24,22 +24,24 @@ impl Expected {
     /// Returns what the views should show at this moment.
     pub fn of(truth: &GroundTruth, name: impl Fn(usize) -> NodeId) -> Self {
         let names: Vec<NodeId> = (0..truth.hosts.len()).map(name).collect();
-        let mut own: BTreeMap<_, BTreeSet<Shown>> = BTreeMap::new();
+        let mut by_topic: BTreeMap<_, BTreeSet<Shown>> = BTreeMap::new();
         for (number, member, pattern) in truth.members() {
             let session = &truth.sessions[number];
             let (node, topic) = (names[session.host].clone(), (&session.scope, pattern));
             let metadata = truth.metadata(number, member).clone();
             let shown = (node, member, metadata);
-            own.entry(topic).or_default().insert(shown);
+            by_topic.entry(topic).or_default().insert(shown);
         }
         let shown = |scope: &Scope, pattern: &Pattern| -> BTreeSet<Shown> {
             let topic: Option<Topic> = pattern.as_str().parse().ok();
-            let is_shown = |own: &Scope, other: &Pattern| match &topic {
-                _ if own != scope => false,
+            let is_shown = |other_scope: &Scope, other: &Pattern| match &topic {
+                _ if other_scope != scope => false,
                 Some(topic) => other.matches(topic),
                 None => other == pattern,
             };
-            let shown = own.iter().filter(|((own, other), _)| is_shown(own, other));
+            let shown = by_topic
+                .iter()
+                .filter(|((scope, other), _)| is_shown(scope, other));
             shown
                 .flat_map(|(_, members)| members.iter().cloned())
                 .collect()
@@ -49,11 +51,11 @@ impl Expected {
                 .running()
                 .map(|(host, run)| (names[host].clone(), run))
                 .collect(),
-            topics: own
+            topics: by_topic
                 .iter()
-                .map(|(topic, own)| (owned(topic), own.len()))
+                .map(|(topic, members)| (owned(topic), members.len()))
                 .collect(),
-            members: own
+            members: by_topic
                 .keys()
                 .map(|(scope, pattern)| (owned(&(*scope, *pattern)), shown(scope, pattern)))
                 .collect(),

@@ -43,7 +43,7 @@ impl Simulation {
                 let saying = saying.as_deref().map(plan::metadata);
                 let seen = |node: &Node| {
                     let members = node.members(scope, &pattern).into_iter();
-                    let is_one = |said: &Metadata| saying.as_ref().is_none_or(|own| own == said);
+                    let is_one = |said: &Metadata| saying.as_ref().is_none_or(|expected| expected == said);
                     members.filter(|member| is_one(&member.metadata)).count()
                 };
                 each(on, &what, *members, &seen)

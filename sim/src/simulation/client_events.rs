@@ -117,7 +117,9 @@ impl Simulation {
             } => {
                 let begun = self.env.journal.truth(|truth| {
                     let streams = &truth.streams;
-                    streams.iter().rposition(|own| own.stream == *stream)
+                    streams
+                        .iter()
+                        .rposition(|started| started.stream == *stream)
                 });
                 if let Some(begun) = begun {
                     self.follow(*host, begun, (*from, *pause_ms));

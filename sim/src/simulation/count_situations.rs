@@ -100,7 +100,7 @@ impl Simulation {
         ] {
             let times = self.env.journal.truth(|truth| {
                 let outcomes = truth.outcomes.iter();
-                let same = outcomes.filter(|((_, own), _)| *own == outcome);
+                let same = outcomes.filter(|((_, counted), _)| *counted == outcome);
                 same.map(|(_, times)| *times as u64).sum()
             });
             self.situations.add(situation, times);
@@ -123,7 +123,7 @@ impl Simulation {
         ] {
             let times = self.env.journal.truth(|truth| {
                 let endings = truth.request_results.iter();
-                let same = endings.filter(|((_, own), _)| *own == ending);
+                let same = endings.filter(|((_, counted), _)| *counted == ending);
                 same.map(|(_, times)| *times).sum()
             });
             self.situations.add(situation, times);

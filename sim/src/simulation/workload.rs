@@ -27,8 +27,8 @@ impl Simulation {
         } else {
             1
         };
-        let (bytes, own) = (plan.payload_bytes, &mut self.hosts[host]);
-        if own.is_frozen() {
+        let (bytes, machine) = (plan.payload_bytes, &mut self.hosts[host]);
+        if machine.is_frozen() {
             return;
         }
         self.restore_agents(host);

@@ -45,7 +45,7 @@ impl<D: Document> DocumentOutbox<D> {
 
     fn refill(&mut self) {
         self.unsent = self.documents.lists();
-        self.unsent.retain(|own| !self.sent.contains(own));
+        self.unsent.retain(|document| !self.sent.contains(document));
     }
 }
 

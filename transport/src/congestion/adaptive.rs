@@ -318,7 +318,9 @@ mod tests {
 
         fn learn(&mut self, now: Instant, sent: Instant, is_lost: bool) {
             match self {
-                Self::Adaptive(own) if is_lost => own.on_congestion_event(now, sent, false, PACKET),
+                Self::Adaptive(adaptive) if is_lost => {
+                    adaptive.on_congestion_event(now, sent, false, PACKET)
+                }
                 Self::Adaptive(adaptive) => {
                     adaptive.acknowledge(now, sent, PACKET);
                     adaptive.on_end_acks(now, 0, false, None);
@@ -362,9 +364,9 @@ mod tests {
                             busy_until += packet_time;
                         }
                         if !is_lost && now > start + warm_up {
-                            let own = &mut achieved[index];
-                            own.share += packet_time.div_duration_f64(measured);
-                            own.longest_queue = own.longest_queue.max(queue);
+                            let result = &mut achieved[index];
+                            result.share += packet_time.div_duration_f64(measured);
+                            result.longest_queue = result.longest_queue.max(queue);
                         }
                         returning.push_back((busy_until + ROUND_TRIP, index, now, is_lost));
                     }
@@ -382,12 +384,12 @@ mod tests {
     fn path_stays_full_and_its_queue_short_whatever_its_buffer_and_random_loss() {
         for (queue_ms, loss) in [(10, 0.0), (1_000, 0.0), (30, 0.01), (1_000, 0.01)] {
             let queue_max = Duration::from_millis(queue_ms);
-            let own = &Bottleneck { queue_max, loss }.flood(0)[0];
-            assert!(own.share > 0.85, "{queue_ms} ms, {loss}: {own:?}");
+            let result = &Bottleneck { queue_max, loss }.flood(0)[0];
+            assert!(result.share > 0.85, "{queue_ms} ms, {loss}: {result:?}");
             // The base may include a queue of up to the allowed length.
             assert!(
-                own.longest_queue < 2 * QUEUE_ALLOWED + ROUND_TRIP,
-                "{queue_ms} ms: {own:?}"
+                result.longest_queue < 2 * QUEUE_ALLOWED + ROUND_TRIP,
+                "{queue_ms} ms: {result:?}"
             );
         }
     }

@@ -62,15 +62,19 @@ impl LinkReader {
     async fn handle(&self, message: Control) -> Result<(), MessageError> {
         let (link, receiver) = (&*self.link, &self.receiver);
         let (peer, incarnation) = (&link.peer, link.run.incarnation);
-        let own = &self.links.credentials;
+        let credentials = &self.links.credentials;
         match message {
             Control::Gossip(message) => self.deliver_gossip(message).await,
             Control::Credit(credit) => receiver.credit(peer, incarnation, credit),
             Control::Confirm { lane, bytes } => self.confirm(lane, bytes)?,
             Control::Assurance(message) => receiver.assurance(peer, incarnation, message)?,
             Control::Lost(frames) => peer.record_lost_there(frames),
-            Control::Revoked(list) => self.learn(&own.revocations, &list, RevocationList::parse)?,
-            Control::Policy(policy) => self.learn(&own.policies, &policy, SignedPolicy::parse)?,
+            Control::Revoked(list) => {
+                self.learn(&credentials.revocations, &list, RevocationList::parse)?
+            }
+            Control::Policy(policy) => {
+                self.learn(&credentials.policies, &policy, SignedPolicy::parse)?
+            }
             Control::Ask { number, body } => {
                 let answering = link.questions.accept_question(number)?;
                 match namesake::parse(&body) {

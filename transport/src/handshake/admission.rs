@@ -211,7 +211,7 @@ mod tests {
                     Event::Packet { host, validated } => {
                         let ip = format!("192.0.2.{host}");
                         let source = Source::of(ip.parse().unwrap());
-                        let own = world.held.iter().filter(|p| p.0 == Some(source)).count();
+                        let of_source = world.held.iter().filter(|p| p.0 == Some(source)).count();
                         let taken = world.held.len();
                         match world.arrive(&ip, validated) {
                             Admission::Admitted(slot) => {
@@ -223,11 +223,11 @@ mod tests {
                             Admission::Ignored => prop_assert!(
                                 validated
                                     && (taken == SLOTS_MAX
-                                        || (own >= SOURCE_MAX && taken >= SLOTS_MAX / 2))
+                                        || (of_source >= SOURCE_MAX && taken >= SLOTS_MAX / 2))
                             ),
                         }
-                        let own = world.held.iter().filter(|p| p.0 == Some(source)).count();
-                        prop_assert!(own <= SLOTS_MAX / 2);
+                        let of_source = world.held.iter().filter(|p| p.0 == Some(source)).count();
+                        prop_assert!(of_source <= SLOTS_MAX / 2);
                     }
                     Event::End(which) if !world.held.is_empty() => {
                         let slot = world.held.swap_remove(which.index(world.held.len()));

@@ -159,8 +159,11 @@ impl LaneQueue {
         }
         let bytes = frames.bytes_encoded();
         let free = self.bytes_max - self.bytes;
-        let own = self.publishers.get(&publisher).map_or(0, |own| own.bytes);
-        if bytes > free || own > free || !self.budget.admits(bytes) {
+        let queued = self
+            .publishers
+            .get(&publisher)
+            .map_or(0, |queue| queue.bytes);
+        if bytes > free || queued > free || !self.budget.admits(bytes) {
             self.withhold(frames.count());
             return Err(SendError::Full);
         }
@@ -169,7 +172,7 @@ impl LaneQueue {
         self.bytes += bytes;
         self.charge_budget();
         self.frames += frames.count();
-        if own == 0 {
+        if queued == 0 {
             let last = self.ready.back().and_then(|last| self.publishers.get(last));
             let turns = last.map_or(0, |last| last.turns);
             self.publishers
@@ -180,7 +183,7 @@ impl LaneQueue {
         }
         let queue = self.publishers.entry(publisher).or_default();
         queue.push(frames, bytes, turn_bytes);
-        if own + bytes > (free - bytes) / 2 || self.budget.bytes() > share / 2 {
+        if queued + bytes > (free - bytes) / 2 || self.budget.bytes() > share / 2 {
             return Ok(Headroom::Scarce);
         }
         Ok(Headroom::Plenty)

@@ -207,8 +207,8 @@ impl Links {
     pub(crate) fn handle_stale_refusal(&self, reason: &[u8]) {
         let number = str::from_utf8(reason).ok();
         let number = number.and_then(|reason| reason.rsplit(' ').next()?.parse::<u64>().ok());
-        let own = self.run.incarnation.get();
-        let is_later = |later: &u64| *later > own && *later - own <= CLOCK_OFF_MAX_MS;
+        let present = self.run.incarnation.get();
+        let is_later = |later: &u64| *later > present && *later - present <= CLOCK_OFF_MAX_MS;
         if let Some(later) = number.filter(is_later)
             && self.counters.links_opened.load(Relaxed) == 0
         {

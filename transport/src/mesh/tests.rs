@@ -51,8 +51,8 @@ fn number(counter: u32) -> LinkNumber {
 }
 
 fn mesh() -> Mesh<u32> {
-    let own = run("m", 1, 1);
-    Mesh::new(&own, own.addr)
+    let local = run("m", 1, 1);
+    Mesh::new(&local, local.addr)
 }
 
 #[test]
@@ -201,9 +201,12 @@ fn peer_absent_from_its_address_is_not_redialled_but_others_there_are() {
 fn a_node_does_not_keep_itself_nor_gossip_with_itself() {
     let mut mesh = mesh();
     mesh.keep(&run("m", 2, 2));
-    let own = ([10, 0, 0, 1], 1).into();
-    assert_eq!(mesh.link_to(own), None);
-    assert_eq!(mesh.wait_for_dial(own, Bytes::new()), Gossiped::Dropped);
+    let local_addr = ([10, 0, 0, 1], 1).into();
+    assert_eq!(mesh.link_to(local_addr), None);
+    assert_eq!(
+        mesh.wait_for_dial(local_addr, Bytes::new()),
+        Gossiped::Dropped
+    );
     assert_eq!(mesh.effects(), []);
 }
 

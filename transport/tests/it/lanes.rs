@@ -116,10 +116,10 @@ async fn last_credit_of_a_publisher_reaches_its_node() {
     }
     let last = |publisher| {
         let credits = a.received.credits();
-        let own = credits
+        let of_publisher = credits
             .into_iter()
             .filter(move |c| c.publisher == publisher);
-        own.map(|c| c.position).collect::<Vec<_>>()
+        of_publisher.map(|c| c.position).collect::<Vec<_>>()
     };
     eventually("it arrives", || {
         last(7).last() == Some(&1000) && last(8).last() == Some(&2000)

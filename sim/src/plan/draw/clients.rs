@@ -14,7 +14,7 @@ pub(super) fn with_services(mut plan: Plan) -> Plan {
     for server in 0..servers {
         let at = random.random_range(0.0..plan.chaos_s / 2.0);
         let host = random.random_range(0..plan.nodes);
-        let own = topic(random);
+        let served = topic(random);
         plan.event.push(Timed {
             at,
             event: PlanEvent::Serve {
@@ -22,7 +22,7 @@ pub(super) fn with_services(mut plan: Plan) -> Plan {
                 server,
                 topic: match random.random_range(0..10) {
                     0 => "ask.*".into(),
-                    _ => own.clone(),
+                    _ => served.clone(),
                 },
                 queue: match random.random_range(0..4) {
                     0 => None,
@@ -42,7 +42,7 @@ pub(super) fn with_services(mut plan: Plan) -> Plan {
             // Send requests before other nodes can know that the server is gone.
             for _ in 0..random.random_range(0..4) {
                 let at = at + random.random_range(0.0..0.01);
-                ask(&mut plan, random, at, own.clone());
+                ask(&mut plan, random, at, served.clone());
             }
         }
     }

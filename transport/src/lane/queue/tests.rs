@@ -64,11 +64,11 @@ proptest! {
         prop_assert_eq!((queue.frames, queue.bytes), (0, 0));
         let received = decoded(batch);
         for publisher in 0..4 {
-            let sent = sizes.iter().enumerate().filter(|(_, (own, _))| *own == publisher);
+            let sent = sizes.iter().enumerate().filter(|(_, (sender, _))| *sender == publisher);
             let sent: Vec<_> = sent.map(|(index, (_, size))| (index as u8, size + 2)).collect();
-            let own = received.iter().filter(|frame| frame[0] == publisher as u8);
-            let own: Vec<_> = own.map(|frame| (frame[1], frame.len())).collect();
-            prop_assert_eq!(own, sent);
+            let arrived = received.iter().filter(|frame| frame[0] == publisher as u8);
+            let arrived: Vec<_> = arrived.map(|frame| (frame[1], frame.len())).collect();
+            prop_assert_eq!(arrived, sent);
         }
     }
 
@@ -107,7 +107,7 @@ proptest! {
         let mut sent = vec![0; sizes.len()];
         for _ in 0..60 {
             for (publisher, size) in sizes.iter().enumerate() {
-                while queue.publishers.get(&(publisher as u64)).map_or(0, |own| own.bytes) < 1 << 20 {
+                while queue.publishers.get(&(publisher as u64)).map_or(0, |waiting| waiting.bytes) < 1 << 20 {
                     let bytes = Frame::new(&[publisher as u8], vec![0; *size].into());
                     queue.push(publisher as u64, &bytes).unwrap();
                 }

@@ -46,8 +46,8 @@ pub(super) enum Message {
 
 impl Connection {
     /// Closes one side and notifies the other.
-    pub(super) fn close(&mut self, own: usize, code: Option<CloseCode>, how: DialOutcome) {
-        let side = &mut self.sides[own];
+    pub(super) fn close(&mut self, near: usize, code: Option<CloseCode>, how: DialOutcome) {
+        let side = &mut self.sides[near];
         if !std::mem::take(&mut side.open) {
             return;
         }
@@ -57,10 +57,10 @@ impl Connection {
         side.inbox.retain(is_read);
         side.inbox.push_back(Message::Gone);
         // Messages under way arrive before the close, or not at all.
-        if self.is_abrupt && self.sides[1 - own].open {
-            self.sides[1 - own].inbox.clear();
+        if self.is_abrupt && self.sides[1 - near].open {
+            self.sides[1 - near].inbox.clear();
         }
-        self.send(1 - own, Message::Closed(code));
+        self.send(1 - near, Message::Closed(code));
     }
 
     /// Sends a message to a side, if that is still open.
@@ -72,14 +72,14 @@ impl Connection {
 
     /// Removes the sides of a node that has stopped.
     pub(super) fn vanish(&mut self, node: usize) {
-        for own in 0..2 {
-            if self.sides[own].node != node {
+        for near in 0..2 {
+            if self.sides[near].node != node {
                 continue;
             }
-            if self.sides[own].open {
-                self.send(1 - own, Message::Closed(None));
+            if self.sides[near].open {
+                self.send(1 - near, Message::Closed(None));
             }
-            self.sides[own] = Side {
+            self.sides[near] = Side {
                 open: false,
                 ..Side::new(node)
             };

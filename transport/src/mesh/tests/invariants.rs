@@ -55,8 +55,8 @@ impl World {
             return;
         };
         for link in links {
-            let [own, _] = self.ends(node, link);
-            let peer = self.connections[link].sides[own].peer.as_ref().unwrap();
+            let [near, _] = self.ends(node, link);
+            let peer = self.connections[link].sides[near].peer.as_ref().unwrap();
             assert!(
                 peer.incarnation >= kept.incarnation,
                 "a link to an earlier run"
@@ -67,9 +67,9 @@ impl World {
     /// Checks a message that goes over a link. The link must be up, and lead to the node for which
     /// the message is meant.
     pub(super) fn carry(&self, node: usize, connection: usize, message: &Bytes) {
-        let [own, other] = self.ends(node, connection);
-        let [own, other] = [own, other].map(|s| &self.connections[connection].sides[s]);
-        assert!(own.known && own.up && !own.evicted);
+        let [near, other] = self.ends(node, connection);
+        let [near, other] = [near, other].map(|s| &self.connections[connection].sides[s]);
+        assert!(near.known && near.up && !near.evicted);
         // A peer that has restarted does not get the message. The node may also rely on a place
         // where it once kept or found the peer.
         let place: usize = message[0].into();
@@ -85,9 +85,9 @@ impl World {
     /// Returns the connections that `node` uses as a link to `peer`.
     pub(super) fn links(&self, node: usize, peer: usize) -> Vec<usize> {
         let all = self.connections.iter().enumerate();
-        let is_link = |sides: &[Side; 2], own: usize| {
-            let [own, other] = [&sides[own], &sides[1 - own]];
-            own.up && own.open && own.node == node && other.node == peer
+        let is_link = |sides: &[Side; 2], near: usize| {
+            let [near, other] = [&sides[near], &sides[1 - near]];
+            near.up && near.open && near.node == node && other.node == peer
         };
         let links = all.filter(|(_, c)| is_link(&c.sides, 0) || is_link(&c.sides, 1));
         links.map(|(id, _)| id).collect()
@@ -95,8 +95,8 @@ impl World {
 
     /// Returns this node's side of a connection, and the other side.
     pub(super) fn ends(&self, node: usize, connection: usize) -> [usize; 2] {
-        let is_own = |side: &usize| self.connections[connection].sides[*side].node == node;
-        let own = (0..2).find(is_own).unwrap();
-        [own, 1 - own]
+        let is_near = |side: &usize| self.connections[connection].sides[*side].node == node;
+        let near = (0..2).find(is_near).unwrap();
+        [near, 1 - near]
     }
 }

@@ -151,10 +151,10 @@ impl World {
         for connection in &mut self.connections {
             connection.vanish(node);
         }
-        let own = |place: &&mut Option<usize>| **place == Some(node);
+        let is_of_node = |place: &&mut Option<usize>| **place == Some(node);
         self.places
             .iter_mut()
-            .filter(own)
+            .filter(is_of_node)
             .for_each(|place| *place = None);
         let taken = [pick, pick / 7].map(|pick| {
             let free = |place: &usize| self.places[*place].is_none();
@@ -251,12 +251,12 @@ impl World {
         Dialling::Asking
     }
 
-    fn deliver(&mut self, connection: usize, own: usize) {
+    fn deliver(&mut self, connection: usize, near: usize) {
         let addr = self.connections[connection].addr;
-        let [node, peer] = [own, 1 - own].map(|s| self.connections[connection].sides[s].node);
+        let [node, peer] = [near, 1 - near].map(|s| self.connections[connection].sides[s].node);
         let [run, peer] = [node, peer].map(|node| self.nodes[node].run.clone());
         let mesh = &mut self.nodes[node].mesh;
-        let side = &mut self.connections[connection].sides[own];
+        let side = &mut self.connections[connection].sides[near];
         let Some(message) = side.inbox.pop_front() else {
             return;
         };
@@ -272,11 +272,11 @@ impl World {
             }
             Message::Ready | Message::ReadySent => {
                 let advertised = side.peer.as_ref().unwrap().addr;
-                let dialled = (own == 0).then_some(addr);
+                let dialled = (near == 0).then_some(addr);
                 if mesh.up(&peer.node, connection, advertised, dialled) {
                     assert!(!side.evicted);
                     side.up = true;
-                    return self.linked(node, connection, own, addr);
+                    return self.linked(node, connection, near, addr);
                 }
                 Err(CloseCode::Replaced)
             }
@@ -296,7 +296,7 @@ impl World {
                 };
                 side.peer = Some(run);
                 side.known = true;
-                if own == 0 {
+                if near == 0 {
                     mesh.answered(&peer.node, &info, connection).map(|number| {
                         side.number = number;
                         side.inbox.push_front(Message::ReadySent);
@@ -311,24 +311,26 @@ impl World {
             }
             Message::Closed(code) => {
                 let outcome = outcome(code, &peer.node);
-                return self.connections[connection].close(own, code, outcome);
+                return self.connections[connection].close(near, code, outcome);
             }
         };
         match reply {
-            Ok(message) => self.connections[connection].send(1 - own, message),
-            Err(code) => {
-                self.connections[connection].close(own, Some(code), outcome(Some(code), &peer.node))
-            }
+            Ok(message) => self.connections[connection].send(1 - near, message),
+            Err(code) => self.connections[connection].close(
+                near,
+                Some(code),
+                outcome(Some(code), &peer.node),
+            ),
         }
         self.perform(node);
     }
 
-    fn linked(&mut self, node: usize, connection: usize, own: usize, addr: SocketAddr) {
+    fn linked(&mut self, node: usize, connection: usize, near: usize, addr: SocketAddr) {
         self.perform(node);
-        let other = self.connections[connection].sides[1 - own].node;
+        let other = self.connections[connection].sides[1 - near].node;
         self.assert_link_is_to_kept_run(node, other);
         let (side, this) = (
-            &self.connections[connection].sides[own],
+            &self.connections[connection].sides[near],
             &mut self.nodes[node],
         );
         let peer = side.peer.as_ref().unwrap();
@@ -341,7 +343,7 @@ impl World {
             "a later link has a higher number"
         );
         lanes.number = side.number;
-        if own == 0 {
+        if near == 0 {
             assert_eq!(this.mesh.dials.get(&addr).map_or(0, Dial::waiting), 0);
             self.attempted(node, addr, connection, DialOutcome::Up);
         }
@@ -363,12 +365,12 @@ impl World {
             let this = &mut self.nodes[node];
             match effect {
                 Effect::Close(connection, code) => {
-                    let [own, _] = self.ends(node, connection);
-                    let side = &mut self.connections[connection].sides[own];
+                    let [near, _] = self.ends(node, connection);
+                    let side = &mut self.connections[connection].sides[near];
                     assert!(side.known);
                     side.evicted = true;
                     side.up = false;
-                    self.connections[connection].close(own, Some(code), DialOutcome::Failed);
+                    self.connections[connection].close(near, Some(code), DialOutcome::Failed);
                 }
                 Effect::StartDial(addr) => {
                     let before = this.dials.insert(addr, Dialling::Asking);
