@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use tidings_bounds::{Count, Time};
 use tidings_identity::Incarnation;
 
-use crate::lane::frame::LENGTH_BYTES;
+use crate::wire::LANES_MAX;
+use crate::wire::frame::LENGTH_BYTES;
 use crate::{Budget, CongestionControl};
 
 /// The settings of a node's links. The nodes of a cluster may differ in all of them.
@@ -183,9 +184,6 @@ impl Default for Config {
         }
     }
 }
-
-/// The highest number of lanes that a node can open to a peer.
-pub(crate) const LANES_MAX: u8 = 16;
 
 #[cfg(test)]
 mod tests {

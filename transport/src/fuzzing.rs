@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use tidings_identity::{Document, RevocationList, SignedPolicy};
 
-use crate::control::{Control, VERSION};
-use crate::lane::frame::{FrameDecoder, FrameTooLargeError, LaneItem, put_head};
+use crate::wire::control::{Control, VERSION};
+use crate::wire::frame::{FrameDecoder, FrameTooLargeError, LaneItem, put_head};
 
 #[cfg(test)]
 #[path = "../../fuzz/mutations.rs"]

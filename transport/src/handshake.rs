@@ -7,9 +7,6 @@
 pub(crate) mod acceptor;
 mod admission;
 pub(crate) mod dialler;
-pub(crate) mod namesake;
-pub(crate) mod refusal;
-pub(crate) mod suspensions;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,14 +18,13 @@ use tidings_identity::{NodeId, Validity};
 use tracing::debug;
 
 use crate::auth::tls;
-use crate::control::{Control, ControlError, Hello, VERSION};
-use crate::handshake::refusal::Refusal;
-use crate::handshake::suspensions::SUSPENSION_MAX;
-use crate::link::Link;
-use crate::link::connection_guard::ConnectionGuard;
-use crate::link::link_reader::LinkReader;
-use crate::link::link_tasks::start_link_tasks;
-use crate::link::links::Links;
+use crate::link::links::{ConnectionGuard, Links};
+use crate::link::refusal::Refusal;
+use crate::link::suspensions::SUSPENSION_MAX;
+use crate::link::{Link, namesake};
+use crate::link_io::LinkReader;
+use crate::link_io::start::start_link_tasks;
+use crate::wire::control::{Control, ControlError, Hello, VERSION};
 use crate::{CloseCode, LinkNumber, Receive, quic};
 
 /// Performs handshakes, as the dialler and as the acceptor.
@@ -245,7 +241,7 @@ impl Handshake {
         if !self.links.up(guard.id, &link, dialled) {
             return Err(HandshakeError::Refused(CloseCode::Replaced));
         }
-        // Only now, because a link to a new incarnation makes the peer forget its version.
+        // This must follow `up`, which resets the version if the peer has restarted.
         link.peer.record_version(hello.version);
         let Links { config, local, .. } = &*self.links;
         connection.set_send_window(quic::send_window(config, local, link.is_confirming));

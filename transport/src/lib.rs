@@ -11,50 +11,54 @@
 //!
 //! `docs/reference/protocol.md` describes the wire format.
 
+// The layers, from the bottom. Each one uses only those before it:
+// 1. `wire`, `budget`, `congestion`, `net`, `stats`, `config`, `quic`: formats and settings
+// 2. `auth`, `lane`, `control`, `mesh`: certificates, queues and decisions
+// 3. `peer`, `receive`, `link`: the state of peers and of their connections
+// 4. `link_io`, `handshake`, `transport`: the tasks, and the public handle that starts them
 mod auth;
 mod budget;
 mod config;
 mod congestion;
 mod control;
+mod former_names;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
-mod gap;
 mod handshake;
 mod lane;
 mod link;
+mod link_io;
 mod mesh;
 mod net;
-mod path;
 mod peer;
 mod quic;
 mod receive;
 mod stats;
-mod tasks;
 mod transport;
-mod window;
+mod wire;
 
 pub use auth::credentials::RenewError;
 pub use auth::tls::TlsError;
 pub use budget::{Budget, BudgetShare};
 pub use config::{Config, ConfigError, Local};
 pub use congestion::CongestionControl;
-pub use control::Credit;
 pub use control::gossip_inbox::GossipReceiver;
-pub use control::gossip_queue::Gossiped;
 pub use control::questions::{Answering, AskError};
-pub use gap::{Direction, Gap};
-pub use lane::frame::{Frame, Frames};
 pub use lane::queue::{Headroom, LaneProgress, SendError};
-pub use link::close::CloseCode;
-pub use link::link_info::{Carried, LinkInfo, LinkNumber, LinkUp, MissingLink};
+pub use lane::window::PathWindow;
+pub use mesh::effect::Gossiped;
 pub use net::{Net, SystemNet, Task};
-pub use path::{Path, PathState};
 pub use peer::Peer;
+pub use peer::gap::{Direction, Gap};
+pub use peer::link_info::{Carried, LinkInfo, LinkUp, MissingLink};
+pub use peer::path::{Path, PathState};
 pub use receive::{Receive, Violation};
 pub use stats::Stats;
 pub use transport::{StartError, Transport};
-pub use window::PathWindow;
+pub use wire::LinkNumber;
+pub use wire::close_code::CloseCode;
+pub use wire::control::Credit;
+pub use wire::frame::{Frame, Frames};
 
-// Former names, which keep working.
 #[doc(hidden)]
-pub use crate::{BudgetShare as Held, Headroom as Room};
+pub use former_names::*;

@@ -1,16 +1,15 @@
-//! The links of a node: which there are, what is known of each, and the tasks that serve them.
+//! The links of a node: which there are, which peers are refused or suspended, and the monitors
+//! that close silent links and those whose certificate is no longer valid.
 //!
-//! [`Links`](links::Links) performs the decisions of the `mesh` module, and decides nothing itself.
-//! A link never carries on after its connection: the next connection is another link.
+//! [`Links`](links::Links) performs the decisions of the `mesh` module. Nothing here dials, or reads
+//! or writes a stream. A link never outlives its connection: the next connection is another link.
 
-pub(crate) mod close;
-pub(crate) mod connection_guard;
-pub(crate) mod link_info;
-pub(crate) mod link_reader;
-pub(crate) mod link_tasks;
 pub(crate) mod links;
 pub(crate) mod monitor;
-pub(crate) mod send_stream;
+pub(crate) mod namesake;
+pub(crate) mod refusal;
+pub(crate) mod suspensions;
+pub(crate) mod tasks;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering::Relaxed};
@@ -21,7 +20,7 @@ use tidings_identity::{NodeRun, Validity};
 use crate::control::confirmations::Confirmations;
 use crate::control::gossip_queue::GossipQueue;
 use crate::control::questions::Questions;
-use crate::control::{CONFIRM_VERSION, Hello};
+use crate::wire::control::{CONFIRM_VERSION, Hello};
 use crate::{LinkNumber, LinkUp, Peer};
 
 /// A connection that both sides agree on.

@@ -12,7 +12,7 @@
 //! and have not [`ended`](Mesh::ended).
 
 mod dial;
-mod effect;
+pub(crate) mod effect;
 pub(crate) mod pair;
 mod peer_record;
 
@@ -22,7 +22,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use tidings_identity::{Incarnation, NodeId, NodeRun};
 
-use crate::control::Hello;
+use crate::wire::control::Hello;
 use crate::{CloseCode, Gossiped, LinkNumber};
 use dial::Dial;
 use pair::Pair;

@@ -1,3 +1,12 @@
+//! The state of one peer that outlives its links: lanes, reports, the measurements of its path, and
+//! the counts of lost frames.
+//!
+//! Nothing here touches a connection, or decides whether the peer gets a link.
+
+pub(crate) mod gap;
+pub(crate) mod link_info;
+pub(crate) mod path;
+
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{
@@ -10,13 +19,13 @@ use parking_lot::{Mutex, MutexGuard};
 use tidings_identity::{Incarnation, NodeId};
 use tokio::sync::Notify;
 
-use crate::config::LANES_MAX;
 use crate::control::report_queue::ReportQueue;
-use crate::gap::{Direction, Gaps};
-use crate::lane::frame::{Frame, Frames};
 use crate::lane::queue::{Headroom, LaneProgress, LaneQueue, SendError};
 use crate::lane::receive_position::{MissingFrames, ReceivePosition};
+use crate::peer::gap::{Direction, Gaps};
 use crate::stats::Counters;
+use crate::wire::LANES_MAX;
+use crate::wire::frame::{Frame, Frames};
 use crate::{Carried, Config, Credit, LinkInfo, LinkNumber, LinkUp, Local, Path};
 
 /// The handle for sending frames to one peer. It stays valid while links to the peer come and go.

@@ -10,8 +10,8 @@ use quinn::{
     ServerConfig, TransportConfig, VarInt,
 };
 
-use crate::config::LANES_MAX;
 use crate::net::{Net, WallClock};
+use crate::wire::LANES_MAX;
 use crate::{Config, Local};
 
 /// Creates an endpoint on a socket of this network. Without `server` it only dials.

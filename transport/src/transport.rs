@@ -11,15 +11,14 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use crate::auth::certificate_monitor::monitor_certificates;
 use crate::auth::credentials::{Credentials, RenewError};
 use crate::auth::tls::TlsError;
 use crate::handshake::Handshake;
 use crate::handshake::acceptor::accept_connections;
 use crate::handshake::dialler::dial_requested;
 use crate::link::links::Links;
-use crate::link::monitor::monitor_paths;
-use crate::tasks::Tasks;
+use crate::link::monitor::{monitor_certificates, monitor_paths};
+use crate::link::tasks::Tasks;
 use crate::{
     AskError, CloseCode, Config, ConfigError, Gap, GossipReceiver, Gossiped, LinkInfo, Local, Net,
     Peer, Receive, Stats, quic,

@@ -1,15 +1,15 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quinn::{ClientConfig, ServerConfig};
+use quinn::{ClientConfig, Connection, ServerConfig};
 use rustls::time_provider::TimeProvider;
 use tidings_identity::{ClusterName, Identity, NodeId, Policies, Revocations, Validity};
 use tokio::sync::Notify;
 use tracing::warn;
 
 use crate::auth::own_certificate::refusal;
-use crate::auth::tls::{self, ClusterVerifier, TlsError};
-use crate::link::Link;
+use crate::auth::tls;
+use crate::auth::tls::{ClusterVerifier, TlsError};
 use crate::net::WallClock;
 use crate::{CloseCode, Config, Net, quic};
 
@@ -74,7 +74,7 @@ impl Credentials {
         let clock = Arc::new(WallClock(net));
         let revocations = Revocations::new(identity);
         let tls = tls::configs(identity, &revocations, clock.clone())?;
-        report(&tls.verifier, identity, &clock);
+        warn_if_refused(&tls.verifier, identity, &clock);
         let server = quic::server(config, tls.server, clock.clone());
         let present = Present {
             client: quic::client(tls.client, &server),
@@ -110,7 +110,7 @@ impl Credentials {
             });
         }
         let tls = tls::configs(identity, &self.revocations, self.clock.clone())?;
-        report(&tls.verifier, identity, &self.clock);
+        warn_if_refused(&tls.verifier, identity, &self.clock);
         let mut present = self.present.lock();
         // The rest of the configuration stays, and with it the Retry tokens that peers hold.
         present.server.crypto = Arc::new(tls.server);
@@ -139,28 +139,27 @@ impl Credentials {
         self.present.lock().validity
     }
 
-    /// Returns why a link that is up must end, or `None` if it may stay. Checks only what can
-    /// change while the identity stays: revocation and expiry.
-    pub(crate) fn rejection(&self, link: &Link) -> Option<CloseCode> {
-        let not_before = link.validity.not_before();
-        if self.revocations.is_revoked(link.peer.name(), not_before) {
+    /// Returns why the link to a peer with a certificate of this validity must end, or `None` if it
+    /// may stay. Checks only revocation and expiry, which change without a renewal.
+    pub(crate) fn rejection(&self, peer: &NodeId, validity: Validity) -> Option<CloseCode> {
+        if self.revocations.is_revoked(peer, validity.not_before()) {
             return Some(CloseCode::Revoked);
         }
-        let is_over = link.validity.is_over(self.clock.0.unix_time());
+        let is_over = validity.is_over(self.clock.0.unix_time());
         is_over.then_some(CloseCode::Expired)
     }
 
     /// Like [`rejection`](Self::rejection), but repeats every check of a handshake,
     /// which takes longer.
-    pub(crate) fn full_rejection(&self, link: &Link) -> Option<CloseCode> {
+    pub(crate) fn full_rejection(&self, connection: &Connection) -> Option<CloseCode> {
         let now = self.clock.current_time()?;
         let verifier = self.present.lock().verifier.clone();
-        verifier.rejection(&link.connection, now)
+        verifier.rejection(connection, now)
     }
 }
 
 /// Logs why other nodes refuse this identity, if they do.
-fn report(verifier: &ClusterVerifier, identity: &Identity, clock: &WallClock) {
+fn warn_if_refused(verifier: &ClusterVerifier, identity: &Identity, clock: &WallClock) {
     let now = clock.current_time();
     if let Some(reason) = now.and_then(|now| refusal(verifier, identity, now)) {
         warn!(

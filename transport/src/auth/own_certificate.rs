@@ -11,7 +11,7 @@ use crate::auth::tls::ClusterVerifier;
 
 /// Returns why nodes with the same authorities refuse this identity, or `None` if they accept it.
 ///
-/// A certificate that has expired itself is no reason here, because the node reports that anyway.
+/// The expiry of the node's own certificate is left out, because the node reports it elsewhere.
 pub(crate) fn refusal(
     verifier: &ClusterVerifier,
     identity: &Identity,

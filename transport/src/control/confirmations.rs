@@ -1,8 +1,8 @@
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::config::LANES_MAX;
-use crate::control::Control;
+use crate::wire::LANES_MAX;
+use crate::wire::control::Control;
 
 /// How far this node has read each lane of one link, for the writer of the control stream.
 ///

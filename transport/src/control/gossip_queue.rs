@@ -4,20 +4,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// The outcome of sending a gossip message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[must_use = "the transport does not count what it says it has dropped"]
-pub enum Gossiped {
-    /// The message is queued on a link that is up. It is lost only with the link.
-    Sent,
-    /// The message is queued for a link that is being dialled. It is lost if the dial fails, or if
-    /// too many newer messages wait for the same dial.
-    Waiting,
-    /// The message is dropped. It is too large or addressed to this node itself, the queue of the
-    /// link is full, too many addresses are being dialled, or the transport is closing.
-    Dropped,
-}
-
 /// Gossip messages that wait for the writer of a link, up to 64.
 ///
 /// A full queue refuses the new message. Dropping the oldest would keep the more useful one, but

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::control::{ANSWER_BYTES_MAX, Control, ControlError, OPEN_MAX, QUESTION_BYTES_MAX};
+use crate::wire::control::{ANSWER_BYTES_MAX, Control, ControlError, OPEN_MAX, QUESTION_BYTES_MAX};
 
 /// Why a question has no answer. The peer may still have received it and acted on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

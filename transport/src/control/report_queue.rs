@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::Credit;
-use crate::control::Control;
+use crate::wire::control::Control;
 
 /// A node's reports about the frames it has received, which wait for the writer of
 /// the control stream.

@@ -14,8 +14,8 @@ use tracing::debug;
 
 use crate::auth::tls;
 use crate::handshake::Handshake;
-use crate::handshake::refusal::Refusal;
 use crate::link::links::{DialRequest, Links};
+use crate::link::refusal::Refusal;
 use crate::mesh::{DialOutcome, DialStep, Target};
 use crate::{CloseCode, Config, quic};
 

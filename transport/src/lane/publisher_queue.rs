@@ -2,7 +2,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::lane::frame::{Frames, LENGTH_BYTES, put_head};
+use crate::wire::frame::{Frames, LENGTH_BYTES, put_head};
 
 /// The queued frames of one publisher.
 ///

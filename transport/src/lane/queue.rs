@@ -14,9 +14,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::lane::frame::{BACKLOG_MAX, Frames, LaneHeader, Notice, WITHHELD_MAX, Withheld};
 use crate::lane::publisher_queue::PublisherQueue;
 use crate::lane::unconfirmed::{ConfirmError, Unconfirmed};
+use crate::wire::frame::{BACKLOG_MAX, Frames, LaneHeader, Notice, WITHHELD_MAX, Withheld};
 use crate::{Budget, BudgetShare, LinkNumber, PathWindow};
 
 /// The frames that wait for the writer of a lane: at most `outbound_bytes_max` bytes (16 MiB by

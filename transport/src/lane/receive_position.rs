@@ -1,7 +1,7 @@
 use tidings_identity::Incarnation;
 
 use crate::LinkNumber;
-use crate::lane::frame::{LaneHeader, Withheld};
+use crate::wire::frame::{LaneHeader, Withheld};
 
 /// The receiving end of a lane: how far the node has received it.
 #[derive(Debug, Default)]

@@ -14,19 +14,19 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use crate::auth::credentials::Credentials;
-use crate::control::KIND_BYTES;
 use crate::control::gossip_inbox::GossipInbox;
-use crate::gap::Gaps;
-use crate::handshake::refusal::RefusalLog;
-use crate::handshake::suspensions::Suspensions;
 use crate::link::Link;
+use crate::link::refusal::RefusalLog;
+use crate::link::suspensions::Suspensions;
+use crate::link::tasks::Tasks;
 use crate::mesh::{DIALS_MAX, DialStep, Effect, Mesh};
+use crate::peer::gap::Gaps;
 use crate::stats::Counters;
-use crate::tasks::Tasks;
+use crate::wire::control::KIND_BYTES;
 use crate::{CloseCode, Config, Gossiped, Local, Peer};
 
-/// The peers and links of a node, and what all tasks need that serve them. Performs what the
-/// [`Mesh`] decides.
+/// The peers and links of a node, and the state that their tasks share. Performs the effects of
+/// the [`Mesh`].
 ///
 /// One lock covers each decision together with its effects, so the effects happen in the order of
 /// the inputs. Nothing under the lock waits.
@@ -54,7 +54,7 @@ pub(crate) struct Links {
 /// An address to dial, and the notifier that wakes its task when the address is needed again.
 pub(crate) type DialRequest = (SocketAddr, Arc<Notify>);
 
-/// Stands for a connection in the mesh.
+/// Identifies a connection in the mesh, which does not know QUIC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ConnectionId(u64);
 
@@ -158,15 +158,6 @@ impl Links {
         self.state.lock().links.values().cloned().collect()
     }
 
-    /// Assigns an id to a connection, and holds the connection until it has [`ended`](Self::ended).
-    pub(crate) fn register(&self, connection: &Connection) -> ConnectionId {
-        let mut state = self.state.lock();
-        let id = ConnectionId(state.connections_registered);
-        state.connections_registered += 1;
-        state.connections.insert(id, connection.clone());
-        id
-    }
-
     /// See [`Mesh::up`].
     pub(crate) fn up(
         &self,
@@ -188,7 +179,7 @@ impl Links {
     }
 
     /// See [`Mesh::ended`].
-    pub(crate) fn ended(&self, peer: &NodeId, id: ConnectionId) {
+    fn ended(&self, peer: &NodeId, id: ConnectionId) {
         self.update(|state| {
             state.mesh.ended(peer, id);
             state.connections.remove(&id);
@@ -202,8 +193,8 @@ impl Links {
     }
 
     /// Handles the refusal of a peer that knows a later incarnation of this node. The node believes
-    /// it only until its first link comes up, and only within bounds, because incarnations are
-    /// milliseconds of a clock.
+    /// the peer only until its first link comes up. Incarnations are milliseconds of a clock, so it
+    /// also ignores one that is more than a year ahead.
     pub(crate) fn handle_stale_refusal(&self, reason: &[u8]) {
         let number = str::from_utf8(reason).ok();
         let number = number.and_then(|reason| reason.rsplit(' ').next()?.parse::<u64>().ok());
@@ -351,6 +342,31 @@ impl Links {
 
     fn count_lost_gossip(&self, messages: u64) {
         self.counters.gossip_dropped.fetch_add(messages, Relaxed);
+    }
+}
+
+/// A connection to a peer that may become the link, or already is. [`Links`] holds the
+/// connection until the guard is dropped, which tells the mesh that the connection has ended.
+pub(crate) struct ConnectionGuard {
+    links: Arc<Links>,
+    pub(crate) peer: NodeId,
+    pub(crate) id: ConnectionId,
+}
+
+impl ConnectionGuard {
+    pub(crate) fn new(links: Arc<Links>, peer: NodeId, connection: &Connection) -> Self {
+        let mut state = links.state.lock();
+        let id = ConnectionId(state.connections_registered);
+        state.connections_registered += 1;
+        state.connections.insert(id, connection.clone());
+        drop(state);
+        Self { links, peer, id }
+    }
+}
+
+impl Drop for ConnectionGuard {
+    fn drop(&mut self) {
+        self.links.ended(&self.peer, self.id);
     }
 }
 

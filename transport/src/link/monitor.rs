@@ -1,4 +1,4 @@
-//! Inspects the path to each peer several times a second.
+//! The two tasks that inspect all peers several times a second: their paths and their certificates.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tracing::warn;
 
 use crate::link::Link;
 use crate::link::links::Links;
-use crate::path::PacketCounts;
+use crate::peer::path::PacketCounts;
 use crate::{CloseCode, Path, Peer};
 
 /// Keeps each peer's [`Path`] up to date, closes silent links, and warns of missing ones. Runs
@@ -68,5 +68,42 @@ fn warn_if_missing(peer: &Peer, warned_at: &mut BTreeMap<NodeId, Instant>) {
     }
 }
 
+/// Ends links to peers that the node would no longer accept: their certificate has expired, is
+/// revoked, or comes from an authority that is no longer trusted. Inspects the links until the
+/// transport ends.
+pub(crate) async fn monitor_certificates(links: Arc<Links>) {
+    let credentials = &links.credentials;
+    let mut revocations = credentials.revocations.watch();
+    loop {
+        let is_renewed = tokio::select! {
+            // The wall clock may jump, so a timer for a certificate's expiry would not be reliable.
+            () = sleep(CERTIFICATE_CHECK_INTERVAL) => false,
+            () = revocations.changed() => false,
+            () = credentials.renewed.notified() => true,
+        };
+        for link in links.links_up() {
+            let rejection = if is_renewed {
+                credentials.full_rejection(&link.connection)
+            } else {
+                credentials.rejection(link.peer.name(), link.validity)
+            };
+            // The list may still contain a link that is already closed.
+            if let Some(code) = rejection
+                && link.connection.close_reason().is_none()
+            {
+                warn!(
+                    peer = %link.run.node, addr = %link.run.addr, reason = %code,
+                    "closing the link: the peer's certificate is no longer valid"
+                );
+                code.close(&link.connection);
+            }
+            // Many links must not hold up other tasks on this thread.
+            consume_budget().await;
+        }
+    }
+}
+
+/// Short enough to end a link within a second of its certificate's expiry.
+const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The least time between two warnings about one peer.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);

@@ -43,3 +43,17 @@ pub(crate) enum Effect<C> {
     /// Read the peer's lanes from its next link, although earlier links had greater numbers.
     RenumberLinks(NodeId),
 }
+
+/// The outcome of sending a gossip message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use = "the transport does not count dropped messages, so the caller must"]
+pub enum Gossiped {
+    /// The message is queued on a link that is up. It is lost only with the link.
+    Sent,
+    /// The message is queued for a link that is being dialled. It is lost if the dial fails, or if
+    /// too many newer messages wait for the same dial.
+    Waiting,
+    /// The message is dropped. It is too large or addressed to this node itself, the queue of the
+    /// link is full, too many addresses are being dialled, or the transport is closing.
+    Dropped,
+}

@@ -17,7 +17,7 @@
 
 use tidings_identity::Incarnation;
 
-use crate::control::Hello;
+use crate::wire::control::Hello;
 use crate::{CloseCode, LinkNumber};
 
 /// One node's side of a pair. `C` stands for a connection.

@@ -37,7 +37,7 @@ fn run(node: &str, incarnation: u64, port: u16) -> NodeRun {
 /// Returns the Hello of a peer that gives or repeats this link number.
 fn hello(run: &NodeRun, number: LinkNumber) -> Hello {
     Hello {
-        version: crate::control::VERSION,
+        version: crate::wire::control::VERSION,
         incarnation: run.incarnation,
         advertised: run.addr,
         lanes: 1,

@@ -3,8 +3,8 @@ mod confirming;
 use proptest::prelude::*;
 
 use super::*;
-use crate::lane::frame::{Frame, FrameDecoder, LENGTH_BYTES, LaneItem};
 use crate::lane::publisher_queue::SHARED_BYTES_MIN;
+use crate::wire::frame::{Frame, FrameDecoder, LENGTH_BYTES, LaneItem};
 
 fn frame(bytes: usize) -> Frame {
     Frame::new(&[], vec![bytes as u8; bytes].into())

@@ -182,7 +182,7 @@ proptest! {
 
 fn hello(incarnation: u64, number: LinkNumber) -> Hello {
     Hello {
-        version: crate::control::VERSION,
+        version: crate::wire::control::VERSION,
         incarnation: incarnation.into(),
         advertised: ([10, 0, 0, 1], 1).into(),
         lanes: 1,

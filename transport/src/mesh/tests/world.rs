@@ -6,9 +6,9 @@ use tidings_identity::{Incarnation, NodeId, NodeRun};
 use super::connection::{Connection, Message, Side, outcome};
 use super::node::{Dialling, Node, addr_of, place_of};
 use super::step::Step;
-use crate::control::Hello;
 use crate::mesh::dial::Dial;
 use crate::mesh::{DialOutcome, DialStep, Effect, Mesh, Target};
+use crate::wire::control::Hello;
 use crate::{CloseCode, Gossiped, LinkNumber};
 
 /// Some nodes and the network between them. Each step checks the promises of the mesh.
@@ -288,7 +288,7 @@ impl World {
             }
             Message::Hello(run, number) => {
                 let info = Hello {
-                    version: crate::control::VERSION,
+                    version: crate::wire::control::VERSION,
                     incarnation: run.incarnation,
                     advertised: run.addr,
                     lanes: 1,

@@ -4,12 +4,11 @@ use quinn::{RecvStream, SendStream};
 use tracing::info;
 
 use crate::CloseCode;
-use crate::control::writer::write_control;
-use crate::lane::writer::write_lane;
 use crate::link::Link;
-use crate::link::connection_guard::ConnectionGuard;
-use crate::link::link_reader::LinkReader;
-use crate::tasks::Tasks;
+use crate::link::links::ConnectionGuard;
+use crate::link::tasks::Tasks;
+use crate::link_io::LinkReader;
+use crate::link_io::writer::{write_control, write_lane};
 
 /// Starts the tasks of a link that is up. There are two for the control stream, one for each lane
 /// and direction, one that accepts lanes, and one that waits for the end of the link.

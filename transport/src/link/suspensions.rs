@@ -38,7 +38,7 @@ pub(crate) struct Suspension {
 
 impl Suspensions {
     /// Records a violation of a peer. Returns `None` if the peer is suspended. It has no link then,
-    /// so this is about something that it did before.
+    /// so the violation happened before the suspension.
     pub(crate) fn record(&mut self, peer: &NodeId, now: Instant) -> Option<Suspension> {
         self.0.retain(|_, record| now < record.last + MEMORY);
         let record = self.0.entry(peer.clone()).or_insert(ViolationRecord {

@@ -26,13 +26,14 @@ pub(crate) async fn is_still_running(link: &Link, later: SocketAddr) -> bool {
     matches!(answer, Ok(Ok(_) | Err(AskError::Unanswered)))
 }
 
-/// Returns the address of this node's copy, if a question tells of one.
+/// Returns the address of this node's copy, if the question reports a copy.
 pub(crate) fn parse(question: &[u8]) -> Option<SocketAddr> {
     let addr = str::from_utf8(question.strip_prefix(PREFIX)?).ok()?;
     addr.parse().ok()
 }
 
-/// No other question begins with it.
+/// Marks the question. No question of the transport's user begins with these bytes.
 const PREFIX: &[u8] = b"\xffnamesake ";
-/// It delays a node that restarts at another address before its death is known.
+/// How long to wait for the earlier incarnation. A node that restarts at another address before
+/// its death is noticed gets its link this much later.
 const PATIENCE: Duration = Duration::from_secs(1);

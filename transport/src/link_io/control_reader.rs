@@ -1,7 +1,6 @@
 //! The receiving end of the control stream of a link.
 //!
-//! The task hands over what arrives, and waits for nothing else. There is one exception: while the
-//! gossip queue of the peer is full, it waits for room.
+//! The task passes each message on at once. It waits only while the peer's gossip queue is full.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -16,12 +15,12 @@ use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use crate::Violation;
-use crate::control::{
+use crate::lane::unconfirmed::ConfirmError;
+use crate::link::namesake;
+use crate::link_io::LinkReader;
+use crate::wire::control::{
     ANSWER_BYTES_MAX, Control, ControlError, KIND_BYTES, QUESTION_OVERHEAD_BYTES,
 };
-use crate::handshake::namesake;
-use crate::lane::unconfirmed::ConfirmError;
-use crate::link::link_reader::LinkReader;
 
 /// Why a message on the control stream breaks the protocol.
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +42,12 @@ enum MessageError {
 impl LinkReader {
     /// Reads the control stream until the link ends or the peer ends the stream.
     pub(crate) async fn read_control(self, mut stream: RecvStream) {
-        let bytes_max = self.links.config.control_bytes_max.get().max(BYTES_LEAST);
+        let bytes_max = self
+            .links
+            .config
+            .control_bytes_max
+            .get()
+            .max(READ_LIMIT_MIN);
         while !self.link.is_violated.load(Relaxed) {
             let handled = match Control::read(&mut stream, bytes_max).await {
                 Ok(message) => self.handle(message).await,
@@ -140,7 +144,7 @@ impl LinkReader {
         let (counters, bytes) = (&links.counters, message.len() as u64);
         counters.gossip_received.fetch_add(1, Relaxed);
         counters.gossip_bytes_received.fetch_add(bytes, Relaxed);
-        // Answers would go to the peer that has answered at this address.
+        // If the address belongs to another peer, that peer would get the answers to this gossip.
         let is_taken = !links.decide(|mesh| mesh.belongs_to_another(run.addr, &run.node))
             && tokio::select! {
                 biased;
@@ -153,8 +157,8 @@ impl LinkReader {
     }
 }
 
-/// The length of the longest message with an answer. No message with a document is longer. A
-/// peer may send both, whatever the settings.
-const BYTES_LEAST: usize = ANSWER_BYTES_MAX + QUESTION_OVERHEAD_BYTES;
-const _: () = assert!(RevocationList::BYTES_MAX + KIND_BYTES <= BYTES_LEAST);
-const _: () = assert!(SignedPolicy::BYTES_MAX + KIND_BYTES <= BYTES_LEAST);
+/// A peer may send answers and documents whatever this node's settings are, so the reader always
+/// accepts the longest of them, which is an answer.
+const READ_LIMIT_MIN: usize = ANSWER_BYTES_MAX + QUESTION_OVERHEAD_BYTES;
+const _: () = assert!(RevocationList::BYTES_MAX + KIND_BYTES <= READ_LIMIT_MIN);
+const _: () = assert!(SignedPolicy::BYTES_MAX + KIND_BYTES <= READ_LIMIT_MIN);

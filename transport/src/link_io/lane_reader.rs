@@ -1,6 +1,6 @@
 //! The receiving end of the lanes of a link: a task for each lane.
 //!
-//! The tasks hand over frames as they arrive. Only within a backlog do they wait for the receiver.
+//! The tasks pass frames on as they arrive. They wait for the receiver only within a backlog.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -12,9 +12,9 @@ use tokio::task::yield_now;
 use tracing::{debug, warn};
 
 use crate::Violation;
-use crate::lane::frame::{FrameDecoder, FrameTooLargeError, LaneHeader, Notice};
 use crate::lane::receive_position::{MissingFrames, ReceivePosition};
-use crate::link::link_reader::LinkReader;
+use crate::link_io::LinkReader;
+use crate::wire::frame::{FrameDecoder, FrameTooLargeError, LaneHeader, Notice};
 
 /// Why a lane cannot be read any further.
 #[derive(Debug, thiserror::Error)]
@@ -159,7 +159,8 @@ impl LinkReader {
         }
     }
 
-    /// Delivers as many frames as the receiver takes at a time, and returns how many are done.
+    /// Delivers as many frames as the receiver takes at a time, and returns how many were
+    /// delivered or skipped as repeats.
     fn deliver_some(&self, cursor: &Cursor, frames: &[Bytes]) -> Result<usize, LaneError> {
         let (peer, counters) = (&self.link.peer, &*self.links.counters);
         let mut position = self.position(cursor.lane)?;

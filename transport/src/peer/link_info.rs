@@ -1,9 +1,9 @@
-use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tidings_identity::{Incarnation, NodeId};
+
+use crate::LinkNumber;
 
 /// The state of one peer: its link, the frames that wait for it, and the frames that were lost.
 ///
@@ -80,40 +80,4 @@ pub struct LinkUp {
     pub dialled: bool,
     /// The estimated round-trip time.
     pub round_trip: Duration,
-}
-
-/// The number of a link within its pair of nodes, the same at both ends. A later link has a higher
-/// number, also after restarts.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
-)]
-pub struct LinkNumber {
-    /// The incarnation of the node that numbers the links of the pair.
-    incarnation: Incarnation,
-    counter: u64,
-}
-
-impl LinkNumber {
-    pub(crate) fn new(incarnation: Incarnation, counter: u64) -> Self {
-        Self {
-            incarnation,
-            counter,
-        }
-    }
-
-    /// Returns the next number, as given out by this incarnation of the numbering node.
-    pub(crate) fn next(self, incarnation: Incarnation) -> Self {
-        Self::new(incarnation, self.counter + 1)
-    }
-
-    /// Returns the incarnation of the numbering node that gave out this number.
-    pub(crate) fn incarnation(self) -> Incarnation {
-        self.incarnation
-    }
-}
-
-impl fmt::Display for LinkNumber {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.incarnation, self.counter)
-    }
 }
