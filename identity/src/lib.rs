@@ -12,6 +12,7 @@ mod authority;
 mod authority_key;
 mod certificate_facts;
 mod documents;
+mod former_names;
 mod identity;
 mod names;
 mod pem_file;
@@ -43,11 +44,8 @@ pub use subject::{Subject, SubjectError};
 pub use trust::{AuthoritiesError, Trust, TrustError, VerifiedCertificate};
 pub use validity::{Validity, ValidityError};
 
-// Former names, which keep working.
 #[doc(hidden)]
-pub use crate::{
-    LearnOutcome as Learnt, VerifiedCertificate as Certified, impl_text_newtype as text_like,
-};
+pub use former_names::*;
 
 /// Runs the program in the README as a test.
 #[cfg(doctest)]

@@ -16,8 +16,8 @@ pub const CLUSTER_NAME_BYTES_MAX: usize = 100;
 
 /// Implements the conversions from and to text for a type that wraps validated text.
 ///
-/// The type is a tuple struct and has a `parse` that returns `$error`.
-#[doc(hidden)]
+/// `$name` is a tuple struct whose first field dereferences to `str`, and has a function
+/// `parse(&str) -> Result<Self, $error>`.
 #[macro_export]
 macro_rules! impl_text_newtype {
     ($name:ident, $error:ident) => {

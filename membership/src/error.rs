@@ -1,3 +1,5 @@
+use std::error::Error;
+
 use crate::config::ConfigError;
 use crate::names::topic_info::TopicInfoError;
 
@@ -10,7 +12,7 @@ pub enum StartError {
     Config(#[from] ConfigError),
     /// The gossip library did not start.
     #[error("cannot start gossip")]
-    Gossip(#[source] anyhow::Error),
+    Gossip(#[source] Box<dyn Error + Send + Sync>),
     /// The previous gossip instance did not return the pipe.
     #[error("the previous gossip instance is still running")]
     NoPipe,
@@ -147,5 +149,5 @@ pub enum DescribeError {
 pub enum GossipError {
     /// The gossip library did not restart, or stopped again soon after a restart.
     #[error("gossip has stopped unexpectedly")]
-    Broken(#[source] anyhow::Error),
+    Broken(#[source] Box<dyn Error + Send + Sync>),
 }

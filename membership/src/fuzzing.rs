@@ -9,7 +9,7 @@ use chitchat::{ChitchatMessage, Deserializable, NodeState};
 use crate::bucket::name_table::{NameNumbers, NameTable};
 use crate::bucket::packed;
 use crate::config::BUCKET_BYTES_MAX;
-use crate::guard::test_node::{TestNode, guard_without_heartbeat, node, prove_sound, run};
+use crate::gossip::test_node::{TestNode, guard_without_heartbeat, node, prove_sound, run};
 use crate::pipe::GOSSIP_BYTES_MAX;
 
 #[cfg(test)]
@@ -118,7 +118,7 @@ const PAGE: &[u8] = b"\x01\x02bo\x03ann";
 mod tests {
     use super::mutations::feed;
     use super::*;
-    use crate::guard::message_builder::{ack, id, node_delta, u16_bytes, value};
+    use crate::gossip::message_builder::{ack, id, node_delta, u16_bytes, value};
 
     #[test]
     fn any_text_is_a_bucket_or_refused() {

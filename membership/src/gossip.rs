@@ -8,13 +8,18 @@
 
 pub(crate) mod chitchat_starter;
 pub(crate) mod greetings;
-pub(crate) mod keys;
+#[cfg(test)]
+mod guard_tests;
 pub(crate) mod leave_tracker;
+#[cfg(test)]
+pub(crate) mod message_builder;
 pub(crate) mod publish_schedule;
 pub(crate) mod record_signer;
 pub(crate) mod shared;
 pub(crate) mod sink_feed;
 pub(crate) mod socket;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod test_node;
 pub(crate) mod write_barrier;
 pub(crate) mod written_state;
 
@@ -36,14 +41,12 @@ use crate::bucket::packed::bucket_text_bytes;
 use crate::config::Config;
 use crate::gossip::chitchat_starter::ChitchatStarter;
 use crate::gossip::greetings::Greetings;
-use crate::gossip::keys::bucket_key;
 use crate::gossip::publish_schedule::PublishSchedule;
 use crate::gossip::record_signer::RecordSigner;
 use crate::gossip::shared::GossipShared;
 use crate::gossip::sink_feed::SinkFeed;
 use crate::gossip::write_barrier::WriteBarrier;
 use crate::gossip::written_state::WrittenState;
-use crate::guard::gossip_message::{GossipMessage, NodeDelta};
 use crate::links::Links;
 use crate::peers::Peers;
 use crate::peers::observe::observe_nodes;
@@ -52,6 +55,8 @@ use crate::view::View;
 use crate::view::node_view::NodeView;
 use crate::view::store::ViewStore;
 use crate::view::topic_records::RECORDS_MAX;
+use crate::wire::gossip_message::{GossipMessage, NodeDelta};
+use crate::wire::keys::bucket_key;
 
 pub(crate) struct Gossip {
     pub(crate) handle: Arc<ChitchatHandle>,

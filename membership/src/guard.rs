@@ -1,7 +1,7 @@
 //! Checks every gossip message from a peer before chitchat reads it.
 //!
-//! chitchat trusts its input: it unpacks without a bound and asserts rules that only its own
-//! messages keep. So the guard parses each message first and rejects it whole if it breaks a rule
+//! chitchat trusts its input: it unpacks without a bound and panics on input that it would
+//! never send itself. So the guard parses each message first and rejects it whole if it breaks a rule
 //! ([`GossipMessage`]). Every message of an honest node keeps these rules. From the others the
 //! guard drops parts that this node must not accept: claims about this node itself, and content
 //! beyond the memory limits ([`StateBudget`]). chitchat gets the rest, encoded again.
@@ -11,32 +11,11 @@
 //!
 //! The guard accepts records and heartbeats only with a proof from the node that they describe
 //! ([`OriginVerifier`]), whichever peer forwards them. So a forgery stops at the first honest node.
+//! The guard never changes the gossip state, and never decides whether a peer is live.
 
-mod blocks;
-pub(crate) mod delegation;
-#[cfg(test)]
-mod delegation_tests;
-#[cfg(test)]
-mod forgery_tests;
-pub(crate) mod gossip_message;
-pub(crate) mod heartbeat;
-#[cfg(test)]
-mod honest_tests;
-#[cfg(test)]
-mod malformed_tests;
-#[cfg(test)]
-pub(crate) mod message_builder;
-pub(crate) mod message_error;
 mod origin_verifier;
-mod outgoing;
 mod partial_states;
-#[cfg(test)]
-mod random_tests;
-mod reader;
-pub(crate) mod signed_record;
 mod state_budget;
-#[cfg(any(test, fuzzing))]
-pub(crate) mod test_node;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -47,9 +26,10 @@ use tidings_identity::{ClusterName, NodeRun};
 use crate::credentials::Keyring;
 use crate::fault::Fault;
 use crate::pipe::GOSSIP_BYTES_MAX;
-use gossip_message::GossipMessage;
-use heartbeat::HeartbeatSource;
-use message_error::MessageError;
+use crate::wire::gossip_message::GossipMessage;
+use crate::wire::heartbeat::HeartbeatSource;
+use crate::wire::message_error::MessageError;
+use crate::wire::outgoing;
 use origin_verifier::{FilterOutcome, OriginVerifier};
 use state_budget::StateBudget;
 
@@ -141,6 +121,6 @@ impl Guard {
             Some(newest) if entry.node == self.local_id => entry.heartbeat = newest,
             _ => self.origin_verifier.complete(to, entry),
         });
-        debug_assert!(prepared.is_ok(), "chitchat has said what cannot be read");
+        debug_assert!(prepared.is_ok(), "chitchat wrote a malformed message");
     }
 }

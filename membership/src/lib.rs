@@ -10,6 +10,7 @@ mod credentials;
 mod error;
 mod event;
 mod fault;
+mod former_names;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod gossip;
@@ -22,6 +23,7 @@ mod pipe;
 mod stats;
 mod token_bucket;
 mod view;
+mod wire;
 
 pub use bucket::Profile;
 pub use bucket::quota::MembershipQuota;
@@ -49,7 +51,6 @@ pub use names::topic_info::{
 };
 pub use pipe::{Blame, GOSSIP_BYTES_MAX, Handover, Inbound, Outbound, Pipe, Receiving};
 pub use stats::Stats;
-#[doc(hidden)]
 pub use token_bucket::TokenBucket;
 pub use view::joins::Joins;
 pub use view::topic_fingerprint::{ShownVersion, TopicFingerprint};
@@ -57,13 +58,8 @@ pub use view::watch::{ListenerWatch, TopicWatch, Watch};
 pub use view::watch_filter::WatchFilter;
 pub use view::{Member, NodeSummary, TopicSummary, View};
 
-// Former names, which keep working.
 #[doc(hidden)]
-pub use crate::{
-    ClientListeners as ClientDoor, ClientListenersError as ClientDoorError,
-    ListenerWatch as DoorWatch, MembershipQuota as Share, ShownVersion as Known,
-    TopicFingerprint as Sight, WatchFilter as Watched,
-};
+pub use former_names::*;
 
 /// Runs the program in the README as a test.
 #[cfg(doctest)]

@@ -23,7 +23,6 @@ use crate::event::EventSink;
 use crate::gossip::Gossip;
 use crate::gossip::chitchat_starter::ChitchatStarter;
 use crate::gossip::greetings::Greetings;
-use crate::gossip::keys::LEFT_KEY;
 use crate::gossip::leave_tracker::LeaveTracker;
 use crate::gossip::publish_schedule::PublishSchedule;
 use crate::gossip::record_signer::RecordSigner;
@@ -41,6 +40,7 @@ use crate::view::View;
 use crate::view::store::ViewStore;
 use crate::view::watch::{ListenerWatch, TopicWatch, Watch};
 use crate::view::watch_filter::WatchFilter;
+use crate::wire::keys::LEFT_KEY;
 use crate::{AgentName, MemberId, Metadata, Pattern, Profile, Scope, Topic, TopicInfo};
 
 /// A node's membership service: it publishes the memberships of this node
@@ -396,7 +396,7 @@ impl Membership {
     /// show. A second one within a minute is final.
     pub async fn failed(&self) -> GossipError {
         let reason = self.shared.gossip.failure.wait().await;
-        GossipError::Broken(anyhow::Error::msg(reason.clone()))
+        GossipError::Broken(reason.as_str().into())
     }
 
     /// Replaces the credentials, which must be of the same node. The node signs all its records

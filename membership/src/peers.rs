@@ -245,7 +245,7 @@ mod tests {
     use crate::bucket::packed::pack;
     use crate::bucket::{Bucket, MemberEntry};
     use crate::config::BUCKET_BYTES_MAX;
-    use crate::gossip::keys::{BUCKETS_KEY, LEFT_KEY, bucket_key};
+    use crate::wire::keys::{BUCKETS_KEY, LEFT_KEY, bucket_key};
     use crate::{MemberId, Pattern, Profile, Scope};
 
     fn peers() -> Peers {

@@ -2,51 +2,52 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A token bucket: it allows a burst, then one more each time that `each` has passed.
+/// A rate limiter that allows a burst, and then a steady rate. It reads no clock: each call takes
+/// the present time.
 #[derive(Debug, Clone, Copy)]
 pub struct TokenBucket {
-    at_once: u32,
+    burst: u32,
     /// The time until one token returns.
-    each: Duration,
+    interval: Duration,
     /// When the bucket is, or was, full again.
     full_at: Instant,
 }
 
 impl TokenBucket {
-    /// Creates a full bucket.
-    pub fn new(at_once: u32, each: Duration, now: Instant) -> Self {
+    /// Creates a full bucket of `burst` tokens, which regains one token per `interval`.
+    pub fn new(burst: u32, interval: Duration, now: Instant) -> Self {
         Self {
-            at_once,
-            each,
+            burst,
+            interval,
             full_at: now,
         }
     }
 
-    /// Takes this many tokens, or none if there are fewer. A count above the
-    /// capacity takes a full bucket.
+    /// Takes `count` tokens if all are available, and returns whether it did. A count above the
+    /// burst needs and takes a full bucket.
     pub fn take(&mut self, count: usize, now: Instant) -> bool {
-        let is_there = self.has(count, now);
-        if is_there {
+        let is_available = self.has(count, now);
+        if is_available {
             self.full_at = self.full_without(count, now);
         }
-        is_there
+        is_available
     }
 
-    /// Whether this many tokens are available.
+    /// Returns whether [`take`](Self::take) would succeed.
     pub fn has(&self, count: usize, now: Instant) -> bool {
-        self.full_without(count, now).duration_since(now) <= self.each * self.at_once
+        self.full_without(count, now).duration_since(now) <= self.interval * self.burst
     }
 
     /// Returns the time until a token is available.
     pub fn wait(&self, now: Instant) -> Duration {
         let until_full = self.full_without(1, now).duration_since(now);
-        until_full.saturating_sub(self.each * self.at_once)
+        until_full.saturating_sub(self.interval * self.burst)
     }
 
     /// When the bucket would be full again after this many are taken.
     fn full_without(&self, count: usize, now: Instant) -> Instant {
-        let count = u32::try_from(count).unwrap_or(u32::MAX).min(self.at_once);
-        self.full_at.max(now) + self.each * count
+        let count = u32::try_from(count).unwrap_or(u32::MAX).min(self.burst);
+        self.full_at.max(now) + self.interval * count
     }
 
     /// Whether the bucket is full, as if nothing had ever been taken.

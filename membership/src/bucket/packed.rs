@@ -210,10 +210,9 @@ const MEMBER_BYTES_MIN: usize = 4;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::METADATA_BYTES_MAX;
-    use crate::MemberIds;
     use crate::bucket::name_table::NameNumbers;
     use crate::config::BUCKET_BYTES_MAX;
+    use crate::{METADATA_BYTES_MAX, MemberIds};
     use proptest::prelude::*;
 
     const ALL: usize = usize::MAX;

@@ -88,7 +88,7 @@ impl ChitchatStarter {
         let config = gossip_config(&self.config, &self.local_run, &self.cluster);
         let handle = spawn_chitchat(config, Vec::new(), &transport)
             .await
-            .map_err(StartError::Gossip)?;
+            .map_err(|error| StartError::Gossip(error.into()))?;
         if let Some(before) = before {
             let saved = before.with_chitchat(|c| {
                 let state = c.self_node_state();
@@ -164,8 +164,8 @@ mod tests {
 
     use super::*;
     use crate::credentials::Credentials;
-    use crate::guard::signed_record::{text, write_chain};
-    use crate::guard::test_node::{cluster, credentials, issue, run};
+    use crate::gossip::test_node::{cluster, credentials, issue, run};
+    use crate::wire::signed_record::{text, write_chain};
     use crate::{Event, Handover, MemberId, Membership, Scope};
 
     type Inbox = mpsc::Sender<(NodeRun, Bytes)>;

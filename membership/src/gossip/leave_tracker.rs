@@ -8,8 +8,8 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use crate::guard::gossip_message::TRUNCATED_BYTES_MIN;
 use crate::pipe::Handover;
+use crate::wire::gossip_message::TRUNCATED_BYTES_MIN;
 
 /// The peers that still need the leave marker.
 #[derive(Debug)]

@@ -9,12 +9,12 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use crate::credentials::{Credentials, Keyring};
-use crate::gossip::keys::{
+use crate::wire::delegation::Delegation;
+use crate::wire::heartbeat::HeartbeatSource;
+use crate::wire::keys::{
     BUCKETS_KEY, CERTIFICATE_BYTES_MAX, CERTIFICATE_KEY, DELEGATES_KEY, PULSE_KEY,
 };
-use crate::guard::delegation::Delegation;
-use crate::guard::heartbeat::HeartbeatSource;
-use crate::guard::signed_record::{SignedContent, StateChecksum, text, write_chain};
+use crate::wire::signed_record::{SignedContent, StateChecksum, text, write_chain};
 
 /// Writes and signs the gossip records of this node's incarnation. A node without credentials
 /// writes unsigned records, which no peer accepts.
@@ -269,8 +269,8 @@ fn write_at(state: &mut NodeState, version: u64, records: &[(String, String)]) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gossip::keys::bucket_key;
-    use crate::guard::test_node::{TestNode, credentials_of, issue, issue_slow};
+    use crate::gossip::test_node::{TestNode, credentials_of, issue, issue_slow};
+    use crate::wire::keys::bucket_key;
 
     async fn start_slow(n: u8) -> TestNode {
         let keyring = Keyring::new(Some(credentials_of(&issue_slow(n))));

@@ -18,9 +18,9 @@ use tracing::warn;
 use crate::fault::Fault;
 use crate::gossip::shared::GossipShared;
 use crate::guard::Guard;
-use crate::guard::gossip_message::GossipMessage;
-use crate::guard::message_error::MessageError;
 use crate::pipe::{Handover, Pipe};
+use crate::wire::gossip_message::GossipMessage;
+use crate::wire::message_error::MessageError;
 
 /// Opens the socket over a pipe, once.
 pub(crate) struct PipeTransport(Mutex<Option<PipeSocket>>);

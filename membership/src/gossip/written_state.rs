@@ -4,11 +4,11 @@ use std::sync::Arc;
 use crate::bucket::Bucket;
 use crate::bucket::name_table::NameNumbers;
 use crate::bucket::packed::pack;
-use crate::gossip::keys::{CLIENTS_KEY, bucket_key, names_key, record_key};
 use crate::names::client_listeners::ClientListeners;
 use crate::names::topic_info::TopicRecord;
 use crate::view::node_view::NodeView;
 use crate::view::topic_records;
+use crate::wire::keys::{CLIENTS_KEY, bucket_key, names_key, record_key};
 
 /// The state of this node as last written to gossip.
 ///

@@ -20,15 +20,15 @@ use chitchat::{ChitchatId, NodeState};
 use tidings_identity::{ClusterName, NodeRun, TrustError, VerifiedCertificate};
 use tokio::time::Instant;
 
-use super::gossip_message::{DigestEntry, GossipMessage, MessageKind, NodeDelta, Value};
-use super::heartbeat::{HeartbeatCheck, HeartbeatVerifier};
-use super::message_error::MessageError;
-use super::partial_states::PartialStates;
-use super::signed_record::{Record, SignedContent, StateChecksum, read_chain, text};
 use crate::credentials::{Credentials, Keyring};
 use crate::fault::Fault;
-use crate::gossip::keys::{CERTIFICATE_KEY, PULSE_KEY};
+use crate::guard::partial_states::PartialStates;
 use crate::token_bucket::TokenBucket;
+use crate::wire::gossip_message::{DigestEntry, GossipMessage, MessageKind, NodeDelta, Value};
+use crate::wire::heartbeat::{HeartbeatCheck, HeartbeatVerifier};
+use crate::wire::keys::{CERTIFICATE_KEY, PULSE_KEY};
+use crate::wire::message_error::MessageError;
+use crate::wire::signed_record::{Record, SignedContent, StateChecksum, read_chain, text};
 
 /// Verifies the records and heartbeats of all other nodes.
 #[derive(Debug)]

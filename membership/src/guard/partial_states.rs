@@ -6,9 +6,9 @@ use chitchat::ChitchatId;
 use tidings_identity::VerifiedCertificate;
 use tokio::time::Instant;
 
-use super::gossip_message::{NodeDelta, Value};
-use super::reader::COUNT_MAX;
-use super::state_budget::{RUN_BYTES_MAX, value_bytes};
+use crate::guard::state_budget::{RUN_BYTES_MAX, value_bytes};
+use crate::wire::gossip_message::{NodeDelta, Value};
+use crate::wire::reader::COUNT_MAX;
 
 /// Partially received states, which are too long for one message.
 ///
@@ -204,7 +204,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::guard::test_node::node;
+    use crate::gossip::test_node::node;
 
     fn addr(n: u8) -> SocketAddr {
         node(n, 1).gossip_advertise_addr

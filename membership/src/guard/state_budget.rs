@@ -2,8 +2,8 @@ use std::collections::BTreeMap;
 
 use chitchat::{ChitchatId, NodeState};
 
-use super::gossip_message::{DigestEntry, GossipMessage, NodeDelta, Value};
-use crate::gossip::keys::{KeyKind, OTHER_KEYS_MAX};
+use crate::wire::gossip_message::{DigestEntry, GossipMessage, NodeDelta, Value};
+use crate::wire::keys::{KeyKind, OTHER_KEYS_MAX};
 
 /// Limits the memory that the gossip state of other nodes takes.
 ///
@@ -162,8 +162,8 @@ const NODE_BYTES_MAX: usize = 24 << 20;
 mod tests {
     use super::*;
     use crate::config::BUCKET_BYTES_MAX;
-    use crate::gossip::keys::bucket_key;
-    use crate::guard::test_node::node;
+    use crate::gossip::test_node::node;
+    use crate::wire::keys::bucket_key;
 
     fn full(index: usize, version: u64) -> Value {
         Value {

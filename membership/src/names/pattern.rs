@@ -4,7 +4,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tidings_identity::impl_text_newtype;
 
-use crate::names::topic::{self, Topic, TopicError};
+use crate::names::topic;
+use crate::names::topic::{Topic, TopicError};
 
 /// A topic or a topic with wildcards, to which a session subscribes.
 ///

@@ -6,10 +6,10 @@ use chitchat::{Chitchat, ChitchatId, NodeState};
 use tidings_identity::{Incarnation, NodeId, NodeRun, Revocations};
 use tokio::time::Instant;
 
-use crate::gossip::keys::CERTIFICATE_KEY;
-use crate::guard::signed_record::{shown_validity, text};
 use crate::peers::Peers;
 use crate::peers::peer::{ObservedNode, Peer};
+use crate::wire::keys::CERTIFICATE_KEY;
+use crate::wire::signed_record::{shown_validity, text};
 
 /// Returns the newest incarnation of each other node in the gossip state.
 pub(crate) fn observe_nodes(

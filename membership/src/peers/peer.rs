@@ -11,14 +11,15 @@ use tracing::warn;
 use crate::bucket::name_table::{NameTable, PageError};
 use crate::bucket::packed::{UnpackError, unpack};
 use crate::config::{BUCKET_BYTES_MAX, BUCKETS_MAX};
-use crate::gossip::keys::{
-    BUCKET_PREFIX, BUCKETS_KEY, CLIENTS_KEY, LEFT_KEY, NAMES_PREFIX, RECORD_PREFIX,
-};
 use crate::names::client_listeners::{ClientListeners, ClientListenersError};
 use crate::peers::address_book::PeerState;
 use crate::peers::liveness::Liveness;
 use crate::view::node_view::NodeView;
-use crate::view::topic_records::{self, RECORDS_MAX, RecordError};
+use crate::view::topic_records;
+use crate::view::topic_records::{RECORDS_MAX, RecordError};
+use crate::wire::keys::{
+    BUCKET_PREFIX, BUCKETS_KEY, CLIENTS_KEY, LEFT_KEY, NAMES_PREFIX, RECORD_PREFIX,
+};
 
 /// The newest incarnation of another node.
 #[derive(Debug)]

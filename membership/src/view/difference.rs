@@ -185,9 +185,8 @@ mod tests {
     use tidings_identity::{Incarnation, NodeRun};
 
     use super::*;
-    use crate::MemberId;
     use crate::view::joins::Joins;
-    use crate::{Metadata, Pattern, Profile, QueueGroup, Scope, Topic};
+    use crate::{MemberId, Metadata, Pattern, Profile, QueueGroup, Scope, Topic};
 
     const TOPICS: [&str; 4] = ["a", "b", "a.*", ">"];
     const ALL: usize = usize::MAX;

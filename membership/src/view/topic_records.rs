@@ -104,14 +104,12 @@ impl TopicRecords {
 }
 
 impl TopicRecord {
-    /// Returns the record as one line of JSON.
-    #[doc(hidden)]
+    /// Returns the record as one line of JSON, which [`from_json`](Self::from_json) reads.
     pub fn to_json(&self) -> String {
         write(self)
     }
 
-    /// Parses a record; none if the text is not one that a peer may send.
-    #[doc(hidden)]
+    /// Parses a record. Returns `None` if the text is malformed or exceeds the limits of a record.
     pub fn from_json(text: &str) -> Option<Self> {
         read(text).ok()
     }

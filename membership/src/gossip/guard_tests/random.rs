@@ -2,11 +2,12 @@
 
 use proptest::prelude::*;
 
-use super::message_builder::{
+use crate::gossip::message_builder::{
     ack, certificate, digest_entry, id, id_at, node_delta, signed, syn, syn_ack, u64_bytes, value,
     version as version_alone,
 };
-use super::test_node::{TestNode, guard, prove_sound, record_signer, run};
+
+use crate::gossip::test_node::{TestNode, guard, prove_sound, record_signer, run};
 
 /// A number that is often a boundary value.
 fn number() -> impl Strategy<Value = u64> {

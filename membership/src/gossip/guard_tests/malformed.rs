@@ -1,19 +1,20 @@
 //! Malformed messages that a Byzantine member may send, and the fault that each one counts as.
 
-use super::blocks::{BLOCK_BYTES_MAX, BLOCKS_MAX};
-use super::gossip_message::GossipMessage;
-use super::message_builder::{
+use crate::config::BUCKET_BYTES_MAX;
+use crate::fault::Fault;
+use crate::gossip::message_builder::{
     ack, block, digest, digest_entry, id, id_at, message, node_delta, syn, syn_ack, text,
     u16_bytes, u64_bytes, value, version,
 };
-use super::signed_record::SEAL_BYTES_MAX;
-use super::test_node::{guard, record_signer};
-use crate::config::BUCKET_BYTES_MAX;
-use crate::fault::Fault;
+use crate::gossip::test_node::{guard, record_signer};
 use crate::pipe::GOSSIP_BYTES_MAX;
+use crate::wire::blocks::{BLOCK_BYTES_MAX, BLOCKS_MAX};
+use crate::wire::gossip_message::GossipMessage;
+use crate::wire::message_error::MessageError;
+use crate::wire::signed_record::SEAL_BYTES_MAX;
 
 fn read(bytes: &[u8]) -> Result<GossipMessage, Fault> {
-    let refused = |refusal: super::message_error::MessageError| refusal.fault();
+    let refused = |refusal: MessageError| refusal.fault();
     guard(1, 1, &record_signer(1, 1))
         .read(bytes)
         .map_err(refused)

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::delegation::Delegation;
-use super::message_builder::{ack, id, node_delta, signed_by_key};
-use super::signed_record::write_chain;
-use super::test_node::{
-    TestNode, cluster, credentials, issue, issue_slow, node, prove_sound, revoke, run,
-};
 use crate::credentials::Credentials;
 use crate::fault::Fault;
+use crate::gossip::message_builder::{ack, id, node_delta, signed_by_key};
+use crate::gossip::test_node::{
+    TestNode, cluster, credentials, issue, issue_slow, node, prove_sound, revoke, run,
+};
+use crate::wire::delegation::Delegation;
+use crate::wire::signed_record::write_chain;
 
 #[tokio::test(start_paused = true)]
 async fn delegated_key_speaks_only_for_the_incarnation_that_its_certificate_names() {

@@ -3,7 +3,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use chitchat::ChitchatId;
 use tidings_identity::NodeId;
 
-use super::message_error::MessageError;
+use crate::wire::message_error::MessageError;
 
 /// Parses bytes from a peer, front to back. Allocates memory only for valid node names.
 #[derive(Clone)]

@@ -1,7 +1,9 @@
-use super::blocks;
-use super::gossip_message::{DeltaReader, DigestEntry, MessageKind, read_digest, write_digest};
-use super::message_error::MessageError;
-use super::reader::Reader;
+use crate::wire::blocks;
+use crate::wire::gossip_message::{
+    DeltaReader, DigestEntry, MessageKind, read_digest, write_digest,
+};
+use crate::wire::message_error::MessageError;
+use crate::wire::reader::Reader;
 
 /// Prepares a message of this node's own chitchat for a peer: updates each entry of its digest, and
 /// truncates a delta that has too many blocks. chitchat limits the packed length only, and content

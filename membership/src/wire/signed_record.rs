@@ -12,9 +12,9 @@ use ring::digest::{SHA256, digest};
 use rustls_pki_types::CertificateDer;
 use tidings_identity::{SignError, Signature, Signer, Subject, Validity, VerifiedCertificate};
 
-use super::delegation::Delegation;
-use super::message_error::MessageError;
-use super::reader::Reader;
+use crate::wire::delegation::Delegation;
+use crate::wire::message_error::MessageError;
+use crate::wire::reader::Reader;
 
 /// A checksum of all keys in a node's state and their versions. It differs if
 /// a key is missing or outdated.
@@ -133,10 +133,10 @@ pub(crate) fn text(value: &str) -> &str {
 }
 
 /// The certificate of a node and its intermediates, and the delegation in front of them, if any.
-pub(super) type ShownChain = (Option<Delegation>, Vec<CertificateDer<'static>>);
+pub(crate) type ShownChain = (Option<Delegation>, Vec<CertificateDer<'static>>);
 
 /// Parses the certificates in the text of a record.
-pub(super) fn read_chain(text: &str) -> Result<ShownChain, MessageError> {
+pub(crate) fn read_chain(text: &str) -> Result<ShownChain, MessageError> {
     let bytes = BASE64.decode(text).map_err(|_| MessageError::Seal)?;
     let from = &mut Reader::new(&bytes);
     let (mut delegation, mut chain) = (None, Vec::new());

@@ -9,8 +9,8 @@ use std::cell::RefCell;
 use zstd::bulk::Decompressor;
 use zstd::zstd_safe::{find_frame_compressed_size, get_frame_content_size};
 
-use super::message_error::MessageError;
-use super::reader::Reader;
+use crate::wire::message_error::MessageError;
+use crate::wire::reader::Reader;
 
 /// Unpacks all blocks.
 pub(crate) fn unpack(from: &mut Reader<'_>) -> Result<Vec<u8>, MessageError> {

@@ -13,11 +13,11 @@ use std::collections::BTreeSet;
 
 use chitchat::{ChitchatId, NodeState, Serializable};
 
-use super::blocks;
-use super::heartbeat::Heartbeat;
-use super::message_error::MessageError;
-use super::reader::Reader;
-use crate::gossip::keys::KeyKind;
+use crate::wire::blocks;
+use crate::wire::heartbeat::Heartbeat;
+use crate::wire::keys::KeyKind;
+use crate::wire::message_error::MessageError;
+use crate::wire::reader::Reader;
 
 /// A decoded gossip message that breaks no rule of the format.
 #[derive(Debug, Clone, PartialEq, Eq)]

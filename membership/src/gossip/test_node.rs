@@ -16,9 +16,6 @@ use tidings_identity::{
 use tokio::sync::{SetOnce, mpsc};
 use tokio::task::yield_now;
 
-use super::Guard;
-#[cfg(test)]
-use super::signed_record::text;
 use crate::config::Config;
 use crate::credentials::{Credentials, Keyring};
 use crate::fault::Faults;
@@ -26,7 +23,10 @@ use crate::gossip::chitchat_starter::gossip_config;
 use crate::gossip::record_signer::RecordSigner;
 use crate::gossip::shared::GossipShared;
 use crate::gossip::socket::PipeTransport;
+use crate::guard::Guard;
 use crate::pipe::{Handover, Pipe};
+#[cfg(test)]
+use crate::wire::signed_record::text;
 
 /// The gossip of one node. It sends only when a test asks for it.
 pub(crate) struct TestNode {

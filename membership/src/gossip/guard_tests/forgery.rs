@@ -2,14 +2,14 @@
 
 use tidings_identity::NodeRun;
 
-use super::message_builder::{
+use crate::config::BUCKETS_MAX;
+use crate::fault::Fault;
+use crate::gossip::message_builder::{
     ack, certificate, certificate_of, digest_entry, id, id_at, node_delta, signed, signed_by,
     signed_with, syn, syn_ack, value, version,
 };
-use super::test_node::{TestNode, issue, node, prove_sound, run};
-use crate::config::BUCKETS_MAX;
-use crate::fault::Fault;
-use crate::gossip::keys::{OTHER_KEYS_MAX, bucket_key};
+use crate::gossip::test_node::{TestNode, issue, node, prove_sound, run};
+use crate::wire::keys::{OTHER_KEYS_MAX, bucket_key};
 
 fn from(n: u8) -> NodeRun {
     run(n, 1)

@@ -6,17 +6,17 @@
 //! the numbers are hexadecimal. `clients` lists the client listeners, and `left` marks a node that
 //! has left. No key is ever deleted, because a deleted key can come back after a long partition.
 //!
-//! To add a key, add it to [`KeyKind`]. `record_signer.rs` writes the first keys of a node, and
-//! `written_state.rs` those that change. `peers/peer.rs` reads them. Older nodes reject the whole
-//! message unless they parse the key as [`KeyKind::Other`] and accept its length.
+//! To add a key, add it to [`KeyKind`]. `gossip/record_signer.rs` writes the first keys of a node,
+//! and `gossip/written_state.rs` those that change. `peers/peer.rs` reads them. Older nodes reject
+//! the whole message unless they parse the key as [`KeyKind::Other`] and accept its length.
 
 use tidings_identity::Identity;
 
 use crate::bucket::name_table::{PAGE_BYTES_MAX, PAGES_MAX};
 use crate::config::{BUCKET_BYTES_MAX, BUCKETS_MAX};
-use crate::guard::signed_record::SEAL_BYTES_MAX;
 use crate::names::client_listeners::CLIENT_LISTENERS_BYTES_MAX;
 use crate::view::topic_records::{RECORD_BYTES_MAX, RECORDS_MAX};
+use crate::wire::signed_record::SEAL_BYTES_MAX;
 
 /// The kinds of keys in a node's gossip state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

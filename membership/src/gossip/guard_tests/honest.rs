@@ -10,13 +10,13 @@ use proptest::sample::Index;
 use tidings_identity::NodeRun;
 use tokio::time::advance;
 
-use super::blocks::{BLOCK_BYTES_MAX, BLOCKS_MAX};
-use super::test_node::{TestNode, guard, prove_sound, record_signer};
 use crate::bucket::packed::{pack, packed_bytes_max};
 use crate::bucket::{Bucket, MemberEntry};
-use crate::gossip::keys::{LEFT_KEY, bucket_key};
+use crate::gossip::test_node::{TestNode, guard, prove_sound, record_signer};
 use crate::names::scope::SCOPE_BYTES_MAX;
 use crate::names::topic::TOPIC_BYTES_MAX;
+use crate::wire::blocks::{BLOCK_BYTES_MAX, BLOCKS_MAX};
+use crate::wire::keys::{LEFT_KEY, bucket_key};
 use crate::{MemberId, Pattern, Profile, Scope};
 
 #[derive(Debug, Clone)]

@@ -13,8 +13,8 @@ use ring::digest::{SHA256, digest};
 use tidings_identity::{SignError, Signer};
 use tokio::time::Instant;
 
-use super::reader::COUNT_MAX;
-use super::signed_record::first;
+use crate::wire::reader::COUNT_MAX;
+use crate::wire::signed_record::first;
 
 /// The heartbeat of this node: it counts time in ticks and derives the tokens.
 #[derive(Debug, Clone)]
@@ -224,7 +224,7 @@ const SECRET: &[u8] = b"tidings pulse 1\0";
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::guard::test_node::{identity, node};
+    use crate::gossip::test_node::{identity, node};
 
     /// The heartbeat of a node as its signer and its guard hold it, and a verifier.
     fn source() -> (HeartbeatSource, HeartbeatSource, HeartbeatVerifier) {
