@@ -6,6 +6,8 @@ mod hub;
 mod notifier;
 mod recent_changes;
 #[cfg(feature = "rmcp")]
+mod sdk_clients;
+#[cfg(feature = "rmcp")]
 mod server_handler;
 mod server_name;
 

@@ -11,6 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::change_receiver::{ChangeReceiver, NotifierState};
 use crate::hub::{Bounds, Full, Hub, ListenerId, NotifierStats};
+#[cfg(feature = "rmcp")]
+use crate::sdk_clients::{LegacySessions, PromisedListeners};
 use crate::{Change, ServerName, Uri, UriError};
 
 /// Notifies the clients of one replica of an MCP server of changes at all replicas.
@@ -118,9 +120,9 @@ pub(crate) struct Replica {
     /// The clients that the SDK has acknowledged and that do not listen yet, by the
     /// task that serves them.
     #[cfg(feature = "rmcp")]
-    pub(crate) promised: Mutex<crate::server_handler::PromisedListeners<tokio::task::Id>>,
+    pub(crate) promised: Mutex<PromisedListeners<tokio::task::Id>>,
     #[cfg(feature = "rmcp")]
-    pub(crate) sessions: Mutex<crate::server_handler::LegacySessions>,
+    pub(crate) sessions: Mutex<LegacySessions>,
     #[cfg(feature = "rmcp")]
     pub(crate) uris_per_listener_max: usize,
     /// Ends the task when the last clone is dropped.
@@ -207,7 +209,7 @@ impl Notifier {
                 session,
                 state,
                 #[cfg(feature = "rmcp")]
-                promised: Mutex::new(crate::server_handler::PromisedListeners::new(PROMISED_MAX)),
+                promised: Mutex::new(PromisedListeners::new(PROMISED_MAX)),
                 #[cfg(feature = "rmcp")]
                 sessions: Mutex::default(),
                 #[cfg(feature = "rmcp")]

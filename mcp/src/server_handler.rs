@@ -2,7 +2,6 @@
 //! tools. They translate between the SDK and the notifier. They never decide which changes a client
 //! gets, and never publish one.
 
-mod clients;
 mod legacy_subscriptions;
 mod progress;
 
@@ -17,7 +16,6 @@ use tokio::time::Instant;
 use crate::notifier::{Listener, Promise};
 use crate::{Change, Notifier, Uri};
 
-pub(crate) use clients::{LegacySessions, PromisedListeners};
 pub use progress::with_progress;
 
 impl Notifier {

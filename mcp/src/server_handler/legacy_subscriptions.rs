@@ -8,9 +8,9 @@ use rmcp::service::{Peer, RequestContext};
 use rmcp::{ErrorData, RoleServer};
 use tokio::time::sleep;
 
-use super::clients::LegacySession;
 use super::internal;
 use crate::notifier::Listener;
+use crate::sdk_clients::LegacySession;
 use crate::{Change, Notifier, Uri};
 
 impl Notifier {
@@ -87,8 +87,8 @@ async fn notify(mut listener: Listener, peer: Peer<RoleServer>) {
             return;
         };
         let params = ResourceUpdatedNotificationParam::new(uri.as_str());
-        // The session outlasts a failed update, so its listener must, too. Otherwise the
-        // client's next subscription would go to the client that has got its number since.
+        // The session outlasts a failed update, so its listener must, too. Otherwise another
+        // client could reuse the listener's id, and would get this client's next subscription.
         while peer.notify_resource_updated(params.clone()).await.is_err() {
             if peer.is_transport_closed() {
                 return;

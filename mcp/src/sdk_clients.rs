@@ -1,4 +1,4 @@
-//! The clients that a notifier remembers for the SDK.
+//! The state that a notifier keeps about the clients of a server written with rmcp.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -65,7 +65,7 @@ impl LegacySessions {
     }
 }
 
-/// One such session.
+/// The session of a client that speaks a 2025 revision of MCP.
 #[derive(Debug)]
 pub(crate) struct LegacySession {
     /// Identifies the session by its address. The SDK makes one for each session, and this
