@@ -26,13 +26,12 @@ use tokio_util::sync::CancellationToken;
 use self::forger::{Forger, OutgoingGossip};
 use self::gossip_codec::NodeRun;
 use crate::host::Environment;
-use crate::host::name;
 use crate::host::sim_net::SimNet;
-use crate::host::task_group::TaskGroup;
 use crate::journal::Journal;
 use crate::journal::event::TraceEvent;
 use crate::network::Network;
-use crate::seed;
+use crate::task_group::TaskGroup;
+use crate::{name, seed};
 
 /// A host that runs a Byzantine member.
 #[derive(Debug)]

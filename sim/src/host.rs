@@ -4,10 +4,7 @@
 //! restart it, and never touches a node's inner state.
 
 pub mod entropy;
-/// The names of nodes.
-pub mod name;
 pub mod sim_net;
-pub mod task_group;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,12 +22,13 @@ use crate::clients::agent::Agent;
 use crate::clients::replica;
 use crate::clients::server::Server;
 use crate::host::sim_net::SimNet;
-use crate::host::task_group::TaskGroup;
 use crate::journal::Journal;
 use crate::journal::event::TraceEvent;
 use crate::journal::watch_replay::WatchReplay;
+use crate::name;
 use crate::network::Network;
 use crate::plan::Plan;
+use crate::task_group::TaskGroup;
 
 /// The lifetime of certificates that should not expire.
 const LONG: Duration = Duration::from_secs(86_400);

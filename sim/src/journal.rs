@@ -28,7 +28,6 @@ use crate::journal::absences::Absences;
 use crate::journal::event::TraceEvent;
 use crate::journal::ground_truth::GroundTruth;
 use crate::journal::links::{LinkEnd, LinkTraffic};
-use crate::oracle::Oracle;
 use crate::plan::Plan;
 use crate::seed;
 
@@ -50,6 +49,50 @@ pub struct Line {
     /// The event.
     #[serde(flatten)]
     pub event: TraceEvent,
+}
+
+/// An invariant that observes the journal, with the state that it needs. Its methods return an
+/// error that describes the violation. The `oracle` folder has the implementations.
+pub trait Oracle: Send {
+    /// Checks an event. The ground truth does not include the event yet.
+    fn check_event(&mut self, _event: &TraceEvent, _truth: &GroundTruth) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Checks the counters of a node since its start.
+    fn check_counters(
+        &mut self,
+        _host: usize,
+        _stats: &Stats,
+        _truth: &GroundTruth,
+    ) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Checks the links that a node reports at this moment.
+    fn check_links(
+        &mut self,
+        _host: usize,
+        _links: &[LinkEnd],
+        _truth: &GroundTruth,
+    ) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Checks the traffic on the links that a node reports at this moment.
+    fn check_traffic(
+        &mut self,
+        _host: usize,
+        _links: &[LinkTraffic],
+        _truth: &GroundTruth,
+    ) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Makes the final checks, when all messages have had time to arrive.
+    fn finish(&mut self, _truth: &GroundTruth) -> Result<(), String> {
+        Ok(())
+    }
 }
 
 struct State {

@@ -4,14 +4,19 @@
 //! any failure can be repeated. A simulated node never uses a real socket or clock.
 //!
 //! `sim/README.md` says what is real, and what the simulator does not test.
+//!
+//! The layers, from the bottom: [`network`], [`plan`], [`journal`], then [`oracle`] beside
+//! [`clients`] and [`host`], then [`simulation`] and [`batch`].
 
 pub mod batch;
 pub mod byzantine;
 pub mod clients;
 pub mod host;
 pub mod journal;
+pub mod name;
 pub mod network;
 pub mod oracle;
 pub mod plan;
 pub mod seed;
 pub mod simulation;
+pub mod task_group;

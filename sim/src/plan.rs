@@ -239,6 +239,11 @@ impl Plan {
     }
 }
 
+/// The number of resources of the MCP server. A client listens for all of them.
+pub const RESOURCES: u32 = 8;
+/// The number of resources that change in drawn plans.
+pub const CHANGING: u32 = 4;
+
 /// Returns the name of a topic of the workload.
 pub(crate) fn workload_topic(number: usize) -> String {
     match number % 3 {

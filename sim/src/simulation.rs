@@ -26,18 +26,17 @@ use tokio_util::task::TaskTracker;
 use self::situation_counts::SituationCounts;
 use crate::byzantine::ByzantineHost;
 use crate::clients::agent::Agent;
-use crate::host::name;
 use crate::host::sim_net::SimNet;
-use crate::host::task_group::TaskGroup;
 use crate::host::{Environment, Host};
 use crate::journal::event::{Phase, TraceEvent};
-use crate::journal::reported_violations::{self, ReportedViolation};
-use crate::journal::{Journal, Line};
+use crate::journal::reported_violations::ReportedViolation;
+use crate::journal::{Journal, Line, reported_violations};
 use crate::network::{Network, Traffic};
-use crate::oracle::views::{Expected, compare_topic_records};
-use crate::oracle::{self, detection};
+use crate::oracle::cluster::detection;
+use crate::oracle::cluster::views::{Expected, compare_topic_records};
 use crate::plan::Plan;
-use crate::seed;
+use crate::task_group::TaskGroup;
+use crate::{name, oracle, seed};
 
 /// The interval at which the counters of all nodes are read.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -119,7 +118,7 @@ impl Simulation {
             .clone()
             .run_until_cancelled_owned(network.clone().drive());
         TaskTracker::new().spawn(driving);
-        let journal = Journal::new(oracle::all::all(), &plan, keep_lines);
+        let journal = Journal::new(oracle::all(), &plan, keep_lines);
         let began = Instant::now();
         let clock = SimNet::new(network.clone(), 0, began, 0, TaskGroup::default());
         // This is longer than the error of any clock.

@@ -12,12 +12,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::clients::session;
-use crate::host::name;
-use crate::host::task_group::TaskGroup;
 use crate::journal::Journal;
-use crate::journal::event::{Reach, SessionNumber, TraceEvent};
+use crate::journal::event::{SessionNumber, TraceEvent};
+use crate::plan::event::Reach;
 use crate::plan::{Plan, workload_topic};
-use crate::seed;
+use crate::task_group::TaskGroup;
+use crate::{name, seed};
 
 /// A scripted session on a host. It does what the plan
 /// says, and records what it receives in the journal.

@@ -2,9 +2,9 @@
 
 use tidings::{Delivery, Inbox, Message, Node, Session, SessionOptions, Topic};
 
-use super::replica;
 use crate::journal::Journal;
 use crate::journal::event::TraceEvent;
+use crate::name;
 
 /// Publishes a burst of kept messages, numbered from 0, or clears the topic if there are none.
 pub(crate) fn keep(node: &Node, host: usize, topic: u32, messages: u32, journal: &Journal) {
@@ -74,7 +74,7 @@ fn parse(message: &Message) -> Option<([u64; 3], bool)> {
 /// Opens a session in the scope that the ground truth leaves out.
 fn open(node: &Node) -> Option<(Session, Inbox)> {
     let options = SessionOptions {
-        scope: replica::scope(),
+        scope: name::replica_scope(),
         ..SessionOptions::default()
     };
     node.session(options).ok()

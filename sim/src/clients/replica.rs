@@ -2,22 +2,19 @@
 
 use std::time::Duration;
 
-use tidings::{Event, Node, Scope, Time};
+use tidings::{Event, Node, Time};
 use tidings_mcp::{Change, Notifier, NotifierOptions, ServerName, Uri};
 use tokio::time::sleep;
 
 use crate::journal::Journal;
 use crate::journal::event::TraceEvent;
-
-/// The number of resources. A client listens for all of them.
-pub const RESOURCES: u32 = 8;
-/// The number of resources that change in drawn plans.
-pub const CHANGING: u32 = 4;
+use crate::name;
+use crate::plan::RESOURCES;
 
 /// Makes the host a replica, with a client that listens for all resources until the node leaves.
 pub(crate) async fn listen(node: Node, host: usize, journal: Journal) {
     let mut options = NotifierOptions::default();
-    options.scope = scope();
+    options.scope = name::replica_scope();
     options.everywhere_within = Time::of_ms::<5_000>();
     // Not every node knew the subscription in time, so there is no replica.
     let Ok(notifier) = Notifier::start_with(&node, server(), options).await else {
@@ -43,15 +40,10 @@ pub(crate) async fn listen(node: Node, host: usize, journal: Journal) {
     journal.record(TraceEvent::ListeningEnded { listener });
 }
 
-/// Returns the scope of changes and kept messages, which no agent uses.
-pub(crate) fn scope() -> Scope {
-    Scope::parse("replicas").expect("it is the name of a scope")
-}
-
 /// Returns whether an event is about the memberships
 /// of replicas, which the ground truth leaves out.
 pub(crate) fn is_of_replicas(event: &Event) -> bool {
-    matches!(event, Event::Joined { scope: of_event, .. } | Event::Left { scope: of_event, .. } if *of_event == scope())
+    matches!(event, Event::Joined { scope, .. } | Event::Left { scope, .. } if *scope == name::replica_scope())
 }
 
 pub(crate) fn server() -> ServerName {

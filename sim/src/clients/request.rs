@@ -9,7 +9,8 @@ use tokio::time::{Instant, timeout};
 
 use crate::clients::{server, session};
 use crate::journal::Journal;
-use crate::journal::event::{RequestKind, RequestResult, SessionNumber, TraceEvent};
+use crate::journal::event::{SessionNumber, TraceEvent};
+use crate::plan::event::{RequestKind, RequestResult};
 
 /// A request that a client sends from a host, in a session of its own.
 #[derive(Debug)]

@@ -6,9 +6,9 @@ use tidings::{
 };
 
 use crate::clients::session;
-use crate::host::task_group::TaskGroup;
 use crate::journal::Journal;
 use crate::journal::event::{SessionNumber, TraceEvent};
+use crate::task_group::TaskGroup;
 
 /// A session on a host that answers the requests it receives, or forwards them.
 #[derive(Debug)]

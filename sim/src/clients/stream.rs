@@ -7,7 +7,8 @@ use tokio::time::sleep;
 
 use crate::clients::{server, session};
 use crate::journal::Journal;
-use crate::journal::event::{Finish, StreamItem, TraceEvent};
+use crate::journal::event::{StreamItem, TraceEvent};
+use crate::plan::event::Finish;
 
 /// A client on a host that writes a stream, in a session of its own.
 #[derive(Debug)]

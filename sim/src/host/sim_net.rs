@@ -12,8 +12,8 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 use tidings_transport::Net;
 use tokio::time::Instant;
 
-use crate::host::task_group::TaskGroup;
 use crate::network::Network;
+use crate::task_group::TaskGroup;
 
 /// The wall clock time when every simulation begins: 2030-01-01.
 const EPOCH: Duration = Duration::from_secs(1_893_456_000);

@@ -2,6 +2,7 @@ use serde::{Deserialize, Serialize};
 use tidings::{Incarnation, MemberId, Metadata, Outcome, Pattern, QueueGroup, Scope, Topic};
 
 use crate::plan::byzantine_config::Lie;
+use crate::plan::event::{Finish, Reach, RequestKind, RequestResult};
 
 /// The number of a session. Sessions are counted over all hosts of a simulation.
 pub type SessionNumber = usize;
@@ -457,18 +458,6 @@ pub enum Phase {
     Done,
 }
 
-/// The way a stream ends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Finish {
-    /// Its writer finishes it.
-    Finish,
-    /// Its writer reports a failure.
-    Fail,
-    /// Its writer is dropped.
-    Drop,
-}
-
 /// A chunk or status that a follower of a stream receives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -492,44 +481,4 @@ pub enum StreamItem {
     Unknown,
     /// The stream's node does not answer.
     Unreachable,
-}
-
-/// A way to send a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum RequestKind {
-    /// As a request that ends with the first reply.
-    Request,
-    /// As a message that names a reply inbox, to which the session itself has subscribed.
-    Inbox,
-    /// As a request to all members.
-    Gather,
-}
-
-/// The way a request ends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum RequestResult {
-    /// There is a reply. If all members were asked, each has replied.
-    Answered,
-    /// There are no responders.
-    NoResponders,
-    /// There was no reply in time. If all members were asked, some have not replied.
-    Unanswered,
-    /// The request was not published.
-    Refused,
-}
-
-/// The recipients of a message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Reach {
-    /// All members.
-    All,
-    /// All members except the publisher's own.
-    Others,
-    /// The members on the publisher's node.
-    Local,
-    /// The members on one host.
-    Direct(usize),
 }

@@ -4,8 +4,9 @@ use std::time::Duration;
 use tidings::{Incarnation, MemberId, Metadata, Outcome, Pattern, Scope, Topic};
 
 use crate::journal::absences::{Absences, Run};
-use crate::journal::event::{Phase, Reach, RequestResult, SessionNumber, StreamItem, TraceEvent};
+use crate::journal::event::{Phase, SessionNumber, StreamItem, TraceEvent};
 use crate::plan::byzantine_config::Lie;
+use crate::plan::event::{Reach, RequestResult};
 
 /// The ground truth: the real state of the cluster. The simulator knows
 /// it, because it sees all hosts at once and caused everything itself.

@@ -1,6 +1,6 @@
 use tidings::{Carried, Incarnation, LinkInfo, LinkNumber};
 
-use crate::host::name;
+use crate::name;
 
 /// A link as the node at one of its ends reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

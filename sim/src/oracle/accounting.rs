@@ -1,9 +1,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::journal::Oracle;
 use crate::journal::event::TraceEvent;
 use crate::journal::ground_truth::GroundTruth;
 use crate::journal::links::{LinkEnd, LinkTraffic};
-use crate::oracle::Oracle;
 use tidings::{Incarnation, Stats};
 
 /// Every accepted message is delivered, or counted as dropped.

@@ -2,9 +2,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidings::{Incarnation, MemberId, Stats};
 
-use crate::journal::event::{Reach, SessionNumber, TraceEvent};
+use crate::journal::Oracle;
+use crate::journal::event::{SessionNumber, TraceEvent};
 use crate::journal::ground_truth::GroundTruth;
-use crate::oracle::Oracle;
+use crate::plan::event::Reach;
 
 /// Once a subscription barrier has returned, each node that confirmed the
 /// subscription shows its member whenever it publishes. (`delivery` and `gaps`
@@ -155,7 +156,8 @@ impl Barrier {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oracle::scene::{self, member};
+    use crate::oracle::scene;
+    use crate::oracle::scene::member;
 
     type Scene = scene::Scene<Barrier>;
 

@@ -2,10 +2,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidings::{Incarnation, MemberId, Stats, Topic};
 
-use crate::journal::event::{Phase, Reach, SessionNumber, TraceEvent};
+use crate::journal::Oracle;
+use crate::journal::event::{Phase, SessionNumber, TraceEvent};
 use crate::journal::ground_truth::{GroundTruth, SessionState};
-use crate::oracle::Oracle;
 use crate::oracle::arrival_log::{Arrival, ArrivalLog};
+use crate::plan::event::Reach;
 
 /// Every message reaches each member that the publisher's node showed when it was published,
 /// whatever happens to their links. It also reaches the members that the publisher's node showed
@@ -386,7 +387,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::oracle::scene::{self, member};
+    use crate::oracle::scene;
+    use crate::oracle::scene::member;
 
     type Scene = scene::Scene<Delivery>;
 

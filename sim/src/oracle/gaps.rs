@@ -2,11 +2,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidings::{Incarnation, MemberId, Topic};
 
+use crate::journal::Oracle;
 use crate::journal::absences::Run;
-use crate::journal::event::{Reach, SessionNumber, TraceEvent};
+use crate::journal::event::{SessionNumber, TraceEvent};
 use crate::journal::ground_truth::GroundTruth;
 use crate::journal::links::LinkTraffic;
-use crate::oracle::Oracle;
+use crate::plan::event::Reach;
 
 /// A gap is reported for every message that did not reach a node with a subscriber. Both that node
 /// and the publisher's report it, if they are still alive, and the reports match the counters.

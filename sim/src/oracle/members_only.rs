@@ -1,6 +1,6 @@
+use crate::journal::Oracle;
 use crate::journal::event::TraceEvent;
 use crate::journal::ground_truth::GroundTruth;
-use crate::oracle::Oracle;
 
 /// Only members receive a message. Their pattern matches its topic,
 /// their membership had not ended when it was published, and they are

@@ -2,9 +2,9 @@ use std::collections::HashMap;
 
 use tidings::MemberId;
 
+use crate::journal::Oracle;
 use crate::journal::event::{SessionNumber, TraceEvent};
 use crate::journal::ground_truth::GroundTruth;
-use crate::oracle::Oracle;
 
 /// A subscriber receives the messages of one publisher in the order of their
 /// publication, over all topics. No membership receives a message twice.

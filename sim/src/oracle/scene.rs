@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use tidings::{MemberId, Scope};
 
+use crate::journal::Oracle;
 use crate::journal::absences::Absences;
-use crate::journal::event::{Reach, SessionNumber, TraceEvent};
+use crate::journal::event::{SessionNumber, TraceEvent};
 use crate::journal::ground_truth::GroundTruth;
-use crate::oracle::Oracle;
+use crate::plan::event::Reach;
 
 /// The time that the nodes hold messages for each other.
 pub(super) const HOLD: Duration = Duration::from_secs(10);

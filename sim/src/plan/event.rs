@@ -1,7 +1,6 @@
 use serde::{Deserialize, Serialize};
 use tidings::{Outcome, Scope};
 
-use crate::journal::event::{Finish, Reach, RequestKind, RequestResult};
 use crate::network::conditions::Conditions;
 
 /// An event that a plan makes happen. One that makes no sense at its moment does nothing,
@@ -431,6 +430,58 @@ pub enum DropReason {
     Congested,
     /// The peer was down for longer than the hold.
     PeerForgotten,
+}
+
+/// The way a stream ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Finish {
+    /// Its writer finishes it.
+    Finish,
+    /// Its writer reports a failure.
+    Fail,
+    /// Its writer is dropped.
+    Drop,
+}
+
+/// A way to send a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RequestKind {
+    /// As a request that ends with the first reply.
+    Request,
+    /// As a message that names a reply inbox, to which the session itself has subscribed.
+    Inbox,
+    /// As a request to all members.
+    Gather,
+}
+
+/// The way a request ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RequestResult {
+    /// There is a reply. If all members were asked, each has replied.
+    Answered,
+    /// There are no responders.
+    NoResponders,
+    /// There was no reply in time. If all members were asked, some have not replied.
+    Unanswered,
+    /// The request was not published.
+    Refused,
+}
+
+/// The recipients of a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Reach {
+    /// All members.
+    All,
+    /// All members except the publisher's own.
+    Others,
+    /// The members on the publisher's node.
+    Local,
+    /// The members on one host.
+    Direct(usize),
 }
 
 fn one() -> usize {

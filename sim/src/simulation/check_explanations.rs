@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::Rng;
 use tidings::{Explanation, Pattern, Scope, ViewComparison};
 
-use crate::host::name;
+use crate::name;
 use crate::plan::workload_topic;
 use crate::simulation::Simulation;
 

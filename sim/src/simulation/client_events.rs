@@ -7,16 +7,15 @@ use tidings::{Node, SessionOptions, SubscribeError, Topic};
 
 use tokio::time::Instant;
 
-use crate::clients::kept;
-use crate::clients::replica;
 use crate::clients::request::Request;
 use crate::clients::server::Server;
 use crate::clients::stream::{Follower, Writer};
+use crate::clients::{kept, replica};
 use crate::host::NodeInstance;
-use crate::journal::event::{RequestKind, TraceEvent};
-use crate::plan;
-use crate::plan::event::PlanEvent;
+use crate::journal::event::TraceEvent;
+use crate::plan::event::{PlanEvent, RequestKind};
 use crate::simulation::Simulation;
+use crate::{name, plan};
 
 /// The first agent number that servers use on a host.
 const SERVING: usize = 1_000;
@@ -240,7 +239,7 @@ impl Simulation {
     /// Publishes that a resource has changed.
     fn change(&self, node: &Node, host: usize, resource: u32) {
         let options = SessionOptions {
-            scope: replica::scope(),
+            scope: name::replica_scope(),
             ..SessionOptions::default()
         };
         let Ok((session, _inbox)) = node.session(options) else {

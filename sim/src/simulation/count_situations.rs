@@ -2,11 +2,10 @@
 
 use tidings::{GossipFault, Outcome};
 
-use crate::host::name;
-use crate::journal::event::RequestResult;
 use crate::journal::ground_truth::GroundTruth;
+use crate::name;
 use crate::plan::byzantine_config::Lie;
-use crate::plan::event::PlanEvent;
+use crate::plan::event::{PlanEvent, RequestResult};
 use crate::simulation::Simulation;
 
 impl Simulation {

@@ -3,8 +3,9 @@
 use rand::Rng;
 use tidings::{BroadcastError, SubscribeError};
 
-use crate::clients::agent::{self, Agent};
-use crate::journal::event::Reach;
+use crate::clients::agent;
+use crate::clients::agent::Agent;
+use crate::plan::event::Reach;
 use crate::plan::workload_topic;
 use crate::simulation::Simulation;
 

@@ -1,10 +1,8 @@
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
-use crate::clients::replica::CHANGING;
-use crate::journal::event::{Finish, RequestKind};
-use crate::plan::event::PlanEvent;
-use crate::plan::{Plan, Timed};
+use crate::plan::event::{Finish, PlanEvent, RequestKind};
+use crate::plan::{CHANGING, Plan, Timed};
 use crate::seed;
 
 /// Adds servers that come and go, and requests to them. They are drawn from the plan's seed.

@@ -3,9 +3,8 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand_chacha::ChaCha8Rng;
 use tidings::Overflow;
 
-use crate::journal::event::Reach;
 use crate::network::conditions::Conditions;
-use crate::plan::event::PlanEvent;
+use crate::plan::event::{PlanEvent, Reach};
 use crate::plan::{Plan, Timed, workload_topic};
 use crate::seed;
 

@@ -1,7 +1,7 @@
-use crate::host::name;
+use crate::journal::Oracle;
 use crate::journal::event::TraceEvent;
 use crate::journal::ground_truth::GroundTruth;
-use crate::oracle::Oracle;
+use crate::name;
 use tidings::{GossipFault, Stats};
 
 /// Honest nodes find no fault in each other's gossip, nor anything else wrong on their links.

@@ -2,10 +2,10 @@ use std::collections::BTreeMap;
 
 use tidings::Incarnation;
 
-use crate::clients::replica::RESOURCES;
+use crate::journal::Oracle;
 use crate::journal::event::TraceEvent;
 use crate::journal::ground_truth::GroundTruth;
-use crate::oracle::Oracle;
+use crate::plan::RESOURCES;
 
 /// Once the network is whole, each listener has been notified of all
 /// changes since its acknowledgement. While no node dies or leaves,

@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidings::Incarnation;
 
-use super::Oracle;
+use crate::journal::Oracle;
 use crate::journal::event::TraceEvent;
 use crate::journal::ground_truth::GroundTruth;
 

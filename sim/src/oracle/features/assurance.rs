@@ -2,9 +2,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidings::{Incarnation, MemberId, Outcome};
 
+use crate::journal::Oracle;
 use crate::journal::event::{Phase, SessionNumber, TraceEvent};
 use crate::journal::ground_truth::{GroundTruth, SessionState};
-use crate::oracle::Oracle;
 
 /// The publisher of an assured message receives true outcomes.
 ///
@@ -265,7 +265,8 @@ const LATE_MS_MAX: u64 = 5;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oracle::scene::{self, member};
+    use crate::oracle::scene;
+    use crate::oracle::scene::member;
 
     type Scene = scene::Scene<Assurance>;
 

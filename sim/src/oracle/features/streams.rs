@@ -1,9 +1,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::journal::event::{Finish, Phase, StreamItem, TraceEvent};
+use crate::journal::Oracle;
+use crate::journal::event::{Phase, StreamItem, TraceEvent};
 use crate::journal::ground_truth::GroundTruth;
-use crate::oracle::Oracle;
+use crate::plan::event::Finish;
 
 /// A follower receives what was written to a stream, or the
 /// beginning of it and then that the stream was aborted.

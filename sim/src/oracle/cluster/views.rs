@@ -2,9 +2,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidings::{Incarnation, MemberId, Metadata, NodeId, Pattern, Scope, Topic, View};
 
-use crate::clients::replica;
-use crate::host::name;
 use crate::journal::ground_truth::GroundTruth;
+use crate::name;
 
 /// The contents of all views, once they match the ground truth.
 #[derive(Debug)]
@@ -77,7 +76,7 @@ impl Expected {
             .topics()
             .into_iter()
             // The ground truth leaves out the memberships of replicas.
-            .filter(|topic| topic.scope != replica::scope())
+            .filter(|topic| topic.scope != name::replica_scope())
             .map(|topic| ((topic.scope, topic.pattern), topic.members))
             .collect();
         let pairs = |topics: &BTreeMap<_, usize>| topics.clone().into_iter().collect();

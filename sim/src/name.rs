@@ -1,4 +1,6 @@
-use tidings::NodeId;
+//! The names of nodes and scopes, on which clients, hosts and oracles agree.
+
+use tidings::{NodeId, Scope};
 
 /// Returns the name of the node on a host.
 pub fn of(host: usize) -> NodeId {
@@ -18,4 +20,9 @@ pub fn is_liar(name: &str) -> bool {
 /// Returns the host of the node with this name.
 pub fn host(name: &NodeId) -> Option<usize> {
     name.as_str().strip_prefix('n')?.parse().ok()
+}
+
+/// Returns the scope of changes and kept messages, which no agent uses.
+pub fn replica_scope() -> Scope {
+    Scope::parse("replicas").expect("it is the name of a scope")
 }

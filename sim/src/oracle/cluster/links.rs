@@ -2,10 +2,10 @@ use std::collections::BTreeMap;
 
 use tidings::LinkNumber;
 
+use crate::journal::Oracle;
 use crate::journal::event::{Phase, TraceEvent};
 use crate::journal::ground_truth::GroundTruth;
 use crate::journal::links::LinkEnd;
-use crate::oracle::Oracle;
 
 /// In a quiet network each two nodes have a link, which holds and is the same at both ends.
 #[derive(Debug, Default)]
