@@ -399,13 +399,12 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::{Authority, NodeCertificate, Validity};
+    use crate::test_fixtures::{authority, validity};
+    use crate::{Authority, NodeCertificate};
 
     fn issued(node: &str) -> (Authority, NodeCertificate) {
-        let now = Duration::from_secs(1_800_000_000);
-        let validity = Validity::starting(now, Duration::from_secs(3600)).unwrap();
-        let authority = Authority::create(&"c".parse().unwrap(), validity).unwrap();
-        let certificate = authority.issue(&node.parse().unwrap(), validity).unwrap();
+        let authority = authority("c");
+        let certificate = authority.issue(&node.parse().unwrap(), validity()).unwrap();
         (authority, certificate)
     }
 

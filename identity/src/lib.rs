@@ -23,6 +23,8 @@ mod revocations;
 mod signed_policy;
 mod signer;
 mod subject;
+#[cfg(test)]
+mod test_fixtures;
 mod trust;
 mod validity;
 

@@ -39,34 +39,20 @@ impl Document for SignedPolicy {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
-    use crate::{Authority, LearnOutcome, SignPolicyError, Validity};
-
-    const NOW: Duration = Duration::from_secs(1_800_000_000);
-
-    fn validity() -> Validity {
-        Validity::starting(NOW, Duration::from_secs(3600)).unwrap()
-    }
-
-    fn authority() -> Authority {
-        Authority::create(&"c".parse().unwrap(), validity()).unwrap()
-    }
+    use crate::test_fixtures::{NOW, authority, identity};
+    use crate::{LearnOutcome, SignPolicyError};
 
     #[test]
     fn newest_policy_of_all_trusted_authorities_counts() {
-        let (old, new) = (authority(), authority());
-        let node = old.issue(&"n1".parse().unwrap(), validity()).unwrap();
-        let both = [old.certificate_pem(), new.certificate_pem()].concat();
-        let identity = Identity::from_pem(&both, &node.certificate_pem, &node.key_pem).unwrap();
-        let policies = Policies::new(&identity);
+        let (old, new) = (authority("c"), authority("c"));
+        let policies = Policies::new(&identity(&[&old, &new]));
 
         let first = old.sign_policy(None, "1", NOW).unwrap();
         let second = old.sign_policy(Some(&first), "2", NOW / 2).unwrap();
         assert_eq!(policies.learn(&second), Ok(LearnOutcome::New));
         assert_eq!(policies.learn(&first), Ok(LearnOutcome::Known));
-        let foreign = authority().sign_policy(None, "3", NOW * 2).unwrap();
+        let foreign = authority("c").sign_policy(None, "3", NOW * 2).unwrap();
         assert_eq!(policies.learn(&foreign), Ok(LearnOutcome::Stranger));
         assert_eq!(policies.newest(), Some(second));
 
@@ -77,7 +63,7 @@ mod tests {
 
     #[test]
     fn policy_with_any_byte_changed_or_missing_is_refused() {
-        let policy = authority().sign_policy(None, "{}", NOW).unwrap();
+        let policy = authority("c").sign_policy(None, "{}", NOW).unwrap();
         let bytes = policy.as_bytes();
         assert_eq!(SignedPolicy::parse(bytes).as_ref(), Ok(&policy));
         for at in 0..bytes.len() {
@@ -91,9 +77,9 @@ mod tests {
     #[test]
     fn longest_policy_can_be_read_and_a_longer_one_is_not_signed() {
         let text = "x".repeat(SignedPolicy::TEXT_BYTES_MAX + 1);
-        let longest = authority().sign_policy(None, &text[1..], NOW).unwrap();
+        let longest = authority("c").sign_policy(None, &text[1..], NOW).unwrap();
         assert!(SignedPolicy::parse(longest.as_bytes()).is_ok());
-        let refused = authority().sign_policy(None, &text, NOW);
+        let refused = authority("c").sign_policy(None, &text, NOW);
         assert!(matches!(refused, Err(SignPolicyError::TooLong(_))));
     }
 }

@@ -48,21 +48,16 @@ impl Authority {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use super::*;
+    use crate::test_fixtures::{authority, validity};
 
     #[test]
     fn only_renewable_certificates_of_this_authority_are_read() {
-        let hour = Duration::from_secs(3_600);
-        let validity = Validity::starting(500_000 * hour, hour).unwrap();
-        let create = || Authority::create(&"c".parse().unwrap(), validity).unwrap();
-        let (ours, node) = (create(), "n1".parse().unwrap());
-        let renewable = ours.issue_renewable(&node, [7; 32], validity).unwrap();
+        let (ours, node) = (authority("c"), "n1".parse().unwrap());
+        let renewable = ours.issue_renewable(&node, [7; 32], validity()).unwrap();
         let read = ours.read_renewable(renewable.as_bytes()).unwrap();
         assert_eq!((&read.node, read.public_key), (&node, [7; 32]));
-        assert_eq!(create().read_renewable(renewable.as_bytes()), None);
-        let by_hand = ours.issue(&node, validity).unwrap().certificate_pem;
+        assert_eq!(authority("c").read_renewable(renewable.as_bytes()), None);
+        let by_hand = ours.issue(&node, validity()).unwrap().certificate_pem;
         assert_eq!(ours.read_renewable(by_hand.as_bytes()), None);
     }
 }

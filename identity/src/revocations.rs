@@ -55,28 +55,8 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::LearnOutcome;
-    use crate::{Authority, Validity};
-
-    const MOMENT: Duration = Duration::from_secs(1_800_000_000);
-
-    fn validity() -> Validity {
-        Validity::starting(MOMENT, Duration::from_secs(3600)).unwrap()
-    }
-
-    fn authority(cluster: &str) -> Authority {
-        Authority::create(&cluster.parse().unwrap(), validity()).unwrap()
-    }
-
-    /// Issues an identity from the first authority that trusts all of them.
-    fn identity(authorities: &[&Authority]) -> Identity {
-        let node = authorities[0]
-            .issue(&"n1".parse().unwrap(), validity())
-            .unwrap();
-        let pems = authorities.iter().map(|one| one.certificate_pem());
-        let ca: String = pems.collect();
-        Identity::from_pem(&ca, &node.certificate_pem, &node.key_pem).unwrap()
-    }
+    use crate::test_fixtures::{NOW, authority, identity};
+    use crate::{Authority, LearnOutcome};
 
     fn revoke(
         authority: &Authority,
@@ -84,7 +64,7 @@ mod tests {
         node: &str,
     ) -> RevocationList {
         authority
-            .revoke(before, &node.parse().unwrap(), MOMENT)
+            .revoke(before, &node.parse().unwrap(), NOW)
             .unwrap()
     }
 
@@ -93,12 +73,12 @@ mod tests {
         let authority = authority("c");
         let revocations = Revocations::new(&identity(&[&authority]));
         let is_revoked = |node: &str, at| revocations.is_revoked(&node.parse().unwrap(), at);
-        assert!(!is_revoked("n2", MOMENT));
+        assert!(!is_revoked("n2", NOW));
         let list = revoke(&authority, None, "n2");
         assert_eq!(revocations.learn(&list), Ok(LearnOutcome::New));
-        assert!(is_revoked("n2", Duration::ZERO) && is_revoked("n2", MOMENT));
-        assert!(!is_revoked("n2", MOMENT + Duration::from_secs(1)));
-        assert!(!is_revoked("n3", MOMENT));
+        assert!(is_revoked("n2", Duration::ZERO) && is_revoked("n2", NOW));
+        assert!(!is_revoked("n2", NOW + Duration::from_secs(1)));
+        assert!(!is_revoked("n3", NOW));
     }
 
     #[test]
@@ -147,7 +127,7 @@ mod tests {
         for list in &lists {
             assert_eq!(revocations.learn(list), Ok(LearnOutcome::New));
         }
-        let is_revoked = |node: &str| revocations.is_revoked(&node.parse().unwrap(), MOMENT);
+        let is_revoked = |node: &str| revocations.is_revoked(&node.parse().unwrap(), NOW);
         assert!(is_revoked("n2") && is_revoked("n3"));
         revocations.trust(&identity(&[&new]));
         assert!(!is_revoked("n2") && is_revoked("n3"));

@@ -124,15 +124,8 @@ impl VerifiedCertificate {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_fixtures::{HOUR, NOW, authority};
     use crate::{Authority, Identity, Signer};
-
-    const NOW: Duration = Duration::from_secs(1_800_000_000);
-    const HOUR: Duration = Duration::from_secs(3_600);
-
-    fn authority(cluster: &str) -> Authority {
-        let validity = Validity::starting(NOW, HOUR).unwrap();
-        Authority::create(&cluster.parse().unwrap(), validity).unwrap()
-    }
 
     fn identity(authority: &Authority, node: &str) -> Identity {
         let validity = Validity::between(NOW, NOW + HOUR).unwrap();
