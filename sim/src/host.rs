@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::Context;
 use tidings::{
     Authority, Config, Count, Event, GossipConfig, Identity, Incarnation, Limits, LinksConfig,
-    MailboxConfig, MemberId, Net, Node, NodeId, NodeRun, NodeSummary, Time, Validity, Watch,
+    MailboxConfig, MemberId, Net, Node, NodeId, NodeSummary, Time, Validity, Watch,
 };
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::TaskTracker;
@@ -22,9 +22,8 @@ use crate::clients::agent::Agent;
 use crate::clients::replica;
 use crate::clients::server::Server;
 use crate::host::sim_net::SimNet;
-use crate::journal::Journal;
-use crate::journal::event::TraceEvent;
 use crate::journal::watch_replay::WatchReplay;
+use crate::journal::{Journal, TraceEvent};
 use crate::name;
 use crate::network::Network;
 use crate::plan::Plan;
@@ -333,36 +332,25 @@ async fn record_watch(mut watch: Watch, on: usize, journal: Journal) {
             }
             match event {
                 Event::Left { node, member, .. } => left.entry(node).or_default().push(member),
-                Event::NodeUp {
-                    run:
-                        NodeRun {
-                            node, incarnation, ..
-                        },
-                } => {
-                    let Some(host) = name::host(&node) else {
+                Event::NodeUp { run } => {
+                    let Some(host) = name::host(&run.node) else {
                         continue;
                     };
                     journal.record(TraceEvent::NodeUp {
                         on,
                         host,
-                        incarnation,
+                        incarnation: run.incarnation,
                     });
                 }
-                Event::NodeDown {
-                    run:
-                        NodeRun {
-                            node, incarnation, ..
-                        },
-                    ..
-                } => {
-                    let Some(host) = name::host(&node) else {
+                Event::NodeDown { run, .. } => {
+                    let Some(host) = name::host(&run.node) else {
                         continue;
                     };
                     journal.record(TraceEvent::NodeDown {
                         on,
                         host,
-                        incarnation,
-                        members: left.remove(&node).unwrap_or_default(),
+                        incarnation: run.incarnation,
+                        members: left.remove(&run.node).unwrap_or_default(),
                     });
                 }
                 Event::Gap { from, to, frames } => {

@@ -6,11 +6,11 @@
 /// The periods in which nodes took others for down.
 pub mod absences;
 /// The events that the journal records.
-pub mod event;
+mod event;
 /// The ground truth, which oracles compare with what nodes report.
-pub mod ground_truth;
+mod ground_truth;
 /// The links that nodes report.
-pub mod links;
+mod links;
 pub mod reported_violations;
 /// The state that the events of a watch add up to.
 pub mod watch_replay;
@@ -25,11 +25,14 @@ use tidings::{LinkInfo, Stats};
 use tokio::time::Instant;
 
 use crate::journal::absences::Absences;
-use crate::journal::event::TraceEvent;
-use crate::journal::ground_truth::GroundTruth;
-use crate::journal::links::{LinkEnd, LinkTraffic};
 use crate::plan::Plan;
 use crate::seed;
+
+pub use event::{Phase, SessionNumber, StreamItem, TraceEvent};
+pub use ground_truth::{
+    AcceptedMessage, GroundTruth, HostState, MembershipState, SessionState, StartedStream,
+};
+pub use links::{LinkEnd, LinkTraffic};
 
 /// Records everything that happens in a simulation. Each event goes into
 /// the trace, to the oracles, and into the ground truth, in that order.
@@ -135,29 +138,17 @@ impl Journal {
 
     /// Passes a node's counters to the oracles.
     pub fn record_counters(&self, host: usize, stats: &Stats) {
-        let at = self.began.elapsed();
-        let mut state = self.state.lock();
-        state.truth.at = at;
-        let State { oracles, truth, .. } = &mut *state;
-        let found = oracles
-            .iter_mut()
-            .find_map(|o| o.check_counters(host, stats, truth).err());
-        state.record_violation(at, found);
+        self.check(|oracle, truth| oracle.check_counters(host, stats, truth));
     }
 
     /// Passes a node's links to the oracles.
     pub fn record_links(&self, host: usize, links: &[LinkInfo]) {
-        let at = self.began.elapsed();
-        let mut state = self.state.lock();
-        state.truth.at = at;
-        let State { oracles, truth, .. } = &mut *state;
         let ends = LinkEnd::all_of(host, links);
-        let carriages = LinkTraffic::all_of(host, links);
-        let found = oracles.iter_mut().find_map(|o| {
-            let linked = o.check_links(host, &ends, truth);
-            linked.and(o.check_traffic(host, &carriages, truth)).err()
+        let traffic = LinkTraffic::all_of(host, links);
+        self.check(|oracle, truth| {
+            let linked = oracle.check_links(host, &ends, truth);
+            linked.and(oracle.check_traffic(host, &traffic, truth))
         });
-        state.record_violation(at, found);
     }
 
     /// Records the violation of an invariant that no oracle checks.
@@ -168,13 +159,18 @@ impl Journal {
 
     /// Lets the oracles make their final checks.
     pub fn finish(&self) {
+        self.check(|oracle, truth| oracle.finish(truth));
+    }
+
+    /// Runs a check with each oracle until one finds a violation, and records that violation.
+    fn check(&self, check: impl Fn(&mut dyn Oracle, &GroundTruth) -> Result<(), String>) {
         let at = self.began.elapsed();
         let mut state = self.state.lock();
         state.truth.at = at;
         let State { oracles, truth, .. } = &mut *state;
         let found = oracles
             .iter_mut()
-            .find_map(|oracle| oracle.finish(truth).err());
+            .find_map(|oracle| check(&mut **oracle, truth).err());
         state.record_violation(at, found);
     }
 

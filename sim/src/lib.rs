@@ -4,9 +4,6 @@
 //! any failure can be repeated. A simulated node never uses a real socket or clock.
 //!
 //! `sim/README.md` says what is real, and what the simulator does not test.
-//!
-//! The layers, from the bottom: [`network`], [`plan`], [`journal`], then [`oracle`] beside
-//! [`clients`] and [`host`], then [`simulation`] and [`batch`].
 
 pub mod batch;
 pub mod byzantine;

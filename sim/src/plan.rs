@@ -139,6 +139,11 @@ impl Default for Plan {
 }
 
 impl Plan {
+    /// Appends an event that happens `at` seconds.
+    fn add(&mut self, at: f64, event: PlanEvent) {
+        self.event.push(Timed { at, event });
+    }
+
     /// Parses a plan, and checks that its events name hosts and topics that can exist.
     pub fn parse(text: &str) -> Result<Self, PlanError> {
         let plan: Self = toml::from_str(text)?;

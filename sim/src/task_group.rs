@@ -18,8 +18,7 @@ pub struct TaskGroup {
     pub token: CancellationToken,
     /// Tracks the tasks.
     pub tracker: TaskTracker,
-    /// Aborts the tasks. To check the token at each
-    /// poll would cost more than many polls themselves.
+    /// Aborts the tasks, because checking the token at each poll would cost more than most polls.
     running: Arc<Mutex<Vec<AbortHandle>>>,
 }
 

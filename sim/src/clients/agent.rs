@@ -12,8 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::clients::session;
-use crate::journal::Journal;
-use crate::journal::event::{SessionNumber, TraceEvent};
+use crate::journal::{Journal, SessionNumber, TraceEvent};
 use crate::plan::event::Reach;
 use crate::plan::{Plan, workload_topic};
 use crate::task_group::TaskGroup;

@@ -2,8 +2,7 @@
 
 use tidings::{Delivery, Inbox, Message, Node, Session, SessionOptions, Topic};
 
-use crate::journal::Journal;
-use crate::journal::event::TraceEvent;
+use crate::journal::{Journal, TraceEvent};
 use crate::name;
 
 /// Publishes a burst of kept messages, numbered from 0, or clears the topic if there are none.

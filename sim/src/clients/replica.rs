@@ -6,8 +6,7 @@ use tidings::{Event, Node, Time};
 use tidings_mcp::{Change, Notifier, NotifierOptions, ServerName, Uri};
 use tokio::time::sleep;
 
-use crate::journal::Journal;
-use crate::journal::event::TraceEvent;
+use crate::journal::{Journal, TraceEvent};
 use crate::name;
 use crate::plan::RESOURCES;
 

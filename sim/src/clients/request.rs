@@ -8,8 +8,7 @@ use tidings::{
 use tokio::time::{Instant, timeout};
 
 use crate::clients::{server, session};
-use crate::journal::Journal;
-use crate::journal::event::{SessionNumber, TraceEvent};
+use crate::journal::{Journal, SessionNumber, TraceEvent};
 use crate::plan::event::{RequestKind, RequestResult};
 
 /// A request that a client sends from a host, in a session of its own.

@@ -6,8 +6,7 @@ use tidings::{
 };
 
 use crate::clients::session;
-use crate::journal::Journal;
-use crate::journal::event::{SessionNumber, TraceEvent};
+use crate::journal::{Journal, SessionNumber, TraceEvent};
 use crate::task_group::TaskGroup;
 
 /// A session on a host that answers the requests it receives, or forwards them.

@@ -2,8 +2,7 @@
 
 use tidings::{Inbox, Node, OpenError, Overflow, Session, SessionOptions};
 
-use crate::journal::Journal;
-use crate::journal::event::{SessionNumber, TraceEvent};
+use crate::journal::{Journal, SessionNumber, TraceEvent};
 
 /// Opens a session on the node of this host, for the client with this number.
 pub(super) fn open(

@@ -6,8 +6,7 @@ use tidings::{FollowError, Followed, Node, StreamEnd, StreamId, StreamOptions};
 use tokio::time::sleep;
 
 use crate::clients::{server, session};
-use crate::journal::Journal;
-use crate::journal::event::{StreamItem, TraceEvent};
+use crate::journal::{Journal, StreamItem, TraceEvent};
 use crate::plan::event::Finish;
 
 /// A client on a host that writes a stream, in a session of its own.

@@ -1,9 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::journal::Oracle;
-use crate::journal::event::TraceEvent;
-use crate::journal::ground_truth::GroundTruth;
-use crate::journal::links::{LinkEnd, LinkTraffic};
+use crate::journal::{GroundTruth, LinkEnd, LinkTraffic, Oracle, TraceEvent};
 use tidings::{Incarnation, Stats};
 
 /// Every accepted message is delivered, or counted as dropped.
@@ -88,7 +85,7 @@ impl Oracle for Accounting {
                     dropped_local(stats),
                 ));
             }
-            let mine = |session: &&crate::journal::ground_truth::SessionState| {
+            let mine = |session: &&crate::journal::SessionState| {
                 (session.host, session.incarnation) == (*host, *incarnation)
             };
             let sessions = || truth.sessions.iter().filter(mine);

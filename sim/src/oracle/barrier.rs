@@ -2,9 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidings::{Incarnation, MemberId, Stats};
 
-use crate::journal::Oracle;
-use crate::journal::event::{SessionNumber, TraceEvent};
-use crate::journal::ground_truth::GroundTruth;
+use crate::journal::{GroundTruth, Oracle, SessionNumber, TraceEvent};
 use crate::plan::event::Reach;
 
 /// Once a subscription barrier has returned, each node that confirmed the

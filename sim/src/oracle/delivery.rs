@@ -2,9 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidings::{Incarnation, MemberId, Stats, Topic};
 
-use crate::journal::Oracle;
-use crate::journal::event::{Phase, SessionNumber, TraceEvent};
-use crate::journal::ground_truth::{GroundTruth, SessionState};
+use crate::journal::{GroundTruth, Oracle, Phase, SessionNumber, SessionState, TraceEvent};
 use crate::oracle::arrival_log::{Arrival, ArrivalLog};
 use crate::plan::event::Reach;
 

@@ -2,11 +2,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidings::{Incarnation, MemberId, Topic};
 
-use crate::journal::Oracle;
 use crate::journal::absences::Run;
-use crate::journal::event::{SessionNumber, TraceEvent};
-use crate::journal::ground_truth::GroundTruth;
-use crate::journal::links::LinkTraffic;
+use crate::journal::{GroundTruth, LinkTraffic, Oracle, SessionNumber, TraceEvent};
 use crate::plan::event::Reach;
 
 /// A gap is reported for every message that did not reach a node with a subscriber. Both that node

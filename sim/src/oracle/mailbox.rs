@@ -1,8 +1,6 @@
 use std::collections::HashMap;
 
-use crate::journal::Oracle;
-use crate::journal::event::{SessionNumber, TraceEvent};
-use crate::journal::ground_truth::GroundTruth;
+use crate::journal::{GroundTruth, Oracle, SessionNumber, TraceEvent};
 
 /// No more messages wait for a subscriber than its mailbox may hold.
 ///

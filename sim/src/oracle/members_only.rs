@@ -1,6 +1,4 @@
-use crate::journal::Oracle;
-use crate::journal::event::TraceEvent;
-use crate::journal::ground_truth::GroundTruth;
+use crate::journal::{GroundTruth, Oracle, TraceEvent};
 
 /// Only members receive a message. Their pattern matches its topic,
 /// their membership had not ended when it was published, and they are

@@ -1,9 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::journal::Oracle;
-use crate::journal::event::{SessionNumber, TraceEvent};
-use crate::journal::ground_truth::GroundTruth;
-use crate::journal::links::LinkTraffic;
+use crate::journal::{GroundTruth, LinkTraffic, Oracle, SessionNumber, TraceEvent};
 
 /// Two living nodes lose nothing, and report no gap, unless a hold or the room ran out.
 ///

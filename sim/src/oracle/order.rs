@@ -2,9 +2,7 @@ use std::collections::HashMap;
 
 use tidings::MemberId;
 
-use crate::journal::Oracle;
-use crate::journal::event::{SessionNumber, TraceEvent};
-use crate::journal::ground_truth::GroundTruth;
+use crate::journal::{GroundTruth, Oracle, SessionNumber, TraceEvent};
 
 /// A subscriber receives the messages of one publisher in the order of their
 /// publication, over all topics. No membership receives a message twice.

@@ -3,9 +3,7 @@ use std::time::Duration;
 
 use tidings::{Stats, Topic};
 
-use crate::journal::Oracle;
-use crate::journal::event::{SessionNumber, TraceEvent};
-use crate::journal::ground_truth::{GroundTruth, SessionState};
+use crate::journal::{GroundTruth, Oracle, SessionNumber, SessionState, TraceEvent};
 
 /// The longest wait that mailboxes on the publisher's own node explain. Agents
 /// of plans with floods read at once or not at all, which costs half a second.

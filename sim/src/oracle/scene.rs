@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use tidings::{MemberId, Scope};
 
-use crate::journal::Oracle;
 use crate::journal::absences::Absences;
-use crate::journal::event::{SessionNumber, TraceEvent};
-use crate::journal::ground_truth::GroundTruth;
+use crate::journal::{GroundTruth, Oracle, SessionNumber, TraceEvent};
 use crate::plan::event::Reach;
 
 /// The time that the nodes hold messages for each other.

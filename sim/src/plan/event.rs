@@ -436,7 +436,7 @@ pub enum DropReason {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Finish {
-    /// Its writer finishes it.
+    /// The writer finishes the stream.
     Finish,
     /// Its writer reports a failure.
     Fail,

@@ -8,7 +8,7 @@ use tidings::{
 
 use crate::clients::agent::Agent;
 use crate::host::NodeInstance;
-use crate::journal::event::TraceEvent;
+use crate::journal::TraceEvent;
 use crate::plan;
 use crate::plan::event::PlanEvent;
 use crate::simulation::Simulation;
@@ -252,7 +252,7 @@ impl Simulation {
         let options = AssuredOptions {
             timeout: Duration::from_millis(timeout_ms)
                 .try_into()
-                .expect("a plan has times that can be"),
+                .expect("a plan's timeouts are within bounds"),
             wait_for: match acknowledged {
                 true => WaitFor::Acknowledged,
                 false => WaitFor::Taken,

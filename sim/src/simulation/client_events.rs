@@ -12,7 +12,7 @@ use crate::clients::server::Server;
 use crate::clients::stream::{Follower, Writer};
 use crate::clients::{kept, replica};
 use crate::host::NodeInstance;
-use crate::journal::event::TraceEvent;
+use crate::journal::TraceEvent;
 use crate::plan::event::{PlanEvent, RequestKind};
 use crate::simulation::Simulation;
 use crate::{name, plan};

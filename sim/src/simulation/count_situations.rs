@@ -2,7 +2,7 @@
 
 use tidings::{GossipFault, Outcome};
 
-use crate::journal::ground_truth::GroundTruth;
+use crate::journal::GroundTruth;
 use crate::name;
 use crate::plan::byzantine_config::Lie;
 use crate::plan::event::{PlanEvent, RequestResult};

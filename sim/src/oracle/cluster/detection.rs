@@ -2,9 +2,7 @@ use std::time::Duration;
 
 use tidings::Config;
 
-use crate::journal::Oracle;
-use crate::journal::event::{Phase, TraceEvent};
-use crate::journal::ground_truth::GroundTruth;
+use crate::journal::{GroundTruth, Oracle, Phase, TraceEvent};
 
 /// Returns the time that views may take to match the ground truth, once the network is whole.
 ///

@@ -1,6 +1,4 @@
-use crate::journal::Oracle;
-use crate::journal::event::TraceEvent;
-use crate::journal::ground_truth::GroundTruth;
+use crate::journal::{GroundTruth, Oracle, TraceEvent};
 use crate::name;
 use tidings::{GossipFault, Stats};
 

@@ -2,10 +2,7 @@ use std::collections::BTreeMap;
 
 use tidings::LinkNumber;
 
-use crate::journal::Oracle;
-use crate::journal::event::{Phase, TraceEvent};
-use crate::journal::ground_truth::GroundTruth;
-use crate::journal::links::LinkEnd;
+use crate::journal::{GroundTruth, LinkEnd, Oracle, Phase, TraceEvent};
 
 /// In a quiet network each two nodes have a link, which holds and is the same at both ends.
 #[derive(Debug, Default)]

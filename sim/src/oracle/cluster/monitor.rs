@@ -1,8 +1,6 @@
 use std::collections::BTreeMap;
 
-use crate::journal::event::TraceEvent;
-use crate::journal::ground_truth::GroundTruth;
-use crate::journal::{Oracle, watch_replay};
+use crate::journal::{GroundTruth, Oracle, TraceEvent, watch_replay};
 
 /// A watch reports each join and leave, each node that comes and goes, and the metadata
 /// of members, exactly once. At the end the events add up to the ground truth.

@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidings::{Incarnation, MemberId, Metadata, NodeId, Pattern, Scope, Topic, View};
 
-use crate::journal::ground_truth::GroundTruth;
+use crate::journal::GroundTruth;
 use crate::name;
 
 /// The contents of all views, once they match the ground truth.

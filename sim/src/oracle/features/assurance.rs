@@ -2,9 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidings::{Incarnation, MemberId, Outcome};
 
-use crate::journal::Oracle;
-use crate::journal::event::{Phase, SessionNumber, TraceEvent};
-use crate::journal::ground_truth::{GroundTruth, SessionState};
+use crate::journal::{GroundTruth, Oracle, Phase, SessionNumber, SessionState, TraceEvent};
 
 /// The publisher of an assured message receives true outcomes.
 ///

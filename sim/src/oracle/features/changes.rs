@@ -2,9 +2,7 @@ use std::collections::BTreeMap;
 
 use tidings::Incarnation;
 
-use crate::journal::Oracle;
-use crate::journal::event::TraceEvent;
-use crate::journal::ground_truth::GroundTruth;
+use crate::journal::{GroundTruth, Oracle, TraceEvent};
 use crate::plan::RESOURCES;
 
 /// Once the network is whole, each listener has been notified of all

@@ -2,9 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidings::Incarnation;
 
-use crate::journal::Oracle;
-use crate::journal::event::TraceEvent;
-use crate::journal::ground_truth::GroundTruth;
+use crate::journal::{GroundTruth, Oracle, TraceEvent};
 
 /// A burst, and the number of a message in it.
 type Value = (u64, u32);

@@ -3,9 +3,7 @@ use std::time::Duration;
 
 use tidings::{MemberId, Outcome, Pattern, QueueGroup, Topic};
 
-use crate::journal::Oracle;
-use crate::journal::event::{Phase, SessionNumber, TraceEvent};
-use crate::journal::ground_truth::{GroundTruth, SessionState};
+use crate::journal::{GroundTruth, Oracle, Phase, SessionNumber, SessionState, TraceEvent};
 use crate::plan::event::{RequestKind, RequestResult};
 
 /// Every request ends with a reply, or with the reason why there is none.

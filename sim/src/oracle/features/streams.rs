@@ -1,9 +1,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::journal::Oracle;
-use crate::journal::event::{Phase, StreamItem, TraceEvent};
-use crate::journal::ground_truth::GroundTruth;
+use crate::journal::{GroundTruth, Oracle, Phase, StreamItem, TraceEvent};
 use crate::plan::event::Finish;
 
 /// A follower receives what was written to a stream, or the

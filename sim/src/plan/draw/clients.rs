@@ -2,7 +2,7 @@ use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
 use crate::plan::event::{Finish, PlanEvent, RequestKind};
-use crate::plan::{CHANGING, Plan, Timed};
+use crate::plan::{CHANGING, Plan};
 use crate::seed;
 
 /// Adds servers that come and go, and requests to them. They are drawn from the plan's seed.
@@ -13,9 +13,9 @@ pub(super) fn with_services(mut plan: Plan) -> Plan {
         let at = random.random_range(0.0..plan.chaos_s / 2.0);
         let host = random.random_range(0..plan.nodes);
         let served = topic(random);
-        plan.event.push(Timed {
+        plan.add(
             at,
-            event: PlanEvent::Serve {
+            PlanEvent::Serve {
                 host,
                 server,
                 topic: match random.random_range(0..10) {
@@ -29,14 +29,11 @@ pub(super) fn with_services(mut plan: Plan) -> Plan {
                 },
                 passes_to: None,
             },
-        });
+        );
         if random.random_bool(0.5) {
             let at = random.random_range(at..plan.chaos_s);
             let dies = random.random_bool(0.4);
-            plan.event.push(Timed {
-                at,
-                event: PlanEvent::Dismiss { host, server, dies },
-            });
+            plan.add(at, PlanEvent::Dismiss { host, server, dies });
             // Send requests before other nodes can know that the server is gone.
             for _ in 0..random.random_range(0..4) {
                 let at = at + random.random_range(0.0..0.01);
@@ -64,7 +61,7 @@ fn ask(plan: &mut Plan, random: &mut ChaCha8Rng, at: f64, topic: String) {
         },
     };
     let at = at.min(plan.chaos_s);
-    plan.event.push(Timed { at, event });
+    plan.add(at, event);
 }
 
 fn topic(random: &mut ChaCha8Rng) -> String {
@@ -84,9 +81,9 @@ pub(super) fn with_streams(mut plan: Plan) -> Plan {
             _ => (random.random_range(1..300), random.random_range(1..100)),
         };
         let writer = random.random_range(0..plan.nodes);
-        plan.event.push(Timed {
+        plan.add(
             at,
-            event: PlanEvent::Write {
+            PlanEvent::Write {
                 host: writer,
                 stream,
                 chunks,
@@ -97,7 +94,7 @@ pub(super) fn with_streams(mut plan: Plan) -> Plan {
                     _ => Finish::Finish,
                 },
             },
-        });
+        );
         for _ in 0..random.random_range(1..6) {
             let at = plan.chaos_s.min(at + random.random_range(0.0..4.0));
             let follower = random.random_range(0..plan.nodes);
@@ -106,11 +103,11 @@ pub(super) fn with_streams(mut plan: Plan) -> Plan {
                 // lost. Faults at random places almost never make a stream unreachable.
                 let (from, to) = (writer, follower);
                 let event = PlanEvent::OneWay { from, to };
-                plan.event.push(Timed { at, event });
+                plan.add(at, event);
             }
-            plan.event.push(Timed {
+            plan.add(
                 at,
-                event: PlanEvent::Follow {
+                PlanEvent::Follow {
                     host: follower,
                     stream,
                     from: match random.random_range(0..4) {
@@ -122,7 +119,7 @@ pub(super) fn with_streams(mut plan: Plan) -> Plan {
                         _ => 0,
                     },
                 },
-            });
+            );
         }
     }
     plan
@@ -135,19 +132,13 @@ pub(super) fn with_listeners(mut plan: Plan) -> Plan {
     for _ in 0..random.random_range(2..=5) {
         let at = random.random_range(0.0..plan.chaos_s / 2.0);
         let host = random.random_range(0..plan.nodes);
-        plan.event.push(Timed {
-            at,
-            event: PlanEvent::Listen { host },
-        });
+        plan.add(at, PlanEvent::Listen { host });
     }
     for _ in 0..random.random_range(3..60) {
         let at = random.random_range(0.0..plan.chaos_s);
         let host = random.random_range(0..plan.nodes);
         let resource = random.random_range(0..CHANGING);
-        plan.event.push(Timed {
-            at,
-            event: PlanEvent::Change { host, resource },
-        });
+        plan.add(at, PlanEvent::Change { host, resource });
     }
     plan
 }
@@ -162,15 +153,12 @@ pub(super) fn with_kept(mut plan: Plan) -> Plan {
             topic: random.random_range(0..4),
             messages: random.random_range(0..10),
         };
-        plan.event.push(Timed { at, event: keep });
+        plan.add(at, keep);
         if random.random_bool(0.3) {
             // Subscribe while the burst is under way.
             let at = plan.chaos_s.min(at + random.random_range(0.0..0.01));
             let host = random.random_range(0..plan.nodes);
-            plan.event.push(Timed {
-                at,
-                event: PlanEvent::ReadKept { host },
-            });
+            plan.add(at, PlanEvent::ReadKept { host });
         }
     }
     plan

@@ -151,18 +151,12 @@ impl Draw {
         let step = self.random.random_range(0.05..0.5);
         let mut at = begin;
         for host in hosts.clone() {
-            self.events.push(Timed {
-                at,
-                event: PlanEvent::Isolate { host },
-            });
+            self.schedule(at, PlanEvent::Isolate { host });
             at += step;
         }
         hosts.shuffle(&mut self.random);
         for host in hosts {
-            self.events.push(Timed {
-                at,
-                event: PlanEvent::Rejoin { host },
-            });
+            self.schedule(at, PlanEvent::Rejoin { host });
             at += step;
         }
     }
@@ -268,15 +262,9 @@ impl Draw {
         let host = self.host();
         let mut at = self.random.random_range(0.0..CHAOS_S / 2.0);
         for _ in 0..self.random.random_range(2..6) {
-            self.events.push(Timed {
-                at,
-                event: PlanEvent::Crash { host },
-            });
+            self.schedule(at, PlanEvent::Crash { host });
             at += self.random.random_range(0.01..0.5);
-            self.events.push(Timed {
-                at,
-                event: PlanEvent::Start { host },
-            });
+            self.schedule(at, PlanEvent::Start { host });
             at += self.random.random_range(0.1..1.0);
         }
     }
@@ -365,21 +353,15 @@ impl Draw {
     fn cut_off(&mut self, hosts: &[usize]) {
         for host in hosts.iter().copied() {
             let at = self.random.random_range(1.0..6.0);
-            self.events.push(Timed {
-                at,
-                event: PlanEvent::Isolate { host },
-            });
-            self.events.push(Timed {
-                at: at + 7.0,
-                event: PlanEvent::Rejoin { host },
-            });
+            self.schedule(at, PlanEvent::Isolate { host });
+            self.schedule(at + 7.0, PlanEvent::Rejoin { host });
         }
     }
 
     /// Adds an event at a random time, which it returns.
     fn at(&mut self, event: PlanEvent) -> f64 {
         let at = self.random.random_range(0.0..CHAOS_S);
-        self.events.push(Timed { at, event });
+        self.schedule(at, event);
         at
     }
 
@@ -391,6 +373,10 @@ impl Draw {
             0.0..10.0
         };
         let at = (at + self.random.random_range(pause)).min(CHAOS_S);
+        self.schedule(at, event);
+    }
+
+    fn schedule(&mut self, at: f64, event: PlanEvent) {
         self.events.push(Timed { at, event });
     }
 

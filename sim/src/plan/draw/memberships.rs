@@ -1,7 +1,7 @@
 use rand::Rng;
 
 use crate::plan::event::PlanEvent;
-use crate::plan::{Plan, Timed, workload_topic};
+use crate::plan::{Plan, workload_topic};
 use crate::seed;
 
 /// Adds subscriptions whose agents wait until all other
@@ -32,8 +32,7 @@ pub(super) fn with_barriers(mut plan: Plan) -> Plan {
                 within_s,
             },
         ];
-        let timed = events.map(|event| Timed { at, event });
-        plan.event.extend(timed);
+        events.into_iter().for_each(|event| plan.add(at, event));
     }
     plan
 }
@@ -57,7 +56,7 @@ pub(super) fn with_updates(mut plan: Plan) -> Plan {
             pattern: workload_topic(random.random_range(0..6)),
             metadata,
         };
-        plan.event.push(Timed { at, event });
+        plan.add(at, event);
     }
     for n in 0..random.random_range(0..12) {
         let at = random.random_range(0.0..plan.chaos_s);
@@ -69,7 +68,7 @@ pub(super) fn with_updates(mut plan: Plan) -> Plan {
                 _ => format!("what it was for the {n}th time"),
             },
         };
-        plan.event.push(Timed { at, event });
+        plan.add(at, event);
     }
     plan
 }

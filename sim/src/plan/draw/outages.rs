@@ -1,7 +1,7 @@
 use rand::Rng;
 
 use crate::plan::event::PlanEvent;
-use crate::plan::{Plan, Timed, workload_topic};
+use crate::plan::{Plan, workload_topic};
 use crate::seed;
 
 /// The agent that floods waits when it is asked to. The next one drops its messages instead.
@@ -30,7 +30,7 @@ pub(super) fn with_flooded_outage(mut plan: Plan) -> Plan {
         (random.random_range(4.0..8.0), PlanEvent::Rejoin { host }),
     ] {
         let at = plan.chaos_s.min(began + after);
-        plan.event.push(Timed { at, event });
+        plan.add(at, event);
     }
     plan
 }

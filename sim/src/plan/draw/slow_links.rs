@@ -4,8 +4,8 @@ use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
 use crate::network::conditions::Conditions;
+use crate::plan::Plan;
 use crate::plan::event::PlanEvent;
-use crate::plan::{Plan, Timed};
 use crate::seed;
 
 /// The topic of the floods. It has one subscriber, because each further one costs processor time.
@@ -41,9 +41,8 @@ pub(super) fn with_slow_links(mut plan: Plan) -> Plan {
         to: None,
         conditions: slow_link(random),
     };
-    let mut add = |at, event| plan.event.push(Timed { at, event });
-    add(0.0, subscribe);
-    add(random.random_range(0.0..3.0), slow_down);
+    plan.add(0.0, subscribe);
+    plan.add(random.random_range(0.0..3.0), slow_down);
     let agents = &AGENTS[..random.random_range(1..=AGENTS.len())];
     let bytes_each = random.random_range(FLOOD_BYTES) / agents.len();
     for agent in agents {
@@ -55,7 +54,7 @@ pub(super) fn with_slow_links(mut plan: Plan) -> Plan {
             times: bytes_each / bytes,
             bytes,
         };
-        add(random.random_range(2.0..5.0), flood);
+        plan.add(random.random_range(2.0..5.0), flood);
     }
     plan
 }
