@@ -1,7 +1,7 @@
 //! Checks every gossip message from a peer before chitchat reads it.
 //!
-//! chitchat trusts its input: it unpacks without a bound and panics on input that it would
-//! never send itself. So the guard parses each message first and rejects it whole if it breaks a rule
+//! chitchat trusts its input: it unpacks without a bound and panics on input that it would never
+//! send itself. So the guard parses each message first and rejects it whole if it breaks a rule
 //! ([`GossipMessage`]). Every message of an honest node keeps these rules. From the others the
 //! guard drops parts that this node must not accept: claims about this node itself, and content
 //! beyond the memory limits ([`StateBudget`]). chitchat gets the rest, encoded again.

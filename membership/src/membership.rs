@@ -79,8 +79,8 @@ impl Membership {
     /// Starts membership over a pipe. The view first contains only this node. The node finds peers
     /// through the seeds, which may change at any time and need not be up yet.
     ///
-    /// `local_run` identifies this node. Its incarnation must be greater than all earlier ones, or peers
-    /// ignore it. Gossip of another cluster is rejected.
+    /// `local_run` identifies this node. Its incarnation must be greater than all earlier ones, or
+    /// peers ignore it. Gossip of another cluster is rejected.
     ///
     /// The node signs its records with `credentials`. Without them, peers accept nothing from it,
     /// and it accepts nothing from them.

@@ -5,5 +5,4 @@
 //! wants a link to an authenticated peer, and never closes a link or issues a certificate.
 
 pub(crate) mod credentials;
-mod own_certificate;
 pub(crate) mod tls;

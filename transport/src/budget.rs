@@ -53,8 +53,8 @@ impl Budget {
         bytes <= free && holding <= free
     }
 
-    /// Returns the size up to which a holder of `holding` bytes may grow: the point where it holds as
-    /// much as is left free.
+    /// Returns the size up to which a holder of `holding` bytes may grow: the point where it holds
+    /// as much as is left free.
     pub fn share(&self, holding: usize) -> usize {
         holding.saturating_add(self.free(holding)) / 2
     }

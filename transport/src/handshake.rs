@@ -104,7 +104,8 @@ impl Handshake {
                 CloseCode::NameTaken
             }));
         }
-        if let Some(earlier) = links.link_before(&peer, hello.incarnation)
+        if let Some(earlier) = links.link(&peer)
+            && earlier.run.incarnation < hello.incarnation
             && namesake::is_still_running(&earlier, connection.remote_address()).await
         {
             return Err(HandshakeError::Namesake(peer, earlier.run.addr));

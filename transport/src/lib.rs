@@ -11,11 +11,6 @@
 //!
 //! `docs/reference/protocol.md` describes the wire format.
 
-// The layers, from the bottom. Each one uses only those before it:
-// 1. `wire`, `budget`, `congestion`, `net`, `stats`, `config`, `quic`: formats and settings
-// 2. `auth`, `lane`, `control`, `mesh`: certificates, queues and decisions
-// 3. `peer`, `receive`, `link`: the state of peers and of their connections
-// 4. `link_io`, `handshake`, `transport`: the tasks, and the public handle that starts them
 mod auth;
 mod budget;
 mod config;

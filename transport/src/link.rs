@@ -1,8 +1,9 @@
 //! The links of a node: which there are, which peers are refused or suspended, and the monitors
 //! that close silent links and those whose certificate is no longer valid.
 //!
-//! [`Links`](links::Links) performs the decisions of the `mesh` module. Nothing here dials, or reads
-//! or writes a stream. A link never outlives its connection: the next connection is another link.
+//! [`Links`](links::Links) performs the decisions of the `mesh` module. Nothing here dials, or
+//! reads or writes a stream. A link never outlives its connection: the next connection is another
+//! link.
 
 pub(crate) mod links;
 pub(crate) mod monitor;

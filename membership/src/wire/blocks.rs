@@ -18,8 +18,8 @@ pub(crate) fn unpack(from: &mut Reader<'_>) -> Result<Vec<u8>, MessageError> {
     is_all.then_some(unpacked).ok_or(MessageError::Blocks)
 }
 
-/// Unpacks as many blocks as a message may have, and returns whether these are all. Checks the
-/// length of each block before it unpacks it.
+/// Unpacks as many blocks as a message may have, and returns whether none is left. Checks the
+/// length of each block before unpacking it.
 pub(crate) fn unpack_some(from: &mut Reader<'_>) -> Result<(Vec<u8>, bool), MessageError> {
     let mut unpacked = Vec::new();
     for _ in 0..BLOCKS_MAX {

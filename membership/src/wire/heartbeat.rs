@@ -52,7 +52,7 @@ pub(crate) struct HeartbeatVerifier {
 pub(crate) enum HeartbeatCheck {
     /// It is valid and the newest.
     New,
-    /// This one or a newer one is known.
+    /// This heartbeat or a newer one is already known.
     Old,
     /// No known anchor can verify it.
     Unknown,

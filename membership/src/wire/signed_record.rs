@@ -42,8 +42,8 @@ pub(crate) struct Record<'a> {
 }
 
 impl StateChecksum {
-    /// Computes the checksum that a state will have with these new versions, of which the first one
-    /// of a key counts. Without a state, only they count.
+    /// Computes the checksum that a state will have after these updates. If a key is updated twice,
+    /// the first entry applies. Without a state, it covers only the updates.
     pub(crate) fn with<'a>(
         state: Option<&'a NodeState>,
         updates: impl IntoIterator<Item = (&'a str, u64)>,
@@ -191,7 +191,7 @@ const FORMAT: u8 = 1;
 const SUM_BYTES: usize = 16;
 /// The length of the keys and versions of a state that uses all buckets.
 const SUMMED_BYTES: usize = 16 << 10;
-/// The separator. The last one in a value counts, although texts contain none.
+/// Separates the text from the seal. Texts contain none, but the parser splits at the last one.
 const DOT: char = '.';
 
 #[cfg(test)]

@@ -125,18 +125,16 @@ impl Links {
         })
     }
 
-    /// Returns the link to this incarnation of a peer.
-    pub(crate) fn link_to(&self, peer: &NodeId, incarnation: Incarnation) -> Option<Arc<Link>> {
+    /// Returns the link to a peer, whatever its incarnation.
+    pub(crate) fn link(&self, peer: &NodeId) -> Option<Arc<Link>> {
         let state = self.state.lock();
-        let link = state.links.get(&state.mesh.link(peer)?)?;
-        (link.run.incarnation == incarnation).then(|| Arc::clone(link))
+        state.links.get(&state.mesh.link(peer)?).cloned()
     }
 
-    /// Returns the link to a peer, if it leads to an earlier incarnation than this one.
-    pub(crate) fn link_before(&self, peer: &NodeId, incarnation: Incarnation) -> Option<Arc<Link>> {
-        let state = self.state.lock();
-        let link = state.links.get(&state.mesh.link(peer)?)?;
-        (link.run.incarnation < incarnation).then(|| Arc::clone(link))
+    /// Returns the link to this incarnation of a peer.
+    pub(crate) fn link_to(&self, peer: &NodeId, incarnation: Incarnation) -> Option<Arc<Link>> {
+        self.link(peer)
+            .filter(|link| link.run.incarnation == incarnation)
     }
 
     pub(crate) fn peer(&self, name: &NodeId) -> Arc<Peer> {

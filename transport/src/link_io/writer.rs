@@ -19,8 +19,8 @@ use crate::link::Link;
 use crate::link::links::Links;
 use crate::wire::control::Control;
 
-/// Sends everything on the control stream of one link: documents, confirmations, gossip, reports and
-/// questions.
+/// Sends everything on the control stream of one link: documents, confirmations, gossip, reports
+/// and questions.
 pub(crate) async fn write_control(link: Arc<Link>, links: Arc<Links>, stream: SendStream) {
     if let Err(error) = send_control(&link, &links, stream).await {
         debug!(peer = %link.run.node, %error, "control stream ended");

@@ -10,6 +10,7 @@ mod world;
 use proptest::prelude::*;
 
 use super::*;
+use node::hello;
 use step::step;
 use world::World;
 
@@ -32,17 +33,6 @@ proptest! {
 fn run(node: &str, incarnation: u64, port: u16) -> NodeRun {
     let addr = ([10, 0, 0, 1], port).into();
     NodeRun::new(node.parse().unwrap(), incarnation.into(), addr)
-}
-
-/// Returns the Hello of a peer that gives or repeats this link number.
-fn hello(run: &NodeRun, number: LinkNumber) -> Hello {
-    Hello {
-        version: crate::wire::control::VERSION,
-        incarnation: run.incarnation,
-        advertised: run.addr,
-        lanes: 1,
-        number,
-    }
 }
 
 /// Returns the number of a link that node 1 has numbered.

@@ -10,6 +10,7 @@ use proptest::sample::Index;
 use tidings_identity::NodeRun;
 use tokio::time::advance;
 
+use super::run_paused;
 use crate::bucket::packed::{pack, packed_bytes_max};
 use crate::bucket::{Bucket, MemberEntry};
 use crate::gossip::test_node::{TestNode, guard, prove_sound, record_signer};
@@ -133,12 +134,7 @@ proptest! {
         count in 2..5_usize,
         actions in proptest::collection::vec(action(), 0..150),
     ) {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .start_paused(true)
-            .build()
-            .unwrap();
-        runtime.block_on(run_cluster(count, actions));
+        run_paused(run_cluster(count, actions));
     }
 }
 

@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 
+use super::run_paused;
 use crate::gossip::message_builder::{
     ack, certificate, digest_entry, id, id_at, node_delta, signed, syn, syn_ack, u64_bytes, value,
     version as version_alone,
@@ -145,15 +146,6 @@ async fn feed(messages: Vec<Vec<u8>>) {
     prove_sound(&mut victim).await;
 }
 
-fn within_time(test: impl Future<Output = ()>) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .start_paused(true)
-        .build()
-        .unwrap();
-    runtime.block_on(test);
-}
-
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
@@ -162,14 +154,14 @@ proptest! {
         messages in proptest::collection::vec(some_message(), 1..8),
     ) {
         let first = syn(&[2, 3, 4].map(|n| digest_entry(&id(n), 1, 0)));
-        within_time(feed([vec![first], messages].concat()));
+        run_paused(feed([vec![first], messages].concat()));
     }
 
     #[test]
     fn altered_honest_messages_do_not_stop_gossip(
         changes in proptest::collection::vec((0..9_usize, changes()), 1..12),
     ) {
-        within_time(async {
+        run_paused(async {
             let honest = honest_messages().await;
             let change = |(n, changes): (usize, _)| changed(honest[n].clone(), changes);
             feed(changes.into_iter().map(change).collect()).await;

@@ -5,6 +5,7 @@ use tidings_identity::{Incarnation, NodeId, NodeRun};
 
 use crate::LinkNumber;
 use crate::mesh::Mesh;
+use crate::wire::control::{Hello, VERSION};
 
 /// A node: its mesh, and the state that the code around the mesh would hold.
 pub(super) struct Node {
@@ -59,4 +60,15 @@ pub(super) fn addr_of(place: usize) -> SocketAddr {
 
 pub(super) fn place_of(addr: SocketAddr) -> usize {
     usize::from(addr.port()) - 1
+}
+
+/// Returns the Hello of a peer that gives or repeats this link number.
+pub(super) fn hello(run: &NodeRun, number: LinkNumber) -> Hello {
+    Hello {
+        version: VERSION,
+        incarnation: run.incarnation,
+        advertised: run.addr,
+        lanes: 1,
+        number,
+    }
 }

@@ -4,11 +4,10 @@ use bytes::Bytes;
 use tidings_identity::{Incarnation, NodeId, NodeRun};
 
 use super::connection::{Connection, Message, Side, outcome};
-use super::node::{Dialling, Node, addr_of, place_of};
+use super::node::{self, Dialling, Node, addr_of, place_of};
 use super::step::Step;
 use crate::mesh::dial::Dial;
 use crate::mesh::{DialOutcome, DialStep, Effect, Mesh, Target};
-use crate::wire::control::Hello;
 use crate::{CloseCode, Gossiped, LinkNumber};
 
 /// Some nodes and the network between them. Each step checks the promises of the mesh.
@@ -287,13 +286,7 @@ impl World {
                 number.map(hello).ok_or(CloseCode::Abandoned)
             }
             Message::Hello(run, number) => {
-                let info = Hello {
-                    version: crate::wire::control::VERSION,
-                    incarnation: run.incarnation,
-                    advertised: run.addr,
-                    lanes: 1,
-                    number,
-                };
+                let info = node::hello(&run, number);
                 side.peer = Some(run);
                 side.known = true;
                 if near == 0 {
