@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| tidings_sidecar::gateway::fuzzing::client(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| tidings_servers::gateway::fuzzing::client(input));

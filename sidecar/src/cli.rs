@@ -1,50 +1,36 @@
-//! The commands of the `tidings` program, one in each file. `run` and `dev` start
-//! nodes. `tls`, `passwd`, `config` and `completions` work without a node. All
-//! other commands are clients of a running node, over its client gateway or HTTP.
+//! The commands of the `tidings` program.
+//!
+//! [`setup`] prepares a machine, and [`run`] starts nodes. The commands in [`messages`] and
+//! [`cluster`] reach a running node through [`client`]. [`tls`], [`passwd`], [`config`] and [`help`]
+//! work without a node. No command contains a server: those are in [`tidings_servers`].
 
-mod check;
 mod client;
-mod completions;
-mod dev;
-mod drain;
-mod example;
-mod explain;
-mod keyboard;
+mod cluster;
+mod config;
+mod help;
 mod logging;
-mod man;
-mod members;
-mod nodes;
-mod notify;
+mod messages;
 pub(crate) mod output;
 mod passwd;
 mod policy;
-mod process_one;
-mod program;
-mod publish;
-mod ready;
-mod reply;
-mod request;
 mod run;
-mod run_lock;
 mod setup;
 mod signals;
-mod stream;
-mod subscribe;
-mod systemd;
 mod tls;
-mod top;
-mod topics;
-mod watch;
 
 use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::builder::Resettable;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use tidings_sidecar::address::unquoted;
+use tidings_servers::address::unquoted;
 use tokio::runtime::Builder;
 
+use cluster::{drain, explain, members, nodes, ready, top, topics, watch};
+use config::ConfigCommand;
 use logging::LoggingArgs;
+use messages::{notify, process_one, publish, reply, request, stream, subscribe};
+use run::dev;
 
 /// Process groups and pub/sub among agents on many nodes, with no broker between them
 #[derive(Debug, Parser)]
@@ -94,22 +80,14 @@ pub(crate) enum Command {
     /// Show and check settings
     #[command(subcommand)]
     Config(ConfigCommand),
-    Completions(completions::CompletionsArgs),
-    Man(man::ManArgs),
+    Completions(help::CompletionsArgs),
+    Man(help::ManArgs),
 }
 
 /// A command for an MCP server.
 #[derive(Debug, Subcommand)]
 pub(crate) enum McpCommand {
     Notify(notify::NotifyArgs),
-}
-
-/// A command on configurations.
-#[derive(Debug, Subcommand)]
-pub(crate) enum ConfigCommand {
-    Check(Box<check::CheckArgs>),
-    /// Print a settings file with all settings, their meanings and their defaults
-    Example,
 }
 
 impl Cli {
@@ -180,10 +158,10 @@ impl Command {
             Self::Passwd(args) => passwd::passwd(&args).map(done),
             Self::Tls(command) => command.execute().map(done),
             Self::Policy(command) => block_on(client(), command.execute()).map(done),
-            Self::Config(ConfigCommand::Check(args)) => check::check(&args).map(done),
-            Self::Config(ConfigCommand::Example) => example::example().map(done),
-            Self::Completions(args) => completions::completions(&args, Cli::command()).map(done),
-            Self::Man(args) => man::man(&args, Cli::command()).map(done),
+            Self::Config(ConfigCommand::Check(args)) => config::check(&args).map(done),
+            Self::Config(ConfigCommand::Example) => config::example().map(done),
+            Self::Completions(args) => help::completions(&args, Cli::command()).map(done),
+            Self::Man(args) => help::man(&args, Cli::command()).map(done),
         }
     }
 }

@@ -27,7 +27,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value as Json};
 use tidings::{ConfigError, Identity};
-use tidings_sidecar::{Config, gateway};
+use tidings_servers::{Config, gateway};
 
 use convert::convert;
 use layer::{Layer, merge};
@@ -225,7 +225,7 @@ mod tests {
 
     use clap::Parser;
     use proptest::{collection, prelude::*, sample};
-    use tidings_sidecar::Sidecar;
+    use tidings_servers::Sidecar;
     use tokio::runtime::Builder;
 
     use super::*;

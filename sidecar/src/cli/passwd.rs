@@ -3,7 +3,7 @@ use std::io::{IsTerminal, stdin};
 use anyhow::{Context, ensure};
 use clap::Args;
 use data_encoding::BASE64URL_NOPAD;
-use tidings_sidecar::auth::{hash_password, hash_token};
+use tidings_servers::auth::{hash_password, hash_token};
 
 use crate::cli::output;
 

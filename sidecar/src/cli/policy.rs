@@ -10,13 +10,14 @@ use anyhow::Context;
 use clap::{Args, Subcommand};
 use reqwest::Method;
 use tidings::{Document, Net, SignedPolicy, SystemNet};
-use tidings_sidecar::auth::Policy;
-use tidings_sidecar::join::Issuer;
-use tidings_sidecar::policy::ShownPolicy;
+use tidings_servers::auth::Policy;
+use tidings_servers::join::Issuer;
+use tidings_servers::policy::ShownPolicy;
+use tidings_servers::tls::files::{self, PUBLIC};
 
 use crate::cli::client::http::HttpArgs;
 use crate::cli::output;
-use crate::cli::tls::files::{self, PUBLIC};
+use crate::cli::setup::place::default_ca_dir;
 
 /// A command on the policy.
 #[derive(Debug, Subcommand)]
@@ -74,7 +75,7 @@ impl PolicyCommand {
 
 fn sign(args: &SignArgs) -> anyhow::Result<()> {
     let (policy, text) = source::read(&args.policy.source)?;
-    let ca_dir = args.ca_dir.clone().unwrap_or_else(files::default_ca_dir);
+    let ca_dir = args.ca_dir.clone().unwrap_or_else(default_ca_dir);
     let authority = files::read_keys(&ca_dir)?;
     let path = ca_dir.join(SignedPolicy::FILE);
     // The version is the time of signing, so a damaged file can be replaced.

@@ -1,18 +1,26 @@
+//! `tidings run` and `tidings dev`: the commands that start nodes.
+//!
+//! They connect a node to its process: settings, signals and systemd. They never serve a client
+//! themselves, because the [`Sidecar`] does.
+
+pub(super) mod dev;
+pub(super) mod run_lock;
+mod systemd;
+
 use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
 use tidings::Incarnation;
-use tidings_sidecar::listeners::{PortTaken, descriptors};
-use tidings_sidecar::{Sidecar, SidecarError};
+use tidings_servers::listeners::{PortTaken, descriptors};
+use tidings_servers::{Sidecar, SidecarError};
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};
 
 use crate::cli::signals::{self, StopSignals};
-use crate::cli::{run_lock, systemd};
 use crate::settings::{Settings, SettingsArgs};
 
 /// Run a node until SIGTERM or SIGINT asks it to leave; a second signal ends it at once

@@ -9,6 +9,7 @@ mod join;
 mod node_args;
 pub(crate) mod place;
 mod token;
+pub(crate) mod validity;
 
 pub(crate) use init::{InitArgs, init};
 pub(crate) use join::{JoinArgs, join};

@@ -3,7 +3,6 @@
 
 mod ca_create;
 mod cert_create;
-pub(super) mod files;
 mod revoke;
 
 use clap::Subcommand;

@@ -1,6 +1,6 @@
 use reqwest::Url;
 use serde_json::{Map, Value as Json};
-use tidings_sidecar::address::{
+use tidings_servers::address::{
     Address, AddressProblem, AddressRules, Scheme, list_items, unquoted,
 };
 

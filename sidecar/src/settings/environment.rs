@@ -3,7 +3,7 @@ use std::ffi::OsString;
 
 use anyhow::Context;
 use serde_json::Value as Json;
-use tidings_sidecar::address::unquoted;
+use tidings_servers::address::unquoted;
 
 use super::known::{defaults, find, similar};
 use super::layer::Layer;

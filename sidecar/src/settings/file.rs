@@ -3,7 +3,7 @@ use std::path::Path;
 use anyhow::{Context, anyhow};
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
-use tidings_sidecar::auth::{Identities, IdentitiesConfig};
+use tidings_servers::auth::{Identities, IdentitiesConfig};
 use toml::de::DeTable;
 
 use super::known::WITHOUT_DEFAULT;

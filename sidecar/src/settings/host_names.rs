@@ -4,7 +4,7 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 
 use anyhow::{Context, ensure};
-use tidings_sidecar::address::{Address, AddressRules};
+use tidings_servers::address::{Address, AddressRules};
 
 use super::convert::address_rules;
 use super::layer::{Layer, is_empty};

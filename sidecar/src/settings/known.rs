@@ -1,5 +1,5 @@
 use serde_json::Value as Json;
-use tidings_sidecar::Config;
+use tidings_servers::Config;
 
 /// Returns all settings with their defaults, in the form of a settings file. A
 /// default also shows the type of its setting. `null` is a text without a default.

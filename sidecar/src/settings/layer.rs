@@ -1,5 +1,5 @@
 use serde_json::Value as Json;
-use tidings_sidecar::address::unquoted;
+use tidings_servers::address::unquoted;
 
 /// The settings of one source.
 #[derive(Debug)]

@@ -7,8 +7,8 @@ use std::ffi::OsString;
 
 use percent_encoding::percent_decode_str;
 use serde_json::{Value as Json, json};
-use tidings_sidecar::TracingConfig;
-use tidings_sidecar::address::{list_items, unquoted};
+use tidings_servers::TracingConfig;
+use tidings_servers::address::{list_items, unquoted};
 use tracing::warn;
 
 use super::layer::{Layer, is_empty};

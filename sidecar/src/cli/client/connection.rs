@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use serde::Deserialize;
 use serde_json::Value;
 use tidings::{Message, Metadata, Pattern, QueueGroup, Topic};
-use tidings_sidecar::api::ReceiptAnswer;
+use tidings_servers::api::ReceiptAnswer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 

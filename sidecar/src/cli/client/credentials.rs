@@ -1,7 +1,7 @@
 use clap::Args;
 use reqwest::RequestBuilder;
 use serde_json::Value;
-use tidings_sidecar::address::{Address, Credentials};
+use tidings_servers::address::{Address, Credentials};
 
 /// The next step for a user whom a node refuses, and who has shown no credentials.
 pub(super) const MISSING_CREDENTIALS: &str =

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use rand::seq::IndexedRandom;
-use tidings_sidecar::address::Address;
+use tidings_servers::address::Address;
 
 use crate::cli::client::connection::Client;
 use crate::cli::client::servers::CLIENT_RULES;

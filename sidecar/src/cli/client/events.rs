@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use bytes::BytesMut;
-use tidings_sidecar::address::Address;
+use tidings_servers::address::Address;
 use tokio::time::timeout;
 use tokio_util::codec::{Decoder, LinesCodec, LinesCodecError};
 

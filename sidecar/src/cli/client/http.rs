@@ -5,8 +5,8 @@ use clap::Args;
 use reqwest::header::{AUTHORIZATION, LINK};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 use serde::de::DeserializeOwned;
-use tidings_sidecar::address::{Address, Scheme};
-use tidings_sidecar::api::{DescribeRequest, ErrorAnswer};
+use tidings_servers::address::{Address, Scheme};
+use tidings_servers::api::{DescribeRequest, ErrorAnswer};
 use tokio::time::timeout;
 
 use crate::cli::client::credentials::{CredentialsArgs, MISSING_CREDENTIALS};
@@ -214,7 +214,7 @@ fn client(node: &Address) -> anyhow::Result<reqwest::Client> {
     let client = reqwest::Client::builder().no_proxy();
     let mut client = client.connect_timeout(CONNECT_TIMEOUT);
     if node.scheme.is_some_and(Scheme::is_tls) {
-        client = client.use_preconfigured_tls(tidings_sidecar::tls_client::config()?);
+        client = client.use_preconfigured_tls(tidings_servers::tls::client::config()?);
     }
     Ok(client.build()?)
 }

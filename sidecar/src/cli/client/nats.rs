@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use serde_json::json;
 use tidings::Scope;
-use tidings_sidecar::address::{Address, Scheme};
+use tidings_servers::address::{Address, Scheme};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 

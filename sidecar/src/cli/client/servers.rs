@@ -1,7 +1,7 @@
 use std::convert::Infallible;
 
 use anyhow::{Context, anyhow};
-use tidings_sidecar::address::{Address, AddressRules, Scheme};
+use tidings_servers::address::{Address, AddressRules, Scheme};
 
 use crate::cli::client::retry::is_temporary;
 

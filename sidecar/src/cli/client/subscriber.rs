@@ -12,7 +12,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use tidings::{Message, Metadata, Pattern, QueueGroup};
-use tidings_sidecar::address::Address;
+use tidings_servers::address::Address;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use rustls::pki_types::ServerName;
-use tidings_sidecar::tls_client;
+use tidings_servers::tls;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -22,7 +22,7 @@ where
 {
     let name = ServerName::try_from(host.to_owned());
     let name = name.with_context(|| format!("no certificate can be for {host}"))?;
-    let connector = TlsConnector::from(Arc::new(tls_client::config()?));
+    let connector = TlsConnector::from(Arc::new(tls::client::config()?));
     connector
         .connect(name, stream)
         .await

@@ -6,7 +6,7 @@ use anyhow::{anyhow, bail, ensure};
 use serde::Deserialize;
 use serde_json::Value as Json;
 use tidings::{SchemaRule, SignedPolicy};
-use tidings_sidecar::auth::Policy;
+use tidings_servers::auth::Policy;
 
 use crate::settings::file;
 

@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
 use anyhow::Context;
 use tidings::{Net, SystemNet};
-use tidings_sidecar::Config;
-use tidings_sidecar::listeners::PortTaken;
+use tidings_servers::Config;
+use tidings_servers::listeners::PortTaken;
 
 /// Fails if another program has one of the node's ports.
 pub(super) fn check_ports(config: &Config, is_issuer: bool) -> anyhow::Result<()> {

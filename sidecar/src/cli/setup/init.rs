@@ -4,14 +4,14 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::Args;
 use tidings::{Authority, ClusterName, Identity, Net, SystemNet, Validity};
-use tidings_sidecar::join::{Issuer, NodeKey, Offer, enable_renewal};
-use tidings_sidecar::tls_files::{self, CA, CA_KEY, NODE, PRIVATE, PUBLIC};
+use tidings_servers::join::{Issuer, NodeKey, Offer, enable_renewal};
+use tidings_servers::tls::files::{self, CA, CA_KEY, NODE, PRIVATE, PUBLIC};
 
 use super::node_args::NodeArgs;
 use super::place::Place;
+use super::validity::ValidityArgs;
 use super::{addresses, token};
 use crate::cli::output;
-use crate::cli::tls::files::ValidityArgs;
 
 /// Create a cluster with this machine as its first node, and print the line that joins others
 ///
@@ -81,7 +81,7 @@ fn create(args: &InitArgs, place: &Place) -> anyhow::Result<Identity> {
     let certificate = Issuer::open(tls)?.certify_own(&name, key)?;
     enable_renewal(tls)?;
     place.write_settings(settings)?;
-    tls_files::write(tls, &[(NODE, certificate.as_bytes(), PUBLIC)], false)?;
+    files::write(tls, &[(NODE, certificate.as_bytes(), PUBLIC)], false)?;
     Ok(Identity::load(tls)?)
 }
 
@@ -92,7 +92,7 @@ fn create_authority(cluster: &ClusterName, place: &Place) -> anyhow::Result<()> 
     place.hand_over()?;
     if !path.exists() {
         let key = Authority::create(cluster, validity)?.key_pem();
-        tls_files::write(&place.tls, &[(CA_KEY, key.as_bytes(), PRIVATE)], false)?;
+        files::write(&place.tls, &[(CA_KEY, key.as_bytes(), PRIVATE)], false)?;
     }
     let read = || {
         anyhow::Ok(Authority::create_with_key(
@@ -103,7 +103,8 @@ fn create_authority(cluster: &ClusterName, place: &Place) -> anyhow::Result<()> 
     };
     let authority = read().with_context(|| format!("cannot use {}", path.display()))?;
     let certificate = authority.certificate_pem().as_bytes();
-    tls_files::write(&place.tls, &[(CA, certificate, PUBLIC)], false)
+    files::write(&place.tls, &[(CA, certificate, PUBLIC)], false)?;
+    Ok(())
 }
 
 fn settings(args: &InitArgs, place: &Place) -> anyhow::Result<toml::Table> {

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use anyhow::{Context, ensure};
 use clap::Args;
 use tidings::{Identity, Net, PORT, SystemNet};
-use tidings_sidecar::address::{Address, AddressRules};
-use tidings_sidecar::join::{self, NodeKey, Request, Token};
-use tidings_sidecar::tls_files::{self, CA, NODE, PUBLIC, REVOKED};
+use tidings_servers::address::{Address, AddressRules};
+use tidings_servers::join::{self, NodeKey, Request, Token};
+use tidings_servers::tls::files::{self, CA, NODE, PUBLIC, REVOKED};
 
 use super::node_args::{NodeArgs, TOKEN_VARIABLE};
 use super::place::Place;
@@ -103,7 +103,7 @@ async fn enrol(
         (NODE, welcome.certificate.as_bytes(), PUBLIC),
     ];
     files.retain(|(_, bytes, _)| !bytes.is_empty());
-    tls_files::write(&place.tls, &files, true)?;
+    files::write(&place.tls, &files, true)?;
     Ok(Identity::load(&place.tls)?)
 }
 

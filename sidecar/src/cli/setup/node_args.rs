@@ -4,7 +4,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
 use tidings::{Identity, NodeId};
-use tidings_sidecar::Config;
+use tidings_servers::Config;
 
 use super::addresses;
 use super::place::Place;

@@ -7,9 +7,11 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use rustix::process::geteuid;
 use tidings::Identity;
-use tidings_sidecar::tls_files::{self, CA_KEY, NODE, NODE_KEY, PUBLIC};
+use tidings_servers::join::Issuer;
+use tidings_servers::tls::files::{self, CA_KEY, NODE, NODE_KEY, PUBLIC};
 
-use crate::cli::{output, run_lock};
+use crate::cli::output;
+use crate::cli::run::run_lock;
 use crate::settings::file::read_toml;
 
 /// The files of a node: in the places of the package's service, or in one directory.
@@ -82,7 +84,7 @@ impl Place {
         let dir = self.settings.parent().unwrap_or(&self.dir);
         // The service reads the settings, whatever the umask of root.
         create_dir(dir, 0o755).with_context(|| format!("cannot create {}", dir.display()))?;
-        tls_files::write(dir, &[(SETTINGS, text.as_bytes(), PUBLIC)], false)?;
+        files::write(dir, &[(SETTINGS, text.as_bytes(), PUBLIC)], false)?;
         let mode = Permissions::from_mode(PUBLIC);
         Ok(fs::set_permissions(&self.settings, mode)?)
     }
@@ -142,6 +144,15 @@ impl Place {
 
     fn is_supervised(&self) -> bool {
         self.service.is_some() && Path::new("/run/systemd/system").is_dir()
+    }
+}
+
+/// Returns `ca`, or if that does not exist, the directory of the authority of `tidings init`.
+pub(crate) fn default_ca_dir() -> PathBuf {
+    let here = PathBuf::from("ca");
+    match Place::find(None).map(|place| place.tls) {
+        Ok(of_init) if !here.exists() && Issuer::is_in(&of_init) => of_init,
+        _ => here,
     }
 }
 

@@ -5,7 +5,7 @@ use anyhow::ensure;
 use clap::Args;
 use humantime::format_duration;
 use tidings::NodeId;
-use tidings_sidecar::join::{Issuer, Offer};
+use tidings_servers::join::{Issuer, Offer};
 
 use super::addresses;
 use super::place::Place;

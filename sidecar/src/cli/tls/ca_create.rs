@@ -3,9 +3,10 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::Args;
 use tidings::{Authority, ClusterName};
+use tidings_servers::tls::files::{self, PRIVATE, PUBLIC, REVOKED};
 
-use super::files::{self, PRIVATE, PUBLIC, REVOKED, ValidityArgs};
 use crate::cli::output;
+use crate::cli::setup::validity::ValidityArgs;
 
 /// Create the authority of a cluster: ca.pem, and the secret ca-key.pem, which certifies its nodes
 #[derive(Debug, Args)]

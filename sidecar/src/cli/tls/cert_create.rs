@@ -3,10 +3,11 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::Args;
 use tidings::NodeId;
-use tidings_sidecar::join::Issuer;
+use tidings_servers::join::Issuer;
+use tidings_servers::tls::files::{self, PRIVATE, PUBLIC, REVOKED};
 
-use super::files::{self, PRIVATE, PUBLIC, REVOKED, ValidityArgs};
 use crate::cli::output;
+use crate::cli::setup::validity::ValidityArgs;
 
 /// Certify a node: create a directory with ca.pem, node.pem and node-key.pem for it
 #[derive(Debug, Args)]

@@ -3,11 +3,11 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::Args;
 use tidings::{Net, NodeId, SystemNet};
-use tidings_sidecar::join::Issuer;
-use tidings_sidecar::tls_files;
+use tidings_servers::join::Issuer;
+use tidings_servers::tls::files::{self, PUBLIC, REVOKED};
 
-use super::files::{self, PUBLIC, REVOKED, default_ca_dir};
 use crate::cli::output;
+use crate::cli::setup::place::default_ca_dir;
 
 /// Revoke a node: all certificates issued for it until now become invalid
 ///
@@ -28,7 +28,7 @@ pub(crate) struct RevokeArgs {
 pub(crate) fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
     let ca_dir = args.ca_dir.clone().unwrap_or_else(default_ca_dir);
     // Without the directory, the next line has the better message.
-    let _lock = tls_files::lock(&ca_dir);
+    let _lock = files::lock(&ca_dir);
     let (authority, revoked) = files::read_authority(&ca_dir)?;
     let list = authority
         .revoke(revoked.as_ref(), &args.node, SystemNet.unix_time())

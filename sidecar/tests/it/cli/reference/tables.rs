@@ -12,15 +12,27 @@ use super::in_repository;
 /// The table of a settings file, and the file and name of a struct with its keys.
 const SOURCES: &[(&str, &str, &str)] = &[
     ("", "node/src/node/config.rs", "Config"),
-    ("", "sidecar/src/config.rs", "Config"),
-    ("", "sidecar/src/config.rs", "HttpConfig"),
-    ("[gateway]", "sidecar/src/config.rs", "GatewayConfig"),
-    ("[gateway.tls]", "sidecar/src/config/tls.rs", "TlsConfig"),
-    ("[gateway.mailbox]", "node/src/core/mailbox/config.rs", MAILBOX),
-    ("[mcp]", "sidecar/src/mcp/config.rs", "McpConfig"),
+    ("", "servers/src/config.rs", "Config"),
+    ("", "servers/src/http/config.rs", "HttpConfig"),
+    (
+        "[gateway]",
+        "servers/src/gateway/config.rs",
+        "GatewayConfig",
+    ),
+    (
+        "[gateway.tls]",
+        "servers/src/gateway/config.rs",
+        "TlsConfig",
+    ),
+    (
+        "[gateway.mailbox]",
+        "node/src/core/mailbox/config.rs",
+        MAILBOX,
+    ),
+    ("[mcp]", "servers/src/mcp/config.rs", "McpConfig"),
     ("[mcp.mailbox]", "node/src/core/mailbox/config.rs", MAILBOX),
-    ("[metrics]", "sidecar/src/config.rs", "MetricsConfig"),
-    ("[tracing]", "sidecar/src/otlp/config.rs", "TracingConfig"),
+    ("[metrics]", "servers/src/http/config.rs", "MetricsConfig"),
+    ("[tracing]", "servers/src/otlp/config.rs", "TracingConfig"),
     ("[limits]", "node/src/core/limits.rs", "Limits"),
     ("[gossip]", "membership/src/config.rs", "Config"),
     ("[links]", "transport/src/config.rs", "Config"),
@@ -28,7 +40,9 @@ const SOURCES: &[(&str, &str, &str)] = &[
     ("[roles.agents]", AUTH, "RoleConfig"),
     ("[[rates]]", "node/src/features/rates.rs", "RateRule"),
 ];
-const AUTH: &str = "sidecar/src/auth/config.rs";
+const AUTH: &str = "servers/src/auth/config.rs";
+/// The file with the values of the setting `policy`.
+const POLICY: &str = "servers/src/policy.rs";
 /// Several tables have this struct, each with defaults of its own.
 const MAILBOX: &str = "MailboxConfig";
 
@@ -150,9 +164,10 @@ fn example_of(key: &str) -> &'static str {
     example.unwrap_or_else(|| panic!("{key} has no default: add it to EXAMPLES in {}", file!()))
 }
 
-/// Describes the values of a field, if its type is an enum of the same file.
+/// Describes the values of a field, if its type is an enum of the same file or of [`POLICY`].
 fn choices(source: &str, field: &Member) -> String {
-    let item = doc_comments::find(source, &format!("enum {}", field.kind));
+    let sources = source.to_owned() + &fs::read_to_string(in_repository(POLICY)).unwrap();
+    let item = doc_comments::find(&sources, &format!("enum {}", field.kind));
     let variants = item.into_iter().flat_map(|item| item.members);
     let describe = |Member { name, text, .. }| format!(" `{}`: {text}", kebab_case(&name));
     variants.map(describe).collect()

@@ -1,0 +1,16 @@
+//! The parts that the NATS gateway, HTTP and MCP share, so that a request means the same in each:
+//! who the caller is, how a message names its audience, how lists are paged and the cluster is
+//! watched, and how much long-running work a node accepts.
+//!
+//! Nothing here owns a connection, or depends on one of the servers.
+
+pub(crate) mod assured_options;
+pub(crate) mod audience;
+pub(crate) mod caller;
+pub(crate) mod long_answers;
+pub(crate) mod long_requests;
+pub(crate) mod mailbox_bounds;
+pub(crate) mod pager;
+pub(crate) mod publishers;
+pub(crate) mod watch_feed;
+pub(crate) mod web_origin;

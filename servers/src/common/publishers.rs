@@ -1,0 +1,107 @@
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tidings::{OpenError, Scope, Session};
+
+use crate::common::caller::Caller;
+
+/// The sessions of callers that publish over HTTP, by request
+/// or by MCP tool. There is one for each identity and scope.
+///
+/// All callers with the same identity and scope share a session, so they are one
+/// publisher. A caller may open a connection for each message and still needs its
+/// messages to arrive in order. At most [`SESSIONS_MAX`] sessions are open. When
+/// a new one is needed, the idle session that was used least recently is closed.
+/// If none is idle, the caller is refused with [`PublisherError::Busy`].
+#[derive(Debug, Default)]
+pub(crate) struct PublisherSessions {
+    /// In order of use: the session used last is at the end.
+    open: Mutex<Vec<Arc<Session>>>,
+}
+
+/// Why a caller cannot publish now. Nothing has changed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PublisherError {
+    /// All sessions are in use.
+    #[error("too many scopes have publishers at the same time")]
+    Busy,
+    /// The node refuses a new session.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+}
+
+impl PublisherSessions {
+    /// Returns the session of this caller in this scope. Opens it if necessary.
+    pub(crate) fn session(
+        &self,
+        caller: &Caller,
+        scope: &Scope,
+    ) -> Result<Arc<Session>, PublisherError> {
+        let mut open = self.open.lock();
+        open.retain(|own| !own.access().is_withdrawn());
+        let is_it =
+            |own: &Arc<Session>| own.scope() == scope && own.access().is_same(&caller.access);
+        let session = match open.iter().position(is_it) {
+            Some(place) => open.remove(place),
+            None => {
+                if open.len() >= SESSIONS_MAX {
+                    let is_idle = |own: &Arc<Session>| Arc::strong_count(own) == 1;
+                    let idle = open.iter().position(is_idle);
+                    open.remove(idle.ok_or(PublisherError::Busy)?);
+                }
+                // The session never subscribes, so it needs no inbox.
+                let (session, _) = caller.open_session(scope.clone())?;
+                Arc::new(session)
+            }
+        };
+        open.push(Arc::clone(&session));
+        Ok(session)
+    }
+}
+
+/// The maximum number of open sessions, each for one identity and scope.
+const SESSIONS_MAX: usize = 16;
+
+#[cfg(test)]
+mod tests {
+    use tidings::{Access, Config, Node};
+
+    use super::*;
+
+    fn scope(number: usize) -> Scope {
+        format!("s{number}").parse().unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_scope_has_one_publisher_and_only_so_many_are_kept() {
+        let node = Node::start(Config::default(), None).await.unwrap();
+        let publishers = PublisherSessions::default();
+        let caller = Caller {
+            access: Access::default(),
+            is_open_access: true,
+            own: Scope::default(),
+            node: node.clone(),
+        };
+        let first = publishers.session(&caller, &scope(0)).unwrap();
+        assert!(Arc::ptr_eq(
+            &first,
+            &publishers.session(&caller, &scope(0)).unwrap()
+        ));
+        for number in 1..=3 * SESSIONS_MAX {
+            publishers.session(&caller, &scope(number)).unwrap();
+        }
+        assert_eq!(node.stats().sessions, SESSIONS_MAX);
+        let again = publishers.session(&caller, &scope(0)).unwrap();
+        assert!(
+            Arc::ptr_eq(&first, &again),
+            "who is at it keeps its session"
+        );
+
+        let all: Vec<_> = (1..SESSIONS_MAX)
+            .map(|number| publishers.session(&caller, &scope(number)).unwrap())
+            .collect();
+        assert!(publishers.session(&caller, &scope(SESSIONS_MAX)).is_err());
+        drop(all);
+        assert!(publishers.session(&caller, &scope(SESSIONS_MAX)).is_ok());
+    }
+}

@@ -1,0 +1,337 @@
+//! One client of the gateway. It translates the client's operations into calls of its session, and
+//! deliveries of the session into the protocol. It does no I/O and never decides what is allowed.
+
+mod acks;
+mod assured;
+mod first_requests;
+mod gaps;
+mod missed_changes;
+mod no_responders;
+mod node_requests;
+mod pages;
+mod pending_requests;
+mod streams;
+mod subscriptions;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use rustc_hash::FxHashMap;
+use serde_json::json;
+use tokio::task::JoinSet;
+use tracing::debug;
+
+use super::clients::connection_record::Subscription;
+use super::context::GatewayContext;
+use super::protocol::client_error::ClientError;
+use super::protocol::connect_options::ConnectOptions;
+use super::protocol::op::{Op, Publication, SERVICE_PREFIX};
+use super::protocol::repeats::Repeats;
+use super::protocol::reply;
+use crate::api::ReceiptAnswer;
+use crate::common::assured_options::ASSURED_HEADER;
+use crate::common::audience;
+use acks::PendingAcks;
+use pending_requests::PendingRequests;
+use streams::StreamWriters;
+use tidings::{
+    Audience, BroadcastError, BroadcastOptions, Delivery, Headers, Message, Outcomes, Receipt,
+    Session, Topic, TopicError,
+};
+
+/// A connected client. Its output is appended to `out`.
+pub(super) struct Client {
+    pub(super) session: Session,
+    options: ConnectOptions,
+    /// Subscriptions by tag, which comes back with every delivery. No tag is used twice. So a late
+    /// delivery for an ended subscription does not count for a new one with the same `sid`.
+    pub(super) subscriptions: FxHashMap<u64, Subscription>,
+    /// Tags by `sid`, the client's own name for a subscription.
+    tags: HashMap<Box<str>, u64>,
+    last_tag: u64,
+    /// Whether a PING was answered since the last CONNECT.
+    /// Before that, clients do not expect another INFO.
+    is_first_ping_answered: bool,
+    /// The topic of the last publication. Most publishers stay
+    /// with one topic, which is then parsed and stored only once.
+    last_topic: Option<Topic>,
+    /// The sum of the receipts since the last PING, if the client asks for it and has published.
+    receipts: Option<ReceiptAnswer>,
+    /// Requests to the node that are not answered yet.
+    pub(super) requests: PendingRequests,
+    /// The streams that the client writes.
+    stream_writers: StreamWriters,
+    /// Messages that the client has not acknowledged yet.
+    acks: PendingAcks,
+    /// The `sid` of the subscription to gap reports, if there is one.
+    gaps: Option<Box<str>>,
+    /// The `sid` of each subscription that asks for senders. There are few.
+    senders: Vec<Box<str>>,
+    context: Arc<GatewayContext>,
+    /// Whether backpressure applies: the client may have to wait before its next operation, because
+    /// a mailbox or a publish window is too full.
+    pub(super) has_backpressure: bool,
+    /// Assured messages whose outcomes are pending, each with the subject for the answer.
+    pub(super) assured: JoinSet<(Topic, Outcomes)>,
+    pub(super) out: BytesMut,
+}
+
+impl Client {
+    pub(super) fn new(
+        session: Session,
+        options: ConnectOptions,
+        context: &Arc<GatewayContext>,
+        out: BytesMut,
+    ) -> Self {
+        Self {
+            session,
+            options,
+            subscriptions: FxHashMap::default(),
+            tags: HashMap::new(),
+            last_tag: 0,
+            is_first_ping_answered: false,
+            last_topic: None,
+            receipts: None,
+            requests: PendingRequests::default(),
+            stream_writers: StreamWriters::default(),
+            acks: PendingAcks::default(),
+            gaps: None,
+            senders: Vec::new(),
+            context: Arc::clone(context),
+            has_backpressure: false,
+            assured: JoinSet::new(),
+            out,
+        }
+    }
+
+    /// Applies an operation. Returns the number of recipients if it published
+    /// a message. An error ends the connection. An error that concerns only
+    /// this operation goes to the client, which stays connected.
+    ///
+    /// It may also publish some `repeats` of the operation, and sets `repeated` to their number.
+    pub(super) fn apply(
+        &mut self,
+        op: &Op<'_>,
+        repeats: Repeats<'_>,
+        repeated: &mut usize,
+    ) -> Result<usize, ClientError> {
+        let outcome = match op {
+            Op::Ping => {
+                if let Some(sum) = self.receipts.take() {
+                    reply::receipt(&mut self.out, &sum);
+                }
+                self.out.extend_from_slice(b"PONG\r\n");
+                self.is_first_ping_answered = true;
+                return Ok(0);
+            }
+            Op::Pong | Op::Ignored => return Ok(0),
+            Op::Connect(json) => self.connect(json).map(|()| 0),
+            Op::Publish(publication) => self.publish(publication, repeats, repeated),
+            Op::Subscribe {
+                subject,
+                queue,
+                sid,
+            } => self.subscribe(subject, *queue, sid).map(|()| 0),
+            Op::Unsubscribe { sid, max } => {
+                self.unsubscribe(sid, *max);
+                Ok(0)
+            }
+        };
+        match outcome {
+            Ok(recipients) => {
+                if self.options.verbose {
+                    self.out.extend_from_slice(b"+OK\r\n");
+                }
+                Ok(recipients)
+            }
+            Err(error) if error.is_fatal() => Err(error),
+            Err(error) => {
+                debug!(%error, "refused a client's operation");
+                reply::error(&mut self.out, &error);
+                Ok(0)
+            }
+        }
+    }
+
+    /// Whether the client can handle another INFO.
+    pub(super) fn takes_info(&self) -> bool {
+        self.is_first_ping_answered && self.options.protocol >= 1
+    }
+
+    /// Translates a delivery of the session.
+    pub(super) fn deliver(&mut self, delivery: &Delivery) {
+        let (tag, message) = match delivery {
+            Delivery::Message { tag, message, .. } => (tag, message),
+            Delivery::Missed(count) => {
+                debug!(count, "a client missed messages");
+                self.report_gap(json!({ "event": "missed", "messages": count }).to_string());
+                return;
+            }
+        };
+        let Some(subscription) = self.subscriptions.get_mut(tag) else {
+            // The subscription has received its maximum. Another
+            // member of its queue group gets the message.
+            self.session.decline(delivery);
+            return;
+        };
+        subscription.delivered += 1;
+        let ack = self.acks.offer(delivery);
+        // A publisher could otherwise make the client acknowledge another publisher's message.
+        let own = message.reply_to.as_ref().map(Topic::as_str);
+        let own = own.filter(|subject| !acks::is_ack_subject(subject));
+        let (sid, reply_to) = (
+            &subscription.sid,
+            ack.as_deref().or(own).unwrap_or_default(),
+        );
+        // Its own messages return to a publisher byte for byte.
+        let mut headers = message.headers.with_applied();
+        headers.take_if(|_| self.session.has_published(message));
+        if !self.senders.is_empty() {
+            let others = headers.as_ref().unwrap_or(&message.headers);
+            headers = Some(others.with_sender(message.sender()));
+        }
+        let message = match headers {
+            None => &**message,
+            Some(headers) => &Message::clone(message).with_headers(headers),
+        };
+        reply::message(&mut self.out, sid, message, reply_to, self.options.headers);
+        if subscription.is_used_up() {
+            self.end_subscription(*tag);
+        }
+    }
+
+    /// Applies a CONNECT. A second one changes the options, but neither
+    /// the agent's name nor its identity. One that asks for another scope
+    /// is an error, so that the client does not believe that it has moved.
+    fn connect(&mut self, json: &str) -> Result<(), ClientError> {
+        let (options, credentials) = ConnectOptions::read(json, &self.options)?;
+        let scope = credentials.scope()?;
+        if scope.is_some_and(|scope| scope != *self.session.scope()) {
+            return Err(ClientError::ScopeIsKept);
+        }
+        self.options = options;
+        self.is_first_ping_answered = false;
+        Ok(())
+    }
+
+    /// Publishes a message. Returns the number of its recipients: subscriptions here, and nodes.
+    fn publish(
+        &mut self,
+        publication: &Publication<'_>,
+        repeats: Repeats<'_>,
+        repeated: &mut usize,
+    ) -> Result<usize, ClientError> {
+        let subject = publication.subject;
+        if let Some(request) = subject.strip_prefix(SERVICE_PREFIX) {
+            return self.serve_request(request, publication);
+        }
+        let topic = match &self.last_topic {
+            Some(topic) if topic.as_str() == subject => topic.clone(),
+            _ => match Topic::parse(subject) {
+                Ok(topic) => self.last_topic.insert(topic).clone(),
+                Err(TopicError::EmptyToken(_) | TopicError::Wildcard(_))
+                    if self.options.pedantic =>
+                {
+                    // The NATS server reports this error and then confirms the message.
+                    reply::error(&mut self.out, &ClientError::InvalidPublishSubject);
+                    return Ok(0);
+                }
+                // No subscription can match this topic.
+                Err(TopicError::EmptyToken(_)) => return Ok(0),
+                Err(error) => return Err(ClientError::publish(subject, error)),
+            },
+        };
+        let mut message = Message::new(topic, Bytes::copy_from_slice(publication.payload));
+        message.reply_to = reply_to(publication)?;
+        let mut to = Audience::Everyone;
+        if let Some(block) = publication.headers {
+            if !self.options.headers {
+                return Err(ClientError::HeadersNotAnnounced);
+            }
+            message.headers = Headers::from_block(Bytes::copy_from_slice(block)).without_applied();
+            if is_dry_run(&message.headers) {
+                return Ok(0);
+            }
+            let asked = audience::from_headers(&message.headers);
+            to = asked.map_err(|error| ClientError::publish(subject, error))?;
+            if message.headers.get(ASSURED_HEADER).is_some() {
+                return self.publish_assured(subject, message, &to);
+            }
+        }
+        let asks = message.reply_to.clone();
+        let options = BroadcastOptions {
+            to,
+            skip_own: !self.options.echo,
+        };
+        // Confirmations and reports of no responders concern single messages.
+        let is_answered = self.options.verbose || message.reply_to.is_some();
+        let repeats = if is_answered {
+            Repeats::default()
+        } else {
+            repeats
+        };
+        match self.session.broadcast_batch(message, repeats, options) {
+            Ok((receipt, count)) => {
+                *repeated = count;
+                if count > 0 {
+                    // Otherwise the subscribers of this batch contend with the next one for the
+                    // reference count of the topic.
+                    self.last_topic = None;
+                }
+                self.has_backpressure |= receipt.must_wait();
+                if self.options.tidings_receipts {
+                    let none = || Receipt::default().into();
+                    let sum = self.receipts.get_or_insert_with(none);
+                    sum.local += receipt.local;
+                    sum.nodes += receipt.nodes;
+                    sum.held += receipt.held;
+                    sum.dropped += receipt.dropped;
+                }
+                if receipt == Receipt::default()
+                    && let Some(reply_to) = asks
+                {
+                    self.report_no_responders(subject, reply_to);
+                }
+                Ok(receipt.local + receipt.nodes + receipt.held)
+            }
+            Err(error) => not_published(subject, error),
+        }
+    }
+}
+
+/// The subject on which clients receive reports of lost messages.
+const GAPS: &str = "$TIDINGS.gaps";
+/// A subscription to this subject makes all messages of the connection name their senders. Unlike a
+/// request, every client library repeats it on a new connection.
+const SENDERS: &str = "$TIDINGS.senders";
+
+/// Whether a message only tests its route, as `nats trace` does. These are the NATS server's values.
+fn is_dry_run(headers: &Headers) -> bool {
+    let is_on = |value: &str| {
+        ["1", "true", "on"]
+            .iter()
+            .any(|on| on.eq_ignore_ascii_case(value))
+    };
+    headers.get("Nats-Trace-Only").is_some_and(is_on)
+}
+
+/// Returns the outcome for a client whose message was not published.
+fn not_published(subject: &str, error: BroadcastError) -> Result<usize, ClientError> {
+    match error {
+        BroadcastError::Denied(_) => Err(ClientError::publish_denied(subject)),
+        BroadcastError::PayloadTooLarge { .. } => Err(ClientError::PayloadTooLarge),
+        // The inbox reports why the session ended.
+        BroadcastError::Ended => Ok(0),
+        error => Err(ClientError::publish(subject, error.text_for(subject))),
+    }
+}
+
+/// The reply subject of a publication, if it has one.
+fn reply_to(publication: &Publication<'_>) -> Result<Option<Topic>, ClientError> {
+    let reply_to = publication.reply.map(Topic::parse).transpose();
+    reply_to.map_err(|error| {
+        let reason = format!("invalid reply subject: {error}");
+        ClientError::publish(publication.subject, reason)
+    })
+}

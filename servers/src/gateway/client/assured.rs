@@ -1,0 +1,57 @@
+//! A client's assured messages, and the answers with their outcomes.
+
+use serde_json::json;
+use tidings::{Audience, BroadcastError, Message, Outcomes, Topic};
+
+use super::{Client, not_published};
+use crate::api::AssuredAnswer;
+use crate::common::assured_options;
+use crate::gateway::protocol::client_error::ClientError;
+
+const TOO_LONG: &str = "the message has so many members that the list of outcomes is too long";
+
+impl Client {
+    /// Publishes an assured message. The outcome goes to its reply
+    /// subject, on which no subscriber may answer.
+    pub(super) fn publish_assured(
+        &mut self,
+        subject: &str,
+        mut message: Message,
+        to: &Audience,
+    ) -> Result<usize, ClientError> {
+        let options = assured_options::read(&message.headers, None, to);
+        let options = options.map_err(|reason| ClientError::publish(subject, reason))?;
+        let Some(reply_to) = message.reply_to.take() else {
+            let reason = "an assured message needs a reply subject for the outcome";
+            return Err(ClientError::publish(subject, reason));
+        };
+        match self.session.broadcast_assured(message, options) {
+            Ok(assured) => {
+                let members = assured.members();
+                self.assured.spawn(async move { (reply_to, assured.await) });
+                // `Session::room` returns at once if the client need not wait.
+                self.has_backpressure = true;
+                Ok(members)
+            }
+            // Client libraries do not connect an -ERR with its request.
+            Err(error @ BroadcastError::TooFewMembers { .. }) => {
+                let answer = json!({
+                    "complete": false,
+                    "wait_for": options.wait_for,
+                    "members": [],
+                    "error": error.to_string(),
+                });
+                self.answer(&reply_to, answer.to_string(), TOO_LONG);
+                Ok(0)
+            }
+            Err(error) => not_published(subject, error),
+        }
+    }
+
+    /// Sends the outcomes of an assured message to the client.
+    pub(in crate::gateway) fn send_outcomes(&self, reply_to: &Topic, outcomes: Outcomes) {
+        let answer = serde_json::to_vec(&AssuredAnswer::from(outcomes));
+        let answer = answer.expect("answers have nothing that JSON cannot hold");
+        self.answer(reply_to, answer, TOO_LONG);
+    }
+}

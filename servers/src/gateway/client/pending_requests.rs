@@ -1,0 +1,334 @@
+use std::future::{poll_fn, ready};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::FutureExt;
+use serde::Serialize;
+use serde_json::{Value, json};
+use tidings::{
+    NodeId, NodeRun, NotEverywhere, Pattern, Session, Topic, UnconfirmedNode, WatchFilter,
+};
+use tokio::time::Instant;
+
+use super::{missed_changes, pages, streams};
+use crate::api::{NodeAnswer, WatchAnswer};
+use crate::common::long_answers::LongAnswerPool;
+use crate::common::watch_feed::WatchFeed;
+use crate::gateway::context::GatewayContext;
+
+/// A client's requests to the node that are answered later, or repeatedly, on their reply subjects.
+/// The client's other operations go on meanwhile.
+///
+/// Up to [`PENDING_MAX`] requests of one kind may wait, and up to [`WATCHES_MAX`] watches and reads
+/// of streams each. One more is refused. A watch queues nothing: its next changes are computed once
+/// the client has taken the last ones.
+#[derive(Default)]
+pub(crate) struct PendingRequests {
+    pending: Vec<PendingRequest>,
+}
+
+/// The destination of answers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum AnswerTarget {
+    /// The subscribers of a reply subject.
+    Subject(Topic),
+    /// The client's subscription to gap reports.
+    Gaps,
+}
+
+struct PendingRequest {
+    kind: Kind,
+    target: AnswerTarget,
+    next: Next,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Barrier,
+    Subscriber,
+    Changed,
+    Page,
+    Stream,
+    Watch,
+    Gaps,
+}
+
+type Next = Pin<Box<dyn Future<Output = Step> + Send>>;
+
+/// Answers, one message each, and the future that produces the next ones.
+#[derive(Default)]
+struct Step {
+    answers: Vec<String>,
+    then: Option<Next>,
+}
+
+impl PendingRequests {
+    /// Starts a request, by its subject without the prefix. Returns a readable error if it is
+    /// refused.
+    pub(super) fn take(
+        &mut self,
+        request: &str,
+        reply: Option<&Topic>,
+        payload: &[u8],
+        session: &Session,
+        context: &GatewayContext,
+    ) -> Result<(), String> {
+        let GatewayContext { node, builder, .. } = context;
+        let scope = session.scope();
+        let sees = || session.sees(Some(scope)).map_err(|error| error.to_string());
+        let parse = |pattern| Pattern::parse(pattern).map_err(|error| error.to_string());
+        let mut parts = request.splitn(2, '.');
+        let (kind, next) = match (parts.next().unwrap_or_default(), parts.next()) {
+            // Waits until all nodes have the client's subscriptions.
+            ("barrier", None) => {
+                let everywhere = session.everywhere(limit(payload)?);
+                (Kind::Barrier, once(everywhere.map(everywhere_answer)))
+            }
+            // Returns the changes at an MCP server.
+            ("mcp", Some("changed")) => {
+                (Kind::Changed, once(missed_changes::ask(payload, session)?))
+            }
+            ("members", Some(topic)) => {
+                let pattern = parse(topic)?;
+                sees()?;
+                let page = pages::members(node.view(), scope.clone(), pattern, payload)?;
+                (Kind::Page, once(build(builder.clone(), page)))
+            }
+            ("topics", None) => {
+                sees()?;
+                let page = pages::topics(node.view(), scope.clone(), payload)?;
+                (Kind::Page, once(build(builder.clone(), page)))
+            }
+            ("nodes", None) => {
+                sees()?;
+                let nodes = json!({ "nodes": NodeAnswer::all(node) });
+                (Kind::Page, once(ready(nodes)))
+            }
+            // Returns the next chunks of a stream.
+            ("stream", Some(id)) => (Kind::Stream, once(streams::read(session, id, payload)?)),
+            // Reports the members of a topic and then every change of them, until nobody listens.
+            ("watch", Some(topic)) => {
+                let watched = WatchFilter::Topic(scope.clone(), parse(topic)?);
+                sees()?;
+                let watching = WatchFeed::new(node, watched, builder.clone());
+                let (node, access, scope) = (node.clone(), session.access().clone(), scope.clone());
+                let sees = move || node.shows(&access, &scope, Some(&scope)).is_ok();
+                (Kind::Watch, watch(watching, sees))
+            }
+            _ => return Err("the node has no service of this name".into()),
+        };
+        let reply = reply.ok_or("the request needs a reply subject for the answer")?;
+        self.admit(kind)?;
+        let target = AnswerTarget::Subject(reply.clone());
+        self.pending.push(PendingRequest { kind, target, next });
+        Ok(())
+    }
+
+    /// Starts to report messages that are lost between nodes.
+    pub(super) fn watch_gaps(&mut self, context: &GatewayContext) {
+        let GatewayContext { node, builder, .. } = context;
+        let watching = WatchFeed::changes(node, WatchFilter::Nodes, builder.clone());
+        self.pending.push(PendingRequest {
+            kind: Kind::Gaps,
+            target: AnswerTarget::Gaps,
+            next: gaps(watching),
+        });
+    }
+
+    /// Holds back what the client sends until it is known whether anybody subscribes to this topic.
+    /// There is one such wait at most, because it holds back any further request.
+    pub(super) fn hold(&mut self, topic: Topic, known: impl Future<Output = ()> + Send + 'static) {
+        self.pending.push(PendingRequest {
+            kind: Kind::Subscriber,
+            target: AnswerTarget::Subject(topic),
+            next: Box::pin(known.map(|()| Step::default())),
+        });
+    }
+
+    /// Whether a request holds back what the client sends.
+    pub(crate) fn holds_client(&self) -> bool {
+        let mut pending = self.pending.iter();
+        pending.any(|pending| pending.kind == Kind::Subscriber)
+    }
+
+    /// Whether any request sends its answers there.
+    pub(crate) fn has(&self, target: &AnswerTarget) -> bool {
+        self.pending.iter().any(|pending| pending.target == *target)
+    }
+
+    /// Ends all requests that send their answers there.
+    pub(crate) fn end(&mut self, target: &AnswerTarget) {
+        self.pending.retain(|pending| pending.target != *target);
+    }
+
+    /// Waits for the next answers, one message each, and returns them with their destination.
+    /// Cancelling the call loses nothing.
+    pub(crate) async fn next(&mut self) -> (AnswerTarget, Vec<String>) {
+        poll_fn(|cx| self.poll_next(cx)).await
+    }
+
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<(AnswerTarget, Vec<String>)> {
+        for at in 0..self.pending.len() {
+            if let Poll::Ready(Step { answers, then }) = self.pending[at].next.as_mut().poll(cx) {
+                let PendingRequest { kind, target, .. } = self.pending.remove(at);
+                if let Some(next) = then {
+                    let target = target.clone();
+                    // Last in the list, so that every request gets its turn.
+                    self.pending.push(PendingRequest { kind, target, next });
+                }
+                return Poll::Ready((target, answers));
+            }
+        }
+        Poll::Pending
+    }
+
+    fn admit(&self, kind: Kind) -> Result<(), String> {
+        let max = match kind {
+            Kind::Watch | Kind::Stream => WATCHES_MAX,
+            _ => PENDING_MAX,
+        };
+        let own = self.pending.iter().filter(|pending| pending.kind == kind);
+        match own.count() < max {
+            true => Ok(()),
+            false => Err(format!(
+                "this client already has {max} such requests without an answer"
+            )),
+        }
+    }
+}
+
+/// Gives a single answer.
+fn once(answer: impl Future<Output: Serialize> + Send + 'static) -> Next {
+    Box::pin(async {
+        Step {
+            answers: vec![text(&answer.await)],
+            then: None,
+        }
+    })
+}
+
+/// Builds a page of a list. If that fails, returns the error as an answer.
+async fn build(builder: LongAnswerPool, page: impl FnOnce() -> Value + Send + 'static) -> Value {
+    let page = builder.build(page).await;
+    page.unwrap_or_else(|error| json!({ "error": error.to_string() }))
+}
+
+/// Reports what a watch finds, again and again, as long as the session may see it.
+fn watch(mut watching: WatchFeed, sees: impl Fn() -> bool + Send + 'static) -> Next {
+    Box::pin(async move {
+        let events = watching.next(Instant::now() + HEARTBEAT).await;
+        let Some(events) = events.filter(|_| sees()) else {
+            return Step::default();
+        };
+        // This answer is a sign of life, and also shows whether anybody still listens.
+        let answers = match events.is_empty() {
+            true => vec![text(&json!({ "event": "alive" }))],
+            false => events.iter().map(text).collect(),
+        };
+        Step {
+            answers,
+            then: Some(watch(watching, sees)),
+        }
+    })
+}
+
+/// Reports the gaps that a watch finds, again and again.
+fn gaps(mut watching: WatchFeed) -> Next {
+    Box::pin(async move {
+        let Some(events) = watching.next(Instant::now() + HEARTBEAT).await else {
+            return Step::default();
+        };
+        let events = events.iter();
+        let found = events.filter(|answer| matches!(answer, WatchAnswer::Gap { .. }));
+        Step {
+            answers: found.map(text).collect(),
+            then: Some(gaps(watching)),
+        }
+    })
+}
+
+fn text(answer: &impl Serialize) -> String {
+    serde_json::to_string(answer).expect("answers have nothing that JSON cannot hold")
+}
+
+/// Parses the time to wait from the payload, such as `2s`
+/// or `500ms`. An empty payload stands for the default.
+fn limit(payload: &[u8]) -> Result<Duration, String> {
+    let text = String::from_utf8_lossy(payload);
+    match text.trim() {
+        "" => Ok(BARRIER_TIMEOUT),
+        text => match humantime::parse_duration(text) {
+            Ok(limit) if limit <= BARRIER_TIMEOUT_MAX => Ok(limit),
+            Ok(_) => Err(format!(
+                "the time to wait is too long, the limit is {BARRIER_TIMEOUT_MAX:?}"
+            )),
+            Err(error) => Err(format!(
+                "the payload is not a time to wait, such as 2s: {error}"
+            )),
+        },
+    }
+}
+
+fn everywhere_answer(outcome: Result<Vec<NodeRun>, NotEverywhere>) -> Value {
+    let names =
+        |runs: Vec<NodeRun>| -> Vec<NodeId> { runs.into_iter().map(|run| run.node).collect() };
+    match outcome {
+        Ok(reached) => json!({ "everywhere": true, "nodes": names(reached) }),
+        Err(NotEverywhere { reached, lacking }) => {
+            let why =
+                |one: UnconfirmedNode| json!({ "node": one.run.node, "why": one.why.to_string() });
+            let lacking: Vec<_> = lacking.into_iter().map(why).collect();
+            json!({ "everywhere": false, "nodes": names(reached), "lacking": lacking })
+        }
+    }
+}
+
+/// How long a barrier waits, by default and at most.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
+const BARRIER_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
+/// The maximum number of unanswered requests of one kind.
+const PENDING_MAX: usize = 4;
+/// The maximum number of watches, and of requests that wait for streams.
+const WATCHES_MAX: usize = 16;
+/// The longest silence of a watch.
+const HEARTBEAT: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use tidings::{Config, Node, SessionOptions};
+
+    use super::*;
+    use crate::gateway::Gateway;
+    use crate::gateway::config::GatewayConfig;
+
+    #[tokio::test]
+    async fn a_request_is_answered_on_its_reply_subject_and_a_wrong_one_refused() {
+        let node = Node::start(Config::default(), None).await.unwrap();
+        let (session, _inbox) = node.session(SessionOptions::default()).unwrap();
+        let Gateway(context) = Gateway::new(&node, GatewayConfig::default(), None).unwrap();
+        let mut requests = PendingRequests::default();
+        let mut take =
+            |reply, payload: &[u8]| requests.take("barrier", reply, payload, &session, &context);
+        let reply = Topic::parse("r").unwrap();
+        for (reply, payload, why) in [
+            (None, "", "reply subject"),
+            (Some(&reply), "soon", "not a time to wait"),
+            (Some(&reply), "2h", "too long"),
+        ] {
+            let refused = take(reply, payload.as_bytes());
+            let refused = refused.unwrap_err();
+            assert!(refused.contains(why), "{refused}");
+        }
+        for number in 0..=PENDING_MAX {
+            let taken = take(Some(&reply), b" 2s ");
+            assert_eq!(taken.is_ok(), number < PENDING_MAX);
+        }
+        for _ in 0..PENDING_MAX {
+            let (target, answers) = requests.next().await;
+            assert_eq!(target, AnswerTarget::Subject(reply.clone()));
+            assert_eq!(answers, [r#"{"everywhere":true,"nodes":[]}"#]);
+        }
+    }
+}

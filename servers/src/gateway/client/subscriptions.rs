@@ -1,0 +1,180 @@
+//! The subscriptions of a client, by the ids that it gives them.
+
+use std::collections::HashSet;
+use std::ops::Range;
+
+use tidings::{Disallowed, Pattern, QueueGroup, SubscribeError, SubscribeOptions, TopicError};
+
+use super::{Client, GAPS, SENDERS};
+use crate::gateway::clients::connection_record::Subscription;
+use crate::gateway::protocol::client_error::ClientError;
+use crate::gateway::protocol::op::Op;
+use crate::gateway::protocol::reply;
+
+impl Client {
+    pub(super) fn subscribe(
+        &mut self,
+        subject: &str,
+        queue: Option<&str>,
+        sid: &str,
+    ) -> Result<(), ClientError> {
+        let asks_for_senders = self.senders.iter().any(|own| **own == *sid);
+        if self.tags.contains_key(sid) || self.gaps.as_deref() == Some(sid) || asks_for_senders {
+            return self.subscribe_again(subject, queue);
+        }
+        if subject == GAPS {
+            return self.subscribe_to_gaps(queue, sid);
+        }
+        if subject == SENDERS {
+            return self.subscribe_to_senders(queue, sid);
+        }
+        let pattern = Pattern::parse(subject).map_err(|error| match error {
+            TopicError::EmptyToken(_) | TopicError::RestNotLast => ClientError::InvalidSubject,
+            error => ClientError::subscribe(subject, queue, error),
+        })?;
+        let tag = self.last_tag + 1;
+        let group = queue.map(QueueGroup::parse).transpose();
+        let group = group.map_err(|error| ClientError::subscribe(subject, queue, error))?;
+        let options = SubscribeOptions {
+            tag,
+            queue: group.clone(),
+            ..SubscribeOptions::default()
+        };
+        match self.session.subscribe_with(&pattern, options) {
+            Ok(member) => {
+                self.last_tag = tag;
+                let subscription = Subscription {
+                    sid: sid.into(),
+                    pattern,
+                    queue: group,
+                    member,
+                    delivered: 0,
+                    max: None,
+                };
+                self.subscriptions.insert(tag, subscription);
+                self.tags.insert(sid.into(), tag);
+                Ok(())
+            }
+            Err(error) => not_subscribed(subject, queue, error),
+        }
+    }
+
+    fn subscribe_to_senders(&mut self, queue: Option<&str>, sid: &str) -> Result<(), ClientError> {
+        const SUBSCRIPTIONS_MAX: usize = 16;
+        if !self.options.headers {
+            let reason = "it needs `headers` in CONNECT";
+            return Err(ClientError::subscribe(SENDERS, queue, reason));
+        }
+        if self.senders.len() == SUBSCRIPTIONS_MAX {
+            let reason = "the connection has enough of them: one is all that it needs";
+            return Err(ClientError::subscribe(SENDERS, queue, reason));
+        }
+        self.session.show_senders();
+        self.senders.push(sid.into());
+        Ok(())
+    }
+
+    /// Handles a SUB whose `sid` is in use. As in the NATS server, the first subscription stays,
+    /// but the client learns if it may not make another one like this.
+    fn subscribe_again(&self, subject: &str, queue: Option<&str>) -> Result<(), ClientError> {
+        let group = queue.map(QueueGroup::parse).transpose();
+        let (Ok(pattern), Ok(group)) = (Pattern::parse(subject), group) else {
+            return Ok(());
+        };
+        let allowed = self.session.may_subscribe(&pattern, group);
+        allowed.or_else(|error| not_subscribed(subject, queue, error))
+    }
+
+    /// Ends a subscription, at once or after `max` messages. An unknown `sid` is no error, because
+    /// clients also unsubscribe what has ended by itself.
+    pub(super) fn unsubscribe(&mut self, sid: &str, max: Option<u64>) {
+        if self.gaps.as_deref() == Some(sid) {
+            self.end_gaps();
+        }
+        self.senders.retain(|own| **own != *sid);
+        if let Some(&tag) = self.tags.get(sid)
+            && let Some(subscription) = self.subscriptions.get_mut(&tag)
+        {
+            subscription.max = max;
+            if max.is_none() || subscription.is_used_up() {
+                self.end_subscription(tag);
+            }
+        }
+    }
+
+    /// Tells the client which subscriptions have ended
+    /// because its new permissions do not allow them.
+    pub(in crate::gateway) fn disallow(&mut self, ended: &[Disallowed]) {
+        let ended: HashSet<_> = ended.iter().map(|own| own.member).collect();
+        self.subscriptions.retain(|_, subscription| {
+            let is_ended = ended.contains(&subscription.member);
+            if is_ended {
+                let Subscription { sid, pattern, .. } = subscription;
+                self.tags.remove(sid);
+                let error = ClientError::subscription_ended(pattern.as_str(), sid);
+                reply::error(&mut self.out, &error);
+            }
+            !is_ended
+        });
+        self.review_gaps();
+    }
+
+    /// Whether the operation has to wait until the client has received the messages that arrived
+    /// before it. Clients take a PONG to mean that they have, and an UNSUB must not lose any. They
+    /// may also end a subscription whose `sid` is used again.
+    pub(in crate::gateway) fn waits_for_deliveries(&self, op: &Op<'_>) -> bool {
+        match op {
+            Op::Ping | Op::Unsubscribe { .. } => true,
+            Op::Subscribe { sid, .. } => self.find(sid).is_some_and(|own| own.max.is_some()),
+            Op::Connect(_) | Op::Pong | Op::Ignored | Op::Publish(_) => false,
+        }
+    }
+
+    /// Prepares an operation that has to wait for earlier deliveries. A subscription that is about
+    /// to end receives nothing new, so the other members of its queue group do.
+    pub(in crate::gateway) fn prepare(&mut self, op: &Op<'_>) {
+        if let Op::Unsubscribe { sid, max } = op
+            && let Some(subscription) = self.find(sid)
+            && max.is_none_or(|max| subscription.delivered >= max)
+        {
+            // If the session was cut off, the subscription is already gone.
+            let _ = self.session.unsubscribe(subscription.member);
+        }
+    }
+
+    /// Returns this part of the subscriptions. They keep their order until one is made or ends.
+    pub(in crate::gateway) fn part_of_subscriptions(
+        &self,
+        part: Range<usize>,
+    ) -> Vec<Subscription> {
+        let all = self.subscriptions.values();
+        all.skip(part.start).take(part.len()).cloned().collect()
+    }
+
+    fn find(&self, sid: &str) -> Option<&Subscription> {
+        self.subscriptions.get(self.tags.get(sid)?)
+    }
+
+    pub(super) fn end_subscription(&mut self, tag: u64) {
+        if let Some(subscription) = self.subscriptions.remove(&tag) {
+            self.tags.remove(&subscription.sid);
+            // If the session was cut off, the subscription is already gone.
+            let _ = self.session.unsubscribe(subscription.member);
+        }
+    }
+}
+
+/// Returns the outcome for a client whose subscription was refused.
+fn not_subscribed(
+    subject: &str,
+    queue: Option<&str>,
+    error: SubscribeError,
+) -> Result<(), ClientError> {
+    match error {
+        // The inbox reports why the session ended.
+        SubscribeError::Ended => Ok(()),
+        SubscribeError::Denied(_) => Err(ClientError::subscribe_denied(subject, queue)),
+        SubscribeError::TooMany { .. } => Err(ClientError::TooManySubscriptions),
+        error => Err(ClientError::subscribe(subject, queue, error)),
+    }
+}

@@ -1,0 +1,193 @@
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use tokio::time::Instant;
+
+use super::client::Client;
+use super::clients::Clients;
+use super::clients::connection_record::ConnectionRecord;
+use super::config::GatewayConfig;
+use super::protocol::info::{Announcement, Info, TlsOffer};
+use super::protocol::op::Op;
+use super::protocol::reply;
+use super::transport::close_reason::CloseReason;
+use super::transport::peer::Peer;
+use tidings::Delivery;
+
+/// A connection's entry among the clients of the gateway, until it is dropped. It records the
+/// client's traffic and the last announcement that the client has received.
+///
+/// As the NATS server does, it sends INFO again after the client's first PONG. Some clients learn
+/// the addresses of the other nodes only from that one.
+#[derive(Debug)]
+pub(crate) struct ClientRegistration {
+    clients: Clients,
+    /// The text that the client may sign to authenticate.
+    pub(crate) nonce: Option<String>,
+    pub(crate) record: Arc<ConnectionRecord>,
+    pub(crate) peer: Peer,
+    /// The local address of the connection. `None` for a Unix socket.
+    local: Option<SocketAddr>,
+    /// The TLS fields of INFO.
+    tls: TlsOffer,
+    /// Whether the client can use the addresses of other nodes, which are for TCP.
+    pub(crate) can_move: bool,
+    /// The last announcement that the client has received since its first PONG.
+    announced: Option<Arc<Announcement>>,
+    /// Whether there may be an announcement that the client has not received.
+    may_have_announcement: bool,
+    is_drain_announced: bool,
+    /// When the client was sent a PING that it has not answered yet.
+    pub(crate) pinged_at: Option<Instant>,
+    /// The numbers of messages and of subscriptions at the last update.
+    last_activity: (u64, usize),
+    /// Why the connection ends.
+    pub(crate) close_reason: CloseReason,
+}
+
+impl ClientRegistration {
+    /// Adds a client to the gateway.
+    pub(crate) fn enter(
+        clients: &Clients,
+        peer: Peer,
+        local: Option<SocketAddr>,
+        tls: TlsOffer,
+    ) -> Box<Self> {
+        let addr = peer.addr();
+        // In lists, the client of a Unix socket has an address of zeros.
+        let listed = addr.unwrap_or_else(|| SocketAddr::from(([0; 4], 0)));
+        let record = clients.enter(listed);
+        // Boxed, because it would take up its size twice when it is moved with the connection.
+        Box::new(Self {
+            clients: clients.clone(),
+            nonce: clients.config().identities.nonce(),
+            record,
+            can_move: addr.is_some(),
+            peer,
+            local,
+            tls,
+            announced: None,
+            may_have_announcement: true,
+            is_drain_announced: false,
+            pinged_at: None,
+            last_activity: (0, 0),
+            close_reason: CloseReason::Disconnected(io::ErrorKind::UnexpectedEof),
+        })
+    }
+
+    /// Returns the settings of the gateway.
+    pub(crate) fn config(&self) -> &GatewayConfig {
+        self.clients.config()
+    }
+
+    /// Returns the INFO for a new client.
+    pub(crate) fn greeting(&self) -> BytesMut {
+        let mut greeting = BytesMut::new();
+        reply::info(&mut greeting, &self.info(&self.clients.announcement()));
+        greeting
+    }
+
+    /// Notes that there may be a new announcement, and answers those who ask about the client's
+    /// subscriptions. Returns true if the session has to be finished. It then gets no new messages,
+    /// and its inbox ends after those that already wait.
+    pub(crate) fn take_notification(&mut self, client: &Client) -> bool {
+        self.may_have_announcement = true;
+        self.record
+            .answer_inquiries(|part| client.part_of_subscriptions(part));
+        self.record.is_to_end()
+    }
+
+    /// Sends the newest announcement to the client, if it can handle it and has not received it.
+    pub(crate) fn send_announcement(&mut self, client: &mut Client) {
+        if !self.may_have_announcement || !client.takes_info() {
+            return;
+        }
+        self.may_have_announcement = false;
+        let newest = self.clients.announcement();
+        let is_known = |announced| Arc::ptr_eq(announced, &newest);
+        if !self.announced.as_ref().is_some_and(is_known) {
+            let is_drain =
+                newest.is_draining && !std::mem::replace(&mut self.is_drain_announced, true);
+            self.write_info(&newest, is_drain, client);
+            self.announced = Some(newest);
+        }
+    }
+
+    /// Tells the client to go to another node, unless it was told before.
+    pub(crate) fn announce_leave(&mut self, client: &mut Client) {
+        if client.takes_info() && !std::mem::replace(&mut self.is_drain_announced, true) {
+            self.write_info(&self.clients.announcement(), true, client);
+        }
+    }
+
+    fn write_info(&self, announcement: &Announcement, is_drain: bool, client: &mut Client) {
+        let mut info = self.info(announcement);
+        info.max_payload = client.session.payload_bytes_max();
+        info.connect_info = self.announced.is_none();
+        info.ldm = is_drain;
+        reply::info(&mut client.out, &info);
+    }
+
+    fn info<'a>(&'a self, announcement: &'a Announcement) -> Info<'a> {
+        let config = self.config();
+        let node = &self.clients.inner.node;
+        let mut info = Info::new(node, self.local, self.peer.addr(), self.record.id);
+        info.auth_required = config.identities.requires_credentials();
+        info.nonce = self.nonce.as_deref();
+        info.tls = self.tls;
+        if self.can_move {
+            info.announce(announcement, &config.advertise);
+        }
+        info
+    }
+
+    /// Translates a delivery. Counts it if it was for one of the client's subscriptions.
+    pub(crate) fn deliver(&self, client: &mut Client, delivery: &Delivery) {
+        let out_bytes = client.out.len();
+        client.deliver(delivery);
+        if let Delivery::Message { message, .. } = delivery
+            && client.out.len() > out_bytes
+        {
+            self.record.traffic.count_out(message.size_bytes());
+        }
+    }
+
+    pub(crate) fn count_in(&mut self, op: &Op<'_>) {
+        match op {
+            Op::Publish(publication) => {
+                let headers = publication.headers.map_or(0, <[u8]>::len);
+                let traffic = &self.record.traffic;
+                traffic.count_in(headers + publication.payload.len());
+            }
+            Op::Pong => {
+                if let Some(pinged_at) = self.pinged_at.take() {
+                    self.record.set_round_trip(pinged_at.elapsed());
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn count_repeats<'a>(&self, payloads: impl Iterator<Item = &'a [u8]>) {
+        payloads.for_each(|payload| self.record.traffic.count_in(payload.len()));
+    }
+
+    /// Records the current state of the connection.
+    pub(crate) fn update(&mut self, subscriptions: usize, out_bytes: usize, now: Instant) {
+        self.record.update(subscriptions, out_bytes);
+        let counts = self.record.counts();
+        let last_activity = (counts.in_msgs + counts.out_msgs, subscriptions);
+        if last_activity != self.last_activity {
+            self.last_activity = last_activity;
+            self.record.touch(now);
+        }
+    }
+}
+
+impl Drop for ClientRegistration {
+    fn drop(&mut self) {
+        self.clients.leave(&self.record, &self.close_reason);
+    }
+}

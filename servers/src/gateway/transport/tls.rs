@@ -1,0 +1,224 @@
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use bytes::BytesMut;
+use rustls::crypto::ring;
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier};
+use rustls::{RootCertStore, ServerConfig};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout_at};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::either::Either;
+use tracing::info;
+
+use super::certificate_names::certificate_names;
+use super::peer::Peer;
+use super::stream::{Stream, TcpConnection};
+use crate::gateway::config::TlsConfig;
+use crate::gateway::protocol::client_error::ClientError;
+use crate::gateway::transport::close_reason::CloseReason;
+
+/// TLS for clients: the node's certificate, and the authorities that client certificates need.
+///
+/// It serves versions 1.2 and 1.3. Sessions are never
+/// resumed, so each connection authenticates anew.
+#[derive(Debug)]
+pub(crate) struct Tls {
+    config: TlsConfig,
+    /// The config for new handshakes.
+    server: ArcSwap<ServerConfig>,
+}
+
+/// Why the gateway cannot serve TLS to clients. Open connections are not affected, and a gateway
+/// that already has TLS keeps its certificates.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum TlsError {
+    /// A setting needs or excludes another one.
+    #[error("gateway.tls.{0}")]
+    Config(&'static str),
+    /// A file cannot be read, or is not PEM of the expected kind.
+    #[error("gateway.tls.{setting}: cannot read {}", path.display())]
+    Read {
+        /// The setting that names the file.
+        setting: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: pem::Error,
+    },
+    /// A file contains no certificate.
+    #[error("gateway.tls.{setting}: {} contains no certificate", path.display())]
+    Empty {
+        /// The setting that names the file.
+        setting: &'static str,
+        /// The file.
+        path: PathBuf,
+    },
+    /// A certificate cannot be used as an authority.
+    #[error("gateway.tls.ca: the certificates cannot be used as authorities")]
+    Authority(#[source] rustls::Error),
+    /// The authorities cannot be used together.
+    #[error("gateway.tls.ca: the certificates cannot be used as authorities")]
+    Authorities(#[source] VerifierBuilderError),
+    /// The certificate and its key cannot be used, or do not match.
+    #[error("gateway.tls: the certificate and its key cannot be used")]
+    Certificate(#[source] rustls::Error),
+    /// The process is ending.
+    #[error("the process is shutting down")]
+    Ending,
+}
+
+impl Tls {
+    /// Loads the certificates that the config names. Returns `None` if it names none.
+    pub(crate) fn load(config: &TlsConfig) -> Result<Option<Self>, TlsError> {
+        let server = server(config)?;
+        Ok(server.map(|server| Self {
+            config: config.clone(),
+            server: ArcSwap::from_pointee(server),
+        }))
+    }
+
+    /// Reads all files again, for new handshakes.
+    pub(crate) fn reload(&self) -> Result<(), TlsError> {
+        if let Some(server) = server(&self.config)? {
+            self.server.store(Arc::new(server));
+        }
+        Ok(())
+    }
+
+    /// Sends the greeting, unless it comes after the handshake, and lets the client begin TLS.
+    /// The client may stay in plain text if the settings allow that. Returns `None` if it is
+    /// refused or gone.
+    pub(crate) async fn secure(
+        &self,
+        mut stream: TcpStream,
+        greeting: &mut BytesMut,
+        peer: &Peer,
+    ) -> Option<TcpConnection> {
+        let deadline = Instant::now() + self.config.timeout.get();
+        let first_byte = async {
+            while !greeting.is_empty() && !self.config.handshake_first {
+                stream.write_buf(greeting).await?;
+            }
+            let mut byte = [0];
+            match stream.peek(&mut byte).await? {
+                0 => Err(io::Error::from(io::ErrorKind::UnexpectedEof)),
+                _ => Ok(byte[0]),
+            }
+        };
+        match timeout_at(deadline, first_byte).await {
+            Ok(Ok(HANDSHAKE)) => {}
+            Ok(Err(error)) => {
+                CloseReason::from(error).log(peer);
+                return None;
+            }
+            // A client that may continue without TLS may also be as slow as any other client.
+            _ if self.config.allow_non_tls => return Some(Either::Left(stream)),
+            _ => {
+                let end = CloseReason::Refused(ClientError::TlsRequired);
+                end.log(peer);
+                let mut stream = Stream::tcp(Either::Left(stream));
+                end.close(&mut stream, BytesMut::new()).await;
+                return None;
+            }
+        }
+        // Boxed, because a handshake is large and rarely under way.
+        let handshake = Box::pin(TlsAcceptor::from(self.server.load_full()).accept(stream));
+        let handshake = timeout_at(deadline, handshake).await;
+        match handshake.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+            Ok(stream) => Some(Either::Right(Box::new(stream))),
+            Err(error) => {
+                info!(%peer, %error, "TLS handshake with a client failed");
+                None
+            }
+        }
+    }
+}
+
+/// Returns the names in the client's certificate, if it presented one.
+pub(crate) fn client_names(connection: &TcpConnection) -> Option<Vec<String>> {
+    let Either::Right(stream) = connection else {
+        return None;
+    };
+    let (_, session) = stream.get_ref();
+    certificate_names(session.peer_certificates()?.first()?)
+}
+
+fn server(config: &TlsConfig) -> Result<Option<ServerConfig>, TlsError> {
+    let (cert, key) = match (&config.cert, &config.key) {
+        (Some(cert), Some(key)) => (cert, key),
+        (None, None) if config.ca.is_none() => return Ok(None),
+        (None, _) => {
+            return Err(TlsError::Config(
+                "cert: is missing, but `key` or `ca` is set",
+            ));
+        }
+        (_, None) => return Err(TlsError::Config("key: is missing, but `cert` is set")),
+    };
+    if config.handshake_first && config.allow_non_tls {
+        let problem = "handshake_first: cannot be combined with allow_non_tls: a client without TLS waits for a greeting";
+        return Err(TlsError::Config(problem));
+    }
+    let chain = certificates("cert", cert)?;
+    let key = PrivateKeyDer::from_pem_file(key).map_err(|source| TlsError::Read {
+        setting: "key",
+        path: key.clone(),
+        source,
+    })?;
+    let provider = Arc::new(ring::default_provider());
+    let verifier = match &config.ca {
+        None => WebPkiClientVerifier::no_client_auth(),
+        Some(ca) => {
+            let mut roots = RootCertStore::empty();
+            for authority in certificates("ca", ca)? {
+                roots.add(authority).map_err(TlsError::Authority)?;
+            }
+            let verifier =
+                WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
+            let verifier = if config.verify {
+                verifier
+            } else {
+                verifier.allow_unauthenticated()
+            };
+            verifier.build().map_err(TlsError::Authorities)?
+        }
+    };
+    let mut server = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(TlsError::Certificate)?
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(chain, key)
+        .map_err(TlsError::Certificate)?;
+    server.send_tls13_tickets = 0;
+    server.session_storage = Arc::new(NoServerSessionStorage {});
+    Ok(Some(server))
+}
+
+fn certificates(
+    setting: &'static str,
+    path: &Path,
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
+    let certificates: Vec<_> = read.map_err(|source| TlsError::Read {
+        setting,
+        path: path.to_owned(),
+        source,
+    })?;
+    if certificates.is_empty() {
+        return Err(TlsError::Empty {
+            setting,
+            path: path.to_owned(),
+        });
+    }
+    Ok(certificates)
+}
+
+/// The first byte of a TLS handshake. No operation of the protocol begins with it.
+const HANDSHAKE: u8 = 22;

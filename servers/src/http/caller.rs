@@ -1,0 +1,129 @@
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::FromRequestParts;
+use axum::http::header::AUTHORIZATION;
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, StatusCode};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use tidings::{Denied, Scope};
+use tokio::time::timeout;
+
+use super::error::Error;
+use super::server::{Connection, RemoteAddr};
+use super::state::HttpState;
+use crate::auth::{ClientCredentials, NotAuthenticated};
+use crate::common::caller::Caller;
+
+/// A caller that may see everything the node knows, in all scopes.
+pub(super) struct ClusterObserver;
+
+impl FromRequestParts<HttpState> for ClusterObserver {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, state: &HttpState) -> Result<Self, Error> {
+        let caller = Caller::from_request_parts(parts, state).await?;
+        caller.check_view(None)?;
+        Ok(Self)
+    }
+}
+
+impl FromRequestParts<HttpState> for Caller {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, state: &HttpState) -> Result<Self, Error> {
+        let mut decoded = String::new();
+        let claim = match parts.headers.get(AUTHORIZATION) {
+            Some(header) => credentials(header, &mut decoded),
+            None => ClientCredentials::Nothing,
+        };
+        let connection = parts.extensions.get::<Arc<Connection>>();
+        let remote = parts.extensions.get::<RemoteAddr>();
+        let (Some(connection), Some(RemoteAddr(addr))) = (connection, remote) else {
+            return Err(unauthorized());
+        };
+        // While the caller waits, its connection may be closed for another one.
+        let admitting = state.identities.authenticate(claim, addr.ip());
+        let admitting = connection.wait_for_caller(timeout(ADMIT_MAX, admitting));
+        let admitted = admitting.await.map_err(|_| unauthorized())??;
+        Ok(Self {
+            own: match admitted.is_open_access {
+                true => Scope::default(),
+                false => admitted.scope.unwrap_or_else(|| state.scope.clone()),
+            },
+            access: admitted.access,
+            is_open_access: admitted.is_open_access,
+            node: state.node.clone(),
+        })
+    }
+}
+
+/// Reads the credentials in a header. `decoded` keeps a
+/// name and its password, which the header has in base 64.
+fn credentials<'a>(header: &'a HeaderValue, decoded: &'a mut String) -> ClientCredentials<'a> {
+    let text = header.to_str().unwrap_or_default();
+    let (scheme, credentials) = text.split_once(' ').unwrap_or_default();
+    let credentials = credentials.trim();
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return ClientCredentials::Token(credentials);
+    }
+    if scheme.eq_ignore_ascii_case("basic") {
+        let bytes = STANDARD.decode(credentials).unwrap_or_default();
+        *decoded = String::from_utf8(bytes).unwrap_or_default();
+    }
+    match decoded.split_once(':') {
+        Some((user, password)) => ClientCredentials::Password { user, password },
+        None => ClientCredentials::Unknown,
+    }
+}
+
+fn unauthorized() -> Error {
+    let problem = "the credentials match no identity: send a name with its password, or a token";
+    Error::new(StatusCode::UNAUTHORIZED, problem)
+}
+
+impl From<NotAuthenticated> for Error {
+    fn from(error: NotAuthenticated) -> Self {
+        match error {
+            NotAuthenticated::Credentials => unauthorized(),
+            NotAuthenticated::NoPolicy => Self::unavailable(error.to_string()),
+        }
+    }
+}
+
+impl From<Denied> for Error {
+    fn from(denied: Denied) -> Self {
+        Self::new(StatusCode::FORBIDDEN, denied.to_string())
+    }
+}
+
+/// How long authentication may take.
+const ADMIT_MAX: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn http_caller_authenticates_by_password_or_token() {
+        let claim = |text: &'static str| {
+            let header = HeaderValue::from_static(text);
+            format!("{:?}", credentials(&header, &mut String::new()))
+        };
+        let password = r#"Password { user: "Aladdin", password: "open:sesame" }"#;
+        assert_eq!(claim("Basic QWxhZGRpbjpvcGVuOnNlc2FtZQ=="), password);
+        assert_eq!(claim("basic QWxhZGRpbjpvcGVuOnNlc2FtZQ=="), password);
+        assert_eq!(claim("Bearer t0ken"), r#"Token("t0ken")"#);
+        for unknown in [
+            "",
+            "Basic",
+            "Basic ?",
+            "Basic QWxhZGRpbg==",
+            "Digest QTpi",
+            "t0ken",
+        ] {
+            assert_eq!(claim(unknown), "Unknown", "{unknown}");
+        }
+    }
+}

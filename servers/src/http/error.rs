@@ -1,0 +1,101 @@
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::rejection::{PathRejection, QueryRejection};
+use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+
+use crate::api::ErrorAnswer;
+use crate::common::long_answers::LongAnswerError;
+use crate::common::long_requests::TooManyLongRequests;
+use crate::common::publishers::PublisherError;
+
+/// An error response.
+#[derive(Debug)]
+pub(super) struct Error {
+    status: StatusCode,
+    problem: String,
+    retry_after: Option<Duration>,
+}
+
+impl Error {
+    pub(super) fn new(status: StatusCode, problem: impl Into<String>) -> Self {
+        Self {
+            status,
+            problem: problem.into(),
+            retry_after: None,
+        }
+    }
+
+    /// Creates an error for a request that comes too early.
+    pub(super) fn too_early(problem: String, retry_after: Duration) -> Self {
+        Self {
+            retry_after: Some(retry_after),
+            ..Self::new(StatusCode::TOO_MANY_REQUESTS, problem)
+        }
+    }
+
+    /// Creates an error for an invalid request.
+    pub(super) fn bad_request(problem: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, problem)
+    }
+
+    /// Creates an error for a request that the node has no room for now.
+    pub(super) fn unavailable(problem: impl Into<String>) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, problem)
+    }
+}
+
+impl From<PathRejection> for Error {
+    fn from(rejection: PathRejection) -> Self {
+        Self::bad_request(rejection.body_text())
+    }
+}
+
+impl From<QueryRejection> for Error {
+    fn from(rejection: QueryRejection) -> Self {
+        Self::bad_request(rejection.body_text())
+    }
+}
+
+impl From<LongAnswerError> for Error {
+    fn from(error: LongAnswerError) -> Self {
+        let status = match error {
+            LongAnswerError::Busy => StatusCode::SERVICE_UNAVAILABLE,
+            LongAnswerError::Stopped => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Self::new(status, error.to_string())
+    }
+}
+
+impl From<PublisherError> for Error {
+    fn from(error: PublisherError) -> Self {
+        Self::unavailable(error.to_string())
+    }
+}
+
+impl From<TooManyLongRequests> for Error {
+    fn from(error: TooManyLongRequests) -> Self {
+        Self::unavailable(error.to_string())
+    }
+}
+
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        let error = self.problem;
+        let mut response = (self.status, Json(ErrorAnswer { error })).into_response();
+        if self.status == StatusCode::UNAUTHORIZED {
+            let schemes = HeaderValue::from_static(SCHEMES);
+            response.headers_mut().insert(WWW_AUTHENTICATE, schemes);
+        }
+        if let Some(time) = self.retry_after {
+            let seconds = time.as_secs() + u64::from(time.subsec_nanos() > 0);
+            response.headers_mut().insert(RETRY_AFTER, seconds.into());
+        }
+        response
+    }
+}
+
+/// The authentication schemes for callers.
+const SCHEMES: &str = "Basic realm=\"tidings\", charset=\"UTF-8\", Bearer realm=\"tidings\"";

@@ -1,0 +1,250 @@
+use std::net::IpAddr;
+
+use axum::http::header::{HOST, ORIGIN};
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, HeaderValue, Request, StatusCode, Uri};
+
+use super::error::Error;
+use crate::auth::Identities;
+use crate::common::web_origin::{WebOrigin, has_host, host_form, is_from};
+
+/// The host names under which the node answers.
+///
+/// A web page in a browser on this machine can reach a listener on loopback, and can read the
+/// answers if its own host name resolves to loopback. So on loopback the node answers only to names
+/// that no stranger controls. It answers pages of other sites only if the settings name their
+/// origins, and no page at all may change anything.
+#[derive(Debug, Clone)]
+pub(super) struct HostPolicy {
+    /// `None` allows every name.
+    names: Option<Vec<String>>,
+    /// The origins of the pages that may read.
+    readers: Vec<String>,
+    identities: Identities,
+}
+
+impl HostPolicy {
+    /// Creates the check for a listener on this address. `names`
+    /// are allowed besides `localhost` and IP addresses.
+    pub(super) fn new(
+        listener: Option<IpAddr>,
+        names: Vec<String>,
+        identities: Identities,
+    ) -> Self {
+        let is_loopback = listener.is_none_or(|addr| addr.to_canonical().is_loopback());
+        Self {
+            names: is_loopback.then_some(names),
+            readers: Vec::new(),
+            identities,
+        }
+    }
+
+    /// Lets pages of these origins read.
+    pub(super) fn with_readers(self, readers: Vec<String>) -> Self {
+        Self { readers, ..self }
+    }
+
+    /// Returns the origin of the page that has sent a request, if it may read the answer.
+    pub(super) fn reader<B>(&self, request: &Request<B>) -> Option<HeaderValue> {
+        let origin = request.headers().get(ORIGIN)?;
+        let is_reader = is_from(request.headers(), &self.readers, &self.identities);
+        (is_reader && request.method().is_safe()).then(|| origin.clone())
+    }
+
+    /// Checks whether a request may be answered.
+    pub(super) fn check<B>(&self, request: &Request<B>) -> Result<(), Error> {
+        let mut sites = request.headers().get_all("sec-fetch-site").iter();
+        // The gateway decides which pages its clients may connect from.
+        let is_client = request.uri().path() == CLIENTS_PATH;
+        let is_welcome =
+            is_client || is_link_to_the_page(request) || self.reader(request).is_some();
+        if !is_welcome && sites.any(|site| site == "cross-site") {
+            let problem = "pages of other sites may not send requests to this node; `gateway.origins` lets them read";
+            return Err(Error::new(StatusCode::FORBIDDEN, problem));
+        }
+        let is_mcp = request.uri().path() == MCP_PATH;
+        if !request.method().is_safe() && is_of_a_page(request.headers(), is_mcp) {
+            let problem = "web pages may not change anything on this node";
+            return Err(Error::new(StatusCode::FORBIDDEN, problem));
+        }
+        let Some(names) = &self.names else {
+            return Ok(());
+        };
+        let is_known = |host: Option<Authority>| {
+            let host = host.map(|host| host_form(host.host()));
+            host.is_some_and(|host| {
+                host == "localhost"
+                    || host.parse::<IpAddr>().is_ok()
+                    || has_host(names, &host, &self.identities)
+            })
+        };
+        if hosts(request.uri(), request.headers()).all(is_known) {
+            return Ok(());
+        }
+        let problem = "this node does not answer to that host name; `http_hosts` lists the names that it accepts, and `*` there needs identities";
+        Err(Error::new(StatusCode::MISDIRECTED_REQUEST, problem))
+    }
+}
+
+/// The path at which clients of the gateway connect.
+pub(super) const CLIENTS_PATH: &str = "/nats";
+
+/// The path of the MCP server.
+pub(super) const MCP_PATH: &str = "/mcp";
+
+/// The path of the node's own page.
+pub(super) const PAGE_PATH: &str = "/";
+
+/// Whether a user follows a link to the node's page. The linking site cannot read the answer.
+fn is_link_to_the_page<B>(request: &Request<B>) -> bool {
+    let destination = request.headers().get("sec-fetch-dest");
+    request.uri().path() == PAGE_PATH && destination.is_some_and(|to| to == "document")
+}
+
+/// Whether a web page sent the request. The site does
+/// not matter, because the node's own page only reads.
+///
+/// Programs that speak MCP may also name this machine as their origin. A page of this machine
+/// differs from them: browsers add `Sec-Fetch-Site`, and ask for permission before such a request.
+fn is_of_a_page(headers: &HeaderMap, is_mcp: bool) -> bool {
+    let mut sites = headers.get_all("sec-fetch-site").iter();
+    let mut origins = headers.get_all(ORIGIN).iter();
+    let is_foreign = |origin: &HeaderValue| !(is_mcp && is_local(origin));
+    origins.any(is_foreign) || sites.any(|site| site != "none")
+}
+
+fn is_local(origin: &HeaderValue) -> bool {
+    let origin = origin.to_str().ok().and_then(WebOrigin::parse);
+    origin.is_some_and(|origin| origin.is_local())
+}
+
+/// Returns all hosts that a request names. An invalid one is `None`.
+fn hosts<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> impl Iterator<Item = Option<Authority>> {
+    let from_uri = uri.authority().cloned().map(Some);
+    let from_headers = headers.get_all(HOST).iter();
+    from_uri
+        .into_iter()
+        .chain(from_headers.map(|host| host.to_str().ok()?.parse().ok()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use axum::response::IntoResponse;
+
+    use super::*;
+
+    fn policy(listener: Ipv4Addr, names: &[&str]) -> HostPolicy {
+        let names = names.iter().map(|&name| name.to_owned()).collect();
+        HostPolicy::new(Some(listener.into()), names, Identities::default())
+    }
+
+    fn status(hosts: &HostPolicy, uri: &str, headers: &[(&str, &str)]) -> u16 {
+        let mut request = Request::builder().uri(uri);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        match hosts.check(&request.body(()).unwrap()) {
+            Ok(()) => 200,
+            Err(error) => error.into_response().status().as_u16(),
+        }
+    }
+
+    #[test]
+    fn loopback_listener_answers_only_to_local_host_names() {
+        let hosts = policy(Ipv4Addr::LOCALHOST, &["node.internal"]);
+        for host in [
+            "localhost",
+            "LOCALHOST:8222",
+            "127.0.0.1:8222",
+            "10.1.2.3",
+            "[::1]:8222",
+            "node.internal:80",
+            "NODE.internal.:8222",
+            "localhost.",
+            "127.0.0.1.:80",
+        ] {
+            assert_eq!(status(&hosts, "/", &[("host", host)]), 200, "{host}");
+        }
+        for host in [
+            "evil.example",
+            "localhost.evil.example",
+            "127.0.0.1.evil.example",
+            "a b",
+            "",
+        ] {
+            assert_eq!(status(&hosts, "/", &[("host", host)]), 421, "{host}");
+        }
+        assert_eq!(
+            status(&hosts, "http://evil.example/", &[("host", "localhost")]),
+            421
+        );
+        let both = [("host", "localhost"), ("host", "evil.example")];
+        assert_eq!(status(&hosts, "/", &both), 421);
+        assert_eq!(status(&hosts, "/", &[]), 200, "no browser leaves it out");
+    }
+
+    #[test]
+    fn websocket_clients_may_use_any_origin_but_only_known_host_names() {
+        let hosts = policy(Ipv4Addr::LOCALHOST, &[]);
+        let from = |host| [("host", host), ("sec-fetch-site", "cross-site")];
+        assert_eq!(status(&hosts, CLIENTS_PATH, &from("localhost")), 200);
+        assert_eq!(status(&hosts, CLIENTS_PATH, &from("evil.example")), 421);
+        assert_eq!(status(&hosts, "/v1/nodes", &from("localhost")), 403);
+    }
+
+    #[test]
+    fn programs_of_this_machine_speak_mcp_and_no_page_does() {
+        let hosts = policy(Ipv4Addr::LOCALHOST, &[]);
+        let post = |path: &str, origin: &str, site: Option<&str>| {
+            let request = Request::post(path).header("host", "localhost:8222");
+            let request = match site {
+                Some(site) => request.header("sec-fetch-site", site),
+                None => request,
+            };
+            let request = request.header("origin", origin).body(()).unwrap();
+            hosts.check(&request).is_ok()
+        };
+        for origin in [
+            "http://localhost:8222",
+            "http://127.0.0.1",
+            "http://[::1]:1",
+            "HTTP://LOCALHOST.:80",
+        ] {
+            assert!(post(MCP_PATH, origin, None), "{origin}");
+            assert!(!post("/v1/topics/a", origin, None), "{origin}");
+            for site in ["same-origin", "same-site", "cross-site"] {
+                assert!(!post(MCP_PATH, origin, Some(site)), "{origin} {site}");
+            }
+        }
+        for origin in [
+            "http://evil.example",
+            "http://localhost.evil.example",
+            "http://127.0.0.1.evil.example",
+            "null",
+            "localhost",
+            "",
+        ] {
+            assert!(!post(MCP_PATH, origin, None), "{origin}");
+        }
+    }
+
+    #[test]
+    fn other_sites_may_link_to_the_page_and_to_nothing_else() {
+        let hosts = policy(Ipv4Addr::LOCALHOST, &[]);
+        let into = |place| [("sec-fetch-site", "cross-site"), ("sec-fetch-dest", place)];
+        assert_eq!(status(&hosts, "/", &into("document")), 200);
+        assert_eq!(status(&hosts, "/", &into("iframe")), 403);
+        assert_eq!(status(&hosts, "/v1/nodes", &into("document")), 403);
+    }
+
+    #[test]
+    fn public_listener_answers_to_any_name_but_refuses_other_sites() {
+        let hosts = policy(Ipv4Addr::new(10, 0, 0, 1), &[]);
+        assert_eq!(status(&hosts, "/", &[("host", "node.example")]), 200);
+        for (site, expected) in [("cross-site", 403), ("same-origin", 200), ("none", 200)] {
+            assert_eq!(status(&hosts, "/", &[("sec-fetch-site", site)]), expected);
+        }
+    }
+}

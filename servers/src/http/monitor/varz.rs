@@ -1,0 +1,121 @@
+use std::net::SocketAddr;
+use std::thread::available_parallelism;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use serde_json::{Value, json};
+
+use super::format::{format_duration, format_time};
+use crate::gateway::GatewayConfig;
+use crate::gateway::{NATS_VERSION, TlsOffer};
+use crate::http::caller::ClusterObserver;
+use crate::http::error::Error;
+use crate::http::state::HttpState;
+
+/// Reports settings and statistics of the node.
+pub(super) async fn varz(
+    _: ClusterObserver,
+    State(state): State<HttpState>,
+) -> Result<Json<Value>, Error> {
+    let builder = state.builder.clone();
+    Ok(builder.build(move || Json(answer(&state))).await?)
+}
+
+/// The fields have the names of the NATS server. Sections that a node lacks are empty.
+fn answer(state: &HttpState) -> Value {
+    let (node, clients) = (&state.node, &state.clients);
+    let (gateway, limits) = (clients.config(), &node.config().limits);
+    let (started, now) = (node.started_unix(), node.unix_time());
+    let age = now.saturating_sub(started);
+    let totals = clients.totals();
+    let links = node.stats().transport.map_or(0, |links| links.links);
+    let nanoseconds = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+    let cores = available_parallelism().map_or(1, usize::from);
+    let host =
+        |addr: Option<SocketAddr>| addr.map_or_else(String::new, |addr| addr.ip().to_string());
+    let port = |addr: Option<SocketAddr>| addr.map_or(0, |addr| addr.port());
+    let settings = json!({
+        "server_id": state.id(),
+        "server_name": node.name().as_str(),
+        "version": NATS_VERSION,
+        "tidings": env!("CARGO_PKG_VERSION"),
+        "proto": 1,
+        "go": "none",
+        "host": host(clients.listens()),
+        "port": port(clients.listens()),
+        "max_connections": limits.sessions_max.get(),
+        "max_subscriptions": limits.subscriptions_per_session_max.get(),
+        "ping_interval": nanoseconds(gateway.ping_interval.get()),
+        "ping_max": gateway.pings_out_max.get(),
+        "http_host": host(state.listens),
+        "http_port": port(state.listens),
+        "http_base_path": "",
+        "https_port": 0,
+        "auth_timeout": gateway.connect_timeout.get().as_secs_f64(),
+        "max_control_line": gateway.line_bytes_max.get(),
+        "max_payload": limits.payload_bytes_max.get(),
+        "max_pending": gateway.mailbox.bytes_max.get(),
+        "cluster": { "name": node.cluster().as_str() },
+        "gateway": {},
+        "leaf": {},
+        "mqtt": {},
+        "websocket": web_socket(gateway),
+        "jetstream": {},
+        "tls_timeout": gateway.tls.timeout.get().as_secs_f64(),
+        "write_deadline": 0,
+        "config_load_time": format_time(started),
+    });
+    let tls = TlsOffer::new(&gateway.tls);
+    let urls = &clients.announcement().connect_urls;
+    let is_set = |flag: bool| flag.then_some(true);
+    let optional = json!({
+        "auth_required": is_set(gateway.identities.requires_credentials()),
+        "tls_required": is_set(tls.tls_required),
+        "tls_verify": is_set(tls.tls_verify),
+        "connect_urls": Some(urls).filter(|urls| !urls.is_empty()),
+    });
+    let activity = json!({
+        "start": format_time(started),
+        "now": format_time(now),
+        "uptime": format_duration(age),
+        "mem": state.usage.memory_bytes(),
+        "cores": cores,
+        "gomaxprocs": cores,
+        "cpu": state.usage.cpu_percent(age),
+        "connections": clients.connected(),
+        "total_connections": totals.connections,
+        "routes": links,
+        "remotes": links,
+        "leafnodes": 0,
+        "in_msgs": totals.counts.in_msgs,
+        "out_msgs": totals.counts.out_msgs,
+        "in_bytes": totals.counts.in_bytes,
+        "out_bytes": totals.counts.out_bytes,
+        "slow_consumers": totals.slow_consumers,
+        "subscriptions": totals.subscriptions,
+        "lame_duck_mode": clients.is_draining(),
+    });
+    // One `json!` cannot hold so many fields.
+    let parts = [settings, optional, activity].into_iter();
+    parts
+        .filter_map(|part| part.as_object().cloned())
+        .flatten()
+        .filter(|(_, value)| !value.is_null())
+        .collect()
+}
+
+/// Describes the listener for WebSocket alone, if there is one.
+fn web_socket(gateway: &GatewayConfig) -> Value {
+    let Some(addr) = gateway.websocket else {
+        return json!({});
+    };
+    let mut description = json!({ "host": addr.ip().to_string(), "port": addr.port() });
+    if gateway.tls.cert.is_none() {
+        description["no_tls"] = true.into();
+    }
+    if !gateway.origins.is_empty() {
+        description["allowed_origins"] = gateway.origins.clone().into();
+    }
+    description
+}

@@ -1,0 +1,146 @@
+//! The messages of a topic or pattern as server-sent events.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::rejection::{PathRejection, QueryRejection};
+use axum::extract::{Path, Query, State};
+use axum::http::HeaderMap;
+use axum::response::Response;
+use futures::StreamExt;
+use futures::stream::{iter, unfold};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tidings::{InboxItem, Overflow, Pattern, Scope, SessionOptions, SubscribeError};
+use tokio::task::consume_budget;
+use tokio::time::sleep;
+
+use super::events::{self, HEARTBEAT, HEARTBEAT_TEXT, LAST_EVENT_ID};
+use crate::common::caller::Caller;
+use crate::http::error::Error;
+use crate::http::feeds::{FeedReader, Feeds};
+use crate::http::state::HttpState;
+use crate::log::with_cause;
+use crate::mcp::MessageResult;
+
+#[derive(Debug, Deserialize)]
+pub(super) struct MessagesQuery {
+    scope: Option<Scope>,
+    /// Whether the subscription outlives its connection, so that the caller can continue it.
+    linger: Option<bool>,
+}
+
+/// Subscribes, or continues the subscription that `Last-Event-ID` names.
+pub(super) async fn follow(
+    State(state): State<HttpState>,
+    caller: Caller,
+    pattern: Result<Path<Pattern>, PathRejection>,
+    query: Result<Query<MessagesQuery>, QueryRejection>,
+    headers: HeaderMap,
+) -> Result<Response, Error> {
+    let (Path(pattern), Query(MessagesQuery { scope, linger })) = (pattern?, query?);
+    let scope = caller.publish_scope(scope)?;
+    let last = headers
+        .get(LAST_EVENT_ID)
+        .filter(|id| !id.is_empty())
+        .map(|id| {
+            let id = id.to_str().ok().and_then(parse_id);
+            id.ok_or_else(|| Error::bad_request("Last-Event-ID is not the ID of a message"))
+        });
+    let last = last.transpose()?;
+    let place = state.watchers.acquire()?;
+    let resumed = last.and_then(|(id, position)| {
+        let feed = state.feeds.find(id)?;
+        let is_same = feed.session.access().is_same(&caller.access)
+            && (feed.session.scope(), &feed.pattern) == (&scope, &pattern);
+        is_same.then(|| feed.read_after(position))
+    });
+    let reader = match resumed {
+        Some(reader) => reader,
+        None => subscribe(&state.feeds, &caller, scope, pattern)?,
+    };
+    if linger == Some(false) {
+        // The reader is now its only owner.
+        state.feeds.remove(&reader.feed);
+    }
+    let mut first = String::new();
+    if last.is_some_and(|last| last != (reader.feed.id, reader.position)) {
+        first += &event("missed", &json!({ "messages": null }), &reader);
+    }
+    let everywhere = reader.feed.session.everywhere(BARRIER_MAX).await.is_ok();
+    first += &event("subscribed", &json!({ "everywhere": everywhere }), &reader);
+    let rest = unfold(
+        (reader, state.feeds, place),
+        async |(mut reader, feeds, place)| {
+            Some((next(&mut reader, &feeds).await?, (reader, feeds, place)))
+        },
+    );
+    Ok(events::response(iter([first]).chain(rest)))
+}
+
+fn subscribe(
+    feeds: &Feeds,
+    caller: &Caller,
+    scope: Scope,
+    pattern: Pattern,
+) -> Result<FeedReader, Error> {
+    let mut options = SessionOptions {
+        scope,
+        access: caller.access.clone(),
+        ..SessionOptions::default()
+    };
+    // Publishers must not wait for a caller that may never come back.
+    options.mailbox.overflow = Overflow::DropOldest;
+    let opened = caller.node.session(options.clone()).or_else(|_| {
+        // The caller's earlier feeds may be what uses up its sessions.
+        feeds.end_idle(|feed, _| feed.session.access().is_same(&caller.access));
+        caller.node.session(options)
+    });
+    let (session, inbox) = opened.map_err(|error| Error::unavailable(error.to_string()))?;
+    session.show_senders();
+    match session.subscribe(&pattern) {
+        Ok(_) => Ok(feeds.add(session, inbox, pattern)),
+        Err(SubscribeError::Denied(denied)) => Err(denied.into()),
+        Err(error @ SubscribeError::TopicTooLong { .. }) => {
+            Err(Error::bad_request(error.to_string()))
+        }
+        Err(error) => Err(Error::unavailable(with_cause(&error))),
+    }
+}
+
+/// Returns the next event; none if the subscription has ended, or has moved to another connection.
+async fn next(reader: &mut FeedReader, feeds: &Feeds) -> Option<String> {
+    consume_budget().await;
+    let (feed, replaced) = (Arc::clone(&reader.feed), reader.replaced.clone());
+    let disallowed = async { while feed.session.disallowed().await.is_empty() {} };
+    tokio::select! {
+        biased;
+        () = disallowed => {
+            feeds.remove(&feed);
+            None
+        }
+        delivery = poll_fn(|cx| reader.poll_next(cx)) => Some(match delivery? {
+            InboxItem::Missed(count) => event("missed", &json!({ "messages": count }), reader),
+            InboxItem::Message(message) => {
+                event("message", &json!(MessageResult::new(&message)), reader)
+            }
+        }),
+        () = replaced.cancelled() => None,
+        () = sleep(HEARTBEAT) => Some(HEARTBEAT_TEXT.into()),
+    }
+}
+
+fn event(name: &str, data: &Value, reader: &FeedReader) -> String {
+    let (feed, position) = (reader.feed.id, reader.position);
+    format!("event: {name}\ndata: {data}\nid: {feed:x}-{position}\n\n")
+}
+
+/// Returns the feed and the position in the ID of an [`event`].
+fn parse_id(id: &str) -> Option<(u128, u64)> {
+    let (feed, position) = id.split_once('-')?;
+    Some((u128::from_str_radix(feed, 16).ok()?, position.parse().ok()?))
+}
+
+/// How long the first event waits until all nodes know the subscription.
+const BARRIER_MAX: Duration = Duration::from_secs(2);

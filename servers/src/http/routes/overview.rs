@@ -1,0 +1,87 @@
+//! The overview of the cluster as server-sent events, cut down to what the caller may see.
+
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::response::Response;
+use futures::stream::unfold;
+use tidings::{Pattern, Scope, Visibility};
+use tokio::sync::{OwnedSemaphorePermit, watch};
+
+use super::events;
+use super::topic::ScopeQuery;
+use crate::api::OverviewAnswer;
+use crate::common::caller::Caller;
+use crate::common::long_answers::LongAnswerPool;
+use crate::http::error::Error;
+use crate::http::overview::Latest;
+use crate::http::state::HttpState;
+
+pub(super) async fn follow(
+    State(state): State<HttpState>,
+    caller: Caller,
+    query: Result<Query<ScopeQuery>, QueryRejection>,
+) -> Result<Response, Error> {
+    let Query(ScopeQuery { scope }) = query?;
+    let viewer = Viewer {
+        scope: caller.readable_scopes(scope)?,
+        _place: state.watchers.acquire()?,
+        latest: state.overviews.watch(),
+        builder: state.builder,
+        caller,
+    };
+    let events = unfold(viewer, async |mut viewer| {
+        Some((viewer.next().await?, viewer))
+    });
+    Ok(events::response(events))
+}
+
+struct Viewer {
+    caller: Caller,
+    /// The scope whose topics the caller gets. `None` stands for all scopes.
+    scope: Option<Scope>,
+    latest: watch::Receiver<Latest>,
+    builder: LongAnswerPool,
+    _place: OwnedSemaphorePermit,
+}
+
+impl Viewer {
+    /// Returns the next event; none when the node leaves or the caller has lost its permission.
+    async fn next(&mut self) -> Option<String> {
+        let leaving = self.caller.node.leaving();
+        let overview = loop {
+            let changed = leaving.run_until_cancelled(self.latest.changed());
+            changed.await?.ok()?;
+            if let Some(overview) = self.latest.borrow_and_update().clone() {
+                break overview;
+            }
+        };
+        self.caller.check_view(self.scope.as_ref()).ok()?;
+        let (caller, scope) = (self.caller.clone(), self.scope.clone());
+        let build = move || serde_json::to_string(&visible(&overview, &caller, scope.as_ref()));
+        let data = self.builder.build_when_free(build).await.ok()?.ok()?;
+        Some(format!("event: overview\ndata: {data}\n\n"))
+    }
+}
+
+/// A caller that may not read metrics gets what `/v1/nodes` shows of nodes and links, and the rates
+/// of the topics that `/v1/topics` lists for it.
+fn visible(all: &OverviewAnswer, caller: &Caller, scope: Option<&Scope>) -> OverviewAnswer {
+    let mut overview = all.clone();
+    overview.identity = caller.identity();
+    let topics = &mut overview.topics;
+    topics.retain(|rate| scope.is_none_or(|scope| rate.scope == *scope));
+    if caller.access.sight() != Visibility::Everything {
+        let view = caller.node.view();
+        topics.retain(|rate| view.topic(&rate.scope, &Pattern::from(&rate.topic)).members > 0);
+        for node in &mut overview.nodes {
+            node.metrics = None;
+        }
+        for link in &mut overview.links {
+            link.sent_per_s = None;
+        }
+        // Their order would tell which links are busy.
+        let links = &mut overview.links;
+        links.sort_by(|a, b| (&a.from, &a.to).cmp(&(&b.from, &b.to)));
+    }
+    overview
+}

@@ -1,0 +1,188 @@
+use std::fmt::Write;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::rejection::{PathRejection, QueryRejection};
+use axum::extract::{Path, Query, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use futures::StreamExt;
+use futures::future::ready;
+use futures::stream::{once, unfold};
+use serde::Deserialize;
+use serde_json::json;
+use tidings::{FollowError, Followed, Following, Node, Scope, Session, StreamEnd, StreamId};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
+
+use super::events::{self, HEARTBEAT, HEARTBEAT_TEXT, LAST_EVENT_ID};
+use crate::common::caller::Caller;
+use crate::http::error::Error;
+use crate::http::state::HttpState;
+
+#[derive(Debug, Deserialize)]
+pub(super) struct FollowQuery {
+    scope: Option<Scope>,
+    #[serde(default)]
+    from: u64,
+}
+
+/// Sends the chunks of a stream as server-sent events, and then its end. Starts where the query
+/// says, or where a reconnecting browser left off.
+pub(super) async fn follow(
+    State(state): State<HttpState>,
+    caller: Caller,
+    id: Result<Path<String>, PathRejection>,
+    query: Result<Query<FollowQuery>, QueryRejection>,
+    headers: HeaderMap,
+) -> Result<Response, Error> {
+    let Path(id) = id?;
+    let id = StreamId::parse(&id).map_err(|e| Error::bad_request(e.to_string()))?;
+    let Query(query) = query?;
+    let from = match headers.get(LAST_EVENT_ID).map(|last| last.to_str()) {
+        None => query.from,
+        // Browsers reconnect after the end of a stream. This status stops them.
+        Some(Ok(END)) => return Ok(StatusCode::NO_CONTENT.into_response()),
+        Some(last) => last
+            .ok()
+            .and_then(|last| last.parse().ok())
+            .ok_or_else(|| Error::bad_request("Last-Event-ID is not an event of this stream"))?,
+    };
+    let scope = caller.publish_scope(query.scope)?;
+    let place = state.watchers.acquire()?;
+    let session = state.publishers.session(&caller, &scope)?;
+    let following = session.follow(&id, from).map_err(refusal)?;
+    let mut stream = StreamEvents {
+        node: state.node.clone(),
+        following,
+        is_over: false,
+        _session: session,
+        _place: place,
+    };
+    // Wait for the first event for a short time, because an error is best reported as a status.
+    // Later errors are sent as events.
+    let first = match timeout(FIRST_MAX, stream.following.next()).await {
+        Ok(first) => stream.text(first.map_err(refusal)?),
+        Err(_) => HEARTBEAT_TEXT.to_owned(),
+    };
+    let rest = unfold(stream, async |mut stream| {
+        Some((stream.next().await?, stream))
+    });
+    Ok(events::response(once(ready(first)).chain(rest)))
+}
+
+/// The events for one caller.
+struct StreamEvents {
+    node: Node,
+    following: Following,
+    is_over: bool,
+    /// The session through which the stream is followed.
+    _session: Arc<Session>,
+    _place: OwnedSemaphorePermit,
+}
+
+impl StreamEvents {
+    /// Returns the next event. Returns `None` after the last one, or when the node leaves.
+    async fn next(&mut self) -> Option<String> {
+        if self.is_over {
+            return None;
+        }
+        let leaving = self.node.leaving().clone();
+        let next = timeout(HEARTBEAT, self.following.next());
+        Some(match leaving.run_until_cancelled(next).await? {
+            Ok(Ok(followed)) => self.text(followed),
+            Ok(Err(error)) => {
+                self.is_over = !matches!(error, FollowError::Unreachable { .. });
+                let error = json!({ "error": error.to_string() });
+                format!("event: error\ndata: {error}\n\n")
+            }
+            Err(_) => HEARTBEAT_TEXT.to_owned(),
+        })
+    }
+
+    fn text(&mut self, followed: Followed) -> String {
+        self.is_over = matches!(followed, Followed::End(_));
+        event(&followed, self.following.offset())
+    }
+}
+
+/// Formats a server-sent event. A reader continues the stream after its ID.
+fn event(followed: &Followed, offset: u64) -> String {
+    let mut text = String::new();
+    // Writing to a string does not fail.
+    let _ = match followed {
+        Followed::Chunk { bytes, .. } => match str::from_utf8(bytes) {
+            // A carriage return would be read as the end of a line.
+            Ok(chunk) if !chunk.contains('\r') => {
+                chunk
+                    .split('\n')
+                    .for_each(|line| text.extend(["data: ", line, "\n"]));
+                writeln!(text, "id: {offset}\n")
+            }
+            _ => {
+                let data = STANDARD.encode(bytes);
+                writeln!(text, "event: binary\ndata: {data}\nid: {offset}\n")
+            }
+        },
+        Followed::Missed { from, to } => {
+            let data = json!({ "from": from, "to": to });
+            writeln!(text, "event: missed\ndata: {data}\nid: {offset}\n")
+        }
+        Followed::End(end) => {
+            let mut data = json!({ "state": end.name(), "offset": offset });
+            if let StreamEnd::Failed(reason) = end {
+                data["error"] = json!(reason);
+            }
+            writeln!(text, "event: end\ndata: {data}\nid: {END}\n")
+        }
+    };
+    text
+}
+
+fn refusal(error: FollowError) -> Error {
+    let status = match error {
+        FollowError::NoSuchStream { .. } => StatusCode::NOT_FOUND,
+        FollowError::Denied(_) => StatusCode::FORBIDDEN,
+        FollowError::NotUnderstood { .. } => StatusCode::NOT_IMPLEMENTED,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    Error::new(status, error.to_string())
+}
+
+/// The ID of the last event of a stream.
+const END: &str = "end";
+/// How long the status of the answer may wait for the first event.
+const FIRST_MAX: Duration = Duration::from_millis(250);
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn chunks_come_through_events_as_they_are() {
+        let chunk = |bytes: &'static [u8]| {
+            let bytes = Bytes::from_static(bytes);
+            event(&Followed::Chunk { offset: 6, bytes }, 7)
+        };
+        assert_eq!(chunk(b" it is"), "data:  it is\nid: 7\n\n");
+        assert_eq!(chunk(b"\n"), "data: \ndata: \nid: 7\n\n");
+        assert_eq!(chunk(b"a\nb: c"), "data: a\ndata: b: c\nid: 7\n\n");
+        for odd in [&b"a\r\n"[..], b"\xff"] {
+            let data = STANDARD.encode(odd);
+            let expected = format!("event: binary\ndata: {data}\nid: 7\n\n");
+            assert_eq!(chunk(odd), expected);
+        }
+        let missed = event(&Followed::Missed { from: 0, to: 7 }, 7);
+        assert_eq!(
+            missed,
+            "event: missed\ndata: {\"from\":0,\"to\":7}\nid: 7\n\n"
+        );
+        let end = event(&Followed::End(StreamEnd::Failed("no\nmodel".into())), 7);
+        let data = r#"{"error":"no\nmodel","offset":7,"state":"failed"}"#;
+        assert_eq!(end, format!("event: end\ndata: {data}\nid: end\n\n"));
+    }
+}

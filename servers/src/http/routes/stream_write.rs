@@ -1,0 +1,132 @@
+use std::convert::Infallible;
+use std::time::Duration;
+
+use axum::body::{Body, BodyDataStream};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::http::header::{CONNECTION, CONTENT_TYPE, LOCATION};
+use axum::response::{IntoResponse, Response};
+use bytes::{Bytes, BytesMut};
+use futures::StreamExt;
+use serde_json::json;
+use tidings::{Node, StreamError, StreamOptions, StreamWriter};
+use tokio::time::timeout;
+
+use super::topic::ScopeQuery;
+use crate::common::caller::Caller;
+use crate::http::error::Error;
+use crate::http::server::LongLivedResponse;
+use crate::http::state::HttpState;
+
+/// Begins a stream and pushes the body of the request to it, as it arrives. The head of the answer
+/// names the stream at once. The rest of the answer comes after the end of the body. If the body
+/// breaks off, the stream is aborted.
+pub(super) async fn write(
+    State(state): State<HttpState>,
+    caller: Caller,
+    query: Result<Query<ScopeQuery>, QueryRejection>,
+    body: Body,
+) -> Result<Response, Error> {
+    let Query(ScopeQuery { scope }) = query?;
+    let scope = caller.publish_scope(scope)?;
+    let place = state.watchers.acquire()?;
+    let session = state.publishers.session(&caller, &scope)?;
+    let writer = session.stream(StreamOptions::default()).map_err(refusal)?;
+    let id = writer.id().to_string();
+    // The body of the answer reads the body of the request, so that both end with the connection.
+    let answer = futures::stream::once(async move {
+        // The stream needs its session until the end.
+        let _held = (session, place);
+        let stream = writer.id().to_string();
+        let answer = match upload(&state.node, writer, body.into_data_stream()).await {
+            Ok(chunks) => json!({ "stream": stream, "chunks": chunks, "state": "complete" }),
+            Err(error) => {
+                json!({ "stream": stream, "state": "aborted", "error": error.to_string() })
+            }
+        };
+        Ok::<_, Infallible>(Bytes::from(format!("{answer}\n")))
+    });
+    let headers = [
+        (CONTENT_TYPE, "application/json".to_owned()),
+        (LOCATION, format!("/v1/streams/{id}")),
+        (CONNECTION, "close".to_owned()),
+    ];
+    let own = [(STREAM, id)];
+    let body = Body::from_stream(answer);
+    let mut response = (StatusCode::CREATED, own, headers, body).into_response();
+    response.extensions_mut().insert(LongLivedResponse);
+    Ok(response)
+}
+
+/// Pushes the whole body to the stream. Returns the number of chunks.
+async fn upload(
+    node: &Node,
+    mut writer: StreamWriter,
+    mut body: BodyDataStream,
+) -> Result<u64, Box<dyn std::error::Error + Send + Sync>> {
+    let mut rest = BytesMut::new();
+    loop {
+        let part = timeout(PAUSE_MAX, body.next());
+        let part = node.leaving().run_until_cancelled(part).await;
+        let part = part.ok_or("the node is leaving")?.map_err(|_| {
+            let minutes = PAUSE_MAX.as_secs() / 60;
+            format!("no data of the body arrived for {minutes} min")
+        })?;
+        let Some(part) = part else {
+            writer.push(rest.freeze())?;
+            return Ok(writer.finish());
+        };
+        rest.extend_from_slice(&part.map_err(|e| format!("the body is incomplete: {e}"))?);
+        let chunk = rest.split_to(whole(&rest));
+        writer.push(chunk.freeze())?;
+    }
+}
+
+/// Returns the length of `bytes` without an incomplete character at the end.
+fn whole(bytes: &[u8]) -> usize {
+    let mut tail = (bytes.len().saturating_sub(3)..bytes.len()).rev();
+    let last = tail.find(|at| bytes[*at] & 0b1100_0000 != 0b1000_0000);
+    let is_incomplete = |at: &usize| {
+        let character = str::from_utf8(&bytes[*at..]);
+        character.is_err_and(|error| error.error_len().is_none())
+    };
+    last.filter(is_incomplete).unwrap_or(bytes.len())
+}
+
+fn refusal(error: StreamError) -> Error {
+    let status = match error {
+        StreamError::Denied(_) => StatusCode::FORBIDDEN,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    Error::new(status, error.to_string())
+}
+
+/// The header with the name of the stream.
+const STREAM: &str = "tidings-stream";
+/// How long a caller may pause within a body. Everybody who follows the stream waits, too.
+const PAUSE_MAX: Duration = Duration::from_secs(600);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn split_character_waits_for_its_remaining_bytes() {
+        let text = "a€😀é";
+        for end in 0..=text.len() {
+            let bytes = &text.as_bytes()[..end];
+            let valid = match str::from_utf8(bytes) {
+                Ok(_) => end,
+                Err(error) => error.valid_up_to(),
+            };
+            assert_eq!(whole(bytes), valid, "{bytes:?}");
+        }
+        assert_eq!(
+            whole(b"\xff\x80\x80\x80"),
+            4,
+            "what is no text does not wait"
+        );
+        assert_eq!(whole(b"a\xff"), 2);
+    }
+}

@@ -1,0 +1,95 @@
+//! Lists of nodes, topics and members, as the node's view of the cluster has them.
+
+use axum::Json;
+use axum::extract::rejection::{PathRejection, QueryRejection};
+use axum::extract::{Path, Query, State};
+use axum::response::Response;
+use serde::Deserialize;
+use tidings::{MemberId, NodeId, Pattern, Scope};
+
+use super::page;
+use crate::api::{MemberAnswer, NodeAnswer, TopicAnswer};
+use crate::common::caller::Caller;
+use crate::common::pager::{self, PageItems};
+use crate::http::error::Error;
+use crate::http::state::HttpState;
+
+pub(super) async fn nodes(
+    State(state): State<HttpState>,
+    caller: Caller,
+) -> Result<Json<Vec<NodeAnswer>>, Error> {
+    // Nodes belong to no scope. A caller that may see its own scope sees them.
+    caller.readable_scope(None)?;
+    Ok(Json(NodeAnswer::all(&state.node)))
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct TopicsQuery {
+    scope: Option<Scope>,
+    #[serde(default = "pager::page_items")]
+    limit: PageItems,
+    #[serde(default, deserialize_with = "page::after")]
+    after: Option<(Scope, Pattern)>,
+    #[serde(default)]
+    described: bool,
+}
+
+pub(super) async fn topics(
+    State(state): State<HttpState>,
+    caller: Caller,
+    query: Result<Query<TopicsQuery>, QueryRejection>,
+) -> Result<Response, Error> {
+    let Query(query) = query?;
+    let scope = caller.readable_scopes(query.scope)?;
+    let view = state.node.view();
+    let build = move || {
+        let after = query.after.as_ref().map(|(scope, topic)| (scope, topic));
+        let count_max = query.limit.get() + 1;
+        let topics = match &scope {
+            _ if query.described => view.described_after(scope.as_ref(), after, count_max),
+            Some(scope) => view.topics_in(scope, after.map(|(_, topic)| topic), count_max),
+            None => view.topics_after(after, count_max),
+        };
+        let answer = |topic| TopicAnswer::new(topic, &view);
+        let answers = topics.into_iter().map(answer).collect();
+        page::page("/v1/topics", answers, query.limit, |last| {
+            let after = ("after", format!("{}/{}", last.scope, last.topic));
+            let scope = scope.map(|scope| ("scope", scope.to_string()));
+            let described = query.described.then(|| ("described", "true".to_owned()));
+            scope.into_iter().chain(described).chain([after]).collect()
+        })
+    };
+    Ok(state.builder.build(build).await?)
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct MembersQuery {
+    scope: Option<Scope>,
+    #[serde(default = "pager::page_items")]
+    limit: PageItems,
+    #[serde(default, deserialize_with = "page::after")]
+    after: Option<(NodeId, MemberId)>,
+}
+
+pub(super) async fn members(
+    State(state): State<HttpState>,
+    caller: Caller,
+    topic: Result<Path<Pattern>, PathRejection>,
+    query: Result<Query<MembersQuery>, QueryRejection>,
+) -> Result<Response, Error> {
+    let Path(pattern) = topic?;
+    let Query(query) = query?;
+    let scope = caller.readable_scope(query.scope)?;
+    let view = state.node.view();
+    let build = move || {
+        let mut members = pager::members_after(view.members(&scope, &pattern), query.after);
+        members.truncate(query.limit.get() + 1);
+        let path = format!("/v1/topics/{}/members", page::encoded(pattern.as_str()));
+        let answers = members.into_iter().map(MemberAnswer::from).collect();
+        page::page(&path, answers, query.limit, |last| {
+            let after = format!("{}/{}", last.node, last.member);
+            vec![("scope", scope.to_string()), ("after", after)]
+        })
+    };
+    Ok(state.builder.build(build).await?)
+}

@@ -1,0 +1,211 @@
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use tidings::{Authority, Net, Node, NodeId, RevocationList, SystemNet, Validity};
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+use super::hex::{Hex, PublicKey};
+use super::ledger::{Facts, Holder, Ledger, Offer};
+use super::messages::{Refusal, Request, Welcome};
+use super::node_key::NodeKey;
+use super::token::Token;
+use crate::tls::files::{self, CA_KEY, PUBLIC};
+
+/// An authority with its ledger, read from a directory for one decision.
+///
+/// It locks the directory until it is dropped, because commands and the running node change the same
+/// ledger. A change is on disk before its result is returned. All methods block, and fail when a file
+/// cannot be read or written.
+pub struct Issuer {
+    dir: PathBuf,
+    authority: Authority,
+    revoked: Option<RevocationList>,
+    ledger: Ledger,
+    /// The running node, which may know further members and revocations.
+    node: Option<Node>,
+    _lock: File,
+}
+
+impl Issuer {
+    /// The file name of the ledger.
+    pub const FILE: &str = "issued.json";
+
+    /// Returns whether the directory has a ledger.
+    pub fn is_in(dir: &Path) -> bool {
+        dir.join(Self::FILE).exists()
+    }
+
+    /// Adds an empty ledger to an authority's directory. Its certificates last this long.
+    pub fn create(dir: &Path, valid_for: Duration) -> anyhow::Result<()> {
+        store(dir, &Ledger::new(valid_for), false)
+    }
+
+    /// Reads the authority and its ledger.
+    pub fn open(dir: &Path) -> anyhow::Result<Self> {
+        let lock = files::lock(dir)?;
+        let (authority, revoked) = read_authority(dir)?;
+        let path = dir.join(Self::FILE);
+        let read = || anyhow::Ok(serde_json::from_slice(&fs::read(&path)?)?);
+        Ok(Self {
+            dir: dir.to_owned(),
+            authority,
+            revoked,
+            ledger: read().with_context(|| format!("cannot read {}", path.display()))?,
+            node: None,
+            _lock: lock,
+        })
+    }
+
+    /// Makes a token that lasts this long.
+    pub fn token(&mut self, offer: Offer, valid_for: Duration) -> anyhow::Result<Token> {
+        let token = Token::create(self.authority.certificate_pem())?;
+        let seconds = valid_for.as_secs();
+        self.decide(|ledger, facts| ledger.add_token(token.secret, offer, seconds, facts))?;
+        self.store()?;
+        Ok(token)
+    }
+
+    /// Ends all tokens.
+    pub fn cancel_tokens(&mut self) -> anyhow::Result<()> {
+        self.ledger.cancel_tokens();
+        self.store()
+    }
+
+    /// Returns a certificate for the node that runs from this directory, as PEM.
+    pub fn certify_own(&mut self, node: &NodeId, NodeKey(key): NodeKey) -> anyhow::Result<String> {
+        let not_before = self.decide(|_, facts| facts.beginning(node))?;
+        let holder = Holder {
+            key: Some(key),
+            not_before,
+        };
+        self.ledger.assign(node, holder);
+        self.store()?;
+        self.sign(node, key, not_before)
+    }
+
+    /// Records a certificate that was made by hand, so that no token takes its name.
+    pub fn reserve(&mut self, node: &NodeId, validity: Validity) -> anyhow::Result<()> {
+        let holder = Holder {
+            key: None,
+            not_before: validity.not_before().as_secs(),
+        };
+        self.ledger.assign(node, holder);
+        self.store()
+    }
+
+    /// Answers a joining node, and returns its name. Fails with a [`Refusal`] if it may not join.
+    pub(super) fn admit(&mut self, request: &Request) -> anyhow::Result<(NodeId, Welcome)> {
+        let (node, not_before) = self.decide(|ledger, facts| ledger.admit(request, facts))??;
+        let mut live: Vec<_> = self.node.iter().flat_map(Node::nodes).collect();
+        live.retain(|summary| summary.live);
+        live.sort_by_key(|summary| !summary.is_self);
+        let revoked = self.revoked.as_ref().map(RevocationList::as_bytes);
+        let welcome = Welcome {
+            ca: self.authority.certificate_pem().to_owned(),
+            certificate: self.sign(&node, request.key, not_before)?,
+            revoked: revoked.unwrap_or_default().to_vec(),
+            seeds: live.iter().take(SEEDS).map(|live| live.run.addr).collect(),
+        };
+        self.store()?;
+        Ok((node, welcome))
+    }
+
+    /// Returns the next certificate of a member. Fails with a [`Refusal`] if it gets none.
+    ///
+    /// The member's `present` certificate stands in for a ledger that is older than its join.
+    pub(super) fn renew(&mut self, node: &NodeId, present: &[u8]) -> anyhow::Result<String> {
+        if let Some(shown) = self.authority.read_renewable(present)
+            && shown.node == *node
+            && !shown.validity.is_over(SystemNet.unix_time())
+        {
+            let holder = Holder {
+                key: Some(Hex(shown.public_key)),
+                not_before: shown.validity.not_before().as_secs(),
+            };
+            if self.ledger.adopt(node, holder) {
+                self.store()?;
+            }
+        }
+        let (key, not_before) = self.decide(|ledger, facts| ledger.renew(node, facts))??;
+        self.sign(node, key, not_before)
+    }
+
+    /// Runs one step for a running node, on a thread that may block. Logs failures other than refusals.
+    pub(super) async fn run<T: Send + 'static>(
+        node: &Node,
+        dir: &Path,
+        step: impl FnOnce(&mut Self) -> anyhow::Result<T> + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let (node, dir) = (Some(node.clone()), dir.to_owned());
+        let done = spawn_blocking(move || {
+            step(&mut Self {
+                node,
+                ..Self::open(&dir)?
+            })
+        });
+        let done = done.await.map_err(|_| Refusal::Unavailable)?;
+        done.map_err(|error| {
+            error.downcast().unwrap_or_else(|error| {
+                warn!("cannot issue a certificate: {error:#}");
+                Refusal::Unavailable
+            })
+        })
+    }
+
+    fn decide<T>(&mut self, decide: impl FnOnce(&mut Ledger, &Facts) -> T) -> anyhow::Result<T> {
+        let now = SystemNet.unix_time();
+        let revoked_at = |name: &NodeId| {
+            let listed = self.revoked.as_ref().and_then(|list| list.revoked_at(name));
+            let heard = self.node.as_ref().and_then(Node::revocations);
+            let heard = heard.and_then(|revocations| revocations.revoked_at(name));
+            listed.max(heard).map(|at| at.as_secs())
+        };
+        let is_member = |name: &NodeId| {
+            let mut nodes = self.node.iter().flat_map(Node::nodes);
+            nodes.any(|summary| summary.run.node == *name)
+        };
+        let not_before = Validity::starting(now, Duration::ZERO)?.not_before();
+        let facts = Facts {
+            now: now.as_secs(),
+            not_before: not_before.as_secs(),
+            revoked_at: &revoked_at,
+            is_member: &is_member,
+        };
+        Ok(decide(&mut self.ledger, &facts))
+    }
+
+    fn sign(&self, node: &NodeId, key: PublicKey, not_before: u64) -> anyhow::Result<String> {
+        let valid_for = Duration::from_secs(self.ledger.valid_seconds);
+        let not_after = SystemNet.unix_time().saturating_add(valid_for);
+        let validity = Validity::between(Duration::from_secs(not_before), not_after)?;
+        Ok(self.authority.issue_renewable(node, key.0, validity)?)
+    }
+
+    fn store(&self) -> anyhow::Result<()> {
+        store(&self.dir, &self.ledger, true)
+    }
+}
+
+/// Reads the authority anew for each use, so that the operator can take its key away and bring it
+/// back while the node runs.
+pub(super) fn read_authority(dir: &Path) -> anyhow::Result<(Authority, Option<RevocationList>)> {
+    let key = dir.join(CA_KEY);
+    ensure!(
+        key.exists(),
+        "tokens and renewal need the authority's key, but {} is missing; put it back, or make \
+         certificates with `tidings tls cert create` where the key is",
+        key.display()
+    );
+    files::read_authority(dir)
+}
+
+fn store(dir: &Path, ledger: &Ledger, force: bool) -> anyhow::Result<()> {
+    let json = serde_json::to_vec_pretty(ledger)?;
+    files::write(dir, &[(Issuer::FILE, &json, PUBLIC)], force)
+}
+
+/// How many seeds a joining node gets. With several it can restart while the issuer is down.
+const SEEDS: usize = 3;

@@ -1,0 +1,171 @@
+//! Renews the certificate of a member over its links.
+//!
+//! The link names the member, and the question has its present certificate. The issuer always
+//! answers with a new certificate. The member keeps it once it lasts twice as long as the present
+//! one. So only the issuer needs to know the lifetime, and a member learns early when renewal fails.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{anyhow, ensure};
+use bytes::Bytes;
+use tidings::{Identity, Net, Node, NodeId, NodeSummary, SystemNet};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::issuer::Issuer;
+use super::messages::Refusal;
+use crate::tls::files::{self, CA, NODE, NODE_KEY, PUBLIC};
+
+/// Marks a TLS directory, so that its node renews its certificate.
+///
+/// # Errors
+/// When the file cannot be written.
+pub fn enable_renewal(tls_dir: &Path) -> anyhow::Result<()> {
+    let text = b"While this file exists, the node renews node.pem by itself.\n";
+    files::write(tls_dir, &[(MARKER, text, PUBLIC)], true)
+}
+
+/// Answers the questions of members, one at a time.
+pub(super) async fn answer(node: Node, dir: PathBuf) {
+    let mut questions = node.gateway_questions(GATEWAY);
+    while let Some(question) = questions.next().await {
+        let answer = issue(&node, &dir, question.node.clone(), question.body.clone()).await;
+        question.answer(serde_json::to_vec(&answer).unwrap_or_default());
+    }
+}
+
+async fn issue(node: &Node, dir: &Path, member: NodeId, present: Bytes) -> Result<String, Refusal> {
+    Issuer::run(node, dir, move |issuer| issuer.renew(&member, &present)).await
+}
+
+/// Replaces the certificate's file in time. The node reads it as it reads any changed file.
+pub(super) async fn keep_renewed(node: Node, dir: PathBuf) {
+    let (mut issuer, mut has_failed, mut delay_max) = (None, false, FIRST_DELAY);
+    while let Some(validity) = node.certificate() {
+        let left = time_left(validity.not_after());
+        sleep((left / 8).clamp(DELAY_MIN, delay_max)).await;
+        delay_max = DELAY_MAX;
+        let renewed = renew(&node, &dir, &mut issuer).await;
+        if let (Err(error), false) = (&renewed, has_failed) {
+            warn!("cannot renew the node's certificate, trying again later: {error:#}");
+        }
+        has_failed = renewed.is_err();
+    }
+}
+
+/// Asks the nodes in turn, beginning with the last `issuer`, until one has a later certificate.
+async fn renew(node: &Node, dir: &Path, issuer: &mut Option<NodeId>) -> anyhow::Result<()> {
+    let owned = dir.to_owned();
+    let Some(present) = spawn_blocking(move || Present::read(&owned)).await?? else {
+        return Ok(());
+    };
+    let mut nodes = node.nodes();
+    nodes.retain(|asked| asked.live && (present.is_issuer || !asked.is_self));
+    nodes.sort_by_key(|asked| (Some(&asked.run.node) != issuer.as_ref(), !asked.is_self));
+    let mut problem = anyhow!("no live node has the authority's key");
+    for asked in nodes {
+        let Some(answer) = ask(node, dir, &asked, present.certificate.clone()).await else {
+            continue;
+        };
+        let checked = answer.map_err(Into::into).and_then(|certificate| {
+            let not_after = present.check(&certificate)?;
+            anyhow::Ok((certificate, not_after))
+        });
+        match checked {
+            Ok((certificate, not_after)) if not_after > present.not_after => {
+                *issuer = Some(asked.run.node);
+                if time_left(not_after) / 2 >= time_left(present.not_after) {
+                    store(dir, certificate).await?;
+                    let expires_unix = not_after.as_secs();
+                    info!(expires_unix, "renewed the node's certificate");
+                }
+                return Ok(());
+            }
+            // Every member can repeat an old certificate or invent a refusal, so ask the others too.
+            Ok(_) => {
+                let name = asked.run.node;
+                problem =
+                    anyhow!("{name} offers a certificate that ends no later than the present one");
+            }
+            Err(error) => problem = error,
+        }
+    }
+    Err(problem)
+}
+
+/// Returns the answer of a node, or none if it is no issuer.
+async fn ask(
+    node: &Node,
+    dir: &Path,
+    asked: &NodeSummary,
+    present: Bytes,
+) -> Option<Result<String, Refusal>> {
+    if asked.is_self {
+        return Some(issue(node, dir, node.name().clone(), present).await);
+    }
+    let run = &asked.run;
+    let answer = node.ask_gateway(&run.node, run.incarnation, GATEWAY, present, Duration::ZERO);
+    serde_json::from_slice(&timeout(ANSWER_MAX, answer).await.ok()?.ok()?).ok()
+}
+
+async fn store(dir: &Path, certificate: String) -> anyhow::Result<()> {
+    let dir = dir.to_owned();
+    let write = move || files::write(&dir, &[(NODE, certificate.as_bytes(), PUBLIC)], true);
+    spawn_blocking(write).await?
+}
+
+/// The content of the node's TLS directory.
+struct Present {
+    ca: String,
+    key: String,
+    certificate: Bytes,
+    node: NodeId,
+    not_after: Duration,
+    is_issuer: bool,
+}
+
+impl Present {
+    /// Returns none if the node does not renew its certificate.
+    fn read(dir: &Path) -> anyhow::Result<Option<Self>> {
+        if !dir.join(MARKER).exists() {
+            return Ok(None);
+        }
+        let identity = Identity::load_despite_damage(dir)?;
+        Ok(Some(Self {
+            ca: fs::read_to_string(dir.join(CA))?,
+            key: fs::read_to_string(dir.join(NODE_KEY))?,
+            certificate: fs::read(dir.join(NODE))?.into(),
+            node: identity.name().clone(),
+            not_after: identity.validity().not_after(),
+            is_issuer: Issuer::is_in(dir),
+        }))
+    }
+
+    /// Returns the end of a certificate, if the authority has issued it for this name and key.
+    fn check(&self, certificate: &str) -> anyhow::Result<Duration> {
+        let identity = Identity::from_pem(&self.ca, certificate, &self.key)?;
+        let (trust, now) = (identity.trust()?, SystemNet.unix_time());
+        trust.check(&identity.chain(), now)?;
+        let name = identity.name();
+        ensure!(*name == self.node, "the certificate is for node {name}");
+        Ok(identity.validity().not_after())
+    }
+}
+
+fn time_left(not_after: Duration) -> Duration {
+    not_after.saturating_sub(SystemNet.unix_time())
+}
+
+/// The name of the file that turns renewal on.
+const MARKER: &str = "renew";
+/// The name under which the issuer answers questions of other nodes.
+const GATEWAY: &str = "renew";
+/// The longest time from the start to the first question, so that short runs renew too.
+const FIRST_DELAY: Duration = Duration::from_secs(30);
+const DELAY_MIN: Duration = Duration::from_secs(1);
+const DELAY_MAX: Duration = Duration::from_secs(3_600);
+/// How long one node may take to answer.
+const ANSWER_MAX: Duration = Duration::from_secs(5);

@@ -1,0 +1,38 @@
+//! The servers around a Tidings node: the [gateway] for NATS clients, [HTTP](http) with its MCP
+//! server, and the issuer that lets nodes [join]. A [`Sidecar`] starts a node with all of them, as
+//! the `tidings` program does.
+//!
+//! This crate authenticates clients, translates their requests and maps errors. It never
+//! decides what a client may do, or where a message goes: the library [`tidings`] does. This
+//! crate uses only the library's public API, so you can build another gateway in the same way.
+
+#![deny(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "they panic where nothing can be written"
+)]
+
+pub mod address;
+pub mod api;
+pub mod auth;
+mod common;
+mod config;
+pub mod gateway;
+pub mod http;
+pub mod join;
+pub mod listeners;
+pub mod log;
+mod mcp;
+mod otlp;
+pub mod policy;
+mod sidecar;
+pub mod tls;
+
+pub use config::Config;
+pub use gateway::{FileMode, GatewayConfig, TlsConfig};
+pub use http::{HttpConfig, MetricsConfig};
+pub use mcp::McpConfig;
+pub use otlp::{Attribute, Endpoint, ExportHeader, TracingConfig};
+pub use policy::PolicyNeed;
+pub use sidecar::{Sidecar, SidecarError};
+pub use tls::reload::ReloadError;

@@ -1,0 +1,124 @@
+//! The node's MCP server. Agents publish, subscribe and
+//! receive through tools, and see the cluster as resources.
+//!
+//! It keeps no protocol sessions, in any revision of MCP. Each request shows the agent's
+//! identity. An inbox outlasts its requests, and the agent finds it again by a handle. So an
+//! agent can continue after any pause, on any connection and at any node. Unused inboxes expire.
+
+mod config;
+mod format;
+mod inbox;
+mod pending_receives;
+mod resources;
+mod server;
+mod shared;
+mod tools;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use axum::http::{Request, Response, StatusCode};
+use rmcp::transport::streamable_http_server::session::never::NeverSessionManager;
+use rmcp::transport::streamable_http_server::{StreamableHttpServerConfig, StreamableHttpService};
+use tidings::Node;
+use tokio::time::timeout;
+use tokio_util::task::TaskTracker;
+
+pub use config::McpConfig;
+pub(crate) use format::json_size::parsed_bytes;
+pub(crate) use format::message_result::MessageResult;
+use inbox::inboxes::Inboxes;
+use inbox::{inbox_question, inbox_server};
+use pending_receives::PendingReceives;
+use server::Handler;
+use shared::Shared;
+
+use crate::common::caller::Caller;
+use crate::common::long_answers::LongAnswerPool;
+use crate::common::long_requests::LongRequestSlots;
+use crate::common::publishers::PublisherSessions;
+
+/// Answers MCP requests that the HTTP server has accepted.
+///
+/// A request has at most [`body_bytes_max`](Self::body_bytes_max) bytes and 20,000
+/// values. A longer one is refused with 413, and one for which the node's memory
+/// budget has no room with 503.
+#[derive(Debug, Clone)]
+pub(crate) struct Mcp {
+    shared: Arc<Shared>,
+    /// Keep a token of it until a request is answered. A node that
+    /// leaves waits for all tokens, for up to [`LAST_ANSWERS_MAX`].
+    pub(crate) under_way: TaskTracker,
+}
+
+impl Mcp {
+    pub(crate) fn new(
+        node: &Node,
+        config: McpConfig,
+        publishers: &Arc<PublisherSessions>,
+        long_requests: &LongRequestSlots,
+        long_answers: &LongAnswerPool,
+    ) -> Self {
+        let inboxes = Inboxes::new(node, config.clone());
+        let questions = node.gateway_questions(inbox_question::GATEWAY);
+        let serving = inbox_server::serve(node.clone(), Arc::clone(&inboxes), questions);
+        node.spawn(serving);
+        let shared = Shared {
+            node: node.clone(),
+            inboxes,
+            config,
+            publishers: Arc::clone(publishers),
+            long_requests: long_requests.clone(),
+            long_answers: long_answers.clone(),
+            pending_receives: PendingReceives::default(),
+        };
+        let under_way = TaskTracker::new();
+        let (leaving, all) = (node.leaving().clone(), under_way.clone());
+        node.spawn_draining(async move {
+            leaving.cancelled().await;
+            all.close();
+            // Requests that wait or listen get a last answer, if their clients read it.
+            let _ = timeout(LAST_ANSWERS_MAX, all.wait()).await;
+        });
+        Self {
+            shared: Arc::new(shared),
+            under_way,
+        }
+    }
+
+    /// The maximum length of a request. It allows for the largest payload
+    /// in base64 or with escapes, and for the rest of the request.
+    pub(crate) fn body_bytes_max(&self) -> usize {
+        let limits = &self.shared.node.config().limits;
+        2 * limits.payload_bytes_max.get() + ENVELOPE_BYTES
+    }
+
+    /// Answers a request of this caller. The request lasts until the
+    /// answer's body ends. Dropping the future or the body cancels it.
+    pub(crate) async fn answer(&self, caller: Caller, request: Request<Bytes>) -> Response<Body> {
+        let (body, access) = (request.body().clone(), caller.access.clone());
+        let handler = Handler::new(&self.shared, caller);
+        let config = StreamableHttpServerConfig::default()
+            .with_legacy_session_mode(false)
+            .with_json_response(true)
+            // The HTTP server has already checked the host and origin of the request.
+            .disable_allowed_hosts()
+            .disable_allowed_origins()
+            .with_max_request_body_bytes(self.body_bytes_max())
+            .with_cancellation_token(self.shared.node.token().clone());
+        let sessions: Arc<NeverSessionManager> = Arc::default();
+        let service = StreamableHttpService::new(move || Ok(handler.clone()), sessions, config);
+        let answer = service.handle(request.map(Body::from)).await;
+        if answer.status() == StatusCode::ACCEPTED {
+            // The SDK ignores notifications, such as the cancellation of a call.
+            self.shared.pending_receives.cancel(&body, &access);
+        }
+        answer.map(Body::new)
+    }
+}
+
+/// How long a leaving node waits until its clients have taken the last answers.
+const LAST_ANSWERS_MAX: Duration = Duration::from_secs(1);
+/// Room for topics, headers and the fields of the protocol.
+const ENVELOPE_BYTES: usize = 64 << 10;

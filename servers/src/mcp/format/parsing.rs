@@ -1,0 +1,93 @@
+//! Turns the arguments of tools into types of the library. An error names the argument.
+
+use std::ops::RangeInclusive;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rmcp::model::JsonObject;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tidings::{Headers, MemberId, Message, NodeId, Topic};
+
+use super::arguments::{Encoding, Header, PublishArguments};
+use super::tool_error::ToolError;
+use crate::gateway::SERVICE_PREFIX;
+
+pub(crate) fn parse_arguments<T: DeserializeOwned>(given: JsonObject) -> Result<T, ToolError> {
+    let parsed = serde_path_to_error::deserialize(Value::Object(given));
+    parsed.map_err(|error| ToolError(format!("Invalid arguments: {error}.")))
+}
+
+pub(crate) fn parse_argument<T>(argument: &str, text: &str) -> Result<T, ToolError>
+where
+    T: std::str::FromStr<Err: std::fmt::Display>,
+{
+    let named = text.parse();
+    named.map_err(|error| ToolError::argument(argument, format!("{text:?}: {error}")))
+}
+
+pub(crate) fn parse_optional<T>(
+    argument: &str,
+    text: Option<String>,
+) -> Result<Option<T>, ToolError>
+where
+    T: std::str::FromStr<Err: std::fmt::Display>,
+{
+    text.map(|text| parse_argument(argument, &text)).transpose()
+}
+
+pub(crate) fn check_range<N: PartialOrd + std::fmt::Display>(
+    argument: &str,
+    number: N,
+    range: RangeInclusive<N>,
+) -> Result<(), ToolError> {
+    if !range.contains(&number) {
+        let (min, max) = range.into_inner();
+        let problem = format!("{number} is not within {min} to {max}");
+        return Err(ToolError::argument(argument, problem));
+    }
+    Ok(())
+}
+
+pub(crate) fn parse_member_cursor(text: &str) -> Result<(NodeId, MemberId), ToolError> {
+    let parts = text.split_once('/');
+    let (node, member) = parts.ok_or_else(|| {
+        ToolError::argument("after", "this is not the `next` of a previous answer")
+    })?;
+    Ok((
+        parse_argument("after", node)?,
+        parse_argument("after", member)?,
+    ))
+}
+
+pub(crate) fn build_message(
+    topic: &str,
+    payload: String,
+    encoding: Encoding,
+    headers: &[Header],
+) -> Result<Message, ToolError> {
+    let topic: Topic = parse_argument("topic", topic)?;
+    if topic.as_str().starts_with(SERVICE_PREFIX) {
+        let problem = format!("topics that begin with {SERVICE_PREFIX} are reserved for the node");
+        return Err(ToolError::argument("topic", problem));
+    }
+    let payload = match encoding {
+        Encoding::Text => payload.into_bytes(),
+        Encoding::Base64 => STANDARD
+            .decode(payload)
+            .map_err(|error| ToolError::argument("payload", error))?,
+    };
+    let with = |headers: Headers, own: &Header| headers.with(&own.name, &own.value);
+    let headers = headers.iter().try_fold(Headers::default(), with);
+    let headers = headers.map_err(|error| ToolError::argument("headers", error))?;
+    Ok(Message::new(topic, payload).with_headers(headers.without_applied()))
+}
+
+/// Builds the message that `publish` is to publish.
+pub(crate) fn build_published(given: PublishArguments) -> Result<Message, ToolError> {
+    let reply_to = parse_optional("reply_to", given.reply_to)?;
+    let (topic, payload) = (&given.topic, given.payload);
+    let mut message = build_message(topic, payload, given.encoding, &given.headers)?;
+    message.reply_to = reply_to;
+    Ok(if given.keep { message.kept() } else { message })
+}

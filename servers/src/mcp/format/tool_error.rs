@@ -1,0 +1,200 @@
+use std::error::Error;
+use std::fmt::Display;
+use std::time::Duration;
+
+use tidings::{
+    AskGatewayError, BroadcastError, Denied, NodeId, OpenError, RecvError, RequestError,
+    SubscribeError,
+};
+
+use crate::common::long_answers::LongAnswerError;
+use crate::common::long_requests::TooManyLongRequests;
+use crate::common::publishers::PublisherError;
+
+/// Why an inbox cannot be opened. Nothing has changed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InboxError {
+    /// The node has the maximum number of inboxes.
+    #[error(
+        "this node has {max} inboxes, which is its limit (mcp.inboxes_max): unsubscribe from one that you do not need, or try again in some minutes"
+    )]
+    TooMany { max: usize },
+    /// The identity has the maximum number of inboxes.
+    #[error(
+        "you have {max} inboxes, which is the limit (mcp.inboxes_per_identity_max): unsubscribe from one that you do not need, or try again in some minutes"
+    )]
+    TooManyOfIdentity { max: usize },
+    /// The node refuses a new session.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The node refuses the subscription.
+    #[error(transparent)]
+    Subscribe(#[from] SubscribeError),
+}
+
+/// Why a tool failed, as a sentence for the model that
+/// called it. It includes advice on what to do next.
+#[derive(Debug, Clone)]
+pub(crate) struct ToolError(pub(crate) String);
+
+impl ToolError {
+    /// An argument is invalid.
+    pub(crate) fn argument(name: &str, problem: impl Display) -> Self {
+        Self(format!("{name}: {problem}."))
+    }
+
+    /// The caller has no inbox with this handle.
+    pub(crate) fn unknown_inbox(expiry: Duration) -> Self {
+        let seconds = expiry.as_secs_f64();
+        Self(format!(
+            "You have no such inbox. An inbox ends {seconds} s after the last receive, and when its node restarts. Call subscribe for a new one."
+        ))
+    }
+
+    /// The node of the inbox gives an answer that this version does not understand, or none.
+    pub(crate) fn not_understood(node: &NodeId) -> Self {
+        Self(format!(
+            "Your inbox is on the node {node}, which does not answer: it may run another version. Connect to that node, or call subscribe for a new one."
+        ))
+    }
+
+    /// The link to the inbox's node was lost while that published a message.
+    pub(crate) fn unknown_outcome(node: &NodeId) -> Self {
+        Self(format!(
+            "It is not known whether the message was published: the link to the node {node}, which has your inbox, was lost."
+        ))
+    }
+
+    /// A message is too long, or too much data is waiting.
+    pub(crate) fn no_room() -> Self {
+        Self("The message is too long, or too much data is already waiting. Send a shorter one, or try again later.".into())
+    }
+
+    /// Says that the failure came before the message was published.
+    pub(crate) fn nothing_published(self) -> Self {
+        Self(format!("Nothing was published. {}", self.0))
+    }
+
+    /// Returns the sentence. If it quotes a long argument, the middle is left out.
+    pub(crate) fn shortened(self) -> String {
+        const HALF: usize = 2_000;
+        let text = self.0;
+        if text.len() <= 2 * HALF {
+            return text;
+        }
+        let (head, tail) = (
+            text.floor_char_boundary(HALF),
+            text.floor_char_boundary(text.len() - HALF),
+        );
+        format!("{}…{}", &text[..head], &text[tail..])
+    }
+
+    /// The node is leaving.
+    pub(crate) fn leaving() -> Self {
+        Self(
+            "This node is leaving the cluster. Call again in a while, or connect to another node."
+                .into(),
+        )
+    }
+}
+
+impl From<Denied> for ToolError {
+    fn from(denied: Denied) -> Self {
+        Self(format!(
+            "Denied: {denied}. Use something that you have permission for, or ask the operator of the node."
+        ))
+    }
+}
+
+impl From<AskGatewayError> for ToolError {
+    fn from(error: AskGatewayError) -> Self {
+        match error {
+            AskGatewayError::Unreachable { node } => Self(format!(
+                "Your inbox is on the node {node}, which cannot be reached. Call again in a while, or call subscribe for a new one."
+            )),
+            AskGatewayError::NotUnderstood { node } => Self::not_understood(&node),
+            error => Self(format!("There is no answer: {error}. Try again later.")),
+        }
+    }
+}
+
+impl From<BroadcastError> for ToolError {
+    fn from(error: BroadcastError) -> Self {
+        match error {
+            BroadcastError::Denied(denied) => denied.into(),
+            BroadcastError::PayloadTooLarge { .. } => Self(format!(
+                "Nothing was published: {error}. Send a shorter payload, or send it in parts."
+            )),
+            BroadcastError::Payload { .. } => Self(format!(
+                "Nothing was published: {error}. Correct the payload."
+            )),
+            BroadcastError::RateExceeded { .. } => Self(format!(
+                "Nothing was published: {error}. If you and another agent only answer each other, stop."
+            )),
+            BroadcastError::Ended => Self::leaving(),
+            error => Self(format!("Nothing was published: {}.", with_causes(&error))),
+        }
+    }
+}
+
+impl From<RequestError> for ToolError {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::Publish(error) => error.into(),
+            RequestError::NoResponders { .. } => Self(format!(
+                "The request reached nobody: {error}. Call topics to see which topics have subscribers, or try again later."
+            )),
+            error => Self(format!(
+                "There is no answer: {error}. A subscriber may still act on the request. Try again with a longer timeout_seconds."
+            )),
+        }
+    }
+}
+
+impl From<InboxError> for ToolError {
+    fn from(error: InboxError) -> Self {
+        match error {
+            InboxError::Subscribe(tidings::SubscribeError::Denied(denied)) => denied.into(),
+            error => Self(format!("No inbox was opened: {}.", with_causes(&error))),
+        }
+    }
+}
+
+impl From<RecvError> for ToolError {
+    fn from(error: RecvError) -> Self {
+        match error {
+            RecvError::NodeStopped => Self::leaving(),
+            error => Self(format!(
+                "This inbox has ended: {error}. Call subscribe for a new one."
+            )),
+        }
+    }
+}
+
+impl From<TooManyLongRequests> for ToolError {
+    fn from(error: TooManyLongRequests) -> Self {
+        Self(format!(
+            "Nothing was done: {error}. Call receive with wait_seconds 0, or try again later."
+        ))
+    }
+}
+
+impl From<PublisherError> for ToolError {
+    fn from(error: PublisherError) -> Self {
+        Self(format!("Nothing was published: {error}. Try again later."))
+    }
+}
+
+impl From<LongAnswerError> for ToolError {
+    fn from(error: LongAnswerError) -> Self {
+        Self(format!("There is no answer: {error}. Try again later."))
+    }
+}
+
+/// Joins an error with all its causes.
+fn with_causes(error: &dyn Error) -> String {
+    match error.source() {
+        Some(cause) => format!("{error}: {}", with_causes(cause)),
+        None => error.to_string(),
+    }
+}

@@ -1,0 +1,16 @@
+//! The inboxes of agents, where messages wait between two calls of `receive`.
+//!
+//! An inbox lives on the node that opened it. If its agent calls another node, that node forwards
+//! the call. Nothing here handles an HTTP request or authenticates a caller.
+
+pub(crate) mod agent_inbox;
+pub(crate) mod cursor;
+pub(crate) mod hand_over;
+pub(crate) mod inbox_handle;
+pub(crate) mod inbox_question;
+pub(crate) mod inbox_server;
+pub(crate) mod inboxes;
+pub(crate) mod last_message;
+pub(crate) mod reader;
+pub(crate) mod remote_inbox;
+pub(crate) mod uploads;

@@ -1,0 +1,180 @@
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tidings::{BroadcastOptions, Inbox, InboxItem, Message, RecvError, ResumableInbox, Session};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::cursor::Cursor;
+use super::hand_over::HandOver;
+use super::reader::{Reader, Wanted};
+use super::uploads::Uploads;
+use crate::mcp::format::arguments::PublishArguments;
+use crate::mcp::format::parsing::build_published;
+use crate::mcp::format::results::{PublishResult, ReceiveResult, to_json};
+use crate::mcp::format::tool_error::ToolError;
+
+/// An agent's subscriptions and the messages that wait for it.
+#[derive(Debug)]
+pub(crate) struct AgentInbox {
+    pub(crate) session: Session,
+    /// The name of the agent's identity. `None` if the node had no identities.
+    pub(crate) identity: Option<String>,
+    /// The messages on their way to an agent at another node.
+    pub(crate) hand_over: HandOver,
+    pub(crate) uploads: Mutex<Uploads>,
+    reader: Mutex<Reader>,
+    /// Lets one call wait at a time. Otherwise messages could arrive out of order.
+    turn: Semaphore,
+    used: Mutex<Instant>,
+    /// Whether the inbox only holds the answer to a request.
+    is_for_answer: AtomicBool,
+}
+
+impl AgentInbox {
+    pub(crate) fn new(session: Session, inbox: Inbox, identity: Option<String>) -> Self {
+        let reader = Reader {
+            inbox: ResumableInbox::new(&session, inbox),
+            next: Cursor::default(),
+        };
+        Self {
+            uploads: Mutex::new(Uploads::new(session.hold())),
+            session,
+            identity,
+            hand_over: HandOver::default(),
+            reader: Mutex::new(reader),
+            turn: Semaphore::new(1),
+            used: Mutex::new(Instant::now()),
+            is_for_answer: AtomicBool::new(false),
+        }
+    }
+
+    /// Makes a new inbox hold a long answer, of which the agent has everything before `rest`.
+    pub(crate) fn hold_answer(&self, answer: Arc<Message>, rest: Cursor) {
+        let mut reader = self.reader.lock();
+        reader.inbox.push(InboxItem::Message(answer));
+        reader.next = rest;
+        self.is_for_answer.store(true, Relaxed);
+    }
+
+    /// Whether the inbox only holds an answer, and the agent has read all of it.
+    pub(crate) fn is_used_up(&self) -> bool {
+        self.is_for_answer.load(Relaxed) && self.reader.lock().next.position > 0
+    }
+
+    /// Waits for a message until `until`. Returns it with the messages that wait behind it. The
+    /// result is empty if no message came. Cancelling the call loses no message.
+    pub(crate) async fn receive(
+        &self,
+        until: Instant,
+        wanted: Wanted,
+    ) -> Result<ReceiveResult, RecvError> {
+        // A call that its agent has given up may still hold the turn, and must not delay this.
+        if let Some(cursor) = wanted
+            .cursor
+            .filter(|own| self.reader.lock().is_behind(*own))
+        {
+            self.touch();
+            return Ok(self.reader.lock().read(cursor, wanted));
+        }
+        // The semaphore never closes, so this is always a time-out.
+        let Ok(Ok(_turn)) = timeout_at(until, self.turn.acquire()).await else {
+            return Ok(self.nothing(wanted));
+        };
+        Ok(self.take(until, wanted).await?.1)
+    }
+
+    /// Receives for an agent at another node that has no cursor. `send` gets the result. If that
+    /// node does not confirm that it has arrived, the next call gets the same messages.
+    pub(crate) async fn receive_for_other_node(
+        &self,
+        call: u64,
+        until: Instant,
+        wanted: Wanted,
+        send: impl FnOnce(Result<Bytes, RecvError>),
+    ) {
+        let Ok(Ok(_turn)) = timeout_at(until, self.turn.acquire()).await else {
+            return send(Ok(to_json(&self.nothing(wanted))));
+        };
+        let (from, result) = match self.take(until, wanted).await {
+            Ok((_, result)) if result.is_empty() => return send(Ok(to_json(&result))),
+            Ok((from, result)) => (from, to_json(&result)),
+            Err(error) => return send(Err(error)),
+        };
+        let mut held = self.session.hold();
+        held.set(result.len());
+        self.hand_over.begin(call, result.clone());
+        send(Ok(result));
+        if !self.hand_over.is_confirmed(call).await {
+            self.reader.lock().next = from;
+        }
+        self.touch();
+    }
+
+    /// Publishes a message as the agent of this inbox, which does not get the message itself. Waits
+    /// for up to `wait` if the receivers are slow.
+    pub(crate) async fn publish(
+        &self,
+        given: PublishArguments,
+        wait: Duration,
+    ) -> Result<PublishResult, ToolError> {
+        if given.scope.is_some() {
+            let problem = "cannot be combined with `inbox`, which has its own scope";
+            return Err(ToolError::argument("scope", problem));
+        }
+        let options = BroadcastOptions {
+            skip_own: true,
+            ..BroadcastOptions::default()
+        };
+        let message = build_published(given)?;
+        let receipt = self.session.broadcast_with(message, options)?;
+        if receipt.must_wait() {
+            // Bound the whole wait, however many mailboxes are full.
+            let _ = timeout(wait, self.session.room()).await;
+        }
+        Ok(receipt.into())
+    }
+
+    /// Takes the next messages, and also returns where they begin. Only the call whose turn it is
+    /// may do so.
+    async fn take(
+        &self,
+        until: Instant,
+        wanted: Wanted,
+    ) -> Result<(Cursor, ReceiveResult), RecvError> {
+        self.touch();
+        let from = |reader: &Reader| wanted.cursor.unwrap_or(reader.next);
+        let ready = poll_fn(|cx| {
+            let mut reader = self.reader.lock();
+            let from = from(&reader);
+            reader.poll_ready(from, cx)
+        });
+        timeout_at(until, ready).await.ok().transpose()?;
+        self.touch();
+        let mut reader = self.reader.lock();
+        let from = from(&reader);
+        Ok((from, reader.read(from, wanted)))
+    }
+
+    /// Returns the result of a call that has not had its turn.
+    fn nothing(&self, wanted: Wanted) -> ReceiveResult {
+        let cursor = wanted.cursor.unwrap_or_else(|| self.reader.lock().next);
+        ReceiveResult {
+            cursor: Some(cursor.to_string()),
+            ..ReceiveResult::default()
+        }
+    }
+
+    fn touch(&self) {
+        *self.used.lock() = Instant::now();
+    }
+
+    /// Whether a call receives now, or has received since then.
+    pub(crate) fn is_used_since(&self, since: Instant) -> bool {
+        self.turn.available_permits() == 0 || *self.used.lock() >= since
+    }
+}

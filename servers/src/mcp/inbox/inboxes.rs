@@ -1,0 +1,170 @@
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tidings::{Access, AgentName, Inbox, Node, Scope, Session, SessionOptions, Topic};
+use tokio::time::{Instant, interval};
+
+use super::agent_inbox::AgentInbox;
+use super::inbox_handle::InboxHandle;
+use super::last_message::LastMessage;
+use crate::common::caller::Caller;
+use crate::mcp::config::McpConfig;
+use crate::mcp::format::tool_error::InboxError;
+
+/// The inboxes of agents, by handle.
+///
+/// An MCP request belongs to no session, and an agent may send several at once.
+/// So the node keeps the inboxes. A caller needs both the handle and the identity
+/// that the inbox was opened with. For other identities the inbox does not exist.
+/// Other nodes may ask for an inbox on behalf of an agent that has come to them.
+///
+/// The node has at most `mcp.inboxes_max` of them, and each identity at most
+/// `mcp.inboxes_per_identity_max`. One more is refused. When an inbox is full
+/// (`mcp.mailbox`), its oldest messages are dropped and reported as missed.
+#[derive(Debug)]
+pub(crate) struct Inboxes {
+    node: Node,
+    config: McpConfig,
+    open: Mutex<Open>,
+}
+
+#[derive(Debug, Default)]
+struct Open {
+    /// The inboxes by the secrets in their handles.
+    agents: HashMap<String, Arc<AgentInbox>>,
+    last: Vec<Arc<LastMessage>>,
+}
+
+impl Inboxes {
+    pub(crate) fn new(node: &Node, config: McpConfig) -> Arc<Self> {
+        let inboxes = Arc::new(Self {
+            node: node.clone(),
+            config,
+            open: Mutex::default(),
+        });
+        node.spawn(Arc::clone(&inboxes).expire());
+        inboxes
+    }
+
+    /// Opens an inbox without subscriptions, and returns its handle, too.
+    pub(crate) fn open(
+        &self,
+        caller: &Caller,
+        scope: Scope,
+        agent: Option<AgentName>,
+    ) -> Result<(InboxHandle, Arc<AgentInbox>), InboxError> {
+        let options = SessionOptions {
+            scope,
+            agent,
+            mailbox: self.config.mailbox.clone(),
+            ..SessionOptions::default()
+        };
+        let mut open = self.open.lock();
+        let (session, inbox) = self.open_session(&mut open, caller, options)?;
+        let own = Arc::new(AgentInbox::new(session, inbox, caller.identity()));
+        let handle = InboxHandle::new(&self.node);
+        open.agents.insert(handle.secret.clone(), Arc::clone(&own));
+        Ok((handle, own))
+    }
+
+    /// Finds the inbox with this secret, if it was opened with this access.
+    pub(crate) fn find(&self, secret: &str, access: &Access) -> Option<Arc<AgentInbox>> {
+        let own = self.open.lock().agents.get(secret).cloned();
+        own.filter(|own| own.session.access().is_same(access))
+    }
+
+    /// Finds the inbox with this secret for a caller that another node has authenticated, as this
+    /// identity or on a node without identities.
+    pub(crate) fn find_for(&self, secret: &str, identity: Option<&str>) -> Option<Arc<AgentInbox>> {
+        let own = self.open.lock().agents.get(secret).cloned();
+        own.filter(|own| own.identity.as_deref() == identity)
+    }
+
+    /// Ends the inbox with this secret.
+    pub(crate) fn end(&self, secret: &str) {
+        let ended = self.open.lock().agents.remove(secret);
+        // Ending subscriptions takes time, so the lock is free again.
+        drop(ended);
+    }
+
+    /// Returns the last message of a topic. The first call subscribes
+    /// to the topic. The subscription lasts as long as a client
+    /// listens to it, and then until it expires like an inbox.
+    pub(crate) fn last_message(
+        &self,
+        caller: &Caller,
+        scope: &Scope,
+        topic: &Topic,
+    ) -> Result<Arc<LastMessage>, InboxError> {
+        let access = &caller.access;
+        let mut open = self.open.lock();
+        open.last.retain(|own| !own.has_ended());
+        let own = open.last.iter().find(|own| own.is_of(access, scope, topic));
+        if let Some(own) = own {
+            own.touch();
+            return Ok(Arc::clone(own));
+        }
+        let options = LastMessage::session_options(scope);
+        let opened = self.open_session(&mut open, caller, options)?;
+        let own = Arc::new(LastMessage::follow(&self.node, opened, topic)?);
+        open.last.push(Arc::clone(&own));
+        Ok(own)
+    }
+
+    /// Opens the session of another inbox, if the limits allow one.
+    fn open_session(
+        &self,
+        open: &mut Open,
+        caller: &Caller,
+        options: SessionOptions,
+    ) -> Result<(Session, Inbox), InboxError> {
+        open.agents
+            .retain(|_, own| !own.session.access().is_withdrawn() && !own.is_used_up());
+        let max = self.config.inboxes_max.get();
+        if open.agents.len() + open.last.len() >= max {
+            return Err(InboxError::TooMany { max });
+        }
+        let max = self.config.inboxes_per_identity_max.get();
+        if !caller.is_open_access && open.count_of(&caller.access) >= max {
+            return Err(InboxError::TooManyOfIdentity { max });
+        }
+        let access = caller.access.clone();
+        let (session, inbox) = self.node.session(SessionOptions { access, ..options })?;
+        session.show_senders();
+        Ok((session, inbox))
+    }
+
+    /// Ends unused inboxes until the node stops.
+    async fn expire(self: Arc<Self>) {
+        let expiry = self.config.inbox_expiry.get();
+        let mut looks = interval(expiry / 4);
+        while (self.node.token())
+            .run_until_cancelled(looks.tick())
+            .await
+            .is_some()
+        {
+            let Some(since) = Instant::now().checked_sub(expiry) else {
+                continue;
+            };
+            let mut open = self.open.lock();
+            let agents = open.agents.extract_if(|_, own| !own.is_used_since(since));
+            let agents: Vec<_> = agents.collect();
+            let last = open.last.extract_if(.., |own| {
+                Arc::strong_count(own) == 1 && !own.is_used_since(since)
+            });
+            let last: Vec<_> = last.collect();
+            // Ending subscriptions takes time, so release the lock first.
+            drop(open);
+            drop((agents, last));
+        }
+    }
+}
+
+impl Open {
+    fn count_of(&self, access: &Access) -> usize {
+        let agents = self.agents.values().map(|own| own.session.access());
+        let last = self.last.iter().map(|own| own.session.access());
+        agents.chain(last).filter(|own| own.is_same(access)).count()
+    }
+}

@@ -1,0 +1,102 @@
+//! Reads an agent's inbox in results of a bounded size, each of which can be read again.
+
+use std::task::{Context, Poll};
+
+use tidings::{InboxItem, RecvError, ResumableInbox};
+
+use super::cursor::Cursor;
+use crate::mcp::format::message_result::MessageResult;
+use crate::mcp::format::result_size::ITEMS_BYTES_MAX;
+use crate::mcp::format::results::ReceiveResult;
+
+/// An inbox, and the place after its last result.
+#[derive(Debug)]
+pub(crate) struct Reader {
+    pub(crate) inbox: ResumableInbox,
+    pub(crate) next: Cursor,
+}
+
+/// The options of one `receive` call.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Wanted {
+    pub(crate) messages_max: usize,
+    /// The place to read from. Without it, reading continues after the last result.
+    pub(crate) cursor: Option<Cursor>,
+    /// False for a node of version 0.2, which would pass a part on as a whole message.
+    pub(crate) takes_parts: bool,
+}
+
+impl Reader {
+    /// Whether there is something at this place that was read before.
+    pub(crate) fn is_behind(&self, cursor: Cursor) -> bool {
+        cursor.position < self.inbox.end()
+    }
+
+    /// Waits until there is something at this place.
+    pub(crate) fn poll_ready(
+        &mut self,
+        at: Cursor,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), RecvError>> {
+        self.inbox.poll_at(at.position, cx).map_ok(drop)
+    }
+
+    /// Returns what the inbox has from this place on, as much as is wanted and fits.
+    pub(crate) fn read(&mut self, from: Cursor, wanted: Wanted) -> ReceiveResult {
+        let mut result = ReceiveResult::default();
+        let nearest = self.inbox.nearest(from.position);
+        result.missed = nearest.saturating_sub(from.position);
+        let mut at = if nearest == from.position {
+            from
+        } else {
+            Cursor::before(nearest)
+        };
+        let mut room = ITEMS_BYTES_MAX;
+        while !result.more
+            && let Some(item) = self.inbox.try_at(at.position)
+        {
+            if result.is_empty() {
+                // Only new reading pushes older results out, so that waiting forgets nothing.
+                self.inbox
+                    .trim(at.position, RETAINED_BYTES_MAX, INBOXES_EXPECTED);
+            }
+            let mut next = Cursor::before(at.position + 1);
+            match item {
+                InboxItem::Missed(count) => result.missed += count,
+                InboxItem::Message(message) => {
+                    let whole =
+                        MessageResult::whole(&message, room).filter(|_| at.within.is_none());
+                    let (shown, bytes) = match whole {
+                        Some(whole) => whole,
+                        None if !result.messages.is_empty() => {
+                            result.more = true;
+                            break;
+                        }
+                        None if !wanted.takes_parts => (MessageResult::new(&message), room),
+                        None => {
+                            let (part, within) = MessageResult::part(&message, at.within);
+                            next = if within.is_some() {
+                                Cursor { within, ..at }
+                            } else {
+                                next
+                            };
+                            (part, room)
+                        }
+                    };
+                    room -= bytes;
+                    result.messages.push(shown);
+                    result.more = room == 0 || result.messages.len() >= wanted.messages_max;
+                }
+            }
+            at = next;
+        }
+        self.next = at;
+        result.cursor = Some(at.to_string());
+        result
+    }
+}
+
+/// The bytes of earlier results that an inbox retains. It always retains its last result.
+const RETAINED_BYTES_MAX: usize = 256 << 10;
+/// A small memory budget is divided among this many inboxes, so each retains less.
+const INBOXES_EXPECTED: usize = 1_000;

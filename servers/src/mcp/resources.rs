@@ -1,0 +1,267 @@
+//! The resources: parts of the cluster that a client can read and listen to.
+//!
+//! This file names and reads them, and [`resource_listener`] tells a client when one has changed.
+//! A resource never publishes a message.
+
+mod followed;
+pub(super) mod resource_listener;
+mod stream_page;
+
+use percent_encoding::percent_decode_str;
+use rmcp::ErrorData;
+use rmcp::model::{ErrorCode, Resource, ResourceContents, ResourceTemplate};
+use tidings::{
+    Denied, Event, FollowError, OpenError, Pattern, Scope, StreamId, SubscribeError, Topic,
+    WatchFilter,
+};
+
+use super::format::message_result::MessageResult;
+use super::format::results::{
+    JSON, LastMessageResult, MembersResult, NodesResult, TopicsResult, json,
+};
+use super::format::tool_error::InboxError;
+use super::shared::Shared;
+use crate::common::caller::Caller;
+use crate::common::long_requests::TooManyLongRequests;
+
+/// The resource that a URI names. Topics are in the caller's own scope.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum ResourceUri {
+    /// The nodes of the cluster.
+    Nodes,
+    /// The topics that have members.
+    Topics,
+    /// The last message on a topic.
+    LastMessage(Topic),
+    /// The members of a topic or pattern.
+    Members(Pattern),
+    /// The chunks of a stream after this many.
+    Stream(StreamId, u64),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReadError {
+    #[error("no resource has this URI")]
+    Unknown,
+    #[error("denied: {0}")]
+    Denied(#[from] Denied),
+    #[error(transparent)]
+    LastMessage(InboxError),
+    #[error(transparent)]
+    Follow(FollowError),
+    #[error("cannot read the resource: {0}")]
+    Open(#[from] OpenError),
+    #[error("cannot read the resource: {0}")]
+    TooMany(#[from] TooManyLongRequests),
+    #[error(transparent)]
+    Build(#[from] crate::common::long_answers::LongAnswerError),
+}
+
+impl ResourceUri {
+    /// Parses a URI. Returns `None` if it names no resource.
+    pub(super) fn parse(uri: &str) -> Option<Self> {
+        let path = uri.strip_prefix("tidings://")?;
+        Some(match path.split_once('/') {
+            None if path == "nodes" => Self::Nodes,
+            None if path == "topics" => Self::Topics,
+            Some(("streams", stream)) => {
+                let (id, from) = stream.split_once("?from=").unwrap_or((stream, "0"));
+                Self::Stream(id.parse().ok()?, from.parse().ok()?)
+            }
+            Some(("topics", path)) => {
+                let members = path.strip_suffix("/members");
+                let name = percent_decode_str(members.unwrap_or(path));
+                let name = name.decode_utf8().ok()?;
+                match members {
+                    Some(_) => Self::Members(name.parse().ok()?),
+                    None => Self::LastMessage(name.parse().ok()?),
+                }
+            }
+            _ => return None,
+        })
+    }
+
+    /// Reads the resource.
+    pub(super) async fn read(
+        self,
+        shared: &Shared,
+        caller: &Caller,
+        uri: &str,
+    ) -> Result<Vec<ResourceContents>, ReadError> {
+        let node = &shared.node;
+        match self {
+            Self::LastMessage(topic) => {
+                let scope = caller.publish_scope(None)?;
+                let followed = shared.inboxes.last_message(caller, &scope, &topic)?;
+                let seen = followed.seen().borrow().clone();
+                let last = LastMessageResult {
+                    topic: topic.to_string(),
+                    seen: seen.count,
+                    last: seen.message.as_deref().map(MessageResult::new),
+                };
+                Ok(vec![json(&last, uri)])
+            }
+            Self::Stream(id, from) => {
+                let scope = caller.publish_scope(None)?;
+                // This can take long, because the stream's node has to answer.
+                let _place = shared.long_requests.acquire()?;
+                let (session, _) = caller.open_session(scope)?;
+                Ok(stream_page::read(session.follow(&id, from)?, uri).await?)
+            }
+            shown => {
+                let (scope, view) = (caller.readable_scope(None)?, node.view());
+                let uri = uri.to_owned();
+                let build = move || match shown {
+                    Self::Topics => json(&TopicsResult::new(&view, &scope, None, ITEMS_MAX), uri),
+                    Self::Members(pattern) => {
+                        let members = MembersResult::new(&view, &scope, &pattern, None, ITEMS_MAX);
+                        json(&members, uri)
+                    }
+                    _ => json(&NodesResult::new(&view), uri),
+                };
+                Ok(vec![shared.long_answers.build(build).await?])
+            }
+        }
+    }
+
+    /// The part of the view to watch for changes. `None` if the resource is not part of the view.
+    pub(super) fn watched(&self, scope: &Scope) -> Option<WatchFilter> {
+        match self {
+            Self::Nodes => Some(WatchFilter::Nodes),
+            Self::Topics => Some(WatchFilter::Scope(scope.clone())),
+            Self::Members(pattern) => Some(WatchFilter::Topic(scope.clone(), pattern.clone())),
+            Self::LastMessage(_) | Self::Stream(..) => None,
+        }
+    }
+
+    /// Whether this event, from a watch of the resource, changes its content.
+    pub(super) fn is_changed_by(&self, event: &Event) -> bool {
+        match (self, event) {
+            (Self::Nodes, Event::NodeUp { .. } | Event::NodeDown { .. }) => true,
+            (Self::Topics, Event::Joined { .. } | Event::Left { .. }) => true,
+            (
+                Self::Members(own),
+                Event::Joined { pattern, .. }
+                | Event::Left { pattern, .. }
+                | Event::Updated { pattern, .. },
+            ) => own.is_literal() || own == pattern,
+            _ => false,
+        }
+    }
+}
+
+impl From<InboxError> for ReadError {
+    fn from(error: InboxError) -> Self {
+        match error {
+            InboxError::Subscribe(SubscribeError::Denied(denied)) => Self::Denied(denied),
+            error => Self::LastMessage(error),
+        }
+    }
+}
+
+impl From<FollowError> for ReadError {
+    fn from(error: FollowError) -> Self {
+        match error {
+            FollowError::Denied(denied) => Self::Denied(denied),
+            error => Self::Follow(error),
+        }
+    }
+}
+
+impl ReadError {
+    /// Converts the error to an answer. It names the URI that was asked for, if there is one.
+    pub(super) fn answer(self, uri: Option<&str>) -> ErrorData {
+        let data = uri.map(|uri| serde_json::json!({ "uri": uri }));
+        let problem = self.to_string();
+        match self {
+            Self::Unknown | Self::Follow(FollowError::NoSuchStream { .. }) => {
+                ErrorData::resource_not_found(problem, data)
+            }
+            Self::Denied(_) => ErrorData::new(ErrorCode::INVALID_REQUEST, problem, data),
+            _ => ErrorData::internal_error(problem, data),
+        }
+    }
+}
+
+/// The resources with a fixed URI.
+pub(super) fn resources() -> Vec<Resource> {
+    let nodes = Resource::new("tidings://nodes", "nodes")
+        .with_title("The nodes of the cluster")
+        .with_mime_type(JSON);
+    let topics = Resource::new("tidings://topics", "topics")
+        .with_title("The topics that have subscribers")
+        .with_mime_type(JSON);
+    vec![nodes, topics]
+}
+
+/// The templates for resources of topics and streams.
+pub(super) fn templates() -> Vec<ResourceTemplate> {
+    let last = ResourceTemplate::new("tidings://topics/{topic}", "last message")
+        .with_title("The last message on a topic")
+        .with_description(
+            "The last message on the topic that this node has received. The first read or listen subscribes the node to \
+             the topic, so earlier messages are not shown. The subscription ends some minutes after the last read or listen.",
+        )
+        .with_mime_type(JSON);
+    let members = ResourceTemplate::new("tidings://topics/{topic}/members", "members")
+        .with_title("The subscribers of a topic")
+        .with_mime_type(JSON);
+    let stream = ResourceTemplate::new("tidings://streams/{id}{?from}", "stream")
+        .with_title("The content of a stream so far")
+        .with_description(
+            "The output of a tool while it is being written: up to 64 KiB, without the first `from` chunks. A second content \
+             in JSON has `next`, the `from` of the next read, and `state`: more (read on), open (no more yet), complete, \
+             failed or aborted.",
+        );
+    vec![last, members, stream]
+}
+
+/// The maximum number of topics or members in a resource. The tools can list the rest.
+const ITEMS_MAX: usize = 1_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resource_uri_is_parsed_or_refused() {
+        let topic = || "a:b.c".parse().unwrap();
+        let stream = |from| ResourceUri::Stream("n1-1-2".parse().unwrap(), from);
+        for (uri, expected) in [
+            ("tidings://nodes", ResourceUri::Nodes),
+            ("tidings://topics", ResourceUri::Topics),
+            (
+                "tidings://topics/a%3Ab.c",
+                ResourceUri::LastMessage(topic()),
+            ),
+            ("tidings://topics/a:b.c", ResourceUri::LastMessage(topic())),
+            (
+                "tidings://topics/a.%3E/members",
+                ResourceUri::Members("a.>".parse().unwrap()),
+            ),
+            ("tidings://streams/n1-1-2", stream(0)),
+            ("tidings://streams/n1-1-2?from=7", stream(7)),
+        ] {
+            assert_eq!(ResourceUri::parse(uri), Some(expected), "{uri}");
+        }
+        for uri in [
+            "",
+            "tidings://",
+            "tidings://node",
+            "tidings://topics/",
+            "tidings://topics/a..b",
+            "tidings://topics/a.*",
+            "tidings://topics/%FF",
+            "tidings://topics//members",
+            "tidings://streams/",
+            "tidings://streams/n1",
+            "tidings://streams/n1-1-2?from=",
+            "tidings://streams/n1-1-2?from=-1",
+            "tidings://streams/n1-1-2?to=7",
+            "tidings://streams/n1-1-2/members",
+            "file:///etc/passwd",
+        ] {
+            assert_eq!(ResourceUri::parse(uri), None, "{uri}");
+        }
+    }
+}

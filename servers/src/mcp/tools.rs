@@ -1,0 +1,111 @@
+//! The tools. This file defines them as models see them, and [`calls`] implements them.
+//!
+//! A tool parses its arguments and calls the library or an inbox. It never decides what the caller
+//! may do.
+
+pub(super) mod calls;
+mod found_inbox;
+mod tool_schema;
+
+use std::sync::{Arc, LazyLock};
+
+use rmcp::model::{JsonObject, Tool, ToolAnnotations};
+use rmcp::schemars::JsonSchema;
+
+use super::format::arguments::{
+    MembersArguments, NodesArguments, PublishArguments, ReceiveArguments, RequestArguments,
+    SubscribeArguments, TopicsArguments, UnsubscribeArguments,
+};
+use super::format::results::{
+    MembersResult, NodesResult, PublishResult, ReceiveResult, RequestResult, SubscribeResult,
+    TopicsResult, UnsubscribeResult,
+};
+
+/// Tells models how to use the tools together.
+pub(super) const INSTRUCTIONS: &str = "Agents in a cluster send each other messages on topics, without a broker. \
+    To receive messages: call subscribe once, keep the inbox that it returns, and call receive again and again, each time with the cursor of the last result. Nothing notifies you of new messages. \
+    To send a message to all subscribers: publish. To ask a question and get an answer: request. To answer a message that has a reply_to: publish on that topic. \
+    To see who takes part: topics, members, nodes. \
+    Delivery is at most once, and nothing is stored: you get only messages published while you are subscribed.";
+
+/// The list of tools, which never changes.
+pub(super) static TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
+    let looks = || {
+        let annotations = ToolAnnotations::new().read_only(true).idempotent(true);
+        annotations.open_world(false)
+    };
+    let acts = || ToolAnnotations::new().read_only(false);
+    vec![
+        tool::<PublishArguments, PublishResult>(
+            "publish",
+            "Publish a message",
+            "Publishes a message on a topic. All present subscribers in the cluster get it.",
+            acts().destructive(false).idempotent(false).open_world(true),
+        ),
+        tool::<SubscribeArguments, SubscribeResult>(
+            "subscribe",
+            "Subscribe to topics",
+            "Subscribes to topics and returns an inbox, which collects their messages from now on. Call receive with it.",
+            acts()
+                .destructive(false)
+                .idempotent(false)
+                .open_world(false),
+        ),
+        tool::<ReceiveArguments, ReceiveResult>(
+            "receive",
+            "Receive messages",
+            "Takes the messages out of an inbox, and waits for one if it is empty. Pass the cursor of the last result, so that a failed call loses nothing. \
+             A long message comes in parts. \
+             An answer without messages is not an error: none has arrived yet, so call receive again.",
+            acts().destructive(true).idempotent(false).open_world(true),
+        ),
+        tool::<UnsubscribeArguments, UnsubscribeResult>(
+            "unsubscribe",
+            "End an inbox",
+            "Ends an inbox and its subscriptions. Messages that are still in it are lost.",
+            acts().destructive(true).idempotent(true).open_world(false),
+        ),
+        tool::<RequestArguments, RequestResult>(
+            "request",
+            "Send a request",
+            "Publishes a message and waits for the first answer to it.",
+            acts().destructive(false).idempotent(false).open_world(true),
+        ),
+        tool::<MembersArguments, MembersResult>(
+            "members",
+            "List subscribers",
+            "Lists the subscribers of a topic, in the whole cluster.",
+            looks(),
+        ),
+        tool::<TopicsArguments, TopicsResult>(
+            "topics",
+            "List topics",
+            "Lists the topics and patterns that have subscribers, in the whole cluster.",
+            looks(),
+        ),
+        tool::<NodesArguments, NodesResult>(
+            "nodes",
+            "List nodes",
+            "Lists the nodes of the cluster.",
+            looks(),
+        ),
+    ]
+});
+
+fn tool<A: JsonSchema + 'static, R: JsonSchema + 'static>(
+    name: &'static str,
+    title: &'static str,
+    description: &'static str,
+    annotations: ToolAnnotations,
+) -> Tool {
+    let mut tool = Tool::new(name, description, JsonObject::new())
+        .with_title(title)
+        .with_input_schema::<A>()
+        .with_output_schema::<R>()
+        .with_annotations(annotations);
+    let output = tool.output_schema.as_mut();
+    for schema in std::iter::once(&mut tool.input_schema).chain(output) {
+        tool_schema::simplify(Arc::make_mut(schema));
+    }
+    tool
+}

@@ -1,0 +1,339 @@
+//! The tools' implementations.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rmcp::RoleServer;
+use rmcp::model::{
+    CallToolResult, ContentBlock, Implementation, JsonObject, ProgressNotificationParam,
+    ProgressToken,
+};
+use rmcp::service::RequestContext;
+use serde::Serialize;
+use serde_json::Value;
+use tidings::{
+    AgentName, Message, Metadata, Pattern, QueueGroup, Scope, SubscribeOptions, TRACEPARENT_HEADER,
+    TRACESTATE_HEADER,
+};
+use tokio::time::{Instant, interval_at, timeout};
+
+use super::found_inbox::FoundInbox;
+use crate::common::caller::Caller;
+use crate::mcp::format::arguments::{
+    Header, MembersArguments, NodesArguments, PublishArguments, ReceiveArguments, RequestArguments,
+    SubscribeArguments, TopicsArguments, UnsubscribeArguments,
+};
+use crate::mcp::format::json_size::is_too_long;
+use crate::mcp::format::message_result::MessageResult;
+use crate::mcp::format::parsing::{
+    build_message, build_published, check_range, parse_argument, parse_arguments,
+    parse_member_cursor, parse_optional,
+};
+use crate::mcp::format::result_size::ITEMS_BYTES_MAX;
+use crate::mcp::format::results::{
+    MembersResult, NodesResult, PublishResult, ReceiveResult, RequestResult, SubscribeResult,
+    TopicsResult, UnsubscribeResult,
+};
+use crate::mcp::format::tool_error::InboxError;
+use crate::mcp::format::tool_error::ToolError;
+use crate::mcp::inbox::cursor::Cursor;
+use crate::mcp::inbox::reader::Wanted;
+use crate::mcp::shared::Shared;
+
+/// A call of a tool.
+pub(crate) struct Call<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) caller: &'a Caller,
+    pub(crate) context: &'a RequestContext<RoleServer>,
+}
+
+impl Call<'_> {
+    /// Runs the tool of this name. Returns `None` if there is no such tool.
+    pub(crate) async fn call(&self, name: &str, given: JsonObject) -> Option<CallToolResult> {
+        Some(match self.run(name, given).await.transpose()? {
+            Ok(value) => CallToolResult::structured(value),
+            Err(error) => CallToolResult::error(vec![ContentBlock::text(error.shortened())]),
+        })
+    }
+
+    async fn run(&self, name: &str, given: JsonObject) -> Result<Option<Value>, ToolError> {
+        let result = match name {
+            "publish" => to_value(self.publish(parse_arguments(given)?).await?),
+            "subscribe" => to_value(self.subscribe(parse_arguments(given)?).await?),
+            "receive" => to_value(self.receive(parse_arguments(given)?).await?),
+            "unsubscribe" => to_value(self.unsubscribe(parse_arguments(given)?).await?),
+            "request" => to_value(self.request(parse_arguments(given)?).await?),
+            "members" => to_value(self.members(parse_arguments(given)?).await?),
+            "topics" => to_value(self.topics(parse_arguments(given)?).await?),
+            "nodes" => to_value(self.nodes(parse_arguments(given)?)?),
+            _ => return Ok(None),
+        };
+        Ok(Some(result))
+    }
+
+    /// Adds the context of the call's trace, unless the agent has set one itself.
+    fn continue_trace(&self, headers: &mut Vec<Header>) {
+        let meta = &self.context.meta;
+        let is_parent = |header: &Header| header.name.eq_ignore_ascii_case(TRACEPARENT_HEADER);
+        if meta.get_traceparent().is_none() || headers.iter().any(is_parent) {
+            return;
+        }
+        for (name, value) in [
+            (TRACEPARENT_HEADER, meta.get_traceparent()),
+            (TRACESTATE_HEADER, meta.get_tracestate()),
+        ] {
+            // A host's broken context must not fail the call.
+            let is_plain =
+                |text: &&str| text.len() <= CONTEXT_BYTES_MAX && !text.contains(char::is_control);
+            headers.extend(value.filter(is_plain).map(|value| Header {
+                name: name.to_owned(),
+                value: value.to_owned(),
+            }));
+        }
+    }
+
+    async fn publish(&self, mut given: PublishArguments) -> Result<PublishResult, ToolError> {
+        self.continue_trace(&mut given.headers);
+        if let Some(handle) = &given.inbox {
+            return self.inbox(handle)?.publish(given).await;
+        }
+        let scope = self.publish_scope(given.scope.clone())?;
+        let message = build_published(given)?;
+        let session = self.shared.publishers.session(self.caller, &scope)?;
+        let receipt = session.broadcast(message)?;
+        if receipt.must_wait() {
+            // Bound the whole wait, however many mailboxes are full.
+            let wait_max = self.shared.node.config().limits.publish_wait_max;
+            let _ = timeout(wait_max.get(), session.room()).await;
+        }
+        Ok(receipt.into())
+    }
+
+    async fn subscribe(&self, given: SubscribeArguments) -> Result<SubscribeResult, ToolError> {
+        if !(1..=TOPICS_MAX).contains(&given.topics.len()) {
+            let problem = format!("name 1 to {TOPICS_MAX} topics");
+            return Err(ToolError::argument("topics", problem));
+        }
+        let topics = given.topics.iter();
+        let patterns = topics.map(|topic| parse_argument("topics", topic));
+        let patterns: Vec<Pattern> = patterns.collect::<Result<_, _>>()?;
+        let agent = given.agent.as_deref().map(AgentName::parse).transpose();
+        let agent = agent.map_err(|error| ToolError::argument("agent", error))?;
+        // By default, an agent has the name of its client program.
+        let client_name = || {
+            let client = self.context.client_info()?;
+            // Without a session, the SDK knows no client of a revision before 2026, and names itself.
+            let is_known = client.name != Implementation::default().name;
+            is_known.then(|| AgentName::nearest(&client.name)).flatten()
+        };
+        let agent = agent.or_else(client_name);
+        let queue: Option<QueueGroup> = parse_optional("queue", given.queue)?;
+        let metadata = match given.metadata {
+            Some(metadata) => Metadata::parse(&Value::Object(metadata).to_string()),
+            None => Ok(Metadata::default()),
+        };
+        let metadata = metadata.map_err(|error| ToolError::argument("metadata", error))?;
+        let options = SubscribeOptions {
+            tag: 0,
+            queue,
+            metadata,
+        };
+        let scope = self.publish_scope(given.scope)?;
+        let inboxes = &self.shared.inboxes;
+        let (handle, inbox) = inboxes.open(self.caller, scope, agent)?;
+        for pattern in &patterns {
+            let subscribed = inbox.session.subscribe_with(pattern, options.clone());
+            if let Err(error) = subscribed {
+                inboxes.end(&handle.secret);
+                return Err(InboxError::from(error).into());
+            }
+        }
+        let known = inbox.session.everywhere(BARRIER_MAX).await;
+        Ok(SubscribeResult {
+            inbox: handle.to_string(),
+            everywhere: known.is_ok(),
+            cursor: Cursor::default().to_string(),
+            expires_after_seconds: self.shared.config.inbox_expiry.get().as_secs(),
+        })
+    }
+
+    async fn receive(&self, given: ReceiveArguments) -> Result<ReceiveResult, ToolError> {
+        check_range("wait_seconds", given.wait_seconds, 0..=WAIT_SECONDS_MAX)?;
+        check_range("messages_max", given.messages_max, 1..=ITEMS_MAX)?;
+        let inbox = self.inbox(&given.inbox)?;
+        let cursor = given.cursor.filter(|cursor| !cursor.is_empty());
+        let wanted = Wanted {
+            messages_max: given.messages_max,
+            cursor: parse_optional("cursor", cursor)?,
+            takes_parts: true,
+        };
+        let now = Instant::now();
+        let mut received = inbox.receive(now, wanted).await?;
+        let before = received.cursor.clone();
+        if received.is_empty() && given.wait_seconds > 0 {
+            let _place = self.shared.long_requests.acquire()?;
+            let until = now + Duration::from_secs(given.wait_seconds);
+            let pending_receives = &self.shared.pending_receives;
+            let cancelled = pending_receives.begin(&self.context.id, &self.caller.access);
+            let _end = cancelled.drop_guard_ref();
+            let waiting = async {
+                tokio::select! {
+                    biased;
+                    // Checked first, so that a cancelled call takes no messages.
+                    () = cancelled.cancelled() => Ok(ReceiveResult::default()),
+                    received = inbox.receive(until, wanted) => received,
+                }
+            };
+            received = self.with_progress(waiting).await??;
+        }
+        if received.is_empty() {
+            received.cursor = received.cursor.or(before);
+            received.hint = Some(format!(
+                "No message arrived within {} s. Call receive again. To wait longer, set wait_seconds, \
+                 up to {WAIT_SECONDS_MAX} and below the time after which your host gives up a call.",
+                given.wait_seconds
+            ));
+        }
+        Ok(received)
+    }
+
+    async fn unsubscribe(
+        &self,
+        given: UnsubscribeArguments,
+    ) -> Result<UnsubscribeResult, ToolError> {
+        self.inbox(&given.inbox)?.end().await?;
+        Ok(UnsubscribeResult { ended: true })
+    }
+
+    async fn request(&self, mut given: RequestArguments) -> Result<RequestResult, ToolError> {
+        self.continue_trace(&mut given.headers);
+        let seconds = given.timeout_seconds;
+        check_range("timeout_seconds", seconds, 1..=WAIT_SECONDS_MAX)?;
+        let message = build_message(&given.topic, given.payload, given.encoding, &given.headers)?;
+        let scope = self.publish_scope(given.scope)?;
+        let opened = self.caller.open_session(scope.clone());
+        let (session, _inbox) = opened.map_err(|error| {
+            ToolError(format!(
+                "The request was not sent: {error}. Try again later."
+            ))
+        })?;
+        session.show_senders();
+        let _place = self.shared.long_requests.acquire()?;
+        let limit = Duration::from_secs(seconds);
+        let answer = self
+            .with_progress(session.request(message, limit))
+            .await??;
+        drop(session);
+        self.present(answer, scope)
+    }
+
+    /// Returns an answer, or its first part and an inbox with the others.
+    fn present(&self, message: Arc<Message>, scope: Scope) -> Result<RequestResult, ToolError> {
+        let (answer, within) = match MessageResult::whole(&message, ITEMS_BYTES_MAX) {
+            Some((whole, _)) => (whole, None),
+            None => MessageResult::part(&message, None),
+        };
+        let mut result = RequestResult {
+            answer,
+            inbox: None,
+        };
+        if within.is_some() {
+            let (handle, inbox) = self.shared.inboxes.open(self.caller, scope, None).map_err(|error| {
+                ToolError(format!("The answer has arrived, but it is too long to return without an inbox: {error}."))
+            })?;
+            inbox.hold_answer(
+                message,
+                Cursor {
+                    position: 0,
+                    within,
+                },
+            );
+            result.inbox = Some(handle.to_string());
+        }
+        Ok(result)
+    }
+
+    async fn members(&self, given: MembersArguments) -> Result<MembersResult, ToolError> {
+        check_range("items_max", given.items_max, 1..=ITEMS_MAX)?;
+        let pattern: Pattern = parse_argument("topic", &given.topic)?;
+        let after = given.after.as_deref().map(parse_member_cursor);
+        let after = after.transpose()?;
+        let scope = self.readable_scope(given.scope)?;
+        let view = self.shared.node.view();
+        let build =
+            move || MembersResult::new(&view, &scope, &pattern, after, given.items_max).shortened();
+        Ok(self.shared.long_answers.build(build).await?)
+    }
+
+    async fn topics(&self, given: TopicsArguments) -> Result<TopicsResult, ToolError> {
+        check_range("items_max", given.items_max, 1..=ITEMS_MAX)?;
+        let after: Option<Pattern> = parse_optional("after", given.after)?;
+        let scope = self.readable_scope(given.scope)?;
+        let view = self.shared.node.view();
+        let build =
+            move || TopicsResult::new(&view, &scope, after.as_ref(), given.items_max).shortened();
+        Ok(self.shared.long_answers.build(build).await?)
+    }
+
+    fn nodes(&self, given: NodesArguments) -> Result<NodesResult, ToolError> {
+        // Nodes belong to no scope. A caller that may see its own scope may see them.
+        self.caller.readable_scope(None)?;
+        Ok(NodesResult::new(&self.shared.node.view()).page(given.after.as_deref()))
+    }
+
+    fn publish_scope(&self, named: Option<String>) -> Result<Scope, ToolError> {
+        let named = parse_optional("scope", named)?;
+        Ok(self.caller.publish_scope(named)?)
+    }
+
+    fn readable_scope(&self, named: Option<String>) -> Result<Scope, ToolError> {
+        let named = parse_optional("scope", named)?;
+        Ok(self.caller.readable_scope(named)?)
+    }
+
+    fn inbox(&self, handle: &str) -> Result<FoundInbox<'_>, ToolError> {
+        FoundInbox::new(self.shared, self.caller, handle)
+    }
+
+    /// Waits for `work` until it is done, the client cancels the call, or the
+    /// node leaves. Sends progress notifications if the client asked for them.
+    async fn with_progress<T>(&self, work: impl Future<Output = T>) -> Result<T, ToolError> {
+        let token = self.context.meta.get_progress_token();
+        let is_endless = |token: &ProgressToken| is_too_long(&token.0);
+        if token.as_ref().is_some_and(is_endless) {
+            let problem = "Nothing was done: the progressToken is too long.";
+            return Err(ToolError(problem.into()));
+        }
+        let begun = Instant::now();
+        let mut ticks = interval_at(begun + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
+        let mut work = std::pin::pin!(work);
+        loop {
+            let tick = tokio::select! {
+                biased;
+                done = work.as_mut() => return Ok(done),
+                () = self.context.ct.cancelled() => return Err(ToolError("Cancelled.".into())),
+                () = self.shared.node.leaving().cancelled() => return Err(ToolError::leaving()),
+                tick = ticks.tick() => tick,
+            };
+            if let Some(token) = &token {
+                let seconds = (tick - begun).as_secs_f64();
+                let progress = ProgressNotificationParam::new(token.clone(), seconds);
+                // If the client has gone, the cancellation token reports it.
+                let _ = self.context.peer.notify_progress(progress).await;
+            }
+        }
+    }
+}
+
+fn to_value(result: impl Serialize) -> Value {
+    serde_json::to_value(result).expect("names, numbers and texts always serialise")
+}
+
+/// How long `subscribe` waits until all nodes know the subscription. After that it succeeds anyway.
+const BARRIER_MAX: Duration = Duration::from_secs(2);
+/// The interval between progress notifications.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+const WAIT_SECONDS_MAX: u64 = 240;
+const CONTEXT_BYTES_MAX: usize = 512;
+const TOPICS_MAX: usize = 100;
+const ITEMS_MAX: usize = 1_000;

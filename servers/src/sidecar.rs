@@ -1,0 +1,328 @@
+use std::io;
+use std::net::{Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+
+use tidings::{ConfigError, Identity, Node, StartError};
+use tokio::net::TcpListener;
+
+use crate::auth::{Identities, IdentitiesError};
+use crate::gateway::GatewayConfig;
+use crate::gateway::{self, Clients, Gateway, TlsError, UnixSocketListener};
+use crate::http::HttpConfig;
+use crate::listeners::PortTaken;
+use crate::tls::reload::{self, ReloadError};
+use crate::{Config, http, join, listeners, otlp, policy};
+
+/// A node with its listeners for clients: the client
+/// gateway and HTTP. The `tidings` program runs one.
+///
+/// Start a plain [`Node`] to embed one without listeners.
+#[derive(Debug, Clone)]
+pub struct Sidecar {
+    node: Node,
+    web_socket_addr: Option<SocketAddr>,
+    http_addr: Option<SocketAddr>,
+    identities: Identities,
+    tls_dir: Option<PathBuf>,
+    clients: Clients,
+    gateway: Option<Gateway>,
+}
+
+/// Listeners that are bound but not served yet.
+struct BoundListeners {
+    client: Option<TcpListener>,
+    web_socket: Option<TcpListener>,
+    unix: Option<UnixSocketListener>,
+    http: Option<TcpListener>,
+}
+
+impl Sidecar {
+    /// Starts a node with this identity on the machine's own network, and opens the
+    /// listeners that the config names. All of it ends when the [node](Self::node) leaves.
+    ///
+    /// If the config names a TLS directory, the node reads
+    /// it again within a few seconds after a change. If `tidings init` or `tidings join` has
+    /// made the directory, the node [lets others join and renews certificates](crate::join).
+    ///
+    /// The listeners for clients are bound before the node joins. So an address
+    /// in use is found before other nodes know of this one. Clients wait
+    /// until the first peer has sent the cluster's policy, for at most a second.
+    ///
+    /// # Errors
+    /// See [`SidecarError`]. Nothing is left running then.
+    pub async fn start(config: Config, identity: Option<Identity>) -> Result<Self, SidecarError> {
+        config.check(identity.as_ref())?;
+        let identities = Identities::new(&config.access)?;
+        let listeners = BoundListeners::bind(&config).await?;
+        // Find a bad certificate before other nodes know of this one.
+        gateway::check_tls(&config.gateway)?;
+        let node = Node::start(config.node.clone(), identity).await?;
+        let joins = bind_joins(&config, &node)?;
+        let mut sidecar = listeners.open(node, &config, identities).await?;
+        if let Some(dir) = config.tls_dir.clone() {
+            let node = &sidecar.node;
+            join::start(node, &dir, joins);
+            node.spawn(reload::reload_on_change(dir, node.clone()));
+        }
+        sidecar.tls_dir = config.tls_dir;
+        Ok(sidecar)
+    }
+
+    /// Opens the listeners that the config names for a node that
+    /// already runs. Settings of the node itself are ignored.
+    ///
+    /// # Errors
+    /// If a listener cannot be opened. The node keeps running.
+    pub async fn open(node: Node, config: &Config) -> Result<Self, SidecarError> {
+        let identities = Identities::new(&config.access)?;
+        BoundListeners::bind(config)
+            .await?
+            .open(node, config, identities)
+            .await
+    }
+
+    /// The identities that may connect. Use [`Identities::replace`] to change them.
+    pub fn identities(&self) -> &Identities {
+        &self.identities
+    }
+
+    /// Reads the node's certificate, key, authorities and
+    /// revocation list again, and uses them from now on.
+    ///
+    /// # Errors
+    /// See [`ReloadError`]. The node keeps its present certificates then.
+    pub async fn reload(&self) -> Result<(), ReloadError> {
+        let dir = self.tls_dir.as_ref().ok_or(ReloadError::None)?;
+        reload::reload(dir, &self.node).await
+    }
+
+    /// Reads all certificates again, including those for
+    /// [clients](Gateway::reload), and logs the result.
+    pub async fn reload_and_report(&self) {
+        let with_tls = self.gateway.as_ref().filter(|gateway| gateway.has_tls());
+        if self.tls_dir.is_some() || with_tls.is_none() {
+            reload::report(&self.reload().await);
+        }
+        if let Some(gateway) = with_tls {
+            gateway.reload_and_tell().await;
+        }
+    }
+
+    /// The clients of the gateway. [`Clients::drain`]
+    /// sends them to other nodes before this one leaves.
+    pub fn clients(&self) -> &Clients {
+        &self.clients
+    }
+
+    /// The node.
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// The address of the client listener, or `None` if it is closed.
+    pub fn client_addr(&self) -> Option<SocketAddr> {
+        self.clients.listens()
+    }
+
+    /// The address of the listener for WebSocket clients only, or `None` if
+    /// there is none. WebSocket clients can also connect to the HTTP listener.
+    pub fn web_socket_addr(&self) -> Option<SocketAddr> {
+        self.web_socket_addr
+    }
+
+    /// The address of the HTTP listener, or `None` if it is closed.
+    pub fn http_addr(&self) -> Option<SocketAddr> {
+        self.http_addr
+    }
+}
+
+impl BoundListeners {
+    async fn bind(config: &Config) -> Result<Self, SidecarError> {
+        Ok(Self {
+            client: bind("client", config.client)?,
+            web_socket: bind("gateway.websocket", config.gateway.websocket)?,
+            unix: bind_unix(&config.gateway).await?,
+            http: bind("http", config.http)?,
+        })
+    }
+
+    async fn open(
+        self,
+        node: Node,
+        config: &Config,
+        identities: Identities,
+    ) -> Result<Sidecar, SidecarError> {
+        let collector = otlp::Collector::new(&config.tracing)
+            .map_err(|error| SidecarError::Tracing(error.into()))?;
+        let addr = |listener: &Option<TcpListener>| {
+            listener
+                .as_ref()
+                .map(TcpListener::local_addr)
+                .transpose()
+                .map_err(SidecarError::Address)
+        };
+        let (client_addr, http_addr) = (addr(&self.client)?, addr(&self.http)?);
+        let web_socket_addr = addr(&self.web_socket)?;
+        let is_open = self.client.is_some() || self.web_socket.is_some() || self.unix.is_some();
+        let gateway_config = GatewayConfig {
+            identities: identities.clone(),
+            ..config.gateway.clone()
+        };
+        let gateway = is_open.then(|| Gateway::new(&node, gateway_config.clone(), client_addr));
+        let gateway = gateway.transpose()?;
+        policy::follow(&node, &identities, config.policy).await;
+        if let Some(collector) = collector {
+            otlp::export(&node, &config.tracing, collector);
+        }
+        if let Some(gateway) = &gateway {
+            if let Some(listener) = self.client {
+                gateway.serve(listener);
+            }
+            if let Some(listener) = self.web_socket {
+                gateway.serve_web_socket(listener);
+            }
+            if let Some(unix) = self.unix {
+                gateway.serve_unix(unix);
+            }
+        }
+        let clients = match &gateway {
+            Some(gateway) => gateway.clients().clone(),
+            None => Clients::new(&node, gateway_config, None),
+        };
+        if let Some(listener) = self.http {
+            let http = HttpConfig {
+                identities: identities.clone(),
+                scope: config.gateway.scope.clone(),
+                ..config.http_server.clone()
+            };
+            match &gateway {
+                Some(gateway) => http::serve_with_gateway(&node, listener, http, gateway),
+                None => http::serve(&node, listener, http, &clients),
+            }
+        }
+        Ok(Sidecar {
+            node,
+            web_socket_addr,
+            http_addr,
+            identities,
+            tls_dir: None,
+            clients,
+            gateway,
+        })
+    }
+}
+
+fn bind(key: &'static str, addr: Option<SocketAddr>) -> Result<Option<TcpListener>, SidecarError> {
+    let Some(addr) = addr else { return Ok(None) };
+    let bound = listeners::bind_tcp(addr).map(Some);
+    bound.map_err(|source| SidecarError::Bind { key, addr, source })
+}
+
+/// Binds the TCP port with the number of the node's UDP port, if the node lets others join.
+fn bind_joins(config: &Config, node: &Node) -> Result<Option<TcpListener>, SidecarError> {
+    let is_issuer = config.tls_dir.as_deref().is_some_and(join::Issuer::is_in);
+    let Some(advertised) = node.addr().filter(|_| is_issuer) else {
+        return Ok(None);
+    };
+    let mut addr = config.node.listen;
+    if addr.port() == 0 {
+        addr.set_port(advertised.port());
+    }
+    if addr.ip().is_unspecified() && advertised.is_ipv6() {
+        addr.set_ip(Ipv6Addr::UNSPECIFIED.into());
+    }
+    bind("listen", Some(addr)).map_err(|error| match PortTaken::is_cause_of(&error) {
+        true => PortTaken::tcp(addr).into(),
+        false => error,
+    })
+}
+
+async fn bind_unix(config: &GatewayConfig) -> Result<Option<UnixSocketListener>, SidecarError> {
+    let Some(path) = &config.unix else {
+        return Ok(None);
+    };
+    let bound = UnixSocketListener::bind(path, config.unix_mode)
+        .await
+        .map(Some);
+    let path = path.clone();
+    bound.map_err(|source| SidecarError::BindUnix { path, source })
+}
+
+/// Why a sidecar did not start. Nothing of it is left running.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SidecarError {
+    /// The address of a listener cannot be bound.
+    #[error("cannot listen on {addr} (setting `{key}`)")]
+    Bind {
+        /// The listener's key in the config: `client`, `http`, `listen` or `gateway.websocket`.
+        key: &'static str,
+        /// The address.
+        addr: SocketAddr,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+    /// Another program has the TCP port for nodes that join.
+    #[error(transparent)]
+    PortTaken(#[from] PortTaken),
+    /// The path of the Unix socket cannot be bound.
+    #[error("cannot listen on {} (setting `gateway.unix`)", path.display())]
+    BindUnix {
+        /// The path.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+    /// The TLS settings for clients are invalid, or their files are.
+    #[error("cannot serve TLS to clients")]
+    Tls(#[from] TlsError),
+    /// The system does not return the address that was bound.
+    #[error("cannot read the address of a listener")]
+    Address(#[source] io::Error),
+    /// The configuration is invalid.
+    #[error("invalid configuration")]
+    Config(#[from] ConfigError),
+    /// The identities or roles are invalid.
+    #[error("invalid configuration")]
+    Identities(#[from] IdentitiesError),
+    /// Spans cannot be exported.
+    #[error("cannot export spans to `tracing.endpoint`")]
+    Tracing(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// The node did not start.
+    #[error("the node did not start")]
+    Node(#[from] StartError),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_address_in_use_is_found_before_the_node_starts() {
+        let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = taken.local_addr().unwrap();
+        let config = Config {
+            client: None,
+            http: Some(addr),
+            ..Config::default()
+        };
+        let error = Sidecar::start(config, None).await.unwrap_err();
+        assert!(matches!(error, SidecarError::Bind { key: "http", addr: a, .. } if a == addr));
+    }
+
+    #[tokio::test]
+    async fn listener_can_be_disabled() {
+        let any = "127.0.0.1:0".parse().unwrap();
+        let config = Config {
+            client: Some(any),
+            http: None,
+            ..Config::default()
+        };
+        let sidecar = Sidecar::start(config, None).await.unwrap();
+        assert!(sidecar.client_addr().is_some_and(|addr| addr.port() > 0));
+        assert_eq!(sidecar.http_addr(), None);
+        sidecar.node().leave().await;
+    }
+}

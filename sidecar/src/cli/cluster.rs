@@ -1,0 +1,13 @@
+//! The commands with which operators inspect a running cluster, describe its topics and drain a node.
+//!
+//! They call the HTTP API of one node and print its answers. They never publish a message.
+
+pub(super) mod drain;
+pub(super) mod explain;
+mod keyboard;
+pub(super) mod members;
+pub(super) mod nodes;
+pub(super) mod ready;
+pub(super) mod top;
+pub(super) mod topics;
+pub(super) mod watch;

@@ -1,0 +1,46 @@
+//! `tidings config`: shows and checks settings, without starting a node.
+
+use anyhow::Context;
+use clap::{Args, Subcommand};
+use tidings::Identity;
+
+use crate::cli::output;
+use crate::settings::SettingsArgs;
+
+/// A command on configurations.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ConfigCommand {
+    Check(Box<CheckArgs>),
+    /// Print a settings file with all settings, their meanings and their defaults
+    Example,
+}
+
+/// Print the settings that `tidings run` would use with the same flags, or the problem with them
+#[derive(Debug, Args)]
+pub(crate) struct CheckArgs {
+    #[command(flatten)]
+    settings: SettingsArgs,
+}
+
+/// Prints the settings as TOML, in the form of a settings file.
+pub(crate) fn check(args: &CheckArgs) -> anyhow::Result<()> {
+    let mut settings = args.settings.load()?;
+    let damaged = settings.identity.as_mut().map(Identity::take_damaged);
+    if let Some((_, error)) = damaged.into_iter().flatten().next() {
+        return Err(error).context("tls_dir");
+    }
+    for variable in settings.unknown_variables {
+        output::write_stderr(format_args!(
+            "warning: environment variable {variable} matches no setting"
+        ));
+    }
+    output::write_stdout(toml::Table::try_from(&settings.config)?.to_string())
+}
+
+/// Prints a settings file with all settings as comments.
+///
+/// A test writes `example.toml` from the doc comments of the settings, together with
+/// `docs/reference/configuration.md`. To change a text, change the comment of its field.
+pub(crate) fn example() -> anyhow::Result<()> {
+    output::write_stdout(include_str!("example.toml"))
+}

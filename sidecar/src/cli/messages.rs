@@ -1,0 +1,12 @@
+//! The commands that send and receive messages, and the programs that they run for each message.
+//!
+//! They are NATS clients of a running node, and never start a node themselves.
+
+pub(super) mod notify;
+pub(super) mod process_one;
+mod program;
+pub(super) mod publish;
+pub(super) mod reply;
+pub(super) mod request;
+pub(super) mod stream;
+pub(super) mod subscribe;

@@ -1,0 +1,162 @@
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::{BufMut, Bytes, BytesMut};
+use clap::Subcommand;
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::json;
+use tidings::{Message, StreamId, Topic};
+use tidings_servers::api::ErrorAnswer;
+use tokio::io::{AsyncReadExt, stdin};
+
+use crate::cli::client::connection::Client;
+use crate::cli::client::nats::ClientArgs;
+use crate::cli::output;
+
+/// A command on a stream.
+#[derive(Debug, Subcommand)]
+pub(crate) enum StreamCommand {
+    /// Print the id of a new stream, and write standard input to it as it arrives
+    Write(ClientArgs),
+    /// Print a stream while it grows; fail unless all of it was printed and it ended as complete
+    Follow {
+        /// The id of the stream, which may be on any node
+        #[arg(value_parser = StreamId::parse)]
+        id: StreamId,
+        /// The number of chunks to skip
+        #[arg(long, value_name = "N", default_value_t = 0)]
+        from: u64,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+}
+
+/// A connection for requests to the node, one at a time.
+struct Requests {
+    client: Client,
+    inbox: Topic,
+}
+
+#[derive(Deserialize)]
+struct Opened {
+    stream: String,
+    push: String,
+    finish: String,
+}
+
+#[derive(Deserialize)]
+struct Page {
+    from: u64,
+    next: u64,
+    chunks: Vec<Chunk>,
+    end: Option<String>,
+    reason: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Chunk {
+    Text(String),
+    Binary { base64: String },
+}
+
+impl StreamCommand {
+    pub(crate) async fn execute(self) -> anyhow::Result<()> {
+        let (Self::Write(client) | Self::Follow { client, .. }) = &self;
+        let mut client = client.connect().await?;
+        let inbox = client.open_inbox().await?;
+        let node = Requests { client, inbox };
+        match self {
+            Self::Write(_) => write(node).await,
+            Self::Follow { id, from, .. } => follow(node, &id, from).await,
+        }
+    }
+}
+
+async fn write(mut node: Requests) -> anyhow::Result<()> {
+    let opened: Opened = node.ask("$TIDINGS.stream.open", "").await?;
+    output::write_stdout(opened.stream + "\n")?;
+    let (mut input, mut buffer) = (stdin(), BytesMut::new());
+    loop {
+        let chunk_bytes = node
+            .client
+            .payload_bytes_max()
+            .clamp(size_of::<char>(), CHUNK_BYTES_MAX);
+        let room = chunk_bytes.saturating_sub(buffer.len());
+        buffer.reserve(room);
+        let mut room = (&mut buffer).limit(room);
+        let read = tokio::select! {
+            read = input.read_buf(&mut room) => read.context("cannot read standard input")?,
+            // Answers the node's PINGs while the input is silent.
+            message = node.client.next() => {
+                message?;
+                continue;
+            }
+        };
+        // Followers would get half a character as binary data.
+        let whole = match str::from_utf8(&buffer) {
+            Err(error) if read > 0 && error.error_len().is_none() => error.valid_up_to(),
+            _ => buffer.len(),
+        };
+        let IgnoredAny = node.ask(&opened.push, buffer.split_to(whole)).await?;
+        if read == 0 {
+            return node.ask(&opened.finish, "").await.map(|IgnoredAny| ());
+        }
+    }
+}
+
+async fn follow(mut node: Requests, id: &StreamId, mut from: u64) -> anyhow::Result<()> {
+    let (subject, mut missed) = (format!("$TIDINGS.stream.{id}"), 0);
+    loop {
+        let query = json!({ "from": from, "wait": format!("{}s", WAIT.as_secs()) });
+        let page = node.ask(&subject, query.to_string()).await;
+        let page: Page =
+            page.with_context(|| format!("cannot follow the stream from chunk {from}"))?;
+        missed += page.from.saturating_sub(from);
+        from = page.next;
+        for chunk in page.chunks {
+            output::write_stdout(match chunk {
+                Chunk::Text(text) => text.into_bytes(),
+                Chunk::Binary { base64 } => BASE64_STANDARD.decode(base64)?,
+            })?;
+        }
+        match (page.end.as_deref(), page.reason) {
+            (None, _) => {}
+            (Some("complete"), _) => break,
+            (Some("failed"), reason) => {
+                bail!("the stream has failed: {}", reason.unwrap_or_default())
+            }
+            (Some(_), _) => bail!("the stream was aborted: its writer or its node is gone"),
+        }
+    }
+    ensure!(
+        missed == 0,
+        "{missed} chunks are missing: the node keeps only the end of a stream (limits.stream_bytes_max)"
+    );
+    Ok(())
+}
+
+impl Requests {
+    async fn ask<T: DeserializeOwned>(
+        &mut self,
+        subject: &str,
+        payload: impl Into<Bytes>,
+    ) -> anyhow::Result<T> {
+        let mut request = Message::new(subject.parse()?, payload);
+        request.reply_to = Some(self.inbox.clone());
+        self.client.publish(&request).await?;
+        self.client.flush().await?;
+        let answer = self.client.answer(&self.inbox, WAIT).await?;
+        if let Ok(ErrorAnswer { error }) = serde_json::from_slice(&answer.payload) {
+            bail!(error);
+        }
+        serde_json::from_slice(&answer.payload).context("cannot parse the node's answer")
+    }
+}
+
+/// How long the node may wait for more chunks before it answers.
+const WAIT: Duration = Duration::from_secs(5);
+/// The node would split a larger chunk.
+const CHUNK_BYTES_MAX: usize = 32 << 10;
