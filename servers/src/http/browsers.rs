@@ -1,30 +1,33 @@
 //! The parts of an answer that only browsers and proxies need.
 
+use std::convert::Infallible;
+use std::time::Duration;
+
 use axum::http::header::{
     ACCEPT, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
     ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE,
-    CACHE_CONTROL, CONNECTION, CONTENT_TYPE, VARY,
+    CACHE_CONTROL, CONNECTION, VARY,
 };
 use axum::http::{HeaderValue, Method, Request, StatusCode};
+use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
+use futures::stream::iter;
 
 /// Whether a request may come from an `EventSource`, which accepts nothing but events.
 pub(super) fn wants_events<B>(request: &Request<B>) -> bool {
     let accepted = request.headers().get(ACCEPT);
-    request.method() == Method::GET && accepted.is_some_and(|own| own == "text/event-stream")
+    request.method() == Method::GET && accepted.is_some_and(|kind| kind == "text/event-stream")
 }
 
 /// Returns what an `EventSource` gets in place of status 503. After any error status it gives up for
 /// good, but after the end of a stream it connects again.
 pub(super) fn try_later() -> Response {
-    let headers = [
-        (CONTENT_TYPE, "text/event-stream"),
-        (CACHE_CONTROL, "no-store"),
-        (CONNECTION, "close"),
-    ];
-    let event =
-        "retry: 2000\nevent: busy\ndata: {\"error\":\"the node cannot serve this now\"}\n\n";
-    (headers, event).into_response()
+    let headers = [(CACHE_CONTROL, "no-store"), (CONNECTION, "close")];
+    let event = Event::default()
+        .retry(Duration::from_secs(2))
+        .event("busy")
+        .data(r#"{"error":"the node cannot serve this now"}"#);
+    (headers, Sse::new(iter([Ok::<_, Infallible>(event)]))).into_response()
 }
 
 /// Answers the question of a browser whether a page may send its request. Pages may only read.

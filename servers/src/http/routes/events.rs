@@ -3,32 +3,29 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::http::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE};
+use axum::http::header::{CACHE_CONTROL, CONNECTION};
+use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use futures::{Stream, StreamExt};
 
 use crate::http::server::LongLivedResponse;
 
-/// Sends these events as they come, one or more in a text.
-pub(super) fn response(events: impl Stream<Item = String> + Send + 'static) -> Response {
+/// Sends these events as they come.
+pub(super) fn response(events: impl Stream<Item = Event> + Send + 'static) -> Response {
     let headers = [
-        (CONTENT_TYPE, "text/event-stream"),
         (CACHE_CONTROL, "no-store"),
         // The events end only when there can be no more, for example
         // because the node leaves. So the connection ends with them.
         (CONNECTION, "close"),
     ];
-    let events = events.map(|text| Ok::<_, Infallible>(Bytes::from(text)));
-    let mut response = (headers, Body::from_stream(events)).into_response();
+    let events = Sse::new(events.map(Ok::<_, Infallible>));
+    let mut response = (headers, events).into_response();
     response.extensions_mut().insert(LongLivedResponse);
     response
 }
 
-/// The longest silence. A [heartbeat](HEARTBEAT_TEXT) ends it.
+/// The longest silence, after which a route sends [`Event::DEFAULT_KEEP_ALIVE`]. The routes do this
+/// themselves, because a watch also checks the caller's permission at each heartbeat.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(10);
-/// A comment, which readers ignore.
-pub(super) const HEARTBEAT_TEXT: &str = ":\n\n";
 /// The header with the ID of the last event that a reconnecting browser has received.
 pub(super) const LAST_EVENT_ID: &str = "last-event-id";

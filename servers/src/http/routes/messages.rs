@@ -8,6 +8,7 @@ use axum::extract::rejection::{PathRejection, QueryRejection};
 use axum::extract::{Path, Query, State};
 use axum::http::HeaderMap;
 use axum::response::Response;
+use axum::response::sse::Event;
 use futures::StreamExt;
 use futures::stream::{iter, unfold};
 use serde::Deserialize;
@@ -16,7 +17,7 @@ use tidings::{InboxItem, Overflow, Pattern, Scope, SessionOptions, SubscribeErro
 use tokio::task::consume_budget;
 use tokio::time::sleep;
 
-use super::events::{self, HEARTBEAT, HEARTBEAT_TEXT, LAST_EVENT_ID};
+use super::events::{self, HEARTBEAT, LAST_EVENT_ID};
 use crate::common::caller::Caller;
 use crate::http::error::Error;
 use crate::http::feeds::{FeedReader, Feeds};
@@ -64,19 +65,23 @@ pub(super) async fn follow(
         // The reader is now its only owner.
         state.feeds.remove(&reader.feed);
     }
-    let mut first = String::new();
+    let mut first = Vec::new();
     if last.is_some_and(|last| last != (reader.feed.id, reader.position)) {
-        first += &event("missed", &json!({ "messages": null }), &reader);
+        first.push(event("missed", &json!({ "messages": null }), &reader));
     }
     let everywhere = reader.feed.session.everywhere(BARRIER_MAX).await.is_ok();
-    first += &event("subscribed", &json!({ "everywhere": everywhere }), &reader);
+    first.push(event(
+        "subscribed",
+        &json!({ "everywhere": everywhere }),
+        &reader,
+    ));
     let rest = unfold(
         (reader, state.feeds, place),
         async |(mut reader, feeds, place)| {
             Some((next(&mut reader, &feeds).await?, (reader, feeds, place)))
         },
     );
-    Ok(events::response(iter([first]).chain(rest)))
+    Ok(events::response(iter(first).chain(rest)))
 }
 
 fn subscribe(
@@ -110,7 +115,7 @@ fn subscribe(
 }
 
 /// Returns the next event; none if the subscription has ended, or has moved to another connection.
-async fn next(reader: &mut FeedReader, feeds: &Feeds) -> Option<String> {
+async fn next(reader: &mut FeedReader, feeds: &Feeds) -> Option<Event> {
     consume_budget().await;
     let (feed, replaced) = (Arc::clone(&reader.feed), reader.replaced.clone());
     let disallowed = async { while feed.session.disallowed().await.is_empty() {} };
@@ -127,13 +132,13 @@ async fn next(reader: &mut FeedReader, feeds: &Feeds) -> Option<String> {
             }
         }),
         () = replaced.cancelled() => None,
-        () = sleep(HEARTBEAT) => Some(HEARTBEAT_TEXT.into()),
+        () = sleep(HEARTBEAT) => Some(Event::DEFAULT_KEEP_ALIVE),
     }
 }
 
-fn event(name: &str, data: &Value, reader: &FeedReader) -> String {
-    let (feed, position) = (reader.feed.id, reader.position);
-    format!("event: {name}\ndata: {data}\nid: {feed:x}-{position}\n\n")
+fn event(name: &str, data: &Value, reader: &FeedReader) -> Event {
+    let id = format!("{:x}-{}", reader.feed.id, reader.position);
+    Event::default().event(name).data(data.to_string()).id(id)
 }
 
 /// Returns the feed and the position in the ID of an [`event`].

@@ -3,6 +3,7 @@
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::response::Response;
+use axum::response::sse::Event;
 use futures::stream::unfold;
 use tidings::{Pattern, Scope, Visibility};
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -46,7 +47,7 @@ struct Viewer {
 
 impl Viewer {
     /// Returns the next event; none when the node leaves or the caller has lost its permission.
-    async fn next(&mut self) -> Option<String> {
+    async fn next(&mut self) -> Option<Event> {
         let leaving = self.caller.node.leaving();
         let overview = loop {
             let changed = leaving.run_until_cancelled(self.latest.changed());
@@ -59,7 +60,7 @@ impl Viewer {
         let (caller, scope) = (self.caller.clone(), self.scope.clone());
         let build = move || serde_json::to_string(&visible(&overview, &caller, scope.as_ref()));
         let data = self.builder.build_when_free(build).await.ok()?.ok()?;
-        Some(format!("event: overview\ndata: {data}\n\n"))
+        Some(Event::default().event("overview").data(data))
     }
 }
 

@@ -1,10 +1,10 @@
-use std::fmt::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::rejection::{PathRejection, QueryRejection};
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode};
+use axum::response::sse::Event;
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -17,7 +17,7 @@ use tidings::{FollowError, Followed, Following, Node, Scope, Session, StreamEnd,
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
-use super::events::{self, HEARTBEAT, HEARTBEAT_TEXT, LAST_EVENT_ID};
+use super::events::{self, HEARTBEAT, LAST_EVENT_ID};
 use crate::common::caller::Caller;
 use crate::http::error::Error;
 use crate::http::state::HttpState;
@@ -64,8 +64,8 @@ pub(super) async fn follow(
     // Wait for the first event for a short time, because an error is best reported as a status.
     // Later errors are sent as events.
     let first = match timeout(FIRST_MAX, stream.following.next()).await {
-        Ok(first) => stream.text(first.map_err(refusal)?),
-        Err(_) => HEARTBEAT_TEXT.to_owned(),
+        Ok(first) => stream.event(first.map_err(refusal)?),
+        Err(_) => Event::DEFAULT_KEEP_ALIVE,
     };
     let rest = unfold(stream, async |mut stream| {
         Some((stream.next().await?, stream))
@@ -85,60 +85,50 @@ struct StreamEvents {
 
 impl StreamEvents {
     /// Returns the next event. Returns `None` after the last one, or when the node leaves.
-    async fn next(&mut self) -> Option<String> {
+    async fn next(&mut self) -> Option<Event> {
         if self.is_over {
             return None;
         }
         let leaving = self.node.leaving().clone();
         let next = timeout(HEARTBEAT, self.following.next());
         Some(match leaving.run_until_cancelled(next).await? {
-            Ok(Ok(followed)) => self.text(followed),
+            Ok(Ok(followed)) => self.event(followed),
             Ok(Err(error)) => {
                 self.is_over = !matches!(error, FollowError::Unreachable { .. });
                 let error = json!({ "error": error.to_string() });
-                format!("event: error\ndata: {error}\n\n")
+                Event::default().event("error").data(error.to_string())
             }
-            Err(_) => HEARTBEAT_TEXT.to_owned(),
+            Err(_) => Event::DEFAULT_KEEP_ALIVE,
         })
     }
 
-    fn text(&mut self, followed: Followed) -> String {
+    fn event(&mut self, followed: Followed) -> Event {
         self.is_over = matches!(followed, Followed::End(_));
         event(&followed, self.following.offset())
     }
 }
 
-/// Formats a server-sent event. A reader continues the stream after its ID.
-fn event(followed: &Followed, offset: u64) -> String {
-    let mut text = String::new();
-    // Writing to a string does not fail.
-    let _ = match followed {
+/// Returns the event for a part of a stream. A reader continues the stream after its ID.
+fn event(followed: &Followed, offset: u64) -> Event {
+    let named = |name| Event::default().event(name);
+    let event = match followed {
         Followed::Chunk { bytes, .. } => match str::from_utf8(bytes) {
             // A carriage return would be read as the end of a line.
-            Ok(chunk) if !chunk.contains('\r') => {
-                chunk
-                    .split('\n')
-                    .for_each(|line| text.extend(["data: ", line, "\n"]));
-                writeln!(text, "id: {offset}\n")
-            }
-            _ => {
-                let data = STANDARD.encode(bytes);
-                writeln!(text, "event: binary\ndata: {data}\nid: {offset}\n")
-            }
+            Ok(chunk) if !chunk.contains('\r') => Event::default().data(chunk),
+            _ => named("binary").data(STANDARD.encode(bytes)),
         },
         Followed::Missed { from, to } => {
-            let data = json!({ "from": from, "to": to });
-            writeln!(text, "event: missed\ndata: {data}\nid: {offset}\n")
+            named("missed").data(json!({ "from": from, "to": to }).to_string())
         }
         Followed::End(end) => {
             let mut data = json!({ "state": end.name(), "offset": offset });
             if let StreamEnd::Failed(reason) = end {
                 data["error"] = json!(reason);
             }
-            writeln!(text, "event: end\ndata: {data}\nid: {END}\n")
+            return named("end").data(data.to_string()).id(END);
         }
     };
-    text
+    event.id(offset.to_string())
 }
 
 fn refusal(error: FollowError) -> Error {
@@ -158,15 +148,23 @@ const FIRST_MAX: Duration = Duration::from_millis(250);
 
 #[cfg(test)]
 mod tests {
+    use axum::body::to_bytes;
     use bytes::Bytes;
+    use futures::executor::block_on;
 
     use super::*;
+
+    /// Returns an event as a caller receives it.
+    fn received(followed: &Followed, offset: u64) -> Bytes {
+        let response = events::response(once(ready(event(followed, offset))));
+        block_on(to_bytes(response.into_body(), usize::MAX)).unwrap()
+    }
 
     #[test]
     fn chunks_come_through_events_as_they_are() {
         let chunk = |bytes: &'static [u8]| {
             let bytes = Bytes::from_static(bytes);
-            event(&Followed::Chunk { offset: 6, bytes }, 7)
+            received(&Followed::Chunk { offset: 6, bytes }, 7)
         };
         assert_eq!(chunk(b" it is"), "data:  it is\nid: 7\n\n");
         assert_eq!(chunk(b"\n"), "data: \ndata: \nid: 7\n\n");
@@ -176,12 +174,12 @@ mod tests {
             let expected = format!("event: binary\ndata: {data}\nid: 7\n\n");
             assert_eq!(chunk(odd), expected);
         }
-        let missed = event(&Followed::Missed { from: 0, to: 7 }, 7);
+        let missed = received(&Followed::Missed { from: 0, to: 7 }, 7);
         assert_eq!(
             missed,
             "event: missed\ndata: {\"from\":0,\"to\":7}\nid: 7\n\n"
         );
-        let end = event(&Followed::End(StreamEnd::Failed("no\nmodel".into())), 7);
+        let end = received(&Followed::End(StreamEnd::Failed("no\nmodel".into())), 7);
         let data = r#"{"error":"no\nmodel","offset":7,"state":"failed"}"#;
         assert_eq!(end, format!("event: end\ndata: {data}\nid: end\n\n"));
     }

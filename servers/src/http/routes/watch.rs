@@ -3,13 +3,15 @@
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::response::Response;
-use futures::stream::unfold;
+use axum::response::sse::Event;
+use futures::StreamExt;
+use futures::stream::{iter, unfold};
 use serde::Deserialize;
 use tidings::{Pattern, Scope, WatchFilter};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use super::events::{self, HEARTBEAT, HEARTBEAT_TEXT};
+use super::events::{self, HEARTBEAT};
 use crate::api::WatchAnswer;
 use crate::common::caller::Caller;
 use crate::common::watch_feed::WatchFeed;
@@ -55,7 +57,7 @@ pub(super) async fn watch(
     let events = unfold(watcher, async |mut watcher| {
         Some((watcher.next().await?, watcher))
     });
-    Ok(events::response(events))
+    Ok(events::response(events.flat_map(iter)))
 }
 
 /// The events for one caller.
@@ -73,17 +75,17 @@ struct WatchEvents {
 impl WatchEvents {
     /// Returns the next events. Returns `None` when the node
     /// leaves or the caller may no longer see what it watches.
-    async fn next(&mut self) -> Option<String> {
+    async fn next(&mut self) -> Option<Vec<Event>> {
         let leaving = self.caller.node.leaving().clone();
         let next = self.watching.next(Instant::now() + HEARTBEAT);
         let answers = leaving.run_until_cancelled(next).await??;
         self.caller.check_view(self.scope.as_ref()).ok()?;
         if answers.is_empty() {
-            return Some(HEARTBEAT_TEXT.into());
+            return Some(vec![Event::DEFAULT_KEEP_ALIVE]);
         }
         let event = |answer: &WatchAnswer| {
             let data = serde_json::to_string(answer).expect("names and numbers always serialise");
-            format!("event: {}\ndata: {data}\n\n", answer.name())
+            Event::default().event(answer.name()).data(data)
         };
         Some(answers.iter().map(event).collect())
     }
