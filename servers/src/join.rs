@@ -22,11 +22,11 @@ use std::path::Path;
 use tidings::Node;
 use tokio::net::TcpListener;
 
-pub use client::request;
-pub use issuer::Issuer;
+pub use client::{RequestError, request};
+pub use issuer::{Issuer, IssuerError};
 pub use ledger::Offer;
 pub use messages::{Refusal, Request, Welcome};
-pub use node_key::NodeKey;
+pub use node_key::{NodeKey, NodeKeyError};
 pub use renewal::enable_renewal;
 pub use token::{Token, TokenError};
 

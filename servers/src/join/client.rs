@@ -2,14 +2,53 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
 use tokio::net::{TcpStream, lookup_host};
+use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::messages::{self, ANSWER_BYTES_MAX, Refusal, Request, Welcome};
 use super::tls;
 use super::token::Token;
 use crate::address::Address;
+
+/// Why a joining node got no certificate.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RequestError {
+    /// The issuer cannot be reached.
+    #[error(
+        "cannot connect; name the node on which `tidings init` ran, start it, and let TCP and UDP \
+         through to its port"
+    )]
+    Connect(#[source] io::Error),
+    /// The TLS library refuses the settings.
+    #[error(transparent)]
+    Tls(#[from] rustls::Error),
+    /// The server has another authority than the token.
+    #[error(
+        "the server does not have the authority of this token, so the token was not sent; check \
+         the address"
+    )]
+    OtherAuthority,
+    /// The handshake failed for another reason.
+    #[error(
+        "the server takes no tokens: it is another program, or a node whose authority's key is \
+         offline"
+    )]
+    Handshake(#[source] io::Error),
+    /// The request cannot be sent.
+    #[error(transparent)]
+    Send(io::Error),
+    /// The answer cannot be read.
+    #[error("{NO_ANSWER}")]
+    Receive(#[source] io::Error),
+    /// The issuer did not answer in time.
+    #[error("{NO_ANSWER}")]
+    Timeout(#[from] Elapsed),
+    /// The issuer refuses the node.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+}
 
 /// Asks the issuer for a certificate. Returns the answer, and the address that gave it.
 ///
@@ -21,19 +60,18 @@ pub async fn request(
     issuer: &Address,
     token: &Token,
     request: &Request,
-) -> anyhow::Result<(Welcome, SocketAddr)> {
-    let (stream, addr) = connect(issuer).await.context(
-        "cannot connect; name the node on which `tidings init` ran, start it, and let TCP and UDP \
-         through to its port",
-    )?;
+) -> Result<(Welcome, SocketAddr), RequestError> {
+    let (stream, addr) = connect(issuer).await.map_err(RequestError::Connect)?;
     let exchange = async {
         let handshake = tls::connector(token.authority)?.connect(addr.ip().into(), stream);
         let mut stream = handshake.await.map_err(explain_handshake)?;
-        messages::send(&mut stream, request).await?;
+        messages::send(&mut stream, request)
+            .await
+            .map_err(RequestError::Send)?;
         let answer = messages::receive::<Result<Welcome, Refusal>>(stream, ANSWER_BYTES_MAX);
-        anyhow::Ok(answer.await.context(NO_ANSWER)??)
+        Ok::<_, RequestError>(answer.await.map_err(RequestError::Receive)??)
     };
-    let welcome = timeout(ANSWER_MAX, exchange).await.context(NO_ANSWER)??;
+    let welcome = timeout(ANSWER_MAX, exchange).await??;
     Ok((welcome, addr))
 }
 
@@ -57,16 +95,10 @@ async fn connect(issuer: &Address) -> io::Result<(TcpStream, SocketAddr)> {
     }
 }
 
-fn explain_handshake(error: io::Error) -> anyhow::Error {
+fn explain_handshake(error: io::Error) -> RequestError {
     match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-        Some(rustls::Error::InvalidCertificate(_)) => anyhow!(
-            "the server does not have the authority of this token, so the token was not sent; \
-             check the address"
-        ),
-        _ => anyhow!(error).context(
-            "the server takes no tokens: it is another program, or a node whose authority's key is \
-             offline",
-        ),
+        Some(rustls::Error::InvalidCertificate(_)) => RequestError::OtherAuthority,
+        _ => RequestError::Handshake(error),
     }
 }
 

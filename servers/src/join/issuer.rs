@@ -2,8 +2,11 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
-use tidings::{Authority, Net, Node, NodeId, RevocationList, SystemNet, Validity};
+use rustls::pki_types::pem;
+use tidings::{
+    Authority, AuthorityError, Net, Node, NodeId, RevocationList, SystemNet, Validity,
+    ValidityError,
+};
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
@@ -12,7 +15,7 @@ use super::ledger::{Facts, Holder, Ledger, Offer};
 use super::messages::{Refusal, Request, Welcome};
 use super::node_key::NodeKey;
 use super::token::Token;
-use crate::tls::files::{self, CA_KEY, PUBLIC};
+use crate::tls::files::{self, CA_KEY, FileError, PUBLIC};
 
 /// An authority with its ledger, read from a directory for one decision.
 ///
@@ -29,6 +32,30 @@ pub struct Issuer {
     _lock: File,
 }
 
+/// Why an [`Issuer`] cannot do its work.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum IssuerError {
+    /// The authority's key is not at this path.
+    #[error(
+        "tokens and renewal need the authority's key, but {0} is missing; put it back, or make \
+         certificates with `tidings tls cert create` where the key is"
+    )]
+    KeyMissing(PathBuf),
+    /// The ledger or a file of the authority cannot be read or written.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// The authority's certificate is not valid PEM.
+    #[error(transparent)]
+    Pem(#[from] pem::Error),
+    /// A certificate cannot last for the ledger's period.
+    #[error(transparent)]
+    Validity(#[from] ValidityError),
+    /// The authority cannot sign the certificate.
+    #[error(transparent)]
+    Sign(#[from] AuthorityError),
+}
+
 impl Issuer {
     /// The file name of the ledger.
     pub const FILE: &str = "issued.json";
@@ -39,28 +66,28 @@ impl Issuer {
     }
 
     /// Adds an empty ledger to an authority's directory. Its certificates last this long.
-    pub fn create(dir: &Path, valid_for: Duration) -> anyhow::Result<()> {
+    pub fn create(dir: &Path, valid_for: Duration) -> Result<(), IssuerError> {
         store(dir, &Ledger::new(valid_for), false)
     }
 
     /// Reads the authority and its ledger.
-    pub fn open(dir: &Path) -> anyhow::Result<Self> {
+    pub fn open(dir: &Path) -> Result<Self, IssuerError> {
         let lock = files::lock(dir)?;
         let (authority, revoked) = read_authority(dir)?;
         let path = dir.join(Self::FILE);
-        let read = || anyhow::Ok(serde_json::from_slice(&fs::read(&path)?)?);
+        let ledger = fs::read(&path).and_then(|json| Ok(serde_json::from_slice(&json)?));
         Ok(Self {
             dir: dir.to_owned(),
             authority,
             revoked,
-            ledger: read().with_context(|| format!("cannot read {}", path.display()))?,
+            ledger: ledger.map_err(|error| FileError::Read(path, error))?,
             node: None,
             _lock: lock,
         })
     }
 
     /// Makes a token that lasts this long.
-    pub fn token(&mut self, offer: Offer, valid_for: Duration) -> anyhow::Result<Token> {
+    pub fn token(&mut self, offer: Offer, valid_for: Duration) -> Result<Token, IssuerError> {
         let token = Token::create(self.authority.certificate_pem())?;
         let seconds = valid_for.as_secs();
         self.decide(|ledger, facts| ledger.add_token(token.secret, offer, seconds, facts))?;
@@ -69,13 +96,17 @@ impl Issuer {
     }
 
     /// Ends all tokens.
-    pub fn cancel_tokens(&mut self) -> anyhow::Result<()> {
+    pub fn cancel_tokens(&mut self) -> Result<(), IssuerError> {
         self.ledger.cancel_tokens();
         self.store()
     }
 
     /// Returns a certificate for the node that runs from this directory, as PEM.
-    pub fn certify_own(&mut self, node: &NodeId, NodeKey(key): NodeKey) -> anyhow::Result<String> {
+    pub fn certify_own(
+        &mut self,
+        node: &NodeId,
+        NodeKey(key): NodeKey,
+    ) -> Result<String, IssuerError> {
         let not_before = self.decide(|_, facts| facts.beginning(node))?;
         let holder = Holder {
             key: Some(key),
@@ -87,7 +118,7 @@ impl Issuer {
     }
 
     /// Records a certificate that was made by hand, so that no token takes its name.
-    pub fn reserve(&mut self, node: &NodeId, validity: Validity) -> anyhow::Result<()> {
+    pub fn reserve(&mut self, node: &NodeId, validity: Validity) -> Result<(), IssuerError> {
         let holder = Holder {
             key: None,
             not_before: validity.not_before().as_secs(),
@@ -130,7 +161,7 @@ impl Issuer {
             }
         }
         let (key, not_before) = self.decide(|ledger, facts| ledger.renew(node, facts))??;
-        self.sign(node, key, not_before)
+        Ok(self.sign(node, key, not_before)?)
     }
 
     /// Runs one step for a running node, on a thread that may block. Logs failures other than refusals.
@@ -155,7 +186,10 @@ impl Issuer {
         })
     }
 
-    fn decide<T>(&mut self, decide: impl FnOnce(&mut Ledger, &Facts) -> T) -> anyhow::Result<T> {
+    fn decide<T>(
+        &mut self,
+        decide: impl FnOnce(&mut Ledger, &Facts) -> T,
+    ) -> Result<T, IssuerError> {
         let now = SystemNet.unix_time();
         let revoked_at = |name: &NodeId| {
             let listed = self.revoked.as_ref().and_then(|list| list.revoked_at(name));
@@ -177,34 +211,33 @@ impl Issuer {
         Ok(decide(&mut self.ledger, &facts))
     }
 
-    fn sign(&self, node: &NodeId, key: PublicKey, not_before: u64) -> anyhow::Result<String> {
+    fn sign(&self, node: &NodeId, key: PublicKey, not_before: u64) -> Result<String, IssuerError> {
         let valid_for = Duration::from_secs(self.ledger.valid_seconds);
         let not_after = SystemNet.unix_time().saturating_add(valid_for);
         let validity = Validity::between(Duration::from_secs(not_before), not_after)?;
         Ok(self.authority.issue_renewable(node, key.0, validity)?)
     }
 
-    fn store(&self) -> anyhow::Result<()> {
+    fn store(&self) -> Result<(), IssuerError> {
         store(&self.dir, &self.ledger, true)
     }
 }
 
 /// Reads the authority anew for each use, so that the operator can take its key away and bring it
 /// back while the node runs.
-pub(super) fn read_authority(dir: &Path) -> anyhow::Result<(Authority, Option<RevocationList>)> {
+pub(super) fn read_authority(
+    dir: &Path,
+) -> Result<(Authority, Option<RevocationList>), IssuerError> {
     let key = dir.join(CA_KEY);
-    ensure!(
-        key.exists(),
-        "tokens and renewal need the authority's key, but {} is missing; put it back, or make \
-         certificates with `tidings tls cert create` where the key is",
-        key.display()
-    );
-    files::read_authority(dir)
+    if !key.exists() {
+        return Err(IssuerError::KeyMissing(key));
+    }
+    Ok(files::read_authority(dir)?)
 }
 
-fn store(dir: &Path, ledger: &Ledger, force: bool) -> anyhow::Result<()> {
-    let json = serde_json::to_vec_pretty(ledger)?;
-    files::write(dir, &[(Issuer::FILE, &json, PUBLIC)], force)
+fn store(dir: &Path, ledger: &Ledger, force: bool) -> Result<(), IssuerError> {
+    let json = serde_json::to_vec_pretty(ledger).expect("names and numbers always serialise");
+    Ok(files::write(dir, &[(Issuer::FILE, &json, PUBLIC)], force)?)
 }
 
 /// How many seeds a joining node gets. With several it can restart while the issuer is down.

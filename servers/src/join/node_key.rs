@@ -1,31 +1,49 @@
+use std::error::Error;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::Context;
 use rcgen::{KeyPair, PKCS_ED25519};
 
 use super::hex::{Hex, PublicKey};
-use crate::tls::files::{self, NODE_KEY, PRIVATE};
+use crate::tls::files::{self, FileError, NODE_KEY, PRIVATE};
 
 /// The public half of the key in a node's TLS directory.
 #[derive(Clone, Copy)]
 pub struct NodeKey(pub(super) PublicKey);
 
+/// Why a node's key cannot be read or created.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum NodeKeyError {
+    /// No key can be generated.
+    #[error(transparent)]
+    Generate(Box<dyn Error + Send + Sync>),
+    /// The new key cannot be stored.
+    #[error(transparent)]
+    Write(#[from] FileError),
+    /// The file is unreadable, or holds something other than an Ed25519 key.
+    #[error("cannot read an Ed25519 key from {0}")]
+    Read(PathBuf, #[source] Box<dyn Error + Send + Sync>),
+}
+
 impl NodeKey {
-    /// Reads the key, or creates it. A second attempt to join so has the key of the first.
+    /// Reads the key, or creates it. A retried join reuses the key.
     ///
     /// # Errors
     /// When the file cannot be written, or holds something other than an Ed25519 key.
-    pub fn read_or_create(tls_dir: &Path) -> anyhow::Result<Self> {
+    pub fn read_or_create(tls_dir: &Path) -> Result<Self, NodeKeyError> {
         let path = tls_dir.join(NODE_KEY);
         if !path.exists() {
-            let pem = KeyPair::generate_for(&PKCS_ED25519)?.serialize_pem();
+            let key = KeyPair::generate_for(&PKCS_ED25519);
+            let pem = key
+                .map_err(|error| NodeKeyError::Generate(error.into()))?
+                .serialize_pem();
             files::write(tls_dir, &[(NODE_KEY, pem.as_bytes(), PRIVATE)], false)?;
         }
         let read = || {
             let key = KeyPair::from_pem(&fs::read_to_string(&path)?)?;
-            anyhow::Ok(Self(Hex(key.public_key_raw().try_into()?)))
+            Ok(Self(Hex(key.public_key_raw().try_into()?)))
         };
-        read().with_context(|| format!("cannot read an Ed25519 key from {}", path.display()))
+        read().map_err(|error| NodeKeyError::Read(path, error))
     }
 }

@@ -17,13 +17,13 @@ use tracing::{info, warn};
 
 use super::issuer::Issuer;
 use super::messages::Refusal;
-use crate::tls::files::{self, CA, NODE, NODE_KEY, PUBLIC};
+use crate::tls::files::{self, CA, FileError, NODE, NODE_KEY, PUBLIC};
 
 /// Marks a TLS directory, so that its node renews its certificate.
 ///
 /// # Errors
 /// When the file cannot be written.
-pub fn enable_renewal(tls_dir: &Path) -> anyhow::Result<()> {
+pub fn enable_renewal(tls_dir: &Path) -> Result<(), FileError> {
     let text = b"While this file exists, the node renews node.pem by itself.\n";
     files::write(tls_dir, &[(MARKER, text, PUBLIC)], true)
 }
@@ -114,7 +114,7 @@ async fn ask(
 async fn store(dir: &Path, certificate: String) -> anyhow::Result<()> {
     let dir = dir.to_owned();
     let write = move || files::write(&dir, &[(NODE, certificate.as_bytes(), PUBLIC)], true);
-    spawn_blocking(write).await?
+    Ok(spawn_blocking(write).await??)
 }
 
 /// The content of the node's TLS directory.

@@ -2,10 +2,9 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail, ensure};
-use tidings::{Authority, RevocationList, replace_file};
+use tidings::{Authority, AuthorityError, RevocationList, RevocationListError, replace_file};
 
 /// The mode of a file that everybody may read.
 pub const PUBLIC: u32 = 0o644;
@@ -22,6 +21,42 @@ pub const NODE_KEY: &str = "node-key.pem";
 /// The file name of the revocation list.
 pub const REVOKED: &str = RevocationList::FILE;
 
+/// Why a file of an authority or a node cannot be used. Each variant names the file or directory.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum FileError {
+    /// The directory cannot be created.
+    #[error("cannot create the directory {0}")]
+    CreateDirectory(PathBuf, #[source] io::Error),
+    /// The directory cannot be locked.
+    #[error("cannot lock {0}")]
+    Lock(PathBuf, #[source] io::Error),
+    /// The file exists and must not be overwritten.
+    #[error("{0} already exists; --force overwrites it")]
+    Exists(PathBuf),
+    /// The file cannot be written.
+    #[error("cannot write {0}")]
+    Write(PathBuf, #[source] io::Error),
+    /// The file cannot be read.
+    #[error("cannot read {0}")]
+    Read(PathBuf, #[source] io::Error),
+    /// The authority's certificate or key cannot be read.
+    #[error("cannot read {0}; `tidings tls ca create` creates an authority")]
+    ReadAuthority(PathBuf, #[source] io::Error),
+    /// The authority's certificate or key is invalid.
+    #[error("the authority in {0} is invalid")]
+    InvalidAuthority(PathBuf, #[source] AuthorityError),
+    /// The revocation list is invalid.
+    #[error("{0} is not a valid revocation list")]
+    InvalidList(PathBuf, #[source] RevocationListError),
+    /// Another authority has signed the revocation list.
+    #[error(
+        "{0} belongs to another authority; replace it with the newest list of this one, which any \
+         of its nodes has in its data directory"
+    )]
+    ForeignList(PathBuf),
+}
+
 /// Writes files into a directory, and creates the directory if necessary.
 ///
 /// Without `force`, this fails and writes nothing if one of the files
@@ -30,18 +65,18 @@ pub const REVOKED: &str = RevocationList::FILE;
 ///
 /// # Errors
 /// When a file exists or cannot be written.
-pub fn write(directory: &Path, files: &[(&str, &[u8], u32)], force: bool) -> anyhow::Result<()> {
+pub fn write(directory: &Path, files: &[(&str, &[u8], u32)], force: bool) -> Result<(), FileError> {
     fs::create_dir_all(directory)
-        .with_context(|| format!("cannot create the directory {}", directory.display()))?;
+        .map_err(|error| FileError::CreateDirectory(directory.into(), error))?;
     for (name, _, _) in files {
         let path = directory.join(name);
         if !force && fs::symlink_metadata(&path).is_ok() {
-            bail!("{} already exists; --force overwrites it", path.display());
+            return Err(FileError::Exists(path));
         }
     }
     for (name, bytes, mode) in files {
-        let written = replace_file(&directory.join(name), bytes, *mode);
-        written.with_context(|| format!("cannot write {}", directory.join(name).display()))?;
+        let path = directory.join(name);
+        replace_file(&path, bytes, *mode).map_err(|error| FileError::Write(path, error))?;
     }
     Ok(())
 }
@@ -50,9 +85,9 @@ pub fn write(directory: &Path, files: &[(&str, &[u8], u32)], force: bool) -> any
 ///
 /// # Errors
 /// When the directory cannot be opened.
-pub fn lock(directory: &Path) -> anyhow::Result<File> {
+pub fn lock(directory: &Path) -> Result<File, FileError> {
     let lock = File::open(directory).and_then(|file| file.lock().map(|()| file));
-    lock.with_context(|| format!("cannot lock {}", directory.display()))
+    lock.map_err(|error| FileError::Lock(directory.into(), error))
 }
 
 /// Removes a file, if there is one.
@@ -70,7 +105,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// When a file is unreadable, or the files do not belong together.
-pub fn read_authority(directory: &Path) -> anyhow::Result<(Authority, Option<RevocationList>)> {
+pub fn read_authority(directory: &Path) -> Result<(Authority, Option<RevocationList>), FileError> {
     let authority = read_keys(directory)?;
     let list = read_revoked(directory, &authority)?;
     Ok((authority, list))
@@ -80,40 +115,32 @@ pub fn read_authority(directory: &Path) -> anyhow::Result<(Authority, Option<Rev
 ///
 /// # Errors
 /// When a file is unreadable, or the files do not belong together.
-pub fn read_keys(directory: &Path) -> anyhow::Result<Authority> {
-    let read = |name: &str| {
+pub fn read_keys(directory: &Path) -> Result<Authority, FileError> {
+    let read = |name: &str| -> Result<String, FileError> {
         let path = directory.join(name);
-        let bytes = fs::read(&path).with_context(|| {
-            format!(
-                "cannot read {}; `tidings tls ca create` creates an authority",
-                path.display()
-            )
-        })?;
+        let bytes = fs::read(&path).map_err(|error| FileError::ReadAuthority(path, error))?;
         // PEM may also be saved as UTF-16, which remains readable this way.
-        anyhow::Ok(String::from_utf8_lossy(&bytes).into_owned())
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
     };
     Authority::from_pem(&read(CA)?, &read(CA_KEY)?)
-        .with_context(|| format!("the authority in {} is invalid", directory.display()))
+        .map_err(|error| FileError::InvalidAuthority(directory.into(), error))
 }
 
 /// Reads the revocation list beside an authority, if there is one.
 pub(crate) fn read_revoked(
     directory: &Path,
     authority: &Authority,
-) -> anyhow::Result<Option<RevocationList>> {
+) -> Result<Option<RevocationList>, FileError> {
     let path = directory.join(REVOKED);
-    let file = path.display();
     let list = match fs::read(&path) {
         Ok(bytes) => RevocationList::parse(&bytes)
-            .with_context(|| format!("{file} is not a valid revocation list"))?,
+            .map_err(|error| FileError::InvalidList(path.clone(), error))?,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error).with_context(|| format!("cannot read {file}")),
+        Err(error) => return Err(FileError::Read(path, error)),
     };
-    ensure!(
-        authority.public_key() == Some(*list.authority()) && authority.cluster() == list.cluster(),
-        "{file} belongs to another authority; replace it with the newest list of this one, which any \
-         of its nodes has in its data directory"
-    );
+    if authority.public_key() != Some(*list.authority()) || authority.cluster() != list.cluster() {
+        return Err(FileError::ForeignList(path));
+    }
     Ok(Some(list))
 }
 
