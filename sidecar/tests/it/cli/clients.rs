@@ -1,0 +1,13 @@
+//! The commands that are clients of a running node.
+
+mod failover;
+mod kept;
+mod messages;
+mod nodes;
+mod ready;
+mod stopping_workers;
+mod streams;
+mod top;
+mod workers;
+
+use super::process;

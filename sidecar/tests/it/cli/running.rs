@@ -1,0 +1,12 @@
+//! Nodes that run as processes: their clusters, access rules, limits and telemetry.
+
+mod clusters;
+mod collector;
+mod draining;
+mod identities;
+mod overload;
+mod policy;
+mod rates;
+mod telemetry;
+
+use super::{certificates, process};
