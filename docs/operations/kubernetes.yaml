@@ -1,7 +1,7 @@
-# Three nodes of Tidings in Kubernetes. operations.md, "Kubernetes", says what to do before and why
-# the parts are as they are.
+# Runs three Tidings nodes on Kubernetes. docs/operations/kubernetes.md lists the prerequisites and
+# explains each part.
 
-# Signs the certificates of the nodes with the authority of the cluster.
+# Signs the node certificates with the Tidings cluster's certificate authority.
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
@@ -20,9 +20,9 @@ data:
     tls_dir = "/run/tidings"
     client = "0.0.0.0:4222"
     http = "0.0.0.0:8222"
-    # Add [[identities]] here. Without them, everybody who reaches a pod may do everything.
+    # Add [[identities]] here. Without them, anyone who can reach a pod has full access.
 ---
-# Leads the nodes to each other.
+# Lets the nodes find each other.
 apiVersion: v1
 kind: Service
 metadata:
@@ -38,7 +38,7 @@ spec:
       protocol: UDP
       port: 7946
 ---
-# Leads clients to the nodes that are ready: nats://tidings:4222, http://tidings:8222/mcp
+# Routes clients to the nodes that are ready: nats://tidings:4222, http://tidings:8222/mcp
 apiVersion: v1
 kind: Service
 metadata:
@@ -67,9 +67,9 @@ spec:
       labels:
         app: tidings
     spec:
-      # Otherwise the Services set variables that look like settings.
+      # Otherwise Kubernetes adds TIDINGS_* variables for the Services, which look like settings.
       enableServiceLinks: false
-      # More than draining and leaving may take.
+      # Longer than draining and shutting down can take.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true

@@ -1,5 +1,5 @@
-//! Checks the delays in docs/operations/running.md and what idle nodes cost, on a machine without other
-//! load.
+//! Checks the delays in docs/operations/sizing.md and what idle nodes cost, on a machine without
+//! other load.
 
 use std::time::Duration;
 
