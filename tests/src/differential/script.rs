@@ -70,7 +70,7 @@ pub enum Action {
 pub struct Deviation {
     /// The name of the script.
     pub script: String,
-    /// The reason, in the words of docs/guides/clients.md.
+    /// The reason, in the words of docs/reference/nats.md.
     pub reason: String,
 }
 

@@ -57,13 +57,13 @@ async fn node_behaves_like_the_nats_server_except_for_documented_deviations() ->
 fn every_deviation_is_documented_with_its_reason() -> Result<()> {
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let page = words(&std::fs::read_to_string(
-        repository().join("docs/guides/clients.md"),
+        repository().join("docs/reference/nats.md"),
     )?);
     for deviation in deviations()? {
         let reason = words(&deviation.reason);
         ensure!(
             page.contains(&reason),
-            "docs/guides/clients.md does not contain: {reason}"
+            "docs/reference/nats.md does not contain: {reason}"
         );
     }
     Ok(())
