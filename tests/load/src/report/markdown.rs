@@ -1,4 +1,6 @@
 //! The final tables. Their columns are aligned, so they suit both a terminal and a page.
+//!
+//! Goals and verdicts guide tuning and tell a user nothing, so only the terminal shows them.
 
 use crate::contender::Contender;
 use crate::report::row_result::{Comparison, RowResult};
@@ -7,15 +9,39 @@ use crate::report::summary::Summary;
 use crate::report::table::short;
 use crate::rows::Goal;
 
-/// Returns the sections on goals, floors and scaling.
+/// The columns that a page leaves out.
+const GOAL_COLUMNS: &[&str] = &["Goal", "Verdict"];
+
+/// Returns the tables of the loopback rows for a terminal.
 pub(crate) fn verdicts(results: &[RowResult]) -> String {
-    let (mut goals, mut floors) = (Vec::new(), Vec::new());
+    comparisons(results, &[])
+}
+
+/// Returns the table of the rows across an emulated link for a terminal.
+pub(crate) fn links(results: &[RowResult]) -> String {
+    link_comparisons(results, &[])
+}
+
+/// Returns the tables of the loopback rows for a page.
+pub(crate) fn loopback_for_page(results: &[RowResult]) -> String {
+    comparisons(results, GOAL_COLUMNS) + &costs(results)
+}
+
+/// Returns the table of the rows across an emulated link for a page.
+pub(crate) fn links_for_page(results: &[RowResult]) -> String {
+    link_comparisons(results, GOAL_COLUMNS)
+}
+
+/// Returns the sections on rivals, floors and scaling, without the `hidden` columns.
+fn comparisons(results: &[RowResult], hidden: &[&str]) -> String {
+    let mut rivals = Vec::new();
+    let mut floors = Vec::new();
     for result in results {
         for comparison in result.comparisons() {
             let mut line = compared(result, &comparison);
             line.push(comparison.goal.map(goal).unwrap_or_default());
             line.push(comparison.met.map(verdict).unwrap_or_default());
-            goals.push(line);
+            rivals.push(line);
         }
         floors.extend(result.floor().map(|floor| compared(result, &floor)));
     }
@@ -29,19 +55,16 @@ pub(crate) fn verdicts(results: &[RowResult]) -> String {
         ]
     });
     let heads = [
-        "Row", "Beside", "Unit", "Tidings", "Other", "Ratio", "Goal", "Verdict",
+        "Workload", "Versus", "Unit", "Tidings", "Other", "Ratio", "Goal", "Verdict",
     ];
-    section("Goals", &heads, goals)
-        + &section("Distance to the floor", &heads[..6], floors)
-        + &section(
-            "Scaling",
-            &["Series", "Unit", "Tidings", "Verdict"],
-            series.collect(),
-        )
+    let series_heads = ["Series", "Unit", "Tidings", "Verdict"];
+    section("Compared with other systems", &heads, hidden, rivals)
+        + &section("Compared with the floor", &heads[..6], hidden, floors)
+        + &section("Scaling", &series_heads, hidden, series.collect())
 }
 
 /// Returns the section on losses, resources and percentiles.
-pub(crate) fn costs(results: &[RowResult]) -> String {
+fn costs(results: &[RowResult]) -> String {
     let columns: [fn(&Summary) -> Option<f64>; 5] = [
         |summary| Some(summary.lost as f64),
         |summary| Some(summary.cpu_seconds),
@@ -63,13 +86,14 @@ pub(crate) fn costs(results: &[RowResult]) -> String {
         rivals.filter_map(move |(rival, _)| line(result, *rival))
     });
     let heads = [
-        "Row", "Beside", "Lost", "CPU s", "Peak MiB", "p50 ms", "p99 ms",
+        "Workload", "Versus", "Lost", "CPU s", "Peak MiB", "p50 ms", "p99 ms",
     ];
-    section("Losses and costs: Tidings / other", &heads, lines.collect())
+    let title = "Losses and costs: Tidings / other";
+    section(title, &heads, &[], lines.collect())
 }
 
-/// Returns the section on the rows across an emulated link.
-pub(crate) fn links(results: &[RowResult]) -> String {
+/// Returns the section on the rows across an emulated link, without the `hidden` columns.
+fn link_comparisons(results: &[RowResult], hidden: &[&str]) -> String {
     let line = |result: &RowResult| {
         let comparison = result.comparisons().pop()?;
         let ours = result.summary(Contender::Tidings)?;
@@ -86,7 +110,7 @@ pub(crate) fn links(results: &[RowResult]) -> String {
         ])
     };
     let heads = [
-        "Row",
+        "Workload",
         "MB/s",
         "Ratio",
         "Lost",
@@ -95,7 +119,8 @@ pub(crate) fn links(results: &[RowResult]) -> String {
         "Verdict",
     ];
     let lines = results.iter().filter_map(line).collect();
-    section("Emulated links: Tidings / nats-server", &heads, lines)
+    let title = "Emulated links: Tidings / nats-server";
+    section(title, &heads, hidden, lines)
 }
 
 fn bystander_across_link(summary: &Summary) -> String {
@@ -131,8 +156,8 @@ fn verdict(met: bool) -> String {
     if met { "met" } else { "short" }.to_owned()
 }
 
-/// Returns a table under a heading, or nothing if it has no lines.
-fn section(title: &str, heads: &[&str], mut lines: Vec<Vec<String>>) -> String {
+/// Returns a table under a heading, or nothing if it has no lines. `hidden` names columns to omit.
+fn section(title: &str, heads: &[&str], hidden: &[&str], mut lines: Vec<Vec<String>>) -> String {
     if lines.is_empty() {
         return String::new();
     }
@@ -141,6 +166,9 @@ fn section(title: &str, heads: &[&str], mut lines: Vec<Vec<String>>) -> String {
     let mut text = format!("### {title}\n\n");
     for line in &lines {
         for (column, cell) in line.iter().enumerate() {
+            if hidden.contains(&heads[column]) {
+                continue;
+            }
             let widths = lines.iter().map(|line| line[column].chars().count());
             let width = widths.max().unwrap_or(0);
             text += &format!("| {cell:width$} ");
@@ -152,11 +180,45 @@ fn section(title: &str, heads: &[&str], mut lines: Vec<Vec<String>>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use crate::outcome::Outcome;
+    use crate::rows::{Row, select, select_links};
+
     use super::*;
+
+    /// Returns results in which Tidings has half the throughput of nats-server.
+    fn half_as_fast(rows: Vec<Row>) -> Vec<RowResult> {
+        let outcome = |delivered_per_second| Outcome {
+            delivered_per_second,
+            ..Outcome::default()
+        };
+        let mut results: Vec<_> = rows.into_iter().map(RowResult::new).collect();
+        for result in &mut results {
+            result.add(Contender::Tidings, outcome(1.0));
+            result.add(Contender::NatsServer, outcome(2.0));
+        }
+        results
+    }
+
+    #[test]
+    fn goals_and_verdicts_are_on_the_terminal_but_not_on_the_page() {
+        let names = ["remote-one-to-one".to_owned()];
+        let loopback = half_as_fast(select(&names, true).unwrap());
+        let linked = half_as_fast(select_links(&[]).unwrap());
+        for (terminal, page) in [
+            (verdicts(&loopback), loopback_for_page(&loopback)),
+            (links(&linked), links_for_page(&linked)),
+        ] {
+            assert!(page.contains("| 0.50 "), "{page}");
+            for word in ["Goal", "Verdict", "≥", "short", "met"] {
+                assert!(terminal.contains(word), "{word}: {terminal}");
+                assert!(!page.contains(word), "{word}: {page}");
+            }
+        }
+    }
 
     #[test]
     fn columns_are_aligned_and_empty_tables_are_left_out() {
-        let text = section("T", &["a"], vec![vec!["4 µs".to_owned()]]);
+        let text = section("T", &["a"], &[], vec![vec!["4 µs".to_owned()]]);
         assert_eq!(text, "### T\n\n| a    |\n| ---  |\n| 4 µs |\n\n");
         assert_eq!(verdicts(&[]), "");
     }

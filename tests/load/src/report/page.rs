@@ -15,12 +15,12 @@ const PLOTS: [(&str, Measure, &str); 2] = [
     (
         "throughput.svg",
         Measure::Deliveries,
-        "Throughput of Tidings divided by the other's: more is better",
+        "Throughput of Tidings divided by that of the other system: higher is better",
     ),
     (
         "latency.svg",
         Measure::Latency,
-        "Median latency of Tidings divided by the other's: less is better",
+        "Median latency of Tidings divided by that of the other system: lower is better",
     ),
 ];
 
@@ -78,10 +78,10 @@ pub(crate) fn write(page: &Path, part: Part, setup: &str, results: &[RowResult])
     let (file, text) = match part {
         Part::Loopback => {
             all["scaling"] = json!(scaling::check(results));
-            let tables = markdown::verdicts(results) + &markdown::costs(results);
+            let tables = markdown::loopback_for_page(results);
             ("results.json", write_plots(&dir, results)? + &tables)
         }
-        Part::Links => ("links.json", markdown::links(results)),
+        Part::Links => ("links.json", markdown::links_for_page(results)),
     };
     fs::write(dir.join(file), format!("{all:#}\n"))?;
     let generated = format!("{setup}\n\n{text}");

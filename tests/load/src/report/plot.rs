@@ -1,7 +1,6 @@
 //! Draws ratios as bars on a logarithmic axis, so that half and double are equally long.
 
 use crate::report::row_result::Comparison;
-use crate::rows::Goal;
 
 const WIDTH: usize = 820;
 const LINE_HEIGHT: usize = 22;
@@ -13,7 +12,7 @@ const PIXELS_PER_DOUBLING: f64 = 55.0;
 /// The axis ends after this many doublings in each direction.
 const DOUBLINGS: i32 = 4;
 
-/// Returns an SVG image with a bar for each named comparison, and a tick at its goal.
+/// Returns an SVG image with a bar for each named comparison.
 pub(crate) fn ratios(title: &str, bars: &[(&str, Comparison)]) -> String {
     let bottom = TOP + bars.len() * LINE_HEIGHT;
     let height = bottom + 10;
@@ -22,12 +21,7 @@ pub(crate) fn ratios(title: &str, bars: &[(&str, Comparison)]) -> String {
             r#"<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" font-family="sans-serif" font-size="13">"#
         ),
         r#"<rect width="100%" height="100%" fill="white"/>"#.to_owned(),
-        text(
-            10.0,
-            22,
-            "start",
-            &format!("{title}. A tick marks the goal."),
-        ),
+        text(10.0, 22, "start", title),
     ];
     for ratio in (-DOUBLINGS..=DOUBLINGS).map(|power| 2_f64.powi(power)) {
         let x = position(ratio);
@@ -36,25 +30,12 @@ pub(crate) fn ratios(title: &str, bars: &[(&str, Comparison)]) -> String {
     }
     for (number, (name, bar)) in bars.iter().enumerate() {
         let y = TOP + number * LINE_HEIGHT + LINE_HEIGHT / 2;
-        let (colour, remark) = match bar.met {
-            Some(false) => ("darkorange", " short"),
-            _ => ("steelblue", ""),
-        };
-        let (label, figure) = (
-            format!("{name} / {}", bar.beside),
-            format!("{:.2}{remark}", bar.ratio),
-        );
+        let label = format!("{name} / {}", bar.beside);
+        let figure = format!("{:.2}", bar.ratio);
+        let end = (position(bar.ratio), y);
         lines.push(text(10.0, y + 4, "start", &label));
-        lines.push(stroke((CENTRE, y), (position(bar.ratio), y), colour, 12));
+        lines.push(stroke((CENTRE, y), end, "steelblue", 12));
         lines.push(text(position(f64::MAX) + 12.0, y + 4, "start", &figure));
-        let goal = bar.goal.and_then(|goal| match goal {
-            Goal::RatioAtLeast(ratio) | Goal::RatioAtMost(ratio) => Some(ratio),
-            Goal::MicrosAtMost(micros) => Some(micros / bar.other),
-            Goal::BystanderMillisBelow(_) | Goal::NoLoss => None,
-        });
-        if let Some(x) = goal.map(position) {
-            lines.push(stroke((x, y - 9), (x, y + 9), "black", 2));
-        }
     }
     lines.join("\n") + "\n</svg>\n"
 }
