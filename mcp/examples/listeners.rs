@@ -21,7 +21,8 @@ mod weather;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use tidings::{Count, Delivery, Inbox, LocalCluster, SessionOptions};
+use tidings::config::Count;
+use tidings::{Delivery, Inbox, LocalCluster, SessionOptions};
 use tidings_mcp::{Notifier, NotifierOptions};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;

@@ -31,7 +31,8 @@ use rmcp::transport::streamable_http_server::session::never::NeverSessionManager
 use rmcp::transport::streamable_http_server::{StreamableHttpServerConfig, StreamableHttpService};
 use rmcp::{ErrorData, ServerHandler};
 use serde_json::json;
-use tidings::{Config, Identity, Node, Session, SessionOptions, StreamError, StreamOptions};
+use tidings::streams::{StreamError, StreamOptions};
+use tidings::{Config, Identity, Node, Session, SessionOptions};
 use tidings_mcp::{Notifier, with_progress};
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};

@@ -3,10 +3,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidings::{
-    ChangeNumber, Delivery, Event, Inbox, Incarnation, Message, Node, NodeId, Position, Recall,
-    Recalled, Session, Watch,
-};
+use tidings::changes::{ChangeNumber, Position, Recall, Recalled};
+use tidings::view::{Event, Incarnation, Watch};
+use tidings::{Delivery, Inbox, Message, Node, NodeId, Session};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 

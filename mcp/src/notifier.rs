@@ -1,10 +1,10 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tidings::{
-    AgentName, BroadcastError, Count, MailboxConfig, Node, NotEverywhere, OpenError, Overflow,
-    Receipt, Scope, Session, SessionOptions, SubscribeError, Time, WatchFilter,
-};
+use tidings::config::{Count, MailboxConfig, Overflow, Time};
+use tidings::errors::{BroadcastError, OpenError, SubscribeError};
+use tidings::view::{NotEverywhere, WatchFilter};
+use tidings::{AgentName, Node, Receipt, Scope, Session, SessionOptions};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

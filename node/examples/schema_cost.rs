@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use tidings::{Config, Message, Node, Schema, Scope, SessionOptions, Topic, TopicInfo};
+use tidings::topics::{Schema, TopicInfo};
+use tidings::{Config, Message, Node, Scope, SessionOptions, Topic};
 use tokio::time::Instant;
 
 const TIMES: u32 = 200_000;

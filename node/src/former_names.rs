@@ -1,5 +1,5 @@
-//! The names of earlier releases. They keep working, but rustdoc does not show them, and the rest of
-//! the workspace does not use them.
+//! The names of earlier releases. They keep working, but rustdoc does not show them, and the
+//! `tidings` program does not use them.
 
 use std::time::Duration;
 

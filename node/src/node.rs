@@ -198,7 +198,7 @@ impl Node {
     ///
     /// This node shows the new information at once, connected nodes within milliseconds.
     /// When several nodes set it at the same time, all nodes end up with the one that
-    /// has the greater [`Stamp`](crate::Stamp). The information lasts as long as one of
+    /// has the greater [`Stamp`](crate::topics::Stamp). The information lasts as long as one of
     /// the nodes runs on which somebody described this topic. With a schema it lasts as long
     /// as any node runs or has a data directory, for up to 1,024 topics or 4 MiB.
     ///
@@ -263,7 +263,7 @@ impl Node {
     }
 
     /// Like [`watch`](Self::watch), but the stream reports changes in this part of the cluster
-    /// only. The view is complete; [`Joins`](crate::Joins) selects the watched part of it.
+    /// only. The view is complete; [`Joins`](crate::view::Joins) selects the watched part of it.
     pub fn watch_only(&self, watched: WatchFilter) -> (Arc<View>, Watch) {
         self.inner.sessions.membership.watch_only(watched)
     }

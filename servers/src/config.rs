@@ -7,7 +7,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use tidings::{ConfigError, Identity, IdentityError};
+use tidings::Identity;
+use tidings::config::ConfigError;
+use tidings::identity::IdentityError;
 
 use crate::auth::IdentitiesConfig;
 use crate::gateway::GatewayConfig;

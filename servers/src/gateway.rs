@@ -133,7 +133,9 @@ impl Gateway {
     /// Serves clients over TCP, with TLS if the config says so. The
     /// node announces the gateway's address to the other nodes.
     pub fn serve(&self, listener: TcpListener) {
-        self.0.node.open_door(self.0.clients.inner.door.clone());
+        self.0
+            .node
+            .announce_listeners(self.0.clients.inner.door.clone());
         let gateway = self.clone();
         self.accept(listener, move |stream, addr, slot| {
             let peer = Peer::new(Origin::Network(addr));

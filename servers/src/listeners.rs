@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpSocket};
     "cannot listen on {addr}: another program has {protocol} port {}{}; choose another port with \
      --listen or the setting `listen`",
     addr.port(),
-    if addr.port() == tidings::PORT { " (another node, Serf or Docker Swarm?)" } else { "" }
+    if addr.port() == tidings::config::PORT { " (another node, Serf or Docker Swarm?)" } else { "" }
 )]
 pub struct PortTaken {
     addr: SocketAddr,

@@ -13,7 +13,8 @@ use futures::FutureExt;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTracePartialSuccess;
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use prost::Message as _;
-use tidings::{Node, Span, Spans};
+use tidings::Node;
+use tidings::monitoring::{Span, Spans};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 

@@ -3,7 +3,9 @@
 //! The library spreads the policy and applies its schemas.
 
 use serde::{Deserialize, Serialize};
-use tidings::{Document, Node, SignedPolicy};
+use tidings::Node;
+use tidings::identity::Document;
+use tidings::policy::SignedPolicy;
 use tokio::task::spawn_blocking;
 use tracing::{error, info, warn};
 

@@ -2,12 +2,13 @@ use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
-use tidings::{ConfigError, Identity, Node, StartError};
+use tidings::config::ConfigError;
+use tidings::errors::StartError;
+use tidings::{Identity, Node};
 use tokio::net::TcpListener;
 
 use crate::auth::{Identities, IdentitiesError};
-use crate::gateway::GatewayConfig;
-use crate::gateway::{self, Clients, Gateway, TlsError, UnixSocketListener};
+use crate::gateway::{self, Clients, Gateway, GatewayConfig, TlsError, UnixSocketListener};
 use crate::http::HttpConfig;
 use crate::listeners::PortTaken;
 use crate::tls::reload::{self, ReloadError};

@@ -26,7 +26,8 @@ use clap::Args;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value as Json};
-use tidings::{ConfigError, Identity};
+use tidings::Identity;
+use tidings::config::ConfigError;
 use tidings_servers::{Config, gateway};
 
 use convert::convert;
@@ -221,7 +222,8 @@ mod tests {
     use std::io::Write;
     use std::time::Duration;
 
-    use tidings::{Authority, ClusterName, Net, Seed, SystemNet, Validity};
+    use tidings::config::{Net, Seed, SystemNet};
+    use tidings::identity::{Authority, ClusterName, Validity};
 
     use clap::Parser;
     use proptest::{collection, prelude::*, sample};

@@ -16,7 +16,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
-use tidings::{Identity, Incarnation, LinksConfig, Net, Validity};
+use tidings::Identity;
+use tidings::config::{LinksConfig, Net};
+use tidings::identity::Validity;
+use tidings::view::Incarnation;
 use tidings_transport::{
     Budget, Credit, GossipReceiver, Gossiped, Local, Peer, Receive, Transport, Violation,
 };

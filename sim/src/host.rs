@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use tidings::{
-    Authority, Config, Count, Event, GossipConfig, Identity, Incarnation, Limits, LinksConfig,
-    MailboxConfig, MemberId, Net, Node, NodeId, NodeSummary, Time, Validity, Watch,
-};
+use tidings::config::{Count, GossipConfig, Limits, LinksConfig, MailboxConfig, Net, Time};
+use tidings::identity::{Authority, Validity};
+use tidings::view::{Event, Incarnation, NodeSummary, Watch};
+use tidings::{Config, Identity, MemberId, Node, NodeId};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::TaskTracker;
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tidings::{LinkInfo, Stats};
+use tidings::monitoring::{LinkInfo, Stats};
 use tokio::time::Instant;
 
 use crate::journal::absences::Absences;

@@ -8,7 +8,8 @@ pub mod draw;
 pub mod event;
 
 use serde::{Deserialize, Serialize};
-use tidings::{LinksConfig, Metadata, Overflow, Pattern, QueueGroup, Scope, Topic};
+use tidings::config::{LinksConfig, Overflow};
+use tidings::{Metadata, Pattern, QueueGroup, Scope, Topic};
 
 use crate::network::conditions::Conditions;
 use crate::plan::byzantine_config::ByzantineConfig;

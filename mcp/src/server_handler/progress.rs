@@ -1,14 +1,15 @@
 use rmcp::RoleServer;
 use rmcp::model::{ProgressNotificationParam, ProgressToken};
 use rmcp::service::{Peer, RequestContext};
-use tidings::{FollowError, Followed, Following};
+use tidings::streams::{FollowError, Followed, Following};
 use tokio_util::sync::CancellationToken;
 
 /// Does the work of a tool and reports what it writes to a stream, if the caller asks for progress.
 ///
 /// ```
 /// # use rmcp::{RoleServer, service::RequestContext};
-/// # use tidings::{Session, StreamError, StreamOptions};
+/// # use tidings::streams::{StreamError, StreamOptions};
+/// # use tidings::Session;
 /// # use tidings_mcp::with_progress;
 /// # async fn tool(session: &Session, context: &RequestContext<RoleServer>) -> Result<(), Box<dyn std::error::Error>> {
 /// let mut writer = session.stream(StreamOptions::default())?;

@@ -15,9 +15,9 @@ use rmcp::model::{
 use rmcp::service::RequestContext;
 use rmcp::{ErrorData, RoleServer, ServerHandler, ServiceExt};
 use serde_json::{Value, json};
-use tidings::{
-    Config, Count, Limits, LocalCluster, Node, Session, SessionOptions, StreamOptions, StreamWriter,
-};
+use tidings::config::{Count, Limits};
+use tidings::streams::{StreamOptions, StreamWriter};
+use tidings::{Config, LocalCluster, Node, Session, SessionOptions};
 use tidings_mcp::with_progress;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, DuplexStream};
 use tokio::sync::Semaphore;

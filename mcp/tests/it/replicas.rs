@@ -12,7 +12,8 @@ use rmcp::service::{
 use rmcp::transport::StreamableHttpClientTransport;
 use rmcp::transport::streamable_http_client::StreamableHttpClientTransportConfig;
 use rmcp::{ErrorData, ServerHandler};
-use tidings::{Config, LocalCluster, Message, Node, SessionOptions, Time};
+use tidings::config::Time;
+use tidings::{Config, LocalCluster, Message, Node, SessionOptions};
 use tidings_mcp::{Notifier, NotifierOptions};
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout};

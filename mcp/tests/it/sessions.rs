@@ -15,7 +15,8 @@ use rmcp::service::{NotificationContext, RoleClient, RoleServer, RunningService}
 use rmcp::transport::async_rw::AsyncRwTransport;
 use rmcp::transport::{StreamableHttpClientTransport, Transport};
 use rmcp::{ClientHandler, ServiceExt};
-use tidings::{Config, Count, LocalCluster, Node};
+use tidings::config::Count;
+use tidings::{Config, LocalCluster, Node};
 use tidings_mcp::{Notifier, NotifierOptions};
 use tokio::sync::mpsc;
 use tokio::time::timeout;

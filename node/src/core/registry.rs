@@ -29,7 +29,7 @@ pub enum OpenError {
         /// The limit.
         max: usize,
     },
-    /// The limit of sessions that share an [`Access`](crate::Access) is reached.
+    /// The limit of sessions that share an [`Access`](crate::access::Access) is reached.
     #[error("the identity already has {max} open sessions, its limit (sessions_max)")]
     TooManyOfIdentity {
         /// The limit.

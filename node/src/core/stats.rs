@@ -58,13 +58,13 @@ pub struct Stats {
     pub denied_subscribe: u64,
     /// Requests to see the cluster or to describe topics that the permissions do not allow.
     pub denied_view: u64,
-    /// Messages refused because their publisher had reached a [rate](crate::RateRule).
+    /// Messages refused because their publisher had reached a [rate](crate::policy::RateRule).
     pub denied_rate: u64,
     /// Messages that are [kept](crate::Message::kept) now.
     pub kept: usize,
     /// Kept messages of other nodes for which this node had no room.
     pub kept_refused: u64,
-    /// [Spans](crate::Spans) dropped because nobody took them in time, or their export failed.
+    /// [Spans](crate::monitoring::Spans) dropped because nobody took them in time, or their export failed.
     pub spans_dropped: u64,
     /// Frames from peers that were not valid messages.
     pub dropped_malformed: u64,

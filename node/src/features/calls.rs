@@ -32,7 +32,8 @@ use crate::core::questions::{Body, NotUnderstood, NotYet};
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// use std::time::Duration;
-/// use tidings::{LocalCluster, gateway::Call};
+/// use tidings::gateway::Call;
+/// use tidings::LocalCluster;
 ///
 /// #[derive(serde::Serialize, serde::Deserialize)]
 /// struct CountWords(String);

@@ -62,7 +62,7 @@ pub enum Step {
 }
 
 /// The finished spans of a node. Up to 8,192 wait. Further ones are dropped, and counted in
-/// [`Stats::spans_dropped`](crate::Stats::spans_dropped).
+/// [`Stats::spans_dropped`](crate::monitoring::Stats::spans_dropped).
 #[derive(Debug)]
 pub struct Spans(mpsc::Receiver<Span>, Arc<Counters>);
 

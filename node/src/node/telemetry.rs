@@ -12,7 +12,7 @@ use crate::session::Sessions;
 pub struct UsageMeter(Arc<Sessions>);
 
 impl Node {
-    /// Makes the node record [spans](crate::Span) from now on. Returns none if it does so already.
+    /// Makes the node record [spans](crate::monitoring::Span) from now on. Returns none if it does so already.
     ///
     /// It records the messages whose header `traceparent` is sampled. For a share `sample`, from 0
     /// to 1, of the messages that are published here without that header, it begins a trace.

@@ -44,7 +44,7 @@ impl Session {
 
     /// Gives a message that was received for a queue group to another member of the
     /// group that has room. If there is none, the message is counted as lost
-    /// ([`Stats::dropped_queue_empty`](crate::Stats::dropped_queue_empty)).
+    /// ([`Stats::dropped_queue_empty`](crate::monitoring::Stats::dropped_queue_empty)).
     ///
     /// Returns false, and changes nothing, if the message did not come for a queue
     /// group or is to be [acknowledged](Delivery::acknowledger). A session that is

@@ -138,7 +138,7 @@ pub enum BroadcastError {
         /// Why it cannot be used.
         problem: String,
     },
-    /// The publisher has sent as many messages as a [rule](crate::RateRule) allows.
+    /// The publisher has sent as many messages as a [rule](crate::policy::RateRule) allows.
     #[error(
         "the publish rate of {rate} is reached; the next message may go in {} ms",
         retry_after.as_micros().div_ceil(1000)
@@ -175,7 +175,7 @@ pub enum BroadcastError {
         /// The required number.
         min: usize,
     },
-    /// The header [`MIN_MEMBERS_HEADER`](crate::MIN_MEMBERS_HEADER) is not a number.
+    /// The header [`MIN_MEMBERS_HEADER`](crate::assured::MIN_MEMBERS_HEADER) is not a number.
     #[error("Tidings-Min-Members must be a whole number")]
     MinMembers,
     /// The node waits for a peer to replace a damaged file with rules for messages.

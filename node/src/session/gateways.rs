@@ -62,7 +62,7 @@ impl Session {
         admitted.map(drop)
     }
 
-    /// Reserves a part of the bytes that may wait on the node (`waiting_bytes_max` of [`Limits`](crate::Limits)).
+    /// Reserves a part of the bytes that may wait on the node (`waiting_bytes_max` of [`Limits`](crate::config::Limits)).
     /// For callers that buffer data for the session outside its mailbox, as gateways do.
     pub fn hold(&self) -> BudgetShare {
         self.state.node.budget.part()

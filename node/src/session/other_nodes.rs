@@ -67,7 +67,7 @@ impl Session {
     ///
     /// Call it when changes may have been missed: after a
     /// [gap](tidings_membership::Event::Gap) or [missed](crate::Delivery::Missed) messages,
-    /// when a node has come up, or when [numbers](crate::ChangeNumber) are missing. Each
+    /// when a node has come up, or when [numbers](crate::changes::ChangeNumber) are missing. Each
     /// answer says how far to [advance](Position::advance) the position. Later changes arrive
     /// by themselves, or their loss is reported, as long as the session is subscribed to them.
     /// Without a position the nodes return only their current numbers, from which to start.

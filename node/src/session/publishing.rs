@@ -100,7 +100,7 @@ impl Session {
     /// subscriber on any node, or of the slowest link. None of its messages is dropped
     /// for lack of room as long as its subscribers read. This is certain only if their
     /// mailboxes can hold what is under way to them: up to half of `publish_window_bytes`
-    /// ([`Limits`](crate::Limits)) for each publisher on another node.
+    /// ([`Limits`](crate::config::Limits)) for each publisher on another node.
     ///
     /// The call waits only while a subscriber reads, and for each of them at most
     /// `publish_wait_max`. After that, the overflow policy of the slow subscriber decides.

@@ -108,7 +108,8 @@ impl Session {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// use std::time::Duration;
-    /// use tidings::{Config, Message, Node, RequestError, SessionOptions};
+    /// use tidings::requests::RequestError;
+    /// use tidings::{Config, Message, Node, SessionOptions};
     ///
     /// let node = Node::start(Config::default(), None).await?;
     /// let (asker, _inbox) = node.session(SessionOptions::default())?;
@@ -202,7 +203,7 @@ impl Session {
 
     /// Answers a message that this session has received. The answer goes to the topic on
     /// which the publisher expects it. The message is also
-    /// [acknowledged](crate::Acknowledger::acknowledge) if its publisher waits for that.
+    /// [acknowledged](crate::assured::Acknowledger::acknowledge) if its publisher waits for that.
     ///
     /// # Errors
     /// See [`AnswerError`]; nothing was sent then.

@@ -16,7 +16,8 @@ impl Session {
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// use tidings::{Access, Config, Delivery, Message, Node, SessionOptions};
+    /// use tidings::access::Access;
+    /// use tidings::{Config, Delivery, Message, Node, SessionOptions};
     ///
     /// let node = Node::start(Config::default(), None).await?;
     /// let (worker, mut inbox) = node.session(SessionOptions::default())?;

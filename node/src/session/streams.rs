@@ -16,12 +16,13 @@ use crate::features::streams::{StreamOptions, StreamSession};
 
 impl Session {
     /// Begins a stream that this node stores. The node keeps the last MiB of it (`stream_bytes_max`
-    /// of [`Limits`](crate::Limits)) until five minutes after its end (`stream_kept`).
+    /// of [`Limits`](crate::config::Limits)) until five minutes after its end (`stream_kept`).
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// use tidings::{Config, Followed, Node, SessionOptions, StreamEnd, StreamOptions};
+    /// use tidings::streams::{Followed, StreamEnd, StreamOptions};
+    /// use tidings::{Config, Node, SessionOptions};
     ///
     /// let node = Node::start(Config::default(), None).await?;
     /// let (session, _inbox) = node.session(SessionOptions::default())?;

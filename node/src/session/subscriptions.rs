@@ -115,7 +115,7 @@ impl Session {
     }
 
     /// Replaces the metadata of a membership, which stays a member all the while. Watches
-    /// report it as [`Updated`](crate::Event::Updated), and of several updates since the last
+    /// report it as [`Updated`](crate::view::Event::Updated), and of several updates since the last
     /// report only the latest. This node shows it at once, connected nodes within milliseconds.
     ///
     /// # Errors

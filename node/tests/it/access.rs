@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use tidings::access::{Access, Denied, Permissions, Responses, Rules, Visibility};
+use tidings::assured::{AssuredOptions, Outcome};
+use tidings::config::{Count, Time};
+use tidings::errors::{BroadcastError, OpenError, RecvError, SubscribeError};
 use tidings::{
-    Access, AssuredOptions, BroadcastError, Config, Count, Delivery, Denied, Inbox, LocalCluster,
-    Message, Node, OpenError, Outcome, Pattern, Permissions, RecvError, Responses, Rules, Session,
-    SessionOptions, SubscribeError, SubscribeOptions, Time, Topic, Visibility,
+    Config, Delivery, Inbox, LocalCluster, Message, Node, Pattern, Session, SessionOptions,
+    SubscribeOptions, Topic,
 };
 use tokio::time::{sleep, timeout};
 
@@ -145,7 +148,7 @@ async fn a_part_of_a_subscription_that_is_denied_is_not_delivered() {
             .broadcast_assured(message("kb.secret"), AssuredOptions::default())
             .unwrap()
             .await;
-        let outcome = |member: &tidings::MemberOutcome| member.outcome;
+        let outcome = |member: &tidings::assured::MemberOutcome| member.outcome;
         let outcomes: Vec<_> = outcomes.members.iter().map(outcome).collect();
         assert_eq!(
             outcomes,

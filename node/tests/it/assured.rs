@@ -6,10 +6,13 @@
 
 use std::time::Duration;
 
+use tidings::assured::{Assured, AssuredOptions, Outcome, Outcomes, WaitFor};
+use tidings::config::{Count, MailboxConfig, Net, Overflow, Seed, SystemNet, Time};
+use tidings::errors::BroadcastError;
+use tidings::identity::{Authority, Validity};
 use tidings::{
-    AgentName, Assured, AssuredOptions, Authority, BroadcastError, Config, Count, Delivery,
-    Identity, Inbox, MailboxConfig, MemberId, Message, Net, Node, Outcome, Outcomes, Overflow,
-    Pattern, Seed, Session, SessionOptions, SubscribeOptions, SystemNet, Time, Validity, WaitFor,
+    AgentName, Config, Delivery, Identity, Inbox, MemberId, Message, Node, Pattern, Session,
+    SessionOptions, SubscribeOptions,
 };
 use tokio::time::{Instant, sleep, timeout};
 

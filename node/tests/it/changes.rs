@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use tidings::{
-    ChangeNumber, Delivery, LocalCluster, Message, Node, Position, Recalled, Session,
-    SessionOptions,
-};
+use tidings::changes::{ChangeNumber, Position, Recalled};
+use tidings::{Delivery, LocalCluster, Message, Node, Session, SessionOptions};
 
 use crate::DEADLINE;
 

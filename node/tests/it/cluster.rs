@@ -6,10 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use tidings::config::{ConfigError, Count, MailboxConfig, Net, Overflow, Seed, SystemNet};
+use tidings::errors::{RecvError, StartError};
+use tidings::identity::{Authority, Validity};
 use tidings::{
-    Authority, Config, ConfigError, Count, Delivery, Identity, Inbox, MailboxConfig, Message, Net,
-    Node, Overflow, Pattern, Receipt, RecvError, Scope, Seed, Session, SessionOptions, StartError,
-    SystemNet, Topic, Validity,
+    Config, Delivery, Identity, Inbox, Message, Node, Pattern, Receipt, Scope, Session,
+    SessionOptions, Topic,
 };
 use tokio::time::timeout;
 

@@ -3,10 +3,10 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use tidings::{
-    Authority, Config, Delivery, GossipConfig, Identity, Inbox, Message, Net, Node, Pattern, Scope,
-    Seed, SystemNet, Time, Topic, UnconfirmedReason, Validity,
-};
+use tidings::config::{GossipConfig, Net, Seed, SystemNet, Time};
+use tidings::identity::{Authority, Validity};
+use tidings::view::UnconfirmedReason;
+use tidings::{Config, Delivery, Identity, Inbox, Message, Node, Pattern, Scope, Topic};
 use tokio::time::timeout;
 
 use crate::DEADLINE;

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use tidings::{Message, Metadata, Node, Scope, SessionOptions, ViewComparison};
+use tidings::view::ViewComparison;
+use tidings::{Message, Metadata, Node, Scope, SessionOptions};
 use tokio::time::{sleep, timeout};
 
 use crate::DEADLINE;
 use crate::support::cluster;
 
-fn explain(node: &Node, topic: &str) -> impl Future<Output = tidings::Explanation> + use<> {
+fn explain(node: &Node, topic: &str) -> impl Future<Output = tidings::view::Explanation> + use<> {
     node.explain(Scope::default(), topic.parse().unwrap(), DEADLINE)
 }
 

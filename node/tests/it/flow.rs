@@ -5,9 +5,11 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures::future::join_all;
+use tidings::config::{Count, MailboxConfig, Overflow};
+use tidings::view::{Event, Watch};
 use tidings::{
-    Config, Congestion, Count, Delivery, Event, Headers, Inbox, LocalCluster, MailboxConfig,
-    Message, Node, Overflow, Session, SessionOptions, Watch,
+    Config, Congestion, Delivery, Headers, Inbox, LocalCluster, Message, Node, Session,
+    SessionOptions,
 };
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};

@@ -2,9 +2,13 @@
 
 use std::time::Duration;
 
+use tidings::access::{Access, Permissions, Rules};
+use tidings::assured::AssuredOptions;
+use tidings::config::{MailboxConfig, Overflow};
+use tidings::errors::BroadcastError;
+use tidings::kept::KeepError;
 use tidings::{
-    Access, AssuredOptions, Audience, BroadcastError, BroadcastOptions, Config, Headers, Inbox,
-    KeepError, MailboxConfig, Message, Node, Overflow, Permissions, Rules, Session, SessionOptions,
+    Audience, BroadcastOptions, Config, Headers, Inbox, Message, Node, Session, SessionOptions,
     SubscribeOptions,
 };
 

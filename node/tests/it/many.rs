@@ -2,10 +2,9 @@
 
 use std::thread;
 
-use tidings::{
-    Config, Count, Delivery, Limits, MemberId, Message, Node, Pattern, Scope, SessionOptions,
-    SubscribeError, UnsubscribeError,
-};
+use tidings::config::{Count, Limits};
+use tidings::errors::{SubscribeError, UnsubscribeError};
+use tidings::{Config, Delivery, MemberId, Message, Node, Pattern, Scope, SessionOptions};
 
 fn topics(count: usize) -> Vec<Pattern> {
     (0..count).map(|n| topic(&format!("t.{n}"))).collect()

@@ -2,10 +2,9 @@
 
 use std::error::Error;
 
-use tidings::{
-    AgentName, Config, Count, JoinError, MemberId, Node, Scope, Session, SessionOptions,
-    SubscribeError,
-};
+use tidings::config::Count;
+use tidings::errors::{JoinError, SubscribeError};
+use tidings::{AgentName, Config, MemberId, Node, Scope, Session, SessionOptions};
 
 use crate::support::open_session;
 

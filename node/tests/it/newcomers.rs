@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tidings::{Authority, Config, Message, Node, RequestError, Seed, Topic};
+use tidings::config::Seed;
+use tidings::identity::Authority;
+use tidings::requests::RequestError;
+use tidings::{Config, Message, Node, Topic};
 use tidings_identity::{Incarnation, NodeRun};
 use tidings_transport::{Credit, Frame, Peer, Receive, Violation};
 use tokio::time::timeout;

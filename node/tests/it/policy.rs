@@ -4,9 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
-use tidings::{
-    BroadcastError, BroadcastOptions, Config, Message, Node, RateRule, Schema, Scope, TopicInfo,
-};
+use tidings::errors::BroadcastError;
+use tidings::policy::RateRule;
+use tidings::topics::{Schema, TopicInfo};
+use tidings::{BroadcastOptions, Config, Message, Node, Scope};
 
 use crate::support::{authority, open_session, start_node, until};
 

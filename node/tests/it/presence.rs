@@ -2,10 +2,10 @@
 
 use std::thread;
 
-use tidings::{
-    Config, Count, Event, LocalCluster, Message, Metadata, Node, Pattern, PresenceError, Scope,
-    SubscribeError, SubscribeOptions, UpdateError, Watch,
-};
+use tidings::config::Count;
+use tidings::errors::{PresenceError, SubscribeError, UpdateError};
+use tidings::view::{Event, Watch};
+use tidings::{Config, LocalCluster, Message, Metadata, Node, Pattern, Scope, SubscribeOptions};
 use tokio::time::timeout;
 
 use crate::DEADLINE;

@@ -7,10 +7,14 @@ mod requests;
 use std::collections::HashMap;
 use std::time::Duration;
 
+use tidings::assured::Outcome;
+use tidings::config::{MailboxConfig, Overflow, Time};
+use tidings::errors::RecvError;
+use tidings::gateway::ClientListeners;
+use tidings::requests::RequestError;
 use tidings::{
-    ClientListeners, Delivery, Headers, Inbox, LocalCluster, MailboxConfig, MemberId, Message,
-    Node, Outcome, Overflow, RecvError, RequestError, Session, SessionOptions, SubscribeOptions,
-    Time,
+    Delivery, Headers, Inbox, LocalCluster, MemberId, Message, Node, Session, SessionOptions,
+    SubscribeOptions,
 };
 use tokio::time::{sleep, timeout};
 

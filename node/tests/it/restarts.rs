@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use tidings::{BroadcastError, Config, Message, Node, Schema, Scope, TopicInfo};
+use tidings::errors::BroadcastError;
+use tidings::topics::{Schema, TopicInfo};
+use tidings::{Config, Message, Node, Scope};
 
 use crate::support::{authority, open_session, start_node, until};
 

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidings::{
-    BroadcastError, Config, DescribeError, LocalCluster, Message, Node, Receipt, Schema, Scope,
-    Session, TopicInfo,
-};
+use tidings::errors::BroadcastError;
+use tidings::topics::{DescribeError, Schema, TopicInfo};
+use tidings::{Config, LocalCluster, Message, Node, Receipt, Scope, Session};
 use tokio::time::{sleep, timeout};
 
 use crate::DEADLINE;

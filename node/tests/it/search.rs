@@ -2,7 +2,9 @@
 
 use std::net::{SocketAddr, UdpSocket};
 
-use tidings::{Authority, Config, Node, Seed};
+use tidings::config::Seed;
+use tidings::identity::Authority;
+use tidings::{Config, Node};
 
 use crate::support::{hour, identity, until};
 

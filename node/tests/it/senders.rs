@@ -1,8 +1,10 @@
 //! A message names the session that published it, and no other.
 
+use tidings::access::Access;
+use tidings::assured::AssuredOptions;
 use tidings::{
-    Access, AssuredOptions, Audience, BroadcastOptions, Headers, Inbox, MemberId, Message, Node,
-    Session, SessionOptions, SubscribeOptions,
+    Audience, BroadcastOptions, Headers, Inbox, MemberId, Message, Node, Session, SessionOptions,
+    SubscribeOptions,
 };
 use tokio::time::timeout;
 

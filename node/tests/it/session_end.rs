@@ -1,8 +1,7 @@
 //! Ending a session does not delay anybody else.
 
-use tidings::{
-    Config, Delivery, Message, Node, RecvError, Session, SessionOptions, SubscribeError,
-};
+use tidings::errors::{RecvError, SubscribeError};
+use tidings::{Config, Delivery, Message, Node, Session, SessionOptions};
 use tokio::task::yield_now;
 
 fn subscribed(node: &Node, patterns: usize) -> Session {

@@ -1,6 +1,8 @@
 //! One trace follows a message from its publisher over a link to its subscriber.
 
-use tidings::{AssuredOptions, Config, Headers, Message, Node, Step, WaitFor};
+use tidings::assured::{AssuredOptions, WaitFor};
+use tidings::monitoring::Step;
+use tidings::{Config, Headers, Message, Node};
 use tokio::time::timeout;
 
 use crate::DEADLINE;

@@ -1,10 +1,11 @@
 //! Streams between real nodes in one process.
 
-use tidings::{
-    Access, Config, Count, Delivery, FollowError, Followed, Following, Limits, LocalCluster, Node,
-    Permissions, Rules, Scope, Session, SessionOptions, StreamEnd, StreamError, StreamId,
-    StreamOptions,
+use tidings::access::{Access, Permissions, Rules};
+use tidings::config::{Count, Limits};
+use tidings::streams::{
+    FollowError, Followed, Following, StreamEnd, StreamError, StreamId, StreamOptions,
 };
+use tidings::{Config, Delivery, LocalCluster, Node, Scope, Session, SessionOptions};
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 
@@ -343,8 +344,8 @@ async fn subscribers_to_the_topic_of_a_stream_get_chunks_as_they_come() {
         assert_eq!(message.topic, topic);
         let header = |name| message.headers.get(name).map(str::to_owned);
         seen.push((
-            header(tidings::STREAM_OFFSET_HEADER).unwrap(),
-            header(tidings::STREAM_END_HEADER),
+            header(tidings::streams::STREAM_OFFSET_HEADER).unwrap(),
+            header(tidings::streams::STREAM_END_HEADER),
             String::from_utf8(message.payload.to_vec()).unwrap(),
         ));
     }

@@ -4,9 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings::config::SystemNet;
+use tidings::identity::{Authority, Validity};
 use tidings::{
-    Authority, Config, Delivery, Identity, Inbox, LocalCluster, Message, Node, Session,
-    SessionOptions, SystemNet, Validity,
+    Config, Delivery, Identity, Inbox, LocalCluster, Message, Node, Session, SessionOptions,
 };
 use tidings_identity::Incarnation;
 use tidings_transport::{Budget, GossipReceiver, Local, Net, Receive, Transport};

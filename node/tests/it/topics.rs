@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use tidings::{LocalCluster, Node, Scope, Topic, TopicInfo};
+use tidings::topics::TopicInfo;
+use tidings::{LocalCluster, Node, Scope, Topic};
 use tokio::time::{sleep, timeout};
 
 use crate::DEADLINE;

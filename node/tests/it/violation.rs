@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidings::{Authority, Config, Node, Seed};
+use tidings::config::Seed;
+use tidings::identity::Authority;
+use tidings::{Config, Node};
 use tidings_identity::Incarnation;
 use tidings_transport::{Credit, Gossiped, Peer, Receive, Violation};
 

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quinn::{AsyncUdpSocket, Runtime};
-use tidings::{Config, Identity, Message, Net, Node, SystemNet};
+use tidings::config::{Net, SystemNet};
+use tidings::{Config, Identity, Message, Node};
 
 use crate::support::{authority, identity, loopback, next, open_session, until};
 

@@ -1,10 +1,10 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tidings::{
-    Difference, ExplainedNode, Explanation, Incarnation, NodeId, ObservedState, OtherView, Pattern,
-    Scope,
+use tidings::view::{
+    Difference, ExplainedNode, Explanation, Incarnation, ObservedState, OtherView,
 };
+use tidings::{NodeId, Pattern, Scope};
 
 use super::nodes::LinkAnswer;
 use super::topics::MemberAnswer;
@@ -140,9 +140,11 @@ impl From<ExplainedNode> for NodeExplanation {
 impl From<OtherView> for PeerView {
     fn from(other: OtherView) -> Self {
         let (says, differences) = match other.says {
-            tidings::ViewComparison::Same => (ViewComparison::Same, Vec::new()),
-            tidings::ViewComparison::Differs(differences) => (ViewComparison::Differs, differences),
-            tidings::ViewComparison::NoLink => (ViewComparison::NoLink, Vec::new()),
+            tidings::view::ViewComparison::Same => (ViewComparison::Same, Vec::new()),
+            tidings::view::ViewComparison::Differs(differences) => {
+                (ViewComparison::Differs, differences)
+            }
+            tidings::view::ViewComparison::NoLink => (ViewComparison::NoLink, Vec::new()),
             _ => (ViewComparison::NoAnswer, Vec::new()),
         };
         Self {

@@ -3,7 +3,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tidings::{ClientAddr, Incarnation, LinkInfo, Node, NodeId, NodeSummary};
+use tidings::gateway::ClientAddr;
+use tidings::monitoring::LinkInfo;
+use tidings::view::{Incarnation, NodeSummary};
+use tidings::{Node, NodeId};
 
 /// A node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,7 +2,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
-use tidings::{Incarnation, NodeId, Scope, Topic};
+use tidings::view::Incarnation;
+use tidings::{NodeId, Scope, Topic};
 
 /// The nodes, links and busiest topics of the cluster at one moment, as far as the caller may see
 /// them. Rates are means over the last five seconds.

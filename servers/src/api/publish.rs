@@ -1,5 +1,6 @@
 use serde::{Deserialize, Serialize};
-use tidings::{AgentName, MemberId, NodeId, Outcome, Outcomes, Receipt, WaitFor};
+use tidings::assured::{Outcome, Outcomes, WaitFor};
+use tidings::{AgentName, MemberId, NodeId, Receipt};
 
 /// The immediate result of publishing a message, on the node that took it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,9 +1,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tidings::{
-    AgentName, Member, MemberId, Metadata, NodeId, Pattern, QueueGroup, Schema, SchemaError, Scope,
-    Topic, TopicInfo, TopicSummary, View,
-};
+use tidings::topics::{Schema, SchemaError, TopicInfo};
+use tidings::view::{TopicSummary, View};
+use tidings::{AgentName, Member, MemberId, Metadata, NodeId, Pattern, QueueGroup, Scope, Topic};
 
 /// A topic or pattern that has members or a description.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,5 +1,6 @@
 use serde::{Deserialize, Serialize};
-use tidings::{Event, Incarnation, MemberId, NodeId, NodeRun, NodeSummary, Pattern, Scope};
+use tidings::view::{Event, Incarnation, NodeRun, NodeSummary};
+use tidings::{MemberId, NodeId, Pattern, Scope};
 
 use super::topics::MemberAnswer;
 

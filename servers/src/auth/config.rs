@@ -1,9 +1,10 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize};
-use tidings::{
-    Count, Pattern, Permissions, Rate, RateRule, Responses, Rules, Scope, Sight, SubscribeRule,
-};
+use tidings::access::{Permissions, Responses, Rules, SubscribeRule, Visibility};
+use tidings::config::Count;
+use tidings::policy::{Rate, RateRule};
+use tidings::{Pattern, Scope};
 
 /// The identities that may connect to a node, and their
 /// roles. Without identities everybody may do everything.
@@ -67,7 +68,7 @@ pub struct RoleConfig {
     pub allow_responses: Option<Responses>,
     /// The visible part of the cluster: `nothing`, `scope` (the nodes, and the topics and
     /// members of their own scope) or `everything` (all scopes, and metrics). Default `scope`.
-    pub view: Sight,
+    pub view: Visibility,
     /// Whether they may describe topics on which they may
     /// publish, including the JSON Schema. Default yes.
     pub describe: bool,
@@ -105,7 +106,7 @@ impl Default for RoleConfig {
             publish: Rules::default(),
             subscribe: Rules::default(),
             allow_responses: None,
-            view: Sight::Scope,
+            view: Visibility::Scope,
             describe: true,
             sessions_max: None,
             subscriptions_max: None,

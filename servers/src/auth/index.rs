@@ -3,7 +3,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use ring::hmac;
-use tidings::{Access, Permissions, Scope};
+use tidings::Scope;
+use tidings::access::{Access, Permissions};
 
 use super::config::{IdentitiesConfig, IdentityConfig, RoleConfig};
 use super::nkey::{UserKey, UserKeyError};

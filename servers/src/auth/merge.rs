@@ -2,7 +2,8 @@
 //!
 //! The settings can only add restrictions, and identities in the roles that the policy names for that.
 
-use tidings::{Pattern, Responses, Rules, SubscribeRule};
+use tidings::Pattern;
+use tidings::access::{Responses, Rules, SubscribeRule};
 use tracing::warn;
 
 use super::config::{IdentitiesConfig, RoleConfig};
@@ -110,7 +111,8 @@ fn lower<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use tidings::{Access, Config, Message, Node, SessionOptions};
+    use tidings::access::Access;
+    use tidings::{Config, Message, Node, SessionOptions};
 
     use super::*;
 

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use tidings::SchemaRule;
+use tidings::policy::SchemaRule;
 
 use super::config::IdentitiesConfig;
 

@@ -1,6 +1,8 @@
 //! The headers with which NATS clients and HTTP callers make a message assured.
 
-use tidings::{AssuredOptions, Audience, Headers, Time, TimeError, WaitFor};
+use tidings::assured::{AssuredOptions, WaitFor};
+use tidings::config::{Time, TimeError};
+use tidings::{Audience, Headers};
 
 /// The header that makes a message assured. Its value is the publisher's timeout.
 pub(crate) const ASSURED_HEADER: &str = "Tidings-Assured";

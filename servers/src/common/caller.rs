@@ -1,6 +1,6 @@
-use tidings::{
-    Access, Denied, Inbox, Node, OpenError, Scope, Session, SessionOptions, Topic, Visibility,
-};
+use tidings::access::{Access, Denied, Visibility};
+use tidings::errors::OpenError;
+use tidings::{Inbox, Node, Scope, Session, SessionOptions, Topic};
 
 /// The caller of an HTTP request, with its permissions. The library decides what the caller may do.
 #[derive(Debug, Clone)]
@@ -32,8 +32,8 @@ impl Caller {
     /// the caller's own. Fails if the caller may not publish there.
     pub(crate) fn publish_scope(&self, named: Option<Scope>) -> Result<Scope, Denied> {
         let scope = named.unwrap_or_else(|| self.own.clone());
-        let lets_enter = self.node.lets_enter(&self.access, &self.own, &scope);
-        lets_enter.map(|()| scope)
+        let may_enter = self.node.may_enter(&self.access, &self.own, &scope);
+        may_enter.map(|()| scope)
     }
 
     /// Returns the scope that a request reads: the named one, or
@@ -55,11 +55,11 @@ impl Caller {
     /// Checks that the caller may see this scope. `None` stands for
     /// all scopes and for data of the node itself, such as metrics.
     pub(crate) fn check_view(&self, scope: Option<&Scope>) -> Result<(), Denied> {
-        self.node.shows(&self.access, &self.own, scope)
+        self.node.may_see(&self.access, &self.own, scope)
     }
 
     /// Checks that the caller may describe this topic.
     pub(crate) fn check_describe(&self, topic: &Topic) -> Result<(), Denied> {
-        self.node.lets_describe(&self.access, topic)
+        self.node.may_describe(&self.access, topic)
     }
 }

@@ -1,5 +1,5 @@
 use serde::{Deserialize, Deserializer};
-use tidings::{Count, MailboxConfig, Overflow};
+use tidings::config::{Count, MailboxConfig, Overflow};
 
 /// Reads the bounds of a mailbox. A bound that is not given keeps the value in
 /// `default`, which differs between clients, MCP inboxes and other sessions.

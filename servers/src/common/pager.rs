@@ -1,6 +1,7 @@
 //! Pages of long lists, for every way to ask for them: by message, over HTTP and by MCP.
 
-use tidings::{Count, Member, MemberId, NodeId};
+use tidings::config::Count;
+use tidings::{Member, MemberId, NodeId};
 
 /// How many items a page may have.
 pub(crate) type PageItems = Count<1, 10_000>;

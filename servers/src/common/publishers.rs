@@ -1,7 +1,8 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tidings::{OpenError, Scope, Session};
+use tidings::errors::OpenError;
+use tidings::{Scope, Session};
 
 use crate::common::caller::Caller;
 
@@ -64,7 +65,8 @@ const SESSIONS_MAX: usize = 16;
 
 #[cfg(test)]
 mod tests {
-    use tidings::{Access, Config, Node};
+    use tidings::access::Access;
+    use tidings::{Config, Node};
 
     use super::*;
 

@@ -7,7 +7,8 @@
 use std::iter::Flatten;
 use std::time::Duration;
 
-use tidings::{Event, Joins, Node, Watch, WatchFilter};
+use tidings::Node;
+use tidings::view::{Event, Joins, Watch, WatchFilter};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::api::{LiveNode, WatchAnswer};

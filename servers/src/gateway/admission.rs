@@ -5,7 +5,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use tidings::{AgentName, Inbox, OpenError, Session, SessionOptions};
+use tidings::errors::OpenError;
+use tidings::{AgentName, Inbox, Session, SessionOptions};
 use tracing::debug;
 
 use super::client::Client;

@@ -35,10 +35,9 @@ use crate::common::audience;
 use acks::PendingAcks;
 use pending_requests::PendingRequests;
 use streams::StreamWriters;
-use tidings::{
-    Audience, BroadcastError, BroadcastOptions, Delivery, Headers, Message, Outcomes, Receipt,
-    Session, Topic, TopicError,
-};
+use tidings::assured::Outcomes;
+use tidings::errors::{BroadcastError, TopicError};
+use tidings::{Audience, BroadcastOptions, Delivery, Headers, Message, Receipt, Session, Topic};
 
 /// A connected client. Its output is appended to `out`.
 pub(super) struct Client {

@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
-use tidings::{ClientAddr, ClientListeners, Node, NodeId};
+use tidings::gateway::{ClientAddr, ClientListeners};
+use tidings::{Node, NodeId};
 use tokio::sync::{OnceCell, watch};
 use tokio_util::sync::CancellationToken;
 

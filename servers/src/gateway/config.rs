@@ -8,7 +8,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Deserializer, Serialize};
-use tidings::{Count, MailboxConfig, Overflow, Scope, Time};
+use tidings::Scope;
+use tidings::config::{Count, MailboxConfig, Overflow, Time};
 
 use crate::auth::Identities;
 use crate::common::{mailbox_bounds, web_origin};

@@ -18,7 +18,8 @@ use super::protocol::repeats::Repeats;
 use super::registration::ClientRegistration;
 use super::transport::close_reason::CloseReason;
 use super::work_budget::WorkBudget;
-use tidings::{BudgetShare, Inbox};
+use tidings::Inbox;
+use tidings::gateway::BudgetShare;
 
 /// Above this many bytes of unwritten output, nothing more is taken from the inbox. Messages then
 /// wait in the mailbox, whose overflow policy applies to them.

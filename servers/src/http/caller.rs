@@ -7,7 +7,8 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use tidings::{Denied, Scope};
+use tidings::Scope;
+use tidings::access::Denied;
 use tokio::time::timeout;
 
 use super::error::Error;

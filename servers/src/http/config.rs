@@ -1,5 +1,6 @@
 use serde::{Deserialize, Serialize};
-use tidings::{Count, Scope};
+use tidings::Scope;
+use tidings::config::Count;
 
 use crate::auth::Identities;
 use crate::common::web_origin;

@@ -1,4 +1,4 @@
-use tidings::Stats;
+use tidings::monitoring::Stats;
 
 /// Returns the messages that a node has accepted and lost, by the reasons that metrics and the
 /// overview name.

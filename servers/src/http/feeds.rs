@@ -7,7 +7,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidings::{Inbox, InboxItem, Node, Pattern, ResumableInbox, Session};
+use tidings::gateway::{InboxItem, ResumableInbox};
+use tidings::{Inbox, Node, Pattern, Session};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 

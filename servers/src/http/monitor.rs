@@ -22,7 +22,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use serde_json::{Value, json};
-use tidings::BroadcastError;
+use tidings::errors::BroadcastError;
 
 use self::metrics_format::MetricsFormat;
 use super::caller::ClusterObserver;

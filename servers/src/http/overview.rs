@@ -13,7 +13,8 @@ mod sampler;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings::{Node, NodeSummary};
+use tidings::Node;
+use tidings::view::NodeSummary;
 use tokio::sync::{Notify, watch};
 use tokio::time::{MissedTickBehavior, interval};
 

@@ -3,10 +3,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustls::pki_types::pem;
-use tidings::{
-    Authority, AuthorityError, Net, Node, NodeId, RevocationList, SystemNet, Validity,
-    ValidityError,
-};
+use tidings::config::{Net, SystemNet};
+use tidings::identity::{Authority, AuthorityError, RevocationList, Validity, ValidityError};
+use tidings::{Node, NodeId};
 use tokio::task::spawn_blocking;
 use tracing::warn;
 

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
 use bytes::Bytes;
-use tidings::{Identity, Net, Node, NodeId, NodeSummary, SystemNet};
+use tidings::config::{Net, SystemNet};
+use tidings::view::NodeSummary;
+use tidings::{Identity, Node, NodeId};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};

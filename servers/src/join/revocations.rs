@@ -8,7 +8,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tidings::{Node, RevocationList, Revocations};
+use tidings::Node;
+use tidings::identity::{RevocationList, Revocations};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::warn;

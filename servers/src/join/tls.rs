@@ -14,7 +14,7 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, PeerIncompatible, ServerConfig,
     SignatureScheme,
 };
-use tidings::Authority;
+use tidings::identity::Authority;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::token::{Fingerprint, fingerprint};

@@ -1,5 +1,5 @@
 use serde::{Deserialize, Deserializer, Serialize};
-use tidings::{Count, MailboxConfig, Overflow, Time};
+use tidings::config::{Count, MailboxConfig, Overflow, Time};
 
 use crate::common::mailbox_bounds;
 

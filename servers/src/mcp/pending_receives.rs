@@ -1,6 +1,6 @@
 use parking_lot::Mutex;
 use rmcp::model::{CancelledNotification, RequestId};
-use tidings::Access;
+use tidings::access::Access;
 use tokio_util::sync::CancellationToken;
 
 use super::format::json_size::is_too_long;

@@ -10,10 +10,11 @@ mod stream_page;
 use percent_encoding::percent_decode_str;
 use rmcp::ErrorData;
 use rmcp::model::{ErrorCode, Resource, ResourceContents, ResourceTemplate};
-use tidings::{
-    Denied, Event, FollowError, OpenError, Pattern, Scope, StreamId, SubscribeError, Topic,
-    WatchFilter,
-};
+use tidings::access::Denied;
+use tidings::errors::{OpenError, SubscribeError};
+use tidings::streams::{FollowError, StreamId};
+use tidings::view::{Event, WatchFilter};
+use tidings::{Pattern, Scope, Topic};
 
 use super::format::message_result::MessageResult;
 use super::format::results::{

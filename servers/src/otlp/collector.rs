@@ -10,7 +10,7 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 use prost::Message as _;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, RETRY_AFTER};
 use reqwest::redirect::Policy;
-use tidings::{Net, SystemNet};
+use tidings::config::{Net, SystemNet};
 
 use super::config::{Endpoint, TracingConfig};
 use crate::tls;

@@ -1,6 +1,6 @@
 use reqwest::header::{HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
-use tidings::{Count, Time};
+use tidings::config::{Count, Time};
 
 use crate::address::{Address, AddressError, AddressRules, Scheme};
 

@@ -9,7 +9,8 @@ use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, Key
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use opentelemetry_proto::tonic::trace::v1::{self as otlp, ResourceSpans, ScopeSpans};
-use tidings::{Node, Span, Step};
+use tidings::Node;
+use tidings::monitoring::{Span, Step};
 
 use super::config::TracingConfig;
 

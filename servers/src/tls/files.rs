@@ -4,7 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use tidings::{Authority, AuthorityError, RevocationList, RevocationListError, replace_file};
+use tidings::gateway::replace_file;
+use tidings::identity::{Authority, AuthorityError, RevocationList, RevocationListError};
 
 /// The mode of a file that everybody may read.
 pub const PUBLIC: u32 = 0o644;

@@ -2,7 +2,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tidings::{Identity, IdentityError, Node, RenewError, RevocationList, Revocations};
+use tidings::identity::{IdentityError, RenewError, RevocationList, Revocations};
+use tidings::{Identity, Node};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{error, info};

@@ -156,7 +156,10 @@ fn directive(text: &str) -> anyhow::Result<String> {
 
 /// The target of a log line is the path of its module. Filters may still name a module by the path
 /// that it had in an earlier release. The first matching entry applies.
-const FORMER_TARGETS: [(&str, &str); 4] = [
+const FORMER_TARGETS: [(&str, &str); 7] = [
+    ("tidings::access", "tidings::core::access"),
+    ("tidings::last_values", "tidings::features::last_values"),
+    ("tidings::policy", "tidings::node::policy"),
     ("tidings::cli::systemd", "tidings::cli::run::systemd"),
     (
         "tidings_sidecar::gateway::close_reason",

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use tidings::Incarnation;
+use tidings::view::Incarnation;
 use tidings_servers::listeners::{PortTaken, descriptors};
 use tidings_servers::{Sidecar, SidecarError};
 use tokio::signal::unix::{Signal, SignalKind};

@@ -12,10 +12,11 @@ use async_nats::ConnectOptions;
 use data_encoding::BASE64URL_NOPAD;
 use futures::StreamExt;
 use serde_json::{Value, json};
-use tidings::{
-    Access, AssuredOptions, BroadcastError, Count, Inbox, MemberId, Message, Permissions, Scope,
-    Session, SessionOptions, SubscribeError,
-};
+use tidings::access::{Access, Permissions};
+use tidings::assured::AssuredOptions;
+use tidings::config::Count;
+use tidings::errors::{BroadcastError, SubscribeError};
+use tidings::{Inbox, MemberId, Message, Scope, Session, SessionOptions};
 use tidings_sidecar::auth::{IdentitiesConfig, RoleConfig, hash_token};
 use tidings_sidecar::{Config, Sidecar};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};

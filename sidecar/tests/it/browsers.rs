@@ -1,7 +1,7 @@
 //! Event streams as browsers and proxies need them.
 
 use reqwest::{Method, RequestBuilder};
-use tidings::Count;
+use tidings::config::Count;
 use tidings_sidecar::{GatewayConfig, HttpConfig};
 
 use crate::http::HttpServer;

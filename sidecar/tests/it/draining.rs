@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use serde_json::Value;
-use tidings::{LocalCluster, Node, Pattern, Scope, Time};
+use tidings::config::Time;
+use tidings::{LocalCluster, Node, Pattern, Scope};
 use tidings_sidecar::{Config, GatewayConfig};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;

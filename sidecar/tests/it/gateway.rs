@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use serde_json::{Value, json};
-use tidings::{Count, LocalCluster, Message, Pattern, Scope, SessionOptions, Time};
+use tidings::config::{Count, Time};
+use tidings::{LocalCluster, Message, Pattern, Scope, SessionOptions};
 use tidings_sidecar::{Config, GatewayConfig, HttpConfig, http};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};

@@ -3,10 +3,9 @@
 use std::net::SocketAddr;
 
 use serde_json::{Value, json};
-use tidings::{
-    AgentName, Config, Count, Followed, Message, Metadata, Node, Pattern, SessionOptions,
-    StreamEnd, StreamId, StreamOptions, Topic,
-};
+use tidings::config::Count;
+use tidings::streams::{Followed, StreamEnd, StreamId, StreamOptions};
+use tidings::{AgentName, Config, Message, Metadata, Node, Pattern, SessionOptions, Topic};
 use tidings_sidecar::gateway::Clients;
 use tidings_sidecar::{GatewayConfig, HttpConfig, http};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

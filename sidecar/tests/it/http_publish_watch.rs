@@ -4,10 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidings::{
-    Config, Count, Delivery, Inbox, Limits, MailboxConfig, Metadata, Overflow, Pattern, Scope,
-    Session, SessionOptions,
-};
+use tidings::config::{Count, Limits, MailboxConfig, Overflow};
+use tidings::{Config, Delivery, Inbox, Metadata, Pattern, Scope, Session, SessionOptions};
 use tidings_sidecar::HttpConfig;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;

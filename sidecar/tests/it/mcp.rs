@@ -20,10 +20,9 @@ use rmcp::service::{
 use rmcp::transport::StreamableHttpClientTransport;
 use rmcp::transport::streamable_http_client::StreamableHttpClientTransportConfig;
 use serde_json::{Value, json};
-use tidings::{
-    Config as NodeConfig, Count, Limits, LocalCluster, Message, Node, SessionOptions,
-    StreamOptions, StreamWriter,
-};
+use tidings::config::{Count, Limits};
+use tidings::streams::{StreamOptions, StreamWriter};
+use tidings::{Config as NodeConfig, LocalCluster, Message, Node, SessionOptions};
 use tidings_sidecar::auth::{IdentitiesConfig, hash_token};
 use tidings_sidecar::{Config, McpConfig, Sidecar};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidings::{Config, Count, LocalCluster, MailboxConfig, Node, Overflow};
+use tidings::config::{Count, MailboxConfig, Overflow};
+use tidings::{Config, LocalCluster, Node};
 use tidings_sidecar::auth::{Identities, IdentitiesConfig};
 use tidings_sidecar::gateway::{self, Clients};
 use tidings_sidecar::{GatewayConfig, HttpConfig, http};

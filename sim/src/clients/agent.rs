@@ -2,11 +2,14 @@ use std::time::Duration;
 
 use rand::Rng;
 use rand::seq::IndexedRandom;
+use tidings::assured::{AssuredOptions, WaitFor};
+use tidings::config::MailboxConfig;
+use tidings::errors::{BroadcastError, OpenError, PresenceError, RecvError, SubscribeError};
+use tidings::monitoring::LinkInfo;
+use tidings::view::NotEverywhere;
 use tidings::{
-    AssuredOptions, Audience, BroadcastError, BroadcastOptions, Congestion, Delivery, Inbox,
-    LinkInfo, MailboxConfig, MemberId, Message, Metadata, Node, NotEverywhere, OpenError, Pattern,
-    PresenceError, Receipt, RecvError, Scope, Session, SessionOptions, SubscribeError, Topic,
-    WaitFor,
+    Audience, BroadcastOptions, Congestion, Delivery, Inbox, MemberId, Message, Metadata, Node,
+    Pattern, Receipt, Scope, Session, SessionOptions, Topic,
 };
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};

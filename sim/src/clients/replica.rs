@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use tidings::{Event, Node, Time};
+use tidings::Node;
+use tidings::config::Time;
+use tidings::view::Event;
 use tidings_mcp::{Change, Notifier, NotifierOptions, ServerName, Uri};
 use tokio::time::sleep;
 

@@ -1,10 +1,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings::{
-    BroadcastError, Delivery, FROM_HEADER, Gathered, Inbox, MemberId, Message, Node, Pattern,
-    RequestError, Session, Topic,
-};
+use tidings::errors::BroadcastError;
+use tidings::requests::{FROM_HEADER, Gathered, RequestError};
+use tidings::{Delivery, Inbox, MemberId, Message, Node, Pattern, Session, Topic};
 use tokio::time::{Instant, timeout};
 
 use crate::clients::{server, session};

@@ -1,8 +1,10 @@
 use std::sync::{Arc, Weak};
 
+use tidings::errors::{BroadcastError, OpenError, RecvError, SubscribeError};
+use tidings::requests::AnswerError;
 use tidings::{
-    AnswerError, BroadcastError, Delivery, Inbox, MemberId, Message, Node, OpenError, Pattern,
-    QueueGroup, RecvError, Scope, Session, SessionOptions, SubscribeError, SubscribeOptions, Topic,
+    Delivery, Inbox, MemberId, Message, Node, Pattern, QueueGroup, Scope, Session, SessionOptions,
+    SubscribeOptions, Topic,
 };
 
 use crate::clients::session;

@@ -1,6 +1,8 @@
 //! Opens and ends the sessions of all clients, and records that.
 
-use tidings::{Inbox, Node, OpenError, Overflow, Session, SessionOptions};
+use tidings::config::Overflow;
+use tidings::errors::OpenError;
+use tidings::{Inbox, Node, Session, SessionOptions};
 
 use crate::journal::{Journal, SessionNumber, TraceEvent};
 

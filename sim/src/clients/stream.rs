@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use tidings::{FollowError, Followed, Node, StreamEnd, StreamId, StreamOptions};
+use tidings::Node;
+use tidings::streams::{FollowError, Followed, StreamEnd, StreamId, StreamOptions};
 use tokio::time::sleep;
 
 use crate::clients::{server, session};

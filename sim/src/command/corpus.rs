@@ -1,8 +1,7 @@
-use std::fs;
 use std::num::NonZero;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use anyhow::{Context, bail};
 use tidings_sim::batch::parallel;

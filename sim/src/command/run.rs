@@ -4,8 +4,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use tidings_sim::batch::runner::RunReport;
 use tidings_sim::batch::timeline;
-use tidings_sim::plan::Plan;
-use tidings_sim::plan::draw;
+use tidings_sim::plan::{Plan, draw};
 
 use crate::command::one;
 use crate::report;

@@ -3,8 +3,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use tidings_sim::batch::shrink::Shrinking;
-use tidings_sim::plan::Plan;
-use tidings_sim::plan::draw;
+use tidings_sim::plan::{Plan, draw};
 
 use crate::command::one;
 use crate::report;

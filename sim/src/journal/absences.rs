@@ -1,7 +1,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidings::{Incarnation, MemberId};
+use tidings::MemberId;
+use tidings::view::Incarnation;
 
 /// One incarnation of the node on a host.
 pub type Run = (usize, Incarnation);

@@ -1,5 +1,7 @@
 use serde::{Deserialize, Serialize};
-use tidings::{Incarnation, MemberId, Metadata, Outcome, Pattern, QueueGroup, Scope, Topic};
+use tidings::assured::Outcome;
+use tidings::view::Incarnation;
+use tidings::{MemberId, Metadata, Pattern, QueueGroup, Scope, Topic};
 
 use crate::plan::byzantine_config::Lie;
 use crate::plan::event::{Finish, Reach, RequestKind, RequestResult};

@@ -1,7 +1,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidings::{Incarnation, MemberId, Metadata, Outcome, Pattern, Scope, Topic};
+use tidings::assured::Outcome;
+use tidings::view::Incarnation;
+use tidings::{MemberId, Metadata, Pattern, Scope, Topic};
 
 use crate::journal::absences::{Absences, Run};
 use crate::journal::event::{Phase, SessionNumber, StreamItem, TraceEvent};

@@ -1,4 +1,5 @@
-use tidings::{Carried, Incarnation, LinkInfo, LinkNumber};
+use tidings::monitoring::{Carried, LinkInfo, LinkNumber};
+use tidings::view::Incarnation;
 
 use crate::name;
 

@@ -1,7 +1,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use tidings::{Event, MemberId, Metadata, NodeId};
+use tidings::view::Event;
+use tidings::{MemberId, Metadata, NodeId};
 
 /// The state that the events of one watch add up to. It finds events
 /// that are impossible, such as a leave of a member that is not there.

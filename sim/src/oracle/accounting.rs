@@ -1,7 +1,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::journal::{GroundTruth, LinkEnd, LinkTraffic, Oracle, TraceEvent};
-use tidings::{Incarnation, Stats};
+use tidings::monitoring::Stats;
+use tidings::view::Incarnation;
 
 /// Every accepted message is delivered, or counted as dropped.
 ///

@@ -1,6 +1,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidings::{Incarnation, MemberId, Stats};
+use tidings::MemberId;
+use tidings::monitoring::Stats;
+use tidings::view::Incarnation;
 
 use crate::journal::{GroundTruth, Oracle, SessionNumber, TraceEvent};
 use crate::plan::event::Reach;

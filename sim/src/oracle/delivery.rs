@@ -1,6 +1,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidings::{Incarnation, MemberId, Stats, Topic};
+use tidings::monitoring::Stats;
+use tidings::view::Incarnation;
+use tidings::{MemberId, Topic};
 
 use crate::journal::{GroundTruth, Oracle, Phase, SessionNumber, SessionState, TraceEvent};
 use crate::oracle::arrival_log::{Arrival, ArrivalLog};

@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidings::{Incarnation, MemberId, Topic};
+use tidings::view::Incarnation;
+use tidings::{MemberId, Topic};
 
 use crate::journal::absences::Run;
 use crate::journal::{GroundTruth, LinkTraffic, Oracle, SessionNumber, TraceEvent};

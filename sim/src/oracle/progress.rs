@@ -1,7 +1,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidings::{Stats, Topic};
+use tidings::Topic;
+use tidings::monitoring::Stats;
 
 use crate::journal::{GroundTruth, Oracle, SessionNumber, SessionState, TraceEvent};
 

@@ -1,5 +1,6 @@
 use serde::{Deserialize, Serialize};
-use tidings::{Outcome, Scope};
+use tidings::Scope;
+use tidings::assured::Outcome;
 
 use crate::network::conditions::Conditions;
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use tidings::{
-    AssuredOptions, BroadcastError, PresenceError, Scope, SubscribeError, Topic, TopicInfo, WaitFor,
-};
+use tidings::assured::{AssuredOptions, WaitFor};
+use tidings::errors::{BroadcastError, PresenceError, SubscribeError};
+use tidings::topics::TopicInfo;
+use tidings::{Scope, Topic};
 
 use crate::clients::agent::Agent;
 use crate::host::NodeInstance;

@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use rand::Rng;
-use tidings::{Explanation, Pattern, Scope, ViewComparison};
+use tidings::view::{Explanation, ViewComparison};
+use tidings::{Pattern, Scope};
 
 use crate::name;
 use crate::plan::workload_topic;
@@ -69,7 +70,7 @@ fn find_problem(explained: &Explanation, other: usize) -> Option<String> {
         Some(ViewComparison::Same) => {}
         says => return Some(format!("got this from host {other}: {says:?}")),
     }
-    let of_node = |node: &&tidings::ExplainedNode| node.node.run.node == name;
+    let of_node = |node: &&tidings::view::ExplainedNode| node.node.run.node == name;
     let node = explained.nodes.iter().find(of_node)?;
     let link = node.link.as_ref().and_then(|link| link.up.as_ref());
     // Do not check when the node was last heard itself: in

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidings::{Node, SessionOptions, SubscribeError, Topic};
+use tidings::errors::SubscribeError;
+use tidings::{Node, SessionOptions, Topic};
 
 use tokio::time::Instant;
 

@@ -1,6 +1,7 @@
 //! Recognises the rare situations that `SituationCounts` counts.
 
-use tidings::{GossipFault, Outcome};
+use tidings::assured::Outcome;
+use tidings::monitoring::GossipFault;
 
 use crate::journal::GroundTruth;
 use crate::name;

@@ -1,7 +1,7 @@
 //! The agents that subscribe and publish by themselves.
 
 use rand::Rng;
-use tidings::{BroadcastError, SubscribeError};
+use tidings::errors::{BroadcastError, SubscribeError};
 
 use crate::clients::agent;
 use crate::clients::agent::Agent;

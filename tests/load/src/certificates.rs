@@ -7,7 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
-use tidings::{Authority, Net, SystemNet, Validity};
+use tidings::config::{Net, SystemNet};
+use tidings::identity::{Authority, Validity};
 
 const LIFE: Duration = Duration::from_secs(90 * 86_400);
 

@@ -6,9 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use tidings::config::{Count, Net, Seed, SystemNet};
+use tidings::view::Event;
 use tidings::{
-    AgentName, Config, Count, Event, Identity, Inbox, MemberId, Net, Node, Pattern, Seed, Session,
-    SessionOptions, SystemNet,
+    AgentName, Config, Identity, Inbox, MemberId, Node, Pattern, Session, SessionOptions,
 };
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, stdin, stdout};
 use tokio::time::{Instant, interval, sleep};

@@ -5,7 +5,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use tidings::{Authority, Net, SystemNet, Validity};
+use tidings::config::{Net, SystemNet};
+use tidings::identity::{Authority, Validity};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout};
 

@@ -23,7 +23,8 @@ use crate::core::stats::counters::Counters;
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use tidings::{Access, Config, Message, Node, Permissions, Rules, SessionOptions};
+/// use tidings::access::{Access, Permissions, Rules};
+/// use tidings::{Config, Message, Node, SessionOptions};
 ///
 /// let node = Node::start(Config::default(), None).await?;
 /// let reader = Access::new("reader", Permissions {
@@ -145,7 +146,7 @@ impl Access {
         Sender::new(node, names.map(str::as_bytes))
     }
 
-    /// Ends all sessions of the identity ([`RecvError::Withdrawn`](crate::RecvError::Withdrawn))
+    /// Ends all sessions of the identity ([`RecvError::Withdrawn`](crate::errors::RecvError::Withdrawn))
     /// and lets it open no more. The default access cannot be withdrawn.
     pub fn withdraw(&self) {
         let Some(identity) = &self.0 else { return };

@@ -29,11 +29,11 @@ pub struct Permissions {
     /// Whether the session may not describe topics and their schemas. By default it may describe
     /// the topics on which it may publish.
     pub describes_nothing: bool,
-    /// The number of sessions that may share the [`Access`](crate::Access) at a time. Default none:
+    /// The number of sessions that may share the [`Access`](crate::access::Access) at a time. Default none:
     /// only the node limits them.
     pub sessions_max: Option<Count<1, 100_000_000>>,
     /// The number of subscriptions of one session. None, or more than the node's
-    /// [limit](crate::Limits), means that limit.
+    /// [limit](crate::config::Limits), means that limit.
     pub subscriptions_max: Option<Count<0, 100_000_000>>,
     /// The largest payload that the session may publish, in bytes. None, or more than the node's
     /// limit, means that limit.

@@ -12,10 +12,10 @@ pub struct Receipt {
     /// Other live nodes whose link took the message.
     pub nodes: usize,
     /// Other nodes that are down, and for which the message is held. Each gets it if it returns
-    /// within its [hold](crate::LinksConfig::hold).
+    /// within its [hold](crate::config::LinksConfig::hold).
     pub held: usize,
     /// Subscriptions on this node, and other nodes, for which the message was dropped
-    /// because there was no room. They are counted in [`Stats`](crate::Stats).
+    /// because there was no room. They are counted in [`Stats`](crate::monitoring::Stats).
     pub dropped: usize,
     /// The same as [`must_wait`](Self::must_wait).
     #[doc(hidden)]

@@ -182,7 +182,7 @@ mod tests {
     use tokio_util::task::TaskTracker;
 
     use super::*;
-    use crate::Count;
+    use crate::config::Count;
     use crate::core::mailbox::publisher_id::PublisherId;
     use crate::core::mailbox::{Deliveries, Mailbox, MailboxConfig, PushOutcome, Subscriber};
     use crate::core::message::Message;

@@ -27,7 +27,7 @@ pub enum Delivery {
 
 impl Delivery {
     /// Returns the handle with which the agent acknowledges the message, if its publisher waits for
-    /// that ([`WaitFor::Acknowledged`](crate::WaitFor::Acknowledged)).
+    /// that ([`WaitFor::Acknowledged`](crate::assured::WaitFor::Acknowledged)).
     pub fn acknowledger(&self) -> Option<Acknowledger> {
         match self {
             Self::Message {
@@ -62,7 +62,7 @@ pub enum RecvError {
         /// The number of messages that were lost with the mailbox.
         missed: u64,
     },
-    /// The session's access was withdrawn ([`Access::withdraw`](crate::Access::withdraw)).
+    /// The session's access was withdrawn ([`Access::withdraw`](crate::access::Access::withdraw)).
     #[error("the session has ended: its access was withdrawn")]
     Withdrawn,
     /// The session was [finished](crate::Session::finish).

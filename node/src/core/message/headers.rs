@@ -20,7 +20,7 @@ use memchr::memchr;
 /// let answer = Headers::from_block("NATS/1.0 503 No Responders\r\n\r\n".into());
 /// assert_eq!(answer.status(), Some("503"));
 /// assert_eq!(answer.description(), Some("No Responders"));
-/// # Ok::<(), tidings::HeadersError>(())
+/// # Ok::<(), tidings::errors::HeadersError>(())
 /// ```
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Headers(Bytes);

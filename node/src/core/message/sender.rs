@@ -14,9 +14,9 @@ pub struct Sender {
     pub node: NodeId,
     /// The name that the agent gave itself. Anybody may choose any name, so it proves nothing.
     pub agent: Option<AgentName>,
-    /// The name of the publisher's [access](crate::Access); none if the publisher is unverified.
+    /// The name of the publisher's [access](crate::access::Access); none if the publisher is unverified.
     pub identity: Option<String>,
-    /// The [role](crate::Access::set_role) that the identity had when it published.
+    /// The [role](crate::access::Access::set_role) that the identity had when it published.
     pub role: Option<String>,
 }
 

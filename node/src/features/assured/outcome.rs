@@ -21,7 +21,7 @@ pub enum WaitFor {
     /// The member's mailbox has the message.
     #[default]
     Taken,
-    /// The member's agent has [acknowledged](crate::Acknowledger::acknowledge) the message.
+    /// The member's agent has [acknowledged](crate::assured::Acknowledger::acknowledge) the message.
     Acknowledged,
 }
 

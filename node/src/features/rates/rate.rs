@@ -12,9 +12,9 @@ use tokio::time::Instant;
 /// whole period may go at once.
 ///
 /// ```
-/// let rate: tidings::Rate = "30 / minute, burst 5".parse()?;
+/// let rate: tidings::policy::Rate = "30 / minute, burst 5".parse()?;
 /// assert_eq!(rate.to_string(), "30/min, burst 5");
-/// # Ok::<(), tidings::RateError>(())
+/// # Ok::<(), tidings::policy::RateError>(())
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]

@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 
-use tidings::{Asker, Delivery};
+use tidings::Delivery;
+use tidings::requests::Asker;
 
 use crate::gateway::protocol::op::SERVICE_PREFIX;
 

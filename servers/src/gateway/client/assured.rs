@@ -1,7 +1,9 @@
 //! A client's assured messages, and the answers with their outcomes.
 
 use serde_json::json;
-use tidings::{Audience, BroadcastError, Message, Outcomes, Topic};
+use tidings::assured::Outcomes;
+use tidings::errors::BroadcastError;
+use tidings::{Audience, Message, Topic};
 
 use super::{Client, not_published};
 use crate::api::AssuredAnswer;

@@ -3,7 +3,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use tidings::{Incarnation, Message, NodeId, Pattern, Position, Recalled, Session, Topic};
+use tidings::changes::{Position, Recalled};
+use tidings::view::Incarnation;
+use tidings::{Message, NodeId, Pattern, Session, Topic};
 
 /// A client's request for changes at an MCP server that it may have missed.
 #[derive(Debug, Deserialize)]

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use serde_json::json;
-use tidings::{BroadcastError, Headers, Message, Metadata, Pattern, Session, Topic};
+use tidings::errors::BroadcastError;
+use tidings::{Headers, Message, Metadata, Pattern, Session, Topic};
 use tracing::debug;
 
 use super::acks::ACK;

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tidings::{MemberId, NodeId, Pattern, Scope, View};
+use tidings::view::View;
+use tidings::{MemberId, NodeId, Pattern, Scope};
 
 use crate::api::{MemberAnswer, TopicAnswer};
 use crate::common::pager::{self, PageItems};

@@ -6,9 +6,8 @@ use std::time::Duration;
 use futures::FutureExt;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tidings::{
-    NodeId, NodeRun, NotEverywhere, Pattern, Session, Topic, UnconfirmedNode, WatchFilter,
-};
+use tidings::view::{NodeRun, NotEverywhere, UnconfirmedNode, WatchFilter};
+use tidings::{NodeId, Pattern, Session, Topic};
 use tokio::time::Instant;
 
 use super::{missed_changes, pages, streams};
@@ -113,7 +112,7 @@ impl PendingRequests {
                 sees()?;
                 let watching = WatchFeed::new(node, watched, builder.clone());
                 let (node, access, scope) = (node.clone(), session.access().clone(), scope.clone());
-                let sees = move || node.shows(&access, &scope, Some(&scope)).is_ok();
+                let sees = move || node.may_see(&access, &scope, Some(&scope)).is_ok();
                 (Kind::Watch, watch(watching, sees))
             }
             _ => return Err("the node has no service of this name".into()),

@@ -7,9 +7,10 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tidings::{
-    FollowError, Followed, Following, Session, StreamEnd, StreamId, StreamOptions, StreamWriter,
-    Time,
+use tidings::Session;
+use tidings::config::Time;
+use tidings::streams::{
+    FollowError, Followed, Following, StreamEnd, StreamId, StreamOptions, StreamWriter,
 };
 use tokio::time::timeout;
 

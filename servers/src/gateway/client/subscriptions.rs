@@ -3,7 +3,9 @@
 use std::collections::HashSet;
 use std::ops::Range;
 
-use tidings::{Disallowed, Pattern, QueueGroup, SubscribeError, SubscribeOptions, TopicError};
+use tidings::access::Disallowed;
+use tidings::errors::{SubscribeError, TopicError};
+use tidings::{Pattern, QueueGroup, SubscribeOptions};
 
 use super::{Client, GAPS, SENDERS};
 use crate::gateway::clients::connection_record::Subscription;

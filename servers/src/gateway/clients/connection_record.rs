@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
-use tidings::{MemberId, Observer, Pattern, QueueGroup, Scope, Session};
+use tidings::gateway::Observer;
+use tidings::{MemberId, Pattern, QueueGroup, Scope, Session};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 

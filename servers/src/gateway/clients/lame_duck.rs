@@ -37,7 +37,7 @@ impl Clients {
     async fn send_away(&self) {
         let (node, config) = (&self.inner.node, &self.inner.config);
         self.inner.closing.cancel();
-        node.open_door(self.inner.door.draining());
+        node.announce_listeners(self.inner.door.draining());
         let own = self.inner.door.addrs();
         self.announce(|announcement| {
             announcement.is_draining = true;

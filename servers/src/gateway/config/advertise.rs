@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use serde::de::value::SeqAccessDeserializer;
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use tidings::{CLIENT_ADDRS_MAX, ClientAddr, ClientListeners, ClientListenersError};
+use tidings::gateway::{CLIENT_ADDRS_MAX, ClientAddr, ClientListeners, ClientListenersError};
 
 /// The client addresses that this node announces to the other
 /// nodes. Their clients connect here when they need another node.

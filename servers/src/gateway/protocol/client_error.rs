@@ -1,6 +1,6 @@
 use std::fmt::Display;
 
-use tidings::ScopeError;
+use tidings::errors::ScopeError;
 
 /// An error that is sent to the client as `-ERR`. It has the NATS server's text where there is one,
 /// because clients decide by the text what to do.

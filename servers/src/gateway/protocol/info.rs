@@ -1,10 +1,10 @@
 use std::net::SocketAddr;
 
 use serde::Serialize;
-use tidings::{ClientAddr, Node};
+use tidings::Node;
+use tidings::gateway::ClientAddr;
 
-use crate::gateway::config::Advertise;
-use crate::gateway::config::TlsConfig;
+use crate::gateway::config::{Advertise, TlsConfig};
 
 /// The nodes that clients can connect to, as this node announces them: up to 128 addresses. More
 /// are left out.

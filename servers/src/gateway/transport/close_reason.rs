@@ -10,7 +10,7 @@ use super::peer::Peer;
 use super::stream::Stream;
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::reply;
-use tidings::RecvError;
+use tidings::errors::RecvError;
 
 /// How long a client has to read the remaining output and to close its side.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);

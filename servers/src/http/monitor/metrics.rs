@@ -13,7 +13,7 @@ use super::metrics_format::MetricsFormat;
 use crate::http::drops;
 use crate::http::state::HttpState;
 use crate::log::LostLines;
-use tidings::{Distribution, GossipFault, Published};
+use tidings::monitoring::{Distribution, GossipFault, Published};
 
 /// Returns the metrics of a node in this format. Each name gets the prefix `tidings_`, and a
 /// counter the suffix `_total`. Labels are few and fixed, unless the settings ask for topics or

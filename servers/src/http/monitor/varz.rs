@@ -7,8 +7,7 @@ use axum::extract::State;
 use serde_json::{Value, json};
 
 use super::format::{format_duration, format_time};
-use crate::gateway::GatewayConfig;
-use crate::gateway::{NATS_VERSION, TlsOffer};
+use crate::gateway::{GatewayConfig, NATS_VERSION, TlsOffer};
 use crate::http::caller::ClusterObserver;
 use crate::http::error::Error;
 use crate::http::state::HttpState;

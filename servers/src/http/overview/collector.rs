@@ -7,7 +7,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use tidings::{Node, NodeRun};
+use tidings::Node;
+use tidings::view::NodeRun;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::report::{Question, Report};

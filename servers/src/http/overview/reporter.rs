@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use tidings::{GatewayQuestions, Node, NodeRun};
+use tidings::view::NodeRun;
+use tidings::{GatewayQuestions, Node};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::sleep;

@@ -3,7 +3,8 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-use tidings::{LinkInfo, Node, NodeId, Published, Scope, Stats, Topic, UsageMeter};
+use tidings::monitoring::{LinkInfo, Published, Stats, UsageMeter};
+use tidings::{Node, NodeId, Scope, Topic};
 use tokio::time::Instant;
 
 use super::busiest::{self, rounded};

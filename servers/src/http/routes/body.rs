@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::http::StatusCode;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
-use tidings::BudgetShare;
+use tidings::gateway::BudgetShare;
 use tokio::time::timeout;
 
 use crate::http::error::Error;

@@ -2,7 +2,8 @@ use axum::Json;
 use axum::extract::rejection::{PathRejection, QueryRejection};
 use axum::extract::{Path, Query, State};
 use serde::Deserialize;
-use tidings::{Pattern, Scope, Time};
+use tidings::config::Time;
+use tidings::{Pattern, Scope};
 
 use crate::api::ExplainAnswer;
 use crate::common::caller::Caller;

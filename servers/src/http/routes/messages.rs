@@ -13,7 +13,10 @@ use futures::StreamExt;
 use futures::stream::{iter, unfold};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tidings::{InboxItem, Overflow, Pattern, Scope, SessionOptions, SubscribeError};
+use tidings::config::Overflow;
+use tidings::errors::SubscribeError;
+use tidings::gateway::InboxItem;
+use tidings::{Pattern, Scope, SessionOptions};
 use tokio::task::consume_budget;
 use tokio::time::sleep;
 

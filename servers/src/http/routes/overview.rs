@@ -5,7 +5,8 @@ use axum::extract::{Query, State};
 use axum::response::Response;
 use axum::response::sse::Event;
 use futures::stream::unfold;
-use tidings::{Pattern, Scope, Visibility};
+use tidings::access::Visibility;
+use tidings::{Pattern, Scope};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::events;

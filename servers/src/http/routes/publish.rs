@@ -8,7 +8,10 @@ use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use serde::Deserialize;
-use tidings::{BroadcastError, BroadcastOptions, Headers, KeepError, Message, Scope, Time, Topic};
+use tidings::config::Time;
+use tidings::errors::BroadcastError;
+use tidings::kept::KeepError;
+use tidings::{BroadcastOptions, Headers, Message, Scope, Topic};
 use tokio::time::timeout;
 
 use super::body;

@@ -13,7 +13,8 @@ use futures::future::ready;
 use futures::stream::{once, unfold};
 use serde::Deserialize;
 use serde_json::json;
-use tidings::{FollowError, Followed, Following, Node, Scope, Session, StreamEnd, StreamId};
+use tidings::streams::{FollowError, Followed, Following, StreamEnd, StreamId};
+use tidings::{Node, Scope, Session};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 

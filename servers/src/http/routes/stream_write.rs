@@ -10,7 +10,8 @@ use axum::response::{IntoResponse, Response};
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use serde_json::json;
-use tidings::{Node, StreamError, StreamOptions, StreamWriter};
+use tidings::Node;
+use tidings::streams::{StreamError, StreamOptions, StreamWriter};
 use tokio::time::timeout;
 
 use super::topic::ScopeQuery;

@@ -4,7 +4,8 @@ use axum::extract::{DefaultBodyLimit, Path, Query, State};
 use axum::http::StatusCode;
 use axum::routing::{MethodRouter, get};
 use serde::Deserialize;
-use tidings::{DescribeError, Pattern, SchemaError, Scope, Topic};
+use tidings::topics::{DescribeError, SchemaError};
+use tidings::{Pattern, Scope, Topic};
 
 use super::json_body::JsonBody;
 use super::publish::publish;

@@ -7,7 +7,8 @@ use axum::response::sse::Event;
 use futures::StreamExt;
 use futures::stream::{iter, unfold};
 use serde::Deserialize;
-use tidings::{Pattern, Scope, WatchFilter};
+use tidings::view::WatchFilter;
+use tidings::{Pattern, Scope};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use rmcp::model::ResourceContents;
 use rmcp::schemars::{self, JsonSchema};
 use serde::{Deserialize, Serialize};
-use tidings::{MemberId, NodeId, Pattern, Receipt, Scope, Topic, View};
+use tidings::view::View;
+use tidings::{MemberId, NodeId, Pattern, Receipt, Scope, Topic};
 
 use super::message_result::MessageResult;
 use super::result_size::{ITEMS_BYTES_MAX, count_fitting};

@@ -2,10 +2,11 @@ use std::error::Error;
 use std::fmt::Display;
 use std::time::Duration;
 
-use tidings::{
-    AskGatewayError, BroadcastError, Denied, NodeId, OpenError, RecvError, RequestError,
-    SubscribeError,
-};
+use tidings::NodeId;
+use tidings::access::Denied;
+use tidings::errors::{BroadcastError, OpenError, RecvError, SubscribeError};
+use tidings::gateway::CallError;
+use tidings::requests::RequestError;
 
 use crate::common::long_answers::LongAnswerError;
 use crate::common::long_requests::TooManyLongRequests;
@@ -106,13 +107,13 @@ impl From<Denied> for ToolError {
     }
 }
 
-impl From<AskGatewayError> for ToolError {
-    fn from(error: AskGatewayError) -> Self {
+impl From<CallError> for ToolError {
+    fn from(error: CallError) -> Self {
         match error {
-            AskGatewayError::Unreachable { node } => Self(format!(
+            CallError::Unreachable { node } => Self(format!(
                 "Your inbox is on the node {node}, which cannot be reached. Call again in a while, or call subscribe for a new one."
             )),
-            AskGatewayError::NotUnderstood { node } => Self::not_understood(&node),
+            CallError::NotUnderstood { node } => Self::not_understood(&node),
             error => Self(format!("There is no answer: {error}. Try again later.")),
         }
     }
@@ -154,7 +155,7 @@ impl From<RequestError> for ToolError {
 impl From<InboxError> for ToolError {
     fn from(error: InboxError) -> Self {
         match error {
-            InboxError::Subscribe(tidings::SubscribeError::Denied(denied)) => denied.into(),
+            InboxError::Subscribe(tidings::errors::SubscribeError::Denied(denied)) => denied.into(),
             error => Self(format!("No inbox was opened: {}.", with_causes(&error))),
         }
     }

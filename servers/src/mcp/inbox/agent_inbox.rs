@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tidings::{BroadcastOptions, Inbox, InboxItem, Message, RecvError, ResumableInbox, Session};
+use tidings::errors::RecvError;
+use tidings::gateway::{InboxItem, ResumableInbox};
+use tidings::{BroadcastOptions, Inbox, Message, Session};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 

@@ -1,6 +1,7 @@
 use std::fmt;
 
-use tidings::{Incarnation, Node, NodeId};
+use tidings::view::Incarnation;
+use tidings::{Node, NodeId};
 
 /// The handle of an inbox: its node, the node's incarnation, and a secret, as in
 /// `n1-1764182400000-` and 32 hexadecimal digits. Agents return it unchanged.

@@ -2,7 +2,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tidings::{Access, AgentName, Inbox, Node, Scope, Session, SessionOptions, Topic};
+use tidings::access::Access;
+use tidings::{AgentName, Inbox, Node, Scope, Session, SessionOptions, Topic};
 use tokio::time::{Instant, interval};
 
 use super::agent_inbox::AgentInbox;

@@ -1,10 +1,11 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tidings::{
-    Access, AgentName, BudgetShare, Count, Delivery, Inbox, MailboxConfig, Message, Node, Overflow,
-    Scope, Session, SessionOptions, SubscribeError, Topic,
-};
+use tidings::access::Access;
+use tidings::config::{Count, MailboxConfig, Overflow};
+use tidings::errors::SubscribeError;
+use tidings::gateway::BudgetShare;
+use tidings::{AgentName, Delivery, Inbox, Message, Node, Scope, Session, SessionOptions, Topic};
 use tokio::sync::watch;
 use tokio::time::Instant;
 

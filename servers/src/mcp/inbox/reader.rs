@@ -2,7 +2,8 @@
 
 use std::task::{Context, Poll};
 
-use tidings::{InboxItem, RecvError, ResumableInbox};
+use tidings::errors::RecvError;
+use tidings::gateway::{InboxItem, ResumableInbox};
 
 use super::cursor::Cursor;
 use crate::mcp::format::message_result::MessageResult;

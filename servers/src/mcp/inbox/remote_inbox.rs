@@ -1,6 +1,7 @@
 use std::time::Duration;
 
-use tidings::{AskGatewayError, Node};
+use tidings::Node;
+use tidings::gateway::CallError;
 use tokio::time::{Instant, sleep};
 
 use super::inbox_handle::InboxHandle;
@@ -99,7 +100,7 @@ impl RemoteInbox<'_> {
         let wait = self.node.config().limits.publish_wait_max.get();
         let published = self.ask(call, InboxAction::Publish, &json[last..], wait);
         let published = published.await.map_err(|error| match error {
-            AskGatewayError::Unreachable { node } => ToolError::unknown_outcome(&node),
+            CallError::Unreachable { node } => ToolError::unknown_outcome(&node),
             error => ToolError::from(error).nothing_published(),
         })?;
         let result = self.result(published)?;
@@ -124,7 +125,7 @@ impl RemoteInbox<'_> {
         loop {
             match self.ask(call, action.clone(), &[], wait).await {
                 Ok(answer) => return self.result(answer),
-                Err(AskGatewayError::Unreachable { .. }) if tries > 0 && !self.is_gone()? => {}
+                Err(CallError::Unreachable { .. }) if tries > 0 && !self.is_gone()? => {}
                 Err(error) => return Err(error.into()),
             }
             tries -= 1;
@@ -138,7 +139,7 @@ impl RemoteInbox<'_> {
         action: InboxAction,
         data: &[u8],
         wait: Duration,
-    ) -> Result<(InboxAnswer, Vec<u8>), AskGatewayError> {
+    ) -> Result<(InboxAnswer, Vec<u8>), CallError> {
         let question = InboxQuestion {
             secret: self.handle.secret.clone(),
             identity: self.identity.clone(),
@@ -154,7 +155,7 @@ impl RemoteInbox<'_> {
             .ask_gateway(node, *incarnation, GATEWAY, question, wait)
             .await?;
         let answer = decode(&answer).map(|(head, data)| (head, data.to_vec()));
-        answer.ok_or_else(|| AskGatewayError::NotUnderstood { node: node.clone() })
+        answer.ok_or_else(|| CallError::NotUnderstood { node: node.clone() })
     }
 
     /// Returns the data of an answer and the number of bytes that follow it; `None` if the messages

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use tidings::BudgetShare;
+use tidings::gateway::BudgetShare;
 use tokio::time::Instant;
 
 /// The unfinished uploads to one inbox, by the number of their call. There are at most

@@ -1,7 +1,7 @@
 use std::future::pending;
 use std::sync::Arc;
 
-use tidings::{FollowError, Followed, Following};
+use tidings::streams::{FollowError, Followed, Following};
 use tokio::sync::watch;
 
 use crate::mcp::inbox::last_message::{LastMessage, Seen};

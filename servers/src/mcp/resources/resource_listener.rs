@@ -6,7 +6,9 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::select_all;
 use rmcp::service::SubscriptionSink;
-use tidings::{Denied, Session, Watch};
+use tidings::Session;
+use tidings::access::Denied;
+use tidings::view::Watch;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep_until};
 

@@ -1,7 +1,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rmcp::model::ResourceContents;
-use tidings::{FollowError, Followed, Following, StreamEnd};
+use tidings::streams::{FollowError, Followed, Following, StreamEnd};
 
 use crate::mcp::format::results::{StreamResult, json};
 

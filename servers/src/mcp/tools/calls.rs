@@ -11,10 +11,8 @@ use rmcp::model::{
 use rmcp::service::RequestContext;
 use serde::Serialize;
 use serde_json::Value;
-use tidings::{
-    AgentName, Message, Metadata, Pattern, QueueGroup, Scope, SubscribeOptions, TRACEPARENT_HEADER,
-    TRACESTATE_HEADER,
-};
+use tidings::monitoring::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
+use tidings::{AgentName, Message, Metadata, Pattern, QueueGroup, Scope, SubscribeOptions};
 use tokio::time::{Instant, interval_at, timeout};
 
 use super::found_inbox::FoundInbox;
@@ -34,8 +32,7 @@ use crate::mcp::format::results::{
     MembersResult, NodesResult, PublishResult, ReceiveResult, RequestResult, SubscribeResult,
     TopicsResult, UnsubscribeResult,
 };
-use crate::mcp::format::tool_error::InboxError;
-use crate::mcp::format::tool_error::ToolError;
+use crate::mcp::format::tool_error::{InboxError, ToolError};
 use crate::mcp::inbox::cursor::Cursor;
 use crate::mcp::inbox::reader::Wanted;
 use crate::mcp::shared::Shared;

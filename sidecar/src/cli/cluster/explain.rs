@@ -1,6 +1,7 @@
 use clap::Args;
 use reqwest::Method;
-use tidings::{Scope, Time};
+use tidings::Scope;
+use tidings::config::Time;
 use tidings_servers::api::{
     DifferenceAnswer, ExplainAnswer, NodeExplanation, ObservedMembers, PeerView, ViewComparison,
 };

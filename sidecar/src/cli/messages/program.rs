@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rustix::process::{Pid, Signal, kill_process_group};
-use tidings::{Headers, Message, Pattern, TRACEPARENT_HEADER, TRACESTATE_HEADER, Topic};
+use tidings::monitoring::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
+use tidings::{Headers, Message, Pattern, Topic};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;

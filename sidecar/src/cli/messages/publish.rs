@@ -5,10 +5,11 @@ use std::io::{IsTerminal, Read};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
-use tidings::{
-    Headers, KEEP_HEADER, MIN_MEMBERS_HEADER, MemberId, Message, NodeId, Outcome,
-    TRACEPARENT_HEADER, Time, Topic, WaitFor,
-};
+use tidings::assured::{MIN_MEMBERS_HEADER, Outcome, WaitFor};
+use tidings::config::Time;
+use tidings::kept::KEEP_HEADER;
+use tidings::monitoring::TRACEPARENT_HEADER;
+use tidings::{Headers, MemberId, Message, NodeId, Topic};
 use tidings_servers::api::{AssuredAnswer, ErrorAnswer, OutcomeAnswer};
 
 use crate::cli::client::connection::Client;

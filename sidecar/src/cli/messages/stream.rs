@@ -7,7 +7,8 @@ use clap::Subcommand;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::json;
-use tidings::{Message, StreamId, Topic};
+use tidings::streams::StreamId;
+use tidings::{Message, Topic};
 use tidings_servers::api::ErrorAnswer;
 use tokio::io::{AsyncReadExt, stdin};
 

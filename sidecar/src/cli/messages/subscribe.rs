@@ -8,7 +8,8 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use serde_json::{Value, json};
-use tidings::{Message, Metadata, Pattern, QueueGroup, Time, Topic};
+use tidings::config::Time;
+use tidings::{Message, Metadata, Pattern, QueueGroup, Topic};
 use tokio_util::sync::CancellationToken;
 
 use self::worker::WorkerArgs;

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{anyhow, bail, ensure};
 use serde::Deserialize;
 use serde_json::Value as Json;
-use tidings::{SchemaRule, SignedPolicy};
+use tidings::policy::{SchemaRule, SignedPolicy};
 use tidings_servers::auth::Policy;
 
 use crate::settings::file;

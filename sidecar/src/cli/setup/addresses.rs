@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
 use anyhow::Context;
-use tidings::{Net, SystemNet};
+use tidings::config::{Net, SystemNet};
 use tidings_servers::Config;
 use tidings_servers::listeners::PortTaken;
 

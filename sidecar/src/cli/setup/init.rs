@@ -3,7 +3,9 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use tidings::{Authority, ClusterName, Identity, Net, SystemNet, Validity};
+use tidings::Identity;
+use tidings::config::{Net, SystemNet};
+use tidings::identity::{Authority, ClusterName, Validity};
 use tidings_servers::join::{Issuer, NodeKey, Offer, enable_renewal};
 use tidings_servers::tls::files::{self, CA, CA_KEY, NODE, PRIVATE, PUBLIC};
 

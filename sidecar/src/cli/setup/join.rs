@@ -3,7 +3,8 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use tidings::{Identity, Net, PORT, SystemNet};
+use tidings::Identity;
+use tidings::config::{Net, PORT, SystemNet};
 use tidings_servers::address::{Address, AddressRules};
 use tidings_servers::join::{self, NodeKey, Request, Token};
 use tidings_servers::tls::files::{self, CA, NODE, PUBLIC, REVOKED};

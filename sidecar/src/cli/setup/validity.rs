@@ -1,7 +1,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use tidings::{Net, SystemNet, Validity, ValidityError};
+use tidings::config::{Net, SystemNet};
+use tidings::identity::{Validity, ValidityError};
 
 /// The validity period of a certificate.
 #[derive(Debug, Args)]

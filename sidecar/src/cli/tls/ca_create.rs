@@ -2,7 +2,7 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
-use tidings::{Authority, ClusterName};
+use tidings::identity::{Authority, ClusterName};
 use tidings_servers::tls::files::{self, PRIVATE, PUBLIC, REVOKED};
 
 use crate::cli::output;

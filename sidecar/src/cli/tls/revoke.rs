@@ -2,7 +2,8 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
-use tidings::{Net, NodeId, SystemNet};
+use tidings::NodeId;
+use tidings::config::{Net, SystemNet};
 use tidings_servers::join::Issuer;
 use tidings_servers::tls::files::{self, PUBLIC, REVOKED};
 

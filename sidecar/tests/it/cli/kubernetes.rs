@@ -12,7 +12,9 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tempfile::TempDir;
-use tidings::{Authority, Identity, Net, SystemNet, Validity};
+use tidings::Identity;
+use tidings::config::{Net, SystemNet};
+use tidings::identity::{Authority, Validity};
 
 use super::process::{Node, path, text, tidings};
 

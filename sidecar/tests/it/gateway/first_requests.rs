@@ -1,6 +1,8 @@
 //! Clients that are quicker than their node, which has just started.
 
-use tidings::{Authority, Delivery, Identity, Net, Node, Seed, SystemNet, Validity};
+use tidings::config::{Net, Seed, SystemNet};
+use tidings::identity::{Authority, Validity};
+use tidings::{Delivery, Identity, Node};
 
 use super::*;
 

@@ -194,7 +194,7 @@ async fn a_client_acknowledges_an_assured_message_by_answering_it() {
 async fn gap_subscriber_is_told_of_missed_messages() {
     let mut config = Config::default();
     config.gateway.mailbox.messages_max = Count::of::<4>();
-    config.gateway.mailbox.overflow = tidings::Overflow::DropNewest;
+    config.gateway.mailbox.overflow = tidings::config::Overflow::DropNewest;
     let gateway = start_with(config).await;
     let mut client = gateway.client(QUIET).await;
     client.tell("SUB a 1\r\nSUB $TIDINGS.gaps 2\r\n").await;

@@ -7,7 +7,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use tidings::Time;
+use tidings::config::Time;
 use tidings_sidecar::{GatewayConfig, TlsConfig, gateway};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -325,7 +325,7 @@ async fn slow_tls_client_is_disconnected() {
         tls: authority.tls(),
         ..GatewayConfig::default()
     };
-    config.mailbox.messages_max = tidings::Count::of::<8>();
+    config.mailbox.messages_max = tidings::config::Count::of::<8>();
     let gate = TestGateway::open(config).await;
     let mut lazy = upgraded(&gate, authority.client(None)).await.unwrap();
     lazy.send(QUIET).await;

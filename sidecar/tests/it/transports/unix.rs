@@ -121,7 +121,7 @@ async fn all_listeners_share_the_connection_limit() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("tidings.sock");
     let mut node = tidings::Config::default();
-    node.limits.sessions_max = tidings::Count::of::<2>();
+    node.limits.sessions_max = tidings::config::Count::of::<2>();
     let gate = TestGateway::open_on(node, GatewayConfig::default()).await;
     gate.unix(&path).await;
     let mut first = connect(&path).await;

@@ -2,7 +2,7 @@ use std::net::SocketAddr;
 
 use async_nats::ConnectOptions;
 use futures::StreamExt;
-use tidings::{Count, Time};
+use tidings::config::{Count, Time};
 use tidings_sidecar::{Config, GatewayConfig, Sidecar};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;

@@ -1,6 +1,6 @@
 use crate::journal::{GroundTruth, Oracle, TraceEvent};
 use crate::name;
-use tidings::{GossipFault, Stats};
+use tidings::monitoring::{GossipFault, Stats};
 
 /// Honest nodes find no fault in each other's gossip, nor anything else wrong on their links.
 ///

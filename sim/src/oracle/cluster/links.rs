@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use tidings::LinkNumber;
+use tidings::monitoring::LinkNumber;
 
 use crate::journal::{GroundTruth, LinkEnd, Oracle, Phase, TraceEvent};
 

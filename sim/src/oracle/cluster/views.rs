@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidings::{Incarnation, MemberId, Metadata, NodeId, Pattern, Scope, Topic, View};
+use tidings::view::{Incarnation, View};
+use tidings::{MemberId, Metadata, NodeId, Pattern, Scope, Topic};
 
 use crate::journal::GroundTruth;
 use crate::name;

@@ -1,6 +1,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidings::{Incarnation, MemberId, Outcome};
+use tidings::MemberId;
+use tidings::assured::Outcome;
+use tidings::view::Incarnation;
 
 use crate::journal::{GroundTruth, Oracle, Phase, SessionNumber, SessionState, TraceEvent};
 

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use tidings::Incarnation;
+use tidings::view::Incarnation;
 
 use crate::journal::{GroundTruth, Oracle, TraceEvent};
 use crate::plan::RESOURCES;

@@ -1,7 +1,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidings::{MemberId, Outcome, Pattern, QueueGroup, Topic};
+use tidings::assured::Outcome;
+use tidings::{MemberId, Pattern, QueueGroup, Topic};
 
 use crate::journal::{GroundTruth, Oracle, Phase, SessionNumber, SessionState, TraceEvent};
 use crate::plan::event::{RequestKind, RequestResult};

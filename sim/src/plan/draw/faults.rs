@@ -1,7 +1,7 @@
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand_chacha::ChaCha8Rng;
-use tidings::Overflow;
+use tidings::config::Overflow;
 
 use crate::network::conditions::Conditions;
 use crate::plan::event::{PlanEvent, Reach};

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
-use tidings::MailboxConfig;
+use tidings::config::MailboxConfig;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use crate::library::driver::{Header, Library, Publisher, Subscriber, drive};

@@ -4,9 +4,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use tidings::{
-    Config, Delivery, Event, Identity, Inbox, Message, Node, Session, SessionOptions, Topic,
-};
+use tidings::view::Event;
+use tidings::{Config, Delivery, Identity, Inbox, Message, Node, Session, SessionOptions, Topic};
 use tokio::time::sleep;
 
 use crate::library::driver::{Header, Library, Publisher, Subscriber, drive};

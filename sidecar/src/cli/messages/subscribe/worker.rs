@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, value_parser};
-use tidings::{Message, Pattern, Sender, Time};
+use tidings::config::Time;
+use tidings::{Message, Pattern, Sender};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

@@ -2,7 +2,8 @@ use std::fs;
 use std::thread::sleep;
 use std::time::Duration;
 
-use tidings::{Config, Identity, Net, SystemNet};
+use tidings::config::{Net, SystemNet};
+use tidings::{Config, Identity};
 
 use super::{Machines, set_up, stop};
 use crate::cli::certificates::{expiry, has_links};

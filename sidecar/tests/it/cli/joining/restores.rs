@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use tidings::RevocationList;
+use tidings::identity::RevocationList;
 
 use super::{Machines, set_up, stop};
 use crate::cli::certificates::has_links;
