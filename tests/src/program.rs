@@ -87,25 +87,19 @@ fn target() -> PathBuf {
 /// Returns the program of the last release: the one in `TIDINGS_PREVIOUS_BIN`, or one that
 /// `scripts/previous` builds.
 ///
-/// If the history does not contain the release, it prints the reason and returns `None`.
-///
-/// # Panics
-/// When it cannot be built.
-pub fn previous_binary() -> Option<PathBuf> {
+/// # Errors
+/// When it cannot be built, for example in a shallow clone. The error says what to do.
+pub fn previous_binary() -> Result<PathBuf> {
     if let Some(given) = std::env::var_os("TIDINGS_PREVIOUS_BIN") {
-        return Some(given.into());
+        let given = PathBuf::from(given);
+        ensure!(
+            given.is_file(),
+            "TIDINGS_PREVIOUS_BIN names {given:?}, which is not a file: correct it, or unset it to build the last release"
+        );
+        return Ok(given);
     }
     binary(); // the previous release reuses the dependencies of this build
-    let output = Command::new(repository().join("scripts/previous")).output();
-    let output = output.expect("scripts/previous can be run");
-    let errors = String::from_utf8_lossy(&output.stderr);
-    if output.status.code() == Some(NO_HISTORY) {
-        println!("NOT CHECKED: {}", errors.trim_end());
-        return None;
-    }
-    assert!(output.status.success(), "scripts/previous: {errors}");
-    let path = String::from_utf8_lossy(&output.stdout);
-    Some(path.trim_end().into())
+    installed("../scripts/previous")
 }
 
 /// Returns the program with these arguments, without our own `TIDINGS_…` variables.
@@ -235,6 +229,3 @@ impl Drop for Program {
         let _ = self.kill();
     }
 }
-
-/// The exit code of `scripts/previous` if the history does not contain the release.
-const NO_HISTORY: i32 = 3;

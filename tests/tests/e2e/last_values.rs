@@ -7,9 +7,7 @@ use tidings_tests::{Cluster, Inbox, binary, previous_binary, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn policy_and_kept_messages_cross_versions_and_outlast_an_upgrade() -> Result<()> {
-    let Some(previous) = previous_binary() else {
-        return Ok(()); // `previous_binary` has printed the reason
-    };
+    let previous = previous_binary()?;
     let cluster = Cluster::up(2)?;
     let dir = cluster.directory();
     let tidings = |arguments: &[&str]| -> Result<bool> {

@@ -17,9 +17,7 @@ const STEP: usize = 100;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_upgrade_loses_no_message_between_running_nodes() -> Result<()> {
-    let Some(previous) = previous_binary() else {
-        return Ok(()); // `previous_binary` has printed the reason
-    };
+    let previous = previous_binary()?;
     println!("upgraded from {}", previous.display());
     Upgrade::begin(&previous).await?.run().await
 }
@@ -28,9 +26,7 @@ async fn rolling_upgrade_loses_no_message_between_running_nodes() -> Result<()> 
 /// delegation of the other.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_with_rsa_keys_are_one_cluster_with_the_previous_version() -> Result<()> {
-    let Some(previous) = previous_binary() else {
-        return Ok(()); // `previous_binary` has printed the reason
-    };
+    let previous = previous_binary()?;
     let cluster = Cluster::up(3)?;
     for (node, program) in [("n1", binary()), ("n2", &previous)] {
         cluster.stop(node)?;

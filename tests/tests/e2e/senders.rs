@@ -6,9 +6,7 @@ use tidings_tests::{Cluster, Inbox, previous_binary};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn true_senders_cross_between_this_version_and_the_previous_one() -> Result<()> {
-    let Some(previous) = previous_binary() else {
-        return Ok(()); // `previous_binary` has printed the reason
-    };
+    let previous = previous_binary()?;
     let cluster = Cluster::up(2)?;
     cluster.stop("n2")?;
     cluster.start_as("n2", &previous)?;
