@@ -55,8 +55,8 @@ export class Cluster {
   /** Begins a stream of this agent. Returns its id, and functions that add a chunk and finish it. */
   async stream(client) {
     const ask = (subject, text = "") => client.request(subject, text, { timeout: DEADLINE_MS });
-    const own = (await ask("$TIDINGS.stream.open")).json();
-    return { id: own.stream, push: (text) => ask(own.push, text), finish: () => ask(own.finish) };
+    const opened = (await ask("$TIDINGS.stream.open")).json();
+    return { id: opened.stream, push: (text) => ask(opened.push, text), finish: () => ask(opened.finish) };
   }
 
   async close() {

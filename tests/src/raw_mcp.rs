@@ -28,9 +28,9 @@ impl RawMcp {
 
     /// Sends a request of revision 2026-07-28. A node that refuses it may not have read all of it.
     pub async fn ask(node: &Node, id: Value, method: &str, params: Value) -> Result<Self> {
-        let mut own = Self::connect(node).await?;
-        let _ = own.send(request(node, id, method, params)).await;
-        Ok(own)
+        let mut client = Self::connect(node).await?;
+        let _ = client.send(request(node, id, method, params)).await;
+        Ok(client)
     }
 
     /// Calls a tool.

@@ -58,8 +58,8 @@ mod tests {
     #[test]
     fn ports_stay_taken_until_all_nodes_have_theirs() {
         let mut held = Vec::new();
-        let own = Addresses::reserve(&mut held).unwrap();
-        for address in [own.client, own.http, own.peer] {
+        let reserved = Addresses::reserve(&mut held).unwrap();
+        for address in [reserved.client, reserved.http, reserved.peer] {
             let error = TcpListener::bind(address).unwrap_err();
             assert_eq!(error.kind(), ErrorKind::AddrInUse);
         }

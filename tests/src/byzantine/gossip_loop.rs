@@ -98,8 +98,8 @@ impl GossipLoop {
         let others = self.received.versions();
         let others =
             others.map(|(run, version)| (run, digest_entry(&run.bytes(), (0, 0), version)));
-        let own = (self.state.run(), self.state.digest_entry());
-        let mut entries: Vec<_> = others.chain([own]).collect();
+        let local_entry = (self.state.run(), self.state.digest_entry());
+        let mut entries: Vec<_> = others.chain([local_entry]).collect();
         entries.sort();
         entries.into_iter().map(|(_, entry)| entry).collect()
     }

@@ -121,16 +121,19 @@ impl InputSplit {
 /// Returns whether the last input of a client up to this step is incomplete.
 fn is_incomplete(script: &Script, number: usize, client: &str) -> bool {
     let steps = script.steps[..=number].iter().rev();
-    let mut own = steps.filter(|step| step.client == client);
-    matches!(own.next().map(|step| &step.action), Some(Action::Part(_)))
+    let mut client_steps = steps.filter(|step| step.client == client);
+    matches!(
+        client_steps.next().map(|step| &step.action),
+        Some(Action::Part(_))
+    )
 }
 
 /// Returns how many PINGs a client has sent in this step and the incomplete ones before it.
 fn pings(script: &Script, number: usize) -> isize {
     let client = &script.steps[number].client;
     let before = script.steps[..number].iter().rev();
-    let own = before.filter(|step| step.client == *client);
-    let parts = own.map_while(|step| match &step.action {
+    let client_steps = before.filter(|step| step.client == *client);
+    let parts = client_steps.map_while(|step| match &step.action {
         Action::Part(bytes) => Some(&bytes[..]),
         _ => None,
     });

@@ -16,7 +16,7 @@ pub(super) struct ScriptClient {
     /// The number of expected answers to PING.
     pongs: isize,
     /// How many of them belong to PINGs of [`Self::sync`], and not to the script.
-    own_pings: usize,
+    sync_pings: usize,
     output: ServerOutput,
     is_closed: bool,
 }
@@ -35,7 +35,7 @@ impl ScriptClient {
             stream: TcpStream::connect(addr).await?,
             unparsed: Vec::new(),
             pongs: 0,
-            own_pings: 0,
+            sync_pings: 0,
             output: ServerOutput::default(),
             is_closed: false,
         };
@@ -63,7 +63,7 @@ impl ScriptClient {
             return Ok(());
         }
         self.pongs += pings + 1;
-        self.own_pings += 1;
+        self.sync_pings += 1;
         self.send(std::iter::once(&b"PING\r\n"[..])).await;
         let answered = async {
             while self.pongs > 0 && !self.is_closed {
@@ -133,8 +133,8 @@ impl ScriptClient {
             at += bytes;
             if matches!(operation, Operation::Pong) {
                 self.pongs -= 1;
-                if self.pongs == 0 && self.own_pings > 0 {
-                    self.own_pings -= 1;
+                if self.pongs == 0 && self.sync_pings > 0 {
+                    self.sync_pings -= 1;
                     continue;
                 }
             }

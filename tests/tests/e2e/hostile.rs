@@ -99,9 +99,9 @@ async fn greedy_clients_leave_the_memory_of_a_node_bounded() -> Result<()> {
         // Each of these clients alone may have more waiting than all of them together.
         let greedy = async |number: usize| -> Result<RawClient> {
             let mut client = RawClient::connect(&node).await?;
-            let publication = format!("PUB own.{number} 1048576\r\n{message}\r\n");
+            let publication = format!("PUB greedy.{number} 1048576\r\n{message}\r\n");
             let sending = async {
-                let subscription = format!("{HELLO}SUB own.{number} 1\r\n");
+                let subscription = format!("{HELLO}SUB greedy.{number} 1\r\n");
                 client.send(subscription).await?;
                 for _ in 0..10 {
                     client.send(&publication).await?;

@@ -115,8 +115,8 @@ async fn followers_are_told_that_the_node_of_a_stream_was_killed() -> Result<()>
     late.until(r#""state":"complete""#).await?;
     ensure!(late.text.contains("data: all \nid: 1"), "{}", late.text);
     let client = n2.connect().await?;
-    let own = read(&client, &whole).await?;
-    assert_eq!(own, ("all ".to_owned(), json!("complete")));
+    let over_nats = read(&client, &whole).await?;
+    assert_eq!(over_nats, ("all ".to_owned(), json!("complete")));
 
     let uri = format!("tidings://streams/{}", writer.id);
     let mut listening = RawMcp::listen(&n1, json!("listen"), &[&uri]).await?;

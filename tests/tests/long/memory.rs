@@ -17,10 +17,10 @@ async fn memory_that_clients_took_goes_back_to_the_system() -> Result<()> {
     let mut deaf = Vec::new();
     for number in 0..10 {
         let mut client = RawClient::connect(&node).await?;
-        let hello = format!("CONNECT {{\"verbose\":false}}\r\nSUB own.{number} 1\r\n");
+        let hello = format!("CONNECT {{\"verbose\":false}}\r\nSUB greedy.{number} 1\r\n");
         client.send(hello).await?;
         for _ in 0..40 {
-            let publication = format!("PUB own.{number} 1048576\r\n{message}\r\n");
+            let publication = format!("PUB greedy.{number} 1048576\r\n{message}\r\n");
             client.send(publication).await?;
         }
         deaf.push(client);

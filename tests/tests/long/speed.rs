@@ -64,10 +64,14 @@ async fn idle_nodes_use_little_processor_time_and_memory() -> Result<()> {
     let before: Vec<_> = usage().collect::<Result<_>>()?;
     sleep(WATCHED).await;
     let after: Vec<_> = usage().collect::<Result<_>>()?;
-    let cpu_ms = |all: &[ProcessUsage]| all.iter().map(|own| own.cpu_ms).sum::<u64>();
+    let cpu_ms = |all: &[ProcessUsage]| all.iter().map(|process| process.cpu_ms).sum::<u64>();
     let used = (cpu_ms(&after) - cpu_ms(&before)) as f64 / nodes.len() as f64;
     let percent = 100.0 * used / WATCHED.as_millis() as f64;
-    let memory_kib = after.iter().map(|own| own.memory_kib).max().unwrap_or(0);
+    let memory_kib = after
+        .iter()
+        .map(|process| process.memory_kib)
+        .max()
+        .unwrap_or(0);
     println!("an idle node uses {percent:.2} % of a core and at most {memory_kib} KiB");
     ensure!(percent < 2.0, "{percent} % of a core");
     ensure!(memory_kib < 40 << 10, "{memory_kib} KiB");

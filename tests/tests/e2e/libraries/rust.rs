@@ -132,9 +132,9 @@ async fn check_queue_groups(here: &Client, workers: [&Client; 2]) -> Result<()> 
         // the last message is.
         end.next().await?;
         jobs.drain().await?;
-        let own: Vec<_> = jobs.map(|job| job.payload).collect().await;
-        ensure!(!own.is_empty(), "the other worker got all jobs");
-        done.extend(own);
+        let payloads: Vec<_> = jobs.map(|job| job.payload).collect().await;
+        ensure!(!payloads.is_empty(), "the other worker got all jobs");
+        done.extend(payloads);
     }
     ensure!(done.len() == COUNT, "{} jobs", done.len());
     let different: HashSet<_> = done.into_iter().collect();

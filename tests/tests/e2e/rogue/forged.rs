@@ -45,9 +45,9 @@ async fn forged_messages_end_no_node_and_no_link_of_others() -> Result<()> {
             2 => goes_on(&[forged("b/0", at + 1)?, forged("b/1", at + 1)?]),
             3 => goes_on(&[forged("b/0", u64::MAX)?]),
             4 => {
-                let own = gossip.received.run(victim)?;
-                let last = state.forge(own, &[], "b/0", "", u64::MAX)?;
-                ack(&[delta_entry(&own.bytes(), 1), delta_value(&last)])
+                let victim_run = gossip.received.run(victim)?;
+                let last = state.forge(victim_run, &[], "b/0", "", u64::MAX)?;
+                ack(&[delta_entry(&victim_run.bytes(), 1), delta_value(&last)])
             }
             5 => syn(state.cluster(), &[digest_entry(&run, (u64::MAX, 0), at)]),
             6 => ack(&[

@@ -114,7 +114,7 @@ async fn joining_node_learns_everything_although_a_member_hides_or_replays_state
         let values = values.iter().filter(|value| Some(*value) != one);
         encode_state(&run, &values.cloned().collect::<Vec<_>>())
     };
-    let with_its_own = |message: &Vec<u8>| -> Vec<_> {
+    let after_local_state = |message: &Vec<u8>| -> Vec<_> {
         gossip
             .state
             .encode_since(0)
@@ -135,7 +135,7 @@ async fn joining_node_learns_everything_although_a_member_hides_or_replays_state
             let sees_all = async || topics_of_n3(&http, &topics).await == there;
             wait_until("the joining node sees all members of n3", sees_all).await;
         };
-        let messages = with_its_own(message);
+        let messages = after_local_state(message);
         tokio::select! {
             () = learns => {}
             ended = send_repeatedly(&attacker, addr, &messages) => ended?,
@@ -155,7 +155,7 @@ async fn joining_node_learns_everything_although_a_member_hides_or_replays_state
     wait_until("n1 sees the later run", async || sees_now(&n1).await).await;
     let (joining, addr) = scenario.join(9)?;
     let http = joining.http()?;
-    let messages = with_its_own(&encode_state(&run, &values));
+    let messages = after_local_state(&encode_state(&run, &values));
     let watch = async {
         wait_until("the joining node sees the later run", async || {
             sees_now(&http).await

@@ -80,10 +80,11 @@ async fn floods_of_gossip_hold_up_no_change() -> Result<()> {
     };
     let flood = async |what: &str| -> Result<()> {
         let (_attacker, gossip, link) = scenario.linked_member(&what.replace(' ', "-"), 1).await?;
-        let (own, others) = (gossip.state.digest_entry(), (0..790).map(phantom));
-        let full: Vec<_> = [own.clone()].into_iter().chain(others).collect();
+        let local_entry = gossip.state.digest_entry();
+        let phantoms = (0..790).map(phantom);
+        let full: Vec<_> = [local_entry.clone()].into_iter().chain(phantoms).collect();
         let message = match what {
-            "greetings" => syn(gossip.state.cluster(), &[own]),
+            "greetings" => syn(gossip.state.cluster(), &[local_entry]),
             "full greetings" => syn(gossip.state.cluster(), &full),
             _ => syn_ack(&full, &[]),
         };
