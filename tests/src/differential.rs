@@ -6,9 +6,9 @@
 //! the protocol leaves open ([`ServerOutput`]). These are additional fields of INFO, the times of
 //! PING, and the order of messages of different subscriptions within a step.
 
+mod recorder;
 mod run;
 mod script;
-mod script_client;
 mod server_output;
 mod server_under_test;
 

@@ -16,7 +16,6 @@ mod http;
 mod inbox;
 mod metrics;
 mod program;
-mod raw_client;
 mod raw_mcp;
 mod traffic;
 mod usage;
@@ -34,7 +33,6 @@ pub use metrics::Metrics;
 pub use program::{
     Language, Program, binary, example, installed, previous_binary, repository, tidings,
 };
-pub use raw_client::RawClient;
 pub use raw_mcp::RawMcp;
 pub use traffic::{Outcome, Traffic, pairs};
 pub use usage::ProcessUsage;

@@ -18,12 +18,12 @@ use tidings::{
 };
 use tidings_sidecar::auth::{IdentitiesConfig, RoleConfig, hash_token};
 use tidings_sidecar::{Config, Sidecar};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpSocket;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::DEADLINE;
+use crate::client::Client;
 
 const ROLES: &str = r#"
     [roles.boss]
@@ -81,13 +81,13 @@ impl TestServer {
     }
 
     async fn client(&self, who: &str) -> Client {
-        let mut client = Client::open(self.sidecar.client_addr().unwrap()).await;
+        let (mut client, info) = connect(self.sidecar.client_addr().unwrap()).await;
         let mut options = json!({ "verbose": false, "headers": true });
         match who {
             "open" | "nobody" => {}
             "token" => options["auth_token"] = "t0ken".into(),
             "nkey" => {
-                let nonce = client.info["nonce"].as_str().unwrap();
+                let nonce = info["nonce"].as_str().unwrap();
                 let signature = self.key.sign(nonce.as_bytes()).unwrap();
                 options["nkey"] = self.key.public_key().into();
                 options["sig"] = BASE64URL_NOPAD.encode(&signature).into();
@@ -161,54 +161,13 @@ fn somewhere() -> Ipv4Addr {
     Ipv4Addr::from_bits(LAST.fetch_add(1, Relaxed))
 }
 
-/// A client that sends and reads lines of the protocol.
-struct Client {
-    stream: BufReader<TcpStream>,
-    info: Value,
-}
-
-impl Client {
-    async fn open(addr: SocketAddr) -> Self {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.bind((somewhere(), 0).into()).unwrap();
-        let stream = BufReader::new(socket.connect(addr).await.unwrap());
-        let info = Value::Null;
-        let mut client = Self { stream, info };
-        let line = client.line().await;
-        client.info = serde_json::from_str(line.strip_prefix("INFO ").unwrap()).unwrap();
-        client
-    }
-
-    /// The server may have closed the connection of a client that it refuses.
-    async fn send(&mut self, text: &str) {
-        let _ = self.stream.write_all(text.as_bytes()).await;
-    }
-
-    /// Returns an empty line at the end of the connection.
-    async fn line(&mut self) -> String {
-        let mut line = String::new();
-        let read = timeout(DEADLINE, self.stream.read_line(&mut line)).await;
-        // A connection that was reset is at its end, too.
-        let _ = read.expect("the server says something");
-        line.trim_end().to_owned()
-    }
-
-    /// Sends operations, and returns all output until the server has applied them.
-    async fn ask(&mut self, text: &str) -> Vec<String> {
-        self.send(&format!("{text}PING\r\n")).await;
-        self.until("PONG").await
-    }
-
-    async fn until(&mut self, last: &str) -> Vec<String> {
-        let mut lines = Vec::new();
-        loop {
-            let line = self.line().await;
-            if line.is_empty() || line.starts_with(last) {
-                return lines;
-            }
-            lines.push(line);
-        }
-    }
+/// Connects from a new source address, and returns the client with the server's INFO.
+async fn connect(addr: SocketAddr) -> (Client, Value) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind((somewhere(), 0).into()).unwrap();
+    let mut client = Client::new(socket.connect(addr).await.unwrap());
+    let info = client.info().await;
+    (client, info)
 }
 
 fn verdict(lines: &[String]) -> char {
@@ -227,9 +186,9 @@ fn verdict(lines: &[String]) -> char {
 async fn refused_client_gets_the_error_of_the_nats_server() {
     let server = TestServer::start(true).await;
     let addr = server.sidecar.client_addr().unwrap();
-    let mut client = Client::open(addr).await;
-    assert_eq!(client.info["auth_required"], true);
-    assert!(client.info["nonce"].as_str().unwrap().len() >= 11);
+    let (mut client, info) = connect(addr).await;
+    assert_eq!(info["auth_required"], true);
+    assert!(info["nonce"].as_str().unwrap().len() >= 11);
     for first in ["PING\r\n", "SUB a 1\r\n", "PUB a 1000000\r\n"] {
         client.send(first).await;
         assert_eq!(
@@ -237,8 +196,8 @@ async fn refused_client_gets_the_error_of_the_nats_server() {
             "-ERR 'Authorization Violation'",
             "{first}"
         );
-        assert_eq!(client.line().await, "", "closed");
-        client = Client::open(addr).await;
+        client.expect_closed_or_reset().await;
+        (client, _) = connect(addr).await;
     }
     let mut worker = server.client("worker").await;
     for (operation, expected) in [
@@ -264,8 +223,8 @@ async fn refused_client_gets_the_error_of_the_nats_server() {
         );
     }
     let open = TestServer::start(false).await;
-    let client = Client::open(open.sidecar.client_addr().unwrap()).await;
-    assert!(client.info.get("auth_required").is_none() && client.info.get("nonce").is_none());
+    let (_client, info) = connect(open.sidecar.client_addr().unwrap()).await;
+    assert!(info.get("auth_required").is_none() && info.get("nonce").is_none());
 }
 
 #[tokio::test]

@@ -5,7 +5,6 @@
 mod access;
 mod browsers;
 mod cli;
-mod client;
 #[path = "../../../node/tests/it/clock.rs"]
 mod clock;
 mod draining;
@@ -20,6 +19,8 @@ mod test_gateway;
 mod transports;
 
 use std::time::Duration;
+
+use tidings_test_client as client;
 
 /// How long a test waits for an outcome. Only a failing test waits that long.
 const DEADLINE: Duration = Duration::from_secs(60);

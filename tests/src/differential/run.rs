@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
+use tidings_test_client::Client;
 use tokio::time::Instant;
 
+use super::recorder::Recorder;
 use super::script::{Action, Script};
-use super::script_client::ScriptClient;
 use super::server_output::ServerOutput;
 use super::server_under_test::ServerUnderTest;
 use crate::DEADLINE;
@@ -37,11 +38,11 @@ pub async fn run(
     split: InputSplit,
     expected: Option<&Transcript>,
 ) -> Result<Transcript> {
-    let mut clients: BTreeMap<String, ScriptClient> = BTreeMap::new();
+    let mut clients: BTreeMap<String, Recorder> = BTreeMap::new();
     let mut transcript = Transcript::new();
     for (number, step) in script.steps.iter().enumerate() {
         if !clients.contains_key(&step.client) {
-            let client = ScriptClient::connect(server.addr(clients.len())).await?;
+            let client = Recorder::connect(server.addr(clients.len())).await?;
             clients.insert(step.client.clone(), client);
         }
         let client = clients
@@ -81,8 +82,8 @@ pub async fn run(
             wait_for_subscriptions(server).await?;
         }
         let expected = expected.and_then(|steps| steps.get(number));
-        let differs = |clients: &BTreeMap<String, ScriptClient>| {
-            let output = |(name, client): (&String, &ScriptClient)| {
+        let differs = |clients: &BTreeMap<String, Recorder>| {
+            let output = |(name, client): (&String, &Recorder)| {
                 expected?.get(name).map(|output| output == client.output())
             };
             expected.is_some() && clients.iter().any(|client| output(client) != Some(true))
@@ -105,7 +106,7 @@ pub async fn run(
         }
     }
     // Otherwise members of queue groups could take messages of the next run.
-    try_join_all(clients.into_values().map(ScriptClient::close)).await?;
+    try_join_all(clients.into_values().map(Recorder::close)).await?;
     Ok(transcript)
 }
 
@@ -159,14 +160,10 @@ async fn wait_for_subscriptions(server: &ServerUnderTest) -> Result<()> {
 }
 
 async fn wait_for_barrier(addr: &str) -> Result<()> {
-    let mut helper = ScriptClient::connect(addr).await?;
-    helper.take_output();
-    helper.send(iter::once(BARRIER)).await;
-    let deadline = Instant::now() + DEADLINE;
-    while *helper.output() == ServerOutput::default() && Instant::now() < deadline {
-        helper.read_for(READ_MAX).await?;
-    }
-    let output = helper.output().to_string();
+    let mut client = Client::connect(addr).await;
+    client.send(BARRIER).await;
+    client.until("MSG answer ").await;
+    let output = client.line().await;
     ensure!(
         output.contains("\"everywhere\":true"),
         "the subscription is not known everywhere: {output}"

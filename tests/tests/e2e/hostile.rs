@@ -8,12 +8,9 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use futures::future::{join_all, select_all, try_join_all};
 use serde_json::json;
-use tidings_tests::{
-    Cluster, Node, RawClient, RawMcp, attack_time, bystanders_are_served, wait_until,
-};
+use tidings_test_client::{Client, QUIET};
+use tidings_tests::{Cluster, Node, RawMcp, attack_time, bystanders_are_served, wait_until};
 use tokio::time::{Instant, sleep, timeout};
-
-const HELLO: &str = "CONNECT {\"verbose\":false}\r\n";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn flood_of_operations_does_not_block_other_clients() -> Result<()> {
@@ -36,7 +33,7 @@ async fn flood(node: &Node, what: &str) -> Result<()> {
     let mut questions = std::net::TcpStream::connect(&node.client)?;
     let mut answers = questions.try_clone()?;
     let stream = questions.try_clone()?;
-    questions.write_all(HELLO.as_bytes())?;
+    questions.write_all(QUIET.as_bytes())?;
     let bytes = what.repeat((64 << 10) / what.len() + 1);
     let ask = thread::spawn(move || while questions.write_all(bytes.as_bytes()).is_ok() {});
     let mut unread = vec![0; 64 << 10];
@@ -55,13 +52,10 @@ async fn requests_for_all_topics_do_not_block_other_clients() -> Result<()> {
     const TOPICS: usize = 10_000;
     let cluster = Cluster::up(2)?;
     let node = cluster.node(1)?;
-    let mut client = RawClient::connect(&node).await?;
+    let mut client = Client::connect(&node.client).await;
     let subscribe = |n| format!("SUB many.{n:05} {n}\r\n");
     let subscriptions: String = (0..TOPICS).map(subscribe).collect();
-    client
-        .send(format!("{HELLO}{subscriptions}PING\r\n"))
-        .await?;
-    client.line_with("PONG").await?;
+    client.tell(format!("{QUIET}{subscriptions}")).await;
     wait_until("n2 knows all topics", async || {
         let count = cluster.metric(&[2], "tidings_topics").await;
         count.is_ok_and(|count| count >= TOPICS as f64)
@@ -97,17 +91,17 @@ async fn greedy_clients_leave_the_memory_of_a_node_bounded() -> Result<()> {
     let message = "x".repeat(1 << 20);
     let attack = async {
         // Each of these clients alone may have more waiting than all of them together.
-        let greedy = async |number: usize| -> Result<RawClient> {
-            let mut client = RawClient::connect(&node).await?;
+        let greedy = async |number: usize| -> Result<Client> {
+            let mut client = Client::connect(&node.client).await;
             let publication = format!("PUB greedy.{number} 1048576\r\n{message}\r\n");
             let sending = async {
-                let subscription = format!("{HELLO}SUB greedy.{number} 1\r\n");
-                client.send(subscription).await?;
+                let subscription = format!("{QUIET}SUB greedy.{number} 1\r\n");
+                client.try_send(subscription).await?;
                 for _ in 0..10 {
-                    client.send(&publication).await?;
+                    client.try_send(&publication).await?;
                 }
                 // An incomplete payload, which the node must hold, too.
-                client.send(&publication[..1 << 19]).await
+                client.try_send(&publication[..1 << 19]).await
             };
             // A client that is slowed or disconnected stops sending.
             let _ = timeout(attack_time(), sending).await;
@@ -169,15 +163,13 @@ async fn mcp_listeners_that_never_read_cost_little_and_do_not_block_others() -> 
             deaf.push(greedy);
         }
 
-        let mut publisher = RawClient::connect(&node).await?;
-        publisher.send(HELLO).await?;
+        let mut publisher = Client::connect(&node.client).await;
+        publisher.send(QUIET).await;
         let publications = "PUB deaf 1\r\nx\r\n".repeat(CHANGES / 100);
         let mut most = node.memory_kib()?;
         for number in 0..100 {
             let comes_and_goes = format!("SUB changing.{number} {number}\r\nUNSUB {number}\r\n");
-            publisher.send(comes_and_goes + &publications).await?;
-            publisher.send("PING\r\n").await?;
-            publisher.line_with("PONG").await?;
+            publisher.tell(comes_and_goes + &publications).await;
             most = most.max(node.memory_kib()?);
             sleep(attack_time() / 100).await;
         }

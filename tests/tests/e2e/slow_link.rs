@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
-use tidings_tests::{Cluster, Inbox, Node, RawClient, attack_time};
+use tidings_test_client::{Client, QUIET};
+use tidings_tests::{Cluster, Inbox, Node, attack_time};
 use tokio::time::{Instant, sleep};
 
 const FLOODS: usize = 4;
@@ -61,18 +62,18 @@ async fn publishers_that_flood_a_slow_link_are_slowed_and_nobody_loses_anything(
 ///
 /// Returns the client, because its messages may still be on their way to the
 /// node, and their number.
-async fn flood(node: &Node, number: usize, end: Instant) -> Result<(RawClient, usize)> {
-    let mut client = RawClient::connect(node).await?;
-    client.send("CONNECT {\"verbose\":false}\r\n").await?;
+async fn flood(node: &Node, number: usize, end: Instant) -> Result<(Client, usize)> {
+    let mut client = Client::connect(&node.client).await;
+    client.try_send(QUIET).await?;
     let message = format!("PUB flood.{number} 1024\r\n{}\r\n", "x".repeat(1024));
     let block = message.repeat(BLOCK);
     let mut sent = 0;
     while Instant::now() < end {
-        client.send(&block).await?;
+        client.try_send(&block).await?;
         sent += BLOCK;
     }
     let last = format!("PUB flood.{number} 3\r\nend\r\n");
-    client.send(last).await?;
+    client.try_send(last).await?;
     Ok((client, sent))
 }
 

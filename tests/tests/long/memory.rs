@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
+use tidings_test_client::{Client, QUIET};
 use tidings_tests::byzantine::{
     ByzantineMember, ByzantineScenario, GossipLoop, bucket_key, bucket_text,
 };
-use tidings_tests::{Cluster, RawClient, wait_until};
+use tidings_tests::{Cluster, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn memory_that_clients_took_goes_back_to_the_system() -> Result<()> {
@@ -16,12 +17,12 @@ async fn memory_that_clients_took_goes_back_to_the_system() -> Result<()> {
     let message = "x".repeat(1 << 20);
     let mut deaf = Vec::new();
     for number in 0..10 {
-        let mut client = RawClient::connect(&node).await?;
-        let hello = format!("CONNECT {{\"verbose\":false}}\r\nSUB greedy.{number} 1\r\n");
-        client.send(hello).await?;
+        let mut client = Client::connect(&node.client).await;
+        let hello = format!("{QUIET}SUB greedy.{number} 1\r\n");
+        client.send(hello).await;
         for _ in 0..40 {
             let publication = format!("PUB greedy.{number} 1048576\r\n{message}\r\n");
-            client.send(publication).await?;
+            client.send(publication).await;
         }
         deaf.push(client);
     }

@@ -130,7 +130,8 @@ async fn by_nats(server: &mut TestServer, who: &str, operation: &str) -> char {
         _ => None,
     };
     if let Some((name, payload, before)) = request {
-        client.send("SUB _INBOX.x 9\r\n").await;
+        // The server may have refused the client and closed the connection.
+        let _ = client.try_send("SUB _INBOX.x 9\r\n").await;
         let bytes = payload.len();
         let text = format!("{before}PUB $TIDINGS.{name} _INBOX.x {bytes}\r\n{payload}\r\n");
         let outcome = verdict(&client.ask(&text).await);

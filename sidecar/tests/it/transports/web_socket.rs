@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::authority::{Authority, handshake};
 use crate::DEADLINE;
-use crate::client::{closed, own_topic};
+use crate::client::{closed, unique_topic};
 use crate::clock::SteadyClock;
 use crate::test_gateway::TestGateway;
 
@@ -122,7 +122,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
     }
 
     async fn expect_served(&mut self) {
-        let topic = own_topic();
+        let topic = unique_topic();
         self.send(QUIET).await;
         self.send(format!(
             "SUB {topic} 7\r\nPUB {topic} 5\r\nhello\r\nPING\r\n"

@@ -1,17 +1,17 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use tidings_test_client::Client;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::server_output::{Operation, ParsedOperation, ServerOutput, parse_first};
 use crate::DEADLINE;
 
-/// A client that sends given bytes and records the server's output.
+/// Records everything that a server sends to one client of a script, step by step.
 #[derive(Debug)]
-pub(super) struct ScriptClient {
-    stream: TcpStream,
+pub(super) struct Recorder {
+    client: Client,
     unparsed: Vec<u8>,
     /// The number of expected answers to PING.
     pongs: isize,
@@ -21,39 +21,40 @@ pub(super) struct ScriptClient {
     is_closed: bool,
 }
 
-impl ScriptClient {
+impl Recorder {
     /// Ends the connection, and waits until the server has noticed it.
     pub(super) async fn close(mut self) -> Result<()> {
         // The server may have closed first.
-        let _ = self.stream.shutdown().await;
+        let _ = self.client.stream.shutdown().await;
         self.wait_for_close().await
     }
 
     /// Connects and waits for the greeting.
     pub(super) async fn connect(addr: &str) -> Result<Self> {
-        let mut client = Self {
-            stream: TcpStream::connect(addr).await?,
+        let client = Client::open(addr.parse()?).await;
+        client.stream.get_ref().set_nodelay(true)?;
+        let mut recorder = Self {
+            client,
             unparsed: Vec::new(),
             pongs: 0,
             sync_pings: 0,
             output: ServerOutput::default(),
             is_closed: false,
         };
-        client.stream.set_nodelay(true)?;
         let greeted = async {
-            while client.output == ServerOutput::default() && !client.is_closed {
-                client.read().await?;
+            while recorder.output == ServerOutput::default() && !recorder.is_closed {
+                recorder.read().await?;
             }
             anyhow::Ok(())
         };
         timeout(DEADLINE, greeted).await??;
-        Ok(client)
+        Ok(recorder)
     }
 
     /// Sends bytes in pieces. It ignores errors, because the server may have closed the connection.
     pub(super) async fn send<'a>(&mut self, pieces: impl Iterator<Item = &'a [u8]>) {
         for piece in pieces {
-            let _ = self.stream.write_all(piece).await;
+            let _ = self.client.try_send(piece).await;
         }
     }
 
@@ -116,7 +117,7 @@ impl ScriptClient {
 
     async fn read(&mut self) -> Result<()> {
         self.unparsed.reserve(READ_BYTES);
-        match self.stream.read_buf(&mut self.unparsed).await {
+        match self.client.stream.read_buf(&mut self.unparsed).await {
             Ok(bytes) if bytes > 0 => {}
             // A reset also ends the connection: the server did not read all input.
             _ => {
