@@ -1,28 +1,22 @@
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
+use std::io::Write;
 
 use rustix::process::Signal;
+use tidings_test_client::Client;
 
 use super::process::{Node, complaint, output, printed, text, tidings};
 
 /// Connects a client that accepts further INFO but does not leave by itself.
-fn client(node: &Node) -> BufReader<TcpStream> {
-    let mut client = BufReader::new(TcpStream::connect(&node.client).unwrap());
-    let mut line = String::new();
-    client.read_line(&mut line).unwrap();
-    let connect = "CONNECT {\"verbose\":false,\"protocol\":1}\r\nPING\r\n";
-    client.get_mut().write_all(connect.as_bytes()).unwrap();
-    line.clear();
-    client.read_line(&mut line).unwrap();
-    assert_eq!(line, "PONG\r\n");
-    client.read_line(&mut line).unwrap();
-    assert!(line.contains("INFO"), "{line}");
+async fn client(node: &Node) -> Client {
+    let mut client = Client::connect(&node.client).await;
+    let connect = "CONNECT {\"verbose\":false,\"protocol\":1}\r\n";
+    client.tell(connect).await;
+    client.info().await;
     client
 }
 
 /// Returns everything that the client receives from now on.
-fn heard(client: BufReader<TcpStream>) -> Vec<String> {
-    client.lines().map(Result::unwrap).collect()
+async fn heard(mut client: Client) -> Vec<String> {
+    client.rest().await.lines().map(String::from).collect()
 }
 
 fn settings(grace: &str, duration: &str) -> tempfile::NamedTempFile {
@@ -33,14 +27,14 @@ fn settings(grace: &str, duration: &str) -> tempfile::NamedTempFile {
     file
 }
 
-#[test]
-fn on_sigusr2_a_node_sends_its_clients_away_and_ends() {
+#[tokio::test]
+async fn on_sigusr2_a_node_sends_its_clients_away_and_ends() {
     let file = settings("100ms", "100ms");
     let node = Node::start(&["--config", file.path().to_str().unwrap()]);
-    let client = client(&node);
+    let client = client(&node).await;
     node.running.signal(Signal::USR2);
     node.running.says("draining");
-    let [info] = &heard(client)[..] else {
+    let [info] = &heard(client).await[..] else {
         panic!("one line, and the end");
     };
     assert!(
@@ -55,28 +49,28 @@ fn on_sigusr2_a_node_sends_its_clients_away_and_ends() {
     );
 }
 
-#[test]
-fn tidings_drain_asks_the_node_and_waits_for_its_end() {
+#[tokio::test]
+async fn tidings_drain_asks_the_node_and_waits_for_its_end() {
     let file = settings("200ms", "0ms");
     let node = Node::start(&["--config", file.path().to_str().unwrap()]);
-    let client = client(&node);
+    let client = client(&node).await;
     let told = printed(&["drain", "--wait", "--http", &node.http]);
     assert_eq!(told, "node is draining; clients: 1\n");
-    assert_eq!(heard(client).len(), 1);
+    assert_eq!(heard(client).await.len(), 1);
     assert_eq!(node.running.end().0, Some(0));
     let again = complaint(tidings(&["drain", "--http", &node.http]));
     assert!(again.contains("cannot ask the node"), "{again}");
 }
 
-#[test]
-fn a_node_that_drains_leaves_at_once_when_it_is_told_to() {
+#[tokio::test]
+async fn a_node_that_drains_leaves_at_once_when_it_is_told_to() {
     let file = settings("1h", "1h");
     let node = Node::start(&["--config", file.path().to_str().unwrap()]);
-    let client = client(&node);
+    let client = client(&node).await;
     let asked = output(&["drain", "--json", "--http", &node.http]);
     assert!(text(&asked.stdout).contains("\"draining\":true"));
     node.running.says("draining");
     node.running.signal(Signal::TERM);
     assert_eq!(node.running.end().0, Some(0));
-    assert_eq!(heard(client).len(), 1, "it is told once");
+    assert_eq!(heard(client).await.len(), 1, "it is told once");
 }

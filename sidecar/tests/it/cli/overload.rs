@@ -2,7 +2,7 @@
 //! be written, and a lack of file descriptors.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -16,8 +16,7 @@ use tokio::time::Instant;
 use super::process::{Node, tidings};
 
 use crate::DEADLINE;
-
-const HELLO: &str = "CONNECT {\"verbose\":false}\r\n";
+use crate::client::{Client, QUIET};
 
 /// Sends the same text again and again, as fast as the node takes it, and reads the answers.
 struct Flood {
@@ -30,7 +29,7 @@ impl Flood {
         let mut stream = TcpStream::connect(&node.client).unwrap();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
         let bytes = what.repeat((64 << 10) / what.len() + 1);
-        stream.write_all(HELLO.as_bytes()).unwrap();
+        stream.write_all(QUIET.as_bytes()).unwrap();
         let mut answers = stream.try_clone().unwrap();
         let ended = Arc::new(AtomicBool::new(false));
         let is_ended = Arc::clone(&ended);
@@ -60,35 +59,6 @@ impl Drop for Flood {
     }
 }
 
-/// A client that sends a request and waits for the answer.
-struct Client(BufReader<TcpStream>);
-
-impl Client {
-    fn connect(addr: &str) -> Self {
-        let stream = TcpStream::connect(addr).unwrap();
-        stream.set_read_timeout(Some(DEADLINE)).unwrap();
-        let mut client = Self(BufReader::new(stream));
-        assert!(client.line().starts_with("INFO {"));
-        client.send(HELLO);
-        client
-    }
-
-    fn send(&mut self, text: &str) {
-        self.0.get_mut().write_all(text.as_bytes()).unwrap();
-    }
-
-    fn line(&mut self) -> String {
-        let mut line = String::new();
-        self.0.read_line(&mut line).expect("a line in time");
-        line.trim_end().to_owned()
-    }
-
-    fn ask(&mut self) {
-        self.send("PING\r\n");
-        assert_eq!(self.line(), "PONG");
-    }
-}
-
 /// Sends a GET request, and returns the status and the body of the answer.
 fn get(addr: &str, path: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(addr).unwrap();
@@ -113,17 +83,17 @@ fn metric(http: &str, name: &str) -> f64 {
         .unwrap()
 }
 
-#[test]
-fn clients_that_send_without_pause_delay_nobody() {
+#[tokio::test]
+async fn clients_that_send_without_pause_delay_nobody() {
     let node = Node::start(&[]);
-    let mut innocent = Client::connect(&node.client);
+    let mut innocent = Client::connect(&node.client).await;
     let floods = [
         Flood::start(&node, "PING\r\n"),
         Flood::start(&node, "SUB flood.a 1\r\nUNSUB 1\r\n"),
         Flood::start(&node, "PUB flood.b 1\r\nx\r\n"),
     ];
     for _ in 0..10 {
-        innocent.ask();
+        innocent.tell(QUIET).await;
         assert_eq!(get(&node.http, "/livez").0, 200);
     }
     assert!(floods.iter().all(Flood::is_going_on));
@@ -167,11 +137,11 @@ impl Silent {
 
     /// Checks that the node keeps running while it has lines
     /// for the log: each client that it closes makes one.
-    fn goes_on(mut self) {
+    async fn goes_on(mut self) {
         for _ in 0..3 {
-            let mut client = Client::connect(&self.client);
-            client.send("NONSENSE\r\n");
-            assert_eq!(client.line(), "-ERR 'Unknown Protocol Operation'");
+            let mut client = Client::connect(&self.client).await;
+            client.send("NONSENSE\r\n").await;
+            assert_eq!(client.line().await, "-ERR 'Unknown Protocol Operation'");
         }
         let begun = Instant::now();
         let lost = "tidings_log_lines_lost_total{reason=\"unwritten\"} ";
@@ -179,7 +149,7 @@ impl Silent {
             assert!(begun.elapsed() < DEADLINE, "lost lines are counted");
             thread::sleep(Duration::from_millis(5));
         }
-        Client::connect(&self.client).ask();
+        Client::connect(&self.client).await.tell(QUIET).await;
         assert!(self.runs());
         kill_process(Pid::from_child(&self.child), Signal::TERM).unwrap();
         assert_eq!(
@@ -198,23 +168,25 @@ impl Drop for Silent {
     }
 }
 
-#[test]
-fn a_log_that_nobody_reads_any_more_ends_nothing() {
-    Silent::start(Stdio::piped()).goes_on();
+#[tokio::test]
+async fn a_log_that_nobody_reads_any_more_ends_nothing() {
+    Silent::start(Stdio::piped()).goes_on().await;
 }
 
-#[test]
-fn a_log_on_a_full_disk_ends_nothing() {
-    Silent::start(File::options().write(true).open("/dev/full").unwrap()).goes_on();
+#[tokio::test]
+async fn a_log_on_a_full_disk_ends_nothing() {
+    Silent::start(File::options().write(true).open("/dev/full").unwrap())
+        .goes_on()
+        .await;
 }
 
-#[test]
-fn client_errors_do_not_flood_the_log() {
+#[tokio::test]
+async fn client_errors_do_not_flood_the_log() {
     let node = Node::start(&[]);
     for _ in 0..200 {
-        let mut client = Client::connect(&node.client);
-        client.send("NONSENSE\r\n");
-        client.line();
+        let mut client = Client::connect(&node.client).await;
+        client.send("NONSENSE\r\n").await;
+        client.line().await;
     }
     assert!(
         metric(
@@ -242,25 +214,25 @@ fn with_open_files(number: usize, command: &Command) -> Command {
 }
 
 /// Connects a client that sends a PING, and returns it with the answer.
-fn newcomer(addr: &str) -> (BufReader<TcpStream>, String) {
-    let mut client = BufReader::new(TcpStream::connect(addr).unwrap());
-    client.get_ref().set_read_timeout(Some(DEADLINE)).unwrap();
-    let mut line = String::new();
-    client.read_line(&mut line).expect("a greeting in time");
-    assert!(line.starts_with("INFO {"), "{line}");
+async fn newcomer(addr: &str) -> (Client, String) {
+    let mut client = Client::connect(addr).await;
     // The server may have closed the connection, but its answer can still be read.
-    let _ = client.get_mut().write_all(b"PING\r\n");
-    line.clear();
-    client.read_line(&mut line).expect("an answer in time");
-    (client, line.trim_end().to_owned())
+    let _ = client
+        .try_send(
+            "PING
+",
+        )
+        .await;
+    let answer = client.line().await;
+    (client, answer)
 }
 
 /// Connects clients until one is refused because there
 /// are too many. At most `max` clients are connected.
-fn crowd(node: &Node, max: usize) -> Vec<BufReader<TcpStream>> {
+async fn crowd(node: &Node, max: usize) -> Vec<Client> {
     let mut idle = Vec::new();
     let told = loop {
-        let (client, answer) = newcomer(&node.client);
+        let (client, answer) = newcomer(&node.client).await;
         idle.push(client);
         if answer != "PONG" {
             break answer;
@@ -271,17 +243,17 @@ fn crowd(node: &Node, max: usize) -> Vec<BufReader<TcpStream>> {
     idle
 }
 
-#[test]
-fn node_answers_when_clients_use_all_descriptors() {
+#[tokio::test]
+async fn node_answers_when_clients_use_all_descriptors() {
     let node = Node::start_as(|command| with_open_files(256, &command), &[]);
-    let mut first = Client::connect(&node.client);
-    let idle = crowd(&node, 250);
+    let mut first = Client::connect(&node.client).await;
+    let idle = crowd(&node, 250).await;
     // More silent callers than HTTP has connections.
     let silent: Vec<_> = (0..60)
         .map(|_| TcpStream::connect(&node.http).unwrap())
         .collect();
     assert_eq!(get(&node.http, "/livez").0, 200);
-    first.ask();
+    first.tell(QUIET).await;
     drop((idle, silent));
     let begun = Instant::now();
     while metric(&node.http, "tidings_sessions ") > 1.0 {
@@ -291,17 +263,17 @@ fn node_answers_when_clients_use_all_descriptors() {
         );
         thread::sleep(Duration::from_millis(5));
     }
-    Client::connect(&node.client).ask();
+    Client::connect(&node.client).await.tell(QUIET).await;
 }
 
-#[test]
-fn new_clients_get_an_error_when_no_descriptor_is_left() {
+#[tokio::test]
+async fn new_clients_get_an_error_when_no_descriptor_is_left() {
     // Fewer than the listeners and the node need together.
     let node = Node::start_as(|command| with_open_files(32, &command), &[]);
     // The clients' share is 24 files. An earlier refusal shows that descriptors ran out.
-    drop(crowd(&node, 24));
+    drop(crowd(&node, 24).await);
     let begun = Instant::now();
-    while newcomer(&node.client).1 != "PONG" {
+    while newcomer(&node.client).await.1 != "PONG" {
         assert!(begun.elapsed() < DEADLINE, "there is room again");
     }
     assert_eq!(get(&node.http, "/livez").0, 200);
