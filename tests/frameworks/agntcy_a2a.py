@@ -1,0 +1,44 @@
+"""An A2A client at n1 sends a message to an A2A agent at n2, over the NATS transport of AGNTCY's app SDK."""
+
+import asyncio
+
+from a2a.helpers import get_stream_response_text, new_text_message
+from a2a.server.agent_execution import AgentExecutor, RequestContext
+from a2a.server.events import EventQueue
+from a2a.server.request_handlers import DefaultRequestHandler
+from a2a.server.tasks import InMemoryTaskStore
+from a2a.types import AgentCapabilities, AgentCard, AgentInterface, Role, SendMessageRequest
+from agntcy_app_sdk.factory import AgntcyFactory
+from agntcy_app_sdk.semantic.a2a.client.config import ClientConfig, NatsTransportConfig
+from agntcy_app_sdk.semantic.a2a.server.card_bootstrap import InterfaceTransport
+from nodes import n1, n2
+
+
+class Shouter(AgentExecutor):
+    async def execute(self, context: RequestContext, event_queue: EventQueue) -> None:
+        await event_queue.enqueue_event(new_text_message(context.get_user_input().upper()))
+
+    async def cancel(self, context: RequestContext, event_queue: EventQueue) -> None:
+        raise NotImplementedError
+
+
+async def main() -> None:
+    factory = AgntcyFactory()
+    interface = AgentInterface(protocol_binding=InterfaceTransport.NATS_PATTERNS, url=f"{n2.nats_url}/shouter")
+    card = AgentCard(name="Shouter", version="1", capabilities=AgentCapabilities(), supported_interfaces=[interface])
+    handler = DefaultRequestHandler(agent_executor=Shouter(), task_store=InMemoryTaskStore(), agent_card=card)
+    session = factory.create_app_session()
+    await session.add_a2a_card(card, handler).start()
+    await n1.wait_for_member("shouter")
+
+    config = ClientConfig(nats_config=NatsTransportConfig(endpoint=n1.nats_url))
+    client = await factory.a2a(config).create(card)
+    request = SendMessageRequest(message=new_text_message("good news", role=Role.ROLE_USER))
+    answers = [get_stream_response_text(event) async for event in client.send_message(request)]
+    assert answers == ["GOOD NEWS"], answers
+
+    await client.close()
+    await session.stop_all_sessions()
+
+
+asyncio.run(main())
