@@ -8,13 +8,18 @@
 
 pub(crate) mod chitchat_starter;
 pub(crate) mod greetings;
-pub(crate) mod keys;
+#[cfg(test)]
+mod guard_tests;
 pub(crate) mod leave_tracker;
+#[cfg(test)]
+pub(crate) mod message_builder;
 pub(crate) mod publish_schedule;
 pub(crate) mod record_signer;
 pub(crate) mod shared;
 pub(crate) mod sink_feed;
 pub(crate) mod socket;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod test_node;
 pub(crate) mod write_barrier;
 pub(crate) mod written_state;
 
@@ -36,14 +41,12 @@ use crate::bucket::packed::bucket_text_bytes;
 use crate::config::Config;
 use crate::gossip::chitchat_starter::ChitchatStarter;
 use crate::gossip::greetings::Greetings;
-use crate::gossip::keys::bucket_key;
 use crate::gossip::publish_schedule::PublishSchedule;
 use crate::gossip::record_signer::RecordSigner;
 use crate::gossip::shared::GossipShared;
 use crate::gossip::sink_feed::SinkFeed;
 use crate::gossip::write_barrier::WriteBarrier;
 use crate::gossip::written_state::WrittenState;
-use crate::guard::gossip_message::{GossipMessage, NodeDelta};
 use crate::links::Links;
 use crate::peers::Peers;
 use crate::peers::observe::observe_nodes;
@@ -52,6 +55,8 @@ use crate::view::View;
 use crate::view::node_view::NodeView;
 use crate::view::store::ViewStore;
 use crate::view::topic_records::RECORDS_MAX;
+use crate::wire::gossip_message::{GossipMessage, NodeDelta};
+use crate::wire::keys::bucket_key;
 
 pub(crate) struct Gossip {
     pub(crate) handle: Arc<ChitchatHandle>,
@@ -260,8 +265,8 @@ impl Gossip {
             self.unwritten.drain(..count);
             let from = self.sent_version;
             let delta = self.handle.with_chitchat(|c| {
-                let own = c.self_chitchat_id().clone();
-                NodeDelta::beyond(from, &own, c.self_node_state())
+                let local_id = c.self_chitchat_id().clone();
+                NodeDelta::beyond(from, &local_id, c.self_node_state())
             });
             if let Some(delta) = delta.await {
                 self.shared.counters.eager_rounds.fetch_add(1, Relaxed);
@@ -354,13 +359,13 @@ impl Gossip {
             return;
         }
         let whole = self.handle.with_chitchat(|c| {
-            let own = c.self_chitchat_id().clone();
+            let local_id = c.self_chitchat_id().clone();
             let state = c.self_node_state();
             let values = state.key_values_including_deleted();
             let bytes: usize = values.map(|(_, value)| value.value.len()).sum();
             let is_short = bytes <= UPDATE_BYTES_MAX;
             is_short
-                .then(|| NodeDelta::beyond(0, &own, state))
+                .then(|| NodeDelta::beyond(0, &local_id, state))
                 .flatten()
         });
         match whole.await {

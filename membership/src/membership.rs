@@ -23,7 +23,6 @@ use crate::event::EventSink;
 use crate::gossip::Gossip;
 use crate::gossip::chitchat_starter::ChitchatStarter;
 use crate::gossip::greetings::Greetings;
-use crate::gossip::keys::LEFT_KEY;
 use crate::gossip::leave_tracker::LeaveTracker;
 use crate::gossip::publish_schedule::PublishSchedule;
 use crate::gossip::record_signer::RecordSigner;
@@ -41,6 +40,7 @@ use crate::view::View;
 use crate::view::store::ViewStore;
 use crate::view::watch::{ListenerWatch, TopicWatch, Watch};
 use crate::view::watch_filter::WatchFilter;
+use crate::wire::keys::LEFT_KEY;
 use crate::{AgentName, MemberId, Metadata, Pattern, Profile, Scope, Topic, TopicInfo};
 
 /// A node's membership service: it publishes the memberships of this node
@@ -79,8 +79,8 @@ impl Membership {
     /// Starts membership over a pipe. The view first contains only this node. The node finds peers
     /// through the seeds, which may change at any time and need not be up yet.
     ///
-    /// `own` identifies this node. Its incarnation must be greater than all earlier ones, or peers
-    /// ignore it. Gossip of another cluster is rejected.
+    /// `local_run` identifies this node. Its incarnation must be greater than all earlier ones, or
+    /// peers ignore it. Gossip of another cluster is rejected.
     ///
     /// The node signs its records with `credentials`. Without them, peers accept nothing from it,
     /// and it accepts nothing from them.
@@ -96,7 +96,7 @@ impl Membership {
     )]
     pub async fn start(
         config: Config,
-        own: NodeRun,
+        local_run: NodeRun,
         cluster: ClusterName,
         credentials: Option<Credentials>,
         pipe: Pipe,
@@ -108,18 +108,20 @@ impl Membership {
         config.check()?;
         let outbound = Arc::clone(&pipe.outbound);
         let gossip_shared = Arc::new(GossipShared::default());
-        let revoked = credentials.as_ref().map(|own| own.revocations.clone());
+        let revoked = credentials
+            .as_ref()
+            .map(|credentials| credentials.revocations.clone());
         let keyring = Keyring::new(credentials);
         let mut starter = ChitchatStarter::new(
             config.clone(),
-            own.clone(),
+            local_run.clone(),
             cluster,
             keyring.clone(),
             pipe,
             gossip_shared.clone(),
         )?;
         let handle = Arc::new(starter.start(None).await?);
-        let views = Arc::new(ViewStore::new(&config, own.clone()));
+        let views = Arc::new(ViewStore::new(&config, local_run.clone()));
         let written = WrittenState::new(&views.snapshot().local);
         let token = token.child_token();
         let write_barrier = Arc::<WriteBarrier>::default();
@@ -141,7 +143,7 @@ impl Membership {
             handles,
             shared: gossip_shared,
             views,
-            peers: Peers::new(&config, own),
+            peers: Peers::new(&config, local_run),
             feed: SinkFeed::new(events),
             record_signer: starter.record_signer(),
             revoked,
@@ -394,7 +396,7 @@ impl Membership {
     /// show. A second one within a minute is final.
     pub async fn failed(&self) -> GossipError {
         let reason = self.shared.gossip.failure.wait().await;
-        GossipError::Broken(anyhow::Error::msg(reason.clone()))
+        GossipError::Broken(reason.as_str().into())
     }
 
     /// Replaces the credentials, which must be of the same node. The node signs all its records

@@ -26,8 +26,9 @@ use clap::Args;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value as Json};
-use tidings::{ConfigError, Identity};
-use tidings_sidecar::{Config, gateway};
+use tidings::Identity;
+use tidings::config::ConfigError;
+use tidings_servers::{Config, gateway};
 
 use convert::convert;
 use layer::{Layer, merge};
@@ -221,11 +222,12 @@ mod tests {
     use std::io::Write;
     use std::time::Duration;
 
-    use tidings::{Authority, ClusterName, Net, Seed, SystemNet, Validity};
+    use tidings::config::{Net, Seed, SystemNet};
+    use tidings::identity::{Authority, ClusterName, Validity};
 
     use clap::Parser;
     use proptest::{collection, prelude::*, sample};
-    use tidings_sidecar::Sidecar;
+    use tidings_servers::Sidecar;
     use tokio::runtime::Builder;
 
     use super::*;

@@ -16,7 +16,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
-use tidings::{Identity, Incarnation, LinksConfig, Net, Validity};
+use tidings::Identity;
+use tidings::config::{LinksConfig, Net};
+use tidings::identity::Validity;
+use tidings::view::Incarnation;
 use tidings_transport::{
     Budget, Credit, GossipReceiver, Gossiped, Local, Peer, Receive, Transport, Violation,
 };
@@ -26,13 +29,11 @@ use tokio_util::sync::CancellationToken;
 use self::forger::{Forger, OutgoingGossip};
 use self::gossip_codec::NodeRun;
 use crate::host::Environment;
-use crate::host::name;
 use crate::host::sim_net::SimNet;
-use crate::host::task_group::TaskGroup;
-use crate::journal::Journal;
-use crate::journal::event::TraceEvent;
+use crate::journal::{Journal, TraceEvent};
 use crate::network::Network;
-use crate::seed;
+use crate::task_group::TaskGroup;
+use crate::{name, seed};
 
 /// A host that runs a Byzantine member.
 #[derive(Debug)]
@@ -77,7 +78,7 @@ impl ByzantineHost {
             tasks.tracker.clone(),
             tasks.token.clone(),
         )?;
-        let own = NodeRun {
+        let local_run = NodeRun {
             name: name.to_string(),
             incarnation,
             addr: transport.advertise(),
@@ -93,7 +94,7 @@ impl ByzantineHost {
             redial_after: BTreeMap::new(),
         };
         let pause = Duration::from_secs_f64(1.0 / liar.rate);
-        let forger = Forger::new(cluster, own, peers, liar, random);
+        let forger = Forger::new(cluster, local_run, peers, liar, random);
         let random = seed::stream(seed, "liar's pauses", &[number as u64]);
         let running = sender.run(forger, gossip, pause, random);
         let running = gossiping.clone().run_until_cancelled_owned(running);

@@ -8,7 +8,8 @@ pub mod draw;
 pub mod event;
 
 use serde::{Deserialize, Serialize};
-use tidings::{LinksConfig, Metadata, Overflow, Pattern, QueueGroup, Scope, Topic};
+use tidings::config::{LinksConfig, Overflow};
+use tidings::{Metadata, Pattern, QueueGroup, Scope, Topic};
 
 use crate::network::conditions::Conditions;
 use crate::plan::byzantine_config::ByzantineConfig;
@@ -139,6 +140,11 @@ impl Default for Plan {
 }
 
 impl Plan {
+    /// Appends an event that happens `at` seconds.
+    fn add(&mut self, at: f64, event: PlanEvent) {
+        self.event.push(Timed { at, event });
+    }
+
     /// Parses a plan, and checks that its events name hosts and topics that can exist.
     pub fn parse(text: &str) -> Result<Self, PlanError> {
         let plan: Self = toml::from_str(text)?;
@@ -238,6 +244,11 @@ impl Plan {
         &self.scopes[agent % self.scopes.len()]
     }
 }
+
+/// The number of resources of the MCP server. A client listens for all of them.
+pub const RESOURCES: u32 = 8;
+/// The number of resources that change in drawn plans.
+pub const CHANGING: u32 = 4;
 
 /// Returns the name of a topic of the workload.
 pub(crate) fn workload_topic(number: usize) -> String {

@@ -18,7 +18,8 @@ use rand::Rng;
 use rand::seq::IteratorRandom;
 use rand_chacha::ChaCha8Rng;
 use serde::{Deserialize, Serialize};
-use tidings::{Authority, Net, Validity};
+use tidings::config::Net;
+use tidings::identity::{Authority, Validity};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -26,18 +27,16 @@ use tokio_util::task::TaskTracker;
 use self::situation_counts::SituationCounts;
 use crate::byzantine::ByzantineHost;
 use crate::clients::agent::Agent;
-use crate::host::name;
 use crate::host::sim_net::SimNet;
-use crate::host::task_group::TaskGroup;
 use crate::host::{Environment, Host};
-use crate::journal::event::{Phase, TraceEvent};
-use crate::journal::reported_violations::{self, ReportedViolation};
-use crate::journal::{Journal, Line};
+use crate::journal::reported_violations::ReportedViolation;
+use crate::journal::{Journal, Line, Phase, TraceEvent, reported_violations};
 use crate::network::{Network, Traffic};
-use crate::oracle::views::{Expected, compare_topic_records};
-use crate::oracle::{self, detection};
+use crate::oracle::cluster::detection;
+use crate::oracle::cluster::views::{Expected, compare_topic_records};
 use crate::plan::Plan;
-use crate::seed;
+use crate::task_group::TaskGroup;
+use crate::{name, oracle, seed};
 
 /// The interval at which the counters of all nodes are read.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -119,7 +118,7 @@ impl Simulation {
             .clone()
             .run_until_cancelled_owned(network.clone().drive());
         TaskTracker::new().spawn(driving);
-        let journal = Journal::new(oracle::all::all(), &plan, keep_lines);
+        let journal = Journal::new(oracle::all(), &plan, keep_lines);
         let began = Instant::now();
         let clock = SimNet::new(network.clone(), 0, began, 0, TaskGroup::default());
         // This is longer than the error of any clock.
@@ -196,22 +195,23 @@ impl Simulation {
             .set(None, None, &self.env.plan.network.clone());
         for host in 0..self.hosts.len() {
             let is_down = self.env.plan.down.contains(&host);
-            let own = &mut self.hosts[host];
-            own.freeze(&self.env, false);
+            let machine = &mut self.hosts[host];
+            machine.freeze(&self.env, false);
             if is_down
-                || own
+                || machine
                     .instance()
                     .is_some_and(|instance| instance.expires.is_some())
             {
-                own.crash(&self.env);
+                machine.crash(&self.env);
             }
             // A disconnected session learns of it only by reading on, and so does the ground truth.
-            own.instance()
+            machine
+                .instance()
                 .into_iter()
                 .flat_map(|instance| instance.agents.values())
                 .for_each(Agent::resume);
             if !is_down {
-                own.start(&self.env, None).await?;
+                machine.start(&self.env, None).await?;
                 self.restore_agents(host);
             }
         }

@@ -6,9 +6,9 @@ use chitchat::ChitchatId;
 use tidings_identity::VerifiedCertificate;
 use tokio::time::Instant;
 
-use super::gossip_message::{NodeDelta, Value};
-use super::reader::COUNT_MAX;
-use super::state_budget::{RUN_BYTES_MAX, value_bytes};
+use crate::guard::state_budget::{RUN_BYTES_MAX, value_bytes};
+use crate::wire::gossip_message::{NodeDelta, Value};
+use crate::wire::reader::COUNT_MAX;
 
 /// Partially received states, which are too long for one message.
 ///
@@ -76,9 +76,9 @@ impl PartialStates {
         if let Some(part) = self.part(to, node, version) {
             return part.version;
         }
-        let is_own = to == node.gossip_advertise_addr;
+        let is_direct = to == node.gossip_advertise_addr;
         let is_wanted = || self.accepts_from(to, node, now) && !self.is_sending(to, now);
-        match is_own || is_wanted() {
+        match is_direct || is_wanted() {
             true => version,
             false => COUNT_MAX - 1,
         }
@@ -101,8 +101,8 @@ impl PartialStates {
     ) -> PartialState {
         let before = self.parts.remove(node);
         let turns = before.as_ref().map_or(0, |part| part.turns + 1);
-        let own = before.filter(|part| part.source == from && part.version > beyond);
-        own.unwrap_or_else(|| PartialState {
+        let continued = before.filter(|part| part.source == from && part.version > beyond);
+        continued.unwrap_or_else(|| PartialState {
             source: from,
             started: now,
             last_received: now,
@@ -204,7 +204,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::guard::test_node::node;
+    use crate::gossip::test_node::node;
 
     fn addr(n: u8) -> SocketAddr {
         node(n, 1).gossip_advertise_addr

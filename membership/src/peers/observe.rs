@@ -6,10 +6,10 @@ use chitchat::{Chitchat, ChitchatId, NodeState};
 use tidings_identity::{Incarnation, NodeId, NodeRun, Revocations};
 use tokio::time::Instant;
 
-use crate::gossip::keys::CERTIFICATE_KEY;
-use crate::guard::signed_record::{shown_validity, text};
 use crate::peers::Peers;
 use crate::peers::peer::{ObservedNode, Peer};
+use crate::wire::keys::CERTIFICATE_KEY;
+use crate::wire::signed_record::{shown_validity, text};
 
 /// Returns the newest incarnation of each other node in the gossip state.
 pub(crate) fn observe_nodes(
@@ -19,9 +19,13 @@ pub(crate) fn observe_nodes(
     heard: &BTreeMap<NodeId, (NodeRun, Instant)>,
 ) -> Vec<ObservedNode> {
     let live: BTreeSet<&ChitchatId> = chitchat.live_nodes().collect();
-    let own = chitchat.self_chitchat_id();
+    let local_id = chitchat.self_chitchat_id();
     let mut newest: Vec<(&ChitchatId, &NodeState)> = Vec::new();
-    for (id, state) in chitchat.node_states().iter().filter(|(id, _)| *id != own) {
+    for (id, state) in chitchat
+        .node_states()
+        .iter()
+        .filter(|(id, _)| *id != local_id)
+    {
         match newest.last_mut() {
             // States are sorted by name, incarnation and address.
             Some(last) if last.0.node_id == id.node_id => *last = (id, state),

@@ -185,9 +185,8 @@ mod tests {
     use tidings_identity::{Incarnation, NodeRun};
 
     use super::*;
-    use crate::MemberId;
     use crate::view::joins::Joins;
-    use crate::{Metadata, Pattern, Profile, QueueGroup, Scope, Topic};
+    use crate::{MemberId, Metadata, Pattern, Profile, QueueGroup, Scope, Topic};
 
     const TOPICS: [&str; 4] = ["a", "b", "a.*", ">"];
     const ALL: usize = usize::MAX;
@@ -357,7 +356,8 @@ mod tests {
                     ..
                 } => contents.get_mut(&node).is_some_and(|(_, m)| {
                     let before = m.get_mut(&(pattern.to_string(), member));
-                    before.is_some_and(|own| std::mem::replace(own, metadata.clone()) != metadata)
+                    before
+                        .is_some_and(|known| std::mem::replace(known, metadata.clone()) != metadata)
                 }),
                 Event::Left {
                     node,

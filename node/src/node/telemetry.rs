@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use super::Node;
+use crate::core::stats::usage::Usage;
+use crate::features::spans::{Spans, Tracer};
 use crate::session::Sessions;
-use crate::spans::{Spans, Tracer};
-use crate::stats::usage::Usage;
 
 /// Makes a node count its [usage](Usage) for as long as this exists.
 #[derive(Debug)]
 pub struct UsageMeter(Arc<Sessions>);
 
 impl Node {
-    /// Makes the node record [spans](crate::Span) from now on. Returns none if it does so already.
+    /// Makes the node record [spans](crate::monitoring::Span) from now on. Returns none if it does so already.
     ///
     /// It records the messages whose header `traceparent` is sampled. For a share `sample`, from 0
     /// to 1, of the messages that are published here without that header, it begins a trace.
@@ -20,7 +20,7 @@ impl Node {
         let sessions = self.sessions();
         let counters = Arc::clone(&sessions.broker.counters);
         let (tracer, spans) = Tracer::new(sample, sessions.clock.clone(), counters);
-        sessions.broker.tracer.set(tracer).ok().map(|()| spans)
+        sessions.features.tracer.set(tracer).ok().map(|()| spans)
     }
 
     /// Returns the messages that were published here by topic and identity. The node counts them

@@ -2,22 +2,24 @@ use std::time::Duration;
 
 use rand::Rng;
 use rand::seq::IndexedRandom;
+use tidings::assured::{AssuredOptions, WaitFor};
+use tidings::config::MailboxConfig;
+use tidings::errors::{BroadcastError, OpenError, PresenceError, RecvError, SubscribeError};
+use tidings::monitoring::LinkInfo;
+use tidings::view::NotEverywhere;
 use tidings::{
-    AssuredOptions, Audience, BroadcastError, BroadcastOptions, Congestion, Delivery, Inbox,
-    LinkInfo, MailboxConfig, MemberId, Message, Metadata, Node, NotEverywhere, OpenError, Pattern,
-    PresenceError, Receipt, RecvError, Scope, Session, SessionOptions, SubscribeError, Topic,
-    WaitFor,
+    Audience, BroadcastOptions, Congestion, Delivery, Inbox, MemberId, Message, Metadata, Node,
+    Pattern, Receipt, Scope, Session, SessionOptions, Topic,
 };
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::clients::session;
-use crate::host::name;
-use crate::host::task_group::TaskGroup;
-use crate::journal::Journal;
-use crate::journal::event::{Reach, SessionNumber, TraceEvent};
+use crate::journal::{Journal, SessionNumber, TraceEvent};
+use crate::plan::event::Reach;
 use crate::plan::{Plan, workload_topic};
-use crate::seed;
+use crate::task_group::TaskGroup;
+use crate::{name, seed};
 
 /// A scripted session on a host. It does what the plan
 /// says, and records what it receives in the journal.
@@ -99,8 +101,8 @@ impl Agent {
     /// Sets the metadata of all its memberships of this pattern.
     pub fn update(&mut self, pattern: &Pattern, metadata: &Metadata) -> Result<(), PresenceError> {
         self.session.update_all(pattern, metadata.clone())?;
-        let own = self.members.iter().filter(|(_, own)| own == pattern);
-        let members = own.map(|(member, _)| *member).collect();
+        let matching = self.members.iter().filter(|(_, joined)| joined == pattern);
+        let members = matching.map(|(member, _)| *member).collect();
         self.journal.record(TraceEvent::Updated {
             session: self.number,
             members,
@@ -111,7 +113,11 @@ impl Agent {
 
     /// Ends its oldest membership of this pattern, if it has one.
     pub fn unsubscribe(&mut self, pattern: &Pattern) {
-        let Some(at) = self.members.iter().position(|(_, own)| own == pattern) else {
+        let Some(at) = self
+            .members
+            .iter()
+            .position(|(_, joined)| joined == pattern)
+        else {
             return;
         };
         let (member, _) = self.members.remove(at);
@@ -274,7 +280,9 @@ impl Agent {
             journal.record(TraceEvent::Resolved {
                 session,
                 number,
-                outcomes: members.map(|own| (own.member, own.outcome)).collect(),
+                outcomes: members
+                    .map(|report| (report.member, report.outcome))
+                    .collect(),
                 took_ms: began.elapsed().as_millis() as u64,
             });
         });

@@ -1,15 +1,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings::{
-    BroadcastError, Delivery, FROM_HEADER, Gathered, Inbox, MemberId, Message, Node, Pattern,
-    RequestError, Session, Topic,
-};
+use tidings::errors::BroadcastError;
+use tidings::requests::{FROM_HEADER, Gathered, RequestError};
+use tidings::{Delivery, Inbox, MemberId, Message, Node, Pattern, Session, Topic};
 use tokio::time::{Instant, timeout};
 
 use crate::clients::{server, session};
-use crate::journal::Journal;
-use crate::journal::event::{RequestKind, RequestResult, SessionNumber, TraceEvent};
+use crate::journal::{Journal, SessionNumber, TraceEvent};
+use crate::plan::event::{RequestKind, RequestResult};
 
 /// A request that a client sends from a host, in a session of its own.
 #[derive(Debug)]
@@ -62,14 +61,14 @@ impl Request {
     /// Sends the request as clients of the gateway do:
     /// they have subscribed to their reply inboxes before.
     async fn by_inbox(&self, number: SessionNumber, session: &Session, mut inbox: Inbox) {
-        let own = format!("_INBOX.{number}");
-        let pattern: Pattern = format!("{own}.*").parse().expect("it is a pattern");
+        let prefix = format!("_INBOX.{number}");
+        let pattern: Pattern = format!("{prefix}.*").parse().expect("it is a pattern");
         // The node is leaving.
         if session.subscribe(&pattern).is_err() {
             return;
         }
         let (question, mut message, began) = self.begin(number);
-        message.reply_to = Some(format!("{own}.0").parse().expect("it is a topic"));
+        message.reply_to = Some(format!("{prefix}.0").parse().expect("it is a topic"));
         let (ending, answer) = match session.broadcast(message) {
             Err(error) => (self.refused(&error), None),
             Ok(_) => match timeout(self.limit, inbox.recv()).await {
@@ -108,7 +107,10 @@ impl Request {
             }
             read.extend(said);
         }
-        let silent = silent.iter().map(|own| (own.member, own.outcome)).collect();
+        let silent = silent
+            .iter()
+            .map(|report| (report.member, report.outcome))
+            .collect();
         self.journal.record(TraceEvent::Gathered {
             question,
             answers: read,

@@ -1,14 +1,15 @@
 use std::sync::{Arc, Weak};
 
+use tidings::errors::{BroadcastError, OpenError, RecvError, SubscribeError};
+use tidings::requests::AnswerError;
 use tidings::{
-    AnswerError, BroadcastError, Delivery, Inbox, MemberId, Message, Node, OpenError, Pattern,
-    QueueGroup, RecvError, Scope, Session, SessionOptions, SubscribeError, SubscribeOptions, Topic,
+    Delivery, Inbox, MemberId, Message, Node, Pattern, QueueGroup, Scope, Session, SessionOptions,
+    SubscribeOptions, Topic,
 };
 
 use crate::clients::session;
-use crate::host::task_group::TaskGroup;
-use crate::journal::Journal;
-use crate::journal::event::{SessionNumber, TraceEvent};
+use crate::journal::{Journal, SessionNumber, TraceEvent};
+use crate::task_group::TaskGroup;
 
 /// A session on a host that answers the requests it receives, or forwards them.
 #[derive(Debug)]

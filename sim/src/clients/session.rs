@@ -1,9 +1,10 @@
 //! Opens and ends the sessions of all clients, and records that.
 
-use tidings::{Inbox, Node, OpenError, Overflow, Session, SessionOptions};
+use tidings::config::Overflow;
+use tidings::errors::OpenError;
+use tidings::{Inbox, Node, Session, SessionOptions};
 
-use crate::journal::Journal;
-use crate::journal::event::{SessionNumber, TraceEvent};
+use crate::journal::{Journal, SessionNumber, TraceEvent};
 
 /// Opens a session on the node of this host, for the client with this number.
 pub(super) fn open(

@@ -1,6 +1,7 @@
-use tidings::{Carried, Incarnation, LinkInfo, LinkNumber};
+use tidings::monitoring::{Carried, LinkInfo, LinkNumber};
+use tidings::view::Incarnation;
 
-use crate::host::name;
+use crate::name;
 
 /// A link as the node at one of its ends reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,7 +1,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use tidings::{Event, MemberId, Metadata, NodeId};
+use tidings::view::Event;
+use tidings::{MemberId, Metadata, NodeId};
 
 /// The state that the events of one watch add up to. It finds events
 /// that are impossible, such as a leave of a member that is not there.
@@ -16,9 +17,9 @@ pub struct WatchReplay {
 
 impl WatchReplay {
     /// Starts with this node only.
-    pub fn new(own: NodeId) -> Self {
+    pub fn new(local: NodeId) -> Self {
         Self {
-            nodes: [own].into(),
+            nodes: [local].into(),
             ..Self::default()
         }
     }

@@ -5,9 +5,8 @@ use std::time::Duration;
 use tidings::{MemberId, Scope};
 
 use crate::journal::absences::Absences;
-use crate::journal::event::{Reach, SessionNumber, TraceEvent};
-use crate::journal::ground_truth::GroundTruth;
-use crate::oracle::Oracle;
+use crate::journal::{GroundTruth, Oracle, SessionNumber, TraceEvent};
+use crate::plan::event::Reach;
 
 /// The time that the nodes hold messages for each other.
 pub(super) const HOLD: Duration = Duration::from_secs(10);

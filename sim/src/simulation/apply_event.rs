@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use tidings::{
-    AssuredOptions, BroadcastError, PresenceError, Scope, SubscribeError, Topic, TopicInfo, WaitFor,
-};
+use tidings::assured::{AssuredOptions, WaitFor};
+use tidings::errors::{BroadcastError, PresenceError, SubscribeError};
+use tidings::topics::TopicInfo;
+use tidings::{Scope, Topic};
 
 use crate::clients::agent::Agent;
 use crate::host::NodeInstance;
-use crate::journal::event::TraceEvent;
+use crate::journal::TraceEvent;
 use crate::plan;
 use crate::plan::event::PlanEvent;
 use crate::simulation::Simulation;
@@ -252,7 +253,7 @@ impl Simulation {
         let options = AssuredOptions {
             timeout: Duration::from_millis(timeout_ms)
                 .try_into()
-                .expect("a plan has times that can be"),
+                .expect("a plan's timeouts are within bounds"),
             wait_for: match acknowledged {
                 true => WaitFor::Acknowledged,
                 false => WaitFor::Taken,

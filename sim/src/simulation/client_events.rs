@@ -3,20 +3,20 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidings::{Node, SessionOptions, SubscribeError, Topic};
+use tidings::errors::SubscribeError;
+use tidings::{Node, SessionOptions, Topic};
 
 use tokio::time::Instant;
 
-use crate::clients::kept;
-use crate::clients::replica;
 use crate::clients::request::Request;
 use crate::clients::server::Server;
 use crate::clients::stream::{Follower, Writer};
+use crate::clients::{kept, replica};
 use crate::host::NodeInstance;
-use crate::journal::event::{RequestKind, TraceEvent};
-use crate::plan;
-use crate::plan::event::PlanEvent;
+use crate::journal::TraceEvent;
+use crate::plan::event::{PlanEvent, RequestKind};
 use crate::simulation::Simulation;
+use crate::{name, plan};
 
 /// The first agent number that servers use on a host.
 const SERVING: usize = 1_000;
@@ -117,7 +117,9 @@ impl Simulation {
             } => {
                 let begun = self.env.journal.truth(|truth| {
                     let streams = &truth.streams;
-                    streams.iter().rposition(|own| own.stream == *stream)
+                    streams
+                        .iter()
+                        .rposition(|started| started.stream == *stream)
                 });
                 if let Some(begun) = begun {
                     self.follow(*host, begun, (*from, *pause_ms));
@@ -238,7 +240,7 @@ impl Simulation {
     /// Publishes that a resource has changed.
     fn change(&self, node: &Node, host: usize, resource: u32) {
         let options = SessionOptions {
-            scope: replica::scope(),
+            scope: name::replica_scope(),
             ..SessionOptions::default()
         };
         let Ok((session, _inbox)) = node.session(options) else {

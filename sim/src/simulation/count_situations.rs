@@ -1,12 +1,12 @@
 //! Recognises the rare situations that `SituationCounts` counts.
 
-use tidings::{GossipFault, Outcome};
+use tidings::assured::Outcome;
+use tidings::monitoring::GossipFault;
 
-use crate::host::name;
-use crate::journal::event::RequestResult;
-use crate::journal::ground_truth::GroundTruth;
+use crate::journal::GroundTruth;
+use crate::name;
 use crate::plan::byzantine_config::Lie;
-use crate::plan::event::PlanEvent;
+use crate::plan::event::{PlanEvent, RequestResult};
 use crate::simulation::Simulation;
 
 impl Simulation {
@@ -100,7 +100,7 @@ impl Simulation {
         ] {
             let times = self.env.journal.truth(|truth| {
                 let outcomes = truth.outcomes.iter();
-                let same = outcomes.filter(|((_, own), _)| *own == outcome);
+                let same = outcomes.filter(|((_, counted), _)| *counted == outcome);
                 same.map(|(_, times)| *times as u64).sum()
             });
             self.situations.add(situation, times);
@@ -123,7 +123,7 @@ impl Simulation {
         ] {
             let times = self.env.journal.truth(|truth| {
                 let endings = truth.request_results.iter();
-                let same = endings.filter(|((_, own), _)| *own == ending);
+                let same = endings.filter(|((_, counted), _)| *counted == ending);
                 same.map(|(_, times)| *times).sum()
             });
             self.situations.add(situation, times);

@@ -1,10 +1,11 @@
 //! The agents that subscribe and publish by themselves.
 
 use rand::Rng;
-use tidings::{BroadcastError, SubscribeError};
+use tidings::errors::{BroadcastError, SubscribeError};
 
-use crate::clients::agent::{self, Agent};
-use crate::journal::event::Reach;
+use crate::clients::agent;
+use crate::clients::agent::Agent;
+use crate::plan::event::Reach;
 use crate::plan::workload_topic;
 use crate::simulation::Simulation;
 
@@ -27,8 +28,8 @@ impl Simulation {
         } else {
             1
         };
-        let (bytes, own) = (plan.payload_bytes, &mut self.hosts[host]);
-        if own.is_frozen() {
+        let (bytes, machine) = (plan.payload_bytes, &mut self.hosts[host]);
+        if machine.is_frozen() {
             return;
         }
         self.restore_agents(host);

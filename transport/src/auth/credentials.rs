@@ -1,15 +1,17 @@
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use quinn::{ClientConfig, ServerConfig};
+use quinn::{ClientConfig, Connection, ServerConfig};
+use rustls::CertificateError;
+use rustls::pki_types::{ServerName, UnixTime};
 use rustls::time_provider::TimeProvider;
 use tidings_identity::{ClusterName, Identity, NodeId, Policies, Revocations, Validity};
 use tokio::sync::Notify;
 use tracing::warn;
 
-use crate::auth::own_certificate::refusal;
-use crate::auth::tls::{self, ClusterVerifier, TlsError};
-use crate::link::Link;
+use crate::auth::tls;
+use crate::auth::tls::{ClusterVerifier, TlsError};
 use crate::net::WallClock;
 use crate::{CloseCode, Config, Net, quic};
 
@@ -74,7 +76,7 @@ impl Credentials {
         let clock = Arc::new(WallClock(net));
         let revocations = Revocations::new(identity);
         let tls = tls::configs(identity, &revocations, clock.clone())?;
-        report(&tls.verifier, identity, &clock);
+        warn_if_refused(&tls.verifier, identity, &clock);
         let server = quic::server(config, tls.server, clock.clone());
         let present = Present {
             client: quic::client(tls.client, &server),
@@ -110,7 +112,7 @@ impl Credentials {
             });
         }
         let tls = tls::configs(identity, &self.revocations, self.clock.clone())?;
-        report(&tls.verifier, identity, &self.clock);
+        warn_if_refused(&tls.verifier, identity, &self.clock);
         let mut present = self.present.lock();
         // The rest of the configuration stays, and with it the Retry tokens that peers hold.
         present.server.crypto = Arc::new(tls.server);
@@ -139,33 +141,112 @@ impl Credentials {
         self.present.lock().validity
     }
 
-    /// Returns why a link that is up must end, or `None` if it may stay. Checks only what can
-    /// change while the identity stays: revocation and expiry.
-    pub(crate) fn rejection(&self, link: &Link) -> Option<CloseCode> {
-        let not_before = link.validity.not_before();
-        if self.revocations.is_revoked(link.peer.name(), not_before) {
+    /// Returns why the link to a peer with a certificate of this validity must end, or `None` if it
+    /// may stay. Checks only revocation and expiry, which change without a renewal.
+    pub(crate) fn rejection(&self, peer: &NodeId, validity: Validity) -> Option<CloseCode> {
+        if self.revocations.is_revoked(peer, validity.not_before()) {
             return Some(CloseCode::Revoked);
         }
-        let is_over = link.validity.is_over(self.clock.0.unix_time());
+        let is_over = validity.is_over(self.clock.0.unix_time());
         is_over.then_some(CloseCode::Expired)
     }
 
     /// Like [`rejection`](Self::rejection), but repeats every check of a handshake,
     /// which takes longer.
-    pub(crate) fn full_rejection(&self, link: &Link) -> Option<CloseCode> {
+    pub(crate) fn full_rejection(&self, connection: &Connection) -> Option<CloseCode> {
         let now = self.clock.current_time()?;
         let verifier = self.present.lock().verifier.clone();
-        verifier.rejection(&link.connection, now)
+        verifier.rejection(connection, now)
     }
 }
 
-/// Logs why other nodes refuse this identity, if they do.
-fn report(verifier: &ClusterVerifier, identity: &Identity, clock: &WallClock) {
+/// Logs why other nodes refuse this identity, if they do. In a handshake this node would get only
+/// a TLS alert, which is the same for many reasons.
+fn warn_if_refused(verifier: &ClusterVerifier, identity: &Identity, clock: &WallClock) {
     let now = clock.current_time();
     if let Some(reason) = now.and_then(|now| refusal(verifier, identity, now)) {
         warn!(
             reason,
             "other nodes with the same authorities refuse this node's certificate"
         );
+    }
+}
+
+/// Returns why nodes with the same authorities refuse this identity, or `None` if they accept it.
+///
+/// The expiry of the node's own certificate is left out, because the node reports it elsewhere.
+fn refusal(verifier: &ClusterVerifier, identity: &Identity, now: UnixTime) -> Option<String> {
+    let unix_time = Duration::from_secs(now.as_secs());
+    if identity.validity().is_over(unix_time) {
+        return None;
+    }
+    let name = ServerName::try_from(identity.cluster().any_node()).ok()?;
+    match verifier.verify_chain(&identity.chain(), &name, now) {
+        Ok(()) => None,
+        Err(rustls::Error::InvalidCertificate(error)) => Some(explain(&error)),
+        Err(error) => Some(error.to_string()),
+    }
+}
+
+fn explain(error: &CertificateError) -> String {
+    use CertificateError::*;
+    let reason = match error {
+        Expired | ExpiredContext { .. } => "an intermediate certificate in node.pem has expired",
+        NotValidYet | NotValidYetContext { .. } => {
+            "it or an intermediate certificate is not valid yet: check the clock of this machine"
+        }
+        UnknownIssuer => {
+            "no authority in ca.pem has issued it, or node.pem lacks an intermediate certificate"
+        }
+        BadSignature => {
+            "the authority in ca.pem has the name of its issuer, but another key, or an RSA key \
+             below 2048 bits"
+        }
+        InvalidPurpose | InvalidPurposeContext { .. } => {
+            "it must allow both server and client authentication"
+        }
+        UnsupportedSignatureAlgorithmContext { .. }
+        | UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "an authority has signed with a key or algorithm that nodes do not support: use \
+             Ed25519, ECDSA with P-256 or P-384, or RSA, with SHA-256 or longer hashes"
+        }
+        other => return other.to_string(),
+    };
+    reason.to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::time_provider::DefaultTimeProvider;
+    use tidings_identity::Authority;
+
+    use super::*;
+
+    const NOW: Duration = Duration::from_secs(1_800_000_000);
+    const HOUR: Duration = Duration::from_secs(3_600);
+
+    /// Returns the refusal of a certificate of `issuer` by nodes that trust `trusted`.
+    fn refused(issuer: &Authority, trusted: &Authority, begins: Duration) -> Option<String> {
+        let validity = Validity::between(begins, begins + HOUR).unwrap();
+        let node = issuer.issue(&"n1".parse().unwrap(), validity).unwrap();
+        let ca = trusted.certificate_pem();
+        let identity = Identity::from_pem(ca, &node.certificate_pem, &node.key_pem).unwrap();
+        let revocations = Revocations::new(&identity);
+        let tls = tls::configs(&identity, &revocations, Arc::new(DefaultTimeProvider)).unwrap();
+        refusal(&tls.verifier, &identity, UnixTime::since_unix_epoch(NOW))
+    }
+
+    #[test]
+    fn node_learns_why_others_refuse_its_certificate() {
+        let validity = Validity::between(NOW - HOUR, NOW + HOUR).unwrap();
+        let [prod, other] =
+            ["prod", "other"].map(|c| Authority::create(&c.parse().unwrap(), validity).unwrap());
+        assert_eq!(refused(&prod, &prod, NOW), None);
+        let reason = refused(&prod, &prod, NOW + HOUR).unwrap();
+        assert!(reason.contains("not valid yet"), "{reason}");
+        let reason = refused(&prod, &other, NOW).unwrap();
+        assert!(reason.contains("no authority in ca.pem"), "{reason}");
+        // `log_expiry` reports this one.
+        assert_eq!(refused(&prod, &prod, NOW - 2 * HOUR), None);
     }
 }

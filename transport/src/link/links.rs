@@ -14,19 +14,19 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use crate::auth::credentials::Credentials;
-use crate::control::KIND_BYTES;
 use crate::control::gossip_inbox::GossipInbox;
-use crate::gap::Gaps;
-use crate::handshake::refusal::RefusalLog;
-use crate::handshake::suspensions::Suspensions;
 use crate::link::Link;
+use crate::link::refusal::RefusalLog;
+use crate::link::suspensions::Suspensions;
+use crate::link::tasks::Tasks;
 use crate::mesh::{DIALS_MAX, DialStep, Effect, Mesh};
+use crate::peer::gap::Gaps;
 use crate::stats::Counters;
-use crate::tasks::Tasks;
+use crate::wire::control::KIND_BYTES;
 use crate::{CloseCode, Config, Gossiped, Local, Peer};
 
-/// The peers and links of a node, and what all tasks need that serve them. Performs what the
-/// [`Mesh`] decides.
+/// The peers and links of a node, and the state that their tasks share. Performs the effects of
+/// the [`Mesh`].
 ///
 /// One lock covers each decision together with its effects, so the effects happen in the order of
 /// the inputs. Nothing under the lock waits.
@@ -54,7 +54,7 @@ pub(crate) struct Links {
 /// An address to dial, and the notifier that wakes its task when the address is needed again.
 pub(crate) type DialRequest = (SocketAddr, Arc<Notify>);
 
-/// Stands for a connection in the mesh.
+/// Identifies a connection in the mesh, which does not know QUIC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ConnectionId(u64);
 
@@ -125,18 +125,16 @@ impl Links {
         })
     }
 
-    /// Returns the link to this incarnation of a peer.
-    pub(crate) fn link_to(&self, peer: &NodeId, incarnation: Incarnation) -> Option<Arc<Link>> {
+    /// Returns the link to a peer, whatever its incarnation.
+    pub(crate) fn link(&self, peer: &NodeId) -> Option<Arc<Link>> {
         let state = self.state.lock();
-        let link = state.links.get(&state.mesh.link(peer)?)?;
-        (link.run.incarnation == incarnation).then(|| Arc::clone(link))
+        state.links.get(&state.mesh.link(peer)?).cloned()
     }
 
-    /// Returns the link to a peer, if it leads to an earlier incarnation than this one.
-    pub(crate) fn link_before(&self, peer: &NodeId, incarnation: Incarnation) -> Option<Arc<Link>> {
-        let state = self.state.lock();
-        let link = state.links.get(&state.mesh.link(peer)?)?;
-        (link.run.incarnation < incarnation).then(|| Arc::clone(link))
+    /// Returns the link to this incarnation of a peer.
+    pub(crate) fn link_to(&self, peer: &NodeId, incarnation: Incarnation) -> Option<Arc<Link>> {
+        self.link(peer)
+            .filter(|link| link.run.incarnation == incarnation)
     }
 
     pub(crate) fn peer(&self, name: &NodeId) -> Arc<Peer> {
@@ -156,15 +154,6 @@ impl Links {
     /// Returns the links that are up, including those that are just ending.
     pub(crate) fn links_up(&self) -> Vec<Arc<Link>> {
         self.state.lock().links.values().cloned().collect()
-    }
-
-    /// Assigns an id to a connection, and holds the connection until it has [`ended`](Self::ended).
-    pub(crate) fn register(&self, connection: &Connection) -> ConnectionId {
-        let mut state = self.state.lock();
-        let id = ConnectionId(state.connections_registered);
-        state.connections_registered += 1;
-        state.connections.insert(id, connection.clone());
-        id
     }
 
     /// See [`Mesh::up`].
@@ -188,7 +177,7 @@ impl Links {
     }
 
     /// See [`Mesh::ended`].
-    pub(crate) fn ended(&self, peer: &NodeId, id: ConnectionId) {
+    fn ended(&self, peer: &NodeId, id: ConnectionId) {
         self.update(|state| {
             state.mesh.ended(peer, id);
             state.connections.remove(&id);
@@ -202,13 +191,13 @@ impl Links {
     }
 
     /// Handles the refusal of a peer that knows a later incarnation of this node. The node believes
-    /// it only until its first link comes up, and only within bounds, because incarnations are
-    /// milliseconds of a clock.
+    /// the peer only until its first link comes up. Incarnations are milliseconds of a clock, so it
+    /// also ignores one that is more than a year ahead.
     pub(crate) fn handle_stale_refusal(&self, reason: &[u8]) {
         let number = str::from_utf8(reason).ok();
         let number = number.and_then(|reason| reason.rsplit(' ').next()?.parse::<u64>().ok());
-        let own = self.run.incarnation.get();
-        let is_later = |later: &u64| *later > own && *later - own <= CLOCK_OFF_MAX_MS;
+        let present = self.run.incarnation.get();
+        let is_later = |later: &u64| *later > present && *later - present <= CLOCK_OFF_MAX_MS;
         if let Some(later) = number.filter(is_later)
             && self.counters.links_opened.load(Relaxed) == 0
         {
@@ -351,6 +340,31 @@ impl Links {
 
     fn count_lost_gossip(&self, messages: u64) {
         self.counters.gossip_dropped.fetch_add(messages, Relaxed);
+    }
+}
+
+/// A connection to a peer that may become the link, or already is. [`Links`] holds the
+/// connection until the guard is dropped, which tells the mesh that the connection has ended.
+pub(crate) struct ConnectionGuard {
+    links: Arc<Links>,
+    pub(crate) peer: NodeId,
+    pub(crate) id: ConnectionId,
+}
+
+impl ConnectionGuard {
+    pub(crate) fn new(links: Arc<Links>, peer: NodeId, connection: &Connection) -> Self {
+        let mut state = links.state.lock();
+        let id = ConnectionId(state.connections_registered);
+        state.connections_registered += 1;
+        state.connections.insert(id, connection.clone());
+        drop(state);
+        Self { links, peer, id }
+    }
+}
+
+impl Drop for ConnectionGuard {
+    fn drop(&mut self) {
+        self.links.ended(&self.peer, self.id);
     }
 }
 

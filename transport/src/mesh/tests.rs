@@ -10,6 +10,7 @@ mod world;
 use proptest::prelude::*;
 
 use super::*;
+use node::hello;
 use step::step;
 use world::World;
 
@@ -34,25 +35,14 @@ fn run(node: &str, incarnation: u64, port: u16) -> NodeRun {
     NodeRun::new(node.parse().unwrap(), incarnation.into(), addr)
 }
 
-/// Returns the Hello of a peer that gives or repeats this link number.
-fn hello(run: &NodeRun, number: LinkNumber) -> Hello {
-    Hello {
-        version: crate::control::VERSION,
-        incarnation: run.incarnation,
-        advertised: run.addr,
-        lanes: 1,
-        number,
-    }
-}
-
 /// Returns the number of a link that node 1 has numbered.
 fn number(counter: u32) -> LinkNumber {
     (0..counter).fold(LinkNumber::default(), |number, _| number.next(1.into()))
 }
 
 fn mesh() -> Mesh<u32> {
-    let own = run("m", 1, 1);
-    Mesh::new(&own, own.addr)
+    let local = run("m", 1, 1);
+    Mesh::new(&local, local.addr)
 }
 
 #[test]
@@ -201,9 +191,12 @@ fn peer_absent_from_its_address_is_not_redialled_but_others_there_are() {
 fn a_node_does_not_keep_itself_nor_gossip_with_itself() {
     let mut mesh = mesh();
     mesh.keep(&run("m", 2, 2));
-    let own = ([10, 0, 0, 1], 1).into();
-    assert_eq!(mesh.link_to(own), None);
-    assert_eq!(mesh.wait_for_dial(own, Bytes::new()), Gossiped::Dropped);
+    let local_addr = ([10, 0, 0, 1], 1).into();
+    assert_eq!(mesh.link_to(local_addr), None);
+    assert_eq!(
+        mesh.wait_for_dial(local_addr, Bytes::new()),
+        Gossiped::Dropped
+    );
     assert_eq!(mesh.effects(), []);
 }
 

@@ -1,0 +1,115 @@
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+
+/// Identifies a session within one run of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct SessionId(u64);
+
+/// The open sessions by id, up to a limit.
+#[derive(Debug)]
+pub(crate) struct Registry<S> {
+    open: Mutex<HashMap<SessionId, Weak<S>>>,
+    /// The id of the last session. It changes under the lock only.
+    last: AtomicU64,
+    max: usize,
+    /// Set once the node leaves. From then on no session is opened and nothing is broadcast.
+    stopped: AtomicBool,
+}
+
+/// Why a session was not opened.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum OpenError {
+    /// The limit `sessions_max` is reached.
+    #[error("the node already has {max} open sessions, its limit (sessions_max)")]
+    TooMany {
+        /// The limit.
+        max: usize,
+    },
+    /// The limit of sessions that share an [`Access`](crate::access::Access) is reached.
+    #[error("the identity already has {max} open sessions, its limit (sessions_max)")]
+    TooManyOfIdentity {
+        /// The limit.
+        max: usize,
+    },
+    /// The access was withdrawn.
+    #[error("the access of the identity was withdrawn")]
+    Withdrawn,
+    /// The node is leaving or has left.
+    #[error("the node has stopped")]
+    NodeStopped,
+}
+
+impl SessionId {
+    /// The session with this number.
+    pub(crate) fn new(number: u64) -> Self {
+        Self(number)
+    }
+
+    /// The session's number on lanes and at other nodes.
+    pub(crate) fn number(self) -> u64 {
+        self.0
+    }
+}
+
+impl<S> Registry<S> {
+    pub(crate) fn new(max: usize) -> Self {
+        Self {
+            open: Mutex::default(),
+            last: AtomicU64::new(0),
+            max,
+            stopped: AtomicBool::new(false),
+        }
+    }
+
+    /// Makes a session and registers it until it is removed.
+    pub(crate) fn open(&self, make: impl FnOnce(SessionId) -> S) -> Result<Arc<S>, OpenError> {
+        let mut open = self.open.lock();
+        // Checked under the lock, so that `stop` finds every session that was opened before.
+        if self.is_stopped() {
+            return Err(OpenError::NodeStopped);
+        }
+        if open.len() >= self.max {
+            return Err(OpenError::TooMany { max: self.max });
+        }
+        let id = SessionId(self.last.fetch_add(1, Relaxed) + 1);
+        let session = Arc::new(make(id));
+        open.insert(id, Arc::downgrade(&session));
+        Ok(session)
+    }
+
+    /// The open session with this id.
+    pub(crate) fn get(&self, id: SessionId) -> Option<Arc<S>> {
+        self.open.lock().get(&id)?.upgrade()
+    }
+
+    pub(crate) fn remove(&self, id: SessionId) {
+        self.open.lock().remove(&id);
+    }
+
+    /// The open sessions.
+    pub(crate) fn all(&self) -> Vec<Arc<S>> {
+        let open = self.open.lock();
+        open.values().filter_map(Weak::upgrade).collect()
+    }
+
+    /// The number of open sessions.
+    pub(crate) fn count(&self) -> usize {
+        self.open.lock().len()
+    }
+
+    /// Refuses new sessions from now on, and returns those that are open.
+    pub(crate) fn stop(&self) -> Vec<Arc<S>> {
+        let open = self.open.lock();
+        self.stopped.store(true, Relaxed);
+        open.values().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Whether the node is leaving or has left.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stopped.load(Relaxed)
+    }
+}

@@ -1,0 +1,122 @@
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use tidings_bounds::Time;
+use tidings_identity::NodeId;
+use tidings_membership::{AgentName, MemberId};
+
+/// How an assured message is published.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AssuredOptions {
+    /// The longest time that the publisher waits, 1 ms to 10 min. Default 5 s.
+    pub timeout: Time<1, 600_000>,
+    /// The result that the publisher waits for. Default [`WaitFor::Taken`].
+    pub wait_for: WaitFor,
+}
+
+/// The result that the publisher of an assured message waits for from each member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum WaitFor {
+    /// The member's mailbox has the message.
+    #[default]
+    Taken,
+    /// The member's agent has [acknowledged](crate::assured::Acknowledger::acknowledge) the message.
+    Acknowledged,
+}
+
+/// The outcome of an assured message for one member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Outcome {
+    /// The member's mailbox has, or had, the message. This does not say that the agent
+    /// has read it. The message can still be lost if the mailbox drops its oldest
+    /// messages or the session is cut off.
+    Taken,
+    /// The member's agent has acknowledged the message.
+    Acknowledged,
+    /// The member's mailbox was full, so the message was dropped or the session cut
+    /// off. Or its permissions do not let it receive messages on that topic.
+    Refused,
+    /// The member had ended its membership before the message arrived. A node remembers
+    /// the last 65,536 memberships that ended with their sessions, and reports older
+    /// ones as `Left` instead of `Died`.
+    Left,
+    /// The member's session ended before the message arrived, or before the agent acknowledged it.
+    Died,
+    /// The member's node left, died, or was considered dead before it reported an outcome.
+    /// A node that was only cut off may have the message, or may still receive it.
+    NodeLost,
+    /// The timeout passed before anything was known. The member may have the message,
+    /// or may still receive it.
+    TimedOut,
+}
+
+/// The outcome of an assured message for one member, with the names of the member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberOutcome {
+    /// The node of the member.
+    pub node: NodeId,
+    /// The membership.
+    pub member: MemberId,
+    /// The name that the agent gave itself, if any.
+    pub agent: Option<AgentName>,
+    /// The outcome.
+    pub outcome: Outcome,
+}
+
+/// The outcome of an assured message for every member that the publisher's node showed
+/// when it was published, sorted by node and member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Outcomes {
+    /// The result that the publisher waited for.
+    pub wait_for: WaitFor,
+    /// Each member once.
+    pub members: Vec<MemberOutcome>,
+}
+
+impl Default for AssuredOptions {
+    fn default() -> Self {
+        Self {
+            timeout: Time::of_ms::<5_000>(),
+            wait_for: WaitFor::default(),
+        }
+    }
+}
+
+impl Outcomes {
+    /// Whether every member has taken the message, or acknowledged it if the publisher
+    /// waited for that. True if there are no members, so
+    /// [require](crate::Message::requiring_members) some.
+    pub fn is_complete(&self) -> bool {
+        let is_met = |member: &MemberOutcome| match member.outcome {
+            Outcome::Acknowledged => true,
+            Outcome::Taken => self.wait_for == WaitFor::Taken,
+            _ => false,
+        };
+        self.members.iter().all(is_met)
+    }
+
+    /// The number of members with this outcome.
+    pub fn count(&self, outcome: Outcome) -> usize {
+        let same = self.members.iter().filter(|own| own.outcome == outcome);
+        same.count()
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Taken => "taken",
+            Self::Acknowledged => "acknowledged",
+            Self::Refused => "refused",
+            Self::Left => "left",
+            Self::Died => "died",
+            Self::NodeLost => "node lost",
+            Self::TimedOut => "timed out",
+        })
+    }
+}

@@ -1,0 +1,620 @@
+//! Authenticates clients and HTTP callers by password, token or key.
+//!
+//! This module only finds out who a client is. The library decides what the
+//! client may do, by the [`Access`] with which a gateway opens its session.
+//! Password checks are slow on purpose, so only a few run at a time, in threads
+//! of the blocking pool. After each failure the next attempt waits longer.
+
+mod backoff;
+mod config;
+mod index;
+mod merge;
+mod nkey;
+mod policy;
+mod secret;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::thread::available_parallelism;
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use ring::hmac;
+use tidings::Scope;
+use tidings::access::Access;
+use tidings::policy::RateRule;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep_until};
+use tracing::info;
+
+use backoff::{FailureBackoff, FailureSource};
+pub use config::{IdentitiesConfig, IdentityConfig, RoleConfig};
+pub(crate) use index::ClientCredentials;
+pub use index::{IdentitiesError, IdentityProblem};
+use index::{Identity, IdentityIndex};
+pub use nkey::UserKeyError;
+pub use policy::Policy;
+pub use secret::{SecretError, hash_password, hash_token};
+
+/// The identities that may connect to a node. Clones share them.
+///
+/// Without identities, which is the default, everybody may do everything.
+///
+/// At most four passwords and slow tokens are checked at a time, and fewer on machines with less than
+/// eight cores. Further clients wait, and are refused when their time is up:
+/// `gateway.connect_timeout`, or 5 s over HTTP. A token with a slow hash counts as a password.
+#[derive(Debug, Clone)]
+pub struct Identities {
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    index: ArcSwap<IdentityIndex>,
+    /// Locked while the identities are replaced.
+    sources: Mutex<Sources>,
+    rates: watch::Sender<Vec<RateRule>>,
+    backoff: Mutex<FailureBackoff>,
+    /// Slots for password checks.
+    check_slots: Arc<Semaphore>,
+    /// The random key of the HMAC by which a password that was checked before is recognised.
+    key: hmac::Key,
+    failures: AtomicU64,
+}
+
+/// The rules that the identities are made from.
+#[derive(Debug, Clone, Default)]
+struct Sources {
+    own: IdentitiesConfig,
+    policy: Option<Policy>,
+    needs_policy: bool,
+}
+
+/// An authenticated client.
+#[derive(Debug, Clone)]
+pub(crate) struct AuthenticatedClient {
+    /// The scope of its role, if the role names one.
+    pub(crate) scope: Option<Scope>,
+    /// The client's permissions.
+    pub(crate) access: Access,
+    /// True if the node has no identities. The client may then choose any scope.
+    pub(crate) is_open_access: bool,
+}
+
+/// The client could not be authenticated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NotAuthenticated {
+    /// The client does not learn which part is wrong.
+    #[error("the credentials match no identity")]
+    Credentials,
+    #[error("this node serves nobody until it knows the policy of its cluster")]
+    NoPolicy,
+}
+
+impl Identities {
+    /// Creates the identities that the settings name.
+    ///
+    /// # Errors
+    /// See [`IdentitiesError`].
+    pub fn new(config: &IdentitiesConfig) -> Result<Self, IdentitiesError> {
+        let identities = Self::default();
+        identities.replace(config)?;
+        Ok(identities)
+    }
+
+    fn of(index: IdentityIndex) -> Self {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>());
+        let cores = available_parallelism().map_or(1, usize::from);
+        let shared = Shared {
+            index: ArcSwap::from_pointee(index),
+            sources: Mutex::default(),
+            rates: watch::Sender::default(),
+            backoff: Mutex::default(),
+            check_slots: Arc::new(Semaphore::new((cores / 2).clamp(1, CHECKS_MAX))),
+            key,
+            failures: AtomicU64::new(0),
+        };
+        Self {
+            shared: Arc::new(shared),
+        }
+    }
+
+    /// Replaces the node's own identities and rates. Those of the cluster's policy stay.
+    ///
+    /// An identity whose name, secret and scope are unchanged keeps its
+    /// sessions, with its new permissions. All other sessions end. Every session ends when the
+    /// first identity is added or the last one is removed. This takes time for each subscription.
+    ///
+    /// # Errors
+    /// See [`IdentitiesError`]. Nothing has changed then.
+    pub fn replace(&self, config: &IdentitiesConfig) -> Result<(), IdentitiesError> {
+        self.change(|sources| sources.own = config.clone())
+    }
+
+    /// Adds the identities of a policy, in place of those of the former one.
+    pub(crate) fn apply_policy(&self, policy: Policy) -> Result<(), IdentitiesError> {
+        self.change(|sources| sources.policy = Some(policy))
+    }
+
+    /// Refuses everybody for as long as no policy is applied.
+    pub(crate) fn require_policy(&self) {
+        // Only identities can be invalid, and they stay the same.
+        let _ = self.change(|sources| sources.needs_policy = true);
+    }
+
+    /// Whether everybody is refused for want of a policy.
+    pub(crate) fn lacks_policy(&self) -> bool {
+        self.shared.index.load().is_empty()
+    }
+
+    /// Returns the present publish rates, and reports later ones.
+    pub(crate) fn watch_rates(&self) -> watch::Receiver<Vec<RateRule>> {
+        self.shared.rates.subscribe()
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Sources)) -> Result<(), IdentitiesError> {
+        let shared = &*self.shared;
+        let mut present = shared.sources.lock();
+        let mut sources = present.clone();
+        change(&mut sources);
+        let before = shared.index.load_full();
+        let own = IdentityIndex::new(&sources.own, &before)?;
+        let index = match &sources.policy {
+            Some(policy) => merge::merge(policy, &sources.own, &before)?,
+            None if sources.needs_policy => IdentityIndex::default(),
+            None => own,
+        };
+        let of_policy = sources
+            .policy
+            .iter()
+            .flat_map(|own| own.access.rate_rules());
+        shared
+            .rates
+            .send_replace(of_policy.chain(sources.own.rate_rules()).collect());
+        *present = sources;
+        if index.open_access.is_none() || before.open_access.is_none() {
+            let index = Arc::new(index);
+            shared.index.store(Arc::clone(&index));
+            index.update_sessions(&before);
+        }
+        Ok(())
+    }
+
+    /// Returns true if there are no identities, so that everybody may do everything.
+    pub fn is_open(&self) -> bool {
+        self.shared.index.load().open_access.is_some()
+    }
+
+    /// The number of failed authentications.
+    pub fn failures(&self) -> u64 {
+        self.shared.failures.load(Relaxed)
+    }
+
+    /// Whether a client has to authenticate.
+    pub(crate) fn requires_credentials(&self) -> bool {
+        self.shared.index.load().is_closed()
+    }
+
+    /// Creates a nonce for a client to sign, if any identity has a key.
+    pub(crate) fn nonce(&self) -> Option<String> {
+        use base64::Engine as _;
+        use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+        let has_keys = self.shared.index.load().has_keys();
+        has_keys.then(|| URL_SAFE_NO_PAD.encode(rand::random::<[u8; 11]>()))
+    }
+
+    /// Chooses the first credentials of a kind that an identity here uses. Clients
+    /// that know several servers may send the credentials for all of them.
+    pub(crate) fn choose<'a>(
+        &self,
+        offered: impl Iterator<Item = ClientCredentials<'a>>,
+    ) -> ClientCredentials<'a> {
+        let index = self.shared.index.load();
+        let mut first = None;
+        for credentials in offered {
+            if index.uses_kind_of(&credentials) {
+                return credentials;
+            }
+            first.get_or_insert(credentials);
+        }
+        first.unwrap_or(ClientCredentials::Nothing)
+    }
+
+    /// Authenticates a client that connects from this address. It
+    /// takes as long for unknown identities as for known ones, and
+    /// longer after each failure. The caller must set a time limit.
+    pub(crate) async fn authenticate(
+        &self,
+        credentials: ClientCredentials<'_>,
+        from: IpAddr,
+    ) -> Result<AuthenticatedClient, NotAuthenticated> {
+        let index = self.shared.index.load_full();
+        if let Some(access) = &index.open_access {
+            return Ok(AuthenticatedClient {
+                scope: None,
+                access: access.clone(),
+                is_open_access: true,
+            });
+        }
+        if index.is_empty() {
+            return Err(NotAuthenticated::NoPolicy);
+        }
+        let named = index.find(&credentials);
+        let name = named.map(|identity| &*identity.name);
+        let source = FailureSource::new(from, name);
+        let is_right = self.verify(&index, named, credentials, &source).await;
+        let Some(identity) = named.filter(|_| is_right) else {
+            self.shared.failures.fetch_add(1, Relaxed);
+            let now = Instant::now();
+            self.shared.backoff.lock().record_failure(&source, now);
+            info!(%from, identity = name, "authentication failed");
+            return Err(NotAuthenticated::Credentials);
+        };
+        Ok(AuthenticatedClient {
+            scope: identity.scope.clone(),
+            access: identity.access.clone(),
+            is_open_access: false,
+        })
+    }
+
+    /// Whether the credentials are those of `named`, the identity that they name.
+    async fn verify(
+        &self,
+        index: &IdentityIndex,
+        named: Option<&Identity>,
+        credentials: ClientCredentials<'_>,
+        source: &FailureSource,
+    ) -> bool {
+        let own = named.and_then(|identity| identity.slow_hash(&credentials));
+        let given = match credentials {
+            ClientCredentials::Password { password, .. } => password,
+            ClientCredentials::Token(token) if own.is_some() => token,
+            _ => {
+                while let Err(at) = self.check_backoff(source) {
+                    sleep_until(at).await;
+                }
+                return named.is_some_and(|identity| identity.accepts(&credentials));
+            }
+        };
+        let slot = loop {
+            let slot = Arc::clone(&self.shared.check_slots).acquire_owned();
+            let Ok(slot) = slot.await else { return false };
+            // Check the delay while holding a slot, because an
+            // attempt that ran in the meantime may have failed.
+            match self.check_backoff(source) {
+                Ok(()) => break slot,
+                Err(at) => {
+                    drop(slot);
+                    sleep_until(at).await;
+                }
+            }
+        };
+        let key = &self.shared.key;
+        let known = named.filter(|_| own.is_some());
+        if known.is_some_and(|identity| identity.has_verified(given, key)) {
+            return true;
+        }
+        let Some(secret) = own.or(index.decoy.as_ref()).cloned() else {
+            return false;
+        };
+        let text = given.to_owned();
+        let checked = spawn_blocking(move || {
+            // The check keeps its slot even if the caller has gone.
+            let _slot = slot;
+            secret.verify(&text)
+        });
+        // The decoy is never right, whatever the result.
+        let is_right = checked.await.unwrap_or(false) && own.is_some();
+        if is_right && let Some(identity) = named {
+            identity.remember_verified(given, key);
+        }
+        is_right
+    }
+
+    fn check_backoff(&self, source: &FailureSource) -> Result<(), Instant> {
+        self.shared.backoff.lock().permit(source, Instant::now())
+    }
+}
+
+/// Everybody may do everything.
+impl Default for Identities {
+    fn default() -> Self {
+        Self::of(IdentityIndex::open())
+    }
+}
+
+/// Two values are equal if they are clones, or if both let everybody do everything.
+impl PartialEq for Identities {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.shared, &other.shared) || (self.is_open() && other.is_open())
+    }
+}
+
+/// The maximum number of concurrent password checks. Machines
+/// with few cores run half as many as they have cores.
+const CHECKS_MAX: usize = 4;
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+
+    /// Uses the lowest cost, so that tests are quick.
+    fn hash(password: &str) -> String {
+        bcrypt::hash(password, 4).unwrap()
+    }
+
+    fn settings(text: &str) -> IdentitiesConfig {
+        toml::from_str(&format!("{text}\n[roles.all]")).unwrap()
+    }
+
+    fn identity(name: &str, proof: &str) -> String {
+        format!("[[identities]]\nname = '{name}'\nrole = 'all'\n{proof}\n")
+    }
+
+    fn password<'a>(user: &'a str, password: &'a str) -> ClientCredentials<'a> {
+        ClientCredentials::Password { user, password }
+    }
+
+    #[tokio::test]
+    async fn without_identities_everybody_is_let_in_and_may_be_withdrawn() {
+        let identities = Identities::default();
+        assert!(
+            identities.is_open()
+                && !identities.requires_credentials()
+                && identities.nonce().is_none()
+        );
+        let everybody = identities
+            .authenticate(password("a", "b"), HERE)
+            .await
+            .unwrap();
+        assert!(everybody.is_open_access);
+        identities.replace(&settings("")).unwrap();
+        assert!(!everybody.access.is_withdrawn(), "nothing has changed");
+        let own = identity("a", "anonymous = true");
+        identities.replace(&settings(&own)).unwrap();
+        assert!(everybody.access.is_withdrawn() && !identities.is_open());
+        let own = identities
+            .authenticate(ClientCredentials::Nothing, HERE)
+            .await
+            .unwrap();
+        identities.replace(&settings("")).unwrap();
+        assert!(own.access.is_withdrawn() && identities.is_open());
+    }
+
+    #[tokio::test]
+    async fn clients_authenticate_by_password_token_or_key() {
+        let pair = nkeys::KeyPair::new_user();
+        let identities = Identities::new(&settings(
+            &[
+                identity("pass", &format!("password = '{}'", hash("s3cret"))),
+                identity(
+                    "argon",
+                    &format!("password = '{}'", hash_password("s3cret").unwrap()),
+                ),
+                identity("tok", &format!("token = '{}'", hash_token("t0ken"))),
+                identity("key", &format!("nkey = '{}'", pair.public_key())),
+            ]
+            .concat(),
+        ))
+        .unwrap();
+        assert!(identities.requires_credentials());
+        let nonce = identities.nonce().unwrap();
+        assert_ne!(identities.nonce().unwrap(), nonce);
+        let signature =
+            data_encoding::BASE64URL_NOPAD.encode(&pair.sign(nonce.as_bytes()).unwrap());
+        let public = pair.public_key();
+        let key = |nonce| ClientCredentials::Nkey {
+            key: &public,
+            signature: &signature,
+            nonce,
+        };
+        for (credentials, is_right) in [
+            (password("pass", "s3cret"), true),
+            (password("pass", "s3cret"), true),
+            (password("argon", "s3cret"), true),
+            (ClientCredentials::Token("t0ken"), true),
+            (key(&nonce), true),
+            (password("pass", "S3cret"), false),
+            (password("argon", ""), false),
+            (password("tok", "t0ken"), false),
+            (password("nobody", "s3cret"), false),
+            (ClientCredentials::Token("s3cret"), false),
+            (key("another"), false),
+            (ClientCredentials::Nothing, false),
+            (ClientCredentials::Unknown, false),
+        ] {
+            let from = IpAddr::V4(rand::random::<u32>().into());
+            let admitted = identities.authenticate(credentials, from).await;
+            assert_eq!(admitted.is_ok(), is_right, "{credentials:?}");
+        }
+        assert_eq!(identities.failures(), 8);
+    }
+
+    #[tokio::test]
+    async fn one_token_may_have_a_bcrypt_hash() {
+        let token = |name: &str, hash: &str| identity(name, &format!("token = '{hash}'"));
+        let fast = token("fast", &hash_token("quick"));
+        let both = token("slow", &hash("t0ken")) + &fast;
+        let identities = Identities::new(&settings(&both)).unwrap();
+        for (credentials, is_right) in [
+            (ClientCredentials::Token("t0ken"), true),
+            (ClientCredentials::Token("t0ken"), true),
+            (ClientCredentials::Token("quick"), true),
+            (ClientCredentials::Token("wrong"), false),
+            (password("slow", "t0ken"), false),
+        ] {
+            let from = IpAddr::V4(rand::random::<u32>().into());
+            let admitted = identities.authenticate(credentials, from).await;
+            assert_eq!(admitted.is_ok(), is_right, "{credentials:?}");
+        }
+        let slow = Identities::new(&settings(&token("slow", &hash("t0ken")))).unwrap();
+        let token_first = [ClientCredentials::Token("a"), ClientCredentials::Unknown];
+        assert_eq!(slow.choose(token_first.into_iter()), token_first[0]);
+
+        // Every further one would have to be checked for each unknown token.
+        let refused = |text: &str| Identities::new(&settings(text)).unwrap_err().problem;
+        let two = both + &token("third", &hash("another"));
+        assert_eq!(refused(&two), IdentityProblem::SlowTokens);
+        let expensive = "$2a$16$1oJy/wZYNTxr9jNwMNwS3eUGhBpHT3On8CL9o7ey89mpgo88VG6ba";
+        let problem = refused(&token("a", expensive));
+        assert!(
+            matches!(
+                problem,
+                IdentityProblem::Token(SecretError::TooExpensive(_))
+            ),
+            "{problem}"
+        );
+    }
+
+    #[test]
+    fn credentials_of_a_configured_kind_are_preferred() {
+        let key = ClientCredentials::Nkey {
+            key: "UDXU4RCSJNZOIQHZNWXHXORDPRTGNJAHAHFRGZNEEJCPQTT2M7NLCNF4",
+            signature: "",
+            nonce: "",
+        };
+        let token = ClientCredentials::Token("t0ken");
+        let shown = [
+            key,
+            password("pass", "s3cret"),
+            token,
+            ClientCredentials::Unknown,
+        ];
+        let chosen = |of: &str, shown: &[ClientCredentials<'static>]| {
+            Identities::new(&settings(of)).map(|own| own.choose(shown.iter().copied()))
+        };
+        let by_password = identity("pass", &format!("password = '{}'", hash("s3cret")));
+        let by_token = identity("tok", &format!("token = '{}'", hash_token("t0ken")));
+        let anonymous = identity("any", "anonymous = true");
+        assert_eq!(chosen(&by_password, &shown), Ok(shown[1]));
+        assert_eq!(chosen(&by_token, &shown), Ok(token));
+        assert_eq!(chosen(&(by_token + &by_password), &shown), Ok(shown[1]));
+        assert_eq!(chosen(&anonymous, &shown), Ok(key), "it is not nobody");
+        assert_eq!(
+            chosen(&anonymous, &[ClientCredentials::Unknown]),
+            Ok(ClientCredentials::Unknown)
+        );
+        assert_eq!(chosen(&anonymous, &[]), Ok(ClientCredentials::Nothing));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_logins_delay_only_their_own_user() {
+        let both = [
+            identity("a", &format!("password = '{}'", hash("a"))),
+            identity("b", &format!("password = '{}'", hash("b"))),
+        ];
+        let identities = Identities::new(&settings(&both.concat())).unwrap();
+        let took = async |credentials| {
+            let started = Instant::now();
+            let admitted = identities.authenticate(credentials, HERE).await;
+            (admitted.is_ok(), started.elapsed())
+        };
+        // A correct password has to wait, too. Otherwise a wrong guess would show at once.
+        assert!(took(password("a", "a")).await.0);
+        let mut times = Vec::new();
+        for _ in 0..4 {
+            times.push(took(password("a", "wrong")).await.1);
+        }
+        times.push(took(password("a", "a")).await.1);
+        let least = [0, 100, 200, 400, 800].map(Duration::from_millis);
+        for (time, least) in times.iter().zip(least) {
+            assert!(*time >= least, "{times:?}");
+        }
+        let (is_in, time) = took(password("b", "b")).await;
+        assert!(is_in && time < Duration::from_millis(100), "{time:?}");
+    }
+
+    #[tokio::test]
+    async fn unchanged_identity_keeps_its_access_after_a_reload() {
+        let (first, second) = (hash("1"), hash("2"));
+        let of = |name: &str, hash: &str| identity(name, &format!("password = '{hash}'"));
+        let before = [
+            of("kept", &first),
+            of("changed", &first),
+            of("gone", &first),
+        ]
+        .concat();
+        let identities = Identities::new(&settings(&before)).unwrap();
+        let admit =
+            async |name, secret| identities.authenticate(password(name, secret), HERE).await;
+        let [kept, changed, gone] = [
+            admit("kept", "1").await.unwrap().access,
+            admit("changed", "1").await.unwrap().access,
+            admit("gone", "1").await.unwrap().access,
+        ];
+        let wrong = settings(&of("kept", "plain"));
+        assert!(identities.replace(&wrong).is_err());
+        assert!(!gone.is_withdrawn(), "what is wrong changes nothing");
+        let after = [
+            of("kept", &first),
+            of("changed", &second),
+            of("new", &second),
+        ]
+        .concat();
+        identities.replace(&settings(&after)).unwrap();
+        assert_eq!(
+            [&kept, &changed, &gone].map(Access::is_withdrawn),
+            [false, true, true]
+        );
+        assert!(admit("kept", "1").await.unwrap().access.is_same(&kept));
+        assert!(admit("new", "2").await.is_ok() && admit("gone", "1").await.is_err());
+        assert!(admit("changed", "1").await.is_err());
+    }
+
+    #[test]
+    fn identity_error_names_the_identity() {
+        let good = hash("a");
+        let error = |text: &str| {
+            let error = Identities::new(&settings(text)).unwrap_err();
+            error.to_string()
+        };
+        let plain = error(&identity("planner", "password = 's3cret'"));
+        let start = "identities: \"planner\": password: not a supported password hash";
+        assert!(
+            plain.starts_with(start) && plain.contains("tidings passwd"),
+            "{plain}"
+        );
+        assert!(!plain.contains("s3cret"), "{plain}");
+        let token = error(&identity("a", "token = 't0ken'"));
+        assert!(
+            token.contains("tidings passwd --token") && !token.contains("t0ken"),
+            "{token}"
+        );
+        let both = format!("password = '{good}'\nanonymous = true");
+        for (text, expected) in [
+            (
+                identity("a", ""),
+                "set exactly one of password, token, nkey or anonymous = true",
+            ),
+            (
+                identity("a", &both),
+                "set exactly one of password, token, nkey or anonymous = true",
+            ),
+            (
+                identity("", "anonymous = true"),
+                "the name must have 1 to 128 bytes and no control characters",
+            ),
+            (
+                identity("a", "anonymous = true").replace("'all'", "'none'"),
+                "there is no [roles.none]",
+            ),
+            (
+                identity("a", "nkey = 'U'"),
+                "nkey: not the public key of a user, which has 56 letters and digits and begins with U",
+            ),
+        ] {
+            let told = error(&text);
+            assert!(told.ends_with(expected), "{told}");
+        }
+        let twice = identity("a", &format!("password = '{good}'")).repeat(2);
+        assert!(error(&twice).ends_with("two identities have this name"));
+        let shared = identity("a", "anonymous = true") + &identity("b", "anonymous = true");
+        assert!(error(&shared).starts_with("identities: \"b\": another identity"));
+    }
+}

@@ -1,0 +1,65 @@
+use tidings::access::{Access, Denied, Visibility};
+use tidings::errors::OpenError;
+use tidings::{Inbox, Node, Scope, Session, SessionOptions, Topic};
+
+/// The caller of an HTTP request, with its permissions. The library decides what the caller may do.
+#[derive(Debug, Clone)]
+pub(crate) struct Caller {
+    pub(crate) access: Access,
+    /// True if the node has no identities, so that all callers are the same.
+    pub(crate) is_open_access: bool,
+    /// The caller's own scope.
+    pub(crate) own: Scope,
+    pub(crate) node: Node,
+}
+
+impl Caller {
+    /// Opens a session of this caller.
+    pub(crate) fn open_session(&self, scope: Scope) -> Result<(Session, Inbox), OpenError> {
+        self.node.session(SessionOptions {
+            scope,
+            access: self.access.clone(),
+            ..SessionOptions::default()
+        })
+    }
+
+    /// Returns the name of the caller's identity, if the node has identities.
+    pub(crate) fn identity(&self) -> Option<String> {
+        (!self.is_open_access).then(|| self.access.name().to_owned())
+    }
+
+    /// Returns the scope in which a request acts: the named one, or else
+    /// the caller's own. Fails if the caller may not publish there.
+    pub(crate) fn publish_scope(&self, named: Option<Scope>) -> Result<Scope, Denied> {
+        let scope = named.unwrap_or_else(|| self.own.clone());
+        let may_enter = self.node.may_enter(&self.access, &self.own, &scope);
+        may_enter.map(|()| scope)
+    }
+
+    /// Returns the scope that a request reads: the named one, or
+    /// else the caller's own. Fails if the caller may not see it.
+    pub(crate) fn readable_scope(&self, named: Option<Scope>) -> Result<Scope, Denied> {
+        let scope = named.unwrap_or_else(|| self.own.clone());
+        self.check_view(Some(&scope)).map(|()| scope)
+    }
+
+    /// Like [`readable_scope`](Self::readable_scope), but returns `None`, for all scopes,
+    /// if the request names none and the caller may see everything.
+    pub(crate) fn readable_scopes(&self, named: Option<Scope>) -> Result<Option<Scope>, Denied> {
+        if named.is_none() && self.access.sight() == Visibility::Everything {
+            return self.check_view(None).map(|()| None);
+        }
+        self.readable_scope(named).map(Some)
+    }
+
+    /// Checks that the caller may see this scope. `None` stands for
+    /// all scopes and for data of the node itself, such as metrics.
+    pub(crate) fn check_view(&self, scope: Option<&Scope>) -> Result<(), Denied> {
+        self.node.may_see(&self.access, &self.own, scope)
+    }
+
+    /// Checks that the caller may describe this topic.
+    pub(crate) fn check_describe(&self, topic: &Topic) -> Result<(), Denied> {
+        self.node.may_describe(&self.access, topic)
+    }
+}

@@ -1,0 +1,147 @@
+//! A client's requests to the node itself, and their answers.
+
+use bytes::Bytes;
+use serde_json::json;
+use tidings::errors::BroadcastError;
+use tidings::{Headers, Message, Metadata, Pattern, Session, Topic};
+use tracing::debug;
+
+use super::acks::ACK;
+use super::pending_requests::AnswerTarget;
+use super::{Client, not_published, reply_to};
+use crate::gateway::protocol::client_error::ClientError;
+use crate::gateway::protocol::op::Publication;
+use crate::log::with_cause;
+
+impl Client {
+    /// Publishes an answer on the reply subject, or the error `too_long`
+    /// if that is so. Returns false if nobody subscribes to it.
+    pub(super) fn answer(&self, reply: &Topic, answer: impl Into<Bytes>, too_long: &str) -> bool {
+        let send = |answer| {
+            let message = Message::new(reply.clone(), answer);
+            self.session.answered_by_node(message)
+        };
+        let answered = match send(answer.into()) {
+            Err(BroadcastError::PayloadTooLarge { .. }) => {
+                send(json!({ "error": too_long }).to_string().into())
+            }
+            answered => answered,
+        };
+        match answered {
+            Ok(receipt) => receipt.local + receipt.dropped > 0,
+            Err(error) => {
+                debug!(%error, "cannot answer a client");
+                false
+            }
+        }
+    }
+
+    /// Sends answers to a request. Ends the request if nobody listens to them.
+    pub(in crate::gateway) fn send_answers(&mut self, target: &AnswerTarget, answers: Vec<String>) {
+        let too_long = "the answer is too long: ask for fewer items with `limit`";
+        let mut is_heard = true;
+        for answer in answers {
+            is_heard = match target {
+                AnswerTarget::Subject(reply) => self.answer(reply, answer, too_long),
+                AnswerTarget::Gaps => self.report_gap(answer),
+            };
+        }
+        if !is_heard {
+            self.requests.end(target);
+        }
+    }
+
+    /// Serves a request to the node itself. Returns the work that it was, as for a message.
+    ///
+    /// The answer is a message from this client, which only subscribers on this node receive.
+    /// Without a reply subject, an error is reported as for any other operation.
+    pub(super) fn serve_request(
+        &mut self,
+        request: &str,
+        publication: &Publication<'_>,
+    ) -> Result<usize, ClientError> {
+        let (subject, payload) = (publication.subject, publication.payload);
+        if let Some((ACK, number)) = request.split_once('.') {
+            // The node itself gave the client this reply subject, so no permission is needed.
+            return self.acknowledge(number, publication);
+        }
+        let reply_to = reply_to(publication)?;
+        let asked = Pattern::parse(subject);
+        if let Ok(asked) = &asked
+            && self.session.may_ask(asked).is_err()
+        {
+            return Err(ClientError::publish_denied(subject));
+        }
+        let session = &self.session;
+        let served = match request.split_once('.') {
+            // A subject that is no valid pattern is no valid request either.
+            _ if let Err(error) = &asked => Err(error.to_string()),
+            Some(("presence", pattern)) => set_presence(session, pattern, payload).map(Some),
+            Some(("stream", name))
+                if let Some(done) = self.stream_writers.serve(session, name, payload) =>
+            {
+                done.map(|answer| Some((answer, 0)))
+            }
+            _ => {
+                let (context, reply_to) = (&self.context, reply_to.as_ref());
+                let taken = self
+                    .requests
+                    .take(request, reply_to, payload, session, context);
+                taken.map(|()| None)
+            }
+        };
+        let (answer, members) = match (served, &reply_to) {
+            (Ok(Some(served)), _) => served,
+            // The answer follows later.
+            (Ok(None), _) => return Ok(0),
+            (Err(error), Some(_)) => (json!({ "error": error }).to_string(), 0),
+            (Err(reason), None) => return Err(ClientError::publish(subject, reason)),
+        };
+        let Some(topic) = reply_to else {
+            return Ok(members);
+        };
+        // If the session has ended, the inbox reports why.
+        let answered = self.session.answered_by_node(Message::new(topic, answer));
+        let receipt = answered.unwrap_or_default();
+        self.has_backpressure |= receipt.must_wait();
+        Ok(receipt.local + members)
+    }
+
+    /// Passes an acknowledgement on to the publisher of the message, if it wants an answer.
+    fn acknowledge(
+        &mut self,
+        number: &str,
+        publication: &Publication<'_>,
+    ) -> Result<usize, ClientError> {
+        let subject = publication.subject;
+        let Some(asker) = self.acks.take(number) else {
+            let reason = "no message expects this answer";
+            return Err(ClientError::publish(subject, reason));
+        };
+        let block = publication.headers.unwrap_or_default();
+        let headers = Headers::from_block(Bytes::copy_from_slice(block)).without_applied();
+        let payload = Bytes::copy_from_slice(publication.payload);
+        match self.session.answer_to(&asker, headers, payload) {
+            Ok(receipt) => Ok(receipt.local + receipt.nodes),
+            Err(error) => not_published(subject, error),
+        }
+    }
+}
+
+/// Sets the metadata of the session's memberships in a topic or pattern. An empty payload removes
+/// it. Returns the answer and the number of memberships, or a readable error if nothing was done.
+fn set_presence(
+    session: &Session,
+    pattern: &str,
+    payload: &[u8],
+) -> Result<(String, usize), String> {
+    let pattern = Pattern::parse(pattern).map_err(|error| error.to_string())?;
+    let metadata = match payload {
+        [] => Ok(Metadata::default()),
+        json => Metadata::parse(std::str::from_utf8(json).map_err(|error| error.to_string())?),
+    };
+    let metadata = metadata.map_err(|error| with_cause(&error))?;
+    let members = session.update_all(&pattern, metadata);
+    let members = members.map_err(|error| with_cause(&error))?;
+    Ok((json!({ "members": members }).to_string(), members))
+}

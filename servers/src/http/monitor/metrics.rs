@@ -1,0 +1,302 @@
+use std::fmt;
+use std::time::Duration;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::{MetricType, info::Info};
+use prometheus_client::registry::{Registry, Unit};
+
+use super::metrics_format::MetricsFormat;
+use crate::http::drops;
+use crate::http::state::HttpState;
+use crate::log::LostLines;
+use tidings::monitoring::{Distribution, GossipFault, Published};
+
+/// Returns the metrics of a node in this format. Each name gets the prefix `tidings_`, and a
+/// counter the suffix `_total`. Labels are few and fixed, unless the settings ask for topics or
+/// identities.
+pub(super) fn text(state: HttpState, format: MetricsFormat) -> Result<String, fmt::Error> {
+    let mut registry = Registry::with_prefix("tidings");
+    let version = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
+    registry.register("build", "The program", version);
+    registry.register_collector(Box::new(state));
+    let mut text = String::new();
+    encode(&mut text, &registry)?;
+    Ok(format.convert(text))
+}
+
+impl Collector for HttpState {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut to = Writer { encoder };
+        let stats = self.node.stats();
+        let membership = stats.membership;
+        let transport = stats.transport.unwrap_or_default();
+
+        let help = "When the node started, since the Unix epoch";
+        to.time("start_time", help, self.node.started_unix())?;
+        if let Some(certificate) = self.node.certificate() {
+            let help = "When the node's certificate runs out, since the Unix epoch";
+            to.time("certificate_expiry", help, certificate.not_after())?;
+        }
+
+        let help = "Open sessions, clients included";
+        to.gauge("sessions", help, stats.sessions)?;
+        let help = "Clients that are connected";
+        to.gauge("clients", help, self.clients.connected())?;
+        let help = "Clients cut off because they did not keep up with their messages";
+        to.counter("slow_consumers", help, self.clients.slow_consumers())?;
+        let help = "Bytes that wait in mailboxes, for links and in buffers of clients";
+        to.gauge("waiting_bytes", help, stats.waiting_bytes)?;
+        let help = "Memberships on this node";
+        to.gauge("members", help, membership.memberships_local)?;
+        let help = "Memberships in the whole cluster, as this node knows it";
+        to.gauge("cluster_members", help, membership.memberships)?;
+        let help = "Topics and patterns with members in the whole cluster, as this node knows it";
+        to.gauge("topics", help, self.node.view().topics_count())?;
+        // `nodes_live` includes this node.
+        let peers = membership.nodes_live.saturating_sub(1);
+        to.gauge("peers", "Live peers", peers)?;
+        let help = "1 if the node has seeds and no live peer, otherwise 0";
+        to.gauge("alone", help, i64::from(self.node.alone().is_some()))?;
+        to.gauge("links", "Links to peers that are up", transport.links)?;
+        let links = self.node.links();
+        let missing = links.iter().filter(|link| link.missing.is_some());
+        let help = "Live peers that have had no working link for five seconds or more";
+        to.gauge("links_missing", help, missing.count())?;
+        let held = links.iter().filter(|link| link.is_held);
+        let help = "Peers that are down, and for which broadcasts are held";
+        to.gauge("peers_held", help, held.count())?;
+
+        let help = "Messages accepted for broadcast by this node";
+        to.counter("broadcasts", help, stats.broadcasts)?;
+        let sent = [("local", stats.sent_local), ("remote", stats.sent_remote)];
+        let help = "Messages put into mailboxes of local subscribers, or handed to links to peers";
+        to.counters("messages_sent", help, "to", &sent)?;
+        let help = "Messages sent again over a new link, because the peer had not confirmed them";
+        to.counter("messages_resent", help, transport.frames_resent)?;
+        let help = "Messages received from peers";
+        to.counter("messages_received", help, stats.received)?;
+        let help = "Messages received by local subscribers";
+        to.counter("messages_delivered", help, stats.delivered)?;
+        let help = "Time to hand a broadcast to all its local subscribers and links";
+        let (seconds, durations) = (Some(&Unit::Seconds), &stats.broadcast_seconds);
+        to.histogram("broadcast_duration", help, seconds, durations)?;
+        let help = "Local subscribers and peers a broadcast was handed to";
+        let recipients = &stats.broadcast_recipients;
+        to.histogram("broadcast_subscribers", help, None, recipients)?;
+
+        let dropped = drops::by_reason(&stats);
+        let help = "Messages that were accepted and lost, by reason";
+        to.counters("messages_dropped", help, "reason", &dropped)?;
+
+        let help =
+            "Messages that waited for a member of a queue group that went, which another has got";
+        to.counter("messages_handed_over", help, stats.handed_over)?;
+        let help =
+            "Messages for a queue group that nobody here took, passed on to another member or node";
+        to.counter("messages_passed_on", help, stats.passed_on)?;
+        let denied = [
+            ("publish", stats.denied_publish),
+            ("subscribe", stats.denied_subscribe),
+            ("view", stats.denied_view),
+        ];
+        let help = "What was refused because permissions do not allow it";
+        to.counters("denied", help, "what", &denied)?;
+        let help = "Messages refused because their publisher had reached its rate";
+        to.counter("rate_limited", help, stats.denied_rate)?;
+        let policy = self.node.policies().and_then(|all| all.newest());
+        let help = "The version of the cluster's policy, or 0 if the node knows none";
+        to.gauge(
+            "policy_version",
+            help,
+            policy.map_or(0, |own| own.version()),
+        )?;
+        to.gauge("kept_messages", "Messages that are kept now", stats.kept)?;
+        let help = "Kept messages of other nodes for which this node had no room";
+        to.counter("kept_refused", help, stats.kept_refused)?;
+        let help = "Spans that did not reach the collector";
+        to.counter("spans_dropped", help, stats.spans_dropped)?;
+        if self.metrics.has_names() {
+            let usage = self.node.usage();
+            let topics = usage.topics.iter().take(self.metrics.topics_max.get());
+            to.usage(
+                "topic",
+                topics.map(|((scope, topic), counts)| {
+                    (
+                        [("scope", scope.as_str()), ("topic", topic.as_str())],
+                        counts,
+                    )
+                }),
+            )?;
+            let identities = usage
+                .identities
+                .iter()
+                .take(self.metrics.identities_max.get());
+            to.usage(
+                "identity",
+                identities.map(|(name, counts)| ([("identity", name.as_str())], counts)),
+            )?;
+        }
+        let help = "Clients and callers that did not show who they are";
+        let failures = self.identities.failures();
+        to.counter("authentication_failures", help, failures)?;
+
+        let again = [
+            ("sent", stats.assured_repeated),
+            ("received", stats.assured_known),
+        ];
+        let help =
+            "Assured messages sent to a peer again, and received again and not delivered again";
+        to.counters("assured_repeats", help, "at", &again)?;
+
+        let help = "Links to peers that came up, and that ended";
+        let opened_closed = [
+            ("opened", transport.links_opened),
+            ("closed", transport.links_closed),
+        ];
+        to.counters("link_changes", help, "change", &opened_closed)?;
+        let incoming = [
+            ("admitted", transport.handshakes_admitted),
+            ("retried", transport.handshakes_retried),
+            ("ignored", transport.handshakes_ignored),
+        ];
+        let help = "Handshakes that others asked for: begun, to be asked for again with a proof \
+            of address, or without a place";
+        to.counters("incoming_handshakes", help, "answer", &incoming)?;
+        let failures = [
+            ("refused", transport.handshakes_refused),
+            ("dial_failed", transport.dials_failed),
+        ];
+        let help = "Attempts at a link that failed: one side refused the other, or none answered";
+        to.counters("handshake_failures", help, "reason", &failures)?;
+        let help = "Attempts at a link after an earlier one failed or was lost";
+        to.counter("redials", help, transport.redials)?;
+        let help = "Links closed because the peer broke the protocol";
+        to.counter("link_violations", help, transport.violations)?;
+        let frames = [
+            ("out", transport.frames_sent),
+            ("in", transport.frames_received),
+        ];
+        let help = "Frames with broadcasts on links";
+        to.counters("link_frames", help, "direction", &frames)?;
+        let bytes = [
+            ("out", transport.frame_bytes_sent),
+            ("in", transport.frame_bytes_received),
+        ];
+        to.counters("link_bytes", "Bytes of these frames", "direction", &bytes)?;
+
+        let messages = [
+            ("out", membership.messages_out),
+            ("in", membership.messages_in),
+        ];
+        to.counters("gossip_messages", "Gossip messages", "direction", &messages)?;
+        let bytes = [("out", membership.bytes_out), ("in", membership.bytes_in)];
+        let help = "Bytes of gossip messages";
+        to.counters("gossip_bytes", help, "direction", &bytes)?;
+        let dropped = [
+            ("queue", membership.messages_dropped),
+            ("transport", transport.gossip_dropped),
+        ];
+        let help = "Gossip messages dropped before or in the transport; gossip repeats itself";
+        to.counters("gossip_dropped", help, "at", &dropped)?;
+        let faults = GossipFault::ALL.map(|fault| (fault.name(), membership.faults.of(fault)));
+        let malformed = [&faults[..], &[("value", membership.values_malformed)]].concat();
+        let help = "What came by gossip and was not taken, by what was wrong with it";
+        to.counters("gossip_malformed", help, "what", &malformed)?;
+        let help = "Changes that were told to peers at once";
+        to.counter("gossip_eager_rounds", help, membership.eager_rounds)?;
+        let help = "How often gossip ended by itself and was begun anew";
+        to.counter("gossip_restarts", help, membership.restarts)?;
+
+        let LostLines { limited, unwritten } = LostLines::now();
+        let lost = [("limited", limited), ("unwritten", unwritten)];
+        let help = "Lines of the log left out as too many of a kind, or that could not be written";
+        to.counters("log_lines_lost", help, "reason", &lost)
+    }
+}
+
+struct Writer<'a> {
+    encoder: DescriptorEncoder<'a>,
+}
+
+impl Writer<'_> {
+    fn metric(
+        &mut self,
+        name: &str,
+        help: &str,
+        unit: Option<&Unit>,
+        metric: &impl EncodeMetric,
+    ) -> fmt::Result {
+        let kind = metric.metric_type();
+        metric.encode(self.encoder.encode_descriptor(name, help, unit, kind)?)
+    }
+
+    fn gauge(&mut self, name: &str, help: &str, value: impl TryInto<i64>) -> fmt::Result {
+        let gauge = ConstGauge::new(value.try_into().unwrap_or(i64::MAX));
+        self.metric(name, help, None, &gauge)
+    }
+
+    fn time(&mut self, name: &str, help: &str, unix: Duration) -> fmt::Result {
+        let gauge = ConstGauge::new(unix.as_secs_f64());
+        self.metric(name, help, Some(&Unit::Seconds), &gauge)
+    }
+
+    fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
+        self.metric(name, help, None, &ConstCounter::new(value))
+    }
+
+    fn histogram(
+        &mut self,
+        name: &str,
+        help: &str,
+        unit: Option<&Unit>,
+        values: &Distribution,
+    ) -> fmt::Result {
+        let kind = MetricType::Histogram;
+        let mut metric = self.encoder.encode_descriptor(name, help, unit, kind)?;
+        let count = values.buckets.iter().map(|(_, count)| count).sum();
+        metric.encode_histogram::<NoLabelSet>(values.sum, count, &values.buckets, None)
+    }
+
+    /// Writes the messages and bytes that were published, by topic or by identity.
+    fn usage<'a, const LABELS: usize>(
+        &mut self,
+        by: &str,
+        rows: impl Iterator<Item = ([(&'a str, &'a str); LABELS], &'a Published)> + Clone,
+    ) -> fmt::Result {
+        for (what, is_bytes) in [("messages", false), ("bytes", true)] {
+            let name = format!("{by}_{what}");
+            let help = format!("The {what} published on this node, for each busy {by}");
+            let kind = MetricType::Counter;
+            let mut family = self.encoder.encode_descriptor(&name, &help, None, kind)?;
+            for (labels, counts) in rows.clone() {
+                let count = if is_bytes {
+                    counts.bytes
+                } else {
+                    counts.messages
+                };
+                ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn counters(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &'static str,
+        values: &[(&'static str, u64)],
+    ) -> fmt::Result {
+        let kind = MetricType::Counter;
+        let mut family = self.encoder.encode_descriptor(name, help, None, kind)?;
+        for (value_of_label, count) in values {
+            let labels = [(label, *value_of_label)];
+            ConstCounter::new(*count).encode(family.encode_family(&labels)?)?;
+        }
+        Ok(())
+    }
+}

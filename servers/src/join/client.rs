@@ -1,0 +1,110 @@
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::messages::{self, ANSWER_BYTES_MAX, Refusal, Request, Welcome};
+use super::tls;
+use super::token::Token;
+use crate::address::Address;
+
+/// Why a joining node got no certificate.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RequestError {
+    /// The issuer cannot be reached.
+    #[error(
+        "cannot connect; name the node on which `tidings init` ran, start it, and let TCP and UDP \
+         through to its port"
+    )]
+    Connect(#[source] io::Error),
+    /// The TLS library refuses the settings.
+    #[error(transparent)]
+    Tls(#[from] rustls::Error),
+    /// The server has another authority than the token.
+    #[error(
+        "the server does not have the authority of this token, so the token was not sent; check \
+         the address"
+    )]
+    OtherAuthority,
+    /// The handshake failed for another reason.
+    #[error(
+        "the server takes no tokens: it is another program, or a node whose authority's key is \
+         offline"
+    )]
+    Handshake(#[source] io::Error),
+    /// The request cannot be sent.
+    #[error(transparent)]
+    Send(io::Error),
+    /// The answer cannot be read.
+    #[error("{NO_ANSWER}")]
+    Receive(#[source] io::Error),
+    /// The issuer did not answer in time.
+    #[error("{NO_ANSWER}")]
+    Timeout(#[from] Elapsed),
+    /// The issuer refuses the node.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+}
+
+/// Asks the issuer for a certificate. Returns the answer, and the address that gave it.
+///
+/// The request is sent only after the server has proved that it has the key of the token's authority.
+///
+/// # Errors
+/// A [`Refusal`], or the reason why there is no answer of that authority.
+pub async fn request(
+    issuer: &Address,
+    token: &Token,
+    request: &Request,
+) -> Result<(Welcome, SocketAddr), RequestError> {
+    let (stream, addr) = connect(issuer).await.map_err(RequestError::Connect)?;
+    let exchange = async {
+        let handshake = tls::connector(token.authority)?.connect(addr.ip().into(), stream);
+        let mut stream = handshake.await.map_err(explain_handshake)?;
+        messages::send(&mut stream, request)
+            .await
+            .map_err(RequestError::Send)?;
+        let answer = messages::receive::<Result<Welcome, Refusal>>(stream, ANSWER_BYTES_MAX);
+        Ok::<_, RequestError>(answer.await.map_err(RequestError::Receive)??)
+    };
+    let welcome = timeout(ANSWER_MAX, exchange).await??;
+    Ok((welcome, addr))
+}
+
+/// Tries each address of the host. Tries again for a while, because the issuer may just be starting.
+async fn connect(issuer: &Address) -> io::Result<(TcpStream, SocketAddr)> {
+    let addrs: Vec<_> = lookup_host((&*issuer.host, issuer.port)).await?.collect();
+    let deadline = Instant::now() + CONNECT_MAX;
+    loop {
+        let mut error = ErrorKind::TimedOut.into();
+        for &addr in &addrs {
+            match timeout(CONNECT_MAX, TcpStream::connect(addr)).await {
+                Ok(Ok(stream)) => return Ok((stream, addr)),
+                Ok(Err(failed)) => error = failed,
+                Err(_) => {}
+            }
+        }
+        if Instant::now() >= deadline {
+            return Err(error);
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+fn explain_handshake(error: io::Error) -> RequestError {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(_)) => RequestError::OtherAuthority,
+        _ => RequestError::Handshake(error),
+    }
+}
+
+const NO_ANSWER: &str =
+    "there is no answer; run the command again, which costs no use of the token";
+const CONNECT_MAX: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Long enough to wait behind other connections.
+const ANSWER_MAX: Duration = Duration::from_secs(60);

@@ -1,0 +1,138 @@
+use std::collections::BTreeMap;
+
+use tidings::view::Incarnation;
+
+use crate::journal::{GroundTruth, Oracle, TraceEvent};
+use crate::plan::RESOURCES;
+
+/// Once the network is whole, each listener has been notified of all
+/// changes since its acknowledgement. While no node dies or leaves,
+/// no listener is notified of a resource that never changed.
+///
+/// A change is excused if its host runs no node any more, because then nobody may know of it.
+#[derive(Debug, Default)]
+pub struct Changes {
+    listeners: BTreeMap<usize, Listener>,
+    /// The step at which each resource last changed, by the
+    /// incarnation of the host where that was published.
+    changed: BTreeMap<(u32, usize, Incarnation), u64>,
+    any_gone: bool,
+}
+
+#[derive(Debug)]
+struct Listener {
+    host: usize,
+    incarnation: Incarnation,
+    /// The step at which it was acknowledged.
+    since: u64,
+    /// The step at which it was last notified of each resource.
+    notified: BTreeMap<u32, u64>,
+}
+
+impl Oracle for Changes {
+    fn check_event(&mut self, event: &TraceEvent, truth: &GroundTruth) -> Result<(), String> {
+        match event {
+            TraceEvent::Listening { listener, host } => {
+                if let Some(incarnation) = truth.hosts[*host].running {
+                    let state = Listener {
+                        host: *host,
+                        incarnation,
+                        since: truth.step,
+                        notified: BTreeMap::new(),
+                    };
+                    self.listeners.insert(*listener, state);
+                }
+            }
+            TraceEvent::ListeningEnded { listener } => {
+                self.listeners.remove(listener);
+            }
+            TraceEvent::Changed { host, resource } => {
+                if let Some(incarnation) = truth.hosts[*host].running {
+                    let change = (*resource, *host, incarnation);
+                    self.changed.insert(change, truth.step);
+                }
+            }
+            TraceEvent::Told { listener, resource } => {
+                let has_changed = self.changed.keys().any(|(changed, ..)| changed == resource);
+                if !has_changed && !self.any_gone {
+                    return Err(format!(
+                        "changes: listener {listener} was told of resource {resource}, which has never changed"
+                    ));
+                }
+                if let Some(state) = self.listeners.get_mut(listener) {
+                    state.notified.insert(*resource, truth.step);
+                }
+            }
+            TraceEvent::Crashed { .. } | TraceEvent::Leaving { .. } => self.any_gone = true,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, truth: &GroundTruth) -> Result<(), String> {
+        for (number, state) in &self.listeners {
+            if truth.hosts[state.host].running != Some(state.incarnation) {
+                continue;
+            }
+            for ((resource, host, _), step) in &self.changed {
+                let is_excused = truth.hosts[*host].running.is_none();
+                let notified = state.notified.get(resource).copied().unwrap_or(0);
+                let concerned = *step >= state.since && *resource < RESOURCES;
+                if concerned && notified < *step && !is_excused {
+                    return Err(format!(
+                        "changes: resource {resource} changed on host {host} at step {step}, and listener \
+                         {number} on host {} was last told of it at step {notified}",
+                        state.host
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn judge(events: &[TraceEvent]) -> Result<(), String> {
+        let (mut truth, mut oracle) = (GroundTruth::new(2), Changes::default());
+        let started = |host| TraceEvent::Started {
+            host,
+            incarnation: 1.into(),
+        };
+        for event in [started(0), started(1)].iter().chain(events) {
+            oracle.check_event(event, &truth)?;
+            truth.apply(event);
+        }
+        oracle.finish(&truth)
+    }
+
+    #[test]
+    fn missing_or_unfounded_notification_is_found() {
+        let listening = TraceEvent::Listening {
+            listener: 0,
+            host: 0,
+        };
+        let changed = TraceEvent::Changed {
+            host: 1,
+            resource: 1,
+        };
+        let notified = |resource| TraceEvent::Told {
+            listener: 0,
+            resource,
+        };
+        let trace = |events: &[&TraceEvent]| -> Vec<TraceEvent> {
+            events.iter().copied().cloned().collect()
+        };
+        judge(&trace(&[&changed, &listening])).unwrap();
+        judge(&trace(&[&listening, &changed, &notified(1)])).unwrap();
+        for wrong in [
+            trace(&[&listening, &changed]),
+            trace(&[&listening, &changed, &notified(1), &changed]),
+            trace(&[&listening, &changed, &notified(1), &notified(2)]),
+        ] {
+            assert!(judge(&wrong).unwrap_err().starts_with("changes"));
+        }
+    }
+}

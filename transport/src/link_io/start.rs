@@ -1,0 +1,59 @@
+use std::sync::Arc;
+
+use quinn::{RecvStream, SendStream};
+use tracing::info;
+
+use crate::CloseCode;
+use crate::link::Link;
+use crate::link::links::ConnectionGuard;
+use crate::link::tasks::Tasks;
+use crate::link_io::LinkReader;
+use crate::link_io::writer::{write_control, write_lane};
+
+/// Starts the tasks of a link that is up. There are two for the control stream, one for each lane
+/// and direction, one that accepts lanes, and one that waits for the end of the link.
+pub(crate) fn start_link_tasks(
+    reader: LinkReader,
+    guard: ConnectionGuard,
+    (send, receive): (SendStream, RecvStream),
+) {
+    let (link, links) = (reader.link.clone(), reader.links.clone());
+    let tasks = &links.tasks;
+    let control_writer = write_control(link.clone(), links.clone(), send);
+    spawn_writer(tasks, &link, control_writer);
+    for lane in 0..links.config.lane_count() {
+        spawn_writer(tasks, &link, write_lane(link.clone(), links.clone(), lane));
+    }
+    tasks.spawn(reader.clone().read_control(receive));
+    tasks.spawn(accept_lanes(reader));
+    tasks.spawn(supervise(link, guard));
+}
+
+fn spawn_writer(tasks: &Tasks, link: &Arc<Link>, task: impl Future<Output = ()> + Send + 'static) {
+    let connection = link.connection.clone();
+    tasks.spawn_writer(async move {
+        tokio::select! {
+            () = task => {}
+            _ = connection.closed() => {}
+        }
+    });
+}
+
+async fn accept_lanes(reader: LinkReader) {
+    while let Ok(stream) = reader.link.connection.accept_uni().await {
+        reader.links.tasks.spawn(reader.clone().read_lane(stream));
+    }
+}
+
+/// Holds the guard for as long as its connection lasts.
+async fn supervise(link: Arc<Link>, guard: ConnectionGuard) {
+    let (peer, incarnation, addr) = (&link.run.node, link.run.incarnation, link.run.addr);
+    info!(%peer, %incarnation, %addr, "link up");
+    let reason = link.connection.closed().await;
+    info!(%peer, %incarnation, %addr, %reason, "link down");
+    if CloseCode::from_error(&reason) == Some(CloseCode::Violation) {
+        // A frame may exceed the peer's limit. Sent again, it would close every further link.
+        link.peer.give_up_unconfirmed();
+    }
+    drop(guard);
+}
