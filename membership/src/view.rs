@@ -350,7 +350,9 @@ impl View {
 
     /// Returns the newest record of a topic.
     pub(crate) fn topic_record(&self, scope: &Scope, topic: &Topic) -> Option<&Arc<TopicRecord>> {
-        let records = self.all_records().filter_map(|own| own.get(scope, topic));
+        let records = self
+            .all_records()
+            .filter_map(|records| records.get(scope, topic));
         records.max_by(|a, b| a.stamp.cmp(&b.stamp))
     }
 

@@ -1,7 +1,7 @@
 //! The features that build on the [core](crate::core), each in a folder or file of its own.
 //!
 //! A feature knows neither sessions nor the node. Those that act on messages are collected in
-//! [`Features`], and are called at the stages of the send path (`session/publishing.rs`) and of the
+//! [`Features`], and are called at the stages of the send path (`session/send_path.rs`) and of the
 //! receive path (`node/receiving.rs`).
 
 pub(crate) mod assured;

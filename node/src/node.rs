@@ -1,7 +1,7 @@
 //! The node: starts all its parts, connects them, and ends them.
 //!
-//! This is the only place that knows both membership and transport. It decides nothing about
-//! messages: its sessions do that, and the broker delivers.
+//! This is the only place that connects membership with transport. Messages from peers enter
+//! through [receiving], and those of agents through their sessions.
 
 mod answering;
 pub(crate) mod config;
@@ -178,7 +178,7 @@ impl Node {
         self.view().members(scope, pattern)
     }
 
-    /// Returns those of [`members`](Self::members) that are on this node.
+    /// Returns the [`members`](Self::members) that are on this node.
     pub fn local_members(&self, scope: &Scope, pattern: &Pattern) -> Vec<Member> {
         self.view().local_members(scope, pattern)
     }
@@ -188,7 +188,7 @@ impl Node {
         self.view().topics()
     }
 
-    /// Returns those of [`topics`](Self::topics) that have members on this node.
+    /// Returns the [`topics`](Self::topics) that have members on this node.
     pub fn local_topics(&self) -> Vec<TopicSummary> {
         self.view().local_topics()
     }
@@ -196,11 +196,11 @@ impl Node {
     /// Publishes information about a topic to the cluster and replaces what was known
     /// of it. Empty information removes it. The topic needs no members.
     ///
-    /// This node shows the new information at once, connected nodes within milliseconds.
-    /// When several nodes set it at the same time, all nodes end up with the one that
-    /// has the greater [`Stamp`](crate::topics::Stamp). The information lasts as long as one of
-    /// the nodes runs on which somebody described this topic. With a schema it lasts as long
-    /// as any node runs or has a data directory, for up to 1,024 topics or 4 MiB.
+    /// This node shows the new information at once, connected nodes within milliseconds. When
+    /// several nodes set it at the same time, all nodes end up with the one that has the greater
+    /// [`Stamp`](crate::topics::Stamp). The information lasts while any node that has described
+    /// this topic is running. With a schema it lasts as long as any node runs or has a data
+    /// directory, for up to 1,024 topics or 4 MiB.
     ///
     /// With a schema, each node that knows of it refuses to publish payloads that do not fit.
     /// Compiling a schema takes some milliseconds, here and once on each node that publishes.

@@ -1,4 +1,4 @@
-//! Sessions: what one agent may do through its node, and how a session ends.
+//! Sessions: the connection through which one agent uses its node.
 //!
 //! A session checks limits, permissions and schemas, then hands messages to the broker
 //! and memberships to the cluster's state. It never delivers a message itself, and
@@ -145,12 +145,13 @@ pub(crate) struct Sessions {
     pub(crate) limits: Limits,
     pub(crate) budget: Arc<Budget>,
     pub(crate) clock: Clock,
-    /// Until then the node may not know who subscribes elsewhere. None for a node without seeds.
+    /// Until this time, the node may not know all subscribers on other nodes. None for a node
+    /// without seeds.
     pub(crate) joins_until: Option<Instant>,
     pub(crate) open: Registry<SessionState>,
     /// The policy whose rules were applied last.
     pub(crate) applied_policy: Mutex<Option<SignedPolicy>>,
-    /// Cancelled once the node has no reason to think that it lacks the newest policy.
+    /// Cancelled at the start, or once a damaged policy has been replaced.
     pub(crate) has_policy: CancellationToken,
     pub(crate) logged_loops: LoggedLoops,
     pub(crate) usage: UsageSwitch,
@@ -192,7 +193,7 @@ pub(crate) struct SessionState {
     /// Its permissions; none if it may do everything.
     pub(crate) grant: Option<Arc<Grant>>,
     pub(crate) access: Access,
-    /// Its place among the sessions that share its access.
+    /// Its slot among the sessions that share its access.
     slot: Option<SessionSlot>,
 }
 
@@ -297,7 +298,8 @@ impl Observer {
         };
         let subscriptions = session.subscriptions.lock();
         let made = subscriptions.made.values();
-        made.map(|own| own.pattern.clone()).collect()
+        made.map(|subscription| subscription.pattern.clone())
+            .collect()
     }
 
     /// The bytes that wait in the mailbox of the session.

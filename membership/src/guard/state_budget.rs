@@ -147,7 +147,7 @@ const VALUE_BYTES: usize = 128;
 /// and SynAck. chitchat assumes that other content fits beside it.
 pub(crate) const DIGEST_BYTES_MAX: usize = 65_000;
 
-/// The most memory for the states of all other nodes: about 10,000,000 memberships.
+/// The most memory for the states of all other nodes. It holds about 25 nodes with full states.
 const STATES_BYTES_MAX: usize = 128 << 20;
 
 /// The most memory for the state of one incarnation. An honest node

@@ -212,8 +212,8 @@ impl ViewStore {
     /// outlive the node that set them.
     pub(crate) fn adopt(&self, others: &[Arc<NodeView>]) {
         let records = || others.iter().flat_map(|other| other.records.iter());
-        let is_newer = |record: &TopicRecord, own: &TopicRecords| {
-            let known = own.get(&record.scope, &record.topic);
+        let is_newer = |record: &TopicRecord, described: &TopicRecords| {
+            let known = described.get(&record.scope, &record.topic);
             let is_possible = record.stamp.unix_ms <= ADOPTED_UNIX_MS_MAX;
             is_possible && known.is_some_and(|known| known.stamp < record.stamp)
         };
@@ -222,10 +222,10 @@ impl ViewStore {
                 return false;
             }
             let local = Arc::make_mut(&mut Arc::make_mut(view).local);
-            let own = Arc::make_mut(&mut local.records);
+            let described = Arc::make_mut(&mut local.records);
             for record in records() {
-                if is_newer(record, own) {
-                    own.set(Arc::clone(record));
+                if is_newer(record, described) {
+                    described.set(Arc::clone(record));
                 }
             }
             true

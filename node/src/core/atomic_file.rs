@@ -26,9 +26,10 @@ pub fn replace_file(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
         file.sync_all()?;
         fs::rename(&aside, path)
     };
-    // A partial file would use up the room of a full disk.
+    // A partial file would waste space on a disk that is already full.
     replace().inspect_err(|_| _ = fs::remove_file(&aside))?;
-    // The directory may be new itself. Some file systems cannot flush one.
+    // Flush the parent too, because the directory may be new. Some file systems cannot flush
+    // directories, so errors are ignored.
     for directory in std::path::absolute(path)?.ancestors().skip(1).take(2) {
         let _ = File::open(directory).and_then(|directory| directory.sync_all());
     }
@@ -49,7 +50,7 @@ fn open_with_mode(options: &mut OpenOptions, path: &Path, mode: u32) -> io::Resu
     let file = options.mode(mode).open(path)?;
     if mode & 0o004 != 0 {
         let owner = fs::metadata(path.with_file_name("."))?.uid();
-        // Other users than root may not give files away, and need not.
+        // Only root may change the owner, and only root needs to.
         let _ = fchown(&file, Some(owner), None);
     }
     Ok(file)

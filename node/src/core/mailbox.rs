@@ -237,7 +237,7 @@ impl Mailbox {
             return 0;
         }
         let messages = self.config.messages_max.get().saturating_mul(MESSAGE_BYTES);
-        let share = state.charge.share(state.own());
+        let share = state.charge.share(state.cost());
         let bound = messages.min(self.config.bytes_max.get());
         batch::part_of(bound, 1).min(batch::part_of(share, queues))
     }
@@ -267,8 +267,8 @@ impl Mailbox {
         };
         state.queue.extend(source, addressee, messages);
         state.charge.add(messages.iter().map(Arc::as_ref));
-        // A mailbox that drops the oldest never asks publishers to wait: its subscriber
-        // wants the present.
+        // A mailbox that drops the oldest never asks publishers to wait: its subscriber wants the
+        // latest messages.
         let wants_all = self.config.overflow != Overflow::DropOldest;
         let fill = state.fill(&self.config);
         let backpressure = wants_all && state.backpressure.pushed(fill, Instant::now);
@@ -419,7 +419,7 @@ impl State {
     fn fill(&self, config: &MailboxConfig) -> QueueFill {
         let messages = QueueFill::of(self.queue.len(), config.messages_max.get());
         let bytes = QueueFill::of(self.queue.bytes(), config.bytes_max.get());
-        let share = QueueFill::of(self.own(), self.charge.share(self.own()));
+        let share = QueueFill::of(self.cost(), self.charge.share(self.cost()));
         messages.max(bytes).max(share)
     }
 
@@ -442,13 +442,13 @@ impl State {
             || (len <= config.messages_max.get()
                 && self.queue.bytes() + bytes <= config.bytes_max.get());
         // Only the first message may use the reserve of the budget for empty mailboxes.
-        let own = self.own() + (count - 1) * MESSAGE_BYTES;
-        is_within && self.charge.admits(own, bytes + count * MESSAGE_BYTES)
+        let held = self.cost() + (count - 1) * MESSAGE_BYTES;
+        is_within && self.charge.admits(held, bytes + count * MESSAGE_BYTES)
     }
 
     /// Returns the bytes that the waiting messages would take of the budget if they
     /// waited nowhere else.
-    fn own(&self) -> usize {
+    fn cost(&self) -> usize {
         self.queue.bytes() + self.queue.len() * MESSAGE_BYTES
     }
 

@@ -113,7 +113,7 @@ impl Message {
         self.extras
             .0
             .as_ref()
-            .map_or(&AckTicket(None), |own| &own.ticket)
+            .map_or(&AckTicket(None), |extras| &extras.ticket)
     }
 
     pub(crate) fn with_ticket(mut self, ticket: AckTicket) -> Arc<Self> {
@@ -125,7 +125,8 @@ impl Message {
         Arc::make_mut(self.extras.0.get_or_insert_default())
     }
 
-    /// Makes a shared message a subscriber's own. Unlike a clone, it can still be acknowledged.
+    /// Copies a shared message, so that it can be changed for one subscriber. Unlike a clone, the
+    /// copy can still be acknowledged.
     pub(crate) fn unshare(shared: &mut Arc<Self>) -> &mut Self {
         let ticket = shared.ticket().0.clone();
         let message = Arc::make_mut(shared);
@@ -187,9 +188,9 @@ impl Clone for ExtrasSlot {
     /// Shares the parts, unless they have a ticket, which no clone may get.
     #[inline]
     fn clone(&self) -> Self {
-        Self(self.0.as_ref().map(|own| match own.ticket.0 {
-            None => Arc::clone(own),
-            Some(_) => Arc::new(Extras::clone(own)),
+        Self(self.0.as_ref().map(|extras| match extras.ticket.0 {
+            None => Arc::clone(extras),
+            Some(_) => Arc::new(Extras::clone(extras)),
         }))
     }
 }

@@ -82,7 +82,9 @@ impl<T: Clone + Default> Tree<T> {
         let stem = self.stem.clone();
         let stem: Vec<&str> = tokens_of(&stem).collect();
         let pairs = stem.iter().zip(tokens);
-        let common = pairs.take_while(|(own, other)| own == other).count();
+        let common = pairs
+            .take_while(|(in_stem, other)| in_stem == other)
+            .count();
         if !self.is_empty() && common == stem.len() {
             self.change_after_stem(&tokens[common..], change);
             return self.merge();
@@ -93,14 +95,14 @@ impl<T: Clone + Default> Tree<T> {
             return;
         }
         let end = if self.is_empty() {
-            let own = tokens.strip_suffix(&[">"]).unwrap_or(tokens);
-            self.stem = stem_of(own.iter().copied());
-            own.len()
+            let new_stem = tokens.strip_suffix(&[">"]).unwrap_or(tokens);
+            self.stem = stem_of(new_stem.iter().copied());
+            new_stem.len()
         } else {
             self.split(&stem, common);
             common
         };
-        self.change_after_stem(&tokens[end..], &mut |own| *own = value.take());
+        self.change_after_stem(&tokens[end..], &mut |slot| *slot = value.take());
     }
 
     /// Changes the value of the pattern that continues like this after the stem.
@@ -182,10 +184,10 @@ impl<T: Clone + Default> Tree<T> {
         mut tokens: impl Iterator<Item = &'a str> + Clone,
         found: &mut impl FnMut(&T),
     ) {
-        for own in tokens_of(&self.stem) {
+        for in_stem in tokens_of(&self.stem) {
             if !tokens
                 .next()
-                .is_some_and(|token| own == "*" || own == token)
+                .is_some_and(|token| in_stem == "*" || in_stem == token)
             {
                 return;
             }
@@ -227,7 +229,7 @@ mod tests {
     fn remove(wildcards: &mut Numbers, pattern: &Pattern, number: usize) {
         wildcards.change(pattern, |all| {
             let mut rest = all.take().unwrap_or_default();
-            rest.retain(|own| *own != number);
+            rest.retain(|other| *other != number);
             *all = Some(rest).filter(|rest| !rest.is_empty());
         });
     }
@@ -264,8 +266,8 @@ mod tests {
     fn size(tree: &Tree<Vec<usize>>) -> (usize, usize) {
         let named = tree.tokens.iter().flat_map(|trees| trees.values());
         let below = named.chain(&tree.any).map(|tree| size(tree));
-        let own = (1, tree.stem.as_ref().map_or(0, |stem| stem.len()));
-        below.fold(own, |(nodes, bytes), (more, longer)| {
+        let of_root = (1, tree.stem.as_ref().map_or(0, |stem| stem.len()));
+        below.fold(of_root, |(nodes, bytes), (more, longer)| {
             (nodes + more, bytes + longer)
         })
     }

@@ -2,8 +2,7 @@
 //!
 //! One side tracks what this node's sessions have published, asks for outcomes, and sends lost
 //! messages again. The other side remembers what has arrived, so that nothing is delivered twice,
-//! and reports outcomes. Neither side ever delivers a message itself, and nothing here outlives the
-//! node.
+//! and reports outcomes. Both sides use the broker to deliver, and nothing here outlives the node.
 
 mod control;
 mod ended_members;
@@ -31,7 +30,7 @@ use self::tracker::{Accepted, AssuredTracker};
 /// It is ready within the timeout of the message. The message is sent even if nobody awaits this.
 /// Once this is dropped, the node does not send the message again.
 #[derive(Debug)]
-#[must_use = "whoever does not want to know what becomes of a message can broadcast it"]
+#[must_use = "await the outcomes, or use `broadcast` if you do not need them"]
 pub struct Assured {
     tracker: Arc<AssuredTracker>,
     id: u64,
@@ -67,7 +66,7 @@ impl Future for Assured {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Outcomes> {
         loop {
             if let Poll::Ready(done) = Pin::new(&mut self.done).poll(cx) {
-                return Poll::Ready(done.expect("every message that is closed has a last word"));
+                return Poll::Ready(done.expect("closing a message sends its outcomes"));
             }
             ready!(self.timeout.as_mut().poll(cx));
             self.tracker.close(self.id);

@@ -69,7 +69,7 @@ impl Changes {
     /// None if the topic is not the prefix of a server.
     pub(crate) fn since(&self, scope: &Scope, server: &Topic, after: u64) -> Option<ChangesSince> {
         let prefix = format!("{server}.");
-        let server = server_of(scope, &prefix).filter(|own| own.prefix == prefix)?;
+        let server = server_of(scope, &prefix).filter(|server| server.prefix == prefix)?;
         Some(self.log.lock().since(&server, after, ANSWER_BYTES_MAX))
     }
 }

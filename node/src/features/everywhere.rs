@@ -98,7 +98,7 @@ pub(crate) async fn everywhere(
 struct Barrier {
     transport: Transport,
     views: watch::Receiver<Arc<View>>,
-    /// The version of this node's gossip state from which on it has the subscriptions.
+    /// The first version of this node's gossip state that includes the subscriptions.
     version: Option<u64>,
     open: NodeQuestions<()>,
     reached: BTreeSet<NodeRun>,

@@ -78,9 +78,9 @@ pub enum ViewComparison {
 pub struct Difference {
     /// The node.
     pub node: NodeId,
-    /// Its state in the view of this node; none if this node takes it for gone.
+    /// Its state in the view of this node; none if this node considers it gone.
     pub here: Option<ObservedState>,
-    /// Its state in the view of the other node; none if the other node takes it for gone.
+    /// Its state in the view of the other node; none if the other node considers it gone.
     pub there: Option<ObservedState>,
 }
 

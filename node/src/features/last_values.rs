@@ -1,9 +1,9 @@
 //! The last value of a topic, on every node: its kept message, and its description with a schema.
 //!
-//! Each kind is one last-writer-wins map. A value is known by its time and its node, and the later
-//! one replaces the other. So nodes agree once they have the same values, in whatever order these
-//! arrive. New values come over lanes and by gossip, and [repair] brings those that a node lacks.
-//! This module never delivers a message: [kept](super::kept) does.
+//! Each kind is one last-writer-wins map. A value is identified by its time and its node, and a
+//! later value replaces an earlier one. So nodes agree once they have the same values, in whatever
+//! order these arrive. New values come over lanes and by gossip, and [repair] brings those that a
+//! node lacks. This module never delivers a message: [kept](super::kept) does.
 
 mod descriptions;
 pub(crate) mod life;
@@ -71,6 +71,6 @@ impl LastValues {
 
 /// The longest time for which a message can be kept.
 pub(crate) const KEEP_MAX: Duration = Duration::from_secs(30 * 86_400);
-/// The bounds of kept messages are no settings, because nodes agree only if all have the same.
+/// The bounds of kept messages are not configurable, because nodes agree only if all have the same.
 pub(crate) const KEPT_MAX: usize = 10_000;
 pub(crate) const KEPT_BYTES_MAX: usize = 32 << 20;

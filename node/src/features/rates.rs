@@ -24,8 +24,9 @@ use crate::core::routing::inbox_locations::is_inbox;
 /// A rate, and the messages that it applies to: those that match all parts that are set.
 ///
 /// Each publisher has the rate for itself. A publisher is an identity with an agent's name. A rule
-/// for a role counts all agents of an identity together, so that another name is no way out.
-/// Agents without a name cannot be told apart, so other rules count each of their topics by itself.
+/// for a role counts all agents of an identity together, so that changing the name does not evade
+/// the rate. Agents without a name cannot be told apart, so other rules count each of their topics
+/// by itself.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -98,7 +99,7 @@ enum Counted {
     Agent(AgentName),
     /// Messages without an agent's name, by the hash of their scope and topic.
     Topic(u64),
-    /// The answers of a session without an agent's name. Each has another topic.
+    /// The answers of a session without an agent's name. Each answer has a different topic.
     Answers(u64),
 }
 
@@ -129,9 +130,13 @@ impl RateRule {
             ..
         } = self;
         (agent.is_none() || agent.as_ref() == message.agent)
-            && scope.as_ref().is_none_or(|own| own == message.scope)
-            && topic.as_ref().is_none_or(|own| own.matches(message.topic))
-            && role.as_ref().is_none_or(|own| message.access.has_role(own))
+            && scope.as_ref().is_none_or(|scope| scope == message.scope)
+            && topic
+                .as_ref()
+                .is_none_or(|topic| topic.matches(message.topic))
+            && role
+                .as_ref()
+                .is_none_or(|role| message.access.has_role(role))
     }
 }
 
@@ -175,7 +180,7 @@ impl Rates {
                     None => Counted::Topic(self.hasher.hash_one((message.scope, message.topic))),
                 };
                 let key = (Arc::clone(rule), message.access.name().to_owned(), counted);
-                // A rule that stands in both the settings and the policy counts once.
+                // A rule that is in both the settings and the policy counts once.
                 if !keys.contains(&key) {
                     keys.push(key);
                 }

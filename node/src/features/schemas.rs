@@ -174,7 +174,7 @@ impl Schemas {
         let mut result = Ok(());
         self.rules.load().for_each_match(topic, &mut |rules| {
             for (rule, digest) in rules {
-                if result.is_ok() && rule.scope.as_ref().is_none_or(|own| own == scope) {
+                if result.is_ok() && rule.scope.as_ref().is_none_or(|wanted| wanted == scope) {
                     result = self.check_schema(*digest, &rule.schema, payload);
                 }
             }

@@ -172,18 +172,19 @@ impl Tracer {
         if !parent.is_sampled() {
             return None;
         }
-        let (own, now) = (parent.child(), self.clock.unix());
+        let context = parent.child();
+        let now = self.clock.unix();
         let name = message.headers.spelling(TRACEPARENT_HEADER).to_owned();
-        message.headers.set(&name, &own.to_string());
+        message.headers.set(&name, &context.to_string());
         let state = message.headers.get(TRACESTATE_HEADER);
         let state = state.filter(|state| state.len() <= TRACE_STATE_BYTES_MAX);
         let trace_state = state.unwrap_or_default().to_owned();
         message.set_traced_at(now);
         let span = Span {
             step: step(),
-            trace_id: own.trace_id,
+            trace_id: context.trace_id,
             trace_state,
-            id: own.span_id,
+            id: context.span_id,
             parent: Some(parent.span_id).filter(|id| *id != 0),
             start: now,
             end: now,

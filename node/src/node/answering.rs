@@ -178,7 +178,8 @@ async fn at(time: Option<Instant>) {
 
 /// How long to wait for the state before answering that it is not here yet.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How many times as long as the last answer took to wait before the next.
+/// After answering a question about a topic, the task rests this many times as long as the answer
+/// took.
 const REST: u32 = 9;
 
 #[cfg(test)]

@@ -208,7 +208,7 @@ impl Config {
             given => given,
         };
         // A socket for IPv4 does not reach IPv6, but one for `::` reaches both.
-        let needs_ipv6 = advertise.is_some_and(|own| own.is_ipv6())
+        let needs_ipv6 = advertise.is_some_and(|addr| addr.is_ipv6())
             || has_ipv6 && seeds().any(|seed| seed.is_ipv6());
         if listen.ip() == Ipv4Addr::UNSPECIFIED && needs_ipv6 {
             listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
@@ -230,8 +230,8 @@ impl Config {
     }
 }
 
-/// Addresses for documentation (RFC 5737, RFC 3849), which no machine has. The way to them is the
-/// default route. Nothing is ever sent there.
+/// Addresses for documentation (RFC 5737, RFC 3849), which no machine has. They are reached through
+/// the default route. Nothing is ever sent there.
 const FAR_AWAY: [SocketAddr; 2] = [
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), PORT),
     SocketAddr::new(
@@ -269,20 +269,20 @@ mod tests {
 
     #[test]
     fn node_that_listens_everywhere_announces_the_address_that_leads_out() {
-        let chosen = |own: &[&str], seeds: &[&str]| {
+        let chosen = |machine_ips: &[&str], seeds: &[&str]| {
             let config = config("0.0.0.0:7946", None, seeds);
             assert_eq!(config.check(Some(&identity())), Ok(()));
             let source_addr = |target: SocketAddr| {
-                let own = own
+                let machine_ips = machine_ips
                     .iter()
                     .map(|addr: &&str| addr.parse::<IpAddr>().unwrap());
-                let mut fitting = own.filter(|own| own.is_ipv4() == target.is_ipv4());
-                fitting.find(|own| own.is_loopback() == target.ip().is_loopback())
+                let mut fitting = machine_ips.filter(|ip| ip.is_ipv4() == target.is_ipv4());
+                fitting.find(|ip| ip.is_loopback() == target.ip().is_loopback())
             };
             let (listen, advertise) = config.own_addrs(source_addr, true)?;
             Ok::<_, ConfigError>((listen.to_string(), advertise.unwrap().to_string()))
         };
-        let both = |listen: &str, own: &str| Ok((listen.to_owned(), own.to_owned()));
+        let both = |listen: &str, advertise: &str| Ok((listen.to_owned(), advertise.to_owned()));
         let all = ["127.0.0.1", "10.0.0.5", "::1", "2001:db8::5"].as_slice();
         assert_eq!(chosen(all, &[]), both("0.0.0.0:7946", "10.0.0.5:7946"));
         assert_eq!(

@@ -38,8 +38,8 @@ pub(crate) struct Run {
 /// Chooses and records the incarnation of this run, greater than those of all earlier ones.
 ///
 /// It is the wall clock in milliseconds. If the clock has stepped back, it is one more than the
-/// last number in the data directory. A damaged file or a full disk is no error: if the number is
-/// too low, peers [say so](crate::Node::outdated).
+/// last number in the data directory. A damaged file or a full disk is not an error: if the number
+/// is too low, peers [say so](crate::Node::outdated).
 pub(crate) fn begin_run(data_dir: Option<&Path>, unix_ms: u64) -> Result<Run, IncarnationError> {
     let mut run = Run {
         incarnation: unix_ms.into(),
@@ -145,7 +145,10 @@ pub(crate) fn load_schemas(data_dir: Option<&Path>) -> (Vec<TopicRecord>, Option
 
 /// Stores descriptions with schemas.
 pub(crate) async fn store_schemas(data_dir: &Path, records: Vec<Arc<TopicRecord>>) {
-    let lines: String = records.iter().map(|own| own.to_json() + "\n").collect();
+    let lines: String = records
+        .iter()
+        .map(|record| record.to_json() + "\n")
+        .collect();
     store(&data_dir.join(SCHEMAS), lines.into()).await;
 }
 
@@ -170,7 +173,7 @@ fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Why the incarnation could not be determined. The node does not start then: with a number that it
-/// had before, other nodes would take its new state for old.
+/// had before, other nodes would ignore its new state as outdated.
 #[derive(Debug, thiserror::Error)]
 pub enum IncarnationError {
     /// The file exists but cannot be read.

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use tracing::{error, info, warn};
 
 /// Logs how long the node's certificate is still valid: at the start, after each renewal, and daily
-/// when the end is near. Also logs that the certificate is revoked.
+/// when it is about to expire. Also logs that the certificate is revoked.
 pub(crate) async fn log_expiry(transport: Transport, net: Arc<dyn Net>) {
     let mut revocations = transport.revocations().watch();
     let mut last_report = LastReport::default();
@@ -22,13 +22,11 @@ pub(crate) async fn log_expiry(transport: Transport, net: Arc<dyn Net>) {
                 Stage::Good => info!(expires_unix, days_left, "the node's certificate is valid"),
                 Stage::Soon | Stage::Last => warn!(
                     expires_unix,
-                    days_left,
-                    "the node's certificate runs out soon: make a new one with `tidings tls cert create`"
+                    days_left, "the node's certificate runs out soon: {ADVICE}"
                 ),
                 Stage::Over => error!(
                     expires_unix,
-                    "the node's certificate has run out, so other nodes refuse it: make a new one \
-                     with `tidings tls cert create`"
+                    "the node's certificate has run out, so other nodes refuse it: {ADVICE}"
                 ),
                 Stage::Revoked => error!(
                     "the node's certificate is revoked, so other nodes refuse it: if the \
@@ -48,7 +46,7 @@ pub(crate) async fn log_expiry(transport: Transport, net: Arc<dyn Net>) {
 #[derive(Debug, Default)]
 struct LastReport(Option<(Validity, Stage, Duration)>);
 
-/// How near the end of a certificate is.
+/// How close a certificate is to its expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Good,
@@ -95,6 +93,8 @@ impl Stage {
     }
 }
 
+const ADVICE: &str = "if the node renews it by itself, check that it can reach its issuer; \
+    otherwise make a new one with `tidings tls cert create`";
 const DAY: Duration = Duration::from_secs(86_400);
 /// How often to check the certificate.
 const PERIOD: Duration = Duration::from_secs(5);

@@ -16,7 +16,7 @@ use super::last_values::repair::live_peers;
 /// The file, with a line `NAME ADDRESS` for each peer.
 const FILE: &str = "peers";
 
-/// Returns the peers of an earlier run. A damaged file has fewer.
+/// Returns the peers of an earlier run. Damaged lines are skipped.
 pub(super) fn load(data_dir: &Path) -> Vec<(NodeId, SocketAddr)> {
     let parse = |line: &str| {
         let (name, addr) = line.split_once(' ')?;

@@ -91,7 +91,7 @@ impl Sessions {
         let newest = self
             .transport
             .as_ref()
-            .and_then(|own| own.policies().newest());
+            .and_then(|transport| transport.policies().newest());
         let Some(policy) = newest.filter(|newest| applied.as_ref() != Some(newest)) else {
             return;
         };

@@ -22,7 +22,8 @@ pub(super) fn load_documents(
     data_dir: Option<&Path>,
     identity: Identity,
 ) -> Result<(Identity, bool), StartError> {
-    let own = (identity.revoked().len(), identity.policies().len());
+    let given_lists = identity.revoked().len();
+    let given_policies = identity.policies().len();
     let mut identity = data_dir::load_revocations(data_dir, identity)?;
     let mut is_policy_lost = false;
     match data_dir.map_or(Ok(()), |dir| identity.add_policy_in(dir)) {
@@ -36,8 +37,8 @@ pub(super) fn load_documents(
     for (file, error) in identity.take_damaged() {
         let is_policy = file != RevocationList::FILE;
         let has_copy = match is_policy {
-            true => identity.policies().len() > own.1,
-            false => identity.revoked().len() > own.0,
+            true => identity.policies().len() > given_policies,
+            false => identity.revoked().len() > given_lists,
         };
         if matches!(error, IdentityError::Foreign { .. }) || !(has_copy || is_policy) {
             return Err(StartError::Identity(error));

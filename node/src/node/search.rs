@@ -30,7 +30,7 @@ pub(crate) struct Search {
     /// All addresses of the seeds.
     addrs: watch::Sender<Vec<SocketAddr>>,
     /// The addresses that the node listens on and announces.
-    own: [SocketAddr; 2],
+    local_addrs: [SocketAddr; 2],
     net: Arc<dyn Net>,
     transport: Option<Transport>,
     began: Instant,
@@ -41,7 +41,7 @@ pub(crate) struct Search {
 #[derive(Debug)]
 struct Sought {
     seed: Seed,
-    /// The addresses of other nodes that it led to at last. A failed lookup keeps them.
+    /// The addresses of other nodes from its last successful lookup. A failed lookup keeps them.
     addrs: Vec<SocketAddr>,
     /// The problem with the last lookup.
     problem: Option<String>,
@@ -57,7 +57,7 @@ pub(crate) async fn follow(search: Arc<Search>, membership: Membership) {
 }
 
 impl Sought {
-    /// Takes in the result of a lookup. Returns whether there is a new problem, or none any more.
+    /// Takes in the result of a lookup. Returns whether its problem has changed.
     fn update(&mut self, found: Result<Vec<SocketAddr>, String>) -> bool {
         let problem = match found {
             Ok(addrs) => {
@@ -77,7 +77,7 @@ impl Search {
     pub(crate) fn new(
         seeds: &[Seed],
         remembered: &[SocketAddr],
-        own: [SocketAddr; 2],
+        local_addrs: [SocketAddr; 2],
         net: Arc<dyn Net>,
         transport: Option<Transport>,
     ) -> Self {
@@ -85,7 +85,7 @@ impl Search {
             has_seeds: !seeds.is_empty() || !remembered.is_empty(),
             sought: Mutex::default(),
             addrs: watch::Sender::default(),
-            own,
+            local_addrs,
             net,
             transport,
             began: Instant::now(),
@@ -140,7 +140,7 @@ impl Search {
         if !self.has_seeds {
             return None;
         }
-        let listen = self.own[0];
+        let listen = self.local_addrs[0];
         if !self.net.has_addr(listen) {
             let (ip, port) = (listen.ip(), listen.port());
             let everywhere = if listen.is_ipv4() { "0.0.0.0" } else { "[::]" };
@@ -236,10 +236,10 @@ impl Search {
 
     /// Selects the addresses of other nodes that the node's socket can reach.
     fn select(&self, mut found: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, String> {
-        let listen = self.own[0];
+        let listen = self.local_addrs[0];
         let is_reached = |addr: &SocketAddr| match listen {
             SocketAddr::V4(_) => addr.is_ipv4(),
-            SocketAddr::V6(own) => addr.is_ipv6() || own.ip().is_unspecified(),
+            SocketAddr::V6(listen) => addr.is_ipv6() || listen.ip().is_unspecified(),
         };
         if let Some(addr) = found.first()
             && !found.iter().any(is_reached)
@@ -255,11 +255,11 @@ impl Search {
     }
 
     /// Returns whether the address surely leads to this node itself. Another address that the
-    /// machine can bind may still lead to a peer: hosts of balancers can bind any address.
+    /// machine can bind may still lead to a peer: hosts of load balancers can bind any address.
     fn is_own(&self, addr: SocketAddr) -> bool {
-        let [listen, _] = self.own;
+        let [listen, _] = self.local_addrs;
         let is_everywhere = listen.ip().is_unspecified() && listen.port() == addr.port();
-        self.own.contains(&addr) || is_everywhere && addr.ip().is_loopback()
+        self.local_addrs.contains(&addr) || is_everywhere && addr.ip().is_loopback()
     }
 }
 
@@ -289,8 +289,8 @@ mod tests {
 
     fn search(listen: &str, seeds: &[&str]) -> Search {
         let seeds: Vec<Seed> = seeds.iter().map(|seed| seed.parse().unwrap()).collect();
-        let own = listen.parse().unwrap();
-        Search::new(&seeds, &[], [own; 2], Arc::new(SystemNet), None)
+        let addr = listen.parse().unwrap();
+        Search::new(&seeds, &[], [addr; 2], Arc::new(SystemNet), None)
     }
 
     fn addrs(addrs: &[&str]) -> Vec<SocketAddr> {

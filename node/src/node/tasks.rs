@@ -103,7 +103,8 @@ impl Node {
             let has_policy = sessions.has_policy.clone();
             let storing = data_dir::store_policy(dir.clone(), policies.clone());
             self.spawn(async move {
-                // Until then, an older policy would replace the damaged file.
+                // Wait for the recovery, so that an older policy does not overwrite the damaged
+                // file.
                 has_policy.cancelled().await;
                 storing.await;
             });

@@ -168,14 +168,14 @@ pub(crate) fn events(
 
 /// Reports messages lost between this node and its peers to those who watch the view.
 pub(crate) async fn report_gaps(transport: Transport, membership: Membership) {
-    let own = transport.name().clone();
+    let this_node = transport.name().clone();
     loop {
         let gaps = transport.gaps().await;
         membership.tell_gaps(gaps.into_iter().map(|gap| {
-            let (peer, own) = (gap.peer, own.clone());
+            let (peer, this_node) = (gap.peer, this_node.clone());
             let between = match gap.direction {
-                Direction::Inbound => (peer, own),
-                Direction::Outbound => (own, peer),
+                Direction::Inbound => (peer, this_node),
+                Direction::Outbound => (this_node, peer),
             };
             (between, gap.frames)
         }));

@@ -21,7 +21,8 @@ use crate::features::rates::Publication;
 pub(super) struct Admission {
     /// Set if the message is to be kept.
     pub(super) keep: Option<Keep>,
-    /// Whether a rule has counted this message, so that it cannot stand for a batch.
+    /// Whether a rule has counted this message, so that each further message needs its own
+    /// admission.
     pub(super) is_single: bool,
 }
 

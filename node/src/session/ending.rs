@@ -1,5 +1,5 @@
-//! How a session ends, and what becomes of its memberships and of messages for queue groups that it
-//! does not receive.
+//! Ends a session: removes its memberships, and hands its undelivered messages to other members of
+//! their queue groups.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -174,13 +174,18 @@ impl SessionState {
         memberships: HashMap<MemberId, Subscription>,
     ) -> impl Iterator<Item = (Scope, Pattern, MemberId)> {
         let memberships = memberships.into_iter();
-        memberships.map(|(member, own)| (self.routes.scope.clone(), own.pattern, member))
+        memberships
+            .map(|(member, subscription)| (self.routes.scope.clone(), subscription.pattern, member))
     }
 
     /// Removes all subscriptions of the session to these patterns and groups from the routes.
     fn withdraw_routes(&self, subscribed: &[&Subscription]) {
-        let change = |own: &Subscription| RouteChange::RemoveSession(self.id, own.queue.clone());
-        let changes = subscribed.iter().map(|own| (&own.pattern, change(own)));
+        let change = |subscription: &Subscription| {
+            RouteChange::RemoveSession(self.id, subscription.queue.clone())
+        };
+        let changes = subscribed
+            .iter()
+            .map(|subscription| (&subscription.pattern, change(subscription)));
         self.routes.change_all(changes);
     }
 

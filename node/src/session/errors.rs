@@ -168,7 +168,9 @@ pub enum BroadcastError {
     },
     /// The topic has fewer members than the assured message
     /// [requires](crate::Message::requiring_members).
-    #[error("the topic has {members} members, but the message requires {min}; nobody has got it")]
+    #[error(
+        "the message requires {min} or more members, but the topic has {members}; nobody has received it"
+    )]
     TooFewMembers {
         /// The number of members that this node shows. A queue group counts as one.
         members: usize,

@@ -213,7 +213,8 @@ async fn linger() {
     }
 }
 
-/// A single message may be a request, whose sender waits.
+/// The batch sizes after which the inbox lingers. A single message may be a request, which must not
+/// be delayed.
 const SMALL_BATCHES: Range<usize> = 2..32;
 const LINGER: Duration = Duration::from_micros(10);
 const LINGER_YIELDS_MAX: usize = 16;

@@ -9,8 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Session, SessionState};
 
 impl Session {
-    /// Whether the node has just started, so that nobody may be known to listen on a topic that has
-    /// subscribers on other nodes.
+    /// Whether the node has just started, and may not know the subscribers on other nodes yet.
     pub fn is_joining(&self) -> bool {
         let until = self.state.node.joins_until;
         until.is_some_and(|until| Instant::now() < until)

@@ -65,5 +65,5 @@ fn name<'a>(agent: Option<&'a AgentName>, identity: &'a str) -> &'a str {
 }
 
 const LOOPS_MAX: usize = 256;
-/// A publisher hardly answers a message that it received longer ago.
+/// A publisher is unlikely to be answering a message that is older than this.
 const HEARD_MAX: Duration = Duration::from_secs(60);

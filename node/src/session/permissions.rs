@@ -46,19 +46,25 @@ impl Holder for SessionState {
     fn review(&self) {
         let Some(grant) = &self.grant else { return };
         let subscriptions = self.subscriptions.lock();
-        let allows = |own: &Subscription| {
-            grant.subscribes(&own.pattern, own.queue.as_ref().map(QueueGroup::as_str))
+        let allows = |subscription: &Subscription| {
+            grant.subscribes(
+                &subscription.pattern,
+                subscription.queue.as_ref().map(QueueGroup::as_str),
+            )
         };
-        let disallowed = subscriptions.made.iter().filter(|(_, own)| !allows(own));
+        let disallowed = subscriptions
+            .made
+            .iter()
+            .filter(|(_, subscription)| !allows(subscription));
         let disallowed: Vec<_> = disallowed.map(|(member, _)| *member).collect();
         drop(subscriptions);
         let ended = disallowed.into_iter();
         let ended = ended.filter_map(|member| Some((self.take(member)?, member)));
         let ended: Vec<_> = ended.collect();
         self.end_memberships(&ended);
-        grant.record_ended(ended.into_iter().map(|(own, member)| Disallowed {
+        grant.record_ended(ended.into_iter().map(|(subscription, member)| Disallowed {
             member,
-            pattern: own.pattern,
+            pattern: subscription.pattern,
         }));
     }
 

@@ -81,7 +81,7 @@ pub struct Asker {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AnswerError {
-    /// The delivery is no message, or its publisher expects no answer.
+    /// The delivery is not a message, or its publisher expects no answer.
     #[error("the message does not ask for an answer")]
     NothingAsked,
     /// The answer was not published.
@@ -194,7 +194,7 @@ impl Session {
             collect(&mut answers, message);
         }
         let silent = outcomes.into_iter();
-        let silent = silent.filter(|own| !has_answered(&answers, own.member));
+        let silent = silent.filter(|asked| !has_answered(&answers, asked.member));
         Ok(Gathered {
             silent: silent.collect(),
             answers,
@@ -262,8 +262,8 @@ impl Session {
     fn open_reply_inbox(&self, answers_max: Count<1, 100_000_000>) -> ReplyInbox<'_> {
         let state = &*self.state;
         let number = state.reply_inboxes.fetch_add(1, Relaxed);
-        let own = state.inbox.get_or_init(|| state.node.next_member());
-        let topic = format!("{PREFIX}{own}.{number}");
+        let client = state.inbox.get_or_init(|| state.node.next_member());
+        let topic = format!("{PREFIX}{client}.{number}");
         let topic = Topic::parse(&topic).expect("ids and numbers are tokens");
         let config = MailboxConfig {
             messages_max: answers_max,
@@ -348,7 +348,7 @@ fn collect(answers: &mut Vec<Answer>, message: Arc<Message>) {
 fn is_one_on_its_way(outcomes: &[MemberOutcome], answers: &[Answer]) -> bool {
     outcomes
         .iter()
-        .any(|own| own.outcome == Outcome::Acknowledged && !has_answered(answers, own.member))
+        .any(|asked| asked.outcome == Outcome::Acknowledged && !has_answered(answers, asked.member))
 }
 
 fn has_answered(answers: &[Answer], member: MemberId) -> bool {

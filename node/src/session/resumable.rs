@@ -1,4 +1,4 @@
-//! An inbox from which a reader can read again, because its connection may have swallowed something.
+//! An inbox that lets a client read again what its broken connection has lost.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

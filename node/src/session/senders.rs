@@ -1,4 +1,4 @@
-//! The sender that a session puts on its messages, and its wish to see the senders of others.
+//! Attaches a session's sender to its messages, and lets it see the senders of others.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -40,8 +40,8 @@ impl Session {
         }
     }
 
-    /// Returns whether a received message is one that this session has published. That is known
-    /// for messages that name their sender, which all do that have a `Tidings-` header.
+    /// Returns whether a received message is one that this session has published. This works only
+    /// for messages that name their sender. Every message with a `Tidings-` header does.
     pub fn has_published(&self, message: &Message) -> bool {
         let is_own = |sender| Arc::ptr_eq(sender, &self.state.sender.load());
         message.shared_sender().is_some_and(is_own)
@@ -49,7 +49,7 @@ impl Session {
 }
 
 impl SessionState {
-    /// Makes a message this session's own, whatever it claims and wherever it was received.
+    /// Sets this session as the sender of a message, and removes headers that claim another sender.
     pub(super) fn stamp(&self, message: &mut Message) {
         message.headers.remove_claims();
         message.set_sender(Some(self.sender.load_full()));

@@ -123,8 +123,11 @@ impl Session {
     pub fn update(&self, member: MemberId, metadata: Metadata) -> Result<(), PresenceError> {
         let state = &self.state;
         let mut subscriptions = state.subscriptions()?;
-        let own = subscriptions.made.get(&member);
-        let pattern = own.ok_or(PresenceError::NotSubscribed)?.pattern.clone();
+        let subscription = subscriptions.made.get(&member);
+        let pattern = subscription
+            .ok_or(PresenceError::NotSubscribed)?
+            .pattern
+            .clone();
         state.update(&mut subscriptions, &pattern, &[member], metadata)
     }
 
@@ -140,9 +143,9 @@ impl Session {
     ) -> Result<usize, PresenceError> {
         let state = &self.state;
         let mut subscriptions = state.subscriptions()?;
-        let own = subscriptions.made.iter();
-        let own = own.filter(|(_, own)| own.pattern == *pattern);
-        let members: Vec<_> = own.map(|(member, _)| *member).collect();
+        let made = subscriptions.made.iter();
+        let made = made.filter(|(_, made)| made.pattern == *pattern);
+        let members: Vec<_> = made.map(|(member, _)| *member).collect();
         if members.is_empty() {
             return Err(PresenceError::NotSubscribed);
         }
@@ -197,7 +200,7 @@ impl SessionState {
         }
         let membership = &self.node.membership;
         let joined = membership.join_all_within(share, scope, &shown, &profile);
-        let private = private.into_iter().map(|own| (own, Ok(())));
+        let private = private.into_iter().map(|admitted| (admitted, Ok(())));
         let (mut refused, mut errors) = (Vec::new(), BTreeMap::new());
         for ((pattern, member), joined) in private.chain(shown.into_iter().zip(joined)) {
             let queue = queue.cloned();
@@ -219,7 +222,9 @@ impl SessionState {
             None => Ok(member),
         };
         let results = results.into_iter();
-        results.map(|own| own.and_then(&mut result)).collect()
+        results
+            .map(|admitted| admitted.and_then(&mut result))
+            .collect()
     }
 
     /// Admits a subscription to this pattern and returns its id. `count` and `bytes` include all
@@ -248,7 +253,9 @@ impl SessionState {
             return Err(SubscribeError::Ended);
         }
         let (max, grant) = (limits.subscriptions_per_session_max.get(), &self.grant);
-        let max = grant.as_ref().map_or(max, |own| own.subscriptions_max(max));
+        let max = grant
+            .as_ref()
+            .map_or(max, |grant| grant.subscriptions_max(max));
         if *count >= max {
             return Err(SubscribeError::TooMany { max });
         }
@@ -300,15 +307,16 @@ impl SessionState {
             return;
         }
         for some in ended.chunks(ENDED_AT_ONCE_MAX) {
-            let changes = some.iter().map(|(own, member)| {
-                let change = RouteChange::RemoveLocal(*member, own.queue.clone());
-                (&own.pattern, change)
+            let changes = some.iter().map(|(subscription, member)| {
+                let change = RouteChange::RemoveLocal(*member, subscription.queue.clone());
+                (&subscription.pattern, change)
             });
             self.routes.change_all(changes);
         }
         let scope = &self.routes.scope;
         let memberships = ended.iter().cloned();
-        let memberships = memberships.map(|(own, member)| (scope.clone(), own.pattern, member));
+        let memberships =
+            memberships.map(|(subscription, member)| (scope.clone(), subscription.pattern, member));
         self.node.membership.leave_many(memberships);
     }
 

@@ -206,7 +206,7 @@ async fn a_change_of_permissions_counts_at_once_for_all_sessions() {
     access.change(only(&["a.>", "c"], &["a.no"]));
     for (session, mut inbox) in sessions {
         let ended = timeout(DEADLINE, session.disallowed()).await.unwrap();
-        let ended: Vec<_> = ended.iter().map(|own| own.pattern.as_str()).collect();
+        let ended: Vec<_> = ended.iter().map(|ended| ended.pattern.as_str()).collect();
         assert_eq!(ended, ["b.x"]);
         assert!(session.subscribe(&"c".parse().unwrap()).is_ok());
         assert!(is_denied(session.broadcast(message("b.x"))));
@@ -307,7 +307,7 @@ async fn an_identity_has_its_own_limits() {
 #[tokio::test]
 async fn an_identity_sees_nothing_or_its_own_scope_or_everything() {
     let node = node().await;
-    let (own, other) = ("own".parse().unwrap(), "other".parse().unwrap());
+    let (home, other) = ("own".parse().unwrap(), "other".parse().unwrap());
     for (sight, sees) in [
         (Visibility::Nothing, [false, false, false]),
         (Visibility::Scope, [true, false, false]),
@@ -326,14 +326,14 @@ async fn an_identity_sees_nothing_or_its_own_scope_or_everything() {
             ..SessionOptions::default()
         };
         let (session, _inbox) = node.session(options).unwrap();
-        let asked = [Some(&own), Some(&other), None];
+        let asked = [Some(&home), Some(&other), None];
         assert_eq!(
             asked.map(|scope| session.sees(scope).is_ok()),
             sees,
             "{sight:?}"
         );
         assert_eq!(
-            asked.map(|scope| node.shows(&access, &own, scope).is_ok()),
+            asked.map(|scope| node.shows(&access, &home, scope).is_ok()),
             sees
         );
     }

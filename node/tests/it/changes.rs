@@ -118,12 +118,12 @@ async fn a_recall_too_long_for_one_answer_arrives_whole_and_in_order() {
             panic!("{said:?}");
         };
         let payloads = messages.into_iter().map(|message| message.payload.to_vec());
-        let (own, numbers, last) = all.entry(node).or_default();
-        own.extend(payloads.map(|payload| String::from_utf8(payload).unwrap()));
+        let (received, numbers, last) = all.entry(node).or_default();
+        received.extend(payloads.map(|payload| String::from_utf8(payload).unwrap()));
         assert!(is_complete && *last == 0);
         assert_eq!(
             number,
-            own.len() as u64,
+            received.len() as u64,
             "up to which what was told is known"
         );
         numbers.push(number);
@@ -131,9 +131,9 @@ async fn a_recall_too_long_for_one_answer_arrives_whole_and_in_order() {
     }
     let numbers: Vec<String> = (0..MUCH).map(|n| n.to_string()).collect();
     assert_eq!(all.len(), 2);
-    for (node, (own, answers, last)) in all {
+    for (node, (received, answers, last)) in all {
         assert!(
-            own == numbers && last == 1 && answers.len() > 3,
+            received == numbers && last == 1 && answers.len() > 3,
             "{node}: {answers:?}"
         );
     }

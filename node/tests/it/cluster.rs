@@ -226,22 +226,22 @@ async fn each_way_to_publish_reaches_only_its_own_recipients() {
     let cluster = Cluster::start(3).await;
     let mut inboxes: Vec<_> = cluster.nodes.iter().map(|n| subscriber(n, "t")).collect();
     cluster.members_agree().await;
-    let own = &inboxes[0].0;
+    let publisher = &inboxes[0].0;
     let names: Vec<_> = cluster.nodes.iter().map(|n| n.name().clone()).collect();
     let reached = |receipt: Receipt| (receipt.local, receipt.nodes);
-    let receipt = own.local_broadcast(message("t", "local")).unwrap();
+    let receipt = publisher.local_broadcast(message("t", "local")).unwrap();
     assert_eq!(reached(receipt), (1, 0));
-    let receipt = own.broadcast_from(message("t", "others")).unwrap();
+    let receipt = publisher.broadcast_from(message("t", "others")).unwrap();
     assert_eq!(reached(receipt), (0, 2));
-    let receipt = own.direct(&names[1], message("t", "direct")).unwrap();
+    let receipt = publisher.direct(&names[1], message("t", "direct")).unwrap();
     assert_eq!(reached(receipt), (0, 1));
-    let receipt = own.direct(&names[0], message("t", "own")).unwrap();
+    let receipt = publisher.direct(&names[0], message("t", "own")).unwrap();
     assert_eq!(reached(receipt), (1, 0));
-    let error = own
+    let error = publisher
         .direct(&"n9".parse().unwrap(), message("t", "x"))
         .unwrap_err();
     assert_eq!(error.to_string(), "no live node is called n9");
-    own.broadcast(message("t", "end")).unwrap();
+    publisher.broadcast(message("t", "end")).unwrap();
     let expected: [&[&str]; 3] = [
         &["local", "own", "end"],
         &["others", "direct", "end"],

@@ -36,11 +36,11 @@ async fn a_node_explains_who_is_a_member_and_how_it_knows() {
     assert_eq!(names, [n0.name(), n1.name(), n2.name()]);
     let members: Vec<_> = explained.nodes.iter().map(|n| n.members.len()).collect();
     assert_eq!(members, [0, 1, 1]);
-    let [own, peers @ ..] = &explained.nodes[..] else {
+    let [this_node, peers @ ..] = &explained.nodes[..] else {
         panic!("{explained:?}")
     };
-    assert!(own.node.is_self && own.version.is_some());
-    assert!(own.age.is_none() && own.heard.is_none() && own.link.is_none());
+    assert!(this_node.node.is_self && this_node.version.is_some());
+    assert!(this_node.age.is_none() && this_node.heard.is_none() && this_node.link.is_none());
     for (peer, node) in peers.iter().zip([n1, n2]) {
         assert!(peer.node.live);
         assert_eq!(peer.node.run.incarnation, node.incarnation());

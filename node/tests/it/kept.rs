@@ -122,8 +122,8 @@ async fn subscriber_that_comes_during_a_flood_misses_no_later_value() {
         }
     }
     for (_session, inbox) in &mut readers {
-        let number = |own: &Message| {
-            str::from_utf8(&own.payload)
+        let number = |message: &Message| {
+            str::from_utf8(&message.payload)
                 .unwrap()
                 .parse::<u32>()
                 .unwrap()

@@ -206,17 +206,17 @@ async fn a_member_with_much_waiting_is_spared_and_slows_nobody() {
 #[tokio::test]
 async fn a_member_that_skips_its_own_messages_leaves_them_to_its_group() {
     let node = Node::start(Default::default(), None).await.unwrap();
-    let (own, mut own_inbox) = open_session(&node);
+    let (publisher, mut own_inbox) = open_session(&node);
     let (other, mut other_inbox) = open_session(&node);
-    for session in [&own, &other] {
+    for session in [&publisher, &other] {
         join(session, "job", "q");
         join(session, "end", "");
     }
     for number in 0..20 {
-        let receipt = own.broadcast_from(message("job", number)).unwrap();
+        let receipt = publisher.broadcast_from(message("job", number)).unwrap();
         assert_eq!(receipt.local, 1);
     }
-    own.broadcast(message("end", "")).unwrap();
+    publisher.broadcast(message("end", "")).unwrap();
     assert_eq!(texts(&mut other_inbox).await.len(), 20);
     assert!(texts(&mut own_inbox).await.is_empty());
 }
@@ -345,13 +345,13 @@ async fn messages_that_a_member_does_not_take_go_to_others_of_its_group() {
                 assert_eq!(end, RecvError::Overflow { missed });
             }
             _ => {
-                let own = left.as_ref().unwrap();
+                let session = left.as_ref().unwrap();
                 let mut all = Vec::new();
                 while all.len() < MANY {
                     all.push(unread.recv().await.unwrap());
                 }
-                own.unsubscribe(own_member(&all[0])).unwrap();
-                assert!(all.iter().all(|delivery| own.decline(delivery)));
+                session.unsubscribe(own_member(&all[0])).unwrap();
+                assert!(all.iter().all(|delivery| session.decline(delivery)));
             }
         }
         let mut got = Vec::new();
@@ -439,7 +439,7 @@ async fn an_assured_message_reports_one_member_of_each_group() {
         let mut told: Vec<_> = outcomes
             .members
             .iter()
-            .map(|own| members[&own.member])
+            .map(|asked| members[&asked.member])
             .collect();
         told.sort_unstable();
         assert_eq!(told, ["", "one", "two"]);

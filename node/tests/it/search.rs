@@ -44,7 +44,9 @@ async fn nodes_that_start_one_after_the_other_become_ready_and_stay_so() {
     until("the first node is ready", || first.is_ready()).await;
     let reason = format!("{}: no answer", addrs[1]);
     until("it says why it is alone", || {
-        first.alone().is_some_and(|own| own.starts_with(&reason))
+        first
+            .alone()
+            .is_some_and(|problem| problem.starts_with(&reason))
     })
     .await;
 

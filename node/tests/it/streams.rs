@@ -98,7 +98,7 @@ async fn a_reader_gets_the_chunks_so_far_without_waiting_for_more() {
         for reader in &mut readers {
             assert_eq!(
                 so_far(reader).await,
-                (chunks.iter().map(|own| (*own).into()).collect(), None)
+                (chunks.iter().map(|chunk| (*chunk).into()).collect(), None)
             );
         }
     }
@@ -164,8 +164,8 @@ async fn a_stream_has_aborted_when_its_node_is_gone_and_a_later_run_does_not_hav
     let mut late = follows.follow(&id, 0).unwrap();
     assert_eq!(next(&mut late).await, Followed::End(StreamEnd::Aborted));
 
-    let own = StreamId::parse(&format!("n1-{}-1", 7)).unwrap();
-    let mut earlier = follows.follow(&own, 0).unwrap();
+    let earlier_id = StreamId::parse(&format!("n1-{}-1", 7)).unwrap();
+    let mut earlier = follows.follow(&earlier_id, 0).unwrap();
     assert_eq!(next(&mut earlier).await, Followed::End(StreamEnd::Aborted));
     for unknown in [
         format!("n2-{}-99", cluster.nodes()[1].incarnation()),
@@ -259,7 +259,7 @@ async fn permissions_on_its_topic_decide_who_follows_and_writes_a_stream() {
         (node.session(options).unwrap().0, access)
     };
     let streams = || Rules::only(["stream.>".parse().unwrap()]);
-    let (writes, own) = as_one(streams(), Rules::only([]), Scope::default());
+    let (writes, writer_access) = as_one(streams(), Rules::only([]), Scope::default());
     let (reads, _) = as_one(
         Rules::only([]),
         Rules::only(["stream.>".parse().unwrap()]),
@@ -282,7 +282,7 @@ async fn permissions_on_its_topic_decide_who_follows_and_writes_a_stream() {
     let mut of_another = elsewhere.follow(writer.id(), 0).unwrap();
     let told = timeout(DEADLINE, of_another.next()).await.unwrap();
     assert!(matches!(told, Err(FollowError::NoSuchStream { .. })));
-    own.change(Permissions {
+    writer_access.change(Permissions {
         publish: Rules::only([]),
         ..Permissions::default()
     });

@@ -96,12 +96,12 @@ impl SubscribeRule {
 
     /// Returns whether the rule names this queue group.
     fn has(&self, queue: &str) -> bool {
-        let Some(own) = self.queue.as_deref() else {
+        let Some(named) = self.queue.as_deref() else {
             return false;
         };
-        own == queue
-            || match (Pattern::parse(own), Topic::parse(queue)) {
-                (Ok(own), Ok(queue)) => own.matches(&queue),
+        named == queue
+            || match (Pattern::parse(named), Topic::parse(queue)) {
+                (Ok(named), Ok(queue)) => named.matches(&queue),
                 _ => false,
             }
     }

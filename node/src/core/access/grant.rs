@@ -108,16 +108,16 @@ impl Grant {
     /// or `max` if that is lower.
     pub(crate) fn subscriptions_max(&self, max: usize) -> usize {
         let rules = self.access.rules();
-        let own = rules.and_then(|rules| rules.permissions.subscriptions_max);
-        own.map_or(max, |own| own.get().min(max))
+        let limit = rules.and_then(|rules| rules.permissions.subscriptions_max);
+        limit.map_or(max, |limit| limit.get().min(max))
     }
 
     /// Returns the largest payload that the session may publish: its own limit,
     /// or `max` if that is lower.
     pub(crate) fn payload_bytes_max(&self, max: usize) -> usize {
         let rules = self.access.rules();
-        let own = rules.and_then(|rules| rules.permissions.payload_bytes_max);
-        own.map_or(max, |own| own.get().min(max))
+        let limit = rules.and_then(|rules| rules.permissions.payload_bytes_max);
+        limit.map_or(max, |limit| limit.get().min(max))
     }
 
     /// Records a change of permissions, and the memberships that it has ended.

@@ -59,7 +59,7 @@ struct AccessState {
 struct Holders {
     withdrawn: bool,
     last: u64,
-    /// The open sessions, by number. None in place of a session that is still being opened.
+    /// The open sessions, by number. The value is none while a session is still being opened.
     open: HashMap<u64, Option<Weak<dyn Holder>>>,
 }
 
@@ -67,13 +67,13 @@ struct Holders {
 pub(crate) trait Holder: fmt::Debug + Send + Sync {
     /// Ends the memberships that are no longer allowed.
     fn review(&self);
-    /// Makes further messages name the present role.
+    /// Makes later messages carry the current role.
     fn update_sender(&self);
     /// Ends the session, because its access was withdrawn.
     fn withdraw(self: Arc<Self>);
 }
 
-/// The place of one session in its access. Dropping it frees the place.
+/// Counts one session towards the limit of its access, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct SessionSlot {
     identity: Arc<AccessState>,
@@ -81,8 +81,8 @@ pub(crate) struct SessionSlot {
 }
 
 impl Access {
-    /// Creates an identity with these permissions. The name is for the log, and for the
-    /// [`Sender`] of its messages. There it needs 1 to 128 bytes, without control
+    /// Creates an identity with these permissions. The name is for the log, and for the [`Sender`]
+    /// of its messages. A sender shows the name only if it has 1 to 128 bytes, without control
     /// characters and without white space around them.
     pub fn new(name: &str, permissions: Permissions) -> Self {
         Self::of(name, Some(permissions))
@@ -95,7 +95,8 @@ impl Access {
     }
 
     fn of(name: &str, permissions: Option<Permissions>) -> Self {
-        let rules = permissions.map(|own| ArcSwap::from_pointee(CompiledPermissions::new(own)));
+        let rules = permissions
+            .map(|permissions| ArcSwap::from_pointee(CompiledPermissions::new(permissions)));
         Self(Some(Arc::new(AccessState {
             name: name.into(),
             role: Mutex::default(),
@@ -159,7 +160,7 @@ impl Access {
     /// Returns whether both are the same access, and not only two with equal permissions.
     pub fn is_same(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
-            (Some(own), Some(others)) => Arc::ptr_eq(own, others),
+            (Some(identity), Some(other)) => Arc::ptr_eq(identity, other),
             (None, None) => true,
             _ => false,
         }
@@ -181,8 +182,8 @@ impl Access {
         self.0.as_ref().map_or("", |identity| &identity.name)
     }
 
-    /// Reserves a place for one more session. The caller has to [fill](SessionSlot::fill) it. The
-    /// default access needs no places and returns none.
+    /// Reserves a slot for one more session. The caller has to [fill](SessionSlot::fill) it. The
+    /// default access needs no slots and returns none.
     pub(crate) fn reserve_slot(&self) -> Result<Option<SessionSlot>, OpenError> {
         let Some(identity) = &self.0 else {
             return Ok(None);
@@ -217,7 +218,7 @@ impl AccessState {
 }
 
 impl SessionSlot {
-    /// Gives the place to this session. Returns false if the access was withdrawn meanwhile: the
+    /// Gives the slot to this session. Returns false if the access was withdrawn meanwhile: the
     /// caller then has to end the session.
     pub(crate) fn fill(&self, holder: Arc<dyn Holder>) -> bool {
         let mut holders = self.identity.holders.lock();
@@ -235,16 +236,17 @@ impl Drop for SessionSlot {
 
 /// Checks of what an identity may see of the cluster, and change in it.
 impl Access {
-    /// Checks whether an identity in the scope `own` may see `scope`; without one, all scopes.
+    /// Checks whether an identity in the scope `home` may see `scope`, or all scopes if that is
+    /// none.
     pub(crate) fn sees(
         &self,
-        own: &Scope,
+        home: &Scope,
         scope: Option<&Scope>,
         counters: &Counters,
     ) -> Result<(), Denied> {
         let is_shown = match self.sight() {
             Visibility::Everything => true,
-            Visibility::Scope => scope == Some(own),
+            Visibility::Scope => scope == Some(home),
             Visibility::Nothing => false,
         };
         self.check(is_shown, &counters.denied_view, Denied::See)
@@ -256,15 +258,15 @@ impl Access {
         rules.map_or(Visibility::Everything, |rules| rules.permissions.sight)
     }
 
-    /// Checks whether an identity in the scope `own` may publish in `scope`. An unrestricted one
+    /// Checks whether an identity in the scope `home` may publish in `scope`. An unrestricted one
     /// may publish in every scope, any other only in its own.
     pub(crate) fn enters(
         &self,
-        own: &Scope,
+        home: &Scope,
         scope: &Scope,
         counters: &Counters,
     ) -> Result<(), Denied> {
-        let is_open = own == scope || self.rules().is_none();
+        let is_open = home == scope || self.rules().is_none();
         self.check(is_open, &counters.denied_publish, Denied::Scope)
     }
 

@@ -18,8 +18,8 @@ use crate::core::routing::queue_groups::ChosenPeers;
 use crate::core::routing::routes::{Matching, Routes};
 
 impl Broker {
-    /// Returns the node on which a message's reply topic has its subscriber. One on this node takes
-    /// precedence.
+    /// Returns the node on which a message's reply topic has its subscriber. A subscriber on this
+    /// node takes precedence.
     pub(super) fn inbox_location(&self, routes: &Routes, message: &Message) -> InboxLocation {
         let Some(reply_to) = &message.reply_to else {
             return InboxLocation::Unknown;
@@ -94,7 +94,7 @@ impl Broker {
         }
     }
 
-    /// Returns a peer that has asked something, unless membership has called it gone since.
+    /// Returns a peer that has sent a request, unless membership has declared it gone since.
     fn asker(&self, node: &NodeId) -> Option<Arc<Peer>> {
         let askers = self.askers.pin();
         let is_there = |peer: &&Arc<Peer>| peer.is_linked() || !peer.is_forgotten();

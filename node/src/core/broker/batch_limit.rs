@@ -1,4 +1,5 @@
-//! Decides how many messages form a batch, so that no subscriber can tell it from single messages.
+//! Decides how many messages form a batch, so that subscribers see the same as with single
+//! messages.
 
 use tidings_transport::PathState;
 
@@ -28,12 +29,13 @@ impl BatchLimit {
     }
 
     /// Returns the limit for a publisher on this node. It learns only after the batch whether it
-    /// should wait, so the batch has to be small compared with every queue on its way.
+    /// should wait, so the batch has to be small compared with every queue on its path.
     pub(crate) fn of_publisher(matching: &Matching, publisher: Publisher, first: &Message) -> Self {
         let groups = matching.groups();
         let mut elsewhere = groups.iter().filter(|group| !group.is_local());
         let names = elsewhere.clone().map(|group| group.name.as_str().len());
-        // The routes do not show where answers go. Nodes take turns in a group for each message.
+        // Answers go one by one, because the routes do not show their destination. So do messages
+        // for a queue group on several nodes, because each may go to another node.
         if publisher.congestion == Congestion::Drop
             || is_inbox(&first.topic)
             || names.sum::<usize>() > GROUP_NAMES_BYTES_MAX
@@ -58,7 +60,7 @@ impl BatchLimit {
         });
         let mailboxes = matching
             .all_local()
-            .map(|own| own.mailbox.batch_bytes_max(queues));
+            .map(|subscriber| subscriber.mailbox.batch_bytes_max(queues));
         let bytes = peers.chain(mailboxes).fold(BATCH_BYTES_MAX, usize::min);
         Self { messages, bytes }
     }

@@ -107,7 +107,7 @@ impl Origin {
     }
 }
 
-/// Marks the number of a publisher whose message was passed on. No session has so great a number.
+/// Marks the number of a publisher whose message was passed on. No session has a number this large.
 const PASSED_ON: u64 = 1 << 63;
 
 /// The content of a frame.
@@ -121,7 +121,8 @@ pub(crate) struct Envelope<'a> {
     pub(crate) message: Message,
 }
 
-/// Announces the names of the sender. It stands where [`Extra`] would, which has no such variant.
+/// Marks that the sender's names follow. It is in the position of the tag of [`Extra`], which has
+/// no variant with this number.
 const NAMED: u8 = 7;
 
 /// The part of a header after the publisher and its names.
@@ -217,7 +218,7 @@ fn to_bytes(header: &impl Serialize) -> HeaderBytes {
     }
 }
 
-/// Decodes the body of a frame. The message gets a sender if the caller says `from` which node it is.
+/// Decodes the body of a frame. The message gets a sender if `from` names the node that sent it.
 ///
 /// `last_scope` keeps the scope for the next frame, which usually has the same.
 #[inline]

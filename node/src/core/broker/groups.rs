@@ -84,7 +84,8 @@ impl Broker {
     }
 
     /// Deals the messages out in turns, and gives each member its part at once. Does nothing unless
-    /// all members can take all messages. Returns those of members that have ended meanwhile.
+    /// all members can take all messages. Returns the messages of members that have ended
+    /// meanwhile.
     fn deal(
         &self,
         group: &GroupMatch<'_>,
@@ -112,7 +113,8 @@ impl Broker {
             .zip(parts)
             .filter(|(_, part)| !part.is_empty())
         {
-            // Another member would get this part after later messages.
+            // Push even if the mailbox has filled up since. Another member would receive this part
+            // out of order.
             if !self
                 .mailboxes
                 .push_promised(&arrival.of(&part), member, dispatch)

@@ -40,15 +40,15 @@ pub(crate) struct Arrival<'a> {
 }
 
 impl Mailboxes {
-    /// Creates it, and the queue of the work that it leaves to a task. Each kind of work
-    /// occurs once for a session, so at most twice as many entries wait as there are sessions.
+    /// Also returns the queue of the work that is left to a task. Each kind of work occurs once for
+    /// a session, so at most twice as many entries wait as there are sessions.
     pub(crate) fn new(counters: Arc<Counters>) -> (Self, mpsc::UnboundedReceiver<SessionTask>) {
         let (tasks, to_do) = mpsc::unbounded_channel();
         (Self { counters, tasks }, to_do)
     }
 
-    /// Leaves a session to the task: its inbox was dropped with messages that other members of
-    /// queue groups can get.
+    /// Tells the task that a session's inbox was dropped with messages that other members of queue
+    /// groups can receive.
     pub(crate) fn inbox_dropped(&self, session: SessionId) {
         // Fails only when the node has stopped, and its sessions with it.
         let _ = self.tasks.send(SessionTask::InboxDropped(session));
@@ -103,8 +103,8 @@ impl Mailboxes {
     ) -> bool {
         let (source, messages) = (arrival.source, arrival.messages);
         let first = subscribers.clone().take(SPARED_MAX);
-        let first = first.map(|own| (own, QueueFill::Low));
-        let all = subscribers.map(|own| (own, QueueFill::High));
+        let first = first.map(|subscriber| (subscriber, QueueFill::Low));
+        let all = subscribers.map(|subscriber| (subscriber, QueueFill::High));
         for (subscriber, fill_max) in first.chain(all) {
             let mailbox = &subscriber.mailbox;
             if !subscriber.may_receive(arrival.topic()) || arrival.drops_for(mailbox) {
@@ -193,7 +193,8 @@ impl<'a> Arrival<'a> {
 
     /// Whether the publisher drops the message because this mailbox applies backpressure.
     fn drops_for(&self, mailbox: &Mailbox) -> bool {
-        self.publisher.is_some_and(|own| own.drops_for(mailbox))
+        self.publisher
+            .is_some_and(|publisher| publisher.drops_for(mailbox))
     }
 
     pub(crate) fn local(publisher: Publisher, messages: &'a [Arc<Message>]) -> Self {
@@ -213,7 +214,8 @@ impl<'a> Arrival<'a> {
     }
 }
 
-/// The most members of a queue group that are passed over because they have much waiting.
+/// The most members of a queue group that are skipped because their mailboxes are over a quarter
+/// full.
 const SPARED_MAX: usize = 8;
 
 /// Ignores the outcome of a message.

@@ -1,7 +1,7 @@
 use crate::core::message::Message;
 
-/// How to treat a message when a subscriber's mailbox, or the way to another node, is half full.
-/// A node that is down or does not answer counts as full.
+/// How to treat a message when a subscriber's mailbox, or the path to another node, is half full. A
+/// node that is down or does not answer counts as full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Congestion {
     /// Send the message, and ask the publisher to wait before the next one
@@ -23,9 +23,9 @@ impl Congestion {
     /// Returns what applies to this message of a session.
     pub(crate) fn of(self, message: &Message) -> Self {
         match self {
-            own if message.headers.is_empty() => own,
+            setting if message.headers.is_empty() => setting,
             Self::Ask if message.headers.get(Self::HEADER) == Some("drop") => Self::Drop,
-            own => own,
+            setting => setting,
         }
     }
 }

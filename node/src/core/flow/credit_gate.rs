@@ -76,12 +76,12 @@ impl CreditGate {
             }
         }
         let of_peer = all.get_mut(peer.name());
-        if let Some(withheld) = of_peer.and_then(|own| own.get_mut(&publisher)) {
+        if let Some(withheld) = of_peer.and_then(|of_peer| of_peer.get_mut(&publisher)) {
             withheld.requested = withheld.requested.max(credit_request);
-            let own = Arc::clone(&withheld.full_queues);
+            let awaited = Arc::clone(&withheld.full_queues);
             drop(all);
             // Without the lock, because one message may fill thousands of mailboxes.
-            own.add(full_queues);
+            awaited.add(full_queues);
             return;
         }
         drop(all);
@@ -133,7 +133,8 @@ impl CreditGate {
                 }
             }
             let mut all = self.withheld.lock();
-            // The entry and this task hold it. A third holder is about to add mailboxes.
+            // The map and this task each hold a reference. A third reference means that `received`
+            // is about to add mailboxes.
             let is_complete = Arc::strong_count(&full_queues) == 2;
             // New messages may have filled mailboxes meanwhile.
             if is_complete && full_queues.is_empty() {

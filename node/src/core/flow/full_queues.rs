@@ -45,7 +45,7 @@ impl FullQueues {
         // A publisher that never awaits `room` would otherwise collect dropped queues for ever.
         if list.order.len() >= list.prune_at {
             let List { order, known, .. } = &mut *list;
-            order.retain(|own| own.strong_count() > 0 || !known.remove(&address(own)));
+            order.retain(|queue| queue.strong_count() > 0 || !known.remove(&address(queue)));
             list.prune_at = 2 * list.order.len() + PRUNED_MIN;
         }
     }
@@ -75,9 +75,9 @@ impl FullQueues {
             let mut list = self.0.lock();
             // Another publisher may have filled it again.
             let is_full =
-                |own: &Arc<dyn BlockingQueue>| own.wait(Instant::now(), wait_max).is_some();
+                |queue: &Arc<dyn BlockingQueue>| queue.wait(Instant::now(), wait_max).is_some();
             if !queue.as_ref().is_some_and(is_full) && list.known.remove(&address(&weak)) {
-                let at = list.order.iter().rposition(|own| own.ptr_eq(&weak));
+                let at = list.order.iter().rposition(|queue| queue.ptr_eq(&weak));
                 at.map(|at| list.order.remove(at));
             }
         }

@@ -14,7 +14,7 @@
 //! a broken link does not delay its other subscribers. It never waits for an unreachable peer.
 //!
 //! Credit can be lost with a link or for lack of room. The next credit includes it, and no
-//! publisher waits long without news. After a wait in vain, the bytes under way are
+//! publisher waits long without news. After a wait that has timed out, the bytes under way are
 //! forgiven until credit comes, and the publisher waits again only after sending twice as much as
 //! before. It does not wait for a lane that has not moved since. So a publisher waits once for a
 //! stuck peer, and ever more rarely for a peer that reads everything but never gives credit.
@@ -64,22 +64,22 @@ pub(crate) struct SendOutcome {
 /// Positions count the bytes sent so far, including a fixed number for each frame.
 #[derive(Debug)]
 struct FlowState {
-    /// The bytes under way from which on the publisher should wait: half of its window.
+    /// The bytes under way at which the publisher should wait: half of its window.
     limit: PathWindow,
     sent: u64,
     /// The position of the last frame that asked for credit.
     asked: u64,
     /// The position up to which there is credit.
     credited: u64,
-    /// The position at the last wait in vain, until credit comes.
+    /// The position at the last wait that timed out. Credit resets it.
     forgiven: u64,
     /// Whether the last frame found little room in the lane.
     is_scarce: bool,
     /// The activity of the lane during this wait, and when it last changed.
     moved: Option<(u64, Instant)>,
-    /// The number of consecutive waits in vain.
+    /// The number of consecutive waits that timed out.
     vain: u32,
-    /// The progress of the lane at the last wait in vain, until it changes.
+    /// The progress of the lane at the last wait that timed out, until it changes.
     stuck_at: Option<u64>,
     backpressure: Backpressure,
 }
@@ -218,7 +218,8 @@ impl BlockingQueue for SendWindow {
         let activity = progress.bytes_done + self.lane.losses();
         let is_active = flow.is_active(activity, now, LANE_STALL_MAX + round_trips);
         if progress.has_frames && is_active {
-            // The time limits are for the peer's answer, so they count once it has all frames.
+            // The time limits apply to the peer's credit, so they start when the lane has sent all
+            // frames.
             flow.backpressure.restart(now);
         }
         let until = flow
@@ -248,7 +249,7 @@ impl fmt::Debug for SendWindow {
 }
 
 impl FlowState {
-    /// Whether waiting can be of use.
+    /// Whether credit can arrive, so that waiting makes sense.
     fn may_wait(&self, path: PathState) -> bool {
         match path {
             PathState::Moving => self.stuck_at.is_none(),
@@ -298,11 +299,11 @@ const ASKS: usize = 8;
 const ASK_BYTES_MAX: usize = 256 << 10;
 /// After this many doublings, a window never fills.
 const DOUBLINGS_MAX: u32 = 24;
-/// A peer that has all frames and says nothing about them for this long, and three round trips,
-/// gives no credit.
+/// A peer that has all frames and sends no credit for this time plus three round trips counts as
+/// stalled.
 const STALL_MAX: Duration = Duration::from_secs(1);
-/// A peer that acknowledges packets but reads nothing of a lane for this long, and three round
-/// trips, is stuck.
+/// A peer that acknowledges packets but reads nothing of a lane for this time plus three round
+/// trips is stuck.
 const LANE_STALL_MAX: Duration = Duration::from_secs(4);
 const PATH_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 

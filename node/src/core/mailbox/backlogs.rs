@@ -260,7 +260,7 @@ mod tests {
                         costs[publisher] += cost(bytes);
                     }
                     3 => if let Some(lost) = turns.pop_of_longest() {
-                        prop_assert!(costs.iter().all(|own| *own <= costs[lost.label]));
+                        prop_assert!(costs.iter().all(|cost| *cost <= costs[lost.label]));
                         costs[lost.label] -= cost(lost.item);
                     }
                     4 => if let Some(next) = turns.pop() {

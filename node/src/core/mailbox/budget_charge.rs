@@ -23,22 +23,22 @@ impl BudgetCharge {
         }
     }
 
-    /// Returns whether a mailbox that holds `own` bytes may take `bytes` more.
-    pub(crate) fn admits(&self, own: usize, bytes: usize) -> bool {
-        self.budget.admits(own, bytes)
+    /// Returns whether a mailbox that has `held` bytes may take `bytes` more.
+    pub(crate) fn admits(&self, held: usize, bytes: usize) -> bool {
+        self.budget.admits(held, bytes)
     }
 
-    /// Returns how many bytes a mailbox that now holds `own` may hold.
-    pub(crate) fn share(&self, own: usize) -> usize {
-        self.budget.share(own)
+    /// Returns how many bytes a mailbox that has `held` bytes now may hold.
+    pub(crate) fn share(&self, held: usize) -> usize {
+        self.budget.share(held)
     }
 
     /// Counts messages that were put into the mailbox.
     pub(crate) fn add<'a>(&mut self, messages: impl IntoIterator<Item = &'a Message>) {
         let mut held = self.held.bytes();
         for message in messages {
-            let (own, shared) = split_cost(message);
-            held += own;
+            let (separate, shared) = split_cost(message);
+            held += separate;
             if shared > 0 && message.mailboxes.enter() {
                 self.budget.take(shared);
             }
@@ -50,8 +50,8 @@ impl BudgetCharge {
     pub(crate) fn remove<'a>(&mut self, messages: impl IntoIterator<Item = &'a Message>) {
         let mut held = self.held.bytes();
         for message in messages {
-            let (own, shared) = split_cost(message);
-            held -= own;
+            let (separate, shared) = split_cost(message);
+            held -= separate;
             if shared > 0 && message.mailboxes.leave() {
                 self.budget.give_back(shared);
             }
@@ -63,7 +63,7 @@ impl BudgetCharge {
 /// Returns the bytes that count in each mailbox, and those that count once wherever they wait.
 fn split_cost(message: &Message) -> (usize, usize) {
     match message.size_bytes() {
-        own @ ..SHARED_BYTES_MIN => (own + MESSAGE_BYTES, 0),
+        bytes @ ..SHARED_BYTES_MIN => (bytes + MESSAGE_BYTES, 0),
         shared => (MESSAGE_BYTES, shared),
     }
 }

@@ -14,7 +14,7 @@ use super::taken::Taken;
 /// mailbox sets them.
 #[derive(Debug)]
 pub(crate) struct FairQueue<L, T> {
-    /// All waiting messages, as long as they are of one publisher. That is the usual case. It
+    /// All waiting messages, as long as they come from one publisher. That is the usual case. It
     /// needs no turns, so the threads of publisher and subscriber share few cache lines. Without a
     /// `sole_source`, it holds the messages up to the last [kept](PublisherId::KEPT) one. They
     /// precede all backlogs.
@@ -95,14 +95,19 @@ impl<L: Clone + PartialEq, T: Item + Clone> FairQueue<L, T> {
             return;
         };
         let mut waiting = backlogs.take_all();
-        waiting.sort_by_key(|own| own.number);
-        waiting.into_iter().for_each(|own| self.sole.push(own));
+        waiting.sort_by_key(|message| message.number);
+        waiting
+            .into_iter()
+            .for_each(|message| self.sole.push(message));
     }
 
     /// Records that a message of this publisher was refused.
     pub(crate) fn lose(&mut self, source: PublisherId) {
         let may_be_in_sole = self.sole_source.is_none_or(|sole| sole == source);
-        let is_placed = self.backlogs.as_mut().is_some_and(|own| own.lose(source))
+        let is_placed = self
+            .backlogs
+            .as_mut()
+            .is_some_and(|backlogs| backlogs.lose(source))
             || (may_be_in_sole && self.sole.lose(1));
         self.missed += u64::from(!is_placed);
     }
@@ -352,7 +357,7 @@ mod tests {
                     let singles: Vec<_> = (0..size).flat_map(|_| single.next(1)).collect();
                     assert_eq!(batched.next(size), singles);
                 }
-                let state = |own: &FairQueue<_, _>| (own.messages, own.bytes, own.missed, own.marked);
+                let state = |queue: &FairQueue<_, _>| (queue.messages, queue.bytes, queue.missed, queue.marked);
                 assert_eq!(state(&batched), state(&single));
             }
         }

@@ -101,7 +101,7 @@ mod tests {
                 }
                 let most = lengths.into_iter().max().filter(|most| *most > 0);
                 prop_assert_eq!(longest.first().map(|number| lengths[number]), most);
-                prop_assert_eq!(longest.len(), lengths.iter().filter(|own| **own > 0).count());
+                prop_assert_eq!(longest.len(), lengths.iter().filter(|length| **length > 0).count());
             }
         }
     }

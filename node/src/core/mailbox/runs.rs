@@ -17,7 +17,7 @@ pub(crate) struct Runs<L, T> {
     items: VecDeque<T>,
     /// The runs before the last one. The lengths of all add up to the number of items.
     earlier: VecDeque<Run<L>>,
-    /// Usually the only run. It is not with the others, which would cost one more cache miss.
+    /// Usually the only run. It is stored inline, which saves a cache miss.
     last: Option<Run<L>>,
 }
 
@@ -241,7 +241,7 @@ mod tests {
                             continue;
                         };
                         let moved: Vec<_> = single.drain(..removed.len).collect();
-                        let bytes = moved.iter().map(|own| own.item).sum();
+                        let bytes = moved.iter().map(|waiting| waiting.item).sum();
                         prop_assert_eq!((removed.bytes, removed.first_number), (bytes, moved[0].number));
                         prop_assert!(moved.len() <= count && bytes - moved[moved.len() - 1].item < 7);
                         prop_assert_eq!(to.take_all().collect::<Vec<_>>(), moved);

@@ -15,7 +15,8 @@ pub(crate) struct Batch<'a> {
     pub(crate) first: &'a Arc<Message>,
     /// The payloads of the other messages.
     pub(crate) more: &'a [&'a [u8]],
-    /// The sender for frames, if the messages lack it because no session here asks.
+    /// The sender for frames, if the messages lack it because no session on this node asks for
+    /// senders.
     pub(crate) sender: Option<&'a ArcSwap<Sender>>,
     /// Built only for mailboxes, because lanes need nothing but the payloads.
     messages: OnceCell<Vec<Arc<Message>>>,

@@ -70,11 +70,11 @@ impl Headers {
         if value.chars().any(|c| c.is_control() && c != '\t') {
             return Err(HeadersError::Value(name.into()));
         }
-        let own = match &self.0[..] {
+        let block = match &self.0[..] {
             [] => EMPTY,
-            own => own,
+            block => block,
         };
-        let lines = own.strip_suffix(END).ok_or(HeadersError::Unfinished)?;
+        let lines = block.strip_suffix(END).ok_or(HeadersError::Unfinished)?;
         let block = [
             lines,
             b"\r\n",
@@ -278,8 +278,11 @@ mod tests {
     fn a_status_is_read_from_the_first_line_alone() {
         let of_block = |block| {
             let headers = of(block);
-            let own = |text: &str| text.to_owned();
-            (headers.status().map(own), headers.description().map(own))
+            let to_owned = |text: &str| text.to_owned();
+            (
+                headers.status().map(to_owned),
+                headers.description().map(to_owned),
+            )
         };
         let said = |status: &str, description: &str| {
             let description = (!description.is_empty()).then(|| description.to_owned());
@@ -324,7 +327,7 @@ mod tests {
             let headers = Headers::from_block(block.into());
             for name in ["a", "b", ""] {
                 let mut pairs = headers.iter();
-                let first = pairs.find(|(own, _)| own.eq_ignore_ascii_case(name));
+                let first = pairs.find(|(other, _)| other.eq_ignore_ascii_case(name));
                 prop_assert_eq!(headers.get(name), first.map(|(_, value)| value));
             }
         }

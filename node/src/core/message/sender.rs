@@ -1,7 +1,7 @@
 //! The sender of a message, as the publisher's node vouches for it.
 //!
 //! A node names its own sessions in their frames, and the receiver adds the node that the link has
-//! proved. Nothing in the payload or the headers of a message ever counts.
+//! authenticated. Nothing in the payload or the headers of a message ever counts.
 
 use tidings_identity::NodeId;
 use tidings_membership::AgentName;
@@ -27,7 +27,8 @@ impl Sender {
     /// The word that gateways show in place of a missing identity.
     pub const UNVERIFIED: &str = "unverified";
 
-    /// Leaves out names that no header can carry. Shortened or trimmed, they could be another's.
+    /// Leaves out names that no header can carry. A shortened or trimmed name could be mistaken for
+    /// that of another sender.
     pub(crate) fn new(node: &NodeId, names: SenderNames<'_>) -> Self {
         let [agent, identity, role] = names.map(|name| {
             str::from_utf8(name).ok().filter(|name| {

@@ -32,19 +32,20 @@ impl Headers {
         let status = status.and_then(|status| {
             Self::with_status(status, self.description().unwrap_or_default()).ok()
         });
-        let first = status
-            .as_ref()
-            .map_or(VERSION.as_bytes(), |own| own.as_block().trim_ascii_end());
+        let first = status.as_ref().map_or(VERSION.as_bytes(), |status| {
+            status.as_block().trim_ascii_end()
+        });
         let values = [
-            sender.and_then(|own| own.agent.as_ref().map(AgentName::as_str)),
+            sender.and_then(|sender| sender.agent.as_ref().map(AgentName::as_str)),
             sender
-                .and_then(|own| own.identity.as_deref())
+                .and_then(|sender| sender.identity.as_deref())
                 .or(Some(Sender::UNVERIFIED)),
-            sender.and_then(|own| own.role.as_deref()),
-            sender.map(|own| own.node.as_str()),
+            sender.and_then(|sender| sender.role.as_deref()),
+            sender.map(|sender| sender.node.as_str()),
         ];
-        let own = Sender::HEADERS.into_iter().zip(values);
-        let own = own.filter_map(|(name, value)| Some((name.as_bytes(), value?.as_bytes())));
+        let of_sender = Sender::HEADERS.into_iter().zip(values);
+        let of_sender =
+            of_sender.filter_map(|(name, value)| Some((name.as_bytes(), value?.as_bytes())));
         let others = self.pairs().filter(|(name, value)| {
             !name.is_empty()
                 && name.iter().all(u8::is_ascii_graphic)
@@ -52,7 +53,7 @@ impl Headers {
                 && !is_one_of(name, &Sender::HEADERS)
         });
         let mut block = first.to_vec();
-        for (name, value) in own.chain(others) {
+        for (name, value) in of_sender.chain(others) {
             block.extend([b"\r\n", name, b": ", value].into_iter().flatten());
         }
         block.extend(b"\r\n\r\n");
@@ -95,12 +96,13 @@ fn is_claim(line: &[u8]) -> bool {
 
 /// Whether the text begins with one of these names, apart from bytes that a client may trim.
 fn is_one_of(text: &[u8], names: &[&str]) -> bool {
-    let own = text.iter().take_while(|byte| !matches!(byte, b':' | b'\r'));
-    let own = own
+    let letters = text.iter().take_while(|byte| !matches!(byte, b':' | b'\r'));
+    let letters = letters
         .filter(|byte| byte.is_ascii_graphic())
         .map(u8::to_ascii_lowercase);
     names.iter().any(|name| {
-        own.clone()
+        letters
+            .clone()
             .eq(name.as_bytes().iter().map(u8::to_ascii_lowercase))
     })
 }

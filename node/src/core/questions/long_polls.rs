@@ -1,9 +1,9 @@
 //! Questions whose answers may wait at another node, scheduled fairly for each peer.
 //!
-//! A link has room for only so many open questions, which others need too. So those that
-//! wait have a bound of their own for each peer. The more of them there are, the shorter each
-//! one waits, so that everybody has a turn several times a second. With very many, the rate
-//! of questions is limited instead.
+//! A link has room for only so many open questions, which others need too. So long polls have a
+//! separate bound for each peer. The more of them there are, the shorter each one waits, so that
+//! everybody has a turn several times a second. With very many, the rate of questions is limited
+//! instead.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -168,9 +168,9 @@ pub(crate) const POLLERS_MAX: usize = 2_048;
 const OPEN_MAX: usize = 16;
 /// Up to this number, questions wait for the full time. The other places are free for new callers.
 const AT_EASE_MAX: usize = 12;
-/// How long those wait.
+/// The full time for which a question may wait.
 const WAIT: Duration = Duration::from_secs(1);
-/// The time in which every caller has its turn, if there are more.
+/// The time within which every caller has a turn when there are more than [`AT_EASE_MAX`].
 const TURN: Duration = Duration::from_millis(250);
 /// The shortest wait. It limits the rate to 2,000 questions a second for each peer.
 const WAIT_MIN: Duration = Duration::from_millis(8);

@@ -75,12 +75,12 @@ pub(crate) fn is_inbox(topic: &Topic) -> bool {
 /// of. A subscription for inboxes of several clients (`_INBOX.>`), or in a queue group, is an
 /// ordinary membership.
 pub(crate) fn is_private(pattern: &Pattern, queue: Option<&QueueGroup>) -> bool {
-    let own = pattern.as_str().strip_prefix(PREFIX);
-    let is_of_one = |own: &str| !own.starts_with(['*', '>']);
-    queue.is_none() && own.is_some_and(is_of_one)
+    let name = pattern.as_str().strip_prefix(PREFIX);
+    let is_of_one = |name: &str| !name.starts_with(['*', '>']);
+    queue.is_none() && name.is_some_and(is_of_one)
 }
 
-/// Returns whether these locations are too many to be all.
+/// Returns whether there are so many locations that some may have been forgotten.
 pub(crate) fn are_many(nodes: &[NodeId]) -> bool {
     nodes.len() > NODES_MAX
 }
@@ -99,7 +99,7 @@ impl InboxLocations {
         if expires.is_none() && nodes.first() == Some(node) {
             return;
         }
-        let others = nodes.iter().filter(|own| *own != node).take(NODES_MAX);
+        let others = nodes.iter().filter(|other| *other != node).take(NODES_MAX);
         let nodes = std::iter::once(node).chain(others).cloned().collect();
         known.insert(key, Location { nodes, expires });
     }
@@ -126,8 +126,8 @@ impl InboxLocations {
     /// Returns the key of a reply topic. The inboxes of one client differ only in their last token,
     /// and share a key. The hash has a random seed, so that nobody can construct a collision.
     fn key(&self, scope: &Scope, reply_to: &Topic) -> u64 {
-        let own = reply_to.as_str().strip_prefix(PREFIX);
-        let client = own.map(|own| own.rsplit_once('.').map_or(own, |(client, _)| client));
+        let name = reply_to.as_str().strip_prefix(PREFIX);
+        let client = name.map(|name| name.rsplit_once('.').map_or(name, |(client, _)| client));
         let name = client.ok_or(reply_to.as_str());
         self.hasher.hash_one((scope, name))
     }
@@ -148,9 +148,9 @@ impl Generations {
         {
             self.insert(key, location);
         }
-        let counts = |own: &&Location| own.expires.is_none_or(|at| Instant::now() < at);
+        let counts = |location: &&Location| location.expires.is_none_or(|at| Instant::now() < at);
         let location = self.young.get(&key).filter(counts);
-        location.map_or(&[], |own| &own.nodes)
+        location.map_or(&[], |location| &location.nodes)
     }
 
     fn insert(&mut self, key: u64, location: Location) {
@@ -167,7 +167,7 @@ pub(crate) const PREFIX: &str = "_INBOX.";
 const LOCATIONS_MAX: usize = 32 << 10;
 /// With more nodes than this, the answers for an inbox go to all nodes.
 const NODES_MAX: usize = 4;
-/// The time after which the routes have a new member, also over a slow link.
+/// The longest time that gossip needs to bring a new member into the routes, even over a slow link.
 const GOSSIP_MAX: Duration = Duration::from_secs(10);
 const PREFIX_SLOTS: usize = 1_024;
 const PREFIX_BYTES_MAX: usize = 16;
@@ -200,42 +200,42 @@ mod tests {
 
     #[test]
     fn a_node_cannot_take_over_an_inbox_by_repeated_claims() {
-        let (homes, scope, own) = (
+        let (homes, scope, topic) = (
             InboxLocations::default(),
             Scope::default(),
             inbox("_INBOX.x.1"),
         );
-        homes.learn(&scope, &own, &node(2));
-        homes.learn(&scope, &own, &node(1));
+        homes.learn(&scope, &topic, &node(2));
+        homes.learn(&scope, &topic, &node(1));
         for _ in 0..100 {
-            homes.learn(&scope, &own, &node(2));
+            homes.learn(&scope, &topic, &node(2));
         }
-        assert_eq!(homes.find(&scope, &own), [node(2), node(1)]);
-        assert!(!are_many(&homes.find(&scope, &own)));
-        (3..9).for_each(|n| homes.learn(&scope, &own, &node(n)));
-        assert!(are_many(&homes.find(&scope, &own)));
+        assert_eq!(homes.find(&scope, &topic), [node(2), node(1)]);
+        assert!(!are_many(&homes.find(&scope, &topic)));
+        (3..9).for_each(|n| homes.learn(&scope, &topic, &node(n)));
+        assert!(are_many(&homes.find(&scope, &topic)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn location_of_another_reply_topic_counts_until_gossip_has_spread() {
         let (homes, scope) = (InboxLocations::default(), Scope::default());
-        let own = inbox("replies.x.1");
-        assert!(!homes.may_know(&own));
-        homes.learn(&scope, &own, &node(1));
-        assert!(homes.may_know(&own) && !homes.may_know(&inbox("weather.x.1")));
-        assert_eq!(homes.find(&scope, &own), [node(1)]);
+        let topic = inbox("replies.x.1");
+        assert!(!homes.may_know(&topic));
+        homes.learn(&scope, &topic, &node(1));
+        assert!(homes.may_know(&topic) && !homes.may_know(&inbox("weather.x.1")));
+        assert_eq!(homes.find(&scope, &topic), [node(1)]);
         assert_eq!(homes.find(&scope, &inbox("replies.x.2")), []);
         tokio::time::sleep(GOSSIP_MAX).await;
-        assert_eq!(homes.find(&scope, &own), []);
+        assert_eq!(homes.find(&scope, &topic), []);
     }
 
     #[test]
     fn only_patterns_for_inboxes_of_one_client_are_private() {
         let queue = QueueGroup::parse("q").unwrap();
         let private = |text: &str, queue| is_private(&Pattern::parse(text).unwrap(), queue);
-        for own in ["_INBOX.x", "_INBOX.x.*", "_INBOX.x.>"] {
-            assert!(private(own, None), "{own}");
-            assert!(!private(own, Some(&queue)), "{own}");
+        for pattern in ["_INBOX.x", "_INBOX.x.*", "_INBOX.x.>"] {
+            assert!(private(pattern, None), "{pattern}");
+            assert!(!private(pattern, Some(&queue)), "{pattern}");
         }
         for other in ["_INBOX.>", "_INBOX.*", "_INBOX.*.x", "_INBOX", ">", "a"] {
             assert!(!private(other, None), "{other}");

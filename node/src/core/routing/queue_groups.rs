@@ -40,7 +40,7 @@ impl<'a> GroupMatch<'a> {
             None => parts.map(LocalSubscribers::len).sum(),
             Some(skipped) => {
                 let members = parts.flat_map(LocalSubscribers::iter);
-                members.filter(|own| own.session != skipped).count()
+                members.filter(|member| member.session != skipped).count()
             }
         }
     }
@@ -120,7 +120,7 @@ impl ChosenPeers {
     /// Records that a peer was chosen for a group.
     pub(crate) fn add(&mut self, remote: &Arc<PeerHandle>, queue: &QueueGroup) {
         let mut chosen = self.0.iter_mut();
-        match chosen.find(|(own, _)| own.node == remote.node) {
+        match chosen.find(|(peer, _)| peer.node == remote.node) {
             Some((_, queues)) => queues.push(queue.clone()),
             None => self.0.push((Arc::clone(remote), vec![queue.clone()])),
         }
@@ -128,12 +128,15 @@ impl ChosenPeers {
 
     /// Whether a peer was chosen for any group.
     pub(crate) fn has(&self, remote: &PeerHandle) -> bool {
-        self.0.iter().any(|(own, _)| own.node == remote.node)
+        self.0.iter().any(|(peer, _)| peer.node == remote.node)
     }
 
     /// Removes a peer and returns the groups that it was chosen for, if any.
     pub(crate) fn take(&mut self, remote: &PeerHandle) -> Option<Vec<QueueGroup>> {
-        let at = self.0.iter().position(|(own, _)| own.node == remote.node)?;
+        let at = self
+            .0
+            .iter()
+            .position(|(peer, _)| peer.node == remote.node)?;
         Some(self.0.swap_remove(at).1)
     }
 }
@@ -146,7 +149,9 @@ pub(crate) fn one_of_each(
     groups: &[GroupMatch<'_>],
     reachable: impl Fn(&NodeId) -> bool,
 ) -> (Vec<Member>, Vec<(NodeId, MemberId)>) {
-    let turns = groups.iter().map(|own| (own.name, &own.parts[0].nodes));
+    let turns = groups
+        .iter()
+        .map(|group| (group.name, &group.parts[0].nodes));
     let turns: HashMap<_, _> = turns.collect();
     let mut grouped: Vec<Member> = members.extract_if(.., |m| m.queue.is_some()).collect();
     // Reachable members come first in each group.

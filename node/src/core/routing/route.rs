@@ -75,7 +75,7 @@ impl Route {
                 next.change(queue.as_ref(), |from| from.local.remove(*member));
             }
             RouteChange::RemoveSession(session, queue) => {
-                let stays = |own: &Subscriber| own.session != *session;
+                let stays = |subscriber: &Subscriber| subscriber.session != *session;
                 next.change(queue.as_ref(), |from| from.local.retain(stays));
             }
             RouteChange::AddRemote(remote, queue) => {
@@ -115,7 +115,7 @@ impl RouteTargets {
     /// Counts one more member of a peer.
     fn add_remote(&mut self, remote: &Arc<PeerHandle>) {
         let mut peers = self.remote.iter_mut();
-        match peers.find(|(own, _)| own.node == remote.node) {
+        match peers.find(|(peer, _)| peer.node == remote.node) {
             Some((_, members)) => *members += 1,
             None => self.remote.push((Arc::clone(remote), 1)),
         }
@@ -123,8 +123,8 @@ impl RouteTargets {
 
     /// Counts one member of a peer less.
     fn remove_remote(&mut self, node: &NodeId) {
-        self.remote.retain_mut(|(own, members)| {
-            *members -= usize::from(own.node == *node);
+        self.remote.retain_mut(|(peer, members)| {
+            *members -= usize::from(peer.node == *node);
             *members > 0
         });
     }
@@ -161,7 +161,7 @@ impl LocalSubscribers {
 
     /// Removes the subscription with this id, if it is there.
     fn remove(&mut self, member: MemberId) {
-        let at = |piece: &Piece| piece.iter().position(|(own, _)| *own == member);
+        let at = |piece: &Piece| piece.iter().position(|(id, _)| *id == member);
         let found = self.0.iter().enumerate();
         let Some((index, at)) = found.filter_map(|(index, p)| Some((index, at(p)?))).next() else {
             return;
@@ -176,8 +176,8 @@ impl LocalSubscribers {
     /// Keeps only the subscribers for which `keep` returns true.
     fn retain(&mut self, keep: impl Fn(&Subscriber) -> bool) {
         self.0.retain_mut(|piece| {
-            if !piece.iter().all(|(_, own)| keep(own)) {
-                Arc::make_mut(piece).retain(|(_, own)| keep(own));
+            if !piece.iter().all(|(_, subscriber)| keep(subscriber)) {
+                Arc::make_mut(piece).retain(|(_, subscriber)| keep(subscriber));
             }
             !piece.is_empty()
         });
@@ -210,7 +210,7 @@ mod tests {
     }
 
     fn of(locals: &LocalSubscribers) -> Vec<MemberId> {
-        locals.iter().map(|own| own.member).collect()
+        locals.iter().map(|subscriber| subscriber.member).collect()
     }
 
     proptest! {
@@ -224,14 +224,14 @@ mod tests {
                 let one = subscriber(*number, *session);
                 match what {
                     0 => {
-                        locals.retain(|own| own.session != one.session);
-                        list.retain(|own| own.session != one.session);
+                        locals.retain(|subscriber| subscriber.session != one.session);
+                        list.retain(|subscriber| subscriber.session != one.session);
                     }
                     1..3 => {
                         locals.remove(one.member);
-                        list.retain(|own| own.member != one.member);
+                        list.retain(|subscriber| subscriber.member != one.member);
                     }
-                    _ if list.iter().all(|own| own.member != one.member) => {
+                    _ if list.iter().all(|subscriber| subscriber.member != one.member) => {
                         locals.push(Arc::clone(&one));
                         list.push(one);
                     }
@@ -241,7 +241,7 @@ mod tests {
                     middle = Some((locals.clone(), of(&locals)));
                 }
             }
-            let expected: Vec<_> = list.iter().map(|own| own.member).collect();
+            let expected: Vec<_> = list.iter().map(|subscriber| subscriber.member).collect();
             prop_assert_eq!(of(&locals), expected);
             prop_assert_eq!(locals.0.is_empty(), list.is_empty());
             if let Some((version, then)) = middle {

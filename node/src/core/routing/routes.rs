@@ -116,7 +116,7 @@ impl Matching {
 
     /// Whether a subscription on this node is for the inboxes of one client.
     pub(crate) fn has_inbox(&self) -> bool {
-        self.local().any(|own| own.is_private)
+        self.local().any(|subscriber| subscriber.is_private)
     }
 
     /// Whether a subscriber on this node is in no queue group.
@@ -131,7 +131,9 @@ impl Matching {
     /// queue groups, where this check would cost more than the deliveries.
     pub(crate) fn batch_len_max(&self) -> usize {
         let checked_max = self.local().count() + BATCHED_MEMBERS_MAX;
-        let sessions = self.all_local().map(|own| own.session.number());
+        let sessions = self
+            .all_local()
+            .map(|subscriber| subscriber.session.number());
         let mut sessions: Vec<_> = sessions.take(checked_max + 1).collect();
         sessions.sort_unstable();
         if sessions.len() > checked_max || sessions.windows(2).any(|two| two[0] == two[1]) {

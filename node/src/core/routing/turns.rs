@@ -3,7 +3,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Gives the members of a queue group their turns. It takes no lock, and repeats in a simulation.
 ///
-/// Successive turns go to different places until each place had one. The first place is random.
+/// Successive turns go to different places until each place has had one. The first place is random.
 /// Otherwise all nodes would begin with the same member.
 #[derive(Debug)]
 pub(crate) struct Turns(AtomicU64);
@@ -67,7 +67,7 @@ mod tests {
             let even = 10 * PASSES_OVER_AFTER as usize;
             let all = (0..places * nth * even).map(|_| turns.next(places));
             let shares = shares(places, all.step_by(nth));
-            prop_assert!(shares.iter().all(|own| own.abs_diff(even) <= even / 4), "{shares:?}");
+            prop_assert!(shares.iter().all(|share| share.abs_diff(even) <= even / 4), "{shares:?}");
         }
     }
 }

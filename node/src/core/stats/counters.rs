@@ -46,7 +46,7 @@ pub(crate) struct Counters {
 impl Counters {
     /// Returns this thread's part of the counters that every message changes.
     pub(crate) fn traffic(&self) -> &Traffic {
-        self.traffic.own()
+        self.traffic.of_this_thread()
     }
 
     /// Returns the counters of the broker, without those of other parts of the node.

@@ -42,8 +42,8 @@ impl<const BUCKETS: usize, const FIRST: u64> Histogram<BUCKETS, FIRST> {
 
     /// Adds the values of another histogram.
     pub(crate) fn merge(&self, other: &Self) {
-        for (own, other) in self.counts.iter().zip(&other.counts) {
-            own.add(other.get());
+        for (count, other) in self.counts.iter().zip(&other.counts) {
+            count.add(other.get());
         }
         self.sum.add(other.sum.get());
     }

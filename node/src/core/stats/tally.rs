@@ -2,8 +2,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 /// A counter in a shard. A thread may add only to those of [its own](own_shard).
 ///
-/// The first threads each have a shard to themselves, and need no atomic addition. Six of those
-/// would take a tenth of a message's time.
+/// The first threads each have a shard to themselves, and need no atomic addition. The six atomic
+/// additions of a message would take a tenth of its time.
 #[derive(Debug, Default)]
 pub(crate) struct Tally(AtomicU64);
 

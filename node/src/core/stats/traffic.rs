@@ -35,7 +35,7 @@ pub(crate) struct Traffic {
 
 impl TrafficShards {
     /// Returns the shard of this thread.
-    pub(super) fn own(&self) -> &Traffic {
+    pub(super) fn of_this_thread(&self) -> &Traffic {
         &self.0[own_shard()]
     }
 
@@ -89,5 +89,5 @@ impl Traffic {
     }
 }
 
-/// A prime, so that publishers that take turns are all sampled.
+/// A prime, so that sampling does not always hit the same one of several alternating publishers.
 const SAMPLED_EVERY: u64 = 17;

@@ -73,7 +73,7 @@ impl NodeDelivery {
         }
     }
 
-    /// Returns the time from which on the message has to be sent; none if it was sent.
+    /// Returns the time at which the message is due; none if it was sent.
     pub(crate) fn due(&self) -> Option<Instant> {
         match self.sending {
             Sending::Due(at) => Some(at),

@@ -102,7 +102,10 @@ impl Outcomes {
 
     /// The number of members with this outcome.
     pub fn count(&self, outcome: Outcome) -> usize {
-        let same = self.members.iter().filter(|own| own.outcome == outcome);
+        let same = self
+            .members
+            .iter()
+            .filter(|member| member.outcome == outcome);
         same.count()
     }
 }

@@ -36,11 +36,11 @@ impl OutcomeTracker {
         members.sort_unstable_by(|a, b| (&a.node, a.member).cmp(&(&b.node, b.member)));
         members.dedup_by_key(|member| member.member);
         let mut from = 0;
-        let nodes = members.chunk_by(|a, b| a.node == b.node).map(|own| {
-            let places = from..from + own.len();
+        let nodes = members.chunk_by(|a, b| a.node == b.node).map(|of_node| {
+            let places = from..from + of_node.len();
             from = places.end;
             NodeMembers {
-                open: own.len(),
+                open: of_node.len(),
                 next: places.start,
                 places,
             }
@@ -54,7 +54,7 @@ impl OutcomeTracker {
 
     /// Returns the nodes that have members. Other methods name a node by its index in this list.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = &NodeId> {
-        let firsts = self.nodes.iter().map(|own| own.places.start);
+        let firsts = self.nodes.iter().map(|node| node.places.start);
         firsts.map(|first| &self.outcomes.members[first].node)
     }
 
@@ -63,7 +63,7 @@ impl OutcomeTracker {
         let places = self.nodes[node].places.clone();
         let members = &self.outcomes.members[places.clone()];
         // A member that joined after the message was published has no place.
-        if let Ok(at) = members.binary_search_by_key(&member, |own| own.member) {
+        if let Ok(at) = members.binary_search_by_key(&member, |known| known.member) {
             self.update(node, places.start + at, status.into());
         }
     }
@@ -290,9 +290,9 @@ mod tests {
             for member in account.close().members {
                 let number = member.member.to_bytes()[0];
                 let (node, number) = (number / 10, number % 10);
-                let record = |what: usize| happened.iter().any(|own| match what {
-                    5 => own.0 == node && own.2 == 5,
-                    what => *own == (node, number, what),
+                let record = |what: usize| happened.iter().any(|event| match what {
+                    5 => event.0 == node && event.2 == 5,
+                    what => *event == (node, number, what),
                 });
                 let is_told = match member.outcome {
                     Outcome::NodeLost => record(5),

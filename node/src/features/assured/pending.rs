@@ -106,7 +106,7 @@ impl PendingAssured {
 
     /// Returns the members that the message is for on this node.
     pub(crate) fn recipients(&self, node: &NodeId, header: AssuredHeader) -> Recipients {
-        let chosen = self.assured.chosen.iter().filter(|(own, _)| own == node);
+        let chosen = self.assured.chosen.iter().filter(|(host, _)| host == node);
         Recipients::Assured {
             header,
             chosen: chosen.map(|(_, member)| *member).collect(),

@@ -20,7 +20,7 @@ impl Message {
     }
 }
 
-/// Checks that these are as many members as the message requires. A queue group counts as one.
+/// Checks that there are at least `min` members. A queue group counts as one.
 pub(super) fn check(message: &Message, members: &[Member]) -> Result<(), AssuredRefusal> {
     let required = message.headers.get(MIN_MEMBERS_HEADER);
     let min = required.map_or(Ok(0), str::parse);

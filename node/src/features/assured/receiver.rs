@@ -237,7 +237,8 @@ impl State {
 
     /// Whether there is room for one more record. Expired records are removed if there is not.
     fn has_room(&mut self, now: Instant) -> bool {
-        let is_full = |own: &Self| own.records.len() >= RECORDS_MAX || own.members >= MEMBERS_MAX;
+        let is_full =
+            |state: &Self| state.records.len() >= RECORDS_MAX || state.members >= MEMBERS_MAX;
         if is_full(self) {
             self.records.retain(|_, record| record.until > now);
             let members = self.records.values().map(|record| record.statuses.len());

@@ -185,12 +185,17 @@ impl AssuredTracker {
     pub(crate) fn handle(&self, (node, run): (&NodeId, Incarnation), control: &AssuredControl) {
         let (AssuredControl::Report { number, .. } | AssuredControl::Unseen { number }) = control
         else {
-            // Others are for the receiving side.
+            // The other control messages are for the receiving side.
             return;
         };
         let mut state = self.state.lock();
-        let sequence = state.sequences.get(node).filter(|own| own.run == run);
-        let place = sequence.and_then(|own| own.open.get(number)).copied();
+        let sequence = state
+            .sequences
+            .get(node)
+            .filter(|sequence| sequence.run == run);
+        let place = sequence
+            .and_then(|sequence| sequence.open.get(number))
+            .copied();
         if let Some((id, at)) = place
             && let Some(open) = state.open.get_mut(&id)
             && let Some(Some(delivery)) = open.deliveries.get_mut(at)
@@ -214,7 +219,7 @@ impl AssuredTracker {
     pub(crate) fn node_lost(&self, node: &NodeId, run: Incarnation) {
         let mut state = self.state.lock();
         let sequence = state.sequences.get_mut(node);
-        let Some(sequence) = sequence.filter(|own| own.run == run) else {
+        let Some(sequence) = sequence.filter(|sequence| sequence.run == run) else {
             return;
         };
         for (id, at) in std::mem::take(&mut sequence.open).into_values() {
@@ -255,10 +260,10 @@ impl State {
     /// Checks that there is room for one more message.
     fn admit(&self, new: &PendingAssured) -> Result<(), AssuredRefusal> {
         let session = new.assured.publisher.session;
-        let own = self.open.values();
-        let own = own.filter(|open| open.assured.publisher.session == session);
+        let of_session = self.open.values();
+        let of_session = of_session.filter(|open| open.assured.publisher.session == session);
         for (open, max) in [
-            (own.count(), OPEN_PER_SESSION_MAX),
+            (of_session.count(), OPEN_PER_SESSION_MAX),
             (self.open.len(), RECORDS_MAX),
         ] {
             if open >= max {

@@ -9,7 +9,7 @@ use tidings_membership::{Scope, Topic};
 /// once, under the number of its last publication.
 ///
 /// Each publication gets the next number, whatever server it is for. A full log forgets the
-/// messages that were not published for longest. [`LogBounds`] says when it is full.
+/// messages whose last publication is the oldest. [`LogBounds`] says when it is full.
 #[derive(Debug)]
 pub(crate) struct ChangeLog {
     bounds: LogBounds,
@@ -105,8 +105,8 @@ impl ChangeLog {
             // Copied, because a slice would keep the whole received buffer in memory.
             payload: is_kept.then(|| Bytes::copy_from_slice(payload)),
         });
-        let own = match self.servers.get_key_value(server) {
-            Some((own, _)) => Arc::clone(own),
+        let shared_server = match self.servers.get_key_value(server) {
+            Some((shared_server, _)) => Arc::clone(shared_server),
             None => Arc::new(server.clone()),
         };
         let fresh = || Entries {
@@ -114,7 +114,10 @@ impl ChangeLog {
             incomplete_until: self.forgotten,
             ..Entries::default()
         };
-        let entries = self.servers.entry(Arc::clone(&own)).or_insert_with(fresh);
+        let entries = self
+            .servers
+            .entry(Arc::clone(&shared_server))
+            .or_insert_with(fresh);
         let before = std::mem::replace(&mut entries.last, number);
         self.bytes += entry.bytes();
         if let Some(earlier) = entries.numbers.insert(Arc::clone(&entry), number) {
@@ -123,7 +126,7 @@ impl ChangeLog {
             self.order.remove(&earlier);
         }
         entries.by_number.insert(number, entry);
-        self.order.insert(number, own);
+        self.order.insert(number, shared_server);
         while self.order.len() > self.bounds.messages_max || self.bytes > self.bounds.bytes_max {
             self.forget_one();
         }
@@ -162,7 +165,7 @@ impl ChangeLog {
         since
     }
 
-    /// Forgets the message that was not published for longest.
+    /// Forgets the message whose last publication is the oldest.
     fn forget_one(&mut self) {
         let Some((number, server)) = self.order.pop_first() else {
             return;
@@ -283,7 +286,7 @@ mod tests {
                 all.push((n, number, payload(what)));
             }
             prop_assert!(log.order.len() <= BOUNDS.messages_max);
-            let kept: usize = log.servers.values().map(|own| own.by_number.len()).sum();
+            let kept: usize = log.servers.values().map(|entries| entries.by_number.len()).sum();
             prop_assert_eq!(kept, log.order.len());
             for n in 0..3 {
                 let since = log.since(&server(n), after, usize::MAX);

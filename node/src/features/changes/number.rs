@@ -24,8 +24,8 @@ pub struct ChangeNumber {
 }
 
 impl ChangeNumber {
-    /// Returns the change number of a message. None if the message has none: it is no change, or
-    /// its node gives no numbers.
+    /// Returns the change number of a message. None if the message has none: it is not a change, or
+    /// its node does not number changes.
     pub fn of(message: &Message) -> Option<Self> {
         Self::parse(message.headers.get(CHANGE_HEADER)?)
     }

@@ -24,26 +24,28 @@ impl Position {
     /// [missing](Self::is_missing_any) until they arrive.
     pub fn receive(&mut self, change: &ChangeNumber) {
         let run = (change.node.clone(), change.incarnation);
-        let own = self.runs.entry(run).or_default();
-        if change.number <= own.number {
+        let progress = self.runs.entry(run).or_default();
+        if change.number <= progress.number {
             return;
         }
-        if own.ahead.len() < AHEAD_MAX || change.after <= own.number {
-            own.ahead.insert(change.after, change.number);
+        if progress.ahead.len() < AHEAD_MAX || change.after <= progress.number {
+            progress.ahead.insert(change.after, change.number);
         }
-        own.close_up();
+        progress.close_up();
     }
 
     /// Returns whether some change has arrived before its predecessor.
     pub fn is_missing_any(&self) -> bool {
-        self.runs.values().any(|own| !own.ahead.is_empty())
+        self.runs
+            .values()
+            .any(|progress| !progress.ahead.is_empty())
     }
 
     /// Records that all changes of this incarnation up to this number are known.
     pub fn advance(&mut self, node: &NodeId, incarnation: Incarnation, number: u64) {
-        let own = self.runs.entry((node.clone(), incarnation)).or_default();
-        own.number = own.number.max(number);
-        own.close_up();
+        let progress = self.runs.entry((node.clone(), incarnation)).or_default();
+        progress.number = progress.number.max(number);
+        progress.close_up();
     }
 
     /// Removes an incarnation of which nothing more can be learnt.
@@ -59,14 +61,14 @@ impl Position {
 
     /// Returns the number up to which all changes of an incarnation are known; 0 if none are.
     pub fn number(&self, node: &NodeId, incarnation: Incarnation) -> u64 {
-        let own = self.runs.get(&(node.clone(), incarnation));
-        own.map_or(0, |own| own.number)
+        let progress = self.runs.get(&(node.clone(), incarnation));
+        progress.map_or(0, |progress| progress.number)
     }
 
     /// Returns each incarnation, and the number up to which all its changes are known.
     pub fn iter(&self) -> impl Iterator<Item = (&NodeId, Incarnation, u64)> {
         let runs = self.runs.iter();
-        runs.map(|((node, incarnation), own)| (node, *incarnation, own.number))
+        runs.map(|((node, incarnation), progress)| (node, *incarnation, progress.number))
     }
 }
 

@@ -250,8 +250,8 @@ impl NodeRecall {
         self.take(ChangesSince::decode(&reply), reply.len())
     }
 
-    /// Takes in an answer. None comes from a node that keeps no changes:
-    /// anything may have changed there.
+    /// Handles an answer. It is none if the node keeps no log of changes, so that anything may have
+    /// changed there.
     fn take(mut self, answer: Option<ChangesSince>, bytes: usize) -> (Recalled, Option<Self>) {
         let answer = answer.unwrap_or_else(|| ChangesSince {
             number: self.after.unwrap_or(0),

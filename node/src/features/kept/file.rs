@@ -212,7 +212,7 @@ mod tests {
         keep(&load(dir.path()), "later", 9);
         let file = load(dir.path());
         let map = file.values.kept.read();
-        let topics: Vec<_> = map.values().map(|own| own.topic.as_str()).collect();
+        let topics: Vec<_> = map.values().map(|value| value.topic.as_str()).collect();
         assert_eq!(topics, ["later", "whole"]);
     }
 

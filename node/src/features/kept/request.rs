@@ -120,7 +120,8 @@ impl Keep {
         }))
     }
 
-    /// Returns the times of a value that replaces the `old` one now, also if that one's clock is ahead.
+    /// Returns the times of a value that replaces the `old` one now, even if the clock that set the
+    /// old value is ahead.
     pub(crate) fn life(self, old: Option<&Value>, now: u64) -> Life {
         let set = old.map_or(now, |old| now.max(old.life.set + 1));
         let (expires, forgotten) = match self {

@@ -38,7 +38,7 @@ impl LastValues {
         let shown = membership.view().topic_records();
         let shown: HashMap<_, _> = shown
             .iter()
-            .map(|own| ((&own.scope, &own.topic), own))
+            .map(|record| ((&record.scope, &record.topic), record))
             .collect();
         let record = |value: &Value| {
             // Parsing takes long, and most descriptions are in the view already.

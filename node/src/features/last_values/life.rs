@@ -6,11 +6,11 @@ use crate::core::message::sender_headers::LIFE;
 /// The times of a value, in microseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Life {
-    /// When it was set. It is later than that of the value that it replaced on its node.
+    /// When the value was set. This is always after the value that it replaced on its node.
     pub(crate) set: u64,
-    /// From then on it is only a tombstone, which keeps older values from returning.
+    /// When the value becomes a tombstone, which keeps older values from returning.
     pub(crate) expires: u64,
-    /// By then all values that it has replaced have expired, too.
+    /// When the tombstone can be removed, because all values that it replaced have expired too.
     pub(crate) forgotten: u64,
 }
 

@@ -153,8 +153,8 @@ impl LastValueMap {
         Merged::New
     }
 
-    /// Like [`insert`](Self::insert), for a value that another node has accepted. Without room the
-    /// topic has no value here, because the former one is not the last any more.
+    /// Like [`insert`](Self::insert), for a value that another node has accepted. If there is no
+    /// room, the topic's old value is removed, because it is outdated.
     pub(crate) fn merge(&mut self, value: Value, now: u64) -> Merged {
         let key = key(&value.scope, value.topic.as_str());
         let merged = self.insert(value, now);
@@ -169,7 +169,10 @@ impl LastValueMap {
     /// Removes the values whose time as a tombstone is over.
     pub(crate) fn forget(&mut self, now: u64) {
         let expired = self.by_expiry.range(..(now + 1, 0)).map(|(_, id)| *id);
-        let is_forgotten = |id: &u64| self.value(*id).is_some_and(|own| own.life.forgotten <= now);
+        let is_forgotten = |id: &u64| {
+            self.value(*id)
+                .is_some_and(|value| value.life.forgotten <= now)
+        };
         for id in expired.filter(is_forgotten).collect::<Vec<_>>() {
             self.remove(id);
         }
@@ -178,7 +181,8 @@ impl LastValueMap {
     /// Removes the values that were set while the clock was far ahead. Peers have refused them,
     /// and nothing could replace them. Returns their number.
     pub(crate) fn remove_future(&mut self, now: u64) -> usize {
-        let is_ahead = |(_, own): &(&u64, &Entry)| own.value.life.set > now + CLOCK_AHEAD_US_MAX;
+        let is_ahead =
+            |(_, entry): &(&u64, &Entry)| entry.value.life.set > now + CLOCK_AHEAD_US_MAX;
         let ahead = self.by_id.iter().filter(is_ahead);
         let ids: Vec<_> = ahead.map(|(id, _)| *id).collect();
         ids.iter().for_each(|id| self.remove(*id));
@@ -314,7 +318,7 @@ mod tests {
         let scope = Scope::default();
         let values = map.matching(&scope, &pattern, now);
         values
-            .map(|own| format!("{} {}", own.topic, own.life.set))
+            .map(|value| format!("{} {}", value.topic, value.life.set))
             .collect()
     }
 
@@ -360,7 +364,7 @@ mod tests {
         let mut map = map(20);
         (1..=60).for_each(|n| _ = map.insert(value(&format!("t{n}"), n, 0), n));
         assert_eq!(map.merge(value("early", 5, 0), 60), Merged::Full);
-        let mut left: Vec<_> = map.values().map(|own| own.life.set).collect();
+        let mut left: Vec<_> = map.values().map(|value| value.life.set).collect();
         left.sort_unstable();
         assert_eq!(left, Vec::from_iter(41..=60));
     }

@@ -99,8 +99,9 @@ impl Offers {
     /// Queues an offer, in place of the peer's earlier one.
     pub(crate) fn add(&self, mut new: PeerOffer) {
         let mut waiting = self.waiting.lock();
-        let is_same =
-            |own: &&mut PeerOffer| own.node == new.node && own.offer.kind == new.offer.kind;
+        let is_same = |earlier: &&mut PeerOffer| {
+            earlier.node == new.node && earlier.offer.kind == new.offer.kind
+        };
         match waiting.iter_mut().find(is_same) {
             Some(earlier) => {
                 new.offer.is_urgent |= earlier.offer.is_urgent;
@@ -133,11 +134,11 @@ impl Offer {
         })
     }
 
-    /// Returns an offer that stands for whatever a peer has.
-    pub(crate) fn unknown(kind: MapKind, own: &LastValueMap) -> Self {
+    /// Returns an offer whose checksum differs from this map's, which forces a pull.
+    pub(crate) fn unknown(kind: MapKind, map: &LastValueMap) -> Self {
         Self {
             kind,
-            checksum: !own.checksum(),
+            checksum: !map.checksum(),
             is_urgent: true,
         }
     }

@@ -122,8 +122,8 @@ impl<'a> Measure<'a> {
             let inner = match content {
                 Content::Schema(draft) => {
                     let draft = draft.detect(value);
-                    if let Some(own) = self.keyword(name, member, draft, value)? {
-                        size = size.and(own)?;
+                    if let Some(keyword_cost) = self.keyword(name, member, draft, value)? {
+                        size = size.and(keyword_cost)?;
                     }
                     Content::of(name, draft)
                 }

@@ -43,7 +43,7 @@ impl TraceParent {
             let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
             let field = fields
                 .next()
-                .filter(|own| own.len() == digits && own.bytes().all(is_digit));
+                .filter(|field| field.len() == digits && field.bytes().all(is_digit));
             u128::from_str_radix(field?, 16).ok()
         };
         let (version, trace_id, span_id, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);
@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn only_valid_contexts_are_read() {
         let (trace, span) = ("ab".repeat(16), "cd".repeat(8));
-        let parse = |text: String| TraceParent::parse(&text).map(|own| own.to_string());
+        let parse = |text: String| TraceParent::parse(&text).map(|parent| parent.to_string());
         let valid = Some(format!("00-{trace}-{span}-01"));
         assert_eq!(parse(format!("00-{trace}-{span}-01")), valid);
         assert_eq!(parse(format!("01-{trace}-{span}-f1-more")), valid);

@@ -14,7 +14,7 @@ pub struct StreamId {
     pub(crate) number: u64,
 }
 
-/// The text is no stream id.
+/// The text is not a stream id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a stream id is a node name, an incarnation and a number, such as n1-1764182400000-7")]
 pub struct StreamIdError;
@@ -23,7 +23,7 @@ impl StreamId {
     /// Parses the id of a stream.
     ///
     /// # Errors
-    /// When the text is no stream id.
+    /// When the text is not a stream id.
     pub fn parse(text: &str) -> Result<Self, StreamIdError> {
         let mut parts = text.rsplitn(3, '-');
         let mut number = || {

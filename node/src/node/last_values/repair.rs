@@ -56,11 +56,12 @@ pub(crate) async fn offer(
     }
 }
 
-/// Returns the live peers, beginning after this node. So nodes in the same turn choose different ones.
+/// Returns the live peers, beginning after this node. So different nodes choose different peers in
+/// the same round.
 pub(crate) fn live_peers(view: &View) -> Vec<NodeRun> {
     let mut nodes = view.nodes();
-    let own = nodes.iter().position(|node| node.is_self);
-    nodes.rotate_left(own.unwrap_or(0));
+    let this_node = nodes.iter().position(|node| node.is_self);
+    nodes.rotate_left(this_node.unwrap_or(0));
     let peers = nodes.into_iter().filter(|node| node.live && !node.is_self);
     peers.map(|node| node.run).collect()
 }

@@ -84,7 +84,7 @@ async fn hand_over_to(sessions: &Sessions, transport: &Transport, peer: &NodeRun
     Some(())
 }
 
-/// Returns the live peers. Those that run for longest are the likeliest to have everything.
+/// Returns the live peers, oldest first, because the oldest is the most likely to have all values.
 fn oldest_first(sessions: &Sessions) -> Vec<NodeRun> {
     let mut peers = live_peers(&sessions.membership.view());
     peers.sort_by_key(|peer| peer.incarnation);

@@ -198,7 +198,7 @@ async fn gather_asks_all_members_and_names_those_that_did_not_answer() {
     let silent: HashMap<_, _> = gathered
         .silent
         .iter()
-        .map(|own| (own.member, own.outcome))
+        .map(|silent| (silent.member, silent.outcome))
         .collect();
     assert_eq!(silent.len(), 2, "{gathered:?}");
     assert_eq!(silent[&dying_member], Outcome::Died);

@@ -43,7 +43,7 @@ fn assured_message_fails_without_its_members_and_reaches_nobody() {
         command.args(["--timeout=60s", "--server", &node.client]);
         command
     };
-    assert!(complaint(publish("", "1")).contains("has 0 members"));
+    assert!(complaint(publish("", "1")).contains("the topic has 0"));
     let mut subscriber = node.subscriber(&["a", "--count=1"]);
     assert!(complaint(publish("refused", "2")).contains("requires 2"));
     assert!(publish("taken", "1").output().unwrap().status.success());
