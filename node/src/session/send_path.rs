@@ -20,6 +20,7 @@ use crate::core::message::batch::Batch;
 use crate::core::message::{ExtrasSlot, Message};
 use crate::features::assured::Assured;
 use crate::features::assured::outcome::AssuredOptions;
+use crate::features::assured::quorum::members_min;
 use crate::features::changes::is_change;
 use crate::features::kept::request::Keep;
 use crate::features::spans::OpenSpan;
@@ -105,7 +106,9 @@ impl SessionState {
         options: AssuredOptions,
     ) -> Result<Assured, BroadcastError> {
         self.admit(&message, false)?;
-        let _annotations = self.annotate(&mut message, true);
+        // A message with a malformed header is refused below, and must not enter the log of changes.
+        let is_valid = members_min(&message).is_ok();
+        let _annotations = self.annotate(&mut message, is_valid);
         self.stamp(&mut message);
         let publisher = Publisher {
             congestion: Congestion::Ask,

@@ -20,11 +20,16 @@ impl Message {
     }
 }
 
-/// Checks that there are at least `min` members. A queue group counts as one.
-pub(super) fn check(message: &Message, members: &[Member]) -> Result<(), AssuredRefusal> {
+/// Returns the number of members that a message requires.
+pub(crate) fn members_min(message: &Message) -> Result<usize, AssuredRefusal> {
     let required = message.headers.get(MIN_MEMBERS_HEADER);
     let min = required.map_or(Ok(0), str::parse);
-    let min = min.map_err(|_| AssuredRefusal::MinMembers)?;
+    min.map_err(|_| AssuredRefusal::MinMembers)
+}
+
+/// Checks that there are as many members as the message requires. A queue group counts as one.
+pub(super) fn check(message: &Message, members: &[Member]) -> Result<(), AssuredRefusal> {
+    let min = members_min(message)?;
     let groups: HashSet<_> = members.iter().flat_map(|member| &member.queue).collect();
     let ungrouped = members.iter().filter(|member| member.queue.is_none());
     match groups.len() + ungrouped.count() {
