@@ -66,7 +66,6 @@ pub(crate) fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>,
     }
 }
 
-/// Returns the first private key.
 pub(crate) fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, ReadError> {
     let text = text(bytes)?;
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {

@@ -187,7 +187,6 @@ impl Hub {
         }
     }
 
-    /// Removes a listener.
     pub(crate) fn leave(&mut self, id: ListenerId) {
         let Some(listener) = self.listeners.try_remove(id) else {
             return;
@@ -245,12 +244,10 @@ impl Hub {
         }
     }
 
-    /// Returns when the next notification is due.
     pub(crate) fn next_due(&self) -> Option<Instant> {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// Sends the notifications that are due.
     pub(crate) fn notify_due(&mut self, now: Instant) {
         while let Some((at, change)) = self.due.pop_first() {
             if at > now {
@@ -319,7 +316,6 @@ impl PendingNotifications {
         }
     }
 
-    /// Removes and returns the oldest one.
     pub(crate) fn pop(&mut self) -> Option<Change> {
         let change = self.order.pop_front()?;
         self.changes.remove(&change);

@@ -76,7 +76,6 @@ async fn notify(
     Ok(())
 }
 
-/// Returns the changes in an accepted filter.
 fn accepted_changes(accepted: &SubscriptionFilter) -> impl Iterator<Item = Change> {
     let lists = [
         (accepted.tools_list_changed, Change::Tools),

@@ -1,6 +1,6 @@
-use std::fmt;
-use std::str::FromStr;
 use std::sync::Arc;
+
+use tidings_identity::impl_text_newtype;
 
 /// The longest name of an MCP server, in bytes.
 pub const SERVER_NAME_BYTES_MAX: usize = 64;
@@ -40,32 +40,9 @@ impl ServerName {
             None => Ok(Self(name.into())),
         }
     }
-
-    /// Returns the name.
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
 }
 
-impl fmt::Display for ServerName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for ServerName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl FromStr for ServerName {
-    type Err = ServerNameError;
-
-    fn from_str(name: &str) -> Result<Self, ServerNameError> {
-        Self::parse(name)
-    }
-}
+impl_text_newtype!(ServerName, ServerNameError);
 
 #[cfg(test)]
 mod tests {

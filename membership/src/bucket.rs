@@ -113,7 +113,6 @@ impl Bucket {
         &self.topics
     }
 
-    /// The number of members of all topics.
     pub(crate) fn members_count(&self) -> usize {
         self.topics.iter().map(|topic| topic.members.len()).sum()
     }
@@ -347,7 +346,6 @@ impl Profile {
     }
 }
 
-/// Computes the 64-bit FNV-1a hash.
 pub(crate) fn fnv1a(bytes: impl Iterator<Item = u8>) -> u64 {
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

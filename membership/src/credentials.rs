@@ -27,7 +27,6 @@ pub type UnixTime = Arc<dyn Fn() -> Duration + Send + Sync>;
 pub(crate) struct Keyring(Arc<Mutex<Option<Credentials>>>);
 
 impl Credentials {
-    /// Whether this certificate is neither expired nor revoked.
     pub(crate) fn is_good(&self, certified: &VerifiedCertificate) -> bool {
         let (node, validity) = (&certified.subject().node, certified.validity());
         !validity.is_over((self.unix_time)())

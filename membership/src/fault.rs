@@ -85,7 +85,6 @@ impl fmt::Display for Fault {
 }
 
 impl Faults {
-    /// Creates the counts from a function.
     pub(crate) fn count(of: impl Fn(Fault) -> u64) -> Self {
         Self(Fault::ALL.map(of))
     }

@@ -144,7 +144,6 @@ impl Peers {
         observed
     }
 
-    /// Returns the live peers.
     pub(crate) fn live(&self) -> BTreeMap<NodeId, Arc<NodeView>> {
         let shown = |peer: &Peer| Some((peer.run.node.clone(), peer.live_view()?.clone()));
         self.peers.values().filter_map(shown).collect()

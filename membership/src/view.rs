@@ -96,7 +96,6 @@ pub struct NodeSummary {
 }
 
 impl View {
-    /// Creates a view of this node alone.
     pub(crate) fn new(local: NodeView) -> Self {
         Self {
             local: Arc::new(local),

@@ -5,6 +5,7 @@
 //! receive path (`node/receiving.rs`).
 
 pub(crate) mod assured;
+pub(crate) mod broadcast_error;
 pub(crate) mod calls;
 pub(crate) mod changes;
 pub(crate) mod everywhere;

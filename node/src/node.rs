@@ -99,7 +99,7 @@ struct Inner {
 impl Node {
     /// The node's name.
     pub fn name(&self) -> &NodeId {
-        &self.inner.sessions.node
+        &self.inner.sessions.broker.node
     }
 
     /// The cluster's name.
@@ -223,10 +223,7 @@ impl Node {
         let unix_ms = sessions.clock.unix_ms();
         sessions.membership.describe(scope, topic, info, unix_ms)?;
         // The schema applies to the next message that is published here.
-        sessions
-            .features
-            .schemas
-            .follow(&sessions.membership.view());
+        sessions.apply_descriptions();
         Ok(())
     }
 

@@ -28,7 +28,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tidings_identity::{NodeId, SignedPolicy};
+use tidings_identity::SignedPolicy;
 use tidings_membership::{
     AgentName, MemberId, MemberIds, Membership, MembershipQuota, Metadata, Pattern, QueueGroup,
     Scope,
@@ -136,7 +136,6 @@ pub struct Observer(Weak<SessionState>);
 /// The sessions of a node and what they share.
 #[derive(Debug)]
 pub(crate) struct Sessions {
-    pub(crate) node: NodeId,
     pub(crate) broker: Arc<Broker>,
     pub(crate) features: Arc<Features>,
     pub(crate) membership: Membership,
@@ -226,7 +225,9 @@ impl Sessions {
             node: Arc::clone(self),
             routes: self.broker.routes(&options.scope),
             sender: ArcSwap::from_pointee(
-                options.access.sender(&self.node, options.agent.as_ref()),
+                options
+                    .access
+                    .sender(&self.broker.node, options.agent.as_ref()),
             ),
             shows_senders: AtomicBool::new(false),
             agent: options.agent,
@@ -253,17 +254,14 @@ impl Sessions {
         }
         // The role may have changed before the access knew of this session.
         state.update_sender();
-        let inbox = self.inbox(mailbox, (state.id, options.scope), grant);
+        let owner = (state.id, options.scope);
+        let inbox = Inbox::new(mailbox, &self.broker, &self.features, owner, grant);
         Ok((Session { state }, inbox))
     }
 
-    fn inbox(
-        &self,
-        mailbox: Arc<Mailbox>,
-        owner: (SessionId, Scope),
-        grant: Option<Arc<Grant>>,
-    ) -> Inbox {
-        Inbox::new(mailbox, &self.broker, &self.features, owner, grant)
+    /// Makes the schemas of the topic descriptions in the current view apply.
+    pub(crate) fn apply_descriptions(&self) {
+        self.features.schemas.follow(&self.membership.view());
     }
 
     /// Whether the node is leaving or has left.

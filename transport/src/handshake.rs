@@ -181,7 +181,6 @@ impl Handshake {
         }
     }
 
-    /// Refuses a peer that is suspended for a violation.
     fn check_suspension(&self, peer: &NodeId) -> Result<(), HandshakeError> {
         match self.links.suspended_for(peer) {
             Some(left) => Err(HandshakeError::Suspended(left)),

@@ -343,7 +343,6 @@ impl Peer {
         self.version.store(version, SeqCst);
     }
 
-    /// Records that a link to the peer has ended.
     pub(crate) fn record_link_down(&self) {
         self.links.fetch_sub(1, Relaxed);
     }

@@ -27,7 +27,6 @@ pub(crate) fn endpoint(
     Endpoint::new_with_abstract_socket(config, server, socket, net.runtime())
 }
 
-/// Returns the configuration for accepting connections.
 pub(crate) fn server(
     config: &Config,
     crypto: QuicServerConfig,

@@ -224,7 +224,13 @@ impl Transport {
     /// This happens if the clock was ahead in an earlier incarnation. Refusals count only until the
     /// first link is up. A peer can lie about it, which costs the node a restart.
     pub async fn outdated(&self) -> Incarnation {
-        self.links.outdated().await
+        let mut outdated_by = self.links.outdated_by.subscribe();
+        let later = outdated_by.wait_for(Option::is_some).await;
+        match later.map(|later| *later) {
+            Ok(Some(later)) => later,
+            // Unreachable: `self` holds the sender.
+            _ => std::future::pending().await,
+        }
     }
 
     /// Returns the handle for sending frames to a peer, whether there is a link to it or not.

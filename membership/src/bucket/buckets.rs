@@ -13,7 +13,6 @@ pub(crate) struct Buckets {
 }
 
 impl Buckets {
-    /// Creates this many empty buckets.
     pub(crate) fn new(count: usize) -> Self {
         let empty = Arc::<Bucket>::default();
         let group = |count| -> Arc<[Arc<Bucket>]> { vec![Arc::clone(&empty); count].into() };

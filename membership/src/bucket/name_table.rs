@@ -56,7 +56,6 @@ impl NameTable {
         self.0.get(at)?.as_ref()
     }
 
-    /// Reads the text of a page.
     pub(crate) fn set_page(&mut self, page: usize, text: &str) -> Result<(), PageError> {
         if page >= PAGES_MAX {
             return Err(PageError::Index(page));
@@ -85,7 +84,6 @@ impl NameTable {
         Ok(())
     }
 
-    /// Returns the text of a page.
     fn page(&self, page: usize) -> String {
         let mut bytes = vec![FORMAT];
         for name in self.0.iter().skip(page * PAGE_NAMES).take(PAGE_NAMES) {

@@ -23,7 +23,7 @@ pub(crate) struct ChitchatStarter {
     local_run: NodeRun,
     cluster: ClusterName,
     keyring: Keyring,
-    record_signer: Arc<RecordSigner>,
+    pub(crate) record_signer: Arc<RecordSigner>,
     shared: Arc<GossipShared>,
     /// Receives the pipe whenever chitchat does not use it.
     pipes: mpsc::Receiver<Pipe>,
@@ -60,10 +60,6 @@ impl ChitchatStarter {
             pipes,
             back,
         })
-    }
-
-    pub(crate) fn record_signer(&self) -> Arc<RecordSigner> {
-        Arc::clone(&self.record_signer)
     }
 
     /// Starts chitchat. After a failure, `before` is the instance that ended. The new

@@ -52,7 +52,6 @@ impl LeaveTracker {
         self.pending.iter().copied()
     }
 
-    /// Whether every peer has received the marker.
     pub(crate) fn is_complete(&self) -> bool {
         self.pending.is_empty()
     }

@@ -44,7 +44,6 @@ struct BucketSchedule {
 }
 
 impl PublishSchedule {
-    /// Creates a schedule without changes.
     pub(crate) fn new(config: &Config, now: Instant) -> Self {
         let bytes_per_second = config.change_bytes_per_second_max.get();
         Self {

@@ -235,7 +235,6 @@ impl RecordKey {
         })
     }
 
-    /// Returns the key of the certificate.
     fn of_certificate(credentials: &Credentials) -> Self {
         Self {
             signer: credentials.signer.clone(),

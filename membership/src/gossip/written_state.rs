@@ -7,7 +7,6 @@ use crate::bucket::packed::pack;
 use crate::names::client_listeners::ClientListeners;
 use crate::names::topic_info::TopicRecord;
 use crate::view::node_view::NodeView;
-use crate::view::topic_records;
 use crate::wire::keys::{CLIENTS_KEY, bucket_key, names_key, record_key};
 
 /// The state of this node as last written to gossip.
@@ -112,7 +111,7 @@ impl WrittenState {
         for &number in records {
             if let Some(record) = local.records.numbered().get(&number) {
                 self.records.insert(number, Arc::clone(record));
-                texts.push((record_key(number), topic_records::write(record)));
+                texts.push((record_key(number), record.to_json()));
             }
         }
         if self.is_door_unwritten(local) {

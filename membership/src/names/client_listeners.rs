@@ -108,7 +108,6 @@ impl ClientListeners {
         words.collect::<Vec<_>>().join(" ")
     }
 
-    /// Parses the gossip text.
     pub(crate) fn read(text: &str) -> Result<Self, ClientListenersError> {
         let mut words = text.split(' ').filter(|_| !text.is_empty()).peekable();
         let is_draining = words.next_if_eq(&DRAINING).is_some();

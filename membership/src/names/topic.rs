@@ -113,7 +113,6 @@ pub(crate) fn check(text: &str) -> Result<char, TopicError> {
     Ok(separator)
 }
 
-/// Returns the separator of the tokens.
 pub(crate) fn separator(text: &str) -> char {
     if text.contains('.') { '.' } else { ':' }
 }

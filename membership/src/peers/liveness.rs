@@ -23,7 +23,6 @@ pub(crate) struct Liveness {
 }
 
 impl Liveness {
-    /// Creates the state of a new node.
     pub(crate) fn new(heartbeat: u64, detected: bool, now: Instant) -> Self {
         Self {
             heartbeat,

@@ -74,7 +74,6 @@ fn changes(state: &NodeState, known: u64) -> Vec<(String, String)> {
         .collect()
 }
 
-/// Whether the certificate of this state is revoked.
 fn is_revoked(revoked: &Revocations, node: &NodeId, state: &NodeState) -> bool {
     if revoked.revoked_at(node).is_none() {
         return false;

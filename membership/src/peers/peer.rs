@@ -78,7 +78,6 @@ enum ValueError {
 }
 
 impl Peer {
-    /// Creates the record of a node that is new to this one.
     pub(crate) fn new(seen: &ObservedNode, now: Instant, silence_min: Duration) -> Self {
         let is_recent = |at| now.duration_since(at) < silence_min;
         let liveness = match seen.last_heard.is_some_and(is_recent) {

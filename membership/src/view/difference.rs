@@ -105,7 +105,6 @@ fn add_events(node: &NodeId, changes: Changes<'_>, events: &mut Vec<Event>) {
     events.extend(joined.map(|(topic, entry)| join_event(node, topic, entry)));
 }
 
-/// Returns the event of a membership that was made.
 pub(crate) fn join_event(node: &NodeId, topic: &TopicMembers, entry: &MemberEntry) -> Event {
     Event::Joined {
         scope: topic.scope.clone(),

@@ -41,12 +41,10 @@ impl ViewStore {
         }
     }
 
-    /// Returns the newest view.
     pub(crate) fn snapshot(&self) -> Arc<View> {
         self.newest.borrow().clone()
     }
 
-    /// Returns a receiver of every new view.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<View>> {
         self.newest.subscribe()
     }
@@ -131,7 +129,6 @@ impl ViewStore {
         result.map(Option::unwrap_or_default)
     }
 
-    /// Ends a membership of this node.
     pub(crate) fn leave(
         &self,
         scope: &Scope,
@@ -232,14 +229,12 @@ impl ViewStore {
         });
     }
 
-    /// Replaces the remembered descriptions.
     pub(crate) fn remember(&self, records: Vec<Arc<TopicRecord>>) {
         let records = Arc::new(TopicRecords::of(records));
         self.newest
             .send_modify(|view| Arc::make_mut(view).remembered = records);
     }
 
-    /// Announces the client listeners of this node.
     pub(crate) fn set_door(&self, door: ClientListeners) {
         self.change_local(|local| {
             let is_new = *local.door != door;
@@ -250,7 +245,6 @@ impl ViewStore {
         });
     }
 
-    /// Replaces the peers.
     pub(crate) fn set_peers(
         &self,
         remote: Arc<BTreeMap<NodeId, Arc<NodeView>>>,

@@ -71,15 +71,14 @@ impl TopicRecords {
             return false;
         };
         let others = self.numbered.iter().filter(|(other, _)| **other != number);
-        let bytes = others.map(|(_, record)| write(record).len()).sum::<usize>();
-        if bytes + write(&record).len() > RECORDS_BYTES_MAX {
+        let bytes: usize = others.map(|(_, record)| record.to_json().len()).sum();
+        if bytes + record.to_json().len() > RECORDS_BYTES_MAX {
             return false;
         }
         self.replace(number, record);
         true
     }
 
-    /// Replaces the record with this number.
     pub(crate) fn replace(&mut self, number: usize, record: Arc<TopicRecord>) {
         self.numbered.insert(number, record);
         self.index();
@@ -97,7 +96,6 @@ impl TopicRecords {
         }
     }
 
-    /// All records by number.
     pub(crate) fn numbered(&self) -> &BTreeMap<usize, Arc<TopicRecord>> {
         &self.numbered
     }
@@ -106,18 +104,13 @@ impl TopicRecords {
 impl TopicRecord {
     /// Returns the record as one line of JSON, which [`from_json`](Self::from_json) reads.
     pub fn to_json(&self) -> String {
-        write(self)
+        serde_json::to_string(self).expect("names and texts are plain data")
     }
 
     /// Parses a record. Returns `None` if the text is malformed or exceeds the limits of a record.
     pub fn from_json(text: &str) -> Option<Self> {
         read(text).ok()
     }
-}
-
-/// Returns the gossip text of a record.
-pub(crate) fn write(record: &TopicRecord) -> String {
-    serde_json::to_string(record).expect("names and texts are plain data")
 }
 
 /// Parses the gossip text of a record.
@@ -173,7 +166,7 @@ mod tests {
             record.info.owner = Some(label.clone());
             record.info.content_type = Some(label);
             prop_assume!(record.info.check().is_ok());
-            prop_assert_eq!(read(&write(&record)).unwrap(), record);
+            prop_assert_eq!(read(&record.to_json()).unwrap(), record);
         }
 
         #[test]
@@ -216,7 +209,7 @@ mod tests {
         let title = "\\\"".repeat(SCHEMA_BYTES_MAX / 2 - 7);
         info.json_schema = Some(Schema::parse(&format!(r#"{{"title":"{title}"}}"#)).unwrap());
         longest.scope = "s".repeat(63).parse().unwrap();
-        let text = write(&longest);
+        let text = longest.to_json();
         assert!(text.len() <= RECORD_BYTES_MAX, "{}", text.len());
         assert_eq!(read(&text).unwrap(), longest);
     }

@@ -12,7 +12,6 @@ use zstd::zstd_safe::{find_frame_compressed_size, get_frame_content_size};
 use crate::wire::message_error::MessageError;
 use crate::wire::reader::Reader;
 
-/// Unpacks all blocks.
 pub(crate) fn unpack(from: &mut Reader<'_>) -> Result<Vec<u8>, MessageError> {
     let (unpacked, is_all) = unpack_some(from)?;
     is_all.then_some(unpacked).ok_or(MessageError::Blocks)
@@ -49,7 +48,6 @@ pub(crate) fn unpack_some(from: &mut Reader<'_>) -> Result<(Vec<u8>, bool), Mess
     Ok((unpacked, from.byte()? == END))
 }
 
-/// Whether there are more blocks than a message may have.
 pub(crate) fn are_too_many(from: &mut Reader<'_>) -> Result<bool, MessageError> {
     for _ in 0..BLOCKS_MAX {
         if next(from)?.is_none() {

@@ -73,7 +73,6 @@ pub(crate) struct Value {
 }
 
 impl MessageKind {
-    /// Reads the head of a message.
     pub(super) fn read(from: &mut Reader<'_>) -> Result<Self, MessageError> {
         if from.bytes(HEAD.len())? != HEAD {
             return Err(MessageError::Head);
@@ -91,7 +90,6 @@ impl MessageKind {
 }
 
 impl GossipMessage {
-    /// Creates an Ack with this delta.
     pub(crate) fn ack(delta: Vec<NodeDelta>) -> Self {
         Self {
             kind: MessageKind::Ack,
@@ -256,7 +254,6 @@ pub(super) struct DeltaReader {
 }
 
 impl DeltaReader {
-    /// Reads the next entry.
     pub(super) fn read(&mut self, from: &mut Reader<'_>) -> Result<(), MessageError> {
         match from.byte()? {
             NODE => {

@@ -114,7 +114,6 @@ impl HeartbeatSource {
         self.hash_chain.tokens(&self.secret, epoch)
     }
 
-    /// Returns the newest heartbeat.
     pub(crate) fn newest(&mut self) -> Heartbeat {
         self.at(Instant::now())
     }

@@ -62,7 +62,6 @@ pub(crate) enum MessageError {
 }
 
 impl MessageError {
-    /// The fault that this counts as.
     pub(crate) fn fault(&self) -> Fault {
         match self {
             Self::CutShort

@@ -14,18 +14,12 @@ impl<'a> Reader<'a> {
         Self(bytes)
     }
 
-    /// The number of bytes left.
     pub(crate) fn left(&self) -> usize {
         self.0.len()
     }
 
     pub(crate) fn bytes(&mut self, count: usize) -> Result<&'a [u8], MessageError> {
-        let (bytes, rest) = self
-            .0
-            .split_at_checked(count)
-            .ok_or(MessageError::CutShort)?;
-        self.0 = rest;
-        Ok(bytes)
+        self.0.split_off(..count).ok_or(MessageError::CutShort)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], MessageError> {

@@ -75,7 +75,6 @@ impl StateChecksum {
 }
 
 impl SignedContent<'_> {
-    /// Signs the statement and returns the record.
     pub(crate) fn record(&self, signer: &Signer) -> Result<String, SignError> {
         let signature = signer.sign(&self.bytes())?;
         let mut seal = vec![FORMAT];
@@ -127,7 +126,6 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Returns the text of a record.
 pub(crate) fn text(value: &str) -> &str {
     value.rsplit_once(DOT).map_or(value, |(text, _)| text)
 }
@@ -175,7 +173,6 @@ pub(crate) fn write_chain(delegation: Option<&Delegation>, chain: &[CertificateD
     BASE64.encode(bytes)
 }
 
-/// Returns the first bytes of a hash.
 pub(crate) fn first<const N: usize>(digest: &[u8]) -> [u8; N] {
     let mut first = [0; N];
     first.copy_from_slice(&digest[..N]);

@@ -38,7 +38,7 @@ use crate::core::routing::peer_handle::PeerHandle;
 use crate::core::routing::queue_groups::ChosenPeers;
 use crate::core::routing::routes::{Matching, Routes};
 use crate::core::routing::scopes::{HeldRoutes, Scopes};
-use crate::core::stats::counters::Counters;
+use crate::core::stats::Counters;
 
 /// The broker of a node. It sends a peer one frame of each message, however
 /// many members the peer has.
@@ -105,7 +105,6 @@ impl Broker {
         self.remotes.pin().get(node).map(Arc::clone)
     }
 
-    /// Forgets the flow control of a session that has ended.
     pub(crate) fn forget_publisher(&self, session: SessionId) {
         for remote in self.remotes.pin().values() {
             remote.windows.pin().remove(&session);

@@ -1,4 +1,3 @@
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use tokio::time::Instant;
 
 /// The wall clock of the machine. It may step in either direction, for example after a sleep. The
 /// node follows it, because peers compare its times with their own clocks.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub(crate) struct Clock {
     net: Arc<dyn Net>,
     unix_at_start: Duration,
@@ -26,7 +25,6 @@ impl Clock {
         }
     }
 
-    /// Returns the milliseconds since the Unix epoch.
     pub(crate) fn unix_ms(&self) -> u64 {
         u64::try_from(self.unix().as_millis()).unwrap_or(u64::MAX)
     }
@@ -36,7 +34,6 @@ impl Clock {
         self.unix_at_start
     }
 
-    /// Returns the time since the Unix epoch.
     pub(crate) fn unix(&self) -> Duration {
         self.net.unix_time()
     }
@@ -48,11 +45,5 @@ impl Clock {
         let now = Instant::now();
         *latest = (self.unix().max(before + (now - at)), now);
         latest.0
-    }
-}
-
-impl fmt::Debug for Clock {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Clock").field(&self.unix()).finish()
     }
 }

@@ -9,11 +9,9 @@ pub(crate) mod budget_charge;
 mod config;
 pub(crate) mod delivery;
 mod fair_queue;
-pub(crate) mod last_taken;
 mod max_heap;
 pub(crate) mod publisher_id;
-mod runs;
-pub(crate) mod taken;
+pub(crate) mod runs;
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -27,12 +25,10 @@ use tokio::time::Instant;
 
 use self::budget_charge::{BudgetCharge, MESSAGE_BYTES};
 pub use self::config::{MailboxConfig, Overflow};
-use self::delivery::{Addressee, RecvError};
+use self::delivery::{Addressee, LastTaken, RecvError};
 use self::fair_queue::FairQueue;
-use self::last_taken::LastTaken;
 use self::publisher_id::PublisherId;
-use self::runs::Item;
-use self::taken::Taken;
+use self::runs::{Item, Taken};
 use crate::core::access::grant::Grant;
 use crate::core::flow::backpressure::{Backpressure, QueueFill};
 use crate::core::flow::full_queues::BlockingQueue;
@@ -237,7 +233,7 @@ impl Mailbox {
             return 0;
         }
         let messages = self.config.messages_max.get().saturating_mul(MESSAGE_BYTES);
-        let share = state.charge.share(state.cost());
+        let share = state.charge.budget.share(state.cost());
         let bound = messages.min(self.config.bytes_max.get());
         batch::part_of(bound, 1).min(batch::part_of(share, queues))
     }
@@ -380,12 +376,10 @@ impl Mailbox {
         self.state.lock().last_taken.clone()
     }
 
-    /// Returns the bytes of the messages that wait.
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.state.lock().queue.bytes()
     }
 
-    /// Marks the messages that wait now.
     pub(crate) fn mark(&self) {
         self.state.lock().queue.mark();
     }
@@ -419,7 +413,7 @@ impl State {
     fn fill(&self, config: &MailboxConfig) -> QueueFill {
         let messages = QueueFill::of(self.queue.len(), config.messages_max.get());
         let bytes = QueueFill::of(self.queue.bytes(), config.bytes_max.get());
-        let share = QueueFill::of(self.cost(), self.charge.share(self.cost()));
+        let share = QueueFill::of(self.cost(), self.charge.budget.share(self.cost()));
         messages.max(bytes).max(share)
     }
 
@@ -443,7 +437,11 @@ impl State {
                 && self.queue.bytes() + bytes <= config.bytes_max.get());
         // Only the first message may use the reserve of the budget for empty mailboxes.
         let held = self.cost() + (count - 1) * MESSAGE_BYTES;
-        is_within && self.charge.admits(held, bytes + count * MESSAGE_BYTES)
+        is_within
+            && self
+                .charge
+                .budget
+                .admits(held, bytes + count * MESSAGE_BYTES)
     }
 
     /// Returns the bytes that the waiting messages would take of the budget if they
@@ -509,7 +507,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
     use std::task::Wake;
 
-    use super::taken::Next;
+    use super::runs::Next;
     use super::*;
     use proptest::prelude::*;
     use tidings_membership::Topic;

@@ -42,7 +42,6 @@ impl<T: Clone + Default> PatternTree<T> {
             .all(Tree::is_empty)
     }
 
-    /// Changes the value of one pattern.
     pub(crate) fn change(&mut self, pattern: &Pattern, mut change: impl FnMut(&mut Option<T>)) {
         let text = pattern.as_str();
         let (tree, separator) = match separator(text) {

@@ -50,7 +50,6 @@ impl Body for NotYet {
     const KIND: u8 = 2;
 }
 
-/// Encodes plain data in `postcard`.
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
     let bytes = postcard::to_allocvec(value);
     bytes.expect("plain data always has a postcard form").into()

@@ -44,7 +44,6 @@ pub enum OpenError {
 }
 
 impl SessionId {
-    /// The session with this number.
     pub(crate) fn new(number: u64) -> Self {
         Self(number)
     }
@@ -81,7 +80,6 @@ impl<S> Registry<S> {
         Ok(session)
     }
 
-    /// The open session with this id.
     pub(crate) fn get(&self, id: SessionId) -> Option<Arc<S>> {
         self.open.lock().get(&id)?.upgrade()
     }
@@ -90,13 +88,11 @@ impl<S> Registry<S> {
         self.open.lock().remove(&id);
     }
 
-    /// The open sessions.
     pub(crate) fn all(&self) -> Vec<Arc<S>> {
         let open = self.open.lock();
         open.values().filter_map(Weak::upgrade).collect()
     }
 
-    /// The number of open sessions.
     pub(crate) fn count(&self) -> usize {
         self.open.lock().len()
     }

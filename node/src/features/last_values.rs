@@ -63,7 +63,6 @@ impl LastValues {
         }
     }
 
-    /// Returns the microseconds since the Unix epoch.
     pub(crate) fn now_us(&self) -> u64 {
         micros(self.clock.unix())
     }

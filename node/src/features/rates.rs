@@ -150,7 +150,6 @@ impl Rates {
         self.any.store(any, Relaxed);
     }
 
-    /// Whether there is any rule.
     pub(crate) fn any(&self) -> bool {
         self.any.load(Relaxed)
     }

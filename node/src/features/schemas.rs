@@ -26,6 +26,7 @@ use tidings_membership::{Pattern, Schema, SchemaDigest, Scope, Topic, View};
 
 use self::schema_cost::SchemaCost;
 use crate::core::pattern_tree::PatternTree;
+use crate::features::broadcast_error::BroadcastError;
 
 /// A schema that all payloads on some topics must fit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,17 +50,6 @@ impl SchemaRule {
     pub fn check(&self) -> Result<(), String> {
         compile(&self.schema).map(drop)
     }
-}
-
-/// Why a message was refused.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum SchemaRefusal {
-    /// The payload does not fit the schema, at this JSON pointer.
-    Payload { pointer: String, problem: String },
-    /// The schema cannot be used.
-    Schema { problem: String },
-    /// No peer has replaced the damaged rules of this node yet.
-    RulesMissing,
 }
 
 /// The schemas of all topics that have one.
@@ -114,7 +104,6 @@ impl Schemas {
         self.any.store(any, Relaxed);
     }
 
-    /// Replaces the schemas of the policy.
     pub(crate) fn set_rules(&self, rules: Vec<SchemaRule>) {
         let mut tree = PatternTree::<Vec<_>>::default();
         for rule in &rules {
@@ -151,7 +140,7 @@ impl Schemas {
         scope: &Scope,
         topic: &Topic,
         payload: &[u8],
-    ) -> Result<(), SchemaRefusal> {
+    ) -> Result<(), BroadcastError> {
         if self.any_rule.load(Relaxed) {
             self.check_rules(scope, topic, payload)?;
         }
@@ -167,9 +156,9 @@ impl Schemas {
         scope: &Scope,
         topic: &Topic,
         payload: &[u8],
-    ) -> Result<(), SchemaRefusal> {
+    ) -> Result<(), BroadcastError> {
         if self.is_incomplete() {
-            return Err(SchemaRefusal::RulesMissing);
+            return Err(BroadcastError::RulesMissing);
         }
         let mut result = Ok(());
         self.rules.load().for_each_match(topic, &mut |rules| {
@@ -187,7 +176,7 @@ impl Schemas {
         scope: &Scope,
         topic: &Topic,
         payload: &[u8],
-    ) -> Result<(), SchemaRefusal> {
+    ) -> Result<(), BroadcastError> {
         let of_topics = self.of_topics.load();
         // The key owns its parts, which are cheap to clone.
         let Some((digest, schema)) = of_topics.get(&(scope.clone(), topic.clone())) else {
@@ -195,7 +184,7 @@ impl Schemas {
         };
         let Some(schema) = schema else {
             let problem = format!("no node has announced the schema with the digest {digest}");
-            return Err(SchemaRefusal::Schema { problem });
+            return Err(BroadcastError::Schema { problem });
         };
         self.check_schema(*digest, schema, payload)
     }
@@ -205,10 +194,10 @@ impl Schemas {
         digest: SchemaDigest,
         schema: &Schema,
         payload: &[u8],
-    ) -> Result<(), SchemaRefusal> {
+    ) -> Result<(), BroadcastError> {
         match &*self.ready(digest, schema) {
             Ok(checker) => check(checker, payload),
-            Err(problem) => Err(SchemaRefusal::Schema {
+            Err(problem) => Err(BroadcastError::Schema {
                 problem: problem.clone(),
             }),
         }
@@ -251,8 +240,8 @@ pub(crate) fn compile(schema: &Schema) -> CompiledSchema {
     })
 }
 
-fn check(checker: &Checker, payload: &[u8]) -> Result<(), SchemaRefusal> {
-    let refuse = |pointer: &str, problem| SchemaRefusal::Payload {
+fn check(checker: &Checker, payload: &[u8]) -> Result<(), BroadcastError> {
+    let refuse = |pointer: &str, problem| BroadcastError::Payload {
         pointer: pointer.to_owned(),
         problem,
     };

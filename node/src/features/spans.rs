@@ -17,7 +17,7 @@ use self::traceparent::TraceParent;
 use crate::core::clock::Clock;
 use crate::core::message::Message;
 use crate::core::message::sender::Sender;
-use crate::core::stats::counters::Counters;
+use crate::core::stats::Counters;
 
 /// The header with the context of a trace, as W3C Trace Context defines it.
 pub const TRACEPARENT_HEADER: &str = "traceparent";

@@ -22,9 +22,7 @@ use crate::core::routing::routes::Routes;
 
 /// A session, as the streams that it writes or follows see it.
 pub(crate) trait StreamSession: Debug + Send + Sync {
-    /// The streams of the session's node.
     fn streams(&self) -> &LocalStreams;
-    /// The routes of the session's scope.
     fn routes(&self) -> &Routes;
     /// The session's permissions; none if it may do everything.
     fn grant(&self) -> Option<&Grant>;

@@ -1,7 +1,6 @@
 //! Answers the questions of other nodes, or passes them to the features that do.
 
 use std::collections::VecDeque;
-use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,15 +63,16 @@ pub(super) async fn answer(
     let mut rest_until = Instant::now();
     loop {
         let until = open.routes.iter().map(|question| question.until).min();
-        let next = (!open.topics.is_empty()).then_some(rest_until);
+        let has_topics = !open.topics.is_empty();
         tokio::select! {
             question = questions.recv() => match question {
                 Some(question) => open.accept(question, &sessions),
                 None => return,
             },
             Ok(()) = views.changed(), if !open.routes.is_empty() => {}
-            () = at(until) => {}
-            () = at(next) => if let Some((query, answering)) = open.topics.pop_front() {
+            () = sleep_until(until.unwrap_or(rest_until)), if until.is_some() => {}
+            () = sleep_until(rest_until), if has_topics => {
+                let Some((query, answering)) = open.topics.pop_front() else { continue };
                 // Searching a topic with many members takes time, so it gets a tenth of one thread.
                 let begun = Instant::now();
                 answering.answer(query.reply(&sessions.membership.view()).encode());
@@ -166,13 +166,6 @@ impl RoutesQuestion {
     /// Returns whether the routes here include the awaited state. They change before the view does.
     fn is_met(&self, view: &View) -> bool {
         view.has(&self.node, self.incarnation, self.version)
-    }
-}
-
-async fn at(time: Option<Instant>) {
-    match time {
-        Some(time) => sleep_until(time).await,
-        None => pending().await,
     }
 }
 

@@ -143,7 +143,6 @@ pub(crate) fn load_schemas(data_dir: Option<&Path>) -> (Vec<TopicRecord>, Option
     (records.into_iter().flatten().collect(), error)
 }
 
-/// Stores descriptions with schemas.
 pub(crate) async fn store_schemas(data_dir: &Path, records: Vec<Arc<TopicRecord>>) {
     let lines: String = records
         .iter()

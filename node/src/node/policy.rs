@@ -76,7 +76,6 @@ impl Node {
 }
 
 impl Sessions {
-    /// Applies each new policy.
     pub(crate) async fn follow_policy(&self, policies: Policies) {
         let mut watch = policies.watch();
         loop {

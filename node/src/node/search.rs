@@ -49,7 +49,6 @@ struct Sought {
     is_remembered: bool,
 }
 
-/// Goes on with the search for as long as the node runs.
 pub(crate) async fn follow(search: Arc<Search>, membership: Membership) {
     let look_up = |seed: Seed| async move { Ok(lookup_host(seed.as_str()).await?.collect()) };
     let has_peer = || membership.view().has_live_peer();

@@ -1,12 +1,11 @@
-use std::fmt;
 use std::net::SocketAddr;
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use tidings_identity::impl_text_newtype;
 
 /// The address of a node through which to join the cluster: `host:port`, where the host
 /// is an IP address or a name.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Seed(Box<str>);
 
@@ -28,48 +27,17 @@ impl Seed {
         }
     }
 
-    /// Returns the seed as text.
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-
     /// Returns the address of the seed, unless its host is a name.
     pub(crate) fn addr(&self) -> Option<SocketAddr> {
         self.0.parse().ok()
     }
 }
 
-impl fmt::Display for Seed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl FromStr for Seed {
-    type Err = SeedError;
-
-    fn from_str(text: &str) -> Result<Self, SeedError> {
-        Self::parse(text)
-    }
-}
-
-impl TryFrom<String> for Seed {
-    type Error = SeedError;
-
-    fn try_from(text: String) -> Result<Self, SeedError> {
-        Self::parse(&text)
-    }
-}
+impl_text_newtype!(Seed, SeedError);
 
 impl From<SocketAddr> for Seed {
     fn from(addr: SocketAddr) -> Self {
         Self(addr.to_string().into())
-    }
-}
-
-impl From<Seed> for String {
-    fn from(seed: Seed) -> Self {
-        seed.0.into()
     }
 }
 

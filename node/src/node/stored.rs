@@ -1,14 +1,17 @@
 //! The state that a node takes over from its earlier runs.
 
+use std::error::Error;
 use std::net::SocketAddr;
+use std::path::Path;
 
-use tidings_identity::{Identity, NodeId};
+use tidings_identity::{Identity, IdentityError, NodeId, RevocationList};
 use tidings_membership::TopicRecord;
+use tracing::warn;
 
 use super::config::Config;
 use super::data_dir::Run;
 use super::error::StartError;
-use super::{data_dir, known_peers, recovery};
+use super::{data_dir, known_peers};
 
 /// The content of the data directory at the start. It is empty for a node without one.
 pub(super) struct Stored {
@@ -36,11 +39,14 @@ impl Stored {
         match schemas_error {
             // No peer could replace them.
             Some(error) if identity.is_none() => return Err(error.into()),
-            Some(error) => recovery::report_schemas(&error),
+            Some(error) => warn!(
+                error = &error as &dyn Error,
+                "this node publishes nothing until a peer has sent its schemas"
+            ),
             None => {}
         }
-        let load_documents = |identity| recovery::load_documents(dir, identity);
-        let (identity, is_policy_lost) = identity.map(load_documents).transpose()?.unzip();
+        let load = |identity| load_documents(dir, identity);
+        let (identity, is_policy_lost) = identity.map(load).transpose()?.unzip();
         let peers = dir.filter(|_| identity.is_some()).map(known_peers::load);
         let stored = Self {
             run,
@@ -57,3 +63,42 @@ impl Stored {
         self.are_schemas_lost || self.is_policy_lost
     }
 }
+
+/// Adds the stored revocations and the stored policy to an identity. Also returns whether the
+/// newest policy may be lost.
+fn load_documents(
+    data_dir: Option<&Path>,
+    identity: Identity,
+) -> Result<(Identity, bool), StartError> {
+    let given_lists = identity.revoked().len();
+    let given_policies = identity.policies().len();
+    let mut identity = data_dir::load_revocations(data_dir, identity)?;
+    let mut is_policy_lost = false;
+    match data_dir.map_or(Ok(()), |dir| identity.add_policy_in(dir)) {
+        Ok(()) => {}
+        Err(error @ IdentityError::Foreign { .. }) => return Err(StartError::Policy(error)),
+        Err(error) => {
+            warn!(%error, "{POLICY_LOST}");
+            is_policy_lost = true;
+        }
+    }
+    for (file, error) in identity.take_damaged() {
+        let is_policy = file != RevocationList::FILE;
+        let has_copy = match is_policy {
+            true => identity.policies().len() > given_policies,
+            false => identity.revoked().len() > given_lists,
+        };
+        if matches!(error, IdentityError::Foreign { .. }) || !(has_copy || is_policy) {
+            return Err(StartError::Identity(error));
+        } else if has_copy {
+            warn!(%error, "using the copy in the data directory in place of a damaged file");
+        } else {
+            warn!(%error, "{POLICY_LOST}");
+            is_policy_lost = true;
+        }
+    }
+    Ok((identity, is_policy_lost))
+}
+
+const POLICY_LOST: &str = "this node serves no clients until a peer has sent the cluster's policy; \
+                           if it has no peers, remove or replace the file and restart it";

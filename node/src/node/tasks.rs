@@ -54,12 +54,7 @@ impl Node {
         if let Some(dir) = dir.clone().filter(|_| stored.run.is_unrecorded) {
             self.spawn(data_dir::store_incarnation(dir, self.incarnation()));
         }
-        let transport = sessions.transport.clone();
-        self.spawn(repair::offer(
-            Arc::clone(features),
-            transport,
-            membership.clone(),
-        ));
+        self.spawn(repair::offer(Arc::clone(sessions)));
         sessions.apply_policy();
 
         let Some(transport) = self.transport() else {
@@ -82,10 +77,7 @@ impl Node {
             transport.clone(),
             membership.clone(),
         ));
-        self.spawn(wiring::watch_draining(
-            Arc::clone(&sessions.broker),
-            membership.clone(),
-        ));
+        self.spawn(wiring::watch_draining(Arc::clone(sessions)));
         self.spawn(wiring::report_gaps(transport.clone(), membership.clone()));
     }
 

@@ -20,6 +20,7 @@ use crate::core::broker::Broker;
 use crate::core::routing::peer_handle::PeerHandle;
 use crate::core::routing::route::RouteChange;
 use crate::features::assured::tracker::AssuredTracker;
+use crate::session::Sessions;
 
 /// The credentials with which a node signs its records and checks those of others.
 pub(crate) fn credentials(
@@ -200,12 +201,11 @@ pub(crate) async fn watch_live_peers(transport: Transport, membership: Membershi
     }
 }
 
-/// Tells the broker which peers are draining.
-pub(crate) async fn watch_draining(broker: Arc<Broker>, membership: Membership) {
-    let mut doors = membership.watch_doors();
+pub(crate) async fn watch_draining(sessions: Arc<Sessions>) {
+    let mut doors = sessions.membership.watch_doors();
     loop {
         for (node, door) in doors.next().await {
-            if let Some(remote) = broker.remote(&node) {
+            if let Some(remote) = sessions.broker.remote(&node) {
                 remote.is_draining.store(door.is_draining(), Relaxed);
             }
         }

@@ -60,7 +60,7 @@ impl SessionState {
     pub(super) fn check(&self, message: &Message, payload: &[u8]) -> Result<(), BroadcastError> {
         self.check_limits(message, payload)?;
         let schemas = &self.node.features.schemas;
-        Ok(schemas.check(&self.routes.scope, &message.topic, payload)?)
+        schemas.check(&self.routes.scope, &message.topic, payload)
     }
 
     #[inline(always)]

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::core::access::grant::Grant;
 use crate::core::broker::Broker;
 use crate::core::mailbox::delivery::{Delivery, RecvError};
-use crate::core::mailbox::taken::Next;
+use crate::core::mailbox::runs::Next;
 use crate::core::mailbox::{Deliveries, Mailbox, can_be_handed_over};
 use crate::core::registry::SessionId;
 use crate::features::Features;

@@ -8,7 +8,7 @@ use tidings_membership::{AgentName, Topic};
 use tracing::warn;
 
 use super::SessionState;
-use crate::core::mailbox::last_taken::LastTaken;
+use crate::core::mailbox::delivery::LastTaken;
 use crate::features::rates::rate::Rate;
 
 /// The loops that were logged: two agents, each with its topic. It starts anew when it is full.

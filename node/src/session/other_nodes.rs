@@ -1,15 +1,14 @@
 //! Requests of a session to other nodes: the subscription barrier, and the changes that
 //! it has missed.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_identity::NodeRun;
 use tidings_membership::Topic;
 
-use super::{Session, SessionState};
+use super::Session;
 use crate::features::changes::position::Position;
-use crate::features::changes::recall::{Recall, RecallContext, recall};
+use crate::features::changes::recall::{Recall, recall};
 use crate::features::everywhere::{NotEverywhere, everywhere};
 
 impl Session {
@@ -76,12 +75,9 @@ impl Session {
     /// reach back far enough. A node that has not returned everything within `limit` is reported
     /// as silent. No permissions are checked: the caller decides what its client may learn.
     pub fn recall(&self, server: &Topic, since: Option<&Position>, limit: Duration) -> Recall {
-        let SessionState { node, routes, .. } = &*self.state;
-        let context = RecallContext {
-            changes: Arc::clone(&node.features.changes),
-            membership: node.membership.clone(),
-            transport: node.transport.clone(),
-        };
-        recall(context, &routes.scope, server, since, limit)
+        let node = &self.state.node;
+        let (changes, membership) = (&node.features.changes, &node.membership);
+        let (transport, scope) = (node.transport.as_ref(), self.scope());
+        recall(changes, membership, transport, scope, server, since, limit)
     }
 }

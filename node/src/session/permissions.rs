@@ -69,8 +69,10 @@ impl Holder for SessionState {
     }
 
     fn update_sender(&self) {
-        self.sender
-            .rcu(|_| self.access.sender(&self.node.node, self.agent.as_ref()));
+        self.sender.rcu(|_| {
+            self.access
+                .sender(&self.node.broker.node, self.agent.as_ref())
+        });
     }
 
     fn withdraw(self: Arc<Self>) {

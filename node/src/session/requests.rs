@@ -261,8 +261,9 @@ impl Session {
     /// Makes an inbox that holds up to `answers_max` answers.
     fn open_reply_inbox(&self, answers_max: Count<1, 100_000_000>) -> ReplyInbox<'_> {
         let state = &*self.state;
+        let node = &*state.node;
         let number = state.reply_inboxes.fetch_add(1, Relaxed);
-        let client = state.inbox.get_or_init(|| state.node.next_member());
+        let client = state.inbox.get_or_init(|| node.next_member());
         let topic = format!("{PREFIX}{client}.{number}");
         let topic = Topic::parse(&topic).expect("ids and numbers are tokens");
         let config = MailboxConfig {
@@ -270,8 +271,8 @@ impl Session {
             overflow: Overflow::DropNewest,
             ..MailboxConfig::default()
         };
-        let mailbox = Arc::new(Mailbox::new(config, &state.node.budget));
-        let member = state.node.next_member();
+        let mailbox = Arc::new(Mailbox::new(config, &node.budget));
+        let member = node.next_member();
         let subscriber = Subscriber {
             member,
             tag: 0,
@@ -288,7 +289,7 @@ impl Session {
             session: state,
             topic,
             member,
-            inbox: state.node.inbox(mailbox, owner, None),
+            inbox: Inbox::new(mailbox, &node.broker, &node.features, owner, None),
         }
     }
 }

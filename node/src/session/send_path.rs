@@ -83,7 +83,7 @@ impl SessionState {
         let (dispatch, copies) = match (&options.to, admission.keep) {
             (_, Some(keep)) => (self.keep(first, publisher, keep)?, 0),
             (Audience::Member(member), _) => (self.send_to_member(first, publisher, *member)?, 0),
-            (Audience::Node(node), _) if *node != self.node.node => {
+            (Audience::Node(node), _) if *node != self.node.broker.node => {
                 (self.send_to_node(first, publisher, node)?, 0)
             }
             (to, _) => {

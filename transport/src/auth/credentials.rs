@@ -126,7 +126,6 @@ impl Credentials {
         Ok(())
     }
 
-    /// Returns the present configuration for dialling.
     pub(crate) fn client(&self) -> ClientConfig {
         self.present.lock().client.clone()
     }

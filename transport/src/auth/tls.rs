@@ -99,7 +99,6 @@ pub(crate) fn peer(connection: &quinn::Connection) -> Option<(NodeId, Validity)>
     Some((subject.node, validity))
 }
 
-/// Returns the certificates that the peer has presented.
 fn chain(connection: &quinn::Connection) -> Option<Vec<CertificateDer<'static>>> {
     let identity = connection.peer_identity()?;
     let chain = identity.downcast::<Vec<CertificateDer<'static>>>().ok()?;

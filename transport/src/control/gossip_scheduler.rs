@@ -82,7 +82,6 @@ impl GossipScheduler {
         Ok(())
     }
 
-    /// Takes the next message.
     pub(crate) fn take(&mut self, now: Instant) -> NextGossip {
         while self.throttled.first().is_some_and(|(at, _)| *at <= now) {
             let released = self.throttled.pop_first();

@@ -74,7 +74,6 @@ impl HandshakeSlots {
         Admission::Admitted(HandshakeSlot(Some(source)))
     }
 
-    /// Frees a slot.
     pub(crate) fn release(&mut self, slot: HandshakeSlot) {
         self.taken -= 1;
         let Some(source) = slot.0 else { return };

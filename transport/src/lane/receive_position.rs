@@ -85,12 +85,9 @@ impl ReceivePosition {
     /// Adds frames that the peer has withheld. 0 stands for an unknown number.
     pub(crate) fn withheld(&mut self, frames: u32) {
         // A peer may send any numbers, so the sums must not overflow.
-        let Withheld {
-            frames: all,
-            absences,
-        } = &mut self.withheld;
-        *all = all.saturating_add(frames.into());
-        *absences = absences.saturating_add(u64::from(frames == 0));
+        let sum = &mut self.withheld;
+        sum.frames = sum.frames.saturating_add(frames.into());
+        sum.absences = sum.absences.saturating_add(u64::from(frames == 0));
     }
 
     /// Records that the peer ended the lane on `link`.

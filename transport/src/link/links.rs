@@ -46,7 +46,7 @@ pub(crate) struct Links {
     /// The address of the last dial that failed, and the reason.
     pub(crate) dial_failure: Mutex<Option<String>>,
     /// A later incarnation of this node, if a peer has reported one.
-    outdated_by: watch::Sender<Option<Incarnation>>,
+    pub(crate) outdated_by: watch::Sender<Option<Incarnation>>,
     dials: mpsc::Sender<DialRequest>,
     state: Mutex<State>,
 }
@@ -202,17 +202,6 @@ impl Links {
             && self.counters.links_opened.load(Relaxed) == 0
         {
             self.outdated_by.send_replace(Some(later.into()));
-        }
-    }
-
-    /// See [`Transport::outdated`](crate::Transport::outdated).
-    pub(crate) async fn outdated(&self) -> Incarnation {
-        let mut outdated_by = self.outdated_by.subscribe();
-        let later = outdated_by.wait_for(Option::is_some).await;
-        match later.map(|later| *later) {
-            Ok(Some(later)) => later,
-            // Unreachable: `self` holds the sender.
-            _ => std::future::pending().await,
         }
     }
 

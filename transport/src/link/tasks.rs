@@ -68,7 +68,6 @@ impl Tasks {
         self.writers.wait().await;
     }
 
-    /// Ends all tasks.
     pub(crate) fn end(&self) {
         self.token.cancel();
     }

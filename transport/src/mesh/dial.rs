@@ -76,7 +76,6 @@ impl Dial {
         self.probe || !self.waiting.is_empty()
     }
 
-    /// Returns the number of waiting messages.
     pub(super) fn waiting(&self) -> u64 {
         self.waiting.len() as u64
     }

@@ -31,7 +31,6 @@ impl<C: Copy + Eq> PeerRecord<C> {
         self.desired.map(|desired| desired.incarnation)
     }
 
-    /// Returns the connection that is the link.
     pub(super) fn link(&self) -> Option<C> {
         self.pair
             .slot()

@@ -63,7 +63,6 @@ impl CloseCode {
         }
     }
 
-    /// Returns the code as it is sent.
     pub(crate) fn number(self) -> VarInt {
         VarInt::from_u32(self as u32)
     }

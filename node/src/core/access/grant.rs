@@ -10,7 +10,7 @@ use tracing::info;
 use super::handle::Access;
 use super::permissions::Denied;
 use super::reply_permits::ReplyPermits;
-use crate::core::stats::counters::Counters;
+use crate::core::stats::Counters;
 
 /// The permissions of one session, and the reply topics on which it may answer. A session that may
 /// do everything has no grant.

@@ -13,7 +13,7 @@ use super::compiled_permissions::CompiledPermissions;
 use super::permissions::{Denied, Permissions, Visibility};
 use crate::core::message::sender::Sender;
 use crate::core::registry::OpenError;
-use crate::core::stats::counters::Counters;
+use crate::core::stats::Counters;
 
 /// The permissions of one identity: a person, program or tenant with any number of sessions.
 ///
@@ -130,7 +130,6 @@ impl Access {
         }
     }
 
-    /// Whether the identity has the role of this name now.
     pub(crate) fn has_role(&self, role: &str) -> bool {
         let identity = self.0.as_ref();
         identity.is_some_and(|identity| **identity.role.lock() == *role)
@@ -270,7 +269,6 @@ impl Access {
         self.check(is_open, &counters.denied_publish, Denied::Scope)
     }
 
-    /// Checks whether the identity may describe this topic.
     pub(crate) fn describes(&self, topic: &Topic, counters: &Counters) -> Result<(), Denied> {
         let rules = self.rules();
         let describes = rules

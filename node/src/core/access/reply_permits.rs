@@ -29,7 +29,6 @@ struct ReplyPermit {
 }
 
 impl ReplyPermits {
-    /// Records a request with this reply topic.
     pub(super) fn received(&self, topic: &Topic, now: Instant) {
         let mut permits = self.0.lock();
         permits.received += 1;

@@ -164,7 +164,6 @@ enum Reply<'a> {
 /// An encoded header. Most are short enough to need no allocation.
 pub(crate) type HeaderBytes = SmallVec<[u8; 96]>;
 
-/// Encodes a message as a frame.
 pub(crate) fn encode(
     origin: Origin,
     sender: Option<&Sender>,

@@ -11,7 +11,7 @@ use crate::core::mailbox::publisher_id::PublisherId;
 use crate::core::mailbox::{Mailbox, PushOutcome, Subscriber};
 use crate::core::message::Message;
 use crate::core::registry::SessionId;
-use crate::core::stats::counters::Counters;
+use crate::core::stats::Counters;
 
 /// Puts messages into the mailboxes of this node, and counts the outcomes.
 #[derive(Debug)]
@@ -218,5 +218,4 @@ impl<'a> Arrival<'a> {
 /// full.
 const SPARED_MAX: usize = 8;
 
-/// Ignores the outcome of a message.
 pub(crate) fn ignore(_: &Arc<Subscriber>, _: PushOutcome) {}

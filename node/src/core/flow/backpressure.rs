@@ -35,7 +35,6 @@ pub(crate) enum Backpressure {
 }
 
 impl QueueFill {
-    /// The level of a queue with this fill and capacity.
     pub(crate) fn of(fill: usize, max: usize) -> Self {
         match fill {
             // An empty queue is never full, even without capacity: nobody waits for it.

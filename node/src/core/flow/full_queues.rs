@@ -50,13 +50,11 @@ impl FullQueues {
         }
     }
 
-    /// Returns the queues in the list.
     pub(crate) fn queues(&self) -> Vec<Arc<dyn BlockingQueue>> {
         let list = self.0.lock();
         list.order.iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Whether there is nothing to wait for.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.lock().order.is_empty()
     }

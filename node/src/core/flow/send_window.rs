@@ -19,7 +19,7 @@
 //! before. It does not wait for a lane that has not moved since. So a publisher waits once for a
 //! stuck peer, and ever more rarely for a peer that reads everything but never gives credit.
 
-use std::fmt;
+use std::fmt::Debug;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -32,6 +32,7 @@ use super::credit_gate::CREDIT_WITHHELD;
 use super::full_queues::BlockingQueue;
 
 /// The window of one publisher to one peer.
+#[derive(Debug)]
 pub(crate) struct SendWindow {
     /// The most bytes that may be under way.
     under_way_max: usize,
@@ -42,7 +43,7 @@ pub(crate) struct SendWindow {
 }
 
 /// The lane that carries a publisher's frames to the peer.
-pub(crate) trait Lane: Send + Sync {
+pub(crate) trait Lane: Debug + Send + Sync {
     fn path(&self) -> PathState;
     fn round_trip(&self) -> Duration;
     fn progress(&self) -> LaneProgress;
@@ -237,14 +238,6 @@ impl BlockingQueue for SendWindow {
 
     fn room(&self) -> &Notify {
         &self.room
-    }
-}
-
-impl fmt::Debug for SendWindow {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("SendWindow")
-            .field(&self.flow.lock())
-            .finish()
     }
 }
 

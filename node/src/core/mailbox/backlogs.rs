@@ -89,7 +89,6 @@ impl<L: Clone + PartialEq, T: Item> Backlogs<L, T> {
         Some(first)
     }
 
-    /// Removes the oldest message of the longest backlog.
     pub(super) fn pop_of_longest(&mut self) -> Option<Waiting<L, T>> {
         self.take_first(self.longest.first()?)
     }
@@ -148,7 +147,6 @@ impl<L: Clone + PartialEq, T: Item> Backlogs<L, T> {
         self.places.retain(|_, place| backlogs.contains(*place));
     }
 
-    /// Puts a backlog at the end of the turns.
     fn enqueue(&mut self, place: usize) {
         let last = self.turns.back();
         let round = last.map_or(self.round, |last| self.backlogs[*last].round);
@@ -163,7 +161,6 @@ impl<L: Clone + PartialEq, T: Item> Backlogs<L, T> {
         self.turns.push_back(place);
     }
 
-    /// The backlog whose turn it is.
     fn next_turn(&mut self) -> Option<usize> {
         loop {
             let place = *self.turns.front()?;

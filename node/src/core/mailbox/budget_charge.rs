@@ -11,7 +11,7 @@ use crate::core::message::Message;
 /// need not share a counter for it.
 #[derive(Debug)]
 pub(crate) struct BudgetCharge {
-    budget: Arc<Budget>,
+    pub(super) budget: Arc<Budget>,
     held: BudgetShare,
 }
 
@@ -21,16 +21,6 @@ impl BudgetCharge {
             budget: Arc::clone(budget),
             held: budget.part(),
         }
-    }
-
-    /// Returns whether a mailbox that has `held` bytes may take `bytes` more.
-    pub(crate) fn admits(&self, held: usize, bytes: usize) -> bool {
-        self.budget.admits(held, bytes)
-    }
-
-    /// Returns how many bytes a mailbox that has `held` bytes now may hold.
-    pub(crate) fn share(&self, held: usize) -> usize {
-        self.budget.share(held)
     }
 
     /// Counts messages that were put into the mailbox.

@@ -1,9 +1,11 @@
 use std::sync::Arc;
 
-use tidings_membership::{MemberId, QueueGroup};
+use tidings_membership::{MemberId, QueueGroup, Topic};
+use tokio::time::Instant;
 
 use crate::core::message::Message;
 use crate::core::message::acknowledger::Acknowledger;
+use crate::core::message::sender::Sender;
 
 /// An item that a session receives from its [`Inbox`](crate::Inbox).
 #[derive(Debug, Clone)]
@@ -71,4 +73,23 @@ pub enum RecvError {
     /// The node has stopped.
     #[error("the node has stopped")]
     NodeStopped,
+}
+
+/// The last message with a sender that was taken from a mailbox. The log of a loop names it.
+#[derive(Debug, Clone)]
+pub(crate) struct LastTaken {
+    pub(crate) topic: Topic,
+    pub(crate) sender: Arc<Sender>,
+    pub(crate) at: Instant,
+}
+
+impl LastTaken {
+    /// Describes a message that is taken now, if it has a sender.
+    pub(crate) fn of(message: &Message) -> Option<Self> {
+        Some(Self {
+            sender: Arc::clone(message.shared_sender()?),
+            topic: message.topic.clone(),
+            at: Instant::now(),
+        })
+    }
 }

@@ -7,8 +7,7 @@
 
 use super::backlogs::Backlogs;
 use super::publisher_id::PublisherId;
-use super::runs::{Item, Removed, Runs};
-use super::taken::Taken;
+use super::runs::{Item, Removed, Runs, Taken};
 
 /// Messages in the order of delivery, each with a label `L`. The queue itself has no bounds; the
 /// mailbox sets them.
@@ -37,7 +36,6 @@ pub(crate) struct FairQueue<L, T> {
 }
 
 impl<L: Clone + PartialEq, T: Item + Clone> FairQueue<L, T> {
-    /// The number of waiting messages.
     pub(crate) fn len(&self) -> usize {
         self.messages
     }
@@ -208,7 +206,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::core::mailbox::taken::Next;
+    use crate::core::mailbox::runs::Next;
     use crate::core::registry::SessionId;
 
     fn source(publisher: usize) -> PublisherId {

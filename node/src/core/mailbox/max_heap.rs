@@ -12,7 +12,6 @@ pub(crate) struct MaxHeap {
 }
 
 impl MaxHeap {
-    /// Returns the number of queues that are not empty.
     pub(crate) fn len(&self) -> usize {
         self.heap.len()
     }

@@ -23,7 +23,6 @@ impl PublisherId {
         publisher: 0,
     };
 
-    /// A session on this node.
     pub(crate) fn local(session: SessionId) -> Self {
         Self {
             peer: 0,

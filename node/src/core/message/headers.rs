@@ -106,7 +106,6 @@ impl Headers {
         self.0 = block.concat().into();
     }
 
-    /// Removes all pairs of this name.
     pub(crate) fn without(self, name: &str) -> Self {
         if !self.lines().any(|line| has_name(line, name)) {
             return self;

@@ -26,7 +26,6 @@ impl<T> NodeQuestions<T> {
         self.0.insert(run, Box::pin(answer));
     }
 
-    /// Returns whether a question to this node is open.
     pub(crate) fn has(&self, run: &NodeRun) -> bool {
         self.0.contains_key(run)
     }

@@ -66,7 +66,6 @@ struct Generations {
     old: HashMap<u64, Location>,
 }
 
-/// Returns whether a topic is an inbox.
 pub(crate) fn is_inbox(topic: &Topic) -> bool {
     topic.as_str().starts_with(PREFIX)
 }

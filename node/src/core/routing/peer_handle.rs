@@ -27,6 +27,7 @@ pub(crate) struct PeerHandle {
 }
 
 /// The lane of one publisher to a peer.
+#[derive(Debug)]
 struct PublisherLane {
     peer: Arc<Peer>,
     is_gone: Arc<AtomicBool>,

@@ -117,7 +117,6 @@ impl<'a> GroupMatch<'a> {
 }
 
 impl ChosenPeers {
-    /// Records that a peer was chosen for a group.
     pub(crate) fn add(&mut self, remote: &Arc<PeerHandle>, queue: &QueueGroup) {
         let mut chosen = self.0.iter_mut();
         match chosen.find(|(peer, _)| peer.node == remote.node) {
@@ -126,7 +125,6 @@ impl ChosenPeers {
         }
     }
 
-    /// Whether a peer was chosen for any group.
     pub(crate) fn has(&self, remote: &PeerHandle) -> bool {
         self.0.iter().any(|(peer, _)| peer.node == remote.node)
     }

@@ -112,7 +112,6 @@ impl RouteTargets {
         self.local.0.is_empty() && self.remote.is_empty()
     }
 
-    /// Counts one more member of a peer.
     fn add_remote(&mut self, remote: &Arc<PeerHandle>) {
         let mut peers = self.remote.iter_mut();
         match peers.find(|(peer, _)| peer.node == remote.node) {
@@ -121,7 +120,6 @@ impl RouteTargets {
         }
     }
 
-    /// Counts one member of a peer less.
     fn remove_remote(&mut self, node: &NodeId) {
         self.remote.retain_mut(|(peer, members)| {
             *members -= usize::from(peer.node == *node);
@@ -150,7 +148,6 @@ impl LocalSubscribers {
         all.skip(place).map(|(_, subscriber)| subscriber)
     }
 
-    /// Adds a subscriber at the end.
     pub(crate) fn push(&mut self, subscriber: Arc<Subscriber>) {
         let entry = (subscriber.member, subscriber);
         match self.0.last_mut() {
@@ -173,7 +170,6 @@ impl LocalSubscribers {
         }
     }
 
-    /// Keeps only the subscribers for which `keep` returns true.
     fn retain(&mut self, keep: impl Fn(&Subscriber) -> bool) {
         self.0.retain_mut(|piece| {
             if !piece.iter().all(|(_, subscriber)| keep(subscriber)) {

@@ -40,7 +40,6 @@ impl Routes {
         self.literal.is_empty() && self.wildcards.load().is_empty()
     }
 
-    /// Changes the route of this pattern.
     pub(crate) fn change(&self, pattern: &Pattern, change: RouteChange) {
         self.change_all([(pattern, change)]);
     }

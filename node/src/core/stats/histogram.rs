@@ -40,7 +40,6 @@ impl<const BUCKETS: usize, const FIRST: u64> Histogram<BUCKETS, FIRST> {
         self.sum.add(sum);
     }
 
-    /// Adds the values of another histogram.
     pub(crate) fn merge(&self, other: &Self) {
         for (count, other) in self.counts.iter().zip(&other.counts) {
             count.add(other.get());
@@ -48,7 +47,6 @@ impl<const BUCKETS: usize, const FIRST: u64> Histogram<BUCKETS, FIRST> {
         self.sum.add(other.sum.get());
     }
 
-    /// Returns the number of values.
     pub(crate) fn count(&self) -> u64 {
         self.counts.iter().map(Tally::get).sum()
     }

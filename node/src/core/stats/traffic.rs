@@ -2,16 +2,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use tokio::time::Instant;
 
-use super::Stats;
 use super::histogram::Histogram;
-use super::tally::{SHARDS, Tally, own_shard};
+use super::tally::Tally;
 
-/// The counters that every message changes. Each thread uses one shard, because a counter that
-/// moves between processors costs more than a delivery.
-#[derive(Debug, Default)]
-pub(super) struct TrafficShards([Traffic; SHARDS]);
-
-/// One shard, on cache lines of its own.
+/// One shard of the counters that every message changes, on cache lines of its own. Each thread uses
+/// one shard, because a counter that moves between processors costs more than a delivery.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct Traffic {
@@ -28,37 +23,9 @@ pub(crate) struct Traffic {
     /// The time that the last sampled one took.
     last_nanos: AtomicU64,
     /// In nanoseconds. The bounds of the buckets are 1 µs to 1 s.
-    duration: Histogram<12, 1_000>,
+    pub(super) duration: Histogram<12, 1_000>,
     /// The bounds of the buckets are 1 to 16,384.
-    recipients: Histogram<9, 1>,
-}
-
-impl TrafficShards {
-    /// Returns the shard of this thread.
-    pub(super) fn of_this_thread(&self) -> &Traffic {
-        &self.0[own_shard()]
-    }
-
-    /// Returns the sums of all shards.
-    pub(super) fn snapshot(&self) -> Stats {
-        const NANOS_PER_SECOND: f64 = 1e9;
-        let mut stats = Stats::default();
-        let (duration, recipients) = (Histogram::default(), Histogram::default());
-        for shard in &self.0 {
-            stats.sent_local += shard.sent_local.get();
-            stats.sent_remote += shard.sent_remote.get();
-            stats.received += shard.received.get();
-            stats.delivered += shard.delivered.get();
-            duration.merge(&shard.duration);
-            recipients.merge(&shard.recipients);
-        }
-        Stats {
-            broadcasts: duration.count(),
-            broadcast_seconds: duration.snapshot(NANOS_PER_SECOND),
-            broadcast_recipients: recipients.snapshot(1.0),
-            ..stats
-        }
-    }
+    pub(super) recipients: Histogram<9, 1>,
 }
 
 impl Traffic {

@@ -93,7 +93,12 @@ impl UsageSwitch {
     }
 
     pub(crate) fn snapshot(&self) -> Usage {
-        self.counts.lock().snapshot(Instant::now())
+        let mut counts = self.counts.lock();
+        let now = Instant::now();
+        Usage {
+            topics: counts.topics.snapshot(now),
+            identities: counts.identities.snapshot(now),
+        }
     }
 }
 
@@ -102,13 +107,6 @@ impl UsageCounts {
         Self {
             topics: Busiest::new(now),
             identities: Busiest::new(now),
-        }
-    }
-
-    fn snapshot(&mut self, now: Instant) -> Usage {
-        Usage {
-            topics: self.topics.snapshot(now),
-            identities: self.identities.snapshot(now),
         }
     }
 }

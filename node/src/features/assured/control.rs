@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use tidings_membership::MemberId;
 
 use crate::core::broker::envelope::MemberIdBytes;
+use crate::core::questions;
 
 /// A control message about an assured message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,8 +61,7 @@ impl AssuredControl {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let bytes = postcard::to_stdvec(self);
-        Bytes::from(bytes.expect("numbers and bytes always have a postcard form"))
+        questions::encode(self)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, AssuredControlError> {

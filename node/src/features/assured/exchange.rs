@@ -4,6 +4,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::{Member, MemberId, Pattern, View};
 use tidings_transport::{Budget, Peer, Violation};
@@ -14,8 +15,8 @@ use super::node_delivery::Destination;
 use super::outcome::AssuredOptions;
 use super::pending::AssuredMessage;
 use super::quorum;
-use super::receiver::{AssuredReceiver, PeerReceiver};
-use super::tracker::{Accepted, AssuredRefusal, AssuredTracker};
+use super::receiver::PeerReceiver;
+use super::tracker::{Accepted, AssuredTracker};
 use crate::core::broker::Broker;
 use crate::core::broker::envelope::{CHOSEN_MAX, Recipients};
 use crate::core::broker::incoming::Incoming;
@@ -29,6 +30,7 @@ use crate::core::message::batch::Batch;
 use crate::core::routing::peer_handle::PeerHandle;
 use crate::core::routing::queue_groups::{ChosenPeers, one_of_each};
 use crate::core::routing::routes::{Matching, Routes};
+use crate::features::broadcast_error::BroadcastError;
 
 /// The assured messages that this node has published or received.
 #[derive(Debug)]
@@ -38,7 +40,7 @@ pub(crate) struct AssuredMessages {
     pub(crate) tracker: Arc<AssuredTracker>,
     /// The messages that this node's sessions have published to members on this node.
     from_here: Arc<PeerReceiver>,
-    from_peers: AssuredReceiver,
+    from_peers: Mutex<HashMap<NodeId, Arc<PeerReceiver>>>,
     pub(crate) ended_members: Arc<EndedMembers>,
 }
 
@@ -59,7 +61,7 @@ impl AssuredMessages {
             broker: Arc::clone(broker),
             tracker,
             from_here: Arc::new(from_here),
-            from_peers: AssuredReceiver::new(Arc::clone(&ended_members), Arc::clone(counters)),
+            from_peers: Mutex::default(),
             ended_members,
         }
     }
@@ -73,7 +75,7 @@ impl AssuredMessages {
         message: &Arc<Message>,
         options: AssuredOptions,
         view: &View,
-    ) -> Result<(Accepted, Dispatch), AssuredRefusal> {
+    ) -> Result<(Accepted, Dispatch), BroadcastError> {
         let broker = &*self.broker;
         let members = view.members(&routes.scope, &Pattern::from(&message.topic));
         quorum::check(message, &members)?;
@@ -137,7 +139,7 @@ impl AssuredMessages {
         };
         let source = PublisherId::remote(from, envelope.origin.publisher);
         let here = recipients(matching, |member| chosen.contains(member));
-        let received = self.from_peers.of_peer(from);
+        let received = self.receiver_of(from);
         received.receive(incarnation, header, |ticket, pushed| {
             let messages = [envelope.message.with_ticket(ticket)];
             let arrival = Arrival::remote(source, &messages);
@@ -145,14 +147,13 @@ impl AssuredMessages {
         });
     }
 
-    /// Handles a control message of a peer.
     pub(crate) fn control(
         &self,
         from: &Arc<Peer>,
         incarnation: Incarnation,
         message: &[u8],
     ) -> Result<(), Violation> {
-        let received = || self.from_peers.of_peer(from);
+        let received = || self.receiver_of(from);
         match AssuredControl::decode(message).map_err(Violation::new)? {
             AssuredControl::Ask { number, members } => {
                 received().answer(incarnation, number, members);
@@ -163,9 +164,21 @@ impl AssuredMessages {
         Ok(())
     }
 
+    fn receiver_of(&self, peer: &Arc<Peer>) -> Arc<PeerReceiver> {
+        let mut peers = self.from_peers.lock();
+        let receiver = peers.entry(peer.name().clone()).or_insert_with(|| {
+            let ended_members = Arc::clone(&self.ended_members);
+            let counters = Arc::clone(&self.broker.counters);
+            let to = Arc::clone(peer);
+            let send_report = move |report: &AssuredControl| to.assure(report.encode());
+            Arc::new(PeerReceiver::new(ended_members, counters, send_report))
+        });
+        Arc::clone(receiver)
+    }
+
     /// Chooses one member of each queue group, on a reachable node if possible. Returns all members
     /// that get the message, and the chosen ones among them.
-    fn choose(&self, members: Vec<Member>, matching: &Matching) -> Result<Choice, AssuredRefusal> {
+    fn choose(&self, members: Vec<Member>, matching: &Matching) -> Result<Choice, BroadcastError> {
         let broker = &*self.broker;
         let is_linked = |remote: Arc<PeerHandle>| remote.peer.is_linked();
         let is_reachable =
@@ -178,7 +191,7 @@ impl AssuredMessages {
         let groups = groups_by_peer.into_values().max().unwrap_or(0);
         if groups > CHOSEN_MAX {
             let max = CHOSEN_MAX;
-            return Err(AssuredRefusal::Groups { groups, max });
+            return Err(BroadcastError::TooManyGroups { groups, max });
         }
         Ok((members, chosen))
     }

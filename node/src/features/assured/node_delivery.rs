@@ -141,7 +141,7 @@ const REPEAT_AFTER: Duration = Duration::from_secs(2);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::stats::counters::Counters;
+    use crate::core::stats::Counters;
 
     fn leg(now: Instant) -> NodeDelivery {
         let from = PeerReceiver::new(Arc::default(), Arc::new(Counters::default()), |_| {});

@@ -68,7 +68,6 @@ impl OutcomeTracker {
         }
     }
 
-    /// Records that a node is gone.
     pub(crate) fn record_lost(&mut self, node: usize) {
         for at in self.nodes[node].places.clone() {
             self.update(node, at, Outcome::NodeLost);

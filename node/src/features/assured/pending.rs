@@ -14,7 +14,7 @@ use crate::core::broker::publisher::Publisher;
 use crate::core::message::Message;
 use crate::core::routing::inbox_locations::InboxLocation;
 use crate::core::routing::peer_handle::PeerHandle;
-use crate::core::stats::counters::Counters;
+use crate::core::stats::Counters;
 
 /// An assured message whose outcome is not yet known for every member.
 #[derive(Debug)]

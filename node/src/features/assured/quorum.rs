@@ -4,8 +4,8 @@ use std::collections::HashSet;
 
 use tidings_membership::Member;
 
-use super::tracker::AssuredRefusal;
 use crate::core::message::Message;
+use crate::features::broadcast_error::BroadcastError;
 
 /// The header with the least number of members for an assured message.
 pub const MIN_MEMBERS_HEADER: &str = "Tidings-Min-Members";
@@ -20,20 +20,19 @@ impl Message {
     }
 }
 
-/// Returns the number of members that a message requires.
-pub(crate) fn members_min(message: &Message) -> Result<usize, AssuredRefusal> {
+pub(crate) fn members_min(message: &Message) -> Result<usize, BroadcastError> {
     let required = message.headers.get(MIN_MEMBERS_HEADER);
     let min = required.map_or(Ok(0), str::parse);
-    min.map_err(|_| AssuredRefusal::MinMembers)
+    min.map_err(|_| BroadcastError::MinMembers)
 }
 
 /// Checks that there are as many members as the message requires. A queue group counts as one.
-pub(super) fn check(message: &Message, members: &[Member]) -> Result<(), AssuredRefusal> {
+pub(super) fn check(message: &Message, members: &[Member]) -> Result<(), BroadcastError> {
     let min = members_min(message)?;
     let groups: HashSet<_> = members.iter().flat_map(|member| &member.queue).collect();
     let ungrouped = members.iter().filter(|member| member.queue.is_none());
     match groups.len() + ungrouped.count() {
-        members if members < min => Err(AssuredRefusal::TooFew { members, min }),
+        members if members < min => Err(BroadcastError::TooFewMembers { members, min }),
         _ => Ok(()),
     }
 }

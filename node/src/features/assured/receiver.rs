@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use tidings_identity::{Incarnation, NodeId};
+use tidings_identity::Incarnation;
 use tidings_membership::MemberId;
-use tidings_transport::Peer;
 use tokio::time::Instant;
 
 use super::control::{AssuredControl, DeliveryStatus, MEMBERS_MAX as ASKED_MAX};
@@ -18,15 +17,7 @@ use crate::core::broker::envelope::{AssuredHeader, MemberIdBytes};
 use crate::core::mailbox::delivery::RecvError;
 use crate::core::mailbox::{Mailbox, PushOutcome, Subscriber};
 use crate::core::message::acknowledger::{AckTicket, Acknowledge};
-use crate::core::stats::counters::Counters;
-
-/// The assured messages of all peers.
-#[derive(Debug)]
-pub(crate) struct AssuredReceiver {
-    peers: Mutex<HashMap<NodeId, Arc<PeerReceiver>>>,
-    ended_members: Arc<EndedMembers>,
-    counters: Arc<Counters>,
-}
+use crate::core::stats::Counters;
 
 /// The assured messages that one node has sent here: up to [`RECORDS_MAX`], with [`MEMBERS_MAX`]
 /// members. When there is no room, a message is not taken, and its node sends it again later.
@@ -77,31 +68,7 @@ struct AckHandle {
     number: u64,
 }
 
-impl AssuredReceiver {
-    /// `ended_members` remembers the members whose sessions have ended.
-    pub(crate) fn new(ended_members: Arc<EndedMembers>, counters: Arc<Counters>) -> Self {
-        Self {
-            peers: Mutex::default(),
-            ended_members,
-            counters,
-        }
-    }
-
-    /// Returns what has arrived from a peer.
-    pub(crate) fn of_peer(&self, peer: &Arc<Peer>) -> Arc<PeerReceiver> {
-        let mut peers = self.peers.lock();
-        let from = peers.entry(peer.name().clone()).or_insert_with(|| {
-            let (ended_members, counters) = (self.ended_members.clone(), self.counters.clone());
-            let to = Arc::clone(peer);
-            let send_report = move |report: &AssuredControl| to.assure(report.encode());
-            Arc::new(PeerReceiver::new(ended_members, counters, send_report))
-        });
-        Arc::clone(from)
-    }
-}
-
 impl PeerReceiver {
-    /// Starts without any message. `send_report` sends a report to the node.
     pub(crate) fn new(
         ended_members: Arc<EndedMembers>,
         counters: Arc<Counters>,
@@ -220,7 +187,6 @@ impl State {
         number < self.next && !self.missing.contains(&number)
     }
 
-    /// Records the arrival of a message.
     fn add(&mut self, number: u64) {
         if number < self.next {
             self.missing.remove(&number);

@@ -30,7 +30,8 @@ use crate::core::broker::envelope::{AssuredHeader, MemberIdBytes, Recipients};
 use crate::core::mailbox::publisher_id::PublisherId;
 use crate::core::registry::SessionId;
 use crate::core::routing::peer_handle::PeerHandle;
-use crate::core::stats::counters::Counters;
+use crate::core::stats::Counters;
+use crate::features::broadcast_error::BroadcastError;
 
 /// The open messages of a node: up to [`OPEN_PER_SESSION_MAX`] of a session, [`RECORDS_MAX`] in all
 /// with [`MEMBERS_MAX`] members, and a share of the node's memory budget. Any more are refused.
@@ -74,23 +75,6 @@ pub(crate) struct Accepted {
     pub(crate) here: Option<(Arc<PeerReceiver>, AssuredHeader)>,
 }
 
-/// Why a message was refused.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum AssuredRefusal {
-    /// The session or the node has this many open messages, its limit.
-    Messages { max: usize },
-    /// Open messages would have more members than the limit.
-    Members { members: usize, max: usize },
-    /// The message is for more queue groups on one peer than a frame can name.
-    Groups { groups: usize, max: usize },
-    /// The message does not fit into the share of the node's budget.
-    Bytes,
-    /// The header with the least number of members is not a number.
-    MinMembers,
-    /// The topic has fewer members than the message requires.
-    TooFew { members: usize, min: usize },
-}
-
 impl AssuredTracker {
     pub(crate) fn new(budget: &Arc<Budget>, counters: Arc<Counters>) -> Self {
         Self {
@@ -114,7 +98,7 @@ impl AssuredTracker {
         members: Vec<Member>,
         to: impl Fn(&NodeId) -> Option<Destination>,
         mut send: impl FnMut(&PeerHandle, Recipients) -> bool,
-    ) -> Result<Accepted, AssuredRefusal> {
+    ) -> Result<Accepted, BroadcastError> {
         let now = Instant::now();
         let session = assured.publisher.session;
         let members = members.into_iter().map(|member| MemberOutcome {
@@ -258,7 +242,7 @@ impl AssuredTracker {
 
 impl State {
     /// Checks that there is room for one more message.
-    fn admit(&self, new: &PendingAssured) -> Result<(), AssuredRefusal> {
+    fn admit(&self, new: &PendingAssured) -> Result<(), BroadcastError> {
         let session = new.assured.publisher.session;
         let of_session = self.open.values();
         let of_session = of_session.filter(|open| open.assured.publisher.session == session);
@@ -267,17 +251,17 @@ impl State {
             (self.open.len(), RECORDS_MAX),
         ] {
             if open >= max {
-                return Err(AssuredRefusal::Messages { max });
+                return Err(BroadcastError::TooManyAssured { max });
             }
         }
         let members = new.outcomes.len();
         let others = self.open.values().map(|open| open.outcomes.len());
         if others.sum::<usize>() + members > MEMBERS_MAX {
             let max = MEMBERS_MAX;
-            return Err(AssuredRefusal::Members { members, max });
+            return Err(BroadcastError::TooManyMembers { members, max });
         }
         if !self.held.admits(new.cost()) {
-            return Err(AssuredRefusal::Bytes);
+            return Err(BroadcastError::NoRoom);
         }
         Ok(())
     }

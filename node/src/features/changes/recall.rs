@@ -100,14 +100,6 @@ impl Body for ChangesSince {
     const KIND: u8 = 4;
 }
 
-/// The parts of the node that a recall uses.
-pub(crate) struct RecallContext {
-    pub(crate) changes: Arc<Changes>,
-    pub(crate) membership: Membership,
-    /// None for a node on its own.
-    pub(crate) transport: Option<Transport>,
-}
-
 /// The questions to one incarnation, and how far it has answered.
 struct NodeRecall {
     run: NodeRun,
@@ -125,13 +117,15 @@ struct NodeRecall {
 
 /// Asks all live nodes for the changes that were published there since this position.
 pub(crate) fn recall(
-    context: RecallContext,
+    changes: &Arc<Changes>,
+    membership: &Membership,
+    transport: Option<&Transport>,
     scope: &Scope,
     server: &Topic,
     since: Option<&Position>,
     limit: Duration,
 ) -> Recall {
-    let nodes = context.membership.view().nodes();
+    let nodes = membership.view().nodes();
     let newest = |node: &NodeId| {
         let newest = nodes.iter().find(|other| other.run.node == *node)?;
         Some((newest.run.incarnation, newest.live, newest.left))
@@ -151,19 +145,18 @@ pub(crate) fn recall(
     }));
     let (mut open, mut asked) = (NodeQuestions::default(), Vec::new());
     for node in nodes.into_iter().filter(|node| node.is_self || node.live) {
-        let transport = context.transport.clone();
         let run = node.run;
         let first = NodeRecall {
             run: run.clone(),
-            changes: Arc::clone(&context.changes),
-            transport: transport.filter(|_| !node.is_self),
+            changes: Arc::clone(changes),
+            transport: transport.filter(|_| !node.is_self).cloned(),
             scope: scope.clone(),
             server: server.clone(),
             after: since.map(|since| since.number(&run.node, run.incarnation)),
             bytes: 0,
         };
         asked.push(run.clone());
-        open.add(run, first.begin(context.membership.clone()));
+        open.add(run, first.begin(membership.clone()));
     }
     Recall {
         known,

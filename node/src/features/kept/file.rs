@@ -70,7 +70,6 @@ impl KeptFile {
         })
     }
 
-    /// Stores changes for as long as the node runs.
     pub(crate) async fn follow(self: Arc<Self>) {
         let mut stored = self.values.kept.read().checksum();
         loop {

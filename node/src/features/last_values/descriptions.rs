@@ -54,7 +54,6 @@ impl LastValues {
         records
     }
 
-    /// Puts the descriptions of an earlier run into the map.
     pub(crate) fn restore_schemas(&self, records: &[TopicRecord]) {
         let (mut map, now) = (self.schemas.write(), self.now_us());
         for record in records {

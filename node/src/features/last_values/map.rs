@@ -189,7 +189,6 @@ impl LastValueMap {
         ids.len()
     }
 
-    /// Returns all values with their ids.
     pub(crate) fn with_ids(&self) -> impl Iterator<Item = (u64, &Value)> {
         self.by_id.iter().map(|(id, entry)| (*id, &entry.value))
     }

@@ -113,7 +113,6 @@ impl Offers {
         self.added.notify_one();
     }
 
-    /// Waits for the next offer.
     pub(crate) async fn next(&self) -> PeerOffer {
         loop {
             if let Some(next) = self.waiting.lock().pop_front() {

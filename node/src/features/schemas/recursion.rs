@@ -46,7 +46,6 @@ impl Walk<'_> {
         Some(())
     }
 
-    /// Applies one keyword of a schema.
     fn apply(
         &mut self,
         keyword: &str,

@@ -17,7 +17,6 @@ impl TraceParent {
         Self::parse(message.headers.get("traceparent")?)
     }
 
-    /// Begins a trace.
     pub(super) fn root() -> Self {
         Self {
             trace_id: rand::random::<u128>().max(1),
@@ -26,7 +25,6 @@ impl TraceParent {
         }
     }
 
-    /// Returns a new span in the same trace.
     pub(super) fn child(self) -> Self {
         let span_id = rand::random::<u64>().max(1);
         Self { span_id, ..self }

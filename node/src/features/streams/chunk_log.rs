@@ -86,7 +86,6 @@ impl ChunkLog {
         self.end.is_some()
     }
 
-    /// The number of chunks that were written.
     pub(crate) fn written(&self) -> u64 {
         self.dropped + self.chunks.len() as u64
     }

@@ -251,7 +251,6 @@ impl RemoteStream {
     }
 }
 
-/// Checks that the session may follow the stream.
 fn check_permission(session: &dyn StreamSession, id: &StreamId) -> Result<(), FollowError> {
     match session.grant() {
         Some(grant) => Ok(grant.subscribe(&id.pattern(), None)?),

@@ -53,7 +53,6 @@ impl Store {
         }
     }
 
-    /// The number that the next stream gets.
     pub(crate) fn next_number(&self) -> u64 {
         self.last + 1
     }
@@ -93,7 +92,6 @@ impl Store {
         written
     }
 
-    /// The number of chunks written so far.
     pub(crate) fn written(&self, number: u64) -> u64 {
         let stored = self.streams.get(&number);
         stored.map_or(0, |stored| stored.log.written())

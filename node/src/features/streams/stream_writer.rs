@@ -30,7 +30,6 @@ pub struct StreamWriter {
 }
 
 impl StreamWriter {
-    /// Begins a stream.
     pub(crate) fn open(
         session: Arc<dyn StreamSession>,
         is_live: bool,

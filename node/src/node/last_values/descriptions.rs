@@ -26,10 +26,7 @@ pub(crate) fn follow(
     values.restore_schemas(stored);
     let mut shown = (!is_damaged).then(|| values.schemas.read().checksum());
     let (remembered, to_store) = watch::channel(values.show_schemas(&sessions.membership));
-    sessions
-        .features
-        .schemas
-        .follow(&sessions.membership.view());
+    sessions.apply_descriptions();
     let following = async move {
         let (values, membership) = (&sessions.features.last_values, &sessions.membership);
         let mut topics = membership.watch_topics();
@@ -43,7 +40,7 @@ pub(crate) fn follow(
             if shown.replace(checksum) != Some(checksum) {
                 remembered.send_replace(values.show_schemas(membership));
             }
-            sessions.features.schemas.follow(&membership.view());
+            sessions.apply_descriptions();
             // Bounds the work when descriptions change often.
             sleep(PAUSE).await;
         }

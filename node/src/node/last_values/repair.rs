@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_identity::{Incarnation, NodeId, NodeRun};
-use tidings_membership::{Event, Membership, View, WatchFilter};
+use tidings_membership::{Event, View, WatchFilter};
 use tidings_transport::Transport;
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -16,13 +16,11 @@ use crate::features::Features;
 use crate::features::last_values::map::Merged;
 use crate::features::last_values::repair::{MapKind, Offer, Page, PeerOffer};
 use crate::features::last_values::value::Value;
+use crate::session::Sessions;
 
 /// Forgets old tombstones, and offers this node's values to its peers.
-pub(crate) async fn offer(
-    features: Arc<Features>,
-    transport: Option<Transport>,
-    membership: Membership,
-) {
+pub(crate) async fn offer(sessions: Arc<Sessions>) {
+    let (features, membership) = (&sessions.features, &sessions.membership);
     let values = &features.last_values;
     let (view, mut watch) = membership.watch_only(WatchFilter::Nodes);
     let mut peers: Vec<_> = live_peers(&view);
@@ -35,7 +33,7 @@ pub(crate) async fn offer(
         let offer = |kind| Offer::of(kind, &values.map(kind).read(), is_urgent);
         let offers = MapKind::ALL.map(offer);
         let offers: Vec<_> = offers.into_iter().flatten().collect();
-        if let Some(transport) = transport.as_ref().filter(|_| !offers.is_empty()) {
+        if let Some(transport) = sessions.transport.as_ref().filter(|_| !offers.is_empty()) {
             for run in peers {
                 if is_urgent || !open.has(&run) {
                     open.add(run.clone(), send(transport.clone(), run, offers.clone()));

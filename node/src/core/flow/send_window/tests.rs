@@ -16,9 +16,10 @@ const fn outcome(is_kept: bool, must_wait: bool) -> SendOutcome {
 }
 
 /// A lane in the state that the test sets.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 struct TestLane(Arc<Mutex<LaneState>>);
 
+#[derive(Debug)]
 struct LaneState {
     path: PathState,
     progress: LaneProgress,
