@@ -27,11 +27,11 @@ const PAYLOAD: &str =
 async fn main() -> anyhow::Result<()> {
     let node = Node::start(Config::default(), None).await?;
     let (session, _inbox) = node.session(SessionOptions::default())?;
-    let (own, other): (Topic, Topic) = ("kb.updates".parse()?, "kb.others".parse()?);
+    let (checked, other): (Topic, Topic) = ("kb.updates".parse()?, "kb.others".parse()?);
     let time = |what: &str| -> anyhow::Result<()> {
         let began = Instant::now();
         for _ in 0..TIMES {
-            session.broadcast(Message::new(own.clone(), PAYLOAD))?;
+            session.broadcast(Message::new(checked.clone(), PAYLOAD))?;
         }
         let each: Duration = began.elapsed() / TIMES;
         println!(
@@ -49,7 +49,7 @@ async fn main() -> anyhow::Result<()> {
     node.describe_topic(&Scope::default(), &other, info.clone())?;
     time("another topic has one")?;
     let began = Instant::now();
-    node.describe_topic(&Scope::default(), &own, info)?;
+    node.describe_topic(&Scope::default(), &checked, info)?;
     println!("{:>24}: {} us", "preparing it", began.elapsed().as_micros());
     time("the topic has one")?;
     node.leave().await;

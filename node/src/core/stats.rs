@@ -14,7 +14,8 @@ use self::traffic::Traffic;
 /// Defines [`Stats`] and [`Counters`], both with a field for each of the listed counters.
 macro_rules! stats {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// Counters of a node since its start. They only grow, unless their description says otherwise.
+        /// Counters of a node since its start. They only grow, unless their description says
+        /// otherwise.
         ///
         /// The counters are read one by one, so they can differ by what happened in between. In the
         /// end, every accepted message is counted as received by its subscribers or as dropped for
@@ -31,7 +32,8 @@ macro_rules! stats {
             pub broadcasts: u64,
             /// Messages put into mailboxes of this node, counted once for each mailbox.
             pub sent_local: u64,
-            /// Messages handed to the links, counted once for each peer and again for each repetition.
+            /// Messages handed to the links, counted once for each peer and again for each
+            /// repetition.
             pub sent_remote: u64,
             /// Messages received from peers.
             pub received: u64,

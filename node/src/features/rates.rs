@@ -24,9 +24,8 @@ use crate::core::routing::inbox_locations::is_inbox;
 /// A rate, and the messages that it applies to: those that match all parts that are set.
 ///
 /// Each publisher has the rate for itself. A publisher is an identity with an agent's name. A rule
-/// for a role counts all agents of an identity together, so that changing the name does not evade
-/// the rate. Agents without a name cannot be told apart, so other rules count each of their topics
-/// by itself.
+/// for a role counts all agents of an identity together, so that another name is no way out.
+/// Agents without a name cannot be told apart, so other rules count each of their topics by itself.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]

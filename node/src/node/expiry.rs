@@ -22,15 +22,18 @@ pub(crate) async fn log_expiry(transport: Transport, net: Arc<dyn Net>) {
                 Stage::Good => info!(expires_unix, days_left, "the node's certificate is valid"),
                 Stage::Soon | Stage::Last => warn!(
                     expires_unix,
-                    days_left, "the node's certificate runs out soon: {ADVICE}"
+                    days_left,
+                    "the node's certificate runs out soon: if it is renewed automatically, check the \
+                     link to the issuing node; otherwise make a new one with `tidings tls cert create`"
                 ),
                 Stage::Over => error!(
                     expires_unix,
-                    "the node's certificate has run out, so other nodes refuse it: {ADVICE}"
+                    "the node's certificate has run out, so other nodes refuse it: get a new one \
+                     with `tidings join` or `tidings tls cert create`"
                 ),
                 Stage::Revoked => error!(
                     "the node's certificate is revoked, so other nodes refuse it: if the \
-                     node is to return, make a new one with `tidings tls cert create`"
+                     node is to return, get a new one with `tidings join` or `tidings tls cert create`"
                 ),
             }
         }
@@ -93,8 +96,6 @@ impl Stage {
     }
 }
 
-const ADVICE: &str = "if the node renews it by itself, check that it can reach its issuer; \
-    otherwise make a new one with `tidings tls cert create`";
 const DAY: Duration = Duration::from_secs(86_400);
 /// How often to check the certificate.
 const PERIOD: Duration = Duration::from_secs(5);
