@@ -28,8 +28,8 @@ use tokio_util::task::TaskTracker;
 pub use config::McpConfig;
 pub(crate) use format::json_size::parsed_bytes;
 pub(crate) use format::message_result::MessageResult;
+use inbox::inbox_server;
 use inbox::inboxes::Inboxes;
-use inbox::{inbox_question, inbox_server};
 use pending_receives::PendingReceives;
 use server::Handler;
 use shared::Shared;
@@ -41,7 +41,7 @@ use crate::common::publishers::PublisherSessions;
 
 /// Answers MCP requests that the HTTP server has accepted.
 ///
-/// A request has at most [`body_bytes_max`](Self::body_bytes_max) bytes and 20,000
+/// A request has at most [`body_bytes_max`] bytes and 20,000
 /// values. A longer one is refused with 413, and one for which the node's memory
 /// budget has no room with 503.
 #[derive(Debug, Clone)]
@@ -61,9 +61,7 @@ impl Mcp {
         long_answers: &LongAnswerPool,
     ) -> Self {
         let inboxes = Inboxes::new(node, config.clone());
-        let questions = node.gateway_questions(inbox_question::GATEWAY);
-        let serving = inbox_server::serve(node.clone(), Arc::clone(&inboxes), questions);
-        node.spawn(serving);
+        inbox_server::start(node, Arc::clone(&inboxes), body_bytes_max(node));
         let shared = Shared {
             node: node.clone(),
             inboxes,
@@ -87,13 +85,6 @@ impl Mcp {
         }
     }
 
-    /// The maximum length of a request. It allows for the largest payload
-    /// in base64 or with escapes, and for the rest of the request.
-    pub(crate) fn body_bytes_max(&self) -> usize {
-        let limits = &self.shared.node.config().limits;
-        2 * limits.payload_bytes_max.get() + ENVELOPE_BYTES
-    }
-
     /// Answers a request of this caller. The request lasts until the
     /// answer's body ends. Dropping the future or the body cancels it.
     pub(crate) async fn answer(&self, caller: Caller, request: Request<Bytes>) -> Response<Body> {
@@ -105,7 +96,7 @@ impl Mcp {
             // The HTTP server has already checked the host and origin of the request.
             .disable_allowed_hosts()
             .disable_allowed_origins()
-            .with_max_request_body_bytes(self.body_bytes_max())
+            .with_max_request_body_bytes(body_bytes_max(&self.shared.node))
             .with_cancellation_token(self.shared.node.token().clone());
         let sessions: Arc<NeverSessionManager> = Arc::default();
         let service = StreamableHttpService::new(move || Ok(handler.clone()), sessions, config);
@@ -116,6 +107,12 @@ impl Mcp {
         }
         answer.map(Body::new)
     }
+}
+
+/// Returns the maximum length of a request. It allows for the largest payload in base64 or with
+/// escapes, and for the rest of the request.
+pub(crate) fn body_bytes_max(node: &Node) -> usize {
+    2 * node.config().limits.payload_bytes_max.get() + ENVELOPE_BYTES
 }
 
 /// How long a leaving node waits until its clients have taken the last answers.

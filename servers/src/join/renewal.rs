@@ -1,6 +1,6 @@
 //! Renews the certificate of a member over its links.
 //!
-//! The link names the member, and the question has its present certificate. The issuer always
+//! The link names the member, and the call has its present certificate. The issuer always
 //! answers with a new certificate. The member keeps it once it lasts twice as long as the present
 //! one. So only the issuer needs to know the lifetime, and a member learns early when renewal fails.
 
@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use tidings::config::{Net, SystemNet};
+use tidings::gateway::{Call, CallBody};
 use tidings::view::NodeSummary;
 use tidings::{Identity, Node, NodeId};
 use tokio::task::spawn_blocking;
@@ -30,12 +31,30 @@ pub fn enable_renewal(tls_dir: &Path) -> Result<(), FileError> {
     files::write(tls_dir, &[(MARKER, text, PUBLIC)], true)
 }
 
-/// Answers the questions of members, one at a time.
+/// A member's call for its next certificate. The body is the present one, as PEM.
+struct Renew(Bytes);
+
+impl Call for Renew {
+    const NAME: &str = "renew";
+    type Answer = Result<String, Refusal>;
+}
+
+impl CallBody for Renew {
+    fn to_body(&self) -> Bytes {
+        self.0.clone()
+    }
+
+    fn from_body(bytes: Bytes) -> Option<Self> {
+        Some(Self(bytes))
+    }
+}
+
+/// Answers the calls of members, one at a time.
 pub(super) async fn answer(node: Node, dir: PathBuf) {
-    let mut questions = node.gateway_questions(GATEWAY);
-    while let Some(question) = questions.next().await {
-        let answer = issue(&node, &dir, question.node.clone(), question.body.clone()).await;
-        question.answer(serde_json::to_vec(&answer).unwrap_or_default());
+    let mut calls = node.calls();
+    while let Some((Renew(present), caller)) = calls.next().await {
+        let answer = issue(&node, &dir, caller.node.clone(), present).await;
+        caller.answer(&answer);
     }
 }
 
@@ -108,9 +127,14 @@ async fn ask(
     if asked.is_self {
         return Some(issue(node, dir, node.name().clone(), present).await);
     }
-    let run = &asked.run;
-    let answer = node.ask_gateway(&run.node, run.incarnation, GATEWAY, present, Duration::ZERO);
-    serde_json::from_slice(&timeout(ANSWER_MAX, answer).await.ok()?.ok()?).ok()
+    let call = Renew(present);
+    let answer = node.call(
+        &asked.run.node,
+        asked.run.incarnation,
+        &call,
+        Duration::ZERO,
+    );
+    timeout(ANSWER_MAX, answer).await.ok()?.ok()
 }
 
 async fn store(dir: &Path, certificate: String) -> anyhow::Result<()> {
@@ -163,9 +187,7 @@ fn time_left(not_after: Duration) -> Duration {
 
 /// The name of the file that turns renewal on.
 const MARKER: &str = "renew";
-/// The name under which the issuer answers questions of other nodes.
-const GATEWAY: &str = "renew";
-/// The longest time from the start to the first question, so that short runs renew too.
+/// The longest time from the start to the first call, so that short runs renew too.
 const FIRST_DELAY: Duration = Duration::from_secs(30);
 const DELAY_MIN: Duration = Duration::from_secs(1);
 const DELAY_MAX: Duration = Duration::from_secs(3_600);

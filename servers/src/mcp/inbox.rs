@@ -5,12 +5,12 @@
 
 pub(crate) mod agent_inbox;
 pub(crate) mod cursor;
-pub(crate) mod hand_over;
+mod hand_over;
+mod inbox_call;
 pub(crate) mod inbox_handle;
-pub(crate) mod inbox_question;
 pub(crate) mod inbox_server;
 pub(crate) mod inboxes;
 pub(crate) mod last_message;
+mod old_peers;
 pub(crate) mod reader;
 pub(crate) mod remote_inbox;
-pub(crate) mod uploads;

@@ -3,15 +3,18 @@
 
 use serde::{Deserialize, Serialize};
 use tidings::NodeId;
+use tidings::gateway::Call;
 
 use crate::api::{LinkOverview, NodeMetrics, TopicRate};
-
-/// The name under which nodes ask each other.
-pub(super) const GATEWAY: &str = "overview";
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Question {
     pub(super) links_max: usize,
+}
+
+impl Call for Question {
+    const NAME: &str = "overview";
+    type Answer = Report;
 }
 
 /// A node's part of an overview.
@@ -24,12 +27,11 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Reads the answer of a peer, which speaks only for its own links.
-    pub(super) fn parse(json: &[u8], peer: &NodeId, question: Question) -> Option<Self> {
-        let mut report: Self = serde_json::from_slice(json).ok()?;
-        report.links.retain(|link| link.from == *peer);
-        report.links.truncate(question.links_max);
-        Some(report)
+    /// Limits the answer of a peer to its own links, and to as many as were asked for.
+    pub(super) fn limited(mut self, peer: &NodeId, question: Question) -> Self {
+        self.links.retain(|link| link.from == *peer);
+        self.links.truncate(question.links_max);
+        self
     }
 }
 
@@ -50,12 +52,13 @@ mod tests {
         let links = [link("n1", "n3"), link("n2", "n1"), link("n2", "n3")];
         let json = json!({ "metrics": metrics, "links": links, "topics": [] }).to_string();
         let (peer, question) = ("n2".parse().unwrap(), Question { links_max: 1 });
-        let report = Report::parse(json.as_bytes(), &peer, question).unwrap();
+        let report = serde_json::from_str::<Report>(&json)
+            .unwrap()
+            .limited(&peer, question);
         let links = report.links.iter();
         let ends: Vec<_> = links
             .map(|one| (one.from.as_str(), one.to.as_str()))
             .collect();
         assert_eq!(ends, [("n2", "n1")]);
-        assert!(Report::parse(b"{}", &peer, question).is_none());
     }
 }

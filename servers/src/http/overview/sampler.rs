@@ -144,13 +144,13 @@ fn rate(before: u64, now: u64, time: Duration) -> f64 {
 /// The time over which rates are averaged, with room for a late question.
 const WINDOW: Duration = Duration::from_millis(5_500);
 const PAUSE_MIN: Duration = Duration::from_millis(500);
-// With these bounds, a report fits into the answer to a question.
+// With these bounds, a report has under 56 KiB, which nodes of version 0.2 can receive.
 const LINKS_MAX: usize = 96;
 const TOPICS_BYTES_MAX: usize = 20 << 10;
 
 #[cfg(test)]
 mod tests {
-    use tidings::{Config, GATEWAY_ANSWER_BYTES_MAX, Message, SessionOptions};
+    use tidings::{Config, Message, SessionOptions};
     use tokio::time::sleep;
 
     use super::*;
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn longest_report_fits_into_an_answer() {
+    async fn longest_report_fits_into_an_answer_to_an_old_node() {
         let mut report = sampler().await.report(QUESTION);
         let name: NodeId = "n".repeat(63).parse().unwrap();
         let link = LinkOverview {
@@ -201,6 +201,6 @@ mod tests {
         let drops = drops::by_reason(&Stats::default());
         report.metrics.dropped = drops.map(|(why, _)| (why.into(), u64::MAX)).into();
         let bytes = serde_json::to_vec(&report).unwrap().len() + TOPICS_BYTES_MAX;
-        assert!(bytes < GATEWAY_ANSWER_BYTES_MAX, "{bytes}");
+        assert!(bytes < 56 << 10, "{bytes}");
     }
 }

@@ -15,7 +15,7 @@ use crate::common::caller::Caller;
 use crate::http::error::Error;
 use crate::http::server::{Connection, LongLivedResponse};
 use crate::http::state::HttpState;
-use crate::mcp::parsed_bytes;
+use crate::mcp::{body_bytes_max, parsed_bytes};
 
 /// Answers a request of MCP. The answer may take as long as
 /// the caller wants, if a place for waiting callers is free.
@@ -39,7 +39,7 @@ pub(super) async fn serve(
     let session = state.publishers.session(&caller, &scope)?;
     let (content, mut held) = match parts.method {
         Method::POST => {
-            let bytes_max = state.mcp.body_bytes_max();
+            let bytes_max = body_bytes_max(&state.node);
             body::read(&connection, session.hold(), body, bytes_max).await?
         }
         // Other methods have no body.

@@ -71,9 +71,9 @@ impl ToolError {
         Self("The message is too long, or too much data is already waiting. Send a shorter one, or try again later.".into())
     }
 
-    /// Says that the failure came before the message was published.
-    pub(crate) fn nothing_published(self) -> Self {
-        Self(format!("Nothing was published. {}", self.0))
+    /// A call failed before the message was published.
+    pub(crate) fn nothing_published(error: CallError) -> Self {
+        Self(format!("Nothing was published. {}", Self::from(error).0))
     }
 
     /// Returns the sentence. If it quotes a long argument, the middle is left out.

@@ -5,16 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tidings::errors::RecvError;
 use tidings::gateway::{InboxItem, ResumableInbox};
 use tidings::{BroadcastOptions, Inbox, Message, Session};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::cursor::Cursor;
 use super::hand_over::HandOver;
+use super::old_peers::Uploads;
 use super::reader::{Reader, Wanted};
-use super::uploads::Uploads;
 use crate::mcp::format::arguments::PublishArguments;
 use crate::mcp::format::parsing::build_published;
 use crate::mcp::format::results::{PublishResult, ReceiveResult, to_json};
@@ -74,12 +73,9 @@ impl AgentInbox {
         &self,
         until: Instant,
         wanted: Wanted,
-    ) -> Result<ReceiveResult, RecvError> {
+    ) -> Result<ReceiveResult, ToolError> {
         // A call that its agent has given up may still hold the turn, and must not delay this.
-        if let Some(cursor) = wanted
-            .cursor
-            .filter(|own| self.reader.lock().is_behind(*own))
-        {
+        if let Some(cursor) = wanted.cursor.filter(|at| self.reader.lock().is_behind(*at)) {
             self.touch();
             return Ok(self.reader.lock().read(cursor, wanted));
         }
@@ -90,27 +86,26 @@ impl AgentInbox {
         Ok(self.take(until, wanted).await?.1)
     }
 
-    /// Receives for an agent at another node that has no cursor. `send` gets the result. If that
-    /// node does not confirm that it has arrived, the next call gets the same messages.
-    pub(crate) async fn receive_for_other_node(
+    /// Receives for an agent at another node that has no cursor. `send` answers that node. Unless
+    /// the node confirms that the result has arrived, the next call gets the same messages.
+    pub(crate) async fn receive_for_peer(
         &self,
         call: u64,
         until: Instant,
         wanted: Wanted,
-        send: impl FnOnce(Result<Bytes, RecvError>),
+        send: impl FnOnce(Result<Bytes, ToolError>) -> oneshot::Receiver<()>,
     ) {
         let Ok(Ok(_turn)) = timeout_at(until, self.turn.acquire()).await else {
-            return send(Ok(to_json(&self.nothing(wanted))));
+            return drop(send(Ok(to_json(&self.nothing(wanted)))));
         };
         let (from, result) = match self.take(until, wanted).await {
-            Ok((_, result)) if result.is_empty() => return send(Ok(to_json(&result))),
-            Ok((from, result)) => (from, to_json(&result)),
-            Err(error) => return send(Err(error)),
+            Ok((from, result)) if !result.is_empty() => (from, to_json(&result)),
+            nothing => return drop(send(nothing.map(|(_, result)| to_json(&result)))),
         };
         let mut held = self.session.hold();
         held.set(result.len());
         self.hand_over.begin(call, result.clone());
-        send(Ok(result));
+        self.hand_over.sent(call, send(Ok(result)));
         if !self.hand_over.is_confirmed(call).await {
             self.reader.lock().next = from;
         }
@@ -147,7 +142,7 @@ impl AgentInbox {
         &self,
         until: Instant,
         wanted: Wanted,
-    ) -> Result<(Cursor, ReceiveResult), RecvError> {
+    ) -> Result<(Cursor, ReceiveResult), ToolError> {
         self.touch();
         let from = |reader: &Reader| wanted.cursor.unwrap_or(reader.next);
         let ready = poll_fn(|cx| {

@@ -2,9 +2,11 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{OptionFuture, Shared};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::sleep;
 
 /// The result of a call that is on its way from an inbox to an agent at another node.
 ///
@@ -14,7 +16,7 @@ use tokio::time::timeout;
 #[derive(Debug, Default)]
 pub(crate) struct HandOver {
     state: Mutex<State>,
-    /// Notified when the other node asks for more, or confirms.
+    /// Notified when the other node gets an answer, or confirms.
     asked: Notify,
 }
 
@@ -22,6 +24,8 @@ pub(crate) struct HandOver {
 struct State {
     /// The number of the call, and its result in JSON.
     open: Option<(u64, Bytes)>,
+    /// Closes when the other node has fetched the newest answer. Earlier ones were lost with a link.
+    fetching: Option<Shared<oneshot::Receiver<()>>>,
     /// The last [`RETURNED_MAX`] calls whose messages returned to the inbox. All other calls count
     /// as confirmed: a node that got no answer confirms again, after any number of other calls.
     returned: VecDeque<u64>,
@@ -38,17 +42,25 @@ impl HandOver {
     /// Returns the result of this call, if it is still kept.
     pub(crate) fn result(&self, call: u64) -> Option<Bytes> {
         let state = self.state.lock();
-        let (_, result) = state.open.as_ref().filter(|(own, _)| *own == call)?;
-        self.asked.notify_one();
+        let (_, result) = state.open.as_ref().filter(|(id, _)| *id == call)?;
         Some(result.clone())
+    }
+
+    /// Notes an answer with the result of this call. The other node does not count as silent until
+    /// `fetching` closes, however slow the link is.
+    pub(crate) fn sent(&self, call: u64, fetching: oneshot::Receiver<()>) {
+        let mut state = self.state.lock();
+        if state.open.as_ref().is_some_and(|(id, _)| *id == call) {
+            state.fetching = Some(fetching.shared());
+            self.asked.notify_one();
+        }
     }
 
     /// Forgets the result of this call, which has arrived. Returns false if the messages
     /// have returned to the inbox, so that the other node must not use them.
     pub(crate) fn confirm(&self, call: u64) -> bool {
         let mut state = self.state.lock();
-        if state.open.as_ref().is_some_and(|(own, _)| *own == call) {
-            state.open = None;
+        if state.open.take_if(|(id, _)| *id == call).is_some() {
             self.asked.notify_one();
         }
         !state.returned.contains(&call)
@@ -58,14 +70,18 @@ impl HandOver {
     /// node is silent for too long.
     pub(crate) async fn is_confirmed(&self, call: u64) -> bool {
         while self.state.lock().open.is_some() {
-            if timeout(SILENCE_MAX, self.asked.notified()).await.is_err() {
-                let mut state = self.state.lock();
-                // It may have been confirmed in this moment.
-                if state.open.take().is_some() {
-                    state.returned.push_front(call);
-                    state.returned.truncate(RETURNED_MAX);
-                    return false;
-                }
+            let fetching = OptionFuture::from(self.state.lock().fetching.clone());
+            tokio::select! {
+                biased;
+                () = self.asked.notified() => continue,
+                () = fetching.then(|_| sleep(SILENCE_MAX)) => {}
+            }
+            let mut state = self.state.lock();
+            // It may have been confirmed in this moment.
+            if state.open.take().is_some() {
+                state.returned.push_front(call);
+                state.returned.truncate(RETURNED_MAX);
+                return false;
             }
         }
         true
@@ -73,7 +89,7 @@ impl HandOver {
 }
 
 /// How long the other node may be silent: longer than a new link takes.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(5);
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Each return takes [`SILENCE_MAX`], so these cover minutes. The other node gives up in seconds.
 const RETURNED_MAX: usize = 64;
 
@@ -92,6 +108,28 @@ mod tests {
         hand_over.begin(3, Bytes::new());
         assert!(!hand_over.is_confirmed(3).await, "nobody confirms it");
         assert!(hand_over.result(3).is_none() && !hand_over.confirm(3));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silence_begins_when_the_newest_answer_has_been_fetched() {
+        for confirms in [true, false] {
+            let hand_over = HandOver::default();
+            hand_over.begin(1, Bytes::new());
+            let (_lost_with_its_link, fetching) = oneshot::channel();
+            hand_over.sent(1, fetching);
+            let slow_peer = async {
+                sleep(3 * SILENCE_MAX).await;
+                assert!(hand_over.result(1).is_some(), "the retry finds the result");
+                let (repeated, fetching) = oneshot::channel();
+                hand_over.sent(1, fetching);
+                sleep(3 * SILENCE_MAX).await;
+                drop(repeated);
+                sleep(SILENCE_MAX / 2).await;
+                assert!(!confirms || hand_over.confirm(1));
+            };
+            let outcome = tokio::time::timeout(10 * SILENCE_MAX, hand_over.is_confirmed(1));
+            assert_eq!(tokio::join!(outcome, slow_peer).0, Ok(confirms));
+        }
     }
 
     #[test]

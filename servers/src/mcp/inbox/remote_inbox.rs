@@ -1,13 +1,14 @@
 use std::time::Duration;
 
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use tidings::Node;
 use tidings::gateway::CallError;
 use tokio::time::{Instant, sleep};
 
+use super::inbox_call::{InboxAction, InboxAnswer, InboxQuestion, InboxReply, WithData};
 use super::inbox_handle::InboxHandle;
-use super::inbox_question::{
-    GATEWAY, InboxAction, InboxAnswer, InboxQuestion, PART_BYTES, decode, encode,
-};
+use super::old_peers::{self, Page};
 use super::reader::Wanted;
 use crate::mcp::format::arguments::PublishArguments;
 use crate::mcp::format::results::{PublishResult, ReceiveResult, to_json};
@@ -40,72 +41,64 @@ impl RemoteInbox<'_> {
     }
 
     /// Asks for messages once. The answer is empty if none came in the time that the inbox's node
-    /// lets a question wait.
+    /// lets a call wait.
     async fn receive_once(
         &self,
         wanted: Wanted,
         wait: Duration,
     ) -> Result<ReceiveResult, ToolError> {
-        let nothing = || Ok(ReceiveResult::default());
-        let (call, mut json) = (rand::random(), Vec::new());
-        loop {
-            let from = json.len();
-            let wait = if from == 0 { wait } else { Duration::ZERO };
+        let call = rand::random();
+        let fetch = |from, wait| {
             let action = InboxAction::Receive {
                 messages_max: wanted.messages_max,
                 from,
                 cursor: wanted.cursor.map(|cursor| cursor.to_string()),
                 takes_parts: wanted.takes_parts,
             };
-            let Some((part, rest)) = self.ask_until_answered(call, action, wait).await? else {
-                return nothing();
-            };
-            json.extend(part);
-            if rest == 0 {
-                break;
-            }
-            if json.len() + rest > self.result_bytes_max() {
-                return Err(ToolError::not_understood(&self.handle.node));
-            }
-        }
-        let result: Option<ReceiveResult> = serde_json::from_slice(&json).ok();
-        let result = result.ok_or_else(|| ToolError::not_understood(&self.handle.node))?;
+            self.ask_until_answered(call, action, wait)
+        };
+        let first = fetch(0, wait).await?;
+        let bytes_max = self.node.config().limits.payload_bytes_max.get();
+        let joined = old_peers::join_pages(first, bytes_max, |from| fetch(from, Duration::ZERO));
+        let Some(json) = joined.await? else {
+            return Ok(ReceiveResult::default());
+        };
+        let result: ReceiveResult = self.parse(&json)?;
         if result.is_empty() || (wanted.cursor.is_some() && result.cursor.is_some()) {
             return Ok(result);
         }
         // Until the inbox's node knows that the messages have arrived, another call may get them.
         let confirmed = self.ask_until_answered(call, InboxAction::Confirm, Duration::ZERO);
-        match confirmed.await? {
-            Some(_) => Ok(result),
-            None => nothing(),
-        }
+        Ok(confirmed.await?.map(|_| result).unwrap_or_default())
     }
 
-    /// Publishes a message as the agent of the inbox. No question is repeated, so
-    /// that nothing is published twice.
+    /// Publishes a message as the agent of the inbox. A call that may have arrived is not repeated,
+    /// so that nothing is published twice.
     pub(crate) async fn publish(
         &self,
         given: &PublishArguments,
     ) -> Result<PublishResult, ToolError> {
-        let json = to_json(given);
-        let last = json.len().saturating_sub(1) / PART_BYTES * PART_BYTES;
         let call = rand::random();
-        for part in json[..last].chunks(PART_BYTES) {
-            let added = self
-                .ask(call, InboxAction::Part, part, Duration::ZERO)
-                .await;
-            let added = added.map_err(|error| ToolError::from(error).nothing_published())?;
-            self.result(added)?;
-        }
         let wait = self.node.config().limits.publish_wait_max.get();
-        let published = self.ask(call, InboxAction::Publish, &json[last..], wait);
-        let published = published.await.map_err(|error| match error {
+        let publish = |data| self.ask(call, InboxAction::Publish, data, wait);
+        let arguments = to_json(given);
+        let mut published = publish(arguments.clone()).await;
+        // An old node refuses a long call before it publishes anything.
+        if let Err(CallError::NotUnderstood { .. }) = published
+            && let Some((parts, last)) = old_peers::split(&arguments)
+        {
+            for part in parts {
+                let added = self.ask(call, InboxAction::Part, part, Duration::ZERO);
+                self.result(added.await.map_err(ToolError::nothing_published)?)?;
+            }
+            published = publish(last).await;
+        }
+        let published = published.map_err(|error| match error {
             CallError::Unreachable { node } => ToolError::unknown_outcome(&node),
-            error => ToolError::from(error).nothing_published(),
+            CallError::NoRoom { .. } => ToolError::no_room(),
+            error => ToolError::nothing_published(error),
         })?;
-        let result = self.result(published)?;
-        let result = result.and_then(|(json, _)| serde_json::from_slice(&json).ok());
-        result.ok_or_else(|| ToolError::not_understood(&self.handle.node))
+        self.parse(&self.result(published)?.unwrap_or_default().0)
     }
 
     /// Ends the inbox.
@@ -120,10 +113,10 @@ impl RemoteInbox<'_> {
         call: u64,
         action: InboxAction,
         wait: Duration,
-    ) -> Result<Option<(Vec<u8>, usize)>, ToolError> {
+    ) -> Result<Option<Page>, ToolError> {
         let mut tries = TRIES_MAX;
         loop {
-            match self.ask(call, action.clone(), &[], wait).await {
+            match self.ask(call, action.clone(), Bytes::new(), wait).await {
                 Ok(answer) => return self.result(answer),
                 Err(CallError::Unreachable { .. }) if tries > 0 && !self.is_gone()? => {}
                 Err(error) => return Err(error.into()),
@@ -137,9 +130,9 @@ impl RemoteInbox<'_> {
         &self,
         call: u64,
         action: InboxAction,
-        data: &[u8],
+        data: Bytes,
         wait: Duration,
-    ) -> Result<(InboxAnswer, Vec<u8>), CallError> {
+    ) -> Result<InboxReply, CallError> {
         let question = InboxQuestion {
             secret: self.handle.secret.clone(),
             identity: self.identity.clone(),
@@ -149,21 +142,12 @@ impl RemoteInbox<'_> {
         let InboxHandle {
             node, incarnation, ..
         } = &self.handle;
-        let question = encode(&question, data);
-        let answer = self
-            .node
-            .ask_gateway(node, *incarnation, GATEWAY, question, wait)
-            .await?;
-        let answer = decode(&answer).map(|(head, data)| (head, data.to_vec()));
-        answer.ok_or_else(|| CallError::NotUnderstood { node: node.clone() })
+        let call = WithData(question, data);
+        self.node.call(node, *incarnation, &call, wait).await
     }
 
-    /// Returns the data of an answer and the number of bytes that follow it; `None` if the messages
-    /// have returned to the inbox.
-    fn result(
-        &self,
-        (answer, data): (InboxAnswer, Vec<u8>),
-    ) -> Result<Option<(Vec<u8>, usize)>, ToolError> {
+    /// Returns the data of an answer, or `None` if the messages have returned to the inbox.
+    fn result(&self, WithData(answer, data): InboxReply) -> Result<Option<Page>, ToolError> {
         match answer {
             InboxAnswer::Result { rest } => Ok(Some((data, rest))),
             InboxAnswer::Returned => Ok(None),
@@ -187,9 +171,8 @@ impl RemoteInbox<'_> {
         }
     }
 
-    /// The longest result that is accepted. JSON takes up to eight bytes for one of a payload.
-    fn result_bytes_max(&self) -> usize {
-        8 * (self.node.config().limits.payload_bytes_max.get() + (128 << 10))
+    fn parse<T: DeserializeOwned>(&self, json: &[u8]) -> Result<T, ToolError> {
+        serde_json::from_slice(json).map_err(|_| ToolError::not_understood(&self.handle.node))
     }
 }
 
