@@ -23,6 +23,8 @@ mod routes;
 mod server;
 mod stall_timeout;
 mod state;
+#[cfg(test)]
+mod tests;
 mod web_page;
 
 use std::sync::Arc;
@@ -48,34 +50,7 @@ use tidings::Node;
 
 /// Serves HTTP on this listener until the node stops.
 ///
-/// - `GET /`: a page that shows the cluster.
-/// - `GET /v1/overview` (`?scope=`): nodes, links and the busiest topics every second, as
-///   server-sent events.
-/// - `GET /v1/nodes`, `/v1/topics`, `/v1/topics/{topic}/members` (`?scope=`): the view of this
-///   node. `/v1/topics?described=true` lists the topics that have a description, with or without
-///   members.
-/// - `GET /v1/topics/{topic}` (`?scope=`): the number of members and the description. `PUT` changes
-///   the description.
-/// - `GET /v1/topics/{topic}/explain` (`?scope=`, `?timeout=`): whether the nodes agree about a
-///   topic.
-/// - `GET /v1/topics/{pattern}/messages` (`?scope=`, `?linger=false`): messages, as server-sent
-///   events.
-/// - `GET /v1/watch` (`?topic=`, `?scope=`, `?nodes=true`): changes, as server-sent events.
-/// - `POST /v1/streams` (`?scope=`): writes the body to a new stream as it arrives.
-///   `GET /v1/streams/{id}` (`?scope=`, `?from=`): the chunks of a stream, as server-sent events.
-/// - `POST /v1/topics/{topic}` (`?scope=`, `?reach=local`, `?node=`): publishes the body.
-/// - `GET /v1/policy`: the cluster's policy, without secrets.
-/// - `GET /livez`: whether the node runs. `GET /readyz`: whether it has found the cluster.
-/// - `GET /metrics`: the metrics of the node.
-/// - `GET /varz`, `/connz`, `/subsz`, `/routez`, `/healthz`: data for the tools of NATS, as far as
-///   a node has it.
-/// - `POST /mcp`: an MCP server through which agents publish, subscribe and receive.
-/// - `GET /v1/drain`: whether clients are being sent to other nodes. `POST` from this machine
-///   starts that.
-///
-/// Topics and members come in pages of `?limit=` items (default 1,000, at most 10,000). The `Link`
-/// header has the address of the next page with `rel="next"`, except on the last page. Each page
-/// shows the present state, so changes between two pages may be missed.
+/// `GET /` is a page that shows the cluster, and `GET /v1/openapi.json` describes all routes.
 ///
 /// `clients` are the clients that it reports. Like the client gateway, HTTP keeps the node running:
 /// it ends with [`Node::leave`] or when its token is cancelled.
@@ -132,10 +107,15 @@ fn serve_all(
         scope: config.scope,
         metrics: config.metrics,
     };
-    node.spawn(server::run(node.clone(), acceptor, router(state), hosts));
+    node.spawn(server::run(
+        node.clone(),
+        acceptor,
+        router().with_state(state),
+        hosts,
+    ));
 }
 
-fn router(state: HttpState) -> Router {
+fn router() -> Router<HttpState> {
     routes::routes()
         .merge(monitor::routes())
         .merge(web_page::routes())
@@ -144,5 +124,4 @@ fn router(state: HttpState) -> Router {
             let problem = "this path does not support the method; the `Allow` header lists those that it does";
             Error::new(StatusCode::METHOD_NOT_ALLOWED, problem)
         })
-        .with_state(state)
 }

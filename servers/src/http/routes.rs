@@ -22,12 +22,14 @@ mod watch;
 mod web_socket;
 
 use axum::Router;
+use axum::http::header::CONTENT_TYPE;
 use axum::routing::{any, get, post};
 
 use super::host_policy;
 use super::state::HttpState;
 
 pub(super) fn routes() -> Router<HttpState> {
+    let openapi = async || ([(CONTENT_TYPE, "application/json")], OPENAPI);
     Router::new()
         .route("/v1/nodes", get(view::nodes))
         .route("/v1/topics", get(view::topics))
@@ -41,6 +43,10 @@ pub(super) fn routes() -> Router<HttpState> {
         .route("/v1/streams", post(stream_write::write))
         .route("/v1/streams/{id}", get(stream_read::follow))
         .route("/v1/drain", get(drain::state).post(drain::drain))
+        .route("/v1/openapi.json", get(openapi))
         .route(host_policy::MCP_PATH, any(mcp::serve))
         .route(host_policy::CLIENTS_PATH, get(web_socket::connect))
 }
+
+/// Describes all routes. It holds no data of the node, so everybody may read it.
+const OPENAPI: &str = include_str!("openapi.json");

@@ -1,0 +1,60 @@
+//! Checks the OpenAPI document against the router.
+
+use std::collections::BTreeSet;
+
+use reqwest::Method;
+use serde_json::Value;
+
+use super::*;
+use crate::gateway::GatewayConfig;
+
+/// Returns the paths of the router. axum lists them only in its debug output.
+fn routed_paths() -> Vec<String> {
+    let debug = format!("{:?}", router());
+    let (routes, _) = debug.split_once("fallback_router").unwrap();
+    let paths = routes.split('"').filter(|text| text.starts_with('/'));
+    paths.map(str::to_owned).collect()
+}
+
+/// Returns the methods of a path, which the node lists when it refuses another one.
+async fn served_methods(base: &str, path: &str) -> Vec<String> {
+    let url = format!("{base}{}", path.replace(['{', '}'], ""));
+    let request = reqwest::Client::new().request(Method::TRACE, url);
+    let response = request.send().await.unwrap();
+    assert_eq!(response.status(), StatusCode::METHOD_NOT_ALLOWED, "{path}");
+    let allowed = response.headers()["allow"].to_str().unwrap().split(',');
+    let methods = allowed.map(|method| method.trim().to_lowercase());
+    // axum adds HEAD to every GET.
+    methods.filter(|method| method != "head").collect()
+}
+
+#[tokio::test]
+async fn openapi_document_has_every_route_and_no_other() {
+    let node = Node::start(tidings::Config::default(), None).await.unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let base = format!("http://{}", listener.local_addr().unwrap());
+    let clients = Clients::new(&node, GatewayConfig::default(), None);
+    serve(&node, listener, HttpConfig::default(), &clients);
+
+    let mut served = BTreeSet::new();
+    for path in routed_paths() {
+        let template = match path.starts_with("/page/") {
+            true => "/page/{file}",
+            false => &path,
+        };
+        let methods = served_methods(&base, &path).await;
+        served.extend(methods.iter().map(|method| format!("{method} {template}")));
+    }
+
+    let response = reqwest::get(format!("{base}/v1/openapi.json"))
+        .await
+        .unwrap();
+    assert_eq!(response.headers()["content-type"], "application/json");
+    let document: Value = serde_json::from_slice(&response.bytes().await.unwrap()).unwrap();
+    let mut described = BTreeSet::new();
+    for (path, operations) in document["paths"].as_object().unwrap() {
+        let methods = operations.as_object().unwrap().keys();
+        described.extend(methods.map(|method| format!("{method} {path}")));
+    }
+    assert_eq!(served, described);
+}
