@@ -112,6 +112,14 @@ impl Connection {
         self.is_long_lived.store(true, Relaxed);
         ConnectionGuard(self)
     }
+
+    /// Waits for this time, and then for the end of an answer that lives long.
+    async fn expired_after(&self, time: Duration) {
+        sleep(time).await;
+        while self.is_long_lived.load(Relaxed) {
+            sleep(AGE_CHECK).await;
+        }
+    }
 }
 
 /// Lets a connection exceed `AGE_MAX` until this is dropped. The body of an answer that [lives
@@ -157,12 +165,6 @@ impl Server {
             connection.is_answering.store(is_long_lived, Relaxed);
             Ok(answer)
         });
-        let too_old = async {
-            sleep(AGE_MAX).await;
-            while connection.is_long_lived.load(Relaxed) {
-                sleep(AGE_CHECK).await;
-            }
-        };
         let stream = StallTimeout::new(stream, STALL_MAX);
         let serving = http1::Builder::new()
             .timer(TokioTimer::new())
@@ -174,11 +176,14 @@ impl Server {
         let served = tokio::select! {
             served = serving.as_mut() => served,
             () = connection.end.notified() => return debug!("closed a connection to make room"),
-            () = too_old => {
+            () = connection.expired_after(AGE_MAX) => {
                 serving.as_mut().graceful_shutdown();
-                match timeout(ANSWER_MAX, serving).await {
-                    Ok(served) => served,
-                    Err(_) => return debug!("an HTTP caller did not read its answer"),
+                tokio::select! {
+                    served = serving => served,
+                    // The last request may begin to live long only now, after its body.
+                    () = connection.expired_after(ANSWER_MAX) => {
+                        return debug!("an HTTP caller did not read its answer");
+                    }
                 }
             }
         };
@@ -210,8 +215,8 @@ const HEADERS_MAX: Duration = Duration::from_secs(10);
 const AGE_MAX: Duration = Duration::from_secs(60);
 /// How often an older connection is checked for the end of a lasting answer.
 const AGE_CHECK: Duration = Duration::from_secs(5);
-/// How long the last answer may take.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+/// How long the last answer may take, unless it lives long.
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(30);
 /// How long a connection may take to end when its slot is needed.
 const END_MAX: Duration = Duration::from_secs(1);
 /// How long a caller may read nothing of what is written to it.

@@ -21,7 +21,7 @@ use crate::common::audience;
 use crate::common::caller::Caller;
 use crate::gateway::SERVICE_PREFIX;
 use crate::http::error::Error;
-use crate::http::server::Connection;
+use crate::http::server::{ANSWER_MAX, Connection};
 use crate::http::state::HttpState;
 
 #[derive(Debug, Deserialize)]
@@ -67,10 +67,17 @@ pub(super) async fn publish(
         return Err(Error::bad_request("min_members: needs `assured`"));
     }
     let scope = caller.publish_scope(query.scope)?;
+    // Like watchers, callers that may wait long get only half of the connections.
+    let waits_long = assured
+        .as_ref()
+        .is_some_and(|options| options.timeout.get() > ANSWER_MAX);
+    let _place = waits_long.then(|| state.watchers.acquire()).transpose()?;
     let session = state.publishers.session(&caller, &scope)?;
     let limits = &state.node.config().limits;
     let bytes_max = limits.payload_bytes_max.get();
     let (payload, held) = body::read(&connection, session.hold(), body, bytes_max).await?;
+    // The outcomes may take minutes, and so may room at slow subscribers.
+    let _open = connection.keep_open();
     let refusal = |error| refusal(&error, &topic);
     let mut message = Message::new(topic.clone(), payload).with_headers(headers);
     if let Some(members) = query.min_members {
