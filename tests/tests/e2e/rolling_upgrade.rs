@@ -7,8 +7,11 @@ use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use rcgen::{CertificateParams, Issuer, KeyPair, SanType};
+use reqwest::{Method, RequestBuilder};
+use serde_json::{Value, json};
 use tidings_tests::byzantine::{ByzantineMember, GossipLoop};
 use tidings_tests::{Cluster, Inbox, Traffic, binary, in_time, pairs, previous_binary};
+use tidings_tests::{DEADLINE, Node, wait_until};
 use tokio::time::timeout;
 
 const NODES: usize = 5;
@@ -46,6 +49,131 @@ async fn nodes_with_rsa_keys_are_one_cluster_with_the_previous_version() -> Resu
     }
     drop((on_new, on_old));
     cluster.down()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn servers_of_both_versions_work_for_each_other() -> Result<()> {
+    let Some(previous) = previous_binary() else {
+        return Ok(()); // `previous_binary` has printed the reason
+    };
+    let cluster = Cluster::up(2)?;
+    cluster.stop("n2")?;
+    cluster.start_as("n2", &previous)?;
+    cluster.wait_agreed(&[1, 2]).await?;
+    let (new, old) = (cluster.node(1)?, cluster.node(2)?);
+    for (here, there) in [(&new, &old), (&old, &new)] {
+        let direction = || format!("from {} to {}", here.node, there.node);
+        in_time("a long message", use_remote_inboxes(here, there))
+            .await?
+            .with_context(direction)?;
+        in_time("a report", wait_for_report(here, there))
+            .await?
+            .with_context(direction)?;
+        spread_description(here, there)
+            .await
+            .with_context(direction)?;
+    }
+    let violations = cluster.metric(&[1, 2], "tidings_link_violations_total");
+    ensure!(violations.await? == 0.0, "a node found violations");
+    cluster.down()
+}
+
+/// Publishes and receives a long message through `here`, with inboxes that are `there`.
+async fn use_remote_inboxes(here: &Node, there: &Node) -> Result<()> {
+    let topic = format!("long.{}", there.node);
+    let subscribe = async |topic: &str| {
+        let subscribed = call_tool(there, "subscribe", json!({ "topics": [topic] })).await?;
+        anyhow::Ok(subscribed["inbox"].clone())
+    };
+    let sender = subscribe("unused").await?;
+    let receiver = subscribe(&topic).await?;
+    // The numbers show a part that is out of place.
+    let payload: String = (0..43_000).map(|number| format!("{number:06} ")).collect();
+    let message = json!({ "topic": topic, "payload": payload, "inbox": sender });
+    call_tool(here, "publish", message).await?;
+
+    let receive = json!({ "inbox": receiver, "wait_seconds": 0 });
+    let result = call_tool(here, "receive", receive.clone()).await?;
+    ensure!(
+        result["messages"].as_array().map(Vec::len) == Some(1),
+        "not one message"
+    );
+    ensure!(
+        result["messages"][0]["payload"] == payload,
+        "the payload has changed"
+    );
+    let again = call_tool(there, "receive", receive).await?;
+    ensure!(again["messages"] == json!([]), "the message came twice");
+    Ok(())
+}
+
+/// Calls a tool of the node's MCP server, and returns its result.
+async fn call_tool(node: &Node, name: &str, arguments: Value) -> Result<Value> {
+    let params = json!({ "name": name, "arguments": arguments });
+    let call = json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params });
+    let request = request(node, Method::POST, "/mcp")?
+        .header("accept", "application/json, text/event-stream")
+        .header("mcp-protocol-version", "2025-06-18");
+    let mut answer: Value = request.json(&call).send().await?.json().await?;
+    ensure!(answer["result"]["isError"] == false, "{name}: {answer}");
+    Ok(answer["result"]["structuredContent"].take())
+}
+
+/// Waits until an overview of `here` has the metrics of `there`.
+async fn wait_for_report(here: &Node, there: &Node) -> Result<()> {
+    let mut response = request(here, Method::GET, "/v1/overview")?.send().await?;
+    let mut events = Vec::new();
+    loop {
+        events.extend(
+            response
+                .chunk()
+                .await?
+                .context("the overviews have ended")?,
+        );
+        let text = String::from_utf8_lossy(&events);
+        let data = text.lines().filter_map(|line| line.strip_prefix("data: "));
+        let mut overviews = data.flat_map(serde_json::from_str::<Value>);
+        let has_report = |node: &Value| node["node"] == there.node && node["metrics"].is_object();
+        if overviews.any(|overview| {
+            overview["nodes"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .any(has_report)
+        }) {
+            return Ok(());
+        }
+    }
+}
+
+/// Describes a topic without a schema `here`, and waits until `there` shows the description.
+async fn spread_description(here: &Node, there: &Node) -> Result<()> {
+    let path = format!("/v1/topics/described.{}", here.node);
+    let info = json!({ "description": "Forecasts", "owner": here.node });
+    let describe = request(here, Method::PUT, &path)?.json(&info);
+    describe.send().await?.error_for_status()?;
+    let shown = async || -> Result<Value> {
+        Ok(request(there, Method::GET, &path)?
+            .send()
+            .await?
+            .json()
+            .await?)
+    };
+    wait_until("the other version shows the description", async || {
+        shown().await.is_ok_and(|topic| {
+            topic["info"]["description"] == "Forecasts" && topic["info"]["owner"] == here.node
+        })
+    })
+    .await;
+    Ok(())
+}
+
+fn request(node: &Node, method: Method, path: &str) -> Result<RequestBuilder> {
+    let client = reqwest::Client::builder()
+        .no_proxy()
+        .timeout(DEADLINE)
+        .build()?;
+    Ok(client.request(method, format!("http://{}{path}", node.http)))
 }
 
 /// Gives a node a certificate with an RSA key.
