@@ -14,6 +14,7 @@ mod caller;
 mod config;
 mod drops;
 mod error;
+mod extract;
 mod feeds;
 mod host_policy;
 mod monitor;
@@ -78,9 +79,9 @@ fn serve_all(
     gateway: Option<Gateway>,
 ) {
     let listens = listener.local_addr().ok();
-    let (ip, identities) = (listens.map(|addr| addr.ip()), config.identities.clone());
-    let hosts = HostPolicy::new(ip, config.http_hosts, identities);
-    let hosts = hosts.with_readers(clients.config().origins.clone());
+    let ip = listens.map(|addr| addr.ip());
+    let readers = clients.config().origins.clone();
+    let hosts = HostPolicy::new(ip, config.http_hosts, readers, config.identities.clone());
     let connections = descriptors::http_slots(config.http_connections_max.get());
     let acceptor = Acceptor::new(listener, acceptor::slots(connections));
     let builder = LongAnswerPool::new();

@@ -8,7 +8,6 @@ use axum::http::{HeaderValue, StatusCode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use tidings::Scope;
-use tidings::access::Denied;
 use tokio::time::timeout;
 
 use super::error::Error;
@@ -88,14 +87,8 @@ impl From<NotAuthenticated> for Error {
     fn from(error: NotAuthenticated) -> Self {
         match error {
             NotAuthenticated::Credentials => unauthorized(),
-            NotAuthenticated::NoPolicy => Self::unavailable(error.to_string()),
+            NotAuthenticated::NoPolicy => Self::unavailable(error),
         }
-    }
-}
-
-impl From<Denied> for Error {
-    fn from(denied: Denied) -> Self {
-        Self::new(StatusCode::FORBIDDEN, denied.to_string())
     }
 }
 

@@ -1,10 +1,10 @@
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::rejection::{PathRejection, QueryRejection};
 use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use tidings::access::Denied;
 
 use crate::api::ErrorAnswer;
 use crate::common::long_answers::LongAnswerError;
@@ -20,10 +20,10 @@ pub(super) struct Error {
 }
 
 impl Error {
-    pub(super) fn new(status: StatusCode, problem: impl Into<String>) -> Self {
+    pub(super) fn new(status: StatusCode, problem: impl ToString) -> Self {
         Self {
             status,
-            problem: problem.into(),
+            problem: problem.to_string(),
             retry_after: None,
         }
     }
@@ -37,25 +37,13 @@ impl Error {
     }
 
     /// Creates an error for an invalid request.
-    pub(super) fn bad_request(problem: impl Into<String>) -> Self {
+    pub(super) fn bad_request(problem: impl ToString) -> Self {
         Self::new(StatusCode::BAD_REQUEST, problem)
     }
 
     /// Creates an error for a request that the node has no room for now.
-    pub(super) fn unavailable(problem: impl Into<String>) -> Self {
+    pub(super) fn unavailable(problem: impl ToString) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, problem)
-    }
-}
-
-impl From<PathRejection> for Error {
-    fn from(rejection: PathRejection) -> Self {
-        Self::bad_request(rejection.body_text())
-    }
-}
-
-impl From<QueryRejection> for Error {
-    fn from(rejection: QueryRejection) -> Self {
-        Self::bad_request(rejection.body_text())
     }
 }
 
@@ -65,19 +53,25 @@ impl From<LongAnswerError> for Error {
             LongAnswerError::Busy => StatusCode::SERVICE_UNAVAILABLE,
             LongAnswerError::Stopped => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        Self::new(status, error.to_string())
+        Self::new(status, error)
+    }
+}
+
+impl From<Denied> for Error {
+    fn from(denied: Denied) -> Self {
+        Self::new(StatusCode::FORBIDDEN, denied)
     }
 }
 
 impl From<PublisherError> for Error {
     fn from(error: PublisherError) -> Self {
-        Self::unavailable(error.to_string())
+        Self::unavailable(error)
     }
 }
 
 impl From<TooManyLongRequests> for Error {
     fn from(error: TooManyLongRequests) -> Self {
-        Self::unavailable(error.to_string())
+        Self::unavailable(error)
     }
 }
 

@@ -47,11 +47,11 @@ pub(super) struct FeedReader {
 impl Feeds {
     pub(super) fn start(node: &Node) -> Arc<Self> {
         let feeds = Arc::<Self>::default();
-        let own = Arc::clone(&feeds);
+        let trimmed = Arc::clone(&feeds);
         node.spawn(async move {
             loop {
                 sleep(IDLE_TIME_MAX / 6).await;
-                own.trim();
+                trimmed.trim();
             }
         });
         feeds
@@ -87,12 +87,8 @@ impl Feeds {
     /// Applies the bounds for feeds without a reader.
     fn trim(&self) {
         self.end_idle(|_, since| since.elapsed() >= IDLE_TIME_MAX);
-        let mut idle: Vec<_> = self
-            .0
-            .lock()
-            .values()
-            .filter_map(|feed| feed.idle_since())
-            .collect();
+        let since = |feed: &Arc<Feed>| feed.idle_since();
+        let mut idle: Vec<_> = self.0.lock().values().filter_map(since).collect();
         idle.sort_unstable();
         if let Some(&too_old) = idle.iter().nth_back(IDLE_MAX) {
             self.end_idle(|_, since| since <= too_old);

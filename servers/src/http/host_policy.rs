@@ -29,19 +29,15 @@ impl HostPolicy {
     pub(super) fn new(
         listener: Option<IpAddr>,
         names: Vec<String>,
+        readers: Vec<String>,
         identities: Identities,
     ) -> Self {
         let is_loopback = listener.is_none_or(|addr| addr.to_canonical().is_loopback());
         Self {
             names: is_loopback.then_some(names),
-            readers: Vec::new(),
+            readers,
             identities,
         }
-    }
-
-    /// Lets pages of these origins read.
-    pub(super) fn with_readers(self, readers: Vec<String>) -> Self {
-        Self { readers, ..self }
     }
 
     /// Returns the origin of the page that has sent a request, if it may read the answer.
@@ -137,7 +133,12 @@ mod tests {
 
     fn policy(listener: Ipv4Addr, names: &[&str]) -> HostPolicy {
         let names = names.iter().map(|&name| name.to_owned()).collect();
-        HostPolicy::new(Some(listener.into()), names, Identities::default())
+        HostPolicy::new(
+            Some(listener.into()),
+            names,
+            Vec::new(),
+            Identities::default(),
+        )
     }
 
     fn status(hosts: &HostPolicy, uri: &str, headers: &[(&str, &str)]) -> u16 {

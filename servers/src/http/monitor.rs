@@ -63,9 +63,7 @@ async fn ready(State(state): State<HttpState>) -> Result<Json<ReadyAnswer>, Erro
         Some(problem) => Err(Error::unavailable(problem)),
         None if !state.node.is_ready() => Err(Error::unavailable(searches)),
         None if state.identities.lacks_policy() => Err(NotAuthenticated::NoPolicy.into()),
-        None if state.node.lacks_rules() => {
-            Err(Error::unavailable(BroadcastError::RulesMissing.to_string()))
-        }
+        None if state.node.lacks_rules() => Err(Error::unavailable(BroadcastError::RulesMissing)),
         None => Ok(Json(ReadyAnswer::of(&state.node))),
     }
 }

@@ -39,12 +39,12 @@ impl Overviews {
     pub(super) fn start(node: &Node, clients: &Clients, builder: &LongAnswerPool) -> Arc<Self> {
         let overviews = Arc::<Self>::default();
         let reporter = Reporter::start(node, clients);
-        let (own, own_node, builder) = (Arc::clone(&overviews), node.clone(), builder.clone());
+        let (shared, builder) = (Arc::clone(&overviews), builder.clone());
         node.spawn(async move {
             loop {
-                own.viewer_came.notified().await;
-                own.collect(&own_node, &reporter, &builder).await;
-                own.latest.send_replace(None);
+                shared.viewer_came.notified().await;
+                shared.collect(&reporter, &builder).await;
+                shared.latest.send_replace(None);
             }
         });
         overviews
@@ -58,8 +58,8 @@ impl Overviews {
     }
 
     /// Publishes overviews until the last viewer has left.
-    async fn collect(&self, node: &Node, reporter: &Reporter, builder: &LongAnswerPool) {
-        let mut collector = Collector::new(node, reporter);
+    async fn collect(&self, reporter: &Reporter, builder: &LongAnswerPool) {
+        let mut collector = Collector::default();
         let mut ticks = interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for round in 0_u64.. {
@@ -67,7 +67,7 @@ impl Overviews {
             if self.latest.is_closed() {
                 return;
             }
-            let (node, reports) = (node.clone(), collector.round().await);
+            let (node, reports) = (reporter.node.clone(), collector.round(reporter).await);
             let merged = builder.build_when_free(move || merge(&node, &reports, round > 0));
             self.latest.send_replace(merged.await.ok().map(Arc::new));
         }

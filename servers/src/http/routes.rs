@@ -7,7 +7,6 @@ mod body;
 mod drain;
 mod events;
 mod explain;
-mod json_body;
 mod mcp;
 mod messages;
 mod overview;

@@ -17,7 +17,7 @@ use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use tidings::Node;
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, OwnedSemaphorePermit};
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info};
 
@@ -57,16 +57,13 @@ pub(super) async fn run(node: Node, mut acceptor: Acceptor, app: Router, host_po
         };
         number += 1;
         let connection = Arc::new(Connection::default());
-        server
-            .connections
-            .lock()
-            .insert(number, Arc::clone(&connection));
-        let (server, token) = (Arc::clone(&server), node.token().clone());
+        let shared = Arc::clone(&connection);
+        server.connections.lock().insert(number, shared);
+        let server = Arc::clone(&server);
         node.spawn(async move {
-            let serving = server.serve(stream, RemoteAddr(peer), &connection);
-            token.run_until_cancelled(serving).await;
+            server.serve(stream, RemoteAddr(peer), &connection).await;
             server.connections.lock().remove(&number);
-            drop::<OwnedSemaphorePermit>(slot);
+            drop(slot);
         });
     }
 }

@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use super::hex::{Hex, PublicKey};
-use super::ledger::{Facts, Holder, Ledger, Offer};
+use super::ledger::{Facts, Ledger, Offer};
 use super::messages::{Refusal, Request, Welcome};
 use super::node_key::NodeKey;
 use super::token::Token;
@@ -107,22 +107,15 @@ impl Issuer {
         NodeKey(key): NodeKey,
     ) -> Result<String, IssuerError> {
         let not_before = self.decide(|_, facts| facts.beginning(node))?;
-        let holder = Holder {
-            key: Some(key),
-            not_before,
-        };
-        self.ledger.assign(node, holder);
+        self.ledger.assign(node, Some(key), not_before);
         self.store()?;
         self.sign(node, key, not_before)
     }
 
     /// Records a certificate that was made by hand, so that no token takes its name.
     pub fn reserve(&mut self, node: &NodeId, validity: Validity) -> Result<(), IssuerError> {
-        let holder = Holder {
-            key: None,
-            not_before: validity.not_before().as_secs(),
-        };
-        self.ledger.assign(node, holder);
+        let not_before = validity.not_before().as_secs();
+        self.ledger.assign(node, None, not_before);
         self.store()
     }
 
@@ -151,11 +144,8 @@ impl Issuer {
             && shown.node == *node
             && !shown.validity.is_over(SystemNet.unix_time())
         {
-            let holder = Holder {
-                key: Some(Hex(shown.public_key)),
-                not_before: shown.validity.not_before().as_secs(),
-            };
-            if self.ledger.adopt(node, holder) {
+            let not_before = shown.validity.not_before().as_secs();
+            if self.ledger.adopt(node, Hex(shown.public_key), not_before) {
                 self.store()?;
             }
         }

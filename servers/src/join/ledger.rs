@@ -43,12 +43,12 @@ struct Grant {
 
 /// The newest holder of a name.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Holder {
+struct Holder {
     /// None for a certificate that was made by hand.
-    pub(super) key: Option<PublicKey>,
+    key: Option<PublicKey>,
     /// The beginning of all its certificates. Renewal keeps it, so every later revocation of the
     /// name covers all of them, even one that the issuer has not heard of.
-    pub(super) not_before: u64,
+    not_before: u64,
 }
 
 /// The facts outside the ledger on which a decision depends.
@@ -91,17 +91,17 @@ impl Ledger {
     }
 
     /// Gives a name to a holder that the operator has chosen.
-    pub(super) fn assign(&mut self, node: &NodeId, holder: Holder) {
-        self.nodes.insert(node.clone(), holder);
+    pub(super) fn assign(&mut self, node: &NodeId, key: Option<PublicKey>, not_before: u64) {
+        self.nodes.insert(node.clone(), Holder { key, not_before });
     }
 
     /// Records a holder that the ledger has missed, unless it knows one that is as new. Returns
     /// whether the ledger has changed.
-    pub(super) fn adopt(&mut self, node: &NodeId, holder: Holder) -> bool {
+    pub(super) fn adopt(&mut self, node: &NodeId, key: PublicKey, not_before: u64) -> bool {
         let known = self.nodes.get(node);
-        let is_newer = known.is_none_or(|known| known.not_before < holder.not_before);
+        let is_newer = known.is_none_or(|known| known.not_before < not_before);
         if is_newer {
-            self.assign(node, holder);
+            self.assign(node, Some(key), not_before);
         }
         is_newer
     }
@@ -148,8 +148,7 @@ impl Ledger {
             (None, _) => facts.beginning(&node),
         };
         grant.used_by.insert(node.clone());
-        let key = Some(request.key);
-        self.assign(&node, Holder { key, not_before });
+        self.assign(&node, Some(request.key), not_before);
         Ok((node, not_before))
     }
 

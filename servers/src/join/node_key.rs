@@ -35,9 +35,8 @@ impl NodeKey {
         let path = tls_dir.join(NODE_KEY);
         if !path.exists() {
             let key = KeyPair::generate_for(&PKCS_ED25519);
-            let pem = key
-                .map_err(|error| NodeKeyError::Generate(error.into()))?
-                .serialize_pem();
+            let key = key.map_err(|error| NodeKeyError::Generate(error.into()))?;
+            let pem = key.serialize_pem();
             files::write(tls_dir, &[(NODE_KEY, pem.as_bytes(), PRIVATE)], false)?;
         }
         let read = || {

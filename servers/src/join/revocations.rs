@@ -47,12 +47,9 @@ fn reconcile(dir: &Path, known: &Revocations) -> anyhow::Result<()> {
     let heard = [known.lists(), known.superseded()].concat();
     let is_ours = |list: &&RevocationList| Some(*list.authority()) == authority.public_key();
     let lists: Vec<_> = file.iter().chain(&heard).filter(is_ours).collect();
-    let newer = |a, b| {
-        if RevocationList::is_newer_than(b, a) {
-            b
-        } else {
-            a
-        }
+    let newer = |a, b| match RevocationList::is_newer_than(b, a) {
+        true => b,
+        false => a,
     };
     let Some(newest) = lists.iter().copied().reduce(newer) else {
         return Ok(());

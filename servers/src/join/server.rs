@@ -22,9 +22,9 @@ pub(super) async fn serve(node: Node, dir: PathBuf, listener: TcpListener) {
         if slot.is_none() {
             slot = acceptor.slot().await;
         }
-        let (own, dir) = (node.clone(), dir.clone());
+        let (issuer, dir) = (node.clone(), dir.clone());
         node.spawn(async move {
-            if let Err(error) = answer(&own, &dir, stream, peer).await {
+            if let Err(error) = answer(&issuer, &dir, stream, peer).await {
                 info!(%peer, "an attempt to join has failed: {error:#}");
             }
             drop(slot);

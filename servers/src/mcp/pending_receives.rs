@@ -28,7 +28,7 @@ impl PendingReceives {
     pub(super) fn begin(&self, id: &RequestId, access: &Access) -> CancellationToken {
         let token = CancellationToken::new();
         let mut calls = self.0.lock();
-        calls.retain(|own| !own.token.is_cancelled());
+        calls.retain(|call| !call.token.is_cancelled());
         // No cancellation can name a longer id.
         if !is_too_long(id) {
             calls.push(Entry {
@@ -48,10 +48,10 @@ impl PendingReceives {
         let Ok(cancelled) = serde_json::from_slice::<CancelledNotification>(message) else {
             return;
         };
-        for own in self.0.lock().iter() {
-            let is_named = cancelled.params.request_id.as_ref() == Some(&own.id);
-            if is_named && own.access.is_same(access) {
-                own.token.cancel();
+        for call in self.0.lock().iter() {
+            let is_named = cancelled.params.request_id.as_ref() == Some(&call.id);
+            if is_named && call.access.is_same(access) {
+                call.token.cancel();
             }
         }
     }

@@ -94,7 +94,7 @@ impl ResourceUri {
             Self::LastMessage(topic) => {
                 let scope = caller.publish_scope(None)?;
                 let followed = shared.inboxes.last_message(caller, &scope, &topic)?;
-                let seen = followed.seen().borrow().clone();
+                let seen = followed.seen.borrow().clone();
                 let last = LastMessageResult {
                     topic: topic.to_string(),
                     seen: seen.count,
@@ -141,11 +141,11 @@ impl ResourceUri {
             (Self::Nodes, Event::NodeUp { .. } | Event::NodeDown { .. }) => true,
             (Self::Topics, Event::Joined { .. } | Event::Left { .. }) => true,
             (
-                Self::Members(own),
+                Self::Members(listed),
                 Event::Joined { pattern, .. }
                 | Event::Left { pattern, .. }
                 | Event::Updated { pattern, .. },
-            ) => own.is_literal() || own == pattern,
+            ) => listed.is_literal() || listed == pattern,
             _ => false,
         }
     }

@@ -89,10 +89,8 @@ impl ServerHandler for Handler {
         };
         let given = request.arguments.unwrap_or_default();
         let result = call.call(&request.name, given).await;
-        let unknown = || {
-            let problem = format!("unknown tool {:?}", request.name);
-            ErrorData::invalid_params(problem, None)
-        };
+        let unknown =
+            || ErrorData::invalid_params(format!("unknown tool {:?}", request.name), None);
         result.map(Into::into).ok_or_else(unknown)
     }
 
@@ -119,8 +117,7 @@ impl ServerHandler for Handler {
         context: RequestContext<RoleServer>,
     ) -> Result<ReadResourceResponse, ErrorData> {
         let uri = &request.uri;
-        let named = ResourceUri::parse(uri).ok_or(ReadError::Unknown);
-        let named = named.map_err(|error| error.answer(Some(uri)))?;
+        let named = ResourceUri::parse(uri).ok_or_else(|| ReadError::Unknown.answer(Some(uri)))?;
         let read = named.read(&self.shared, &self.caller, uri);
         let read = context.ct.run_until_cancelled(read).await;
         let read = read.ok_or_else(|| ErrorData::internal_error("cancelled", None))?;

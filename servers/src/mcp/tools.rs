@@ -4,7 +4,6 @@
 //! may do.
 
 pub(super) mod calls;
-mod found_inbox;
 mod tool_schema;
 
 use std::sync::{Arc, LazyLock};

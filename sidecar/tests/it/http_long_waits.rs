@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidings::config::{Count, Overflow, Time};
+use tidings::config::{Count, Time};
 use tidings::{Config, Inbox, Session, SessionOptions};
 use tidings_sidecar::HttpConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,7 +15,6 @@ use crate::http::HttpServer;
 fn stalled_subscriber(server: &HttpServer) -> (Session, Inbox) {
     let mut options = SessionOptions::default();
     options.mailbox.messages_max = Count::of::<1>();
-    options.mailbox.overflow = Overflow::Wait;
     let (session, inbox) = server.node.session(options).unwrap();
     session.subscribe(&"jobs".parse().unwrap()).unwrap();
     (session, inbox)

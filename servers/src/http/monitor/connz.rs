@@ -3,30 +3,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use serde::de::IntoDeserializer;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
 use super::format::{ListRange, flag, format_duration, format_time, number};
 use super::subsz::describe_subscription;
-use crate::gateway::{ConnectionSnapshot, Subscription, subscriptions};
+use crate::gateway::{Clients, ConnectionSnapshot, Subscription, subscriptions};
 use crate::http::caller::ClusterObserver;
 use crate::http::error::Error;
+use crate::http::extract::Query;
 use crate::http::state::HttpState;
 
-#[derive(Debug, Clone, Copy, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+#[serde(default)]
 pub(super) struct ConnzQuery {
-    #[serde(default)]
     sort: Sort,
     #[serde(flatten)]
     range: ListRange,
-    #[serde(default)]
     state: Which,
-    #[serde(default)]
     subs: Listed,
-    #[serde(default, deserialize_with = "one")]
+    #[serde(deserialize_with = "one")]
     cid: Option<u64>,
 }
 
@@ -97,108 +95,82 @@ enum Which {
 pub(super) async fn connz(
     _: ClusterObserver,
     State(state): State<HttpState>,
-    query: Result<Query<ConnzQuery>, QueryRejection>,
+    Query(query): Query<ConnzQuery>,
 ) -> Result<Json<Value>, Error> {
-    let Query(query) = query?;
     let is_of_gone = matches!(query.sort, Sort::Stop | Sort::Reason);
     if is_of_gone && query.state != Which::Closed {
         return Err(Error::bad_request(
             "sort by stop or reason only with state=closed",
         ));
     }
-    let builder = state.builder.clone();
-    let selecting = state.clone();
-    let page = builder.build(move || Page::new(&selecting, &query)).await?;
+    let (builder, range) = (state.builder.clone(), query.range.bounded());
+    let clients = state.clients.clone();
+    let select = move || {
+        let all = sorted(&clients, &query);
+        (all.len(), range.of(all))
+    };
+    let (total, page) = builder.build(select).await?;
     let subscriptions = match query.subs {
         Listed::Nothing => BTreeMap::new(),
-        Listed::Subjects | Listed::Details => page.subscriptions(&state).await,
+        Listed::Subjects | Listed::Details => subscriptions_of(&page, &state.clients).await,
     };
-    let answer = move || Json(page.answer(&state, query.subs, &subscriptions));
-    Ok(builder.build(answer).await?)
-}
-
-/// The requested part of the list.
-struct Page {
-    total: usize,
-    range: ListRange,
-    connections: Vec<ConnectionSnapshot>,
-}
-
-impl Page {
-    fn new(state: &HttpState, query: &ConnzQuery) -> Self {
-        let mut all: Vec<ConnectionSnapshot> = Vec::new();
-        if query.state != Which::Closed {
-            let open = state.clients.open();
-            all.extend(open.iter().map(|record| record.snapshot()));
-        }
-        if query.state != Which::Open {
-            all.extend(state.clients.gone());
-        }
-        all.retain(|snapshot| query.cid.is_none_or(|cid| snapshot.id == cid));
-        sort(&mut all, query.sort);
-        let range = query.range.bounded();
-        Self {
-            total: all.len(),
-            range,
-            connections: range.of(all),
-        }
-    }
-
-    /// Returns the subscriptions of the clients that have any.
-    async fn subscriptions(&self, state: &HttpState) -> BTreeMap<u64, Vec<Subscription>> {
-        let ids: BTreeSet<_> = self.connections.iter().map(|own| own.id).collect();
-        let open = state.clients.open().into_iter();
-        let open = open.filter(|record| ids.contains(&record.id));
-        let parts = open.map(|record| (record, 0..SUBSCRIPTIONS_MAX));
-        let all = subscriptions(parts.collect()).await.into_iter();
-        let all = all.filter(|(_, own)| !own.is_empty());
-        all.map(|(record, own)| (record.id, own)).collect()
-    }
-
-    fn answer(
-        self,
-        state: &HttpState,
-        listed: Listed,
-        subscriptions: &BTreeMap<u64, Vec<Subscription>>,
-    ) -> Value {
+    let answer = move || {
         let now = state.node.unix_time();
-        let connections = self.connections.into_iter().map(|snapshot| {
+        let connections = page.into_iter().map(|snapshot| {
             let id = snapshot.id;
             let mut connection = describe(snapshot, now);
-            if let Some(own) = subscriptions.get(&id) {
-                let own = own.iter();
-                let (name, list) = match listed {
-                    Listed::Details => (
-                        "subscriptions_list_detail",
-                        own.map(|own| describe_subscription(id, own)).collect(),
-                    ),
-                    _ => (
-                        "subscriptions_list",
-                        own.map(|own| own.pattern.as_str()).collect(),
-                    ),
-                };
-                connection[name] = list;
+            if let Some(list) = subscriptions.get(&id).map(|list| list.iter()) {
+                if query.subs == Listed::Details {
+                    let details = list.map(|one| describe_subscription(id, one));
+                    connection["subscriptions_list_detail"] = details.collect();
+                } else {
+                    let subjects = list.map(|one| one.pattern.as_str());
+                    connection["subscriptions_list"] = subjects.collect();
+                }
             }
             connection
         });
-        let connections: Vec<_> = connections.collect();
-        json!({
+        Json(json!({
             "server_id": state.id(),
             "now": format_time(now),
             "num_connections": connections.len(),
-            "total": self.total,
-            "offset": self.range.offset,
-            "limit": self.range.limit,
-            "connections": connections,
-        })
-    }
+            "total": total,
+            "offset": range.offset,
+            "limit": range.limit,
+            "connections": Value::from_iter(connections),
+        }))
+    };
+    Ok(builder.build(answer).await?)
 }
 
-fn sort(all: &mut [ConnectionSnapshot], by: Sort) {
+/// Returns the subscriptions of those clients on a page that have any.
+async fn subscriptions_of(
+    page: &[ConnectionSnapshot],
+    clients: &Clients,
+) -> BTreeMap<u64, Vec<Subscription>> {
+    let ids: BTreeSet<_> = page.iter().map(|snapshot| snapshot.id).collect();
+    let open = clients.open().into_iter();
+    let open = open.filter(|record| ids.contains(&record.id));
+    let parts = open.map(|record| (record, 0..SUBSCRIPTIONS_MAX));
+    let all = subscriptions(parts.collect()).await.into_iter();
+    let all = all.filter(|(_, list)| !list.is_empty());
+    all.map(|(record, list)| (record.id, list)).collect()
+}
+
+/// Returns the connections that the query asks for, in its order.
+fn sorted(clients: &Clients, query: &ConnzQuery) -> Vec<ConnectionSnapshot> {
+    let mut all: Vec<ConnectionSnapshot> = Vec::new();
+    if query.state != Which::Closed {
+        all.extend(clients.open().iter().map(|record| record.snapshot()));
+    }
+    if query.state != Which::Open {
+        all.extend(clients.gone());
+    }
+    all.retain(|snapshot| query.cid.is_none_or(|cid| snapshot.id == cid));
     all.sort_by_key(|snapshot| snapshot.id);
     let mut most =
         |of: fn(&ConnectionSnapshot) -> u64| all.sort_by_key(|snapshot| Reverse(of(snapshot)));
-    match by {
+    match query.sort {
         Sort::Cid | Sort::Start => {}
         Sort::Subs => most(|snapshot| snapshot.subscriptions as u64),
         Sort::Pending => most(|snapshot| snapshot.pending_bytes as u64),
@@ -213,6 +185,7 @@ fn sort(all: &mut [ConnectionSnapshot], by: Sort) {
         Sort::Stop => all.sort_by_key(|snapshot| snapshot.stopped),
         Sort::Reason => all.sort_by_key(|snapshot| snapshot.reason),
     }
+    all
 }
 
 /// Describes a connection. Leaves out fields without a value.

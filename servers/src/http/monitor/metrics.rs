@@ -9,7 +9,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::{MetricType, info::Info};
 use prometheus_client::registry::{Registry, Unit};
 
-use super::metrics_format::MetricsFormat;
+use super::metrics_format::{MetricsFormat, to_prometheus};
 use crate::http::drops;
 use crate::http::state::HttpState;
 use crate::log::LostLines;
@@ -25,12 +25,15 @@ pub(super) fn text(state: HttpState, format: MetricsFormat) -> Result<String, fm
     registry.register_collector(Box::new(state));
     let mut text = String::new();
     encode(&mut text, &registry)?;
-    Ok(format.convert(text))
+    Ok(match format {
+        MetricsFormat::Prometheus => to_prometheus(&text),
+        MetricsFormat::OpenMetrics => text,
+    })
 }
 
 impl Collector for HttpState {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut to = Writer { encoder };
+        let mut to = Writer(encoder);
         let stats = self.node.stats();
         let membership = stats.membership;
         let transport = stats.transport.unwrap_or_default();
@@ -109,11 +112,8 @@ impl Collector for HttpState {
         to.counter("rate_limited", help, stats.denied_rate)?;
         let policy = self.node.policies().and_then(|all| all.newest());
         let help = "The version of the cluster's policy, or 0 if the node knows none";
-        to.gauge(
-            "policy_version",
-            help,
-            policy.map_or(0, |own| own.version()),
-        )?;
+        let version = policy.map_or(0, |policy| policy.version());
+        to.gauge("policy_version", help, version)?;
         to.gauge("kept_messages", "Messages that are kept now", stats.kept)?;
         let help = "Kept messages of other nodes for which this node had no room";
         to.counter("kept_refused", help, stats.kept_refused)?;
@@ -121,24 +121,15 @@ impl Collector for HttpState {
         to.counter("spans_dropped", help, stats.spans_dropped)?;
         if self.metrics.has_names() {
             let usage = self.node.usage();
-            let topics = usage.topics.iter().take(self.metrics.topics_max.get());
-            to.usage(
-                "topic",
-                topics.map(|((scope, topic), counts)| {
-                    (
-                        [("scope", scope.as_str()), ("topic", topic.as_str())],
-                        counts,
-                    )
-                }),
-            )?;
-            let identities = usage
-                .identities
-                .iter()
-                .take(self.metrics.identities_max.get());
-            to.usage(
-                "identity",
-                identities.map(|(name, counts)| ([("identity", name.as_str())], counts)),
-            )?;
+            let topics = usage.topics.iter().map(|((scope, topic), counts)| {
+                let labels = [("scope", scope.as_str()), ("topic", topic.as_str())];
+                (labels, counts)
+            });
+            to.usage("topic", topics.take(self.metrics.topics_max.get()))?;
+            let identities = usage.identities.iter();
+            let identities = identities.take(self.metrics.identities_max.get());
+            let rows = identities.map(|(name, counts)| ([("identity", name.as_str())], counts));
+            to.usage("identity", rows)?;
         }
         let help = "Clients and callers that did not show who they are";
         let failures = self.identities.failures();
@@ -218,9 +209,7 @@ impl Collector for HttpState {
     }
 }
 
-struct Writer<'a> {
-    encoder: DescriptorEncoder<'a>,
-}
+struct Writer<'a>(DescriptorEncoder<'a>);
 
 impl Writer<'_> {
     fn metric(
@@ -231,7 +220,7 @@ impl Writer<'_> {
         metric: &impl EncodeMetric,
     ) -> fmt::Result {
         let kind = metric.metric_type();
-        metric.encode(self.encoder.encode_descriptor(name, help, unit, kind)?)
+        metric.encode(self.0.encode_descriptor(name, help, unit, kind)?)
     }
 
     fn gauge(&mut self, name: &str, help: &str, value: impl TryInto<i64>) -> fmt::Result {
@@ -256,7 +245,7 @@ impl Writer<'_> {
         values: &Distribution,
     ) -> fmt::Result {
         let kind = MetricType::Histogram;
-        let mut metric = self.encoder.encode_descriptor(name, help, unit, kind)?;
+        let mut metric = self.0.encode_descriptor(name, help, unit, kind)?;
         let count = values.buckets.iter().map(|(_, count)| count).sum();
         metric.encode_histogram::<NoLabelSet>(values.sum, count, &values.buckets, None)
     }
@@ -267,36 +256,26 @@ impl Writer<'_> {
         by: &str,
         rows: impl Iterator<Item = ([(&'a str, &'a str); LABELS], &'a Published)> + Clone,
     ) -> fmt::Result {
-        for (what, is_bytes) in [("messages", false), ("bytes", true)] {
-            let name = format!("{by}_{what}");
-            let help = format!("The {what} published on this node, for each busy {by}");
-            let kind = MetricType::Counter;
-            let mut family = self.encoder.encode_descriptor(&name, &help, None, kind)?;
-            for (labels, counts) in rows.clone() {
-                let count = if is_bytes {
-                    counts.bytes
-                } else {
-                    counts.messages
-                };
-                ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
-            }
-        }
-        Ok(())
+        let help = |what| format!("The {what} published on this node, for each busy {by}");
+        let messages = rows.clone().map(|(labels, all)| (labels, all.messages));
+        self.family(&format!("{by}_messages"), &help("messages"), messages)?;
+        let bytes = rows.map(|(labels, all)| (labels, all.bytes));
+        self.family(&format!("{by}_bytes"), &help("bytes"), bytes)
     }
 
-    fn counters(
+    fn counters(&mut self, name: &str, help: &str, by: &str, rows: &[(&str, u64)]) -> fmt::Result {
+        let rows = rows.iter().map(|&(label, count)| ([(by, label)], count));
+        self.family(name, help, rows)
+    }
+
+    fn family<'a, const LABELS: usize>(
         &mut self,
         name: &str,
         help: &str,
-        label: &'static str,
-        values: &[(&'static str, u64)],
+        mut rows: impl Iterator<Item = ([(&'a str, &'a str); LABELS], u64)>,
     ) -> fmt::Result {
         let kind = MetricType::Counter;
-        let mut family = self.encoder.encode_descriptor(name, help, None, kind)?;
-        for (value_of_label, count) in values {
-            let labels = [(label, *value_of_label)];
-            ConstCounter::new(*count).encode(family.encode_family(&labels)?)?;
-        }
-        Ok(())
+        let mut family = self.0.encode_descriptor(name, help, None, kind)?;
+        rows.try_for_each(|(labels, n)| ConstCounter::new(n).encode(family.encode_family(&labels)?))
     }
 }

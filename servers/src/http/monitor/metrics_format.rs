@@ -1,7 +1,5 @@
 //! The text formats of metrics, and the choice between them.
 
-use std::fmt::Write;
-
 use axum::http::HeaderMap;
 use axum::http::header::ACCEPT;
 
@@ -54,19 +52,13 @@ impl MetricsFormat {
             Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
         }
     }
-
-    /// Converts metrics from the text of OpenMetrics to this format.
-    pub(super) fn convert(self, open_metrics: String) -> String {
-        match self {
-            Self::Prometheus => to_prometheus(&open_metrics),
-            Self::OpenMetrics => open_metrics,
-        }
-    }
 }
 
+/// Converts the text of OpenMetrics to that of Prometheus.
+///
 /// OpenMetrics describes families, Prometheus describes samples: the counter `a` is `a_total` there.
 /// It knows neither units nor information metrics.
-fn to_prometheus(open_metrics: &str) -> String {
+pub(super) fn to_prometheus(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len());
     let mut help = "";
     for line in open_metrics.lines() {
@@ -80,11 +72,7 @@ fn to_prometheus(open_metrics: &str) -> String {
                 "info" => ("_info", "gauge"),
                 _ => ("", kind),
             };
-            // Writing to a string does not fail.
-            let _ = write!(
-                text,
-                "# HELP {family}{suffix} {help}\n# TYPE {family}{suffix} {kind}\n"
-            );
+            text += &format!("# HELP {family}{suffix} {help}\n# TYPE {family}{suffix} {kind}\n");
         } else if !line.starts_with('#') {
             text.extend([line, "\n"]);
         }

@@ -2,8 +2,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -11,6 +10,7 @@ use super::format::{ListRange, flag, format_time};
 use crate::gateway::{ConnectionRecord, Subscription, subscriptions};
 use crate::http::caller::ClusterObserver;
 use crate::http::error::Error;
+use crate::http::extract::Query;
 use crate::http::state::HttpState;
 
 #[derive(Debug, Deserialize)]
@@ -25,9 +25,8 @@ pub(super) struct SubszQuery {
 pub(super) async fn subsz(
     _: ClusterObserver,
     State(state): State<HttpState>,
-    query: Result<Query<SubszQuery>, QueryRejection>,
+    Query(query): Query<SubszQuery>,
 ) -> Result<Json<Value>, Error> {
-    let Query(query) = query?;
     let mut answer = summary(&state);
     if query.subs {
         let range = query.range.bounded();
@@ -35,14 +34,14 @@ pub(super) async fn subsz(
         answer["total"] = answer["num_subscriptions"].clone();
         answer["offset"] = range.offset.into();
         answer["limit"] = range.limit.into();
-        let own = asked.iter().flat_map(|(record, own)| {
-            own.iter().map(|own| {
-                let mut subscription = describe_subscription(record.id, own);
+        let list = asked.iter().flat_map(|(record, of_client)| {
+            of_client.iter().map(|one| {
+                let mut subscription = describe_subscription(record.id, one);
                 subscription["account"] = record.scope().into();
                 subscription
             })
         });
-        answer["subscriptions_list"] = own.collect();
+        answer["subscriptions_list"] = list.collect();
     }
     Ok(Json(answer))
 }

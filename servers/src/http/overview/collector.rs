@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use tidings::Node;
 use tidings::view::NodeRun;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -19,28 +18,17 @@ pub(super) type Reports = HashMap<NodeRun, (Instant, Arc<Report>)>;
 
 /// Has at most one open question to each node. An answer that is late for its round counts for the
 /// next, because an overloaded node is the one that people want to see.
+#[derive(Default)]
 pub(super) struct Collector<'a> {
-    node: &'a Node,
-    reporter: &'a Reporter,
     asked: HashSet<NodeRun>,
     answers: FuturesUnordered<BoxFuture<'a, (NodeRun, Option<Report>)>>,
     reports: Reports,
 }
 
 impl<'a> Collector<'a> {
-    pub(super) fn new(node: &'a Node, reporter: &'a Reporter) -> Self {
-        Self {
-            node,
-            reporter,
-            asked: HashSet::new(),
-            answers: FuturesUnordered::new(),
-            reports: Reports::new(),
-        }
-    }
-
     /// Asks this node and its live peers, and waits a short time for their answers.
-    pub(super) async fn round(&mut self) -> Reports {
-        self.ask();
+    pub(super) async fn round(&mut self, reporter: &'a Reporter) -> Reports {
+        self.ask(reporter);
         let until = Instant::now() + ROUND_MAX;
         while let Ok(Some((run, report))) = timeout_at(until, self.answers.next()).await {
             self.asked.remove(&run);
@@ -53,15 +41,14 @@ impl<'a> Collector<'a> {
         reports.clone()
     }
 
-    fn ask(&mut self) {
-        let mut nodes = self.node.nodes();
+    fn ask(&mut self, reporter: &'a Reporter) {
+        let mut nodes = reporter.node.nodes();
         nodes.retain(|one| one.live);
         nodes.sort_by_key(|one| !one.is_self);
         nodes.truncate(NODES_MAX);
         let question = Question {
             links_max: LINKS_MAX / nodes.len().max(1),
         };
-        let reporter = self.reporter;
         for run in nodes.into_iter().map(|one| one.run) {
             if self.asked.insert(run.clone()) {
                 let answer = async move {

@@ -17,7 +17,7 @@ type LocalQuestion = (Question, oneshot::Sender<Report>);
 
 #[derive(Debug)]
 pub(super) struct Reporter {
-    node: Node,
+    pub(super) node: Node,
     /// Holds one question. The collector waits while it is full.
     local: mpsc::Sender<LocalQuestion>,
 }

@@ -100,10 +100,7 @@ impl Sample {
                 from: from.clone(),
                 to: link.peer.clone(),
                 round_trip_us: link.up.as_ref().map(|up| up.round_trip.as_micros() as u64),
-                missing_s: link
-                    .missing
-                    .as_ref()
-                    .map(|missing| missing.duration.as_secs()),
+                missing_s: link.missing.as_ref().map(|gap| gap.duration.as_secs()),
                 sent_per_s: Some(rate(before, link.carried.sent, self.at - old.at)),
                 queued_bytes: link.queued_bytes,
                 lost: link.dropped_frames.saturating_add(link.lost_frames_there),

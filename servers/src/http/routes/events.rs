@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::http::header::{CACHE_CONTROL, CONNECTION};
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
@@ -10,18 +11,22 @@ use futures::{Stream, StreamExt};
 
 use crate::http::server::LongLivedResponse;
 
-/// Sends these events as they come.
-pub(super) fn response(events: impl Stream<Item = Event> + Send + 'static) -> Response {
+/// Sends these events as they come, and keeps `held` until the response ends.
+pub(super) fn response(
+    events: impl Stream<Item = Event> + Send + 'static,
+    held: impl Send + 'static,
+) -> Response {
     let headers = [
         (CACHE_CONTROL, "no-store"),
         // The events end only when there can be no more, for example
         // because the node leaves. So the connection ends with them.
         (CONNECTION, "close"),
     ];
-    let events = Sse::new(events.map(Ok::<_, Infallible>));
-    let mut response = (headers, events).into_response();
-    response.extensions_mut().insert(LongLivedResponse);
-    response
+    let events = Sse::new(events.map(move |event| {
+        let _ = &held;
+        Ok::<_, Infallible>(event)
+    }));
+    (Extension(LongLivedResponse), headers, events).into_response()
 }
 
 /// The longest silence, after which a route sends [`Event::DEFAULT_KEEP_ALIVE`]. The routes do this

@@ -4,15 +4,15 @@ use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{HeaderMap, Method, StatusCode};
+use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::StreamExt;
 
 use super::body;
-use super::json_body::without_byte_order_mark;
 use crate::common::caller::Caller;
 use crate::http::error::Error;
+use crate::http::extract::without_byte_order_mark;
 use crate::http::server::{Connection, LongLivedResponse};
 use crate::http::state::HttpState;
 use crate::mcp::{body_bytes_max, parsed_bytes};
@@ -29,7 +29,10 @@ pub(super) async fn serve(
     request: Request,
 ) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
-    if state.node.leaving().is_cancelled() && is_listening(&parts.headers) {
+    // The protocol requires this header.
+    let method = parts.headers.get("mcp-method");
+    let is_listening = method.is_some_and(|method| method == "subscriptions/listen");
+    if is_listening && state.node.leaving().is_cancelled() {
         // The client would reconnect again and again, and get the final result each time.
         return Err(Error::unavailable(
             "this node is leaving the cluster: connect to another one",
@@ -47,7 +50,7 @@ pub(super) async fn serve(
     };
     let content = content.slice_ref(without_byte_order_mark(&content));
     let more = parsed_bytes(&content);
-    let more = more.map_err(|e| Error::new(StatusCode::PAYLOAD_TOO_LARGE, e.to_string()))?;
+    let more = more.map_err(|e| Error::new(StatusCode::PAYLOAD_TOO_LARGE, e))?;
     body::admit(&held, more, content.len() + more)?;
     held.set(held.bytes() + more);
     drop(session);
@@ -63,13 +66,5 @@ pub(super) async fn serve(
         let _ = (&guard, &under_way, &held);
         part
     });
-    let mut response = (head, Body::from_stream(parts)).into_response();
-    response.extensions_mut().insert(LongLivedResponse);
-    Ok(response)
-}
-
-/// Whether the request asks to listen. The protocol requires this header.
-fn is_listening(headers: &HeaderMap) -> bool {
-    let method = headers.get("mcp-method");
-    method.is_some_and(|method| method == "subscriptions/listen")
+    Ok((head, Extension(LongLivedResponse), Body::from_stream(parts)).into_response())
 }

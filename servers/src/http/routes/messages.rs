@@ -4,8 +4,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::rejection::{PathRejection, QueryRejection};
-use axum::extract::{Path, Query, State};
+use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::response::sse::Event;
@@ -23,6 +22,7 @@ use tokio::time::sleep;
 use super::events::{self, HEARTBEAT, LAST_EVENT_ID};
 use crate::common::caller::Caller;
 use crate::http::error::Error;
+use crate::http::extract::{Path, Query};
 use crate::http::feeds::{FeedReader, Feeds};
 use crate::http::state::HttpState;
 use crate::log::with_cause;
@@ -39,19 +39,16 @@ pub(super) struct MessagesQuery {
 pub(super) async fn follow(
     State(state): State<HttpState>,
     caller: Caller,
-    pattern: Result<Path<Pattern>, PathRejection>,
-    query: Result<Query<MessagesQuery>, QueryRejection>,
+    Path(pattern): Path<Pattern>,
+    Query(MessagesQuery { scope, linger }): Query<MessagesQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
-    let (Path(pattern), Query(MessagesQuery { scope, linger })) = (pattern?, query?);
     let scope = caller.publish_scope(scope)?;
-    let last = headers
-        .get(LAST_EVENT_ID)
-        .filter(|id| !id.is_empty())
-        .map(|id| {
-            let id = id.to_str().ok().and_then(parse_id);
-            id.ok_or_else(|| Error::bad_request("Last-Event-ID is not the ID of a message"))
-        });
+    let last = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty());
+    let last = last.map(|id| {
+        let id = id.to_str().ok().and_then(parse_id);
+        id.ok_or_else(|| Error::bad_request("Last-Event-ID is not the ID of a message"))
+    });
     let last = last.transpose()?;
     let place = state.watchers.acquire()?;
     let resumed = last.and_then(|(id, position)| {
@@ -73,18 +70,12 @@ pub(super) async fn follow(
         first.push(event("missed", &json!({ "messages": null }), &reader));
     }
     let everywhere = reader.feed.session.everywhere(BARRIER_MAX).await.is_ok();
-    first.push(event(
-        "subscribed",
-        &json!({ "everywhere": everywhere }),
-        &reader,
-    ));
-    let rest = unfold(
-        (reader, state.feeds, place),
-        async |(mut reader, feeds, place)| {
-            Some((next(&mut reader, &feeds).await?, (reader, feeds, place)))
-        },
-    );
-    Ok(events::response(iter(first).chain(rest)))
+    let subscribed = json!({ "everywhere": everywhere });
+    first.push(event("subscribed", &subscribed, &reader));
+    let rest = unfold((reader, state.feeds), async |(mut reader, feeds)| {
+        Some((next(&mut reader, &feeds).await?, (reader, feeds)))
+    });
+    Ok(events::response(iter(first).chain(rest), place))
 }
 
 fn subscribe(
@@ -105,14 +96,12 @@ fn subscribe(
         feeds.end_idle(|feed, _| feed.session.access().is_same(&caller.access));
         caller.node.session(options)
     });
-    let (session, inbox) = opened.map_err(|error| Error::unavailable(error.to_string()))?;
+    let (session, inbox) = opened.map_err(Error::unavailable)?;
     session.show_senders();
     match session.subscribe(&pattern) {
         Ok(_) => Ok(feeds.add(session, inbox, pattern)),
         Err(SubscribeError::Denied(denied)) => Err(denied.into()),
-        Err(error @ SubscribeError::TopicTooLong { .. }) => {
-            Err(Error::bad_request(error.to_string()))
-        }
+        Err(error @ SubscribeError::TopicTooLong { .. }) => Err(Error::bad_request(error)),
         Err(error) => Err(Error::unavailable(with_cause(&error))),
     }
 }

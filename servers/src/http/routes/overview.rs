@@ -1,13 +1,12 @@
 //! The overview of the cluster as server-sent events, cut down to what the caller may see.
 
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::response::Response;
 use axum::response::sse::Event;
 use futures::stream::unfold;
 use tidings::access::Visibility;
 use tidings::{Pattern, Scope};
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 
 use super::events;
 use super::topic::ScopeQuery;
@@ -15,18 +14,19 @@ use crate::api::OverviewAnswer;
 use crate::common::caller::Caller;
 use crate::common::long_answers::LongAnswerPool;
 use crate::http::error::Error;
+use crate::http::extract::Query;
 use crate::http::overview::Latest;
 use crate::http::state::HttpState;
 
 pub(super) async fn follow(
     State(state): State<HttpState>,
     caller: Caller,
-    query: Result<Query<ScopeQuery>, QueryRejection>,
+    Query(ScopeQuery { scope }): Query<ScopeQuery>,
 ) -> Result<Response, Error> {
-    let Query(ScopeQuery { scope }) = query?;
+    let scope = caller.readable_scopes(scope)?;
+    let place = state.watchers.acquire()?;
     let viewer = Viewer {
-        scope: caller.readable_scopes(scope)?,
-        _place: state.watchers.acquire()?,
+        scope,
         latest: state.overviews.watch(),
         builder: state.builder,
         caller,
@@ -34,7 +34,7 @@ pub(super) async fn follow(
     let events = unfold(viewer, async |mut viewer| {
         Some((viewer.next().await?, viewer))
     });
-    Ok(events::response(events))
+    Ok(events::response(events, place))
 }
 
 struct Viewer {
@@ -43,7 +43,6 @@ struct Viewer {
     scope: Option<Scope>,
     latest: watch::Receiver<Latest>,
     builder: LongAnswerPool,
-    _place: OwnedSemaphorePermit,
 }
 
 impl Viewer {

@@ -1,8 +1,7 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::rejection::{PathRejection, QueryRejection};
-use axum::extract::{Path, Query, State};
+use axum::extract::State;
 use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -21,6 +20,7 @@ use crate::common::audience;
 use crate::common::caller::Caller;
 use crate::gateway::SERVICE_PREFIX;
 use crate::http::error::Error;
+use crate::http::extract::{Path, Query};
 use crate::http::server::{ANSWER_MAX, Connection};
 use crate::http::state::HttpState;
 
@@ -42,24 +42,22 @@ pub(super) async fn publish(
     State(state): State<HttpState>,
     Extension(connection): Extension<Arc<Connection>>,
     caller: Caller,
-    topic: Result<Path<Topic>, PathRejection>,
-    query: Result<Query<PublishQuery>, QueryRejection>,
+    Path(topic): Path<Topic>,
+    Query(query): Query<PublishQuery>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Error> {
-    let Path(topic) = topic?;
     if topic.as_str().starts_with(SERVICE_PREFIX) {
         let problem = format!("topics that begin with {SERVICE_PREFIX} are reserved for the node");
         return Err(Error::bad_request(problem));
     }
-    let Query(query) = query?;
     let headers = message_headers(&headers).map_err(Error::bad_request)?;
     let (reach, node, member) = (&query.reach, &query.node, &query.member);
     let to = match (reach.as_deref(), node.as_deref(), member.as_deref()) {
         (None, None, None) => audience::from_headers(&headers),
         (reach, node, member) => audience::from_parts(reach, node, member),
     };
-    let to = to.map_err(|e| Error::bad_request(e.to_string()))?;
+    let to = to.map_err(Error::bad_request)?;
     let is_assured = query.assured.is_some() || headers.get(ASSURED_HEADER).is_some();
     let assured = is_assured.then(|| assured_options::read(&headers, query.assured, &to));
     let assured = assured.transpose().map_err(Error::bad_request)?;
@@ -84,9 +82,8 @@ pub(super) async fn publish(
         message = message.requiring_members(members);
     }
     if let Some(options) = assured {
-        let outcomes = session
-            .broadcast_assured(message, options)
-            .map_err(refusal)?;
+        let outcomes = session.broadcast_assured(message, options);
+        let outcomes = outcomes.map_err(refusal)?;
         // The node now counts the message where it waits.
         drop(held);
         return Ok(Json(AssuredAnswer::from(outcomes.await)).into_response());
@@ -95,8 +92,7 @@ pub(super) async fn publish(
         to,
         ..BroadcastOptions::default()
     };
-    let published = session.broadcast_with(message, options);
-    let receipt = published.map_err(refusal)?;
+    let receipt = session.broadcast_with(message, options).map_err(refusal)?;
     drop(held);
     if receipt.must_wait() {
         // The time limit holds for all subscribers together.

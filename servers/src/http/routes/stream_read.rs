@@ -1,8 +1,6 @@
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::rejection::{PathRejection, QueryRejection};
-use axum::extract::{Path, Query, State};
+use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::sse::Event;
 use axum::response::{IntoResponse, Response};
@@ -14,13 +12,13 @@ use futures::stream::{once, unfold};
 use serde::Deserialize;
 use serde_json::json;
 use tidings::streams::{FollowError, Followed, Following, StreamEnd, StreamId};
-use tidings::{Node, Scope, Session};
-use tokio::sync::OwnedSemaphorePermit;
+use tidings::{Node, Scope};
 use tokio::time::timeout;
 
 use super::events::{self, HEARTBEAT, LAST_EVENT_ID};
 use crate::common::caller::Caller;
 use crate::http::error::Error;
+use crate::http::extract::{Path, Query};
 use crate::http::state::HttpState;
 
 #[derive(Debug, Deserialize)]
@@ -35,13 +33,11 @@ pub(super) struct FollowQuery {
 pub(super) async fn follow(
     State(state): State<HttpState>,
     caller: Caller,
-    id: Result<Path<String>, PathRejection>,
-    query: Result<Query<FollowQuery>, QueryRejection>,
+    Path(id): Path<String>,
+    Query(query): Query<FollowQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
-    let Path(id) = id?;
-    let id = StreamId::parse(&id).map_err(|e| Error::bad_request(e.to_string()))?;
-    let Query(query) = query?;
+    let id = StreamId::parse(&id).map_err(Error::bad_request)?;
     let from = match headers.get(LAST_EVENT_ID).map(|last| last.to_str()) {
         None => query.from,
         // Browsers reconnect after the end of a stream. This status stops them.
@@ -59,8 +55,6 @@ pub(super) async fn follow(
         node: state.node.clone(),
         following,
         is_over: false,
-        _session: session,
-        _place: place,
     };
     // Wait for the first event for a short time, because an error is best reported as a status.
     // Later errors are sent as events.
@@ -71,7 +65,8 @@ pub(super) async fn follow(
     let rest = unfold(stream, async |mut stream| {
         Some((stream.next().await?, stream))
     });
-    Ok(events::response(once(ready(first)).chain(rest)))
+    let events = once(ready(first)).chain(rest);
+    Ok(events::response(events, (session, place)))
 }
 
 /// The events for one caller.
@@ -79,9 +74,6 @@ struct StreamEvents {
     node: Node,
     following: Following,
     is_over: bool,
-    /// The session through which the stream is followed.
-    _session: Arc<Session>,
-    _place: OwnedSemaphorePermit,
 }
 
 impl StreamEvents {
@@ -90,9 +82,8 @@ impl StreamEvents {
         if self.is_over {
             return None;
         }
-        let leaving = self.node.leaving().clone();
         let next = timeout(HEARTBEAT, self.following.next());
-        Some(match leaving.run_until_cancelled(next).await? {
+        Some(match self.node.leaving().run_until_cancelled(next).await? {
             Ok(Ok(followed)) => self.event(followed),
             Ok(Err(error)) => {
                 self.is_over = !matches!(error, FollowError::Unreachable { .. });
@@ -139,7 +130,7 @@ fn refusal(error: FollowError) -> Error {
         FollowError::NotUnderstood { .. } => StatusCode::NOT_IMPLEMENTED,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    Error::new(status, error.to_string())
+    Error::new(status, error)
 }
 
 /// The ID of the last event of a stream.
@@ -157,7 +148,7 @@ mod tests {
 
     /// Returns an event as a caller receives it.
     fn received(followed: &Followed, offset: u64) -> Bytes {
-        let response = events::response(once(ready(event(followed, offset))));
+        let response = events::response(once(ready(event(followed, offset))), ());
         block_on(to_bytes(response.into_body(), usize::MAX)).unwrap()
     }
 

@@ -1,9 +1,9 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::body::{Body, BodyDataStream};
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::header::{CONNECTION, CONTENT_TYPE, LOCATION};
 use axum::response::{IntoResponse, Response};
@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use super::topic::ScopeQuery;
 use crate::common::caller::Caller;
 use crate::http::error::Error;
+use crate::http::extract::Query;
 use crate::http::server::LongLivedResponse;
 use crate::http::state::HttpState;
 
@@ -26,14 +27,17 @@ use crate::http::state::HttpState;
 pub(super) async fn write(
     State(state): State<HttpState>,
     caller: Caller,
-    query: Result<Query<ScopeQuery>, QueryRejection>,
+    Query(ScopeQuery { scope }): Query<ScopeQuery>,
     body: Body,
 ) -> Result<Response, Error> {
-    let Query(ScopeQuery { scope }) = query?;
     let scope = caller.publish_scope(scope)?;
     let place = state.watchers.acquire()?;
     let session = state.publishers.session(&caller, &scope)?;
-    let writer = session.stream(StreamOptions::default()).map_err(refusal)?;
+    let writer = session.stream(StreamOptions::default());
+    let writer = writer.map_err(|error| match error {
+        StreamError::Denied(_) => Error::new(StatusCode::FORBIDDEN, error),
+        _ => Error::unavailable(error),
+    })?;
     let id = writer.id().to_string();
     // The body of the answer reads the body of the request, so that both end with the connection.
     let answer = futures::stream::once(async move {
@@ -53,11 +57,8 @@ pub(super) async fn write(
         (LOCATION, format!("/v1/streams/{id}")),
         (CONNECTION, "close".to_owned()),
     ];
-    let own = [(STREAM, id)];
-    let body = Body::from_stream(answer);
-    let mut response = (StatusCode::CREATED, own, headers, body).into_response();
-    response.extensions_mut().insert(LongLivedResponse);
-    Ok(response)
+    let head = (Extension(LongLivedResponse), [(STREAM, id)], headers);
+    Ok((StatusCode::CREATED, head, Body::from_stream(answer)).into_response())
 }
 
 /// Pushes the whole body to the stream. Returns the number of chunks.
@@ -93,14 +94,6 @@ fn whole(bytes: &[u8]) -> usize {
         character.is_err_and(|error| error.error_len().is_none())
     };
     last.filter(is_incomplete).unwrap_or(bytes.len())
-}
-
-fn refusal(error: StreamError) -> Error {
-    let status = match error {
-        StreamError::Denied(_) => StatusCode::FORBIDDEN,
-        _ => StatusCode::SERVICE_UNAVAILABLE,
-    };
-    Error::new(status, error.to_string())
 }
 
 /// The header with the name of the stream.

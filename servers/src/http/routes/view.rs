@@ -1,8 +1,7 @@
 //! Lists of nodes, topics and members, as the node's view of the cluster has them.
 
 use axum::Json;
-use axum::extract::rejection::{PathRejection, QueryRejection};
-use axum::extract::{Path, Query, State};
+use axum::extract::State;
 use axum::response::Response;
 use serde::Deserialize;
 use tidings::{MemberId, NodeId, Pattern, Scope};
@@ -12,6 +11,7 @@ use crate::api::{MemberAnswer, NodeAnswer, TopicAnswer};
 use crate::common::caller::Caller;
 use crate::common::pager::{self, PageItems};
 use crate::http::error::Error;
+use crate::http::extract::{Path, Query};
 use crate::http::state::HttpState;
 
 pub(super) async fn nodes(
@@ -37,9 +37,8 @@ pub(super) struct TopicsQuery {
 pub(super) async fn topics(
     State(state): State<HttpState>,
     caller: Caller,
-    query: Result<Query<TopicsQuery>, QueryRejection>,
+    Query(query): Query<TopicsQuery>,
 ) -> Result<Response, Error> {
-    let Query(query) = query?;
     let scope = caller.readable_scopes(query.scope)?;
     let view = state.node.view();
     let build = move || {
@@ -74,11 +73,9 @@ pub(super) struct MembersQuery {
 pub(super) async fn members(
     State(state): State<HttpState>,
     caller: Caller,
-    topic: Result<Path<Pattern>, PathRejection>,
-    query: Result<Query<MembersQuery>, QueryRejection>,
+    Path(pattern): Path<Pattern>,
+    Query(query): Query<MembersQuery>,
 ) -> Result<Response, Error> {
-    let Path(pattern) = topic?;
-    let Query(query) = query?;
     let scope = caller.readable_scope(query.scope)?;
     let view = state.node.view();
     let build = move || {

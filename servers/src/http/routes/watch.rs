@@ -1,7 +1,6 @@
 //! Changes in the cluster as server-sent events.
 
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::response::Response;
 use axum::response::sse::Event;
 use futures::StreamExt;
@@ -9,7 +8,6 @@ use futures::stream::{iter, unfold};
 use serde::Deserialize;
 use tidings::view::WatchFilter;
 use tidings::{Pattern, Scope};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use super::events::{self, HEARTBEAT};
@@ -17,6 +15,7 @@ use crate::api::WatchAnswer;
 use crate::common::caller::Caller;
 use crate::common::watch_feed::WatchFeed;
 use crate::http::error::Error;
+use crate::http::extract::Query;
 use crate::http::state::HttpState;
 
 #[derive(Debug, Deserialize)]
@@ -27,12 +26,12 @@ pub(super) struct WatchQuery {
     nodes: bool,
 }
 
+/// Nothing is queued: the next changes are computed once the caller has taken the last ones.
 pub(super) async fn watch(
     State(state): State<HttpState>,
     caller: Caller,
-    query: Result<Query<WatchQuery>, QueryRejection>,
+    Query(query): Query<WatchQuery>,
 ) -> Result<Response, Error> {
-    let Query(query) = query?;
     if query.nodes && (query.topic.is_some() || query.scope.is_some()) {
         let problem = "nodes: cannot be combined with a topic or a scope";
         return Err(Error::bad_request(problem));
@@ -49,45 +48,23 @@ pub(super) async fn watch(
         },
     };
     let place = state.watchers.acquire()?;
-    let watcher = WatchEvents {
-        caller,
-        scope,
-        watching: WatchFeed::new(&state.node, watched, state.builder),
-        _place: place,
-    };
-    let events = unfold(watcher, async |mut watcher| {
-        Some((watcher.next().await?, watcher))
+    let feed = WatchFeed::new(&state.node, watched, state.builder);
+    let events = unfold((feed, caller, scope), async |(mut feed, caller, scope)| {
+        let events = next(&mut feed, &caller, scope.as_ref()).await?;
+        Some((iter(events), (feed, caller, scope)))
     });
-    Ok(events::response(events.flat_map(iter)))
+    Ok(events::response(events.flatten(), place))
 }
 
-/// The events for one caller.
-///
-/// Nothing is queued: the next changes are computed once the caller has taken the last ones. Half
-/// of the connections may watch or wait. One more gets status 503.
-struct WatchEvents {
-    caller: Caller,
-    /// The scope that the caller has to be allowed to see. `None` stands for all scopes.
-    scope: Option<Scope>,
-    watching: WatchFeed,
-    _place: OwnedSemaphorePermit,
-}
-
-impl WatchEvents {
-    /// Returns the next events. Returns `None` when the node
-    /// leaves or the caller may no longer see what it watches.
-    async fn next(&mut self) -> Option<Vec<Event>> {
-        let leaving = self.caller.node.leaving().clone();
-        let next = self.watching.next(Instant::now() + HEARTBEAT);
-        let answers = leaving.run_until_cancelled(next).await??;
-        self.caller.check_view(self.scope.as_ref()).ok()?;
-        if answers.is_empty() {
-            return Some(vec![Event::DEFAULT_KEEP_ALIVE]);
-        }
-        let event = |answer: &WatchAnswer| {
-            let data = serde_json::to_string(answer).expect("names and numbers always serialise");
-            Event::default().event(answer.name()).data(data)
-        };
-        Some(answers.iter().map(event).collect())
+/// Returns the next events. Returns `None` when the node leaves, or when the caller may no longer see
+/// the scope. No scope stands for all scopes.
+async fn next(feed: &mut WatchFeed, caller: &Caller, scope: Option<&Scope>) -> Option<Vec<Event>> {
+    let next = feed.next(Instant::now() + HEARTBEAT);
+    let answers = caller.node.leaving().run_until_cancelled(next).await??;
+    caller.check_view(scope).ok()?;
+    if answers.is_empty() {
+        return Some(vec![Event::DEFAULT_KEEP_ALIVE]);
     }
+    let event = |answer: &WatchAnswer| Event::default().event(answer.name()).json_data(answer).ok();
+    answers.iter().map(event).collect()
 }

@@ -1,7 +1,7 @@
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 
@@ -23,10 +23,9 @@ pub(super) async fn connect(
     let upgrade = upgrade.map_err(|(status, problem)| Error::new(status, problem))?;
     let (parts, ()) = upgrade.response.into_parts();
     if !gateway.serve_upgraded(upgrade.connection, socket) {
-        let problem = "too many clients are connected";
-        return Err(Error::new(StatusCode::SERVICE_UNAVAILABLE, problem));
+        return Err(Error::unavailable("too many clients are connected"));
     }
-    Ok(Response::from_parts(parts, Body::empty()).into_response())
+    Ok(Response::from_parts(parts, Body::empty()))
 }
 
 /// Returns the TCP socket below the server's own, and the bytes that the server has read ahead.

@@ -104,10 +104,8 @@ impl MessageResult {
             part.headers_omitted = Some(all - headers.len()).filter(|omitted| *omitted > 0);
             part.headers = headers;
         }
-        let (rest, room) = (
-            &message.payload[offset..],
-            ITEMS_BYTES_MAX.saturating_sub(bytes_of(&part)),
-        );
+        let rest = &message.payload[offset..];
+        let room = ITEMS_BYTES_MAX.saturating_sub(bytes_of(&part));
         let taken = count_fitting(rest, encoding, room.max(PART_BYTES_MIN));
         let last = taken == rest.len();
         part.payload = encode(&rest[..taken], encoding);
@@ -181,12 +179,12 @@ fn count_fitting(bytes: &[u8], encoding: Encoding, room: usize) -> usize {
 
 impl SenderResult {
     fn new(sender: Option<&Sender>) -> Self {
-        let identity = sender.and_then(|own| own.identity.as_deref());
+        let identity = sender.and_then(|sender| sender.identity.as_deref());
         Self {
             identity: identity.unwrap_or(Sender::UNVERIFIED).into(),
-            role: sender.and_then(|own| own.role.clone()),
-            agent: sender.and_then(|own| own.agent.as_ref().map(ToString::to_string)),
-            node: sender.map(|own| own.node.to_string()),
+            role: sender.and_then(|sender| sender.role.clone()),
+            agent: sender.and_then(|sender| sender.agent.as_ref().map(ToString::to_string)),
+            node: sender.map(|sender| sender.node.to_string()),
         }
     }
 }

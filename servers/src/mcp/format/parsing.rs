@@ -1,6 +1,8 @@
 //! Turns the arguments of tools into types of the library. An error names the argument.
 
+use std::fmt::Display;
 use std::ops::RangeInclusive;
+use std::str::FromStr;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -18,25 +20,22 @@ pub(crate) fn parse_arguments<T: DeserializeOwned>(given: JsonObject) -> Result<
     parsed.map_err(|error| ToolError(format!("Invalid arguments: {error}.")))
 }
 
-pub(crate) fn parse_argument<T>(argument: &str, text: &str) -> Result<T, ToolError>
-where
-    T: std::str::FromStr<Err: std::fmt::Display>,
-{
+pub(crate) fn parse_argument<T: FromStr<Err: Display>>(
+    name: &str,
+    text: &str,
+) -> Result<T, ToolError> {
     let named = text.parse();
-    named.map_err(|error| ToolError::argument(argument, format!("{text:?}: {error}")))
+    named.map_err(|error| ToolError::argument(name, format!("{text:?}: {error}")))
 }
 
-pub(crate) fn parse_optional<T>(
-    argument: &str,
+pub(crate) fn parse_optional<T: FromStr<Err: Display>>(
+    name: &str,
     text: Option<String>,
-) -> Result<Option<T>, ToolError>
-where
-    T: std::str::FromStr<Err: std::fmt::Display>,
-{
-    text.map(|text| parse_argument(argument, &text)).transpose()
+) -> Result<Option<T>, ToolError> {
+    text.map(|text| parse_argument(name, &text)).transpose()
 }
 
-pub(crate) fn check_range<N: PartialOrd + std::fmt::Display>(
+pub(crate) fn check_range<N: PartialOrd + Display>(
     argument: &str,
     number: N,
     range: RangeInclusive<N>,
@@ -54,10 +53,8 @@ pub(crate) fn parse_member_cursor(text: &str) -> Result<(NodeId, MemberId), Tool
     let (node, member) = parts.ok_or_else(|| {
         ToolError::argument("after", "this is not the `next` of a previous answer")
     })?;
-    Ok((
-        parse_argument("after", node)?,
-        parse_argument("after", member)?,
-    ))
+    let node = parse_argument("after", node)?;
+    Ok((node, parse_argument("after", member)?))
 }
 
 pub(crate) fn build_message(
@@ -77,7 +74,7 @@ pub(crate) fn build_message(
             .decode(payload)
             .map_err(|error| ToolError::argument("payload", error))?,
     };
-    let with = |headers: Headers, own: &Header| headers.with(&own.name, &own.value);
+    let with = |headers: Headers, header: &Header| headers.with(&header.name, &header.value);
     let headers = headers.iter().try_fold(Headers::default(), with);
     let headers = headers.map_err(|error| ToolError::argument("headers", error))?;
     Ok(Message::new(topic, payload).with_headers(headers.without_applied()))

@@ -199,9 +199,8 @@ impl MembersResult {
     pub(crate) fn shortened(mut self) -> Self {
         let count = count_fitting(&self.members, ITEMS_BYTES_MAX);
         let last = pager::cut(&mut self.members, count);
-        self.next = last
-            .map(|last| format!("{}/{}", last.node, last.member))
-            .or(self.next);
+        let next = last.map(|last| format!("{}/{}", last.node, last.member));
+        self.next = next.or(self.next);
         self
     }
 
@@ -237,7 +236,7 @@ impl TopicsResult {
     /// Ends the page where it would be too long for the result of a tool.
     pub(crate) fn shortened(mut self) -> Self {
         // `next` repeats a topic, which JSON may make twice as long.
-        let longest = self.topics.iter().map(|own| 2 * own.topic.len()).max();
+        let longest = self.topics.iter().map(|item| 2 * item.topic.len()).max();
         let count = count_fitting(&self.topics, ITEMS_BYTES_MAX - longest.unwrap_or(0));
         let last = pager::cut(&mut self.topics, count);
         self.next = last.map(|last| last.topic.clone()).or(self.next);
@@ -280,7 +279,7 @@ impl NodesResult {
     /// Returns the nodes after this name, as many as fit into the result of a tool.
     pub(crate) fn page(mut self, after: Option<&str>) -> Self {
         self.nodes.sort_by(|a, b| a.node.cmp(&b.node));
-        self.nodes.retain(|own| Some(&*own.node) > after);
+        self.nodes.retain(|item| Some(&*item.node) > after);
         let count = count_fitting(&self.nodes, ITEMS_BYTES_MAX);
         self.next = pager::cut(&mut self.nodes, count).map(|last| last.node.clone());
         self

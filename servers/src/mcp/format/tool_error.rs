@@ -1,7 +1,7 @@
-use std::error::Error;
 use std::fmt::Display;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use tidings::NodeId;
 use tidings::access::Denied;
 use tidings::errors::{BroadcastError, OpenError, RecvError, SubscribeError};
@@ -83,10 +83,8 @@ impl ToolError {
         if text.len() <= 2 * HALF {
             return text;
         }
-        let (head, tail) = (
-            text.floor_char_boundary(HALF),
-            text.floor_char_boundary(text.len() - HALF),
-        );
+        let head = text.floor_char_boundary(HALF);
+        let tail = text.floor_char_boundary(text.len() - HALF);
         format!("{}…{}", &text[..head], &text[tail..])
     }
 
@@ -133,7 +131,7 @@ impl From<BroadcastError> for ToolError {
                 "Nothing was published: {error}. If you and another agent only answer each other, stop."
             )),
             BroadcastError::Ended => Self::leaving(),
-            error => Self(format!("Nothing was published: {}.", with_causes(&error))),
+            error => Self(format!("Nothing was published: {:#}.", anyhow!(error))),
         }
     }
 }
@@ -155,8 +153,8 @@ impl From<RequestError> for ToolError {
 impl From<InboxError> for ToolError {
     fn from(error: InboxError) -> Self {
         match error {
-            InboxError::Subscribe(tidings::errors::SubscribeError::Denied(denied)) => denied.into(),
-            error => Self(format!("No inbox was opened: {}.", with_causes(&error))),
+            InboxError::Subscribe(SubscribeError::Denied(denied)) => denied.into(),
+            error => Self(format!("No inbox was opened: {:#}.", anyhow!(error))),
         }
     }
 }
@@ -189,13 +187,5 @@ impl From<PublisherError> for ToolError {
 impl From<LongAnswerError> for ToolError {
     fn from(error: LongAnswerError) -> Self {
         Self(format!("There is no answer: {error}. Try again later."))
-    }
-}
-
-/// Joins an error with all its causes.
-fn with_causes(error: &dyn Error) -> String {
-    match error.source() {
-        Some(cause) => format!("{error}: {}", with_causes(cause)),
-        None => error.to_string(),
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tidings::gateway::{InboxItem, ResumableInbox};
-use tidings::{BroadcastOptions, Inbox, Message, Session};
+use tidings::{BroadcastOptions, Inbox, Message, Receipt, Session};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -14,7 +14,7 @@ use super::cursor::Cursor;
 use super::hand_over::HandOver;
 use super::old_peers::Uploads;
 use super::reader::{Reader, Wanted};
-use crate::mcp::format::arguments::PublishArguments;
+use crate::mcp::format::arguments::{Encoding, PublishArguments};
 use crate::mcp::format::parsing::build_published;
 use crate::mcp::format::results::{PublishResult, ReceiveResult, to_json};
 use crate::mcp::format::tool_error::ToolError;
@@ -55,10 +55,10 @@ impl AgentInbox {
     }
 
     /// Makes a new inbox hold a long answer, of which the agent has everything before `rest`.
-    pub(crate) fn hold_answer(&self, answer: Arc<Message>, rest: Cursor) {
+    pub(crate) fn hold_answer(&self, answer: Arc<Message>, rest: Option<(usize, Encoding)>) {
         let mut reader = self.reader.lock();
         reader.inbox.push(InboxItem::Message(answer));
-        reader.next = rest;
+        reader.next.within = rest;
         self.is_for_answer.store(true, Relaxed);
     }
 
@@ -75,7 +75,8 @@ impl AgentInbox {
         wanted: Wanted,
     ) -> Result<ReceiveResult, ToolError> {
         // A call that its agent has given up may still hold the turn, and must not delay this.
-        if let Some(cursor) = wanted.cursor.filter(|at| self.reader.lock().is_behind(*at)) {
+        let end = self.reader.lock().inbox.end();
+        if let Some(cursor) = wanted.cursor.filter(|cursor| cursor.position < end) {
             self.touch();
             return Ok(self.reader.lock().read(cursor, wanted));
         }
@@ -129,11 +130,7 @@ impl AgentInbox {
         };
         let message = build_published(given)?;
         let receipt = self.session.broadcast_with(message, options)?;
-        if receipt.must_wait() {
-            // Bound the whole wait, however many mailboxes are full.
-            let _ = timeout(wait, self.session.room()).await;
-        }
-        Ok(receipt.into())
+        Ok(wait_for_room(&self.session, receipt, wait).await)
     }
 
     /// Takes the next messages, and also returns where they begin. Only the call whose turn it is
@@ -148,7 +145,7 @@ impl AgentInbox {
         let ready = poll_fn(|cx| {
             let mut reader = self.reader.lock();
             let from = from(&reader);
-            reader.poll_ready(from, cx)
+            reader.inbox.poll_at(from.position, cx).map_ok(drop)
         });
         timeout_at(until, ready).await.ok().transpose()?;
         self.touch();
@@ -174,4 +171,16 @@ impl AgentInbox {
     pub(crate) fn is_used_since(&self, since: Instant) -> bool {
         self.turn.available_permits() == 0 || *self.used.lock() >= since
     }
+}
+
+/// Waits until the session may publish again, for up to `wait` however many mailboxes are full.
+pub(crate) async fn wait_for_room(
+    session: &Session,
+    receipt: Receipt,
+    wait: Duration,
+) -> PublishResult {
+    if receipt.must_wait() {
+        let _ = timeout(wait, session.room()).await;
+    }
+    receipt.into()
 }

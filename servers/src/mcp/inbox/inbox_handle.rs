@@ -26,7 +26,7 @@ impl InboxHandle {
     /// Parses a handle. Returns `None` if the text is none.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.rsplitn(3, '-');
-        let secret = parts.next().filter(|own| own.len() == SECRET_BYTES)?;
+        let secret = parts.next().filter(|part| part.len() == SECRET_BYTES)?;
         let incarnation: u64 = parts.next()?.parse().ok()?;
         Some(Self {
             node: NodeId::parse(parts.next()?).ok()?,

@@ -63,23 +63,23 @@ impl Inboxes {
         };
         let mut open = self.open.lock();
         let (session, inbox) = self.open_session(&mut open, caller, options)?;
-        let own = Arc::new(AgentInbox::new(session, inbox, caller.identity()));
+        let inbox = Arc::new(AgentInbox::new(session, inbox, caller.identity()));
         let handle = InboxHandle::new(&self.node);
-        open.agents.insert(handle.secret.clone(), Arc::clone(&own));
-        Ok((handle, own))
+        open.agents.insert(handle.secret.clone(), inbox.clone());
+        Ok((handle, inbox))
     }
 
     /// Finds the inbox with this secret, if it was opened with this access.
     pub(crate) fn find(&self, secret: &str, access: &Access) -> Option<Arc<AgentInbox>> {
-        let own = self.open.lock().agents.get(secret).cloned();
-        own.filter(|own| own.session.access().is_same(access))
+        let inbox = self.open.lock().agents.get(secret).cloned();
+        inbox.filter(|inbox| inbox.session.access().is_same(access))
     }
 
     /// Finds the inbox with this secret for a caller that another node has authenticated, as this
     /// identity or on a node without identities.
     pub(crate) fn find_for(&self, secret: &str, identity: Option<&str>) -> Option<Arc<AgentInbox>> {
-        let own = self.open.lock().agents.get(secret).cloned();
-        own.filter(|own| own.identity.as_deref() == identity)
+        let inbox = self.open.lock().agents.get(secret).cloned();
+        inbox.filter(|inbox| inbox.identity.as_deref() == identity)
     }
 
     /// Ends the inbox with this secret.
@@ -100,17 +100,17 @@ impl Inboxes {
     ) -> Result<Arc<LastMessage>, InboxError> {
         let access = &caller.access;
         let mut open = self.open.lock();
-        open.last.retain(|own| !own.has_ended());
-        let own = open.last.iter().find(|own| own.is_of(access, scope, topic));
-        if let Some(own) = own {
-            own.touch();
-            return Ok(Arc::clone(own));
+        open.last.retain(|last| !last.has_ended());
+        let is_wanted = |last: &&Arc<LastMessage>| last.is_of(access, scope, topic);
+        if let Some(last) = open.last.iter().find(is_wanted) {
+            last.touch();
+            return Ok(Arc::clone(last));
         }
         let options = LastMessage::session_options(scope);
         let opened = self.open_session(&mut open, caller, options)?;
-        let own = Arc::new(LastMessage::follow(&self.node, opened, topic)?);
-        open.last.push(Arc::clone(&own));
-        Ok(own)
+        let last = Arc::new(LastMessage::follow(&self.node, opened, topic)?);
+        open.last.push(Arc::clone(&last));
+        Ok(last)
     }
 
     /// Opens the session of another inbox, if the limits allow one.
@@ -121,7 +121,7 @@ impl Inboxes {
         options: SessionOptions,
     ) -> Result<(Session, Inbox), InboxError> {
         open.agents
-            .retain(|_, own| !own.session.access().is_withdrawn() && !own.is_used_up());
+            .retain(|_, inbox| !inbox.session.access().is_withdrawn() && !inbox.is_used_up());
         let max = self.config.inboxes_max.get();
         if open.agents.len() + open.last.len() >= max {
             return Err(InboxError::TooMany { max });
@@ -140,19 +140,16 @@ impl Inboxes {
     async fn expire(self: Arc<Self>) {
         let expiry = self.config.inbox_expiry.get();
         let mut looks = interval(expiry / 4);
-        while (self.node.token())
-            .run_until_cancelled(looks.tick())
-            .await
-            .is_some()
-        {
+        loop {
+            looks.tick().await;
             let Some(since) = Instant::now().checked_sub(expiry) else {
                 continue;
             };
             let mut open = self.open.lock();
-            let agents = open.agents.extract_if(|_, own| !own.is_used_since(since));
-            let agents: Vec<_> = agents.collect();
-            let last = open.last.extract_if(.., |own| {
-                Arc::strong_count(own) == 1 && !own.is_used_since(since)
+            let is_unused = |_: &String, inbox: &mut Arc<AgentInbox>| !inbox.is_used_since(since);
+            let agents: Vec<_> = open.agents.extract_if(is_unused).collect();
+            let last = open.last.extract_if(.., |last| {
+                Arc::strong_count(last) == 1 && !last.is_used_since(since)
             });
             let last: Vec<_> = last.collect();
             // Ending subscriptions takes time, so release the lock first.
@@ -164,8 +161,9 @@ impl Inboxes {
 
 impl Open {
     fn count_of(&self, access: &Access) -> usize {
-        let agents = self.agents.values().map(|own| own.session.access());
-        let last = self.last.iter().map(|own| own.session.access());
-        agents.chain(last).filter(|own| own.is_same(access)).count()
+        let agents = self.agents.values().map(|inbox| inbox.session.access());
+        let last = self.last.iter().map(|last| last.session.access());
+        let all = agents.chain(last);
+        all.filter(|other| other.is_same(access)).count()
     }
 }

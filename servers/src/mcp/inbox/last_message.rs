@@ -18,7 +18,8 @@ pub(crate) struct LastMessage {
     topic: Topic,
     /// Dropping the session ends the subscription.
     pub(crate) session: Session,
-    seen: watch::Receiver<Seen>,
+    /// Holds the present state. A clone reports each change.
+    pub(crate) seen: watch::Receiver<Seen>,
     used: Mutex<Instant>,
 }
 
@@ -69,11 +70,6 @@ impl LastMessage {
         self.topic == *topic
             && self.session.scope() == scope
             && self.session.access().is_same(access)
-    }
-
-    /// Returns a receiver that holds the present state and reports each change.
-    pub(crate) fn seen(&self) -> watch::Receiver<Seen> {
-        self.seen.clone()
     }
 
     /// Whether no more messages will come, because the access was withdrawn or the node stops.

@@ -1,8 +1,5 @@
 //! Reads an agent's inbox in results of a bounded size, each of which can be read again.
 
-use std::task::{Context, Poll};
-
-use tidings::errors::RecvError;
 use tidings::gateway::{InboxItem, ResumableInbox};
 
 use super::cursor::Cursor;
@@ -29,29 +26,14 @@ pub(crate) struct Wanted {
 }
 
 impl Reader {
-    /// Whether there is something at this place that was read before.
-    pub(crate) fn is_behind(&self, cursor: Cursor) -> bool {
-        cursor.position < self.inbox.end()
-    }
-
-    /// Waits until there is something at this place.
-    pub(crate) fn poll_ready(
-        &mut self,
-        at: Cursor,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<(), RecvError>> {
-        self.inbox.poll_at(at.position, cx).map_ok(drop)
-    }
-
     /// Returns what the inbox has from this place on, as much as is wanted and fits.
     pub(crate) fn read(&mut self, from: Cursor, wanted: Wanted) -> ReceiveResult {
         let mut result = ReceiveResult::default();
         let nearest = self.inbox.nearest(from.position);
         result.missed = nearest.saturating_sub(from.position);
-        let mut at = if nearest == from.position {
-            from
-        } else {
-            Cursor::before(nearest)
+        let mut at = match nearest == from.position {
+            true => from,
+            false => Cursor::before(nearest),
         };
         let mut room = ITEMS_BYTES_MAX;
         while !result.more
@@ -77,11 +59,9 @@ impl Reader {
                         None if !wanted.takes_parts => (MessageResult::new(&message), room),
                         None => {
                             let (part, within) = MessageResult::part(&message, at.within);
-                            next = if within.is_some() {
-                                Cursor { within, ..at }
-                            } else {
-                                next
-                            };
+                            if within.is_some() {
+                                next = Cursor { within, ..at };
+                            }
                             (part, room)
                         }
                     };

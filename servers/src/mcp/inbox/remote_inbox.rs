@@ -77,9 +77,9 @@ impl RemoteInbox<'_> {
     pub(crate) async fn publish(
         &self,
         given: &PublishArguments,
+        wait: Duration,
     ) -> Result<PublishResult, ToolError> {
         let call = rand::random();
-        let wait = self.node.config().limits.publish_wait_max.get();
         let publish = |data| self.ask(call, InboxAction::Publish, data, wait);
         let arguments = to_json(given);
         let mut published = publish(arguments.clone()).await;

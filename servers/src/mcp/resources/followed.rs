@@ -23,7 +23,7 @@ pub(crate) struct FollowedTopic {
 
 impl FollowedResource {
     pub(crate) fn last_message(last: Arc<LastMessage>) -> Self {
-        let seen = last.seen();
+        let seen = last.seen.clone();
         Self::LastMessage(FollowedTopic { last, seen })
     }
 

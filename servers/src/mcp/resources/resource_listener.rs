@@ -3,8 +3,8 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::select_all;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use rmcp::service::SubscriptionSink;
 use tidings::Session;
 use tidings::access::Denied;
@@ -135,10 +135,12 @@ impl ResourceListener {
             followed.changed().await?;
             Some(uri.clone())
         });
+        let mut followed = FuturesUnordered::from_iter(followed);
         let uri = tokio::select! {
             is_running = view => is_running.then_some(None)?,
-            uri = first_finished(followed) => Some(uri?),
+            Some(uri) = followed.next() => Some(uri?),
         };
+        drop(followed);
         let mut changed = BTreeSet::from_iter(uri);
         for (uri, followed) in &mut self.followed {
             if let Some(has_more) = followed.changed().now_or_never() {
@@ -165,15 +167,6 @@ impl ResourceListener {
         changed.extend(seen);
         Some(changed)
     }
-}
-
-/// Returns the output of the first future that finishes. Waits forever if there are none.
-async fn first_finished<F: Future>(futures: impl Iterator<Item = F>) -> F::Output {
-    let futures: Vec<_> = futures.map(Box::pin).collect();
-    if futures.is_empty() {
-        return pending().await;
-    }
-    select_all(futures).await.0
 }
 
 /// The minimum time between two looks for changes.

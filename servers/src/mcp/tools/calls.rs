@@ -13,9 +13,8 @@ use serde::Serialize;
 use serde_json::Value;
 use tidings::monitoring::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
 use tidings::{AgentName, Message, Metadata, Pattern, QueueGroup, Scope, SubscribeOptions};
-use tokio::time::{Instant, interval_at, timeout};
+use tokio::time::{Instant, interval_at};
 
-use super::found_inbox::FoundInbox;
 use crate::common::caller::Caller;
 use crate::mcp::format::arguments::{
     Header, MembersArguments, NodesArguments, PublishArguments, ReceiveArguments, RequestArguments,
@@ -33,8 +32,11 @@ use crate::mcp::format::results::{
     TopicsResult, UnsubscribeResult,
 };
 use crate::mcp::format::tool_error::{InboxError, ToolError};
+use crate::mcp::inbox::agent_inbox::{self, AgentInbox};
 use crate::mcp::inbox::cursor::Cursor;
+use crate::mcp::inbox::inbox_handle::InboxHandle;
 use crate::mcp::inbox::reader::Wanted;
+use crate::mcp::inbox::remote_inbox::RemoteInbox;
 use crate::mcp::shared::Shared;
 
 /// A call of a tool.
@@ -42,6 +44,13 @@ pub(crate) struct Call<'a> {
     pub(crate) shared: &'a Shared,
     pub(crate) caller: &'a Caller,
     pub(crate) context: &'a RequestContext<RoleServer>,
+}
+
+/// The inbox that an agent names. It may be at another node, because a balancer gives each request
+/// to any node.
+enum FoundInbox<'a> {
+    Here(InboxHandle, Arc<AgentInbox>),
+    Elsewhere(RemoteInbox<'a>),
 }
 
 impl Call<'_> {
@@ -91,19 +100,17 @@ impl Call<'_> {
 
     async fn publish(&self, mut given: PublishArguments) -> Result<PublishResult, ToolError> {
         self.continue_trace(&mut given.headers);
+        let wait = self.shared.node.config().limits.publish_wait_max.get();
         if let Some(handle) = &given.inbox {
-            return self.inbox(handle)?.publish(given).await;
+            return match self.inbox(handle)? {
+                FoundInbox::Here(_, inbox) => inbox.publish(given, wait).await,
+                FoundInbox::Elsewhere(inbox) => inbox.publish(&given, wait).await,
+            };
         }
         let scope = self.publish_scope(given.scope.clone())?;
         let message = build_published(given)?;
         let session = self.shared.publishers.session(self.caller, &scope)?;
-        let receipt = session.broadcast(message)?;
-        if receipt.must_wait() {
-            // Bound the whole wait, however many mailboxes are full.
-            let wait_max = self.shared.node.config().limits.publish_wait_max;
-            let _ = timeout(wait_max.get(), session.room()).await;
-        }
-        Ok(receipt.into())
+        Ok(agent_inbox::wait_for_room(&session, session.broadcast(message)?, wait).await)
     }
 
     async fn subscribe(&self, given: SubscribeArguments) -> Result<SubscribeResult, ToolError> {
@@ -164,8 +171,12 @@ impl Call<'_> {
             cursor: parse_optional("cursor", cursor)?,
             takes_parts: true,
         };
+        let receive = async |until| match &inbox {
+            FoundInbox::Here(_, inbox) => inbox.receive(until, wanted).await,
+            FoundInbox::Elsewhere(inbox) => inbox.receive(until, wanted).await,
+        };
         let now = Instant::now();
-        let mut received = inbox.receive(now, wanted).await?;
+        let mut received = receive(now).await?;
         let before = received.cursor.clone();
         if received.is_empty() && given.wait_seconds > 0 {
             let _place = self.shared.long_requests.acquire()?;
@@ -178,7 +189,7 @@ impl Call<'_> {
                     biased;
                     // Checked first, so that a cancelled call takes no messages.
                     () = cancelled.cancelled() => Ok(ReceiveResult::default()),
-                    received = inbox.receive(until, wanted) => received,
+                    received = receive(until) => received,
                 }
             };
             received = self.with_progress(waiting).await??;
@@ -198,7 +209,10 @@ impl Call<'_> {
         &self,
         given: UnsubscribeArguments,
     ) -> Result<UnsubscribeResult, ToolError> {
-        self.inbox(&given.inbox)?.end().await?;
+        match self.inbox(&given.inbox)? {
+            FoundInbox::Here(handle, _) => self.shared.inboxes.end(&handle.secret),
+            FoundInbox::Elsewhere(inbox) => inbox.end().await?,
+        }
         Ok(UnsubscribeResult { ended: true })
     }
 
@@ -238,13 +252,7 @@ impl Call<'_> {
             let (handle, inbox) = self.shared.inboxes.open(self.caller, scope, None).map_err(|error| {
                 ToolError(format!("The answer has arrived, but it is too long to return without an inbox: {error}."))
             })?;
-            inbox.hold_answer(
-                message,
-                Cursor {
-                    position: 0,
-                    within,
-                },
-            );
+            inbox.hold_answer(message, within);
             result.inbox = Some(handle.to_string());
         }
         Ok(result)
@@ -288,8 +296,22 @@ impl Call<'_> {
         Ok(self.caller.readable_scope(named)?)
     }
 
+    /// Finds the inbox with this handle. Whether another node has it is known only when that node
+    /// is asked.
     fn inbox(&self, handle: &str) -> Result<FoundInbox<'_>, ToolError> {
-        FoundInbox::new(self.shared, self.caller, handle)
+        let unknown = || ToolError::unknown_inbox(self.shared.config.inbox_expiry.get());
+        let handle = InboxHandle::parse(handle).ok_or_else(unknown)?;
+        if handle.node != *self.shared.node.name() {
+            return Ok(FoundInbox::Elsewhere(RemoteInbox {
+                node: &self.shared.node,
+                handle,
+                identity: self.caller.identity(),
+                unknown: unknown(),
+            }));
+        }
+        let inboxes = &self.shared.inboxes;
+        let inbox = inboxes.find(&handle.secret, &self.caller.access);
+        Ok(FoundInbox::Here(handle, inbox.ok_or_else(unknown)?))
     }
 
     /// Waits for `work` until it is done, the client cancels the call, or the

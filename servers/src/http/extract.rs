@@ -1,11 +1,40 @@
+//! Extractors that refuse a request with an [`Error`], so that every refusal is JSON.
+
 use axum::body::Bytes;
-use axum::extract::{FromRequest, Request};
+use axum::extract::{self, FromRequest, FromRequestParts, Request};
 use axum::http::header::CONTENT_TYPE;
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::http::error::Error;
+use super::error::Error;
+
+/// The parameter in the path of a request.
+pub(super) struct Path<T>(pub(super) T);
+
+impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Path<T> {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {
+        let path = extract::Path::from_request_parts(parts, state).await;
+        Ok(Self(path.map_err(|e| Error::bad_request(e.body_text()))?.0))
+    }
+}
+
+/// The query of a request.
+pub(super) struct Query<T>(pub(super) T);
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Query<T> {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Error> {
+        let query = extract::Query::try_from_uri(&parts.uri);
+        Ok(Self(
+            query.map_err(|e| Error::bad_request(e.body_text()))?.0,
+        ))
+    }
+}
 
 /// The JSON object in the body of a request. A byte-order mark in front of it is ignored, because
 /// editors save one. An error names the field.
