@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidings::config::{Count, Time};
-use tidings::{Config, Inbox, Session, SessionOptions};
+use tidings::{Config, Inbox, Message, Session, SessionOptions};
 use tidings_sidecar::HttpConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -11,11 +11,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::http::HttpServer;
 
-/// Subscribes to `jobs` with a small mailbox that the test never reads.
-fn stalled_subscriber(server: &HttpServer) -> (Session, Inbox) {
-    let mut options = SessionOptions::default();
-    options.mailbox.messages_max = Count::of::<1>();
-    let (session, inbox) = server.node.session(options).unwrap();
+fn subscribe(server: &HttpServer) -> (Session, Inbox) {
+    let (session, inbox) = server.node.session(SessionOptions::default()).unwrap();
     session.subscribe(&"jobs".parse().unwrap()).unwrap();
     (session, inbox)
 }
@@ -25,7 +22,8 @@ async fn publish(server: &HttpServer, query: &str, bytes: usize) -> String {
     let mut stream = TcpStream::connect(server.addr).await.unwrap();
     stream.set_nodelay(true).unwrap();
     let head = format!(
-        "POST /v1/topics/jobs{query} HTTP/1.1\r\nconnection: close\r\ncontent-length: {bytes}\r\n\r\n"
+        "POST /v1/topics/jobs{query} HTTP/1.1\r\nconnection: close\r\n\
+         tidings-wait-for: acknowledged\r\ncontent-length: {bytes}\r\n\r\n"
     );
     stream.write_all(head.as_bytes()).await.unwrap();
     for _ in 0..bytes {
@@ -42,7 +40,7 @@ async fn assured_message_gets_its_outcome_however_old_the_connection_is() {
     // The second body ends after the connection has reached its maximum age.
     for bytes in [1, 35] {
         let server = HttpServer::start().await;
-        let _subscriber = stalled_subscriber(&server);
+        let _subscriber = subscribe(&server);
         let begun = Instant::now();
         let response = publish(&server, "?assured=100s", bytes).await;
         assert!(response.contains(r#""complete":false"#), "{response:?}");
@@ -55,12 +53,20 @@ async fn publisher_gets_its_receipt_after_a_long_wait_for_room() {
     let mut config = Config::default();
     config.limits.publish_wait_max = Time::of_ms::<100_000>();
     let server = HttpServer::start_with(config, HttpConfig::default()).await;
-    let _subscriber = stalled_subscriber(&server);
+    let (session, mut inbox) = subscribe(&server);
     let begun = Instant::now();
-    for _ in 0..2 {
-        let response = publish(&server, "", 1).await;
-        assert!(response.starts_with("HTTP/1.1 200"), "{response:?}");
+    for _ in 0..40_000 {
+        let message = Message::new("jobs".parse().unwrap(), "");
+        session.broadcast(message).unwrap();
     }
+    // The mailbox is now half full. Publishers wait for it while its subscriber keeps reading.
+    server.node.spawn(async move {
+        while inbox.recv().await.is_ok() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    });
+    let response = publish(&server, "", 1).await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response:?}");
     assert!(begun.elapsed() >= Duration::from_secs(100));
 }
 
