@@ -1,6 +1,8 @@
-//! `tidings config example` and `docs/reference/configuration.md`. Both are made here, from the doc comments
-//! of the settings. The program embeds the result, because its package lacks the other crates.
+//! Generates `tidings config example` and `docs/reference/configuration.md` from the doc comments of
+//! the settings, and `docs/reference/cli.md` from the program's help. The program embeds the example,
+//! because its package lacks the other crates.
 
+mod commands;
 mod doc_comments;
 mod tables;
 
@@ -39,8 +41,9 @@ fn reference_is_current() {
             "sidecar/src/cli/example.toml",
             [EXAMPLE_HEAD, &example].concat(),
         ),
+        ("docs/reference/cli.md", commands::page()),
     ] {
-        if fs::read_to_string(in_repository(file)).unwrap() != text {
+        if fs::read_to_string(in_repository(file)).unwrap_or_default() != text {
             let updates = std::env::var_os("UPDATE_REFERENCE").is_some();
             assert!(updates, "{file} is stale; run: {UPDATE}");
             fs::write(in_repository(file), text).unwrap();
@@ -163,7 +166,7 @@ fn as_markdown(table: &Table) -> String {
 /// Removes the `#` before the chosen settings of the example, as a user would.
 fn uncommented(example: &str, is_chosen: impl Fn(&str) -> bool) -> String {
     let edit = |line: &str| {
-        let default = line.strip_prefix('#').filter(|own| !own.starts_with(' '));
+        let default = line.strip_prefix('#').filter(|rest| !rest.starts_with(' '));
         let setting = line.strip_prefix("# Example: ").or(default);
         setting
             .filter(|_| is_chosen(line))

@@ -136,7 +136,7 @@ pub(super) fn tables() -> Vec<Table> {
             if name == MAILBOX {
                 let sentences = text.split_inclusive(". ");
                 text = sentences
-                    .filter(|own| !own.starts_with("Default"))
+                    .filter(|sentence| !sentence.starts_with("Default"))
                     .collect();
             }
             let (name, text) = (field.name, text.trim_end().to_owned());
