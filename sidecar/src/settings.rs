@@ -5,8 +5,8 @@
 //! name. A flag for it is one more field, in [`SettingsArgs`]. Settings in a table, such as
 //! `gossip.interval`, have no flags.
 //!
-//! People write values in many ways. `convert` makes one form of them, the same for all
-//! sources, or finds a message that names the cause.
+//! People write values in many ways. `convert` normalises them in the same way for all
+//! sources, or reports why it cannot.
 
 mod convert;
 mod environment;
@@ -88,7 +88,7 @@ pub(crate) struct Settings {
     /// The node's identity, if the configuration names a TLS directory.
     pub(crate) identity: Option<Identity>,
     /// Variables that begin with `TIDINGS_` and set nothing, each with the one that was
-    /// probably meant. They are no error, because other programs may use such names.
+    /// probably meant. They are not an error, because other programs may use such names.
     pub(crate) unknown_variables: Vec<String>,
 }
 
@@ -108,7 +108,7 @@ impl SettingsArgs {
         Ok(self.load_with(BTreeMap::new())?.config)
     }
 
-    /// Stands for these four flags.
+    /// Returns the arguments with only these four flags.
     pub(crate) fn of_addresses([listen, advertise, client, http]: [Option<String>; 4]) -> Self {
         Self {
             listen,
@@ -119,7 +119,7 @@ impl SettingsArgs {
         }
     }
 
-    /// Stands for `--config` with this file.
+    /// Returns the arguments with only `--config`.
     pub(crate) fn of_file(path: PathBuf) -> Self {
         Self {
             config: Some(path),
@@ -158,7 +158,7 @@ impl SettingsArgs {
 }
 
 /// Combines the layers one at a time, so that an error names the layer that
-/// caused it. An invalid value is no error if a later layer replaces it.
+/// caused it. An invalid value is ignored if a later layer replaces it.
 fn combine(layers: Vec<Layer>) -> anyhow::Result<(Config, Option<Identity>)> {
     let mut merged = known::defaults();
     let (mut result, mut from) = (evaluate(&merged), "the defaults".to_owned());
@@ -205,11 +205,11 @@ fn deserialize(merged: &Json) -> Result<Config, String> {
     let values = convert("", merged, &known::defaults())?;
     let of_node = serde_json::to_value(tidings::Config::default()).unwrap_or_default();
     let values = values.as_object().cloned().unwrap_or_default().into_iter();
-    let (node, own): (Map<_, _>, Map<_, _>) =
+    let (node, rest): (Map<_, _>, Map<_, _>) =
         values.partition(|(key, _)| of_node.get(key).is_some());
-    let own = own.into();
-    let (node, http_server) = (part(&node.into())?, part(&own)?);
-    let config: Config = part(&own)?;
+    let rest = rest.into();
+    let (node, http_server) = (part(&node.into())?, part(&rest)?);
+    let config: Config = part(&rest)?;
     Ok(Config {
         node,
         http_server,

@@ -4,7 +4,6 @@
 
 pub(crate) mod connection;
 mod credentials;
-mod discovered;
 mod events;
 pub(crate) mod http;
 pub(crate) mod nats;

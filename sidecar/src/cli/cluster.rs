@@ -4,7 +4,6 @@
 
 pub(super) mod drain;
 pub(super) mod explain;
-mod keyboard;
 pub(super) mod members;
 pub(super) mod nodes;
 pub(super) mod ready;

@@ -1,8 +1,8 @@
 //! Prints results on standard output and everything else on standard error.
 //!
-//! Nothing here panics, whatever has become of the two streams. On a terminal, text of other
-//! programs stays text: control characters in it, which could move the cursor or rename the
-//! window, are shown as `\u001b`. A file or another program gets the bytes as they are.
+//! Nothing here panics, even if a stream is closed. On a terminal, control characters are escaped
+//! (`\u001b`), because text from other programs could otherwise move the cursor or rename the
+//! window. A file or another program gets the bytes as they are.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write as _};
@@ -33,7 +33,7 @@ pub(crate) fn write_stdout(text: impl AsRef<[u8]>) -> anyhow::Result<()> {
 
 /// Prints a line for the user on standard error. Ignores errors,
 /// so a closed standard error does not stop the program.
-pub(crate) fn write_stderr(line: fmt::Arguments<'_>) {
+pub(crate) fn write_stderr(line: impl fmt::Display) {
     let _ = writeln!(io::stderr(), "{}", printable(&line.to_string()));
 }
 
@@ -72,6 +72,11 @@ pub(crate) fn table<T>(heading: &[&str], items: &[T], cells: impl Fn(&T) -> Vec<
         format!("{}\n", padded.join("  ").trim_end())
     };
     rows.iter().map(line).collect()
+}
+
+/// Formats a number with its noun in the singular or the plural.
+pub(crate) fn counted(number: usize, one: &str, several: &str) -> String {
+    format!("{number} {}", if number == 1 { one } else { several })
 }
 
 /// Formats the value, or a dash if there is none.

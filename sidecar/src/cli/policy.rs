@@ -106,7 +106,7 @@ async fn show(args: &ShowArgs) -> anyhow::Result<()> {
         Some(path) => ShownPolicy::of(&read_signed(path)?).context("cannot read the policy")?,
         None => {
             let answer = args.http.one(Method::GET, &["v1", "policy"], &[], None);
-            answer.await?.items.remove(0)
+            answer.await?.value
         }
     };
     if args.http.json {
@@ -132,13 +132,11 @@ fn read_signed(path: &Path) -> anyhow::Result<SignedPolicy> {
 }
 
 fn summary(policy: &Policy) -> String {
-    let Policy {
-        access, schemas, ..
-    } = policy;
+    let access = &policy.access;
     let (identities, roles) = (access.identities.len(), access.roles.len());
-    let (rates, schemas) = (access.rates.len(), schemas.len());
+    let (rates, schemas) = (access.rates.len(), policy.schemas.len());
     format!("identities {identities}, roles {roles}, rates {rates}, schemas {schemas}")
 }
 
-/// The end of the year 9999, the last time that has a text.
+/// The end of the year 9999, the latest time that RFC 3339 can express.
 const UNIX_SECONDS_MAX: u64 = 253_402_300_799;

@@ -7,7 +7,7 @@ pub(super) mod dev;
 pub(super) mod run_lock;
 mod systemd;
 
-use std::io;
+use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -50,19 +50,12 @@ pub(crate) async fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
                 (later, ports_free_at) = (Some(by), Instant::now() + PORTS_FREE_MAX);
             }
             // The system frees the ports of the previous run a moment after it has ended.
-            Err(error) if is_port_in_use(&error) && Instant::now() < ports_free_at => {
+            Err(error) if PortTaken::is_cause_of(&*error) && Instant::now() < ports_free_at => {
                 sleep(PORTS_RETRY_DELAY).await;
             }
             Err(error) => return Err(error),
         }
     }
-}
-
-fn is_port_in_use(error: &anyhow::Error) -> bool {
-    let mut causes = error
-        .chain()
-        .filter_map(|cause| cause.downcast_ref::<io::Error>());
-    causes.any(|cause| cause.kind() == io::ErrorKind::AddrInUse)
 }
 
 /// How one run of the node ended.
@@ -174,9 +167,7 @@ async fn reload(sidecar: Sidecar, settings: SettingsArgs, mut reloads: Signal) {
 /// Logs the node's names and addresses.
 fn log_listening(sidecar: &Sidecar, clients_wanted: usize) {
     let node = sidecar.node();
-    let open = |addr: Option<std::net::SocketAddr>| {
-        addr.map_or_else(|| "none".to_owned(), |addr| addr.to_string())
-    };
+    let open = |addr: Option<SocketAddr>| addr.map_or("none".into(), |addr| addr.to_string());
     info!(
         node = %node.name(),
         cluster = %node.cluster(),

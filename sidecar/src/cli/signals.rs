@@ -47,9 +47,9 @@ pub(crate) async fn stop_gracefully(
     let second_signal = async {
         signals.next().await;
         stop.cancel();
-        output::write_stderr(format_args!(
-            "finishing the messages that have arrived; a second signal ends their programs"
-        ));
+        output::write_stderr(
+            "finishing the messages that have arrived; a second signal ends their programs",
+        );
         signals.next().await
     };
     tokio::select! {

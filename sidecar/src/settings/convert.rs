@@ -33,7 +33,7 @@ pub(crate) fn convert(key: &str, value: &Json, default: &Json) -> Result<Json, S
             None => wrong("a list of texts"),
         },
         (_, Json::String(text)) => Ok(unquoted(text).into()),
-        // The name 1.0 is `1`, as it always was.
+        // For compatibility, the number 1.0 becomes the text `1`.
         (_, Json::Number(number)) if number.is_f64() => {
             Ok(number.as_f64().unwrap_or_default().to_string().into())
         }
@@ -226,7 +226,7 @@ fn whole_number(value: &Json) -> Option<u64> {
     }
 }
 
-/// Up to here a float has all whole numbers.
+/// A float represents every whole number up to this one exactly.
 const EXACT_MAX: f64 = (1_u64 << 53) as f64;
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ pub(crate) fn resolve(layers: &mut [Layer], lookup: Lookup) -> anyhow::Result<()
     Ok(())
 }
 
-/// Parses an address that needs a lookup. It must have a port, so that a mistyped `none` is no host.
+/// Parses an address that needs a lookup. It needs a port, or a mistyped `none` would be a host.
 fn parse_named(key: &str, text: &str) -> Option<Address> {
     let rules = AddressRules {
         port: None,

@@ -22,7 +22,7 @@ pub(crate) fn similar(unknown: &str) -> Vec<String> {
     let likeness = |key: &str| {
         let (other_table, other_name) = split(key);
         let alike = strsim::jaro_winkler(name, other_name);
-        // The setting may be in another table, or the name of its table a part of its own.
+        // The user may have chosen the wrong table, or written `table_name` for `table.name`.
         let in_table = if table == other_table { 0.01 } else { 0.0 };
         match table.is_empty() {
             true => (alike + in_table).max(strsim::jaro_winkler(name, key)),
@@ -67,7 +67,7 @@ fn collect_keys(table: &str, settings: &Json, keys: &mut Vec<String>) {
     }
 }
 
-/// Keys of a settings file that are no settings with a default.
+/// Keys of a settings file that have no default.
 pub(super) const WITHOUT_DEFAULT: [&str; 3] = ["identities", "roles", "rates"];
 /// The least likeness of a suggestion, where 1 is the same text.
 const LIKENESS_MIN: f64 = 0.85;

@@ -1,4 +1,4 @@
-//! Reads the standard variables of OpenTelemetry. They stand below all other sources, because they
+//! Reads the standard variables of OpenTelemetry. All other sources override them, because they
 //! are often set for every program of a machine. As its specification says, an invalid value is
 //! ignored with a warning.
 
@@ -29,20 +29,15 @@ pub(super) fn read(environment: &BTreeMap<OsString, OsString>, others: &[Layer])
     let setting = |key: &str, found: Option<(String, &str)>, convert: fn(&str) -> Json| {
         found.map(|(name, text)| (name, json!({ key: convert(text) })))
     };
+    let milliseconds = |text: &str| format!("{text}ms").into();
+    let attributes = variables.get("OTEL_RESOURCE_ATTRIBUTES");
+    let service_name = variables.get("OTEL_SERVICE_NAME");
     let settings = [
         endpoint,
         setting("headers", variables.of_exporter("HEADERS"), pairs),
-        setting("timeout", variables.of_exporter("TIMEOUT"), |ms| {
-            format!("{ms}ms").into()
-        }),
-        setting(
-            "attributes",
-            variables.get("OTEL_RESOURCE_ATTRIBUTES"),
-            pairs,
-        ),
-        setting("service_name", variables.get("OTEL_SERVICE_NAME"), |name| {
-            name.into()
-        }),
+        setting("timeout", variables.of_exporter("TIMEOUT"), milliseconds),
+        setting("attributes", attributes, pairs),
+        setting("service_name", service_name, |name| name.into()),
         variables.sampler(),
     ];
     settings.into_iter().flatten().filter_map(layer).collect()
@@ -53,11 +48,8 @@ fn layer((name, tracing): (String, Json)) -> Option<Layer> {
         warn!("ignoring {name}: {error}");
         return None;
     }
-    Some(Layer::single(
-        format!("environment variable {name}"),
-        "tracing",
-        tracing,
-    ))
+    let source = format!("environment variable {name}");
+    Some(Layer::single(source, "tracing", tracing))
 }
 
 impl Variables<'_> {
@@ -80,7 +72,7 @@ impl Variables<'_> {
 
     fn endpoint(&self) -> Option<(String, Json)> {
         let exporters = self.get("OTEL_TRACES_EXPORTER");
-        let is_otlp = exporters.is_none_or(|(_, list)| list_items(list).any(|own| own == "otlp"));
+        let is_otlp = exporters.is_none_or(|(_, list)| list_items(list).any(|name| name == "otlp"));
         let (name, endpoint) = self.of_exporter("ENDPOINT")?;
         if self.is("OTEL_SDK_DISABLED", "true") || !is_otlp {
             return None;

@@ -6,9 +6,10 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::BytesMut;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tidings::{Message, Metadata, Pattern, QueueGroup, Topic};
-use tidings_servers::api::ReceiptAnswer;
+use tidings_servers::api::{ErrorAnswer, ReceiptAnswer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -32,15 +33,16 @@ pub(crate) struct Client {
     input: BytesMut,
     /// Bytes that are not sent yet.
     output: BytesMut,
-    info: Info,
+    /// The node's latest description of itself.
+    pub(super) info: Info,
     /// The host that the node's certificate was checked for. `None` without TLS.
-    tls_name: Option<String>,
+    pub(super) tls_name: Option<String>,
     subscriptions: u64,
     unanswered_pings: usize,
     /// Messages that arrived while the client waited for an answer of the node.
-    early: VecDeque<Message>,
+    pub(super) early: VecDeque<Message>,
     receipt: Option<ReceiptAnswer>,
-    /// Whether the user has named no identity.
+    /// Whether the client has sent no credentials.
     pub(super) lacks_credentials: bool,
 }
 
@@ -81,7 +83,7 @@ struct UnconfirmedNode {
 struct Refusal(String);
 
 impl Refusal {
-    /// Leaves out the words that only keep NATS clients connected, if a reason follows them.
+    /// Drops the prefix that only serves to keep NATS clients connected, if a reason follows it.
     fn in_words(text: &str) -> String {
         match text.strip_prefix("Permissions Violation for Publish to ") {
             Some(rest) if rest.contains(": ") => format!(" the message to {rest}"),
@@ -100,8 +102,8 @@ const OUTPUT_BYTES: usize = 64 << 10;
 const INPUT_BYTES: usize = 16 << 10;
 
 const UNAUTHORIZED: &str = "Authorization Violation";
-/// The errors of a node that may pass. All others concern what the client is or does.
-const PASSING_ERRORS: [&str; 5] = [
+/// The errors after which a retry can succeed. For all others, the client itself is the cause.
+const TEMPORARY_ERRORS: [&str; 5] = [
     "Authentication Timeout",
     "Policy Required",
     "maximum connections exceeded",
@@ -134,7 +136,7 @@ impl Client {
 
     /// Encrypts the connection from now on, and checks that the node's certificate is for `host`.
     pub(super) async fn start_tls(mut self, host: &str) -> anyhow::Result<Self> {
-        // Anybody on the way may have written the bytes so far. The node repeats its INFO.
+        // An attacker could have forged the unencrypted bytes so far. The node repeats its INFO.
         self.input.clear();
         self.info.connect_urls.clear();
         self.stream = Box::new(tls::connect(self.stream, host).await?);
@@ -142,19 +144,10 @@ impl Client {
         Ok(self)
     }
 
-    pub(super) fn tls_name(&self) -> Option<&str> {
-        self.tls_name.as_deref()
-    }
-
-    /// Introduces the client to the node.
+    /// Sends CONNECT with these options.
     pub(super) async fn introduce(&mut self, options: &Value) -> anyhow::Result<()> {
         self.write(format!("CONNECT {options}\r\n")).await?;
         self.send().await
-    }
-
-    /// Returns what the node last said about itself.
-    pub(super) fn info(&self) -> &Info {
-        &self.info
     }
 
     /// Returns the size of the largest message that the node takes.
@@ -272,13 +265,27 @@ impl Client {
         serde_json::from_slice(&answer.payload).context("cannot parse the node's answer")
     }
 
+    /// Sends a request that the node answers in JSON on `inbox`, within `wait_max`. An answer that
+    /// reports an error is returned as one.
+    pub(crate) async fn ask<T: DeserializeOwned>(
+        &mut self,
+        mut request: Message,
+        inbox: &Topic,
+        wait_max: Duration,
+    ) -> anyhow::Result<T> {
+        request.reply_to = Some(inbox.clone());
+        self.publish(&request).await?;
+        self.flush().await?;
+        let answer = self.answer(inbox, wait_max).await?;
+        if let Ok(ErrorAnswer { error }) = serde_json::from_slice(&answer.payload) {
+            bail!(error);
+        }
+        serde_json::from_slice(&answer.payload).context("cannot parse the node's answer")
+    }
+
     /// Waits for the next message on this topic. Allows
     /// [`ANSWER_TIMEOUT`] in addition to `wait_max`.
-    pub(crate) async fn answer(
-        &mut self,
-        on: &Topic,
-        wait_max: Duration,
-    ) -> anyhow::Result<Message> {
+    async fn answer(&mut self, on: &Topic, wait_max: Duration) -> anyhow::Result<Message> {
         let mut others = VecDeque::new();
         let answered = timeout(wait_max.saturating_add(ANSWER_TIMEOUT), async {
             loop {
@@ -318,7 +325,7 @@ impl Client {
     /// the last one. Dropping the future before it is done loses nothing.
     pub(super) async fn drain(&mut self) -> anyhow::Result<Option<Message>> {
         if self.subscriptions > 0 {
-            // The first one may ask for senders, which the messages of the others need.
+            // The first subscription may ask for senders, so it must outlast the others.
             for sid in (1..=std::mem::take(&mut self.subscriptions)).rev() {
                 self.output.extend(format!("UNSUB {sid}\r\n").bytes());
             }
@@ -332,11 +339,6 @@ impl Client {
                 .extend(received.unwrap_or_else(|_| Err(silent()))?);
         }
         Ok(self.early.pop_front())
-    }
-
-    /// Returns the messages that have arrived and were not taken.
-    pub(super) fn into_early(self) -> VecDeque<Message> {
-        self.early
     }
 
     async fn ping(&mut self) -> anyhow::Result<()> {
@@ -421,8 +423,8 @@ fn broken(error: io::Error) -> anyhow::Error {
 fn refusal(reason: &str) -> anyhow::Error {
     let error = anyhow!(Refusal(reason.to_owned()));
     let name = reason.split(':').next().unwrap_or(reason);
-    let mut passing = PASSING_ERRORS.iter();
-    match passing.any(|passing| passing.eq_ignore_ascii_case(name)) {
+    let is_named = |known: &&str| known.eq_ignore_ascii_case(name);
+    match TEMPORARY_ERRORS.iter().any(is_named) {
         true => temporary(error),
         false => error,
     }

@@ -3,7 +3,7 @@ use reqwest::RequestBuilder;
 use serde_json::Value;
 use tidings_servers::address::{Address, Credentials};
 
-/// The next step for a user whom a node refuses, and who has shown no credentials.
+/// The advice for a user who sent no credentials and was refused.
 pub(super) const MISSING_CREDENTIALS: &str =
     "the node needs credentials (set TIDINGS_TOKEN, or --user with TIDINGS_PASSWORD)";
 

@@ -37,19 +37,19 @@ pub(crate) struct HttpArgs {
     pub(crate) json: bool,
 }
 
-/// A node's answer: its JSON, and the items in it.
+/// A node's answer: its JSON, and the value in it.
 #[derive(Debug)]
 pub(crate) struct Answer<T> {
     json: String,
-    pub(crate) items: Vec<T>,
-    /// The node that has answered.
+    pub(crate) value: T,
+    /// The node that answered.
     pub(crate) node: Address,
     as_json: bool,
 }
 
 /// How long the node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The part of that time for the connection. A firewall may drop the attempt without an answer.
+/// How long connecting may take. A firewall may drop the attempt without an answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl HttpArgs {
@@ -67,7 +67,7 @@ impl HttpArgs {
         &self,
         path: &[&str],
         query: &[(&str, &str)],
-    ) -> anyhow::Result<Answer<T>> {
+    ) -> anyhow::Result<Answer<Vec<T>>> {
         let ask = async |node: &Address| {
             let mut url = url(node, path, query)?;
             let client = client(node)?;
@@ -86,7 +86,7 @@ impl HttpArgs {
             }
             Ok(Answer {
                 json: joined(&pages),
-                items,
+                value: items,
                 node: node.clone(),
                 as_json: self.json,
             })
@@ -110,7 +110,7 @@ impl HttpArgs {
             }
             let (_, text) = self.text(node, request).await?;
             Ok(Answer {
-                items: vec![parse(&text, &url)?],
+                value: parse(&text, &url)?,
                 json: text.trim().to_owned(),
                 node: node.clone(),
                 as_json: self.json,
@@ -186,10 +186,10 @@ impl HttpArgs {
 
 /// Makes an error name the node as the user did, and not the URL of the request.
 fn failure(node: &Address, error: reqwest::Error, is_repeatable: bool) -> anyhow::Error {
-    let may_pass = (is_repeatable || error.is_connect()) && !tls::is_refusal(&error);
+    let is_temporary = (is_repeatable || error.is_connect()) && !tls::is_refusal(&error);
     let error =
         not_connected(error.without_url()).context(format!("cannot ask the node at {node}"));
-    match may_pass {
+    match is_temporary {
         true => temporary(error),
         false => error,
     }
@@ -226,10 +226,10 @@ fn parse<T: DeserializeOwned>(text: &str, url: &Url) -> anyhow::Result<T> {
 
 impl<T> Answer<T> {
     /// Prints the answer, as JSON or as `render` formats it.
-    pub(crate) fn print(&self, render: impl FnOnce(&[T]) -> String) -> anyhow::Result<()> {
+    pub(crate) fn print(&self, render: impl FnOnce(&T) -> String) -> anyhow::Result<()> {
         output::write_stdout(match self.as_json {
             true => format!("{}\n", self.json),
-            false => render(&self.items),
+            false => render(&self.value),
         })
     }
 }

@@ -70,7 +70,7 @@ impl ClientArgs {
         stream.set_nodelay(true)?;
         let mut client = Client::open(stream).await?;
         let is_tls = tls_name.is_some() || server.scheme.is_some_and(Scheme::is_tls);
-        let (is_required, is_offered) = (client.info().tls_required, client.info().tls_available);
+        let (is_required, is_offered) = (client.info.tls_required, client.info.tls_available);
         ensure!(
             !is_tls || is_required || is_offered,
             "the node does not offer TLS"
@@ -86,9 +86,7 @@ impl ClientArgs {
         if let Some(scope) = &self.scope {
             options["user"] = format!("scope={scope}").into();
         }
-        if !self.credentials.add_to(&mut options, server) {
-            client.lacks_credentials = true;
-        }
+        client.lacks_credentials = !self.credentials.add_to(&mut options, server);
         client.introduce(&options).await?;
         Ok(client)
     }

@@ -78,10 +78,8 @@ pub(super) fn take_operation(input: &mut BytesMut) -> anyhow::Result<Option<Oper
 }
 
 fn without_payload(line: &str) -> Operation {
-    let (word, rest) = line
-        .trim_end()
-        .split_once(' ')
-        .unwrap_or((line.trim_end(), ""));
+    let line = line.trim_end();
+    let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
     match word {
         "INFO" => Operation::Info(rest.into()),
         "PING" => Operation::Ping,

@@ -6,13 +6,12 @@ use tokio::time::{Instant, sleep};
 
 use crate::cli::output;
 
-/// A failure that may pass, so that another attempt can succeed. All other errors of
-/// a node are final: a wrong password does not become right.
+/// A failure after which a retry can succeed. All other errors, such as a wrong password, are final.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 struct Temporary(anyhow::Error);
 
-/// Marks an error as one that may pass.
+/// Marks an error as temporary.
 pub(crate) fn temporary(error: impl Into<anyhow::Error>) -> anyhow::Error {
     Temporary(error.into()).into()
 }
@@ -67,7 +66,7 @@ impl Retry {
         }
     }
 
-    /// Takes note of a failure. Returns the error if no other attempt can succeed.
+    /// Records a failure. Returns the error if no other attempt can succeed.
     pub(crate) fn failed(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
         if !is_temporary(&error) || self.args.exit_with_node {
             return Err(error);
@@ -88,16 +87,12 @@ impl Retry {
     pub(crate) async fn pause(&self) {
         if let Some(doublings) = self.failures.checked_sub(1) {
             let longest = FIRST_PAUSE_MAX.saturating_mul(2u32.saturating_pow(doublings));
-            sleep(
-                longest
-                    .min(PAUSE_MAX)
-                    .mul_f64(rand::random_range(0.5..=1.0)),
-            )
-            .await;
+            let jitter = rand::random_range(0.5..=1.0);
+            sleep(longest.min(PAUSE_MAX).mul_f64(jitter)).await;
         }
     }
 
-    /// Takes note that a node serves. Returns whether the user was told of a failure before.
+    /// Records a success. Returns whether the user was told of a failure before.
     pub(crate) fn succeeded(&mut self) -> bool {
         self.connected_at = Some(Instant::now());
         std::mem::take(&mut self.is_reported)

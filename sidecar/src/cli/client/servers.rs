@@ -7,8 +7,8 @@ use crate::cli::client::retry::is_temporary;
 
 /// The addresses of one or more nodes, in the order in which they are tried.
 ///
-/// It also holds a text that is no address, until it is used. If
-/// the parser refused it, clap would print it with its password.
+/// An invalid value is reported only when it is used. If the parser
+/// refused it, clap would print the value together with its password.
 #[derive(Debug, Clone)]
 pub(crate) struct Servers(Result<Vec<Server>, String>);
 
@@ -40,11 +40,8 @@ pub(super) const HTTP_RULES: AddressRules = AddressRules {
 impl Servers {
     /// Parses the value of `--server`.
     pub(super) fn parse_client(text: &str) -> Result<Self, Infallible> {
-        Ok(Self::parse(
-            text,
-            &CLIENT_RULES,
-            "--server (or TIDINGS_SERVER)",
-        ))
+        let source = "--server (or TIDINGS_SERVER)";
+        Ok(Self::parse(text, &CLIENT_RULES, source))
     }
 
     /// Parses the value of `--http`. A host without a port means
@@ -67,7 +64,7 @@ impl Servers {
     }
 
     fn parse(text: &str, rules: &AddressRules, source: &str) -> Self {
-        // An empty variable is one that is not set.
+        // An empty variable counts as not set.
         let text = match text.trim() {
             "" => rules.example,
             text => text,

@@ -8,18 +8,20 @@
 //! may still answer them, but waits for no node any more.
 
 use std::collections::VecDeque;
+use std::net::IpAddr;
 use std::pin::pin;
 use std::time::Duration;
 
+use rand::seq::IndexedRandom;
 use tidings::{Message, Metadata, Pattern, QueueGroup};
 use tidings_servers::address::Address;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use crate::cli::client::connection::{Client, is_denial, is_line_too_long};
-use crate::cli::client::discovered::Discovered;
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::client::retry::{Retry, RetryArgs, is_temporary, temporary};
+use crate::cli::client::servers::CLIENT_RULES;
 use crate::cli::output;
 
 /// The subscription to make at each node.
@@ -51,14 +53,13 @@ pub(crate) struct Subscriber {
     stop: CancellationToken,
     /// The size of the largest message that the last node takes.
     payload_bytes_max: usize,
-    /// The number of connections so far.
-    connections: u64,
+    was_connected: bool,
     /// Messages that arrived before they were asked for, up to about [`WAITING_BYTES_MAX`].
     waiting: VecDeque<Message>,
 }
 
-/// While so many bytes wait here, no more are read. Then they wait at the node. If its
-/// mailbox for this client gets full, it ends the connection or drops messages.
+/// Reading pauses while this many bytes are buffered. Further messages then wait at the node, which
+/// ends the connection or drops messages when its mailbox for this client is full.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 const NOT_CONNECTED: &str = "an answer is lost: there is no connection";
 /// The memory that a waiting message takes in addition to its payload and headers.
@@ -79,7 +80,7 @@ impl Subscriber {
             others: Discovered::default(),
             stop,
             payload_bytes_max: 0,
-            connections: 0,
+            was_connected: false,
             waiting: VecDeque::new(),
         };
         subscriber.client().await?;
@@ -128,7 +129,7 @@ impl Subscriber {
                 Err(error) => return self.recover(error),
             }
         }
-        output::write_stderr(format_args!("{NOT_CONNECTED}"));
+        output::write_stderr(NOT_CONNECTED);
         Ok(())
     }
 
@@ -136,7 +137,7 @@ impl Subscriber {
     /// messages that wait at the node into this process.
     pub(crate) async fn answer(&mut self, message: &Message) -> anyhow::Result<()> {
         let Some(client) = self.client().await? else {
-            output::write_stderr(format_args!("{NOT_CONNECTED}"));
+            output::write_stderr(NOT_CONNECTED);
             return Ok(());
         };
         let sent = match client.publish(message).await {
@@ -198,8 +199,8 @@ impl Subscriber {
         Ok(())
     }
 
-    /// Handles an error among the messages. A denied answer leaves the connection usable. An answer
-    /// on an overlong reply topic ends it, but the asker's choice must not end the command.
+    /// Handles an error of the connection. A denied answer leaves it usable. An answer on an overlong
+    /// reply topic closes it, so the subscriber reconnects: a requester must not end the command.
     fn recover(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
         if is_line_too_long(&error) {
             return self.lose(temporary(error));
@@ -218,7 +219,7 @@ impl Subscriber {
         };
         self.others.learn(&server, &client);
         self.payload_bytes_max = client.payload_bytes_max();
-        self.waiting.extend(client.into_early());
+        self.waiting.extend(client.early);
         let what = format!("the connection to {server} is lost");
         self.retry.failed(error.context(what))
     }
@@ -239,12 +240,11 @@ impl Subscriber {
             match self.try_servers().await {
                 Ok((server, client, report)) => {
                     self.retry.succeeded();
-                    self.connections += 1;
-                    match self.connections > 1 {
+                    match std::mem::replace(&mut self.was_connected, true) {
                         true => output::write_stderr(format_args!(
                             "{report}, now at {server}; messages published in between may be missing"
                         )),
-                        false => output::write_stderr(format_args!("{report}")),
+                        false => output::write_stderr(report),
                     }
                     return Ok((server, client));
                 }
@@ -304,6 +304,47 @@ impl Subscription {
             None => self.ready.to_owned(),
         };
         Ok((server.clone(), client, report))
+    }
+}
+
+/// The other nodes that the last node has named, for failover. One INFO line bounds their number.
+#[derive(Debug, Default)]
+struct Discovered {
+    servers: Vec<Address>,
+    /// The certified host of the node that sent the list. `None` if it came without TLS.
+    tls_name: Option<String>,
+}
+
+impl Discovered {
+    /// Takes the nodes that `server` has named, if any. They get its scheme and credentials.
+    fn learn(&mut self, server: &Address, client: &Client) {
+        let named = client.info.connect_urls.iter().filter_map(|url| {
+            let Address { host, port, .. } = Address::parse(url, &CLIENT_RULES).ok()?;
+            Some(Address {
+                host,
+                port,
+                ..server.clone()
+            })
+        });
+        let servers: Vec<_> = named.filter(|named| named != server).collect();
+        if !servers.is_empty() {
+            let tls_name = client.tls_name.clone();
+            *self = Self { servers, tls_name };
+        }
+    }
+
+    /// Chooses a node at random. If the list came over TLS, that node must use TLS too, with a
+    /// certificate for the returned host.
+    fn choose(&self) -> Option<(Address, Option<String>)> {
+        let server = self.servers.choose(&mut rand::rng())?;
+        let is_ip = |host: &str| host.parse::<IpAddr>().is_ok();
+        // Nodes name each other by IP address, which few certificates contain.
+        let tls_name = match &self.tls_name {
+            Some(name) if is_ip(&server.host) && !is_ip(name) => Some(name),
+            Some(_) => Some(&server.host),
+            None => None,
+        };
+        Some((server.clone(), tls_name.cloned()))
     }
 }
 

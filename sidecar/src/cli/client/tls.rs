@@ -11,7 +11,7 @@ use tokio_rustls::client::TlsStream;
 
 use crate::cli::client::retry::temporary;
 
-/// The context of an error that another authority may solve.
+/// The advice for a refused handshake, whose cause may be an unknown authority.
 const REFUSED: &str = "no TLS connection (SSL_CERT_FILE can name a file of trusted authorities)";
 
 /// Starts TLS with a server, whose certificate must be for `host`. Trusts the authorities

@@ -31,10 +31,9 @@ pub(crate) async fn drain(args: &DrainArgs) -> anyhow::Result<()> {
     args.http.require_one_node()?;
     let path = ["v1", "drain"];
     let answer = args.http.one(Method::POST, &path, &[], None).await?;
-    let line = |DrainAnswer { node, clients, .. }: &DrainAnswer| {
+    answer.print(|DrainAnswer { node, clients, .. }| {
         format!("{node} is draining; clients: {clients}\n")
-    };
-    answer.print(|drains| drains.iter().map(line).collect())?;
+    })?;
     if !args.wait {
         return Ok(());
     }

@@ -9,7 +9,7 @@ use tidings_servers::api::{
 use crate::cli::client::http::HttpArgs;
 use crate::cli::cluster::members;
 use crate::cli::cluster::nodes::{self, LINK_HEADINGS};
-use crate::cli::output::{or_dash, table};
+use crate::cli::output::{counted, or_dash, table};
 
 /// Explain a topic: its members, how the node knows
 /// them, the links to them, and what other nodes see
@@ -27,13 +27,12 @@ pub(crate) struct ExplainArgs {
     http: HttpArgs,
 }
 
-/// Asks for the explanation and prints it.
 pub(crate) async fn explain(args: &ExplainArgs) -> anyhow::Result<()> {
     let path = ["v1", "topics", &args.topic, "explain"];
     let timeout = args.timeout.to_string();
     let query = [("scope", args.scope.as_str()), ("timeout", &timeout)];
     let answer = args.http.one(Method::GET, &path, &query, None).await?;
-    answer.print(|explained| explained.iter().map(render).collect())
+    answer.print(render)
 }
 
 fn render(explained: &ExplainAnswer) -> String {
@@ -45,10 +44,8 @@ fn render(explained: &ExplainAnswer) -> String {
     } = explained;
     let count: usize = nodes.iter().map(|node| node.members_count).sum();
     let named: Vec<_> = nodes.iter().flat_map(|node| node.members.clone()).collect();
-    let mut text = match count {
-        1 => format!("{topic} in the scope {scope} has 1 member.\n"),
-        _ => format!("{topic} in the scope {scope} has {count} members.\n"),
-    };
+    let members = counted(count, "member", "members");
+    let mut text = format!("{topic} in the scope {scope} has {members}.\n");
     if count > 0 {
         text += &format!("\n{}", members::render(&named));
     }
@@ -72,7 +69,7 @@ fn node_cells(node: &NodeExplanation) -> Vec<String> {
         (.., true) => "left",
         _ => "not live",
     };
-    let own = vec![
+    let cells = vec![
         node.node.to_string(),
         state.into(),
         node.members_count.to_string(),
@@ -80,7 +77,7 @@ fn node_cells(node: &NodeExplanation) -> Vec<String> {
         or_dash(node.age_ms.map(format_seconds)),
         or_dash(node.heard_ms.map(format_seconds)),
     ];
-    [own, nodes::link_cells(node.link.as_ref())].concat()
+    [cells, nodes::link_cells(node.link.as_ref())].concat()
 }
 
 /// Returns one row for another node's answer, or one for each node on which its view differs.
@@ -110,10 +107,7 @@ fn format_observed(seen: Option<&ObservedMembers>, with_run: bool) -> String {
     let Some(seen) = seen else {
         return "nothing, and considers it gone".into();
     };
-    let members = match seen.members {
-        1 => "1 member".into(),
-        count => format!("{count} members"),
-    };
+    let members = counted(seen.members, "member", "members");
     let run = match with_run {
         true => format!(" of the run {}", seen.incarnation),
         false => String::new(),

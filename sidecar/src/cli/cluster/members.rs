@@ -20,10 +20,10 @@ pub(crate) struct MembersArgs {
 pub(crate) async fn members(args: &MembersArgs) -> anyhow::Result<()> {
     let path = ["v1", "topics", &args.topic, "members"];
     let query = [("scope", args.scope.as_str())];
-    args.http.list(&path, &query).await?.print(render)
+    let answer = args.http.list(&path, &query).await?;
+    answer.print(|members| render(members))
 }
 
-/// Formats the members as a table.
 pub(crate) fn render(members: &[MemberAnswer]) -> String {
     let heading = ["NODE", "AGENT", "MEMBER", "QUEUE", "METADATA"];
     table(&heading, members, cells)

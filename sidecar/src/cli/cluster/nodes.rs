@@ -81,15 +81,18 @@ pub(crate) fn link_cells(link: Option<&LinkAnswer>) -> Vec<String> {
         false if link.held => "holding",
         false => "dialling",
     };
-    let round_trip = |us: u64| format!("{}.{:03} ms", us / 1000, us % 1000);
     vec![
         state.into(),
-        or_dash(link.round_trip_us.map(round_trip)),
+        or_dash(link.round_trip_us.map(format_round_trip)),
         format!("{} ({} B)", link.queued_frames, link.queued_bytes),
         link.dropped_frames.to_string(),
         link.lost_frames.to_string(),
         link.unknown_gaps.to_string(),
     ]
+}
+
+pub(crate) fn format_round_trip(us: u64) -> String {
+    format!("{}.{:03} ms", us / 1000, us % 1000)
 }
 
 /// The headings of the columns that [`link_cells`] returns.

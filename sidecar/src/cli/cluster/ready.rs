@@ -18,9 +18,8 @@ pub(crate) struct ReadyArgs {
 pub(crate) async fn ready(args: &ReadyArgs) -> anyhow::Result<()> {
     args.http.require_one_node()?;
     let answer = args.http.one(Method::GET, &["readyz"], &[], None).await?;
-    let line = |ReadyAnswer { status, alone }: &ReadyAnswer| match alone {
+    answer.print(|ReadyAnswer { status, alone }| match alone {
         true => format!("{status}, alone\n"),
         false => format!("{status}\n"),
-    };
-    answer.print(|answers| answers.iter().map(line).collect())
+    })
 }

@@ -3,12 +3,15 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Args;
+use rustix::process::getpgrp;
+use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetpgrp, tcsetattr};
 use tidings::Scope;
 use tidings_servers::api::{LinkOverview, NodeMetrics, OverviewAnswer, TopicRate};
+use tokio::io::AsyncReadExt;
 
 use crate::cli::client::http::HttpArgs;
 use crate::cli::client::retry::Retry;
-use crate::cli::cluster::keyboard::Keyboard;
+use crate::cli::cluster::nodes::format_round_trip;
 use crate::cli::output::{self, or_dash, table};
 use crate::cli::signals::StopSignals;
 
@@ -71,7 +74,7 @@ impl TopArgs {
     }
 }
 
-/// Prints the overviews that one connection brings.
+/// Connects, and prints overviews until the connection ends.
 async fn show(args: &TopArgs, retry: &mut Retry) -> anyhow::Result<()> {
     let scope = args.scope.as_ref().map(|scope| ("scope", scope.as_str()));
     let path = ["v1", "overview"];
@@ -152,12 +155,11 @@ fn topic_cells(rate: &TopicRate) -> Vec<String> {
 }
 
 fn link_cells(link: &LinkOverview) -> Vec<String> {
-    let round_trip = |us: u64| format!("{}.{:03} ms", us / 1000, us % 1000);
     vec![
         or_dash(link.sent_per_s.map(|rate| format!("{rate:.1}"))),
         link.from.to_string(),
         link.to.to_string(),
-        link.round_trip_us.map_or("down".into(), round_trip),
+        link.round_trip_us.map_or("down".into(), format_round_trip),
         format!("{} B", link.queued_bytes),
         link.lost.to_string(),
         link.gaps.to_string(),
@@ -175,3 +177,36 @@ const LINK_HEADINGS: [&str; 7] = [
     "LOST",
     "GAPS",
 ];
+
+/// The terminal on standard input, set to report each key at once. Dropping it restores the mode.
+struct Keyboard(Termios);
+
+impl Keyboard {
+    /// Returns none unless standard input is a terminal that this process may read.
+    fn open() -> Option<Self> {
+        let stdin = io::stdin();
+        // A job in the background would be stopped.
+        if tcgetpgrp(&stdin).is_ok_and(|foreground| foreground != getpgrp()) {
+            return None;
+        }
+        let before = tcgetattr(&stdin).ok()?;
+        let mut single_keys = before.clone();
+        single_keys.local_modes -= LocalModes::ICANON | LocalModes::ECHO;
+        tcsetattr(&stdin, OptionalActions::Now, &single_keys).ok()?;
+        Some(Self(before))
+    }
+
+    /// Waits until the user presses this letter, or the terminal is gone.
+    async fn pressed(&self, letter: u8) {
+        let mut stdin = tokio::io::stdin();
+        let is_other = |key: u8| !key.eq_ignore_ascii_case(&letter);
+        while stdin.read_u8().await.is_ok_and(is_other) {}
+    }
+}
+
+impl Drop for Keyboard {
+    fn drop(&mut self) {
+        // The terminal may be gone.
+        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
+    }
+}

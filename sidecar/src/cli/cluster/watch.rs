@@ -45,7 +45,7 @@ pub(crate) async fn watch(args: &WatchArgs) -> anyhow::Result<()> {
     }
 }
 
-/// Prints the state and the changes that one connection brings.
+/// Connects, and prints the state and its changes until the connection ends.
 async fn print_changes(args: &WatchArgs, retry: &mut Retry) -> anyhow::Result<Infallible> {
     let topic = args.topic.as_ref().map(|topic| ("topic", topic.as_str()));
     let scope = args.scope.as_ref().map(|scope| ("scope", scope.as_str()));
@@ -55,7 +55,7 @@ async fn print_changes(args: &WatchArgs, retry: &mut Retry) -> anyhow::Result<In
     // A node that is about to stop still answers, but sends no events.
     let mut data = events.next().await?;
     if retry.succeeded() {
-        output::write_stderr(format_args!("connected; the present state follows"));
+        output::write_stderr("connected; the present state follows");
     }
     loop {
         output::write_stdout(match args.http.json {
@@ -102,12 +102,8 @@ fn node(what: &str, live: &LiveNode) -> String {
     format!("{what}\t{}\n", live.node)
 }
 
-fn member(what: &str, one: &MembershipAnswer) -> String {
-    let MembershipAnswer {
-        scope,
-        topic,
-        member,
-    } = one;
-    let cells = members::cells(member).join("\t");
+fn member(what: &str, membership: &MembershipAnswer) -> String {
+    let (scope, topic) = (&membership.scope, &membership.topic);
+    let cells = members::cells(&membership.member).join("\t");
     format!("{what}\t{topic}\t{scope}\t{cells}\n")
 }

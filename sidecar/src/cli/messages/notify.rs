@@ -28,7 +28,6 @@ pub(crate) struct NotifyArgs {
     client: ClientArgs,
 }
 
-/// Publishes a notification for each change.
 pub(crate) async fn notify(args: NotifyArgs) -> anyhow::Result<()> {
     let lists = [
         (args.tools, Change::Tools),

@@ -45,11 +45,9 @@ struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        let leader = self
-            .0
-            .id()
-            .and_then(|id| Pid::from_raw(id.try_into().ok()?));
-        if let Some(leader) = leader {
+        if let Some(id) = self.0.id()
+            && let Some(leader) = id.try_into().ok().and_then(Pid::from_raw)
+        {
             // The group may have ended just now.
             let _ = kill_process_group(leader, Signal::KILL);
         }
@@ -116,8 +114,9 @@ async fn read(output: Option<ChildStdout>, bytes: &mut Vec<u8>) -> io::Result<()
     Ok(())
 }
 
-/// Returns the answer to a question, in its trace. It reports a failure as the services of NATS do,
-/// and so an output beyond `bytes_max`. Returns none for a failure that any answer would acknowledge.
+/// Builds the answer to a request, with the request's trace context. A failure, or an output beyond
+/// `bytes_max`, is reported in the error headers of NATS services. A failure is not answered if the
+/// answer would acknowledge the message.
 pub(crate) fn answer(
     question: &Message,
     mut result: ProgramResult,
@@ -152,8 +151,7 @@ pub(crate) fn answer(
     Ok(Some(answer).filter(|answer| !is_withheld && answer.size_bytes() <= bytes_max))
 }
 
-/// Returns a part of the context of a message's trace, unless it could not stand in a variable or
-/// an answer.
+/// Returns a trace header of the message, if it is safe to pass on in a variable or an answer.
 fn context<'a>(message: &'a Message, header: &str) -> Option<&'a str> {
     let value = message.headers.get(header)?;
     let is_plain = match header {

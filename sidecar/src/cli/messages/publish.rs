@@ -1,5 +1,3 @@
-mod receipt;
-
 use std::io::{IsTerminal, Read};
 
 use anyhow::{Context, bail, ensure};
@@ -10,12 +8,12 @@ use tidings::config::Time;
 use tidings::kept::KEEP_HEADER;
 use tidings::monitoring::TRACEPARENT_HEADER;
 use tidings::{Headers, MemberId, Message, NodeId, Topic};
-use tidings_servers::api::{AssuredAnswer, ErrorAnswer, OutcomeAnswer};
+use tidings_servers::api::{AssuredAnswer, OutcomeAnswer, ReceiptAnswer};
 
 use crate::cli::client::connection::Client;
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::messages::program::TRACE_CONTEXT;
-use crate::cli::output::{self, or_dash, table};
+use crate::cli::output::{self, counted, or_dash, table};
 
 /// Publish a message, and return once the node has
 /// taken it, or with --assured once all members have
@@ -109,7 +107,7 @@ impl MessageArgs {
         // A script that `tidings sub --run` has started continues the trace of its message.
         if headers.get(TRACEPARENT_HEADER).is_none() {
             for (header, variable) in TRACE_CONTEXT {
-                if let Some(value) = std::env::var(variable).ok().filter(|own| !own.is_empty()) {
+                if let Some(value) = std::env::var(variable).ok().filter(|text| !text.is_empty()) {
                     headers = headers.with(header, &value)?;
                 }
             }
@@ -118,7 +116,6 @@ impl MessageArgs {
     }
 }
 
-/// Publishes the message as the flags say.
 pub(crate) async fn publish(mut args: PublishArgs) -> anyhow::Result<()> {
     let flags = [
         args.audience.header(),
@@ -140,8 +137,8 @@ pub(crate) async fn publish(mut args: PublishArgs) -> anyhow::Result<()> {
     }
     client.flush().await?;
     if let Some(sum) = client.take_receipt().filter(|_| !args.clear) {
-        for line in receipt::describe(&sum, &message.topic, args.count, args.keep.is_some()) {
-            output::write_stderr(format_args!("{line}"));
+        for line in describe_receipts(&sum, &message.topic, args.count, args.keep.is_some()) {
+            output::write_stderr(line);
         }
     }
     Ok(())
@@ -154,25 +151,17 @@ async fn assured(
     timeout: Time<1, 600_000>,
     as_json: bool,
 ) -> anyhow::Result<()> {
-    let reply_to = client.open_inbox().await?;
-    message.reply_to = Some(reply_to.clone());
+    let inbox = client.open_inbox().await?;
+    let topic = message.topic.clone();
     message.headers = message
         .headers
         .with("Tidings-Assured", &timeout.to_string())?;
-    client.publish(&message).await?;
-    client.flush().await?;
-    let answer = client.answer(&reply_to, timeout.get()).await?;
-    if let Ok(ErrorAnswer { error }) = serde_json::from_slice(&answer.payload) {
-        bail!(error);
-    }
-    let answer: AssuredAnswer =
-        serde_json::from_slice(&answer.payload).context("cannot parse the node's answer")?;
+    let answer: AssuredAnswer = client.ask(message, &inbox, timeout.get()).await?;
     output::write_stdout(match as_json {
         true => serde_json::to_string(&answer)? + "\n",
         false => render(&answer),
     })?;
     if answer.members.is_empty() {
-        let topic = &message.topic;
         output::write_stderr(format_args!(
             "warning: {topic} has no members; --min-members 1 makes that an error"
         ));
@@ -181,7 +170,7 @@ async fn assured(
         WaitFor::Acknowledged => Outcome::Acknowledged,
         _ => Outcome::Taken,
     };
-    let is_done = |own: &&OutcomeAnswer| [wanted, Outcome::Acknowledged].contains(&own.outcome);
+    let is_done = |one: &&OutcomeAnswer| [wanted, Outcome::Acknowledged].contains(&one.outcome);
     let all = answer.members.len();
     let lacking = all - answer.members.iter().filter(is_done).count();
     ensure!(
@@ -229,6 +218,48 @@ fn parse_header(text: &str) -> anyhow::Result<(String, String)> {
     Ok((name, value))
 }
 
+/// Tells where `count` messages have gone. A node sends one copy to each other node, which finds its
+/// own subscribers. So a receipt counts local subscribers, and beyond those only nodes.
+fn describe_receipts(sum: &ReceiptAnswer, topic: &Topic, count: u64, is_kept: bool) -> Vec<String> {
+    let ReceiptAnswer {
+        local,
+        nodes,
+        held,
+        dropped,
+    } = *sum;
+    let mut lines = Vec::new();
+    if local + nodes > 0 {
+        lines.push(match count {
+            1 => format!(
+                "sent to {} on this node and to {}",
+                counted(local, "subscriber", "subscribers"),
+                counted(nodes, "other node", "other nodes"),
+            ),
+            _ => format!(
+                "sent {count} messages: {} to subscribers on this node, {nodes} to other nodes",
+                counted(local, "copy", "copies"),
+            ),
+        });
+    }
+    if held > 0 {
+        let copies = counted(held, "copy", "copies");
+        lines.push(format!(
+            "holding {copies} for nodes that are down, in case they return"
+        ));
+    }
+    if dropped > 0 {
+        let copies = counted(dropped, "copy", "copies");
+        lines.push(format!("warning: dropped {copies} for lack of room"));
+    }
+    if lines.is_empty() {
+        lines.push(match is_kept {
+            true => format!("kept for later; nobody receives {topic} now"),
+            false => format!("warning: nobody received the message on {topic}"),
+        });
+    }
+    lines
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -242,5 +273,24 @@ mod tests {
         assert!(parse_header("Trace").is_err());
         assert!(parse_header("Tr ace: 1").is_err());
         assert!(parse_header("Trace: 1\r\nOther: 2").is_err());
+    }
+
+    #[test]
+    fn dropped_and_held_copies_do_not_count_as_sent() {
+        let describe = |local, nodes, held, dropped| {
+            let sum = ReceiptAnswer {
+                local,
+                nodes,
+                held,
+                dropped,
+            };
+            describe_receipts(&sum, &Topic::parse("t").unwrap(), 1, false)
+        };
+        let warning = "warning: dropped 1 copy for lack of room";
+        assert_eq!(describe(0, 0, 0, 1), [warning]);
+        let sent = "sent to 2 subscribers on this node and to 1 other node";
+        assert_eq!(describe(2, 1, 0, 1), [sent, warning]);
+        let held = "holding 1 copy for nodes that are down, in case they return";
+        assert_eq!(describe(0, 0, 1, 0), [held]);
     }
 }

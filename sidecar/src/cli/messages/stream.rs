@@ -9,7 +9,6 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::json;
 use tidings::streams::StreamId;
 use tidings::{Message, Topic};
-use tidings_servers::api::ErrorAnswer;
 use tokio::io::{AsyncReadExt, stdin};
 
 use crate::cli::client::connection::Client;
@@ -145,15 +144,8 @@ impl Requests {
         subject: &str,
         payload: impl Into<Bytes>,
     ) -> anyhow::Result<T> {
-        let mut request = Message::new(subject.parse()?, payload);
-        request.reply_to = Some(self.inbox.clone());
-        self.client.publish(&request).await?;
-        self.client.flush().await?;
-        let answer = self.client.answer(&self.inbox, WAIT).await?;
-        if let Ok(ErrorAnswer { error }) = serde_json::from_slice(&answer.payload) {
-            bail!(error);
-        }
-        serde_json::from_slice(&answer.payload).context("cannot parse the node's answer")
+        let request = Message::new(subject.parse()?, payload);
+        self.client.ask(request, &self.inbox, WAIT).await
     }
 }
 

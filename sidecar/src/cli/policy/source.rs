@@ -4,16 +4,16 @@ use std::path::Path;
 
 use anyhow::{anyhow, bail, ensure};
 use serde::Deserialize;
-use serde_json::Value as Json;
+use serde_json::{Map, Value as Json};
 use tidings::policy::{SchemaRule, SignedPolicy};
 use tidings_servers::auth::Policy;
 
 use crate::settings::file;
 
-/// The keys besides those that settings have, too.
+/// The keys that a policy has, but a settings file does not.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct OwnKeys {
+struct PolicyKeys {
     node_roles: Vec<String>,
     schemas: Vec<SchemaRule>,
 }
@@ -22,10 +22,7 @@ struct OwnKeys {
 pub(super) fn read(path: &Path) -> anyhow::Result<(Policy, String)> {
     let source = path.display();
     let mut values = file::read_toml(path)?;
-    let mut keys = values
-        .as_object()
-        .into_iter()
-        .flat_map(|table| table.keys());
+    let mut keys = values.as_object().into_iter().flat_map(Map::keys);
     if let Some(key) = keys.find(|key| !KEYS.contains(&key.as_str())) {
         bail!(
             "in {source}: {key}: unknown key; a policy has {}",
@@ -37,7 +34,7 @@ pub(super) fn read(path: &Path) -> anyhow::Result<(Policy, String)> {
         inline_schema(rule, path)?;
     }
     let access = file::read_identities(path, &values)?;
-    let OwnKeys {
+    let PolicyKeys {
         node_roles,
         schemas,
     } = file::convert(path, &values)?;
@@ -49,13 +46,10 @@ pub(super) fn read(path: &Path) -> anyhow::Result<(Policy, String)> {
         bail!("in {source}: there is no [roles.{role}]");
     }
     for rule in &schemas {
-        let unusable = |problem| {
-            anyhow!(
-                "in {source}: the schema of {} cannot be used: {problem}",
-                rule.topic
-            )
-        };
-        rule.check().map_err(unusable)?;
+        let topic = &rule.topic;
+        if let Err(problem) = rule.check() {
+            bail!("in {source}: the schema of {topic} cannot be used: {problem}");
+        }
     }
     let policy = Policy {
         node_roles: node_roles.into_iter().collect(),

@@ -72,22 +72,14 @@ pub(crate) async fn dev(args: &DevArgs) -> anyhow::Result<ExitCode> {
 /// Returns the address of a listener of the node with this number, counted from 0.
 fn listener(first: Option<u16>, usual: u16, number: u16) -> anyhow::Result<SocketAddr> {
     let port = match first {
-        None => return Ok(port_or_any(usual + number)),
-        Some(0) => 0,
+        None if TcpListener::bind((Ipv4Addr::LOCALHOST, usual + number)).is_ok() => usual + number,
+        // Port 0 stands for any free port.
+        None | Some(0) => 0,
         Some(first) => first
             .checked_add(number)
             .with_context(|| format!("there are too few ports from {first} on"))?,
     };
     Ok((Ipv4Addr::LOCALHOST, port).into())
-}
-
-/// Returns this port on loopback if it is free, or else port 0, which stands for any free port.
-fn port_or_any(port: u16) -> SocketAddr {
-    let wish = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    match TcpListener::bind(wish) {
-        Ok(_) => wish,
-        Err(_) => (Ipv4Addr::LOCALHOST, 0).into(),
-    }
 }
 
 fn to_json(sidecar: &Sidecar) -> Value {

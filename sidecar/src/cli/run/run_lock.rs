@@ -5,7 +5,7 @@ use std::path::Path;
 
 const FILE: &str = "lock";
 
-/// Marks the directory as in use until the result is dropped. It keeps nobody out.
+/// Marks the directory as in use until the result is dropped. The lock is only advisory.
 pub(crate) fn hold(data_dir: &Path) -> Option<File> {
     let lock = File::create(data_dir.join(FILE)).ok()?;
     lock.try_lock_shared().ok().map(|()| lock)

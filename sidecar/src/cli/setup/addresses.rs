@@ -39,7 +39,7 @@ pub(super) fn reachable(config: &tidings::Config) -> SocketAddr {
 
 /// Returns the address of this machine on its default route.
 pub(super) fn default_source() -> Option<IpAddr> {
-    // No machine has these addresses for documentation, and nothing is sent to them.
+    // These addresses are reserved for documentation, and nothing is sent to them.
     let source = |far: &str| SystemNet.source_addr(far.parse().ok()?).ok();
     source("192.0.2.1:1").or_else(|| source("[2001:db8::1]:1"))
 }

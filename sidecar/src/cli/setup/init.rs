@@ -62,8 +62,7 @@ pub(crate) fn init(args: &InitArgs) -> anyhow::Result<()> {
 /// Creates the files that are missing. The certificate comes last: it marks the node as set up.
 fn create(args: &InitArgs, place: &Place) -> anyhow::Result<Identity> {
     let (name, settings) = (args.node.name()?, settings(args, place)?);
-    let validity = args.validity.validity();
-    validity.context("cannot compute the validity period")?;
+    args.validity.validity()?;
     ensure!(
         args.validity.lasting() >= VALID_MIN,
         "--valid-for must be at least {VALID_MIN:?}, or certificates end before their renewal"
@@ -96,14 +95,9 @@ fn create_authority(cluster: &ClusterName, place: &Place) -> anyhow::Result<()> 
         let key = Authority::create(cluster, validity)?.key_pem();
         files::write(&place.tls, &[(CA_KEY, key.as_bytes(), PRIVATE)], false)?;
     }
-    let read = || {
-        anyhow::Ok(Authority::create_with_key(
-            cluster,
-            &fs::read_to_string(&path)?,
-            validity,
-        )?)
-    };
-    let authority = read().with_context(|| format!("cannot use {}", path.display()))?;
+    let problem = || format!("cannot use {}", path.display());
+    let key = fs::read_to_string(&path).with_context(problem)?;
+    let authority = Authority::create_with_key(cluster, &key, validity).with_context(problem)?;
     let certificate = authority.certificate_pem().as_bytes();
     files::write(&place.tls, &[(CA, certificate, PUBLIC)], false)?;
     Ok(())

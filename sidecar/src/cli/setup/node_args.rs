@@ -48,7 +48,7 @@ pub(super) struct NodeArgs {
 }
 
 impl NodeArgs {
-    /// Returns the chosen name, or else the first part of the host name in the letters of a name.
+    /// Returns the chosen name, or else derives one from the first label of the host name.
     pub(super) fn name(&self) -> anyhow::Result<NodeId> {
         let of_host = || {
             // An image may have no other program, and macOS has no /proc.
@@ -105,12 +105,10 @@ impl NodeArgs {
         }
     }
 
-    /// Starts the node, or says how.
+    /// Starts the node, or tells the user how to start it.
     pub(super) fn start(&self, place: &Place) -> anyhow::Result<()> {
         if place.is_running() {
-            output::write_stderr(format_args!(
-                "The node is already running. `tidings nodes` shows the cluster."
-            ));
+            output::write_stderr("The node is already running. `tidings nodes` shows the cluster.");
             return Ok(());
         }
         if self.no_start {

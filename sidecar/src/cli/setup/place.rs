@@ -21,12 +21,12 @@ pub(crate) struct Place {
     /// The directory of `tls` and `data`.
     pub(super) dir: PathBuf,
     pub(crate) tls: PathBuf,
-    /// The user and group of the service, if the files are its.
+    /// The user and group of the service, if the service owns the files.
     service: Option<(u32, u32)>,
 }
 
 impl Place {
-    /// Returns the place in `dir`. Without one, root gets that of the service if it is installed.
+    /// Returns the place in `dir`. Without `dir`, root gets the service's place if it is installed.
     pub(crate) fn find(dir: Option<&Path>) -> anyhow::Result<Self> {
         let is_service = dir.is_none() && geteuid().is_root() && is_package_installed();
         let service = is_service.then(service_user).flatten();
@@ -71,7 +71,7 @@ impl Place {
         create_dir(&self.tls, 0o700).with_context(|| format!("cannot create {tls}"))
     }
 
-    /// Writes the settings with these values, unless there are some.
+    /// Writes the settings with these values, unless a settings file exists.
     pub(super) fn write_settings(&self, mut values: toml::Table) -> anyhow::Result<()> {
         if self.settings.exists() {
             return Ok(());

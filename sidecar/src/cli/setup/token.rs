@@ -76,6 +76,6 @@ pub(super) fn print(place: &Place, offer: Offer, valid_for: Duration) -> anyhow:
     output::write_stdout(format!(
         "tidings join {quote}{addr}{quote} --token {token}\n"
     ))?;
-    output::write_stderr(format_args!(""));
+    output::write_stderr("");
     Ok(())
 }

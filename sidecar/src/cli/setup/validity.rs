@@ -1,8 +1,11 @@
 use std::time::Duration;
 
+use anyhow::Context;
 use clap::Args;
 use tidings::config::{Net, SystemNet};
-use tidings::identity::{Validity, ValidityError};
+use tidings::identity::Validity;
+
+pub(crate) const NO_VALIDITY: &str = "cannot compute the validity period";
 
 /// The validity period of a certificate.
 #[derive(Debug, Args)]
@@ -17,8 +20,8 @@ pub(crate) struct ValidityArgs {
 
 impl ValidityArgs {
     /// Returns the period, which begins now by the system's clock.
-    pub(crate) fn validity(&self) -> Result<Validity, ValidityError> {
-        Validity::starting(SystemNet.unix_time(), self.lasting())
+    pub(crate) fn validity(&self) -> anyhow::Result<Validity> {
+        Validity::starting(SystemNet.unix_time(), self.lasting()).context(NO_VALIDITY)
     }
 
     pub(crate) fn lasting(&self) -> Duration {

@@ -76,7 +76,7 @@ impl WorkerArgs {
     /// Runs the command until it succeeds or has no retries left. Also returns the message.
     async fn run(mut self, command: Arc<str>, mut message: Message) -> (Message, ProgramResult) {
         program::restrict_reply(&mut message, &self.answer_on);
-        // A missing name is set as empty, because the program would inherit this process's own.
+        // A missing name is set as empty, or the program would inherit the variable of this process.
         let names = Sender::HEADERS.map(|name| message.headers.get(name).unwrap_or_default());
         let age = message.age().map(|age| format!("{:.3}", age.as_secs_f64()));
         let mut variables: Vec<_> = SENDER_VARIABLES.into_iter().zip(names).collect();
