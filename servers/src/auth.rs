@@ -10,7 +10,6 @@ mod config;
 mod index;
 mod merge;
 mod nkey;
-mod policy;
 mod secret;
 
 use std::net::IpAddr;
@@ -30,12 +29,11 @@ use tokio::time::{Instant, sleep_until};
 use tracing::info;
 
 use backoff::{FailureBackoff, FailureSource};
-pub use config::{IdentitiesConfig, IdentityConfig, RoleConfig};
+pub use config::{IdentitiesConfig, IdentityConfig, Policy, RoleConfig};
 pub(crate) use index::ClientCredentials;
 pub use index::{IdentitiesError, IdentityProblem};
 use index::{Identity, IdentityIndex};
 pub use nkey::UserKeyError;
-pub use policy::Policy;
 pub use secret::{SecretError, hash_password, hash_token};
 
 /// The identities that may connect to a node. Clones share them.
@@ -67,7 +65,7 @@ struct Shared {
 /// The rules that the identities are made from.
 #[derive(Debug, Clone, Default)]
 struct Sources {
-    own: IdentitiesConfig,
+    settings: IdentitiesConfig,
     policy: Option<Policy>,
     needs_policy: bool,
 }
@@ -104,23 +102,6 @@ impl Identities {
         Ok(identities)
     }
 
-    fn of(index: IdentityIndex) -> Self {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>());
-        let cores = available_parallelism().map_or(1, usize::from);
-        let shared = Shared {
-            index: ArcSwap::from_pointee(index),
-            sources: Mutex::default(),
-            rates: watch::Sender::default(),
-            backoff: Mutex::default(),
-            check_slots: Arc::new(Semaphore::new((cores / 2).clamp(1, CHECKS_MAX))),
-            key,
-            failures: AtomicU64::new(0),
-        };
-        Self {
-            shared: Arc::new(shared),
-        }
-    }
-
     /// Replaces the node's own identities and rates. Those of the cluster's policy stay.
     ///
     /// An identity whose name, secret and scope are unchanged keeps its
@@ -130,7 +111,7 @@ impl Identities {
     /// # Errors
     /// See [`IdentitiesError`]. Nothing has changed then.
     pub fn replace(&self, config: &IdentitiesConfig) -> Result<(), IdentitiesError> {
-        self.change(|sources| sources.own = config.clone())
+        self.change(|sources| sources.settings = config.clone())
     }
 
     /// Adds the identities of a policy, in place of those of the former one.
@@ -144,7 +125,7 @@ impl Identities {
         let _ = self.change(|sources| sources.needs_policy = true);
     }
 
-    /// Whether everybody is refused for want of a policy.
+    /// Whether everybody is refused because the policy is missing.
     pub(crate) fn lacks_policy(&self) -> bool {
         self.shared.index.load().is_empty()
     }
@@ -160,19 +141,16 @@ impl Identities {
         let mut sources = present.clone();
         change(&mut sources);
         let before = shared.index.load_full();
-        let own = IdentityIndex::new(&sources.own, &before)?;
+        let of_settings = IdentityIndex::new(&sources.settings, &before)?;
         let index = match &sources.policy {
-            Some(policy) => merge::merge(policy, &sources.own, &before)?,
+            Some(policy) => merge::merge(policy, &sources.settings, &before)?,
             None if sources.needs_policy => IdentityIndex::default(),
-            None => own,
+            None => of_settings,
         };
-        let of_policy = sources
-            .policy
-            .iter()
-            .flat_map(|own| own.access.rate_rules());
-        shared
-            .rates
-            .send_replace(of_policy.chain(sources.own.rate_rules()).collect());
+        let of_policy = sources.policy.iter().map(|policy| &policy.access);
+        let configs = of_policy.chain([&sources.settings]);
+        let rates = configs.flat_map(IdentitiesConfig::rate_rules);
+        shared.rates.send_replace(rates.collect());
         *present = sources;
         if index.open_access.is_none() || before.open_access.is_none() {
             let index = Arc::new(index);
@@ -267,10 +245,10 @@ impl Identities {
         credentials: ClientCredentials<'_>,
         source: &FailureSource,
     ) -> bool {
-        let own = named.and_then(|identity| identity.slow_hash(&credentials));
+        let slow_hash = named.and_then(|identity| identity.slow_hash(&credentials));
         let given = match credentials {
             ClientCredentials::Password { password, .. } => password,
-            ClientCredentials::Token(token) if own.is_some() => token,
+            ClientCredentials::Token(token) if slow_hash.is_some() => token,
             _ => {
                 while let Err(at) = self.check_backoff(source) {
                     sleep_until(at).await;
@@ -292,11 +270,11 @@ impl Identities {
             }
         };
         let key = &self.shared.key;
-        let known = named.filter(|_| own.is_some());
+        let known = named.filter(|_| slow_hash.is_some());
         if known.is_some_and(|identity| identity.has_verified(given, key)) {
             return true;
         }
-        let Some(secret) = own.or(index.decoy.as_ref()).cloned() else {
+        let Some(secret) = slow_hash.or(index.decoy.as_ref()).cloned() else {
             return false;
         };
         let text = given.to_owned();
@@ -306,7 +284,7 @@ impl Identities {
             secret.verify(&text)
         });
         // The decoy is never right, whatever the result.
-        let is_right = checked.await.unwrap_or(false) && own.is_some();
+        let is_right = checked.await.unwrap_or(false) && slow_hash.is_some();
         if is_right && let Some(identity) = named {
             identity.remember_verified(given, key);
         }
@@ -321,7 +299,20 @@ impl Identities {
 /// Everybody may do everything.
 impl Default for Identities {
     fn default() -> Self {
-        Self::of(IdentityIndex::open())
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>());
+        let cores = available_parallelism().map_or(1, usize::from);
+        let shared = Shared {
+            index: ArcSwap::from_pointee(IdentityIndex::open()),
+            sources: Mutex::default(),
+            rates: watch::Sender::default(),
+            backoff: Mutex::default(),
+            check_slots: Arc::new(Semaphore::new((cores / 2).clamp(1, CHECKS_MAX))),
+            key,
+            failures: AtomicU64::new(0),
+        };
+        Self {
+            shared: Arc::new(shared),
+        }
     }
 }
 

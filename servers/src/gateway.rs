@@ -10,7 +10,6 @@
 //!
 //! [`Session`]: tidings::Session
 
-mod accepted_client;
 mod admission;
 mod client;
 mod clients;
@@ -37,7 +36,7 @@ use crate::common::long_answers::LongAnswerPool;
 use crate::listeners::acceptor::{self, Acceptor, Listener};
 use crate::listeners::descriptors;
 use crate::log::with_cause;
-use accepted_client::AcceptedClient;
+use admission::AcceptedClient;
 pub use clients::Clients;
 pub(crate) use clients::connection_record::{
     ConnectionRecord, ConnectionSnapshot, Subscription, subscriptions,
@@ -135,7 +134,7 @@ impl Gateway {
     pub fn serve(&self, listener: TcpListener) {
         self.0
             .node
-            .announce_listeners(self.0.clients.inner.door.clone());
+            .announce_listeners(self.0.clients.inner.listeners.clone());
         let gateway = self.clone();
         self.accept(listener, move |stream, addr, slot| {
             let peer = Peer::new(Origin::Network(addr));

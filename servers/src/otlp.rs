@@ -108,11 +108,11 @@ impl Exporter {
                 Err(failure) if failure.is_retryable => failure,
                 Err(failure) => return Err(failure.error),
             };
-            let own = backoff.mul_f64(rand::random_range(0.5..=1.0));
-            let pause = own.max(failure.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX));
-            let is_last = began.elapsed() + own > RETRIES_MAX;
-            // The collector's wish holds for the next spans, too.
-            let pause = if is_last { pause - own } else { pause };
+            let jittered = backoff.mul_f64(rand::random_range(0.5..=1.0));
+            let pause = jittered.max(failure.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX));
+            let is_last = began.elapsed() + jittered > RETRIES_MAX;
+            // The collector's `Retry-After` also applies to the next request.
+            let pause = if is_last { pause - jittered } else { pause };
             let paused = self.node.leaving().run_until_cancelled(sleep(pause)).await;
             if is_last || paused.is_none() {
                 return Err(failure.error);
@@ -126,7 +126,7 @@ const BATCH_MAX: usize = 512;
 /// The time in which spans gather for the next request.
 const PAUSE: Duration = Duration::from_millis(200);
 const FIRST_BACKOFF: Duration = Duration::from_millis(500);
-/// The time in which a request is repeated. Newer spans wait meanwhile, as far as they have room.
+/// How long a request is retried. Newer spans wait meanwhile, as far as their queue has room.
 const RETRIES_MAX: Duration = Duration::from_secs(30);
 /// The longest pause that a collector can ask for.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);

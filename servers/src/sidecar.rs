@@ -76,10 +76,8 @@ impl Sidecar {
     /// If a listener cannot be opened. The node keeps running.
     pub async fn open(node: Node, config: &Config) -> Result<Self, SidecarError> {
         let identities = Identities::new(&config.access)?;
-        BoundListeners::bind(config)
-            .await?
-            .open(node, config, identities)
-            .await
+        let listeners = BoundListeners::bind(config).await?;
+        listeners.open(node, config, identities).await
     }
 
     /// The identities that may connect. Use [`Identities::replace`] to change them.
@@ -156,11 +154,8 @@ impl BoundListeners {
         let collector = otlp::Collector::new(&config.tracing)
             .map_err(|error| SidecarError::Tracing(error.into()))?;
         let addr = |listener: &Option<TcpListener>| {
-            listener
-                .as_ref()
-                .map(TcpListener::local_addr)
-                .transpose()
-                .map_err(SidecarError::Address)
+            let addr = listener.as_ref().map(TcpListener::local_addr);
+            addr.transpose().map_err(SidecarError::Address)
         };
         let (client_addr, http_addr) = (addr(&self.client)?, addr(&self.http)?);
         let web_socket_addr = addr(&self.web_socket)?;
@@ -242,11 +237,10 @@ async fn bind_unix(config: &GatewayConfig) -> Result<Option<UnixSocketListener>,
     let Some(path) = &config.unix else {
         return Ok(None);
     };
-    let bound = UnixSocketListener::bind(path, config.unix_mode)
-        .await
-        .map(Some);
+    let bound = UnixSocketListener::bind(path, config.unix_mode).await;
     let path = path.clone();
-    bound.map_err(|source| SidecarError::BindUnix { path, source })
+    let listener = bound.map_err(|source| SidecarError::BindUnix { path, source })?;
+    Ok(Some(listener))
 }
 
 /// Why a sidecar did not start. Nothing of it is left running.

@@ -1,9 +1,9 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Deserializer, Serialize};
 use tidings::access::{Permissions, Responses, Rules, SubscribeRule, Visibility};
 use tidings::config::Count;
-use tidings::policy::{Rate, RateRule};
+use tidings::policy::{Rate, RateRule, SchemaRule};
 use tidings::{Pattern, Scope};
 
 /// The identities that may connect to a node, and their
@@ -151,4 +151,19 @@ fn deserialize_responses<'de, D: Deserializer<'de>>(
         SwitchOrTable::Switch(on) => on.then(Responses::default),
         SwitchOrTable::Responses(responses) => Some(responses),
     })
+}
+
+/// The rules of a cluster. The text of a signed policy is this struct as JSON.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Policy {
+    /// The roles that the settings of a node may give to identities of their own.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub node_roles: BTreeSet<String>,
+    /// Identities, roles and rates, in the form that they have in settings.
+    #[serde(flatten)]
+    pub access: IdentitiesConfig,
+    /// The schemas of topics.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub schemas: Vec<SchemaRule>,
 }

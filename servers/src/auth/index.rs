@@ -167,13 +167,13 @@ impl IdentityIndex {
         } else if self.by_name.contains_key(&identity.name) {
             return Err(IdentityProblem::Twice);
         }
-        let own = Arc::clone(&identity);
+        let entry = Arc::clone(&identity);
         match &identity.method {
             AuthMethod::Password(secret) => _ = self.decoy.get_or_insert_with(|| secret.clone()),
-            AuthMethod::Token(secret) => _ = self.by_token.insert(*secret, own),
-            AuthMethod::SlowToken(_) => self.by_slow_token = Some(own),
-            AuthMethod::Nkey(key) => _ = self.by_key.insert(*key, own),
-            AuthMethod::Anonymous => self.anonymous = Some(own),
+            AuthMethod::Token(secret) => _ = self.by_token.insert(*secret, entry),
+            AuthMethod::SlowToken(_) => self.by_slow_token = Some(entry),
+            AuthMethod::Nkey(key) => _ = self.by_key.insert(*key, entry),
+            AuthMethod::Anonymous => self.anonymous = Some(entry),
         }
         self.by_name.insert(identity.name.clone(), identity);
         Ok(())
@@ -211,8 +211,8 @@ impl IdentityIndex {
             ClientCredentials::Nkey { key, .. } => self.by_key.get(&UserKey::parse(key).ok()?),
             ClientCredentials::Password { user, .. } => self.by_name.get(user),
             ClientCredentials::Token(token) => {
-                let own = self.by_token.get(&TokenSecret::of(token));
-                own.or(self.by_slow_token.as_ref())
+                let named = self.by_token.get(&TokenSecret::of(token));
+                named.or(self.by_slow_token.as_ref())
             }
             ClientCredentials::Nothing => self.anonymous.as_ref(),
             ClientCredentials::Unknown => None,

@@ -1,38 +1,37 @@
 //! Combines the identities of the cluster's policy with those of a node's settings.
 //!
-//! The settings can only add restrictions, and identities in the roles that the policy names for that.
+//! The settings can restrict a role of the policy, and add identities in the policy's `node_roles`.
 
 use tidings::Pattern;
-use tidings::access::{Responses, Rules, SubscribeRule};
+use tidings::access::{Rules, SubscribeRule};
 use tracing::warn;
 
-use super::config::{IdentitiesConfig, RoleConfig};
+use super::config::{IdentitiesConfig, Policy, RoleConfig};
 use super::index::{IdentitiesError, IdentityIndex};
-use super::policy::Policy;
 
-/// Returns the identities that count, and logs those of the settings that do not.
+/// Returns the identities in force, and logs those of the settings that the policy overrules.
 pub(super) fn merge(
     policy: &Policy,
-    own: &IdentitiesConfig,
+    local: &IdentitiesConfig,
     before: &IdentityIndex,
 ) -> Result<IdentityIndex, IdentitiesError> {
     let mut merged = policy.access.clone();
     for role in merged.roles.values_mut() {
-        // Otherwise `gateway.scope` could lead the role into the scope of another.
+        // Otherwise `gateway.scope` could put the role into another role's scope.
         role.scope.get_or_insert_default();
     }
-    for (name, role) in &own.roles {
+    for (name, role) in &local.roles {
         let merged = merged.roles.entry(name.clone());
         merged
             .and_modify(|set| narrow(set, role))
             .or_insert_with(|| role.clone());
     }
     if merged.identities.is_empty() {
-        merged.identities.clone_from(&own.identities);
+        merged.identities.clone_from(&local.identities);
         return IdentityIndex::new(&merged, before);
     }
     let mut index = IdentityIndex::new(&merged, before)?;
-    for identity in &own.identities {
+    for identity in &local.identities {
         let added = match policy.node_roles.contains(&identity.role) {
             true => index
                 .insert(identity, &merged.roles, before)
@@ -50,54 +49,38 @@ pub(super) fn merge(
 }
 
 /// Makes a role of the policy allow no more than the node's role of the same name.
-fn narrow(role: &mut RoleConfig, own: &RoleConfig) {
+fn narrow(role: &mut RoleConfig, local: &RoleConfig) {
     // Without a list, `allow_responses` forbids all other topics.
     role.publish = role.permissions().publish;
-    narrow_rules(
-        &mut role.publish,
-        &own.permissions().publish,
-        Pattern::covers,
-    );
-    narrow_rules(
-        &mut role.subscribe,
-        &own.subscribe,
-        |wide: &SubscribeRule, narrow| {
-            wide.pattern.covers(&narrow.pattern)
-                && (wide.queue.is_none() || wide.queue == narrow.queue)
-        },
-    );
-    if let (
-        Some(responses),
-        Some(Responses {
-            answers_max,
-            expiry,
-        }),
-    ) = (&mut role.allow_responses, own.allow_responses)
+    let publish = local.permissions().publish;
+    narrow_rules(&mut role.publish, &publish, Pattern::covers);
+    narrow_rules(&mut role.subscribe, &local.subscribe, covers_subscription);
+    if let Some(responses) = &mut role.allow_responses
+        && let Some(limits) = local.allow_responses
     {
-        responses.answers_max = answers_max.min(responses.answers_max);
-        responses.expiry = expiry.min(responses.expiry);
+        responses.answers_max = limits.answers_max.min(responses.answers_max);
+        responses.expiry = limits.expiry.min(responses.expiry);
     }
-    role.view = role.view.min(own.view);
-    role.describe &= own.describe;
-    role.sessions_max = lower(role.sessions_max, own.sessions_max);
-    role.subscriptions_max = lower(role.subscriptions_max, own.subscriptions_max);
-    role.payload_bytes_max = lower(role.payload_bytes_max, own.payload_bytes_max);
+    role.view = role.view.min(local.view);
+    role.describe &= local.describe;
+    role.sessions_max = lower(role.sessions_max, local.sessions_max);
+    role.subscriptions_max = lower(role.subscriptions_max, local.subscriptions_max);
+    role.payload_bytes_max = lower(role.payload_bytes_max, local.payload_bytes_max);
+}
+
+fn covers_subscription(wide: &SubscribeRule, narrow: &SubscribeRule) -> bool {
+    wide.pattern.covers(&narrow.pattern) && (wide.queue.is_none() || wide.queue == narrow.queue)
 }
 
 /// Keeps the allowed entries of each list that an entry of the other covers, and all denied ones.
-fn narrow_rules<R: Clone>(rules: &mut Rules<R>, own: &Rules<R>, covers: fn(&R, &R) -> bool) {
-    rules.deny.extend_from_slice(&own.deny);
-    rules.allow = match (rules.allow.take(), &own.allow) {
+fn narrow_rules<R: Clone>(rules: &mut Rules<R>, local: &Rules<R>, covers: fn(&R, &R) -> bool) {
+    rules.deny.extend_from_slice(&local.deny);
+    rules.allow = match (rules.allow.take(), &local.allow) {
         (Some(one), Some(other)) => {
-            let within = |entries: &[R], wide: &[R]| {
-                let is_covered = |entry: &&R| wide.iter().any(|wide| covers(wide, entry));
-                entries
-                    .iter()
-                    .filter(is_covered)
-                    .cloned()
-                    .collect::<Vec<_>>()
-            };
-            Some([within(&one, other), within(other, &one)].concat())
+            let is_covered = |entry: &R, list: &[R]| list.iter().any(|wide| covers(wide, entry));
+            let of_one = one.iter().filter(|entry| is_covered(entry, other));
+            let of_other = other.iter().filter(|entry| is_covered(entry, &one));
+            Some(of_one.chain(of_other).cloned().collect())
         }
         (one, other) => one.or_else(|| other.clone()),
     };
@@ -152,12 +135,12 @@ mod tests {
     #[tokio::test]
     async fn narrowed_role_allows_nothing_that_either_role_forbids() {
         let node = Node::start(Config::default(), None).await.unwrap();
-        proptest!(|(policy in role(), own in role())| {
+        proptest!(|(policy in role(), local in role())| {
             let mut merged = policy.clone();
-            narrow(&mut merged, &own);
-            let [merged, wide, own] = [&merged, &policy, &own].map(|role| allowed(&node, role));
+            narrow(&mut merged, &local);
+            let [merged, wide, local] = [&merged, &policy, &local].map(|role| allowed(&node, role));
             for at in 0..merged.len() {
-                prop_assert!(!merged[at] || (wide[at] && own[at]));
+                prop_assert!(!merged[at] || (wide[at] && local[at]));
             }
             let mut unchanged = policy.clone();
             narrow(&mut unchanged, &RoleConfig::default());

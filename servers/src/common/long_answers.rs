@@ -16,7 +16,7 @@ pub(crate) struct LongAnswerPool(Arc<Semaphore>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LongAnswerError {
-    /// No place became free in time.
+    /// No slot became free in time.
     #[error("too many requests for long answers at a time")]
     Busy,
     #[error("the node is stopping")]
@@ -28,7 +28,7 @@ impl LongAnswerPool {
         Self(Arc::new(Semaphore::new(BUILDING_MAX)))
     }
 
-    /// Builds an answer as soon as a place is free. Fails if that takes longer than [`WAIT_MAX`].
+    /// Builds an answer as soon as a slot is free. Fails if that takes longer than [`WAIT_MAX`].
     pub(crate) async fn build<T: Send + 'static>(
         &self,
         answer: impl FnOnce() -> T + Send + 'static,
@@ -36,29 +36,29 @@ impl LongAnswerPool {
         run(self.acquire().await?, answer).await
     }
 
-    /// Waits for a place, for up to [`WAIT_MAX`]. Keep the permit while you build the answer.
+    /// Waits for a slot, for up to [`WAIT_MAX`]. Keep the permit while you build the answer.
     pub(crate) async fn acquire(&self) -> Result<OwnedSemaphorePermit, LongAnswerError> {
-        let place = timeout(WAIT_MAX, Arc::clone(&self.0).acquire_owned()).await;
-        place.map_err(|_| LongAnswerError::Busy)?.map_err(stopped)
+        let slot = timeout(WAIT_MAX, Arc::clone(&self.0).acquire_owned()).await;
+        slot.map_err(|_| LongAnswerError::Busy)?.map_err(stopped)
     }
 
-    /// Builds an answer as soon as a place is free, however long that takes.
+    /// Builds an answer as soon as a slot is free, however long that takes.
     pub(crate) async fn build_when_free<T: Send + 'static>(
         &self,
         answer: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, LongAnswerError> {
-        let place = Arc::clone(&self.0).acquire_owned().await;
-        run(place.map_err(stopped)?, answer).await
+        let slot = Arc::clone(&self.0).acquire_owned().await;
+        run(slot.map_err(stopped)?, answer).await
     }
 }
 
 async fn run<T: Send + 'static>(
-    place: OwnedSemaphorePermit,
+    slot: OwnedSemaphorePermit,
     answer: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, LongAnswerError> {
-    // The work keeps its place even if the caller has gone, because it still uses a thread.
+    // The work keeps its slot even if the caller has gone, because it still uses a thread.
     let building = spawn_blocking(move || {
-        let _place = place;
+        let _slot = slot;
         answer()
     });
     building.await.map_err(stopped)
@@ -70,7 +70,7 @@ fn stopped<E>(_: E) -> LongAnswerError {
 
 /// How many answers are built at a time.
 const BUILDING_MAX: usize = 2;
-/// How long a caller waits for a place.
+/// How long a caller waits for a slot.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 #[cfg(test)]

@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Places for HTTP requests that last long, because they watch
+/// Slots for HTTP requests that last long, because they watch
 /// or wait. There are half as many as connections, so that connections
 /// stay free for other requests. A further long request is refused.
 #[derive(Debug, Clone)]
@@ -20,9 +20,9 @@ impl LongRequestSlots {
         Self(Arc::new(Semaphore::new(connections / 2)))
     }
 
-    /// Takes a place. It is free again when the permit is dropped.
+    /// Takes a slot. It is free again when the permit is dropped.
     pub(crate) fn acquire(&self) -> Result<OwnedSemaphorePermit, TooManyLongRequests> {
-        let place = Arc::clone(&self.0).try_acquire_owned();
-        place.map_err(|_| TooManyLongRequests)
+        let slot = Arc::clone(&self.0).try_acquire_owned();
+        slot.map_err(|_| TooManyLongRequests)
     }
 }

@@ -14,14 +14,10 @@ pub(crate) fn deserialize_with_defaults<'de, D: Deserializer<'de>>(
         bytes_max: Option<Count<1, { isize::MAX as usize }>>,
         overflow: Option<Overflow>,
     }
-    let GivenBounds {
-        messages_max,
-        bytes_max,
-        overflow,
-    } = GivenBounds::deserialize(deserializer)?;
+    let given = GivenBounds::deserialize(deserializer)?;
     Ok(MailboxConfig {
-        messages_max: messages_max.unwrap_or(default.messages_max),
-        bytes_max: bytes_max.unwrap_or(default.bytes_max),
-        overflow: overflow.unwrap_or(default.overflow),
+        messages_max: given.messages_max.unwrap_or(default.messages_max),
+        bytes_max: given.bytes_max.unwrap_or(default.bytes_max),
+        overflow: given.overflow.unwrap_or(default.overflow),
     })
 }

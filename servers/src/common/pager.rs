@@ -11,7 +11,7 @@ pub(crate) fn page_items() -> PageItems {
     Count::of::<1_000>()
 }
 
-/// Sorts members by node and id, and returns those after the last one of the page before.
+/// Sorts members by node and id, and returns those after the end of the previous page.
 pub(crate) fn members_after(
     mut members: Vec<Member>,
     after: Option<(NodeId, MemberId)>,

@@ -39,14 +39,15 @@ impl PublisherSessions {
         scope: &Scope,
     ) -> Result<Arc<Session>, PublisherError> {
         let mut open = self.open.lock();
-        open.retain(|own| !own.access().is_withdrawn());
-        let is_it =
-            |own: &Arc<Session>| own.scope() == scope && own.access().is_same(&caller.access);
-        let session = match open.iter().position(is_it) {
+        open.retain(|session| !session.access().is_withdrawn());
+        let is_callers = |session: &Arc<Session>| {
+            session.scope() == scope && session.access().is_same(&caller.access)
+        };
+        let session = match open.iter().position(is_callers) {
             Some(place) => open.remove(place),
             None => {
                 if open.len() >= SESSIONS_MAX {
-                    let is_idle = |own: &Arc<Session>| Arc::strong_count(own) == 1;
+                    let is_idle = |session: &Arc<Session>| Arc::strong_count(session) == 1;
                     let idle = open.iter().position(is_idle);
                     open.remove(idle.ok_or(PublisherError::Busy)?);
                 }

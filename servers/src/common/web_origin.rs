@@ -1,7 +1,7 @@
 //! Hosts and origins of the web, as settings and requests write them.
 //!
 //! People write them with or without scheme, port and slash, and in any case. Both sides of each
-//! comparison get one form here. Nothing here decides what a page may do.
+//! comparison are normalised here. Nothing here decides what a page may do.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -31,7 +31,7 @@ pub(crate) enum WebNameError {
 }
 
 /// Stands for every host or every page. It counts only while everybody has to show credentials,
-/// because a page of a stranger has none.
+/// because a foreign page has none.
 const ANY: &str = "*";
 /// Stands for every port of an origin.
 const ANY_PORT: &str = ":*";
@@ -74,7 +74,7 @@ impl std::fmt::Display for WebOrigin {
     }
 }
 
-/// Returns the one form of a host name or address: in lower case, without a dot at the end and
+/// Normalises a host name or address: in lower case, without a dot at the end and
 /// without brackets.
 pub(crate) fn host_form(host: &str) -> String {
     let host = host.strip_suffix('.').unwrap_or(host);
@@ -82,7 +82,7 @@ pub(crate) fn host_form(host: &str) -> String {
     host.to_ascii_lowercase()
 }
 
-/// Whether these host names of the settings contain `host`, which has its [one form](host_form).
+/// Whether these host names of the settings contain `host`, which is [normalised](host_form).
 pub(crate) fn has_host(names: &[String], host: &str, identities: &Identities) -> bool {
     names.iter().any(|name| match name.as_str() {
         ANY => identities.requires_credentials(),
@@ -116,7 +116,7 @@ fn is_same(page: &WebOrigin, known: &str) -> bool {
     })
 }
 
-/// Parses a host of the settings. Scheme and port say nothing about it.
+/// Parses a host of the settings. A scheme and a port are ignored.
 fn parse_host(text: &str) -> Result<String, WebNameError> {
     let with_scheme = match local_port(text) {
         Some(_) => "http://localhost".to_owned(),
@@ -124,25 +124,22 @@ fn parse_host(text: &str) -> Result<String, WebNameError> {
         None if text.parse::<Ipv6Addr>().is_ok() => format!("http://[{text}]"),
         None => format!("http://{text}"),
     };
-    let origin = WebOrigin::parse(&with_scheme);
-    origin.map_or_else(
-        || Err(WebNameError::Host(text.to_owned())),
-        |own| Ok(own.host),
-    )
+    let host = WebOrigin::parse(&with_scheme).map(|origin| origin.host);
+    host.ok_or_else(|| WebNameError::Host(text.to_owned()))
 }
 
-/// Parses an origin of the settings, and returns its one form.
+/// Parses and normalises an origin of the settings.
 fn parse_origin(text: &str) -> Result<String, WebNameError> {
     if let Some(port) = local_port(text) {
         return Ok(format!("http://localhost:{port}"));
     }
     let origin = match text.strip_suffix(ANY_PORT) {
-        // No second port may follow a first one.
-        Some(origin) => WebOrigin::parse(&format!("{origin}:1")).map(|own| {
-            let own = WebOrigin { port: None, ..own };
-            format!("{own}{ANY_PORT}")
+        // With a port appended, an origin that already has one fails to parse.
+        Some(origin) => WebOrigin::parse(&format!("{origin}:1")).map(|mut parsed| {
+            parsed.port = None;
+            format!("{parsed}{ANY_PORT}")
         }),
-        None => WebOrigin::parse(text).map(|own| own.to_string()),
+        None => WebOrigin::parse(text).map(|parsed| parsed.to_string()),
     };
     origin.ok_or_else(|| WebNameError::Origin(text.to_owned()))
 }
@@ -188,14 +185,14 @@ mod tests {
     use super::*;
 
     fn guarded() -> Identities {
-        let own = "[[identities]]\nname = 'a'\nrole = 'all'\ntoken = 'TOKEN'\n[roles.all]";
-        let own = own.replace("TOKEN", &crate::auth::hash_token("t"));
-        Identities::new(&toml::from_str(&own).unwrap()).unwrap()
+        let settings = "[[identities]]\nname = 'a'\nrole = 'all'\ntoken = 'TOKEN'\n[roles.all]";
+        let settings = settings.replace("TOKEN", &crate::auth::hash_token("t"));
+        Identities::new(&toml::from_str(&settings).unwrap()).unwrap()
     }
 
     fn comes(origin: &str, origins: &[&str], identities: &Identities) -> bool {
         let headers = HeaderMap::from_iter([(ORIGIN, origin.parse().unwrap())]);
-        let origins: Vec<_> = origins.iter().map(|&own| own.to_owned()).collect();
+        let origins: Vec<_> = origins.iter().map(|&origin| origin.to_owned()).collect();
         is_from(&headers, &origins, identities)
     }
 

@@ -3,7 +3,6 @@
 
 mod acks;
 mod assured;
-mod first_requests;
 mod gaps;
 mod missed_changes;
 mod no_responders;
@@ -177,12 +176,10 @@ impl Client {
         subscription.delivered += 1;
         let ack = self.acks.offer(delivery);
         // A publisher could otherwise make the client acknowledge another publisher's message.
-        let own = message.reply_to.as_ref().map(Topic::as_str);
-        let own = own.filter(|subject| !acks::is_ack_subject(subject));
-        let (sid, reply_to) = (
-            &subscription.sid,
-            ack.as_deref().or(own).unwrap_or_default(),
-        );
+        let reply_to = message.reply_to.as_ref().map(Topic::as_str);
+        let reply_to = reply_to.filter(|subject| !acks::is_ack_subject(subject));
+        let reply_to = ack.as_deref().or(reply_to).unwrap_or_default();
+        let sid = &subscription.sid;
         // Its own messages return to a publisher byte for byte.
         let mut headers = message.headers.with_applied();
         headers.take_if(|_| self.session.has_published(message));
@@ -307,12 +304,9 @@ const SENDERS: &str = "$TIDINGS.senders";
 
 /// Whether a message only tests its route, as `nats trace` does. These are the NATS server's values.
 fn is_dry_run(headers: &Headers) -> bool {
-    let is_on = |value: &str| {
-        ["1", "true", "on"]
-            .iter()
-            .any(|on| on.eq_ignore_ascii_case(value))
-    };
-    headers.get("Nats-Trace-Only").is_some_and(is_on)
+    let value = headers.get("Nats-Trace-Only").unwrap_or_default();
+    let is_value = |on: &&str| on.eq_ignore_ascii_case(value);
+    ["1", "true", "on"].iter().any(is_value)
 }
 
 /// Returns the outcome for a client whose message was not published.

@@ -40,7 +40,7 @@ pub(super) struct Inner {
     pub(super) config: Arc<GatewayConfig>,
     /// The address of the TCP listener, if there is one.
     listens: Option<SocketAddr>,
-    pub(super) door: ClientListeners,
+    pub(super) listeners: ClientListeners,
     /// The `client_id` in the latest `INFO`.
     last_id: AtomicU64,
     table: Mutex<ClientTable>,
@@ -75,11 +75,11 @@ pub(crate) struct Totals {
 impl Clients {
     /// Creates the list of clients, empty, for a gateway whose TCP listener has this address.
     pub fn new(node: &Node, config: GatewayConfig, listens: Option<SocketAddr>) -> Self {
-        let door = listens.map(|listens| config.advertise.door(listens, node.addr()));
+        let listeners = listens.map(|listens| config.advertise.listeners(listens, node.addr()));
         let inner = Inner {
             config: Arc::new(config),
             listens,
-            door: door.unwrap_or_default(),
+            listeners: listeners.unwrap_or_default(),
             last_id: AtomicU64::new(0),
             table: Mutex::default(),
             connected: watch::Sender::new(0),
@@ -180,19 +180,20 @@ impl Clients {
     /// Updates the announcement whenever the client addresses in the cluster change. Never returns.
     pub(super) async fn follow(self) {
         let node = &self.inner.node;
-        let mut doors = node.watch_listeners();
+        let mut watch = node.watch_listeners();
         let mut has_had_others = false;
         loop {
-            let (doors, own) = (doors.next().await, node.name());
-            let takes_clients = |(name, door): &(NodeId, Arc<ClientListeners>)| {
-                name != own && !door.is_draining() && !door.addrs().is_empty()
+            let cluster = watch.next().await;
+            let takes_clients = |(name, listeners): &(NodeId, Arc<ClientListeners>)| {
+                name != node.name() && !listeners.is_draining() && !listeners.addrs().is_empty()
             };
-            has_had_others |= doors.iter().any(takes_clients);
+            has_had_others |= cluster.iter().any(takes_clients);
             // As with the NATS server, the list is empty only until there is a second node. Clients
             // ignore an empty list, so they would keep the address of the last node that has gone.
             if has_had_others {
                 self.announce(|announcement| {
-                    announcement.connect_urls = connect_urls(own, &doors, announcement.is_draining);
+                    announcement.connect_urls =
+                        connect_urls(node.name(), &cluster, announcement.is_draining);
                 });
             }
         }
@@ -212,17 +213,16 @@ impl Clients {
 
 /// Returns the addresses that clients of this node can go to, its own first.
 fn connect_urls(
-    own: &NodeId,
-    doors: &[(NodeId, Arc<ClientListeners>)],
+    this_node: &NodeId,
+    cluster: &[(NodeId, Arc<ClientListeners>)],
     is_draining: bool,
 ) -> Vec<ClientAddr> {
     let mut urls: Vec<ClientAddr> = Vec::new();
-    for (node, door) in doors {
-        let is_own = node == own;
-        if door.is_draining() || (is_own && is_draining) {
+    for (node, listeners) in cluster {
+        if listeners.is_draining() || (node == this_node && is_draining) {
             continue;
         }
-        for addr in door.addrs() {
+        for addr in listeners.addrs() {
             if !urls.contains(addr) && urls.len() < CONNECT_URLS_MAX {
                 urls.push(addr.clone());
             }
@@ -242,7 +242,7 @@ const CONNECT_URLS_MAX: usize = 128;
 mod tests {
     use super::*;
 
-    fn door(addrs: &[&str], is_draining: bool) -> Arc<ClientListeners> {
+    fn listeners(addrs: &[&str], is_draining: bool) -> Arc<ClientListeners> {
         let addrs = addrs.iter().map(|addr| addr.parse().unwrap()).collect();
         Arc::new(ClientListeners::new(addrs, is_draining).unwrap())
     }
@@ -250,22 +250,22 @@ mod tests {
     #[test]
     fn clients_are_sent_to_nodes_that_take_them_and_to_no_other() {
         let name = |name: &str| -> NodeId { name.parse().unwrap() };
-        let urls = |doors: &[(&str, Arc<ClientListeners>)], is_draining| {
-            let doors: Vec<_> = doors
+        let urls = |cluster: &[(&str, Arc<ClientListeners>)], is_draining| {
+            let cluster: Vec<_> = cluster
                 .iter()
-                .map(|(node, door)| (name(node), Arc::clone(door)))
+                .map(|(node, listeners)| (name(node), Arc::clone(listeners)))
                 .collect();
-            let urls = connect_urls(&name("n1"), &doors, is_draining);
+            let urls = connect_urls(&name("n1"), &cluster, is_draining);
             urls.iter().map(ToString::to_string).collect::<Vec<_>>()
         };
-        let own = ("n1", door(&["a:1"], false));
-        let closed = ("n2", door(&[], false));
-        assert_eq!(urls(&[own.clone(), closed.clone()], false), ["a:1"]);
-        let other = ("n3", door(&["c:1", "a:1"], false));
-        let all = [own.clone(), closed, other];
+        let this_node = ("n1", listeners(&["a:1"], false));
+        let closed = ("n2", listeners(&[], false));
+        assert_eq!(urls(&[this_node.clone(), closed.clone()], false), ["a:1"]);
+        let other = ("n3", listeners(&["c:1", "a:1"], false));
+        let all = [this_node.clone(), closed, other];
         assert_eq!(urls(&all, false), ["a:1", "c:1"]);
         assert_eq!(urls(&all, true), ["c:1", "a:1"]);
-        let draining = ("n4", door(&["d:1"], true));
-        assert_eq!(urls(&[own, draining], false), ["a:1"]);
+        let draining = ("n4", listeners(&["d:1"], true));
+        assert_eq!(urls(&[this_node, draining], false), ["a:1"]);
     }
 }

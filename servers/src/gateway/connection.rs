@@ -8,8 +8,7 @@ use tokio::task::{consume_budget, yield_now};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep_until, timeout};
 use tracing::debug;
 
-use super::accepted_client::AcceptedClient;
-use super::admission::{self, FramedStream, READ_BYTES};
+use super::admission::{self, AcceptedClient, FramedStream, READ_BYTES};
 use super::client::Client;
 use super::context::GatewayContext;
 use super::protocol::client_error::ClientError;

@@ -1,4 +1,4 @@
-//! The NATS client protocol as text: operations of clients, and what they are answered.
+//! The NATS client protocol as text: the operations of clients, and the replies to them.
 //!
 //! Everything here is pure. It reads and writes buffers, does no I/O, and never looks at a session
 //! to decide whether an operation is allowed.

@@ -150,7 +150,7 @@ impl ClientRegistration {
         if let Delivery::Message { message, .. } = delivery
             && client.out.len() > out_bytes
         {
-            self.record.traffic.count_out(message.size_bytes());
+            self.record.count_out(message.size_bytes());
         }
     }
 
@@ -158,8 +158,7 @@ impl ClientRegistration {
         match op {
             Op::Publish(publication) => {
                 let headers = publication.headers.map_or(0, <[u8]>::len);
-                let traffic = &self.record.traffic;
-                traffic.count_in(headers + publication.payload.len());
+                self.record.count_in(headers + publication.payload.len());
             }
             Op::Pong => {
                 if let Some(pinged_at) = self.pinged_at.take() {
@@ -171,7 +170,7 @@ impl ClientRegistration {
     }
 
     pub(crate) fn count_repeats<'a>(&self, payloads: impl Iterator<Item = &'a [u8]>) {
-        payloads.for_each(|payload| self.record.traffic.count_in(payload.len()));
+        payloads.for_each(|payload| self.record.count_in(payload.len()));
     }
 
     /// Records the current state of the connection.

@@ -4,7 +4,6 @@
 //! This folder does the handshakes, learns who the other end is, and closes connections. It never
 //! reads an operation.
 
-pub(crate) mod certificate_names;
 pub(crate) mod close_reason;
 pub(crate) mod peer;
 pub(crate) mod socket;

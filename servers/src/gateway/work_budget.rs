@@ -53,7 +53,7 @@ const WORK_MAX: usize = 32_768;
 /// SUB, UNSUB and requests to the node change the routes
 /// and the view, which costs far more than a message.
 const MEMBERSHIP_WORK: usize = 128;
-/// A turn ends once its batches have had 256 messages. A thousand would make a flood of small
+/// A turn ends after 256 messages in batches. A thousand would make a flood of small
 /// messages a quarter faster, but other clients would wait three times as long.
 const REPEAT_WORK: usize = 128;
 /// The total input, in bytes. Subscribers then find it in the cache of the processor.

@@ -1,5 +1,5 @@
 use std::collections::HashMap;
-use std::fmt::{self, Write as _};
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::callsite::Identifier;
-use tracing::field::{Field, Visit};
+use tracing::field::Field;
 use tracing::{Event, Level, Metadata, warn};
 use tracing_subscriber::layer::{Context, Filter};
 
@@ -48,7 +48,7 @@ impl CallSiteLimit {
                 since: now,
                 passed: 0,
                 left_out: 0,
-                example: Example::of(event),
+                example: example_of(event),
             });
         if site.left_out == 0 && now.duration_since(site.since) >= MINUTE {
             (site.since, site.passed) = (now, 0);
@@ -84,30 +84,21 @@ impl<S> Filter<S> for CallSiteLimit {
 
     fn event_enabled(&self, event: &Event<'_>, _: &Context<'_, S>) -> bool {
         let metadata = event.metadata();
-        let is_own = metadata.target() == module_path!();
-        is_own || *metadata.level() > Level::INFO || self.passes(event, Instant::now())
+        let is_report = metadata.target() == module_path!();
+        is_report || *metadata.level() > Level::INFO || self.passes(event, Instant::now())
     }
 }
 
-/// Collects the message of an event.
-struct Example(String);
-
-impl Example {
-    fn of(event: &Event<'_>) -> String {
-        let mut example = Self(String::new());
-        event.record(&mut example);
-        let Self(mut text) = example;
-        text.truncate(text.floor_char_boundary(EXAMPLE_BYTES_MAX));
-        text
-    }
-}
-
-impl Visit for Example {
-    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+/// Returns the beginning of an event's message.
+fn example_of(event: &Event<'_>) -> String {
+    let mut text = String::new();
+    event.record(&mut |field: &Field, value: &dyn Debug| {
         if field.name() == "message" {
-            write!(self.0, "{value:?}").expect("a string takes all that is written");
+            text += &format!("{value:?}");
         }
-    }
+    });
+    text.truncate(text.floor_char_boundary(EXAMPLE_BYTES_MAX));
+    text
 }
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -130,7 +121,7 @@ mod tests {
         struct Sink(std::sync::mpsc::Sender<String>);
         impl<S: tracing::Subscriber> Layer<S> for Sink {
             fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-                self.0.send(Example::of(event)).unwrap();
+                self.0.send(example_of(event)).unwrap();
             }
         }
         let (sender, receiver): (_, Receiver<String>) = channel();

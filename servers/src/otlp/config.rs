@@ -2,7 +2,7 @@ use reqwest::header::{HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 use tidings::config::{Count, Time};
 
-use crate::address::{Address, AddressError, AddressRules, Scheme};
+use crate::address::{Address, AddressError, AddressRules, Credentials, Scheme};
 
 /// The settings of tracing.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -115,26 +115,19 @@ impl Endpoint {
     ) -> reqwest::RequestBuilder {
         let request = client.post(self.url(append_path));
         match &self.address.credentials {
-            Some(own) => request.basic_auth(&own.user, own.password.as_ref()),
+            Some(Credentials { user, password }) => request.basic_auth(user, password.as_ref()),
             None => request,
         }
     }
 
     fn url(&self, append_path: bool) -> String {
         let scheme = self.address.scheme.unwrap_or(Scheme::Http).name();
+        let (host, path) = (self.address.host_and_port(), &self.address.path);
         if !append_path {
-            return format!(
-                "{scheme}://{}{}",
-                self.address.host_and_port(),
-                self.address.path
-            );
+            return format!("{scheme}://{host}{path}");
         }
-        let base = self
-            .address
-            .path
-            .trim_end_matches('/')
-            .trim_end_matches(PATH);
-        format!("{scheme}://{}{base}{PATH}", self.address.host_and_port())
+        let base = path.trim_end_matches('/').trim_end_matches(PATH);
+        format!("{scheme}://{host}{base}{PATH}")
     }
 }
 

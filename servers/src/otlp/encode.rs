@@ -12,7 +12,7 @@ use opentelemetry_proto::tonic::trace::v1::{self as otlp, ResourceSpans, ScopeSp
 use tidings::Node;
 use tidings::monitoring::{Span, Step};
 
-use super::config::TracingConfig;
+use super::config::{Attribute, TracingConfig};
 
 /// Describes the node. Attributes of the settings replace those that the node would choose.
 pub(super) fn resource(node: &Node, config: &TracingConfig) -> Resource {
@@ -21,8 +21,8 @@ pub(super) fn resource(node: &Node, config: &TracingConfig) -> Resource {
         ("service.namespace", node.cluster().as_str()),
         ("service.instance.id", node.name().as_str()),
     ]);
-    for own in &config.attributes {
-        attributes.insert(&own.name, &own.value);
+    for Attribute { name, value } in &config.attributes {
+        attributes.insert(name, value);
     }
     if let Some(name) = &config.service_name {
         attributes.insert("service.name", name);
@@ -57,30 +57,23 @@ pub(super) fn request(resource: Resource, spans: &[Span]) -> ExportTraceServiceR
 }
 
 fn span(span: &Span) -> otlp::Span {
-    let (name, kind, mut attributes) = match &span.step {
-        Step::Publish(sender) => {
-            let agent = sender.agent.iter().map(|own| text("tidings.agent", own));
-            let identity = sender
-                .identity
-                .iter()
-                .map(|own| text("tidings.identity", own));
-            (
-                "publish",
-                SpanKind::Producer,
-                agent.chain(identity).collect(),
-            )
-        }
-        Step::Link(peer) => ("link", SpanKind::Internal, vec![text("tidings.peer", peer)]),
-        Step::Deliver(member) => (
-            "deliver",
-            SpanKind::Consumer,
-            vec![text("tidings.member", member)],
-        ),
+    let (name, kind, operation) = match span.step {
+        Step::Publish(_) => ("publish", SpanKind::Producer, "send"),
+        Step::Link(_) => ("link", SpanKind::Internal, "receive"),
+        Step::Deliver(_) => ("deliver", SpanKind::Consumer, "process"),
     };
-    let operation = match span.step {
-        Step::Publish(_) => "send",
-        Step::Link(_) => "receive",
-        Step::Deliver(_) => "process",
+    let mut attributes = match &span.step {
+        Step::Publish(sender) => {
+            let agent = sender
+                .agent
+                .as_ref()
+                .map(|name| text("tidings.agent", name));
+            let identity = sender.identity.as_ref();
+            let identity = identity.map(|name| text("tidings.identity", name));
+            agent.into_iter().chain(identity).collect()
+        }
+        Step::Link(peer) => vec![text("tidings.peer", peer)],
+        Step::Deliver(member) => vec![text("tidings.member", member)],
     };
     let bytes = Value::IntValue(span.payload_bytes.try_into().unwrap_or(i64::MAX));
     attributes.extend([

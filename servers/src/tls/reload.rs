@@ -3,10 +3,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tidings::identity::{IdentityError, RenewError, RevocationList, Revocations};
+use tidings::policy::SignedPolicy;
 use tidings::{Identity, Node};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{error, info};
+
+use super::files::{CA, NODE, NODE_KEY, REVOKED};
+use crate::log::with_cause;
 
 /// Why the files were not reloaded, or not all. The node keeps what it has in their place.
 #[derive(Debug, thiserror::Error)]
@@ -53,7 +57,7 @@ pub(crate) async fn reload(dir: &Path, node: &Node) -> Result<(), ReloadError> {
     let known = node.revocations().map(Revocations::lists);
     let is_superseded = |read: &RevocationList| {
         let mut known = known.iter().flatten();
-        known.any(|own| own.authority() == read.authority() && !own.covers(read))
+        known.any(|list| list.authority() == read.authority() && !list.covers(read))
     };
     match identity.revoked().iter().any(is_superseded) {
         true => Err(ReloadError::Superseded),
@@ -82,14 +86,13 @@ pub(crate) fn report(reloaded: &Result<(), ReloadError>) {
     match reloaded {
         Ok(()) => info!("reloaded certificates and revocations"),
         Err(error) => {
-            let cause = std::error::Error::source(error).map(|cause| format!(": {cause}"));
             let outcome = match error {
                 ReloadError::Damaged(_) | ReloadError::Superseded => {
                     "reloaded the certificates, but the present policy and revocations stay in use"
                 }
                 _ => "cannot reload the certificates, the present ones stay in use",
             };
-            error!("{outcome}: {error}{}", cause.unwrap_or_default());
+            error!("{outcome}: {}", with_cause(error));
         }
     }
 }
@@ -104,12 +107,6 @@ async fn stamps(dir: &Path) -> [FileStamp; FILES.len()] {
     stamps.await.unwrap_or_default()
 }
 
-const FILES: [&str; 5] = [
-    "ca.pem",
-    "node.pem",
-    "node-key.pem",
-    "revoked.list",
-    "policy.signed",
-];
+const FILES: [&str; 5] = [CA, NODE, NODE_KEY, REVOKED, SignedPolicy::FILE];
 /// How often the files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tidings::changes::{Position, Recalled};
@@ -48,31 +49,26 @@ struct Change {
     params: Box<RawValue>,
 }
 
-type Run = (NodeId, Incarnation);
-
 /// Reads a client's request, asks all live nodes and gathers their answers. Returns a readable
 /// error if it is malformed or the session may not subscribe to these changes.
 pub(super) fn ask(
     payload: &[u8],
     session: &Session,
-) -> Result<impl Future<Output = Answer> + Send + use<>, String> {
+) -> anyhow::Result<impl Future<Output = Answer> + Send + use<>> {
     let asked: MissedChangesRequest = serde_json::from_slice(payload).map_err(|error| {
-        format!("the payload is not {{\"server\":\"…\",\"known\":{{…}}}}: {error}")
+        anyhow!("the payload is not {{\"server\":\"…\",\"known\":{{…}}}}: {error}")
     })?;
-    let server: Result<tidings_mcp::ServerName, _> = asked.server.parse();
-    let server = server.map_err(|error| error.to_string())?;
-    let topic = Topic::parse(&format!("mcp.{server}")).map_err(|error| error.to_string())?;
-    let heard = Pattern::parse(&format!("{topic}.>")).map_err(|error| error.to_string())?;
-    let may_listen = session.may_listen(&heard);
-    may_listen.map_err(|error| error.to_string())?;
+    let server: tidings_mcp::ServerName = asked.server.parse()?;
+    let topic = Topic::parse(&format!("mcp.{server}"))?;
+    session.may_listen(&Pattern::parse(&format!("{topic}.>"))?)?;
     if asked.known.len() > KNOWN_MAX {
-        return Err(format!("`known` has more than {KNOWN_MAX} runs of nodes"));
+        bail!("`known` has more than {KNOWN_MAX} runs of nodes");
     }
     let mut position = Position::default();
     for (run, number) in &asked.known {
-        let (node, incarnation) = read(run).ok_or_else(|| {
-            format!("{run:?} is not the name of a node and its run, as in \"n1 7\"")
-        })?;
+        let Some((node, incarnation)) = read(run) else {
+            bail!("{run:?} is not the name of a node and its run, as in \"n1 7\"");
+        };
         position.advance(&node, incarnation, u64::try_from(*number).unwrap_or(0));
     }
     let since = (!asked.known.is_empty()).then_some(&position);
@@ -156,7 +152,7 @@ impl Answer {
 }
 
 /// Reads the name of a node and its incarnation: `n1 7`.
-fn read(run: &str) -> Option<Run> {
+fn read(run: &str) -> Option<(NodeId, Incarnation)> {
     let (node, incarnation) = run.split_once(' ')?;
     let incarnation: u64 = incarnation.parse().ok()?;
     Some((node.parse().ok()?, incarnation.into()))
@@ -192,16 +188,16 @@ mod tests {
             let params = json!({ "uri": uri }).to_string();
             session.broadcast(Message::new(topic(), params)).unwrap();
         }
-        let own = format!("{} {}", node.name(), node.incarnation());
+        let this_run = format!("{} {}", node.name(), node.incarnation());
         let change = |uri: &str| json!({"topic": topic().as_str(), "params": {"uri": uri}});
-        let known = json!({&own: 0});
+        let known = json!({&this_run: 0});
         let all = answer(&session, &json!({"server": "weather", "known": known})).await;
         assert_eq!(all["changes"], json!([change("b"), change("a")]));
         assert_eq!(
             (&all["known"], &all["all"]),
-            (&json!({&own: 3}), &json!(false))
+            (&json!({&this_run: 3}), &json!(false))
         );
-        let since = json!({"server": "weather", "known": {&own: 2}});
+        let since = json!({"server": "weather", "known": {&this_run: 2}});
         assert_eq!(
             answer(&session, &since).await["changes"],
             json!([change("a")])
@@ -210,16 +206,16 @@ mod tests {
         // The earlier incarnation is over, and its changes are lost. Node n9 was never seen here,
         // so it may still come with changes.
         let earlier = format!("{} 1", node.name());
-        let known = json!({&own: 3, earlier: 5, "n9 7": 4});
+        let known = json!({&this_run: 3, earlier: 5, "n9 7": 4});
         let gone = answer(&session, &json!({"server": "weather", "known": known})).await;
-        assert_eq!(gone["known"], json!({&own: 3, "n9 7": 4}));
+        assert_eq!(gone["known"], json!({&this_run: 3, "n9 7": 4}));
         assert_eq!(
             (&gone["all"], &gone["missing"]),
             (&json!(true), &json!(true))
         );
         let known = json!({"server": "weather", "known": gone["known"], "give_up": true});
         let given_up = answer(&session, &known).await;
-        assert_eq!(given_up["known"], json!({&own: 3, "n9 7": -1}));
+        assert_eq!(given_up["known"], json!({&this_run: 3, "n9 7": -1}));
         assert_eq!(
             (&given_up["all"], &given_up["missing"]),
             (&json!(true), &json!(false))
@@ -234,7 +230,7 @@ mod tests {
         let (session, _inbox) = node.session(SessionOptions::default()).unwrap();
         let topic = Topic::parse("mcp.weather.resources.updated").unwrap();
         session.broadcast(Message::new(topic, "{}")).unwrap();
-        let own = format!("{} {}", node.name(), node.incarnation());
+        let this_run = format!("{} {}", node.name(), node.incarnation());
         for asked in [
             json!({"server": "weather"}),
             json!({"server": "weather", "known": {}}),
@@ -242,7 +238,7 @@ mod tests {
             let told = answer(&session, &asked).await;
             let (changes, all) = (&told["changes"], &told["all"]);
             assert_eq!((changes, all), (&json!([]), &json!(false)));
-            assert_eq!(told["known"], json!({&own: 1}));
+            assert_eq!(told["known"], json!({&this_run: 1}));
         }
     }
 
@@ -266,7 +262,7 @@ mod tests {
         let asked = r#"{"server": "weather", "known": {"n1 7": 3, "n2 7": 4}}"#;
         let asked: MissedChangesRequest = serde_json::from_str(asked).unwrap();
         let mut answer = Answer::default();
-        let (node, incarnation): Run = ("n1".parse().unwrap(), 7.into());
+        let (node, incarnation): (NodeId, Incarnation) = ("n1".parse().unwrap(), 7.into());
         let part = Recalled::Changes {
             node: node.clone(),
             incarnation,
@@ -295,7 +291,7 @@ mod tests {
             (r#"{"server":"a","other":1}"#, "other"),
         ] {
             let refused = ask(asked.as_bytes(), &session).err().unwrap();
-            assert!(refused.contains(why), "{asked}: {refused}");
+            assert!(refused.to_string().contains(why), "{asked}: {refused}");
         }
     }
 }

@@ -1,18 +1,42 @@
-//! The node's answers to requests that nobody has received.
+//! Requests without a subscriber. The node answers them itself, once it knows that there is none.
 
 use serde_json::json;
 use tidings::{Headers, Message, Topic};
 
 use super::Client;
+use crate::gateway::protocol::op::{Op, SERVICE_PREFIX};
 use crate::gateway::protocol::reply;
 
 impl Client {
+    /// Whether to apply this operation later: a request on a topic without a known subscriber, while
+    /// the node is still learning who subscribes on other nodes. Otherwise the client would be told
+    /// that nobody listens. Its next operations wait, too, so that they keep their order.
+    pub(in crate::gateway) fn postpones(&mut self, op: &Op<'_>) -> bool {
+        if let Op::Publish(publication) = op
+            && self.options.no_responders
+            && publication.reply.is_some()
+            && self.session.is_joining()
+            && !publication.subject.starts_with(SERVICE_PREFIX)
+            && let Ok(topic) = Topic::parse(publication.subject)
+            && let Some(known) = self.session.seek_subscriber(&topic)
+        {
+            self.requests.hold(topic, known);
+            return true;
+        }
+        false
+    }
+
+    /// Whether the client's next operation has to wait.
+    pub(in crate::gateway) fn must_wait(&self) -> bool {
+        self.has_backpressure || self.requests.holds_client()
+    }
+
     /// Answers a request that nobody received, if the client itself waits for the answer.
     pub(super) fn report_no_responders(&mut self, subject: &str, reply_to: Topic) {
-        let mut own = self.subscriptions.values();
+        let mut subscriptions = self.subscriptions.values();
         // As in the NATS server, the answer goes to a plain subscription.
-        let own = own.find(|own| own.queue.is_none() && own.pattern.matches(&reply_to));
-        let Some(own) = own else { return };
+        let inbox = subscriptions.find(|one| one.queue.is_none() && one.pattern.matches(&reply_to));
+        let Some(inbox) = inbox else { return };
         let answer = if is_for_jetstream(subject) {
             Message::new(reply_to, no_jetstream())
         } else if self.options.no_responders {
@@ -21,7 +45,7 @@ impl Client {
         } else {
             return;
         };
-        reply::message(&mut self.out, &own.sid, &answer, "", true);
+        reply::message(&mut self.out, &inbox.sid, &answer, "", true);
     }
 }
 

@@ -1,5 +1,6 @@
 //! A client's requests to the node itself, and their answers.
 
+use anyhow::anyhow;
 use bytes::Bytes;
 use serde_json::json;
 use tidings::errors::BroadcastError;
@@ -15,7 +16,7 @@ use crate::log::with_cause;
 
 impl Client {
     /// Publishes an answer on the reply subject, or the error `too_long`
-    /// if that is so. Returns false if nobody subscribes to it.
+    /// if it exceeds the payload limit. Returns false if nobody subscribes to it.
     pub(super) fn answer(&self, reply: &Topic, answer: impl Into<Bytes>, too_long: &str) -> bool {
         let send = |answer| {
             let message = Message::new(reply.clone(), answer);
@@ -51,7 +52,7 @@ impl Client {
         }
     }
 
-    /// Serves a request to the node itself. Returns the work that it was, as for a message.
+    /// Serves a request to the node itself. Returns the number of recipients, as for a message.
     ///
     /// The answer is a message from this client, which only subscribers on this node receive.
     /// Without a reply subject, an error is reported as for any other operation.
@@ -74,8 +75,7 @@ impl Client {
         }
         let session = &self.session;
         let served = match request.split_once('.') {
-            // A subject that is no valid pattern is no valid request either.
-            _ if let Err(error) = &asked => Err(error.to_string()),
+            _ if let Err(error) = &asked => Err(anyhow!("{error}")),
             Some(("presence", pattern)) => set_presence(session, pattern, payload).map(Some),
             Some(("stream", name))
                 if let Some(done) = self.stream_writers.serve(session, name, payload) =>
@@ -94,7 +94,7 @@ impl Client {
             (Ok(Some(served)), _) => served,
             // The answer follows later.
             (Ok(None), _) => return Ok(0),
-            (Err(error), Some(_)) => (json!({ "error": error }).to_string(), 0),
+            (Err(error), Some(_)) => (json!({ "error": error.to_string() }).to_string(), 0),
             (Err(reason), None) => return Err(ClientError::publish(subject, reason)),
         };
         let Some(topic) = reply_to else {
@@ -134,14 +134,14 @@ fn set_presence(
     session: &Session,
     pattern: &str,
     payload: &[u8],
-) -> Result<(String, usize), String> {
-    let pattern = Pattern::parse(pattern).map_err(|error| error.to_string())?;
+) -> anyhow::Result<(String, usize)> {
+    let pattern = Pattern::parse(pattern)?;
     let metadata = match payload {
         [] => Ok(Metadata::default()),
-        json => Metadata::parse(std::str::from_utf8(json).map_err(|error| error.to_string())?),
+        json => Metadata::parse(str::from_utf8(json)?),
     };
-    let metadata = metadata.map_err(|error| with_cause(&error))?;
+    let metadata = metadata.map_err(|error| anyhow!(with_cause(&error)))?;
     let members = session.update_all(&pattern, metadata);
-    let members = members.map_err(|error| with_cause(&error))?;
+    let members = members.map_err(|error| anyhow!(with_cause(&error)))?;
     Ok((json!({ "members": members }).to_string(), members))
 }

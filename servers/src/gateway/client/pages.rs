@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use anyhow::anyhow;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tidings::view::View;
@@ -36,7 +37,7 @@ pub(super) fn members(
     scope: Scope,
     pattern: Pattern,
     payload: &[u8],
-) -> Result<impl FnOnce() -> Value + Send + use<>, String> {
+) -> anyhow::Result<impl FnOnce() -> Value + Send + use<>> {
     let PageRequest { limit, after } = read::<MemberPosition>(payload)?;
     Ok(move || {
         let after = after.map(|MemberPosition { node, member }| (node, member));
@@ -53,7 +54,7 @@ pub(super) fn topics(
     view: Arc<View>,
     scope: Scope,
     payload: &[u8],
-) -> Result<impl FnOnce() -> Value + Send + use<>, String> {
+) -> anyhow::Result<impl FnOnce() -> Value + Send + use<>> {
     let PageRequest { limit, after } = read::<Pattern>(payload)?;
     Ok(move || {
         let mut topics = view.topics_in(&scope, after.as_ref(), limit.get() + 1);
@@ -64,8 +65,8 @@ pub(super) fn topics(
     })
 }
 
-fn read<'a, A: Deserialize<'a>>(payload: &'a [u8]) -> Result<PageRequest<A>, String> {
+fn read<'a, A: Deserialize<'a>>(payload: &'a [u8]) -> anyhow::Result<PageRequest<A>> {
     let payload = if payload.is_empty() { b"{}" } else { payload };
     let part = serde_json::from_slice(payload);
-    part.map_err(|error| format!("invalid request for a part of a list: {error}"))
+    part.map_err(|error| anyhow!("invalid request for a part of a list: {error}"))
 }

@@ -3,6 +3,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use anyhow::{Context as _, anyhow, bail, ensure};
 use futures::FutureExt;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -72,11 +73,10 @@ impl PendingRequests {
         payload: &[u8],
         session: &Session,
         context: &GatewayContext,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let GatewayContext { node, builder, .. } = context;
         let scope = session.scope();
-        let sees = || session.sees(Some(scope)).map_err(|error| error.to_string());
-        let parse = |pattern| Pattern::parse(pattern).map_err(|error| error.to_string());
+        let sees = || session.sees(Some(scope));
         let mut parts = request.splitn(2, '.');
         let (kind, next) = match (parts.next().unwrap_or_default(), parts.next()) {
             // Waits until all nodes have the client's subscriptions.
@@ -89,7 +89,7 @@ impl PendingRequests {
                 (Kind::Changed, once(missed_changes::ask(payload, session)?))
             }
             ("members", Some(topic)) => {
-                let pattern = parse(topic)?;
+                let pattern = Pattern::parse(topic)?;
                 sees()?;
                 let page = pages::members(node.view(), scope.clone(), pattern, payload)?;
                 (Kind::Page, once(build(builder.clone(), page)))
@@ -108,16 +108,16 @@ impl PendingRequests {
             ("stream", Some(id)) => (Kind::Stream, once(streams::read(session, id, payload)?)),
             // Reports the members of a topic and then every change of them, until nobody listens.
             ("watch", Some(topic)) => {
-                let watched = WatchFilter::Topic(scope.clone(), parse(topic)?);
+                let watched = WatchFilter::Topic(scope.clone(), Pattern::parse(topic)?);
                 sees()?;
                 let watching = WatchFeed::new(node, watched, builder.clone());
                 let (node, access, scope) = (node.clone(), session.access().clone(), scope.clone());
                 let sees = move || node.may_see(&access, &scope, Some(&scope)).is_ok();
                 (Kind::Watch, watch(watching, sees))
             }
-            _ => return Err("the node has no service of this name".into()),
+            _ => bail!("the node has no service of this name"),
         };
-        let reply = reply.ok_or("the request needs a reply subject for the answer")?;
+        let reply = reply.context("the request needs a reply subject for the answer")?;
         self.admit(kind)?;
         let target = AnswerTarget::Subject(reply.clone());
         self.pending.push(PendingRequest { kind, target, next });
@@ -182,18 +182,17 @@ impl PendingRequests {
         Poll::Pending
     }
 
-    fn admit(&self, kind: Kind) -> Result<(), String> {
+    fn admit(&self, kind: Kind) -> anyhow::Result<()> {
         let max = match kind {
             Kind::Watch | Kind::Stream => WATCHES_MAX,
             _ => PENDING_MAX,
         };
-        let own = self.pending.iter().filter(|pending| pending.kind == kind);
-        match own.count() < max {
-            true => Ok(()),
-            false => Err(format!(
-                "this client already has {max} such requests without an answer"
-            )),
-        }
+        let of_kind = self.pending.iter().filter(|pending| pending.kind == kind);
+        ensure!(
+            of_kind.count() < max,
+            "this client already has {max} such requests without an answer"
+        );
+        Ok(())
     }
 }
 
@@ -220,7 +219,7 @@ fn watch(mut watching: WatchFeed, sees: impl Fn() -> bool + Send + 'static) -> N
         let Some(events) = events.filter(|_| sees()) else {
             return Step::default();
         };
-        // This answer is a sign of life, and also shows whether anybody still listens.
+        // The heartbeat also shows whether anybody still listens.
         let answers = match events.is_empty() {
             true => vec![text(&json!({ "event": "alive" }))],
             false => events.iter().map(text).collect(),
@@ -253,20 +252,17 @@ fn text(answer: &impl Serialize) -> String {
 
 /// Parses the time to wait from the payload, such as `2s`
 /// or `500ms`. An empty payload stands for the default.
-fn limit(payload: &[u8]) -> Result<Duration, String> {
+fn limit(payload: &[u8]) -> anyhow::Result<Duration> {
     let text = String::from_utf8_lossy(payload);
-    match text.trim() {
-        "" => Ok(BARRIER_TIMEOUT),
-        text => match humantime::parse_duration(text) {
-            Ok(limit) if limit <= BARRIER_TIMEOUT_MAX => Ok(limit),
-            Ok(_) => Err(format!(
-                "the time to wait is too long, the limit is {BARRIER_TIMEOUT_MAX:?}"
-            )),
-            Err(error) => Err(format!(
-                "the payload is not a time to wait, such as 2s: {error}"
-            )),
-        },
+    let limit = match text.trim() {
+        "" => BARRIER_TIMEOUT,
+        text => humantime::parse_duration(text)
+            .map_err(|error| anyhow!("the payload is not a time to wait, such as 2s: {error}"))?,
+    };
+    if limit > BARRIER_TIMEOUT_MAX {
+        bail!("the time to wait is too long, the limit is {BARRIER_TIMEOUT_MAX:?}");
     }
+    Ok(limit)
 }
 
 fn everywhere_answer(outcome: Result<Vec<NodeRun>, NotEverywhere>) -> Value {
@@ -317,7 +313,7 @@ mod tests {
             (Some(&reply), "2h", "too long"),
         ] {
             let refused = take(reply, payload.as_bytes());
-            let refused = refused.unwrap_err();
+            let refused = refused.unwrap_err().to_string();
             assert!(refused.contains(why), "{refused}");
         }
         for number in 0..=PENDING_MAX {

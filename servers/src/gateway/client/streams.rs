@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{Context, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -25,13 +26,13 @@ pub(super) struct StreamWriters {
 
 impl StreamWriters {
     /// Serves a request by the part of its subject after `$TIDINGS.stream.`. Returns `None` if it
-    /// is no request of a writer, and a readable error if nothing was done.
+    /// is not a writer's request, and a readable error if nothing was done.
     pub(super) fn serve(
         &mut self,
         session: &Session,
         name: &str,
         payload: &[u8],
-    ) -> Option<Result<String, String>> {
+    ) -> Option<anyhow::Result<String>> {
         let answer = match name.split_once('.') {
             None if name == "open" => self.open(session),
             Some(("push", id)) => self.push(id, payload),
@@ -45,31 +46,28 @@ impl StreamWriters {
         Some(answer.map(|answer| answer.to_string()))
     }
 
-    fn open(&mut self, session: &Session) -> Result<Value, String> {
-        if self.open.len() >= WRITTEN_MAX {
-            return Err(format!(
-                "this client already has {WRITTEN_MAX} open streams: finish one first"
-            ));
-        }
-        let writer = session.stream(StreamOptions::default());
-        let writer = writer.map_err(|error| error.to_string())?;
+    fn open(&mut self, session: &Session) -> anyhow::Result<Value> {
+        ensure!(
+            self.open.len() < WRITTEN_MAX,
+            "this client already has {WRITTEN_MAX} open streams: finish one first"
+        );
+        let writer = session.stream(StreamOptions::default())?;
         let id = writer.id().clone();
         self.open.insert(id.clone(), writer);
         let id = id.to_string();
-        let own = |verb: &str| format!("{SERVICE_PREFIX}stream.{verb}.{id}");
+        let subject = |verb: &str| format!("{SERVICE_PREFIX}stream.{verb}.{id}");
         Ok(json!({
             "stream": id,
-            "push": own("push"),
-            "finish": own("finish"),
-            "fail": own("fail"),
+            "push": subject("push"),
+            "finish": subject("finish"),
+            "fail": subject("fail"),
         }))
     }
 
-    fn push(&mut self, id: &str, payload: &[u8]) -> Result<Value, String> {
-        let id = parse(id)?;
-        let writer = self.open.get_mut(&id).ok_or_else(|| unknown(&id))?;
-        let pushed = writer.push(Bytes::copy_from_slice(payload));
-        let chunks = pushed.map_err(|error| error.to_string())?;
+    fn push(&mut self, id: &str, payload: &[u8]) -> anyhow::Result<Value> {
+        let id = StreamId::parse(id)?;
+        let writer = self.open.get_mut(&id).with_context(|| unknown(&id))?;
+        let chunks = writer.push(Bytes::copy_from_slice(payload))?;
         Ok(json!({ "chunks": chunks }))
     }
 
@@ -78,9 +76,9 @@ impl StreamWriters {
         id: &str,
         state: &str,
         end: impl FnOnce(StreamWriter) -> u64,
-    ) -> Result<Value, String> {
-        let id = parse(id)?;
-        let writer = self.open.remove(&id).ok_or_else(|| unknown(&id))?;
+    ) -> anyhow::Result<Value> {
+        let id = StreamId::parse(id)?;
+        let writer = self.open.remove(&id).with_context(|| unknown(&id))?;
         Ok(json!({ "chunks": end(writer), "state": state }))
     }
 }
@@ -108,14 +106,13 @@ pub(super) fn read(
     session: &Session,
     id: &str,
     payload: &[u8],
-) -> Result<impl Future<Output = Value> + Send + use<>, String> {
-    let id = parse(id)?;
+) -> anyhow::Result<impl Future<Output = Value> + Send + use<>> {
+    let id = StreamId::parse(id)?;
     let Read { from, wait } = match payload {
         [] => Read::default(),
-        json => serde_json::from_slice(json).map_err(|error| error.to_string())?,
+        json => serde_json::from_slice(json)?,
     };
-    let following = session.follow(&id, from);
-    let mut following = following.map_err(|error| error.to_string())?;
+    let mut following = session.follow(&id, from)?;
     Ok(async move {
         match timeout(wait.get(), following.next()).await {
             Ok(next) => answer(next, &mut following),
@@ -154,10 +151,6 @@ fn answer(next: Result<Followed, FollowError>, following: &mut Following) -> Val
         }
     }
     answer
-}
-
-fn parse(id: &str) -> Result<StreamId, String> {
-    StreamId::parse(id).map_err(|error| error.to_string())
 }
 
 fn unknown(id: &StreamId) -> String {

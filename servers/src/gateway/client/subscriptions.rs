@@ -20,7 +20,7 @@ impl Client {
         queue: Option<&str>,
         sid: &str,
     ) -> Result<(), ClientError> {
-        let asks_for_senders = self.senders.iter().any(|own| **own == *sid);
+        let asks_for_senders = self.senders.iter().any(|used| **used == *sid);
         if self.tags.contains_key(sid) || self.gaps.as_deref() == Some(sid) || asks_for_senders {
             return self.subscribe_again(subject, queue);
         }
@@ -87,13 +87,13 @@ impl Client {
         allowed.or_else(|error| not_subscribed(subject, queue, error))
     }
 
-    /// Ends a subscription, at once or after `max` messages. An unknown `sid` is no error, because
+    /// Ends a subscription, at once or after `max` messages. An unknown `sid` is not an error, because
     /// clients also unsubscribe what has ended by itself.
     pub(super) fn unsubscribe(&mut self, sid: &str, max: Option<u64>) {
         if self.gaps.as_deref() == Some(sid) {
             self.end_gaps();
         }
-        self.senders.retain(|own| **own != *sid);
+        self.senders.retain(|used| **used != *sid);
         if let Some(&tag) = self.tags.get(sid)
             && let Some(subscription) = self.subscriptions.get_mut(&tag)
         {
@@ -107,7 +107,7 @@ impl Client {
     /// Tells the client which subscriptions have ended
     /// because its new permissions do not allow them.
     pub(in crate::gateway) fn disallow(&mut self, ended: &[Disallowed]) {
-        let ended: HashSet<_> = ended.iter().map(|own| own.member).collect();
+        let ended: HashSet<_> = ended.iter().map(|ended| ended.member).collect();
         self.subscriptions.retain(|_, subscription| {
             let is_ended = ended.contains(&subscription.member);
             if is_ended {
@@ -127,7 +127,7 @@ impl Client {
     pub(in crate::gateway) fn waits_for_deliveries(&self, op: &Op<'_>) -> bool {
         match op {
             Op::Ping | Op::Unsubscribe { .. } => true,
-            Op::Subscribe { sid, .. } => self.find(sid).is_some_and(|own| own.max.is_some()),
+            Op::Subscribe { sid, .. } => self.find(sid).is_some_and(|used| used.max.is_some()),
             Op::Connect(_) | Op::Pong | Op::Ignored | Op::Publish(_) => false,
         }
     }

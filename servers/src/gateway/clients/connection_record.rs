@@ -50,7 +50,7 @@ pub(crate) struct ConnectionRecord {
     started_unix: Duration,
     /// Set once the session is open.
     agent: OnceLock<Agent>,
-    pub(crate) traffic: Traffic,
+    traffic: Traffic,
     subscriptions: AtomicUsize,
     /// The bytes of output that wait for the socket.
     out_bytes: AtomicUsize,
@@ -88,7 +88,7 @@ struct Agent {
 
 /// Messages from and to a client, and the bytes of their headers and payloads.
 #[derive(Debug, Default)]
-pub(crate) struct Traffic {
+struct Traffic {
     in_msgs: AtomicU64,
     in_bytes: AtomicU64,
     out_msgs: AtomicU64,
@@ -207,7 +207,7 @@ impl ConnectionRecord {
         part: Range<usize>,
     ) -> oneshot::Receiver<Vec<Subscription>> {
         let (answer, answered) = oneshot::channel();
-        // Without a session there are no subscriptions, and nobody who answers.
+        // Without a session there are no subscriptions, and no task that would answer.
         if self.agent.get().is_some() {
             self.inquiries.lock().push(Inquiry { part, answer });
             self.wake();
@@ -215,7 +215,7 @@ impl ConnectionRecord {
         answered
     }
 
-    /// Answers those who ask for subscriptions.
+    /// Answers the pending requests for subscriptions.
     pub(crate) fn answer_inquiries(&self, describe: impl Fn(Range<usize>) -> Vec<Subscription>) {
         for Inquiry { part, answer } in std::mem::take(&mut *self.inquiries.lock()) {
             // The asker may have gone.
@@ -227,8 +227,25 @@ impl ConnectionRecord {
         self.is_to_end.load(Relaxed)
     }
 
+    /// Counts a message from the client.
+    pub(crate) fn count_in(&self, bytes: usize) {
+        add(&self.traffic.in_msgs, 1);
+        add(&self.traffic.in_bytes, bytes as u64);
+    }
+
+    /// Counts a message to the client.
+    pub(crate) fn count_out(&self, bytes: usize) {
+        add(&self.traffic.out_msgs, 1);
+        add(&self.traffic.out_bytes, bytes as u64);
+    }
+
     pub(crate) fn counts(&self) -> Counts {
-        self.traffic.counts()
+        Counts {
+            in_msgs: self.traffic.in_msgs.load(Relaxed),
+            in_bytes: self.traffic.in_bytes.load(Relaxed),
+            out_msgs: self.traffic.out_msgs.load(Relaxed),
+            out_bytes: self.traffic.out_bytes.load(Relaxed),
+        }
     }
 
     pub(crate) fn subscriptions(&self) -> usize {
@@ -282,29 +299,6 @@ pub(crate) async fn subscriptions(
         }
     }
     answers
-}
-
-impl Traffic {
-    /// Counts a message from the client.
-    pub(crate) fn count_in(&self, bytes: usize) {
-        add(&self.in_msgs, 1);
-        add(&self.in_bytes, bytes as u64);
-    }
-
-    /// Counts a message to the client.
-    pub(crate) fn count_out(&self, bytes: usize) {
-        add(&self.out_msgs, 1);
-        add(&self.out_bytes, bytes as u64);
-    }
-
-    fn counts(&self) -> Counts {
-        Counts {
-            in_msgs: self.in_msgs.load(Relaxed),
-            in_bytes: self.in_bytes.load(Relaxed),
-            out_msgs: self.out_msgs.load(Relaxed),
-            out_bytes: self.out_bytes.load(Relaxed),
-        }
-    }
 }
 
 impl std::ops::AddAssign for Counts {

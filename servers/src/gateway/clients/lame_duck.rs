@@ -37,16 +37,16 @@ impl Clients {
     async fn send_away(&self) {
         let (node, config) = (&self.inner.node, &self.inner.config);
         self.inner.closing.cancel();
-        node.announce_listeners(self.inner.door.draining());
-        let own = self.inner.door.addrs();
+        node.announce_listeners(self.inner.listeners.draining());
+        let addrs = self.inner.listeners.addrs();
         self.announce(|announcement| {
             announcement.is_draining = true;
-            announcement.connect_urls.retain(|addr| !own.contains(addr));
+            announcement
+                .connect_urls
+                .retain(|addr| !addrs.contains(addr));
         });
-        let (grace, duration) = (
-            config.lame_duck_grace.get(),
-            config.lame_duck_duration.get(),
-        );
+        let grace = config.lame_duck_grace.get();
+        let duration = config.lame_duck_duration.get();
         info!(
             clients = self.connected(),
             ?grace,

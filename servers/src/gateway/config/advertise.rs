@@ -24,7 +24,11 @@ pub enum Advertise {
 impl Advertise {
     /// Returns the addresses to announce, for a gateway that listens
     /// at `listens` and a node that its peers reach at `node`.
-    pub(crate) fn door(&self, listens: SocketAddr, node: Option<SocketAddr>) -> ClientListeners {
+    pub(crate) fn listeners(
+        &self,
+        listens: SocketAddr,
+        node: Option<SocketAddr>,
+    ) -> ClientListeners {
         let addrs = match (self, node.map(|addr| addr.ip())) {
             (Self::Addrs(addrs), _) => addrs.clone(),
             // A node that runs alone has no peers to announce to.
@@ -100,22 +104,25 @@ mod tests {
 
     #[test]
     fn only_reachable_addresses_are_advertised() {
-        let door = |listens: &str, node: Option<&str>| {
+        let announced = |listens: &str, node: Option<&str>| {
             let node = node.map(|addr| addr.parse().unwrap());
-            let door = Advertise::Auto.door(listens.parse().unwrap(), node);
-            let addrs: Vec<_> = door.addrs().iter().map(ToString::to_string).collect();
+            let listeners = Advertise::Auto.listeners(listens.parse().unwrap(), node);
+            let addrs: Vec<_> = listeners.addrs().iter().map(ToString::to_string).collect();
             addrs.join(" ")
         };
         let there = Some("10.0.0.1:7946");
-        assert_eq!(door("0.0.0.0:4222", there), "10.0.0.1:4222");
-        assert_eq!(door("[::]:4222", Some("[fe80::1]:7946")), "[fe80::1]:4222");
-        assert_eq!(door("10.0.0.9:4222", there), "10.0.0.9:4222");
-        assert_eq!(door("127.0.0.1:4222", there), "");
+        assert_eq!(announced("0.0.0.0:4222", there), "10.0.0.1:4222");
         assert_eq!(
-            door("127.0.0.1:4222", Some("127.0.0.1:7946")),
+            announced("[::]:4222", Some("[fe80::1]:7946")),
+            "[fe80::1]:4222"
+        );
+        assert_eq!(announced("10.0.0.9:4222", there), "10.0.0.9:4222");
+        assert_eq!(announced("127.0.0.1:4222", there), "");
+        assert_eq!(
+            announced("127.0.0.1:4222", Some("127.0.0.1:7946")),
             "127.0.0.1:4222"
         );
-        assert_eq!(door("10.0.0.9:4222", None), "");
+        assert_eq!(announced("10.0.0.9:4222", None), "");
     }
 
     #[test]

@@ -1,9 +1,9 @@
 use super::op::DIGITS_MAX;
 use super::parser::Parser;
 
-/// The payloads of the PUBs that follow one, and have the same control line except for the size.
+/// The payloads of consecutive PUBs that repeat a PUB's control line, except for the size.
 ///
-/// It is a shortcut for the usual form, and ends at anything else. The [`Parser`] reads the same
+/// This is a fast path for the usual form, and stops at any other. The [`Parser`] reads the same
 /// payloads from the same bytes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Repeats<'a> {
@@ -25,13 +25,11 @@ impl<'a> Repeats<'a> {
                 ..Self::default()
             };
         };
+        let room = parser.line_bytes_max.saturating_sub(head.len());
         Self {
             head,
             input,
-            digits_max: parser
-                .line_bytes_max
-                .saturating_sub(head.len())
-                .min(DIGITS_MAX),
+            digits_max: room.min(DIGITS_MAX),
             payload_bytes_max: parser.payload_bytes_max,
         }
     }

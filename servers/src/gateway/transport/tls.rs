@@ -16,8 +16,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
 use tracing::info;
 
-use super::certificate_names::certificate_names;
-use super::peer::Peer;
+use super::peer::{Peer, certificate_names};
 use super::stream::{Stream, TcpConnection};
 use crate::gateway::config::TlsConfig;
 use crate::gateway::protocol::client_error::ClientError;

@@ -24,7 +24,7 @@ impl UnixSocketListener {
     /// Listens at this path. The mode decides which users can connect.
     ///
     /// # Errors
-    /// Returns `AddrInUse` if somebody listens there, `AlreadyExists` if the file is no socket, and
+    /// Returns `AddrInUse` if somebody listens there, `AlreadyExists` if the file is not a socket, and
     /// the system's error if it refuses.
     pub async fn bind(path: &Path, mode: FileMode) -> io::Result<Self> {
         make_room(path).await?;
