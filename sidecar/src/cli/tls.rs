@@ -170,7 +170,8 @@ fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
     let (number, nodes) = (list.sequence(), list.entries().count());
     let next = match Issuer::is_in(&ca_dir) {
         true => format!(
-            "The node that runs from {dir} passes the list on within seconds.\n\
+            "If a node runs from {dir}, it passes the list on within seconds. Otherwise nothing is \
+             revoked until you copy {dir}/{REVOKED} into the --tls-dir of a running node.\n\
              To allow the name again:  tidings token --node {node}"
         ),
         false => format!(
