@@ -3,7 +3,7 @@
 //!
 //! A connection is a session. The server greets with INFO. The client answers with CONNECT, then
 //! publishes (PUB, HPUB), subscribes (SUB, UNSUB) and receives (MSG, HMSG). A control line ends in
-//! CR LF and gives the length of its payload. `docs/guides/clients.md` lists what is served.
+//! CR LF and gives the length of its payload. `docs/reference/nats.md` lists what is served.
 //!
 //! The gateway parses, translates and maps errors. It never
 //! decides what a client may do: the [`Session`] does.
