@@ -367,15 +367,15 @@ mod tests {
         assert!(everybody.is_open_access);
         identities.replace(&settings("")).unwrap();
         assert!(!everybody.access.is_withdrawn(), "nothing has changed");
-        let own = identity("a", "anonymous = true");
-        identities.replace(&settings(&own)).unwrap();
+        let anonymous = identity("a", "anonymous = true");
+        identities.replace(&settings(&anonymous)).unwrap();
         assert!(everybody.access.is_withdrawn() && !identities.is_open());
-        let own = identities
+        let client = identities
             .authenticate(ClientCredentials::Nothing, HERE)
             .await
             .unwrap();
         identities.replace(&settings("")).unwrap();
-        assert!(own.access.is_withdrawn() && identities.is_open());
+        assert!(client.access.is_withdrawn() && identities.is_open());
     }
 
     #[tokio::test]
@@ -478,7 +478,7 @@ mod tests {
             ClientCredentials::Unknown,
         ];
         let chosen = |of: &str, shown: &[ClientCredentials<'static>]| {
-            Identities::new(&settings(of)).map(|own| own.choose(shown.iter().copied()))
+            Identities::new(&settings(of)).map(|known| known.choose(shown.iter().copied()))
         };
         let by_password = identity("pass", &format!("password = '{}'", hash("s3cret")));
         let by_token = identity("tok", &format!("token = '{}'", hash_token("t0ken")));

@@ -111,17 +111,17 @@ mod tests {
     #[test]
     fn each_failure_makes_the_next_attempt_wait_longer_up_to_a_bound() {
         let (mut backoff, start) = (FailureBackoff::default(), Instant::now());
-        let own = source("10.0.0.1", Some("a"));
-        assert_eq!(backoff.permit(&own, start), Ok(()));
+        let failing = source("10.0.0.1", Some("a"));
+        assert_eq!(backoff.permit(&failing, start), Ok(()));
         let mut now = start;
         let mut waited = Vec::new();
         for _ in 0..8 {
-            backoff.record_failure(&own, now);
-            let next = backoff.permit(&own, now).unwrap_err();
+            backoff.record_failure(&failing, now);
+            let next = backoff.permit(&failing, now).unwrap_err();
             waited.push((next - now).as_millis());
             now = next;
-            assert_eq!(backoff.permit(&own, now), Ok(()));
-            let others = backoff.permit(&own, now).unwrap_err();
+            assert_eq!(backoff.permit(&failing, now), Ok(()));
+            let others = backoff.permit(&failing, now).unwrap_err();
             assert_eq!(
                 others - now,
                 next - (now - Duration::from_millis(waited[waited.len() - 1] as u64)),
@@ -136,8 +136,12 @@ mod tests {
         ] {
             assert_eq!(backoff.permit(&other, now), Ok(()), "{other:?}");
         }
-        assert_eq!(backoff.permit(&own, now + 2 * MEMORY), Ok(()));
-        assert_eq!(backoff.permit(&own, now + 2 * MEMORY), Ok(()), "forgotten");
+        assert_eq!(backoff.permit(&failing, now + 2 * MEMORY), Ok(()));
+        assert_eq!(
+            backoff.permit(&failing, now + 2 * MEMORY),
+            Ok(()),
+            "forgotten"
+        );
     }
 
     #[test]

@@ -87,8 +87,8 @@ impl Client {
         allowed.or_else(|error| not_subscribed(subject, queue, error))
     }
 
-    /// Ends a subscription, at once or after `max` messages. An unknown `sid` is not an error, because
-    /// clients also unsubscribe what has ended by itself.
+    /// Ends a subscription, at once or after `max` messages. An unknown `sid` is not an error,
+    /// because clients also unsubscribe what has ended by itself.
     pub(super) fn unsubscribe(&mut self, sid: &str, max: Option<u64>) {
         if self.gaps.as_deref() == Some(sid) {
             self.end_gaps();

@@ -24,8 +24,8 @@ impl UnixSocketListener {
     /// Listens at this path. The mode decides which users can connect.
     ///
     /// # Errors
-    /// Returns `AddrInUse` if somebody listens there, `AlreadyExists` if the file is not a socket, and
-    /// the system's error if it refuses.
+    /// Returns `AddrInUse` if somebody listens there, `AlreadyExists` if the file is not a socket,
+    /// and the system's error if it refuses.
     pub async fn bind(path: &Path, mode: FileMode) -> io::Result<Self> {
         make_room(path).await?;
         // The file gets its final name after its mode, so that nobody can connect in between.

@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::cli::output;
 
-/// A failure after which a retry can succeed. All other errors, such as a wrong password, are final.
+/// A failure after which a retry can succeed. Other errors, such as a wrong password, are final.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 struct Temporary(anyhow::Error);

@@ -199,8 +199,9 @@ impl Subscriber {
         Ok(())
     }
 
-    /// Handles an error of the connection. A denied answer leaves it usable. An answer on an overlong
-    /// reply topic closes it, so the subscriber reconnects: a requester must not end the command.
+    /// Handles an error of the connection. A denied answer leaves it usable. An answer on an
+    /// overlong reply topic closes it. The subscriber then reconnects, so that a requester cannot
+    /// end the command.
     fn recover(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
         if is_line_too_long(&error) {
             return self.lose(temporary(error));

@@ -218,8 +218,8 @@ fn parse_header(text: &str) -> anyhow::Result<(String, String)> {
     Ok((name, value))
 }
 
-/// Tells where `count` messages have gone. A node sends one copy to each other node, which finds its
-/// own subscribers. So a receipt counts local subscribers, and beyond those only nodes.
+/// Tells where `count` messages have gone. A node sends one copy to each other node, which finds
+/// its own subscribers. So a receipt counts local subscribers, and beyond those only nodes.
 fn describe_receipts(sum: &ReceiptAnswer, topic: &Topic, count: u64, is_kept: bool) -> Vec<String> {
     let ReceiptAnswer {
         local,

@@ -164,7 +164,7 @@ mod tests {
     fn json_has_text_as_text_and_anything_else_in_base64() {
         let headers = Headers::default()
             .with("Trace", "1")
-            .and_then(|own| own.with("Trace", "2"));
+            .and_then(|headers| headers.with("Trace", "2"));
         let mut full = message(b"sunny").with_headers(headers.unwrap());
         full.reply_to = Some(Topic::parse("back").unwrap());
         let expected = json!({
