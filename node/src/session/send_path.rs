@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use tidings_identity::NodeId;
-use tidings_membership::MemberId;
+use tidings_membership::{MemberId, Pattern};
 
 use super::SessionState;
 use super::errors::BroadcastError;
@@ -20,7 +20,7 @@ use crate::core::message::batch::Batch;
 use crate::core::message::{ExtrasSlot, Message};
 use crate::features::assured::Assured;
 use crate::features::assured::outcome::AssuredOptions;
-use crate::features::assured::quorum::members_min;
+use crate::features::assured::quorum;
 use crate::features::changes::is_change;
 use crate::features::kept::request::Keep;
 use crate::features::spans::OpenSpan;
@@ -106,24 +106,22 @@ impl SessionState {
         options: AssuredOptions,
     ) -> Result<Assured, BroadcastError> {
         self.admit(&message, false)?;
-        // A message with a malformed header is refused below, and must not enter the log of changes.
-        let is_valid = members_min(&message).is_ok();
-        let _annotations = self.annotate(&mut message, is_valid);
+        let view = self.node.membership.view();
+        let members = view.members(&self.routes.scope, &Pattern::from(&message.topic));
+        quorum::check(&message, &members)?;
+        let _annotations = self.annotate(&mut message, true);
         self.stamp(&mut message);
         let publisher = Publisher {
             congestion: Congestion::Ask,
             ..self.publisher(&message, false)
         };
         let assured = &self.node.features.assured;
-        let view = self.node.membership.view();
+        let message = Arc::new(message);
         let (accepted, dispatch) =
-            assured.publish(&self.routes, publisher, &Arc::new(message), options, &view)?;
+            assured.publish(&self.routes, publisher, &message, options, members, &view)?;
         self.settle(dispatch);
-        Ok(Assured::new(
-            Arc::clone(&assured.tracker),
-            accepted,
-            options,
-        ))
+        let tracker = Arc::clone(&assured.tracker);
+        Ok(Assured::new(tracker, accepted, options))
     }
 
     /// Broadcasts a message that the node itself makes for the session. The caller has checked it.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use tidings::assured::AssuredOptions;
 use tidings::changes::{ChangeNumber, Position, Recalled};
 use tidings::{Delivery, LocalCluster, Message, Node, Session, SessionOptions};
 
@@ -49,6 +50,18 @@ async fn recalled(
         position.advance(&node, incarnation, number);
     }
     Ok(is_all.then_some(all))
+}
+
+#[tokio::test]
+async fn change_that_lacks_its_required_members_cannot_be_recalled() {
+    let node = Node::start(tidings::Config::default(), None).await.unwrap();
+    let (session, _inbox) = session(&node).unwrap();
+    let refused = change(1).unwrap().requiring_members(1);
+    let refused = session.broadcast_assured(refused, AssuredOptions::default());
+    assert!(refused.is_err());
+    session.broadcast(change(2).unwrap()).unwrap();
+    let all = recalled(&session, &mut Position::default()).await.unwrap();
+    assert_eq!(all.unwrap(), ["2"]);
 }
 
 #[tokio::test]

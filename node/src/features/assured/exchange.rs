@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId};
-use tidings_membership::{Member, MemberId, Pattern, View};
+use tidings_membership::{Member, MemberId, View};
 use tidings_transport::{Budget, Peer, Violation};
 
 use super::control::AssuredControl;
@@ -14,7 +14,6 @@ use super::ended_members::EndedMembers;
 use super::node_delivery::Destination;
 use super::outcome::AssuredOptions;
 use super::pending::AssuredMessage;
-use super::quorum;
 use super::receiver::PeerReceiver;
 use super::tracker::{Accepted, AssuredTracker};
 use crate::core::broker::Broker;
@@ -66,7 +65,7 @@ impl AssuredMessages {
         }
     }
 
-    /// Sends a message to the members that the view shows, but to only one of each queue group, and
+    /// Sends a message to these members of the view, but to only one of each queue group, and
     /// tracks the outcome with each.
     pub(crate) fn publish(
         &self,
@@ -74,11 +73,10 @@ impl AssuredMessages {
         publisher: Publisher,
         message: &Arc<Message>,
         options: AssuredOptions,
+        members: Vec<Member>,
         view: &View,
     ) -> Result<(Accepted, Dispatch), BroadcastError> {
         let broker = &*self.broker;
-        let members = view.members(&routes.scope, &Pattern::from(&message.topic));
-        quorum::check(message, &members)?;
         let started = broker.counters.traffic().start(1);
         let matching = routes.matching(&message.topic);
         let (members, chosen) = self.choose(members, &matching)?;

@@ -20,15 +20,11 @@ impl Message {
     }
 }
 
-pub(crate) fn members_min(message: &Message) -> Result<usize, BroadcastError> {
+/// Checks that there are as many members as the message requires. A queue group counts as one.
+pub(crate) fn check(message: &Message, members: &[Member]) -> Result<(), BroadcastError> {
     let required = message.headers.get(MIN_MEMBERS_HEADER);
     let min = required.map_or(Ok(0), str::parse);
-    min.map_err(|_| BroadcastError::MinMembers)
-}
-
-/// Checks that there are as many members as the message requires. A queue group counts as one.
-pub(super) fn check(message: &Message, members: &[Member]) -> Result<(), BroadcastError> {
-    let min = members_min(message)?;
+    let min = min.map_err(|_| BroadcastError::MinMembers)?;
     let groups: HashSet<_> = members.iter().flat_map(|member| &member.queue).collect();
     let ungrouped = members.iter().filter(|member| member.queue.is_none());
     match groups.len() + ungrouped.count() {
