@@ -88,7 +88,8 @@ fn sign(args: &SignArgs) -> anyhow::Result<()> {
     let (path, version, cluster) = (path.display(), signed.version(), signed.cluster());
     let next = match Issuer::is_in(&ca_dir) {
         true => format!(
-            "The node that runs from {} passes it on within seconds.",
+            "If a node runs from {}, it passes the policy on within seconds. Otherwise copy {path} \
+             into the --tls-dir of a running node.",
             ca_dir.display()
         ),
         false => format!(
