@@ -20,6 +20,7 @@ use serde::de::DeserializeOwned;
 use tidings_identity::NodeId;
 use tidings_transport::{Answering, Budget};
 use tokio::sync::{mpsc, oneshot};
+use tracing::error;
 
 use self::parts::Parts;
 use self::wire::{ANSWER_BYTES_MAX, Answer, LongAnswer, LongCall, Query};
@@ -77,7 +78,10 @@ pub trait CallBody: Sized {
 
 impl<T: Serialize + DeserializeOwned> CallBody for T {
     fn to_body(&self) -> Bytes {
-        serde_json::to_vec(self).unwrap_or_default().into()
+        let json = serde_json::to_vec(self);
+        // The other node will not understand an empty body, so the caller gets an error.
+        let json = json.inspect_err(|error| error!(%error, "cannot write a call as JSON"));
+        json.unwrap_or_default().into()
     }
 
     fn from_body(bytes: Bytes) -> Option<Self> {

@@ -9,7 +9,7 @@ pub(crate) struct Caller {
     /// True if the node has no identities, so that all callers are the same.
     pub(crate) is_open_access: bool,
     /// The caller's own scope.
-    pub(crate) own: Scope,
+    pub(crate) home: Scope,
     pub(crate) node: Node,
 }
 
@@ -31,15 +31,15 @@ impl Caller {
     /// Returns the scope in which a request acts: the named one, or else
     /// the caller's own. Fails if the caller may not publish there.
     pub(crate) fn publish_scope(&self, named: Option<Scope>) -> Result<Scope, Denied> {
-        let scope = named.unwrap_or_else(|| self.own.clone());
-        let may_enter = self.node.may_enter(&self.access, &self.own, &scope);
+        let scope = named.unwrap_or_else(|| self.home.clone());
+        let may_enter = self.node.may_enter(&self.access, &self.home, &scope);
         may_enter.map(|()| scope)
     }
 
     /// Returns the scope that a request reads: the named one, or
     /// else the caller's own. Fails if the caller may not see it.
     pub(crate) fn readable_scope(&self, named: Option<Scope>) -> Result<Scope, Denied> {
-        let scope = named.unwrap_or_else(|| self.own.clone());
+        let scope = named.unwrap_or_else(|| self.home.clone());
         self.check_view(Some(&scope)).map(|()| scope)
     }
 
@@ -55,7 +55,7 @@ impl Caller {
     /// Checks that the caller may see this scope. `None` stands for
     /// all scopes and for data of the node itself, such as metrics.
     pub(crate) fn check_view(&self, scope: Option<&Scope>) -> Result<(), Denied> {
-        self.node.may_see(&self.access, &self.own, scope)
+        self.node.may_see(&self.access, &self.home, scope)
     }
 
     /// Checks that the caller may describe this topic.

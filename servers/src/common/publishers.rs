@@ -82,7 +82,7 @@ mod tests {
         let caller = Caller {
             access: Access::default(),
             is_open_access: true,
-            own: Scope::default(),
+            home: Scope::default(),
             node: node.clone(),
         };
         let first = publishers.session(&caller, &scope(0)).unwrap();

@@ -48,7 +48,7 @@ impl FromRequestParts<HttpState> for Caller {
         let admitting = connection.wait_for_caller(timeout(ADMIT_MAX, admitting));
         let admitted = admitting.await.map_err(|_| unauthorized())??;
         Ok(Self {
-            own: match admitted.is_open_access {
+            home: match admitted.is_open_access {
                 true => Scope::default(),
                 false => admitted.scope.unwrap_or_else(|| state.scope.clone()),
             },
