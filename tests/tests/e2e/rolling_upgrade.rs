@@ -53,9 +53,7 @@ async fn nodes_with_rsa_keys_are_one_cluster_with_the_previous_version() -> Resu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_of_both_versions_work_for_each_other() -> Result<()> {
-    let Some(previous) = previous_binary() else {
-        return Ok(()); // `previous_binary` has printed the reason
-    };
+    let previous = previous_binary()?;
     let cluster = Cluster::up(2)?;
     cluster.stop("n2")?;
     cluster.start_as("n2", &previous)?;
