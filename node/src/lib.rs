@@ -11,6 +11,8 @@
 mod api;
 mod core;
 mod features;
+// `doc(hidden)` would not hide the names that it re-exports with a glob.
+#[cfg(not(doc))]
 mod former_names;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
@@ -33,7 +35,7 @@ pub use core::mailbox::delivery::Delivery;
 pub use core::message::Message;
 pub use core::message::headers::Headers;
 pub use core::message::sender::Sender;
-#[doc(hidden)]
+#[cfg(not(doc))]
 pub use former_names::*;
 pub use local_cluster::LocalCluster;
 pub use node::Node;

@@ -3,12 +3,14 @@
 //! This is the only place that connects membership with transport. Messages from peers enter
 //! through [receiving], and those of agents through their sessions.
 
+// rustdoc lists the methods of modules in this order, so `start` comes first.
+mod start;
+
 mod answering;
 pub(crate) mod config;
 pub(crate) mod data_dir;
 pub(crate) mod error;
 mod expiry;
-mod gateways;
 mod known_peers;
 mod last_values;
 pub(crate) mod policy;
@@ -16,11 +18,12 @@ mod receiving;
 mod recovery;
 mod search;
 pub(crate) mod seeds;
-mod start;
 mod stored;
 mod tasks;
 pub(crate) mod telemetry;
 mod wiring;
+
+mod gateways;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -4,23 +4,26 @@
 //! and memberships to the cluster's state. It never delivers a message itself, and
 //! ending it never delays other agents.
 
+// rustdoc lists the methods of modules in this order, so the common ones come first.
+mod publishing;
+mod subscriptions;
+
 mod admission;
 mod ending;
 pub(crate) mod errors;
-mod gateways;
 pub(crate) mod inbox;
 mod instructions;
 pub(crate) mod joining;
 mod loops;
 mod other_nodes;
 mod permissions;
-mod publishing;
 pub(crate) mod requests;
 pub(crate) mod resumable;
 pub(crate) mod send_path;
 mod senders;
 mod streams;
-mod subscriptions;
+
+mod gateways;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64};

@@ -35,8 +35,9 @@ pub(crate) trait StreamSession: Debug + Send + Sync {
 /// How a stream is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StreamOptions {
-    /// Whether each chunk is also broadcast on the [topic](StreamId::topic) of the stream, at
-    /// most once like any message. Default true; it costs nothing while nobody is subscribed.
+    /// Whether each chunk is also broadcast on the [topic](stream_id::StreamId::topic) of the
+    /// stream, at most once like any message. Default true; it costs nothing while nobody is
+    /// subscribed.
     pub live: bool,
 }
 
