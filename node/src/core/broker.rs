@@ -119,18 +119,18 @@ impl Broker {
         publisher: Publisher,
         reach: Reach,
         batch: &Batch<'_>,
-    ) -> Dispatch {
+        dispatch: &mut Dispatch,
+    ) {
         let started = self.counters.traffic().start(batch.len());
-        let mut dispatch = Dispatch::default();
         if matching.has_local() {
             let arrival = Arrival::local(publisher, batch.messages());
             let here = matching.local();
             let here = here.filter(|subscriber| !publisher.skips(subscriber.session));
-            self.mailboxes.push(&arrival, here, ignore, &mut dispatch);
+            self.mailboxes.push(&arrival, here, ignore, dispatch);
         }
         let mut chosen = ChosenPeers::default();
         if matching.has_groups() {
-            chosen = self.serve_groups(matching, publisher, reach, batch, &mut dispatch);
+            chosen = self.serve_groups(matching, publisher, reach, batch, dispatch);
         }
         let topic = &batch.first.topic;
         let has_peers = || matching.peers().next().is_some() || !chosen.0.is_empty();
@@ -138,14 +138,14 @@ impl Broker {
         if may_be_answer || reach == Reach::EveryNode || (reach != Reach::ThisNode && has_peers()) {
             let mut outgoing = self.outgoing(routes, publisher, Recipients::Topic, batch);
             if reach == Reach::EveryNode {
-                self.send_to_other_peers(matching, &chosen, &mut outgoing, &mut dispatch);
+                self.send_to_other_peers(matching, &chosen, &mut outgoing, dispatch);
             }
             if may_be_answer {
-                self.send_answer(routes, matching, &chosen, &mut outgoing, &mut dispatch);
+                self.send_answer(routes, matching, &chosen, &mut outgoing, dispatch);
             }
-            self.send(matching, |_| true, chosen, &mut outgoing, &mut dispatch);
+            self.send(matching, |_| true, chosen, &mut outgoing, dispatch);
         }
-        self.finish(publisher, batch.len(), dispatch, started)
+        self.finish(publisher, batch.len(), dispatch, started);
     }
 
     /// Delivers a message to one member of its topic on this node.
@@ -162,7 +162,8 @@ impl Broker {
         let arrival = Arrival::local(publisher, slice::from_ref(message));
         let here = matching.member(member);
         self.mailboxes.push(&arrival, here, ignore, &mut dispatch);
-        self.finish(publisher, 1, dispatch, started)
+        self.finish(publisher, 1, &mut dispatch, started);
+        dispatch
     }
 
     /// Delivers a message to these recipients on one peer, even if this node knows of none there.
@@ -179,7 +180,8 @@ impl Broker {
         let batch = Batch::single(message);
         let mut outgoing = self.outgoing(routes, publisher, recipients, &batch);
         outgoing.send(remote, &mut dispatch);
-        self.finish(publisher, 1, dispatch, started)
+        self.finish(publisher, 1, &mut dispatch, started);
+        dispatch
     }
 
     /// Prepares a batch for peers.
@@ -202,13 +204,14 @@ impl Broker {
 
     /// Counts messages that were handed to their recipients, and decides whether their publisher
     /// should wait before the next one.
+    #[inline(always)]
     pub(crate) fn finish(
         &self,
         publisher: Publisher,
         messages: usize,
-        mut dispatch: Dispatch,
+        dispatch: &mut Dispatch,
         started: Option<Instant>,
-    ) -> Dispatch {
+    ) {
         if publisher.congestion == Congestion::Drop {
             dispatch.full_queues.clear();
         }
@@ -221,7 +224,6 @@ impl Broker {
             traffic.sent_remote.add(dispatch.peers);
         }
         traffic.finish(started, messages, local + nodes + held);
-        dispatch
     }
 
     /// Sends a message to all `wanted` peers that have subscribers, and to those that were

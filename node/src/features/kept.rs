@@ -82,8 +82,11 @@ impl KeptMessages {
         };
         let message = Arc::new(message);
         let batch = Batch::single(&message);
-        let broker = &self.broker;
-        Ok(broker.broadcast((routes, &matching), publisher, Reach::EveryNode, &batch))
+        let mut dispatch = Dispatch::default();
+        let routes = (routes, &matching);
+        self.broker
+            .broadcast(routes, publisher, Reach::EveryNode, &batch, &mut dispatch);
+        Ok(dispatch)
     }
 
     /// Stores a message that has arrived from a peer. The caller hands it to its subscribers, and

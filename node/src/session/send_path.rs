@@ -61,7 +61,7 @@ struct Annotations<'a> {
 impl SessionState {
     /// Publishes a message, and as many copies with `more` payloads as may form a batch with it.
     /// Returns the receipt of all, and the number of copies.
-    #[inline]
+    #[inline(always)]
     pub(super) fn publish<'a>(
         &self,
         mut first: Message,
@@ -80,20 +80,24 @@ impl SessionState {
         let publisher = self.publisher(&first, options.skip_own);
         let may_batch = is_for_all && !admission.is_single && !annotations.is_single;
         let more = more.take_while(|_| may_batch);
-        let (dispatch, copies) = match (&options.to, admission.keep) {
-            (_, Some(keep)) => (self.keep(first, publisher, keep)?, 0),
-            (Audience::Member(member), _) => (self.send_to_member(first, publisher, *member)?, 0),
+        let mut dispatch = Dispatch::default();
+        let mut copies = 0;
+        match (&options.to, admission.keep) {
+            (_, Some(keep)) => dispatch = self.keep(first, publisher, keep)?,
+            (Audience::Member(member), _) => {
+                dispatch = self.send_to_member(first, publisher, *member)?;
+            }
             (Audience::Node(node), _) if *node != self.node.broker.node => {
-                (self.send_to_node(first, publisher, node)?, 0)
+                dispatch = self.send_to_node(first, publisher, node)?;
             }
             (to, _) => {
                 let reach = match to {
                     Audience::Everyone => Reach::Everywhere,
                     _ => Reach::ThisNode,
                 };
-                self.broadcast(first, more, publisher, reach)
+                copies = self.broadcast(first, more, publisher, reach, &mut dispatch);
             }
-        };
+        }
 
         // 4. Settle: remember the queues for which the publisher should wait.
         Ok((self.settle(dispatch), copies))
@@ -128,7 +132,8 @@ impl SessionState {
     pub(super) fn broadcast_unchecked(&self, mut message: Message, reach: Reach) -> Receipt {
         message.extras = ExtrasSlot::default();
         let publisher = self.publisher(&message, false);
-        let (dispatch, _) = self.broadcast(message, std::iter::empty(), publisher, reach);
+        let mut dispatch = Dispatch::default();
+        self.broadcast(message, std::iter::empty(), publisher, reach, &mut dispatch);
         self.settle(dispatch)
     }
 
@@ -152,7 +157,7 @@ impl SessionState {
         }
     }
 
-    /// Hands a batch to all subscribers within reach. Also returns how many payloads of `more` it has.
+    /// Hands a batch to all subscribers within reach. Returns how many payloads of `more` it has.
     #[inline(always)]
     fn broadcast<'a>(
         &self,
@@ -160,7 +165,8 @@ impl SessionState {
         more: impl Iterator<Item = &'a [u8]>,
         publisher: Publisher,
         reach: Reach,
-    ) -> (Dispatch, usize) {
+        dispatch: &mut Dispatch,
+    ) -> usize {
         let matching = self.routes.matching(&first.topic);
         // After the lookup, so that every subscriber in the routes has had time to ask for senders.
         self.stamp_if_asked(&mut first);
@@ -177,8 +183,10 @@ impl SessionState {
             self.count_usage(&first.topic, more.len(), bytes);
         }
         let routes = (&*self.routes, &matching);
-        let dispatch = self.node.broker.broadcast(routes, publisher, reach, &batch);
-        (dispatch, more.len())
+        self.node
+            .broker
+            .broadcast(routes, publisher, reach, &batch, dispatch);
+        more.len()
     }
 
     #[cold]
@@ -247,7 +255,7 @@ impl SessionState {
 
     /// Returns the receipt of a message. [`Session::room`](crate::Session::room) waits for its full
     /// queues from now on.
-    #[inline]
+    #[inline(always)]
     fn settle(&self, dispatch: Dispatch) -> Receipt {
         if !dispatch.full_queues.is_empty() {
             self.full_queues.add(dispatch.full_queues);

@@ -57,7 +57,7 @@ impl SessionState {
 
     /// Like [`stamp`](Self::stamp), but leaves the sender out of ordinary messages while no session
     /// here asks for it. Publisher and subscribers would contend for its reference count.
-    #[inline]
+    #[inline(always)]
     pub(super) fn stamp_if_asked(&self, message: &mut Message) {
         if self.node.features.shows_senders() || message.headers.may_concern_node() {
             self.stamp(message);

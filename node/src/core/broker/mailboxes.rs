@@ -55,6 +55,7 @@ impl Mailboxes {
     }
 
     /// Puts messages into the mailboxes of these subscribers, and passes the outcomes to `pushed`.
+    #[inline]
     pub(crate) fn push<'s>(
         &self,
         arrival: &Arrival<'_>,

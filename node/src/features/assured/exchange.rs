@@ -120,7 +120,8 @@ impl AssuredMessages {
                 mailboxes.push(&arrival, here, ignore, &mut dispatch);
             }
         }
-        Ok((accepted, broker.finish(publisher, 1, dispatch, started)))
+        broker.finish(publisher, 1, &mut dispatch, started);
+        Ok((accepted, dispatch))
     }
 
     /// Puts a peer's assured message into the mailboxes unless it has arrived before, and reports
