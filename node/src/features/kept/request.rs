@@ -14,7 +14,7 @@ pub const KEEP_HEADER: &str = "Tidings-Keep";
 /// The header that marks a kept message with its age in seconds, such as `12.345`.
 pub const AGE_HEADER: &str = AGE;
 
-/// What a publisher asks for in [`KEEP_HEADER`].
+/// The publisher's request, parsed from [`KEEP_HEADER`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keep {
     For(Duration),
