@@ -63,6 +63,10 @@ use crate::core::questions::{Body, NotUnderstood, NotYet};
 pub trait Call: CallBody {
     /// The name by which the other node finds the gateway that answers.
     const NAME: &str;
+    /// The most bytes of a call or an answer that this node decodes. Anything longer counts as not
+    /// understood. Set it to what the call needs, because a faulty peer could otherwise make the node
+    /// decode as much as its memory budget allows.
+    const BYTES_MAX: usize = usize::MAX;
     /// The answer.
     type Answer: CallBody;
 }
@@ -112,7 +116,9 @@ impl<C: Call> Calls<C> {
     pub async fn next(&mut self) -> Option<(C, Caller<C>)> {
         loop {
             let (node, query, answering, parts) = self.0.recv().await?;
-            if let Some(call) = C::from_body(query.body) {
+            if query.body.len() <= C::BYTES_MAX
+                && let Some(call) = C::from_body(query.body)
+            {
                 let caller = Caller {
                     node,
                     wait: Duration::from_millis(query.wait_ms.into()),

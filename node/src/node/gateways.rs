@@ -9,6 +9,7 @@ use super::Node;
 use crate::core::access::handle::Access;
 use crate::core::access::permissions::Denied;
 use crate::features::calls::calling::{CallError, Calling};
+use crate::features::calls::wire::ANSWER_BYTES_MAX;
 use crate::features::calls::{Call, CallBody, Calls};
 
 /// Methods for [gateways](crate::gateway).
@@ -64,8 +65,9 @@ impl Node {
     /// Calls an incarnation of another node, and returns its answer. The node may wait for up to
     /// `wait` until it has something to say, and waits for less if there are many callers.
     ///
-    /// A call is made at most once. Its length and that of its answer are bounded only by the memory
-    /// budgets of the two nodes ([`waiting_bytes_max`](crate::config::Limits::waiting_bytes_max)).
+    /// A call is made at most once. Its length and that of its answer are bounded by
+    /// [`Call::BYTES_MAX`] and by the memory budgets of the two nodes
+    /// ([`waiting_bytes_max`](crate::config::Limits::waiting_bytes_max)).
     ///
     /// # Errors
     /// See [`CallError`].
@@ -76,9 +78,15 @@ impl Node {
         call: &C,
         wait: Duration,
     ) -> Result<C::Answer, CallError> {
-        let calling = self.calling(node, incarnation);
+        let calling = Calling {
+            answer_bytes_max: C::BYTES_MAX,
+            ..self.calling(node, incarnation)
+        };
         let answer = calling.call(C::NAME, call.to_body(), wait).await?;
-        CallBody::from_body(answer).ok_or_else(|| CallError::NotUnderstood { node: node.clone() })
+        let answer = Some(answer).filter(|answer| answer.len() <= C::BYTES_MAX);
+        answer
+            .and_then(CallBody::from_body)
+            .ok_or_else(|| CallError::NotUnderstood { node: node.clone() })
     }
 
     pub(crate) fn calling<'a>(&'a self, node: &'a NodeId, incarnation: Incarnation) -> Calling<'a> {
@@ -89,6 +97,7 @@ impl Node {
             transport: sessions.transport.as_ref(),
             polls: &sessions.polls,
             held: sessions.budget.part(),
+            answer_bytes_max: ANSWER_BYTES_MAX,
         }
     }
 }

@@ -17,6 +17,7 @@ struct Repeat(String, usize);
 
 impl Call for Repeat {
     const NAME: &str = "repeat";
+    const BYTES_MAX: usize = 2 << 20;
     type Answer = String;
 }
 
@@ -55,6 +56,22 @@ async fn calls_and_answers_of_any_length_arrive_whole() {
             let answer = call(here, there, Repeat(text(bytes), 1), wait).await;
             assert!(answer == Ok(text(bytes)), "{bytes} bytes");
         }
+    }
+    cluster.leave().await;
+}
+
+#[tokio::test]
+async fn call_or_answer_beyond_the_limit_of_its_type_is_not_decoded() {
+    let cluster = LocalCluster::start(2).await.unwrap();
+    cluster.joined(DEADLINE).await.unwrap();
+    let [here, there] = cluster.nodes() else {
+        panic!("there are two");
+    };
+    serve(there);
+    let too_long = Repeat::BYTES_MAX + 1;
+    for repeat in [Repeat(text(too_long), 0), Repeat(text(1), too_long)] {
+        let answer = call(here, there, repeat, Duration::ZERO).await;
+        assert!(matches!(answer, Err(CallError::NotUnderstood { .. })));
     }
     cluster.leave().await;
 }

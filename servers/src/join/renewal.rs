@@ -36,6 +36,7 @@ struct Renew(Bytes);
 
 impl Call for Renew {
     const NAME: &str = "renew";
+    const BYTES_MAX: usize = 64 << 10;
     type Answer = Result<String, Refusal>;
 }
 

@@ -62,6 +62,8 @@ pub(crate) struct Calling<'a> {
     pub(crate) polls: &'a LongPolls,
     /// Counts the answer in the node's memory budget while it arrives.
     pub(crate) held: BudgetShare,
+    /// A longer answer is not fetched.
+    pub(crate) answer_bytes_max: usize,
 }
 
 impl Calling<'_> {
@@ -95,6 +97,7 @@ impl Calling<'_> {
             false => self.poll(question).await?,
         };
         match LongAnswer::decode(&reply) {
+            Some(answer) if answer.bytes > self.answer_bytes_max => Err(self.not_understood()),
             Some(answer) => self.pull(answer).await,
             None => self.answer(&reply),
         }

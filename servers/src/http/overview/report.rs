@@ -14,6 +14,7 @@ pub(super) struct Question {
 
 impl Call for Question {
     const NAME: &str = "overview";
+    const BYTES_MAX: usize = 64 << 10;
     type Answer = Report;
 }
 
