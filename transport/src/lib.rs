@@ -52,7 +52,7 @@ pub use stats::Stats;
 pub use transport::{StartError, Transport};
 pub use wire::LinkNumber;
 pub use wire::close_code::CloseCode;
-pub use wire::control::Credit;
+pub use wire::control::{Credit, JOBS_VERSION};
 pub use wire::frame::{Frame, Frames};
 
 #[doc(hidden)]

@@ -236,7 +236,9 @@ fn take_question(mut body: Bytes, bytes_max: usize) -> Result<(u64, Bytes), Cont
 }
 
 /// The newest protocol version that this node speaks.
-pub(crate) const VERSION: u16 = 7;
+pub(crate) const VERSION: u16 = 8;
+/// The first protocol version in which a node understands frames about jobs.
+pub const JOBS_VERSION: u16 = 8;
 /// The first protocol version in which lanes are confirmed and sent again.
 pub(crate) const CONFIRM_VERSION: u16 = 7;
 /// The oldest protocol version that this node still speaks.
