@@ -108,6 +108,24 @@ pub mod identity {
     pub use crate::node::error::RenewError;
 }
 
+/// Jobs: messages that are stored until one worker has finished them.
+///
+/// Start at [`Session::submit`] and [`Session::work`].
+pub mod jobs {
+    pub use crate::features::jobs::config::JobsConfig;
+    pub use crate::features::jobs::error::JobError;
+    pub use crate::features::jobs::id::{JobId, JobIdError};
+    pub use crate::features::jobs::info::{
+        JobCounts, JobFilter, JobInfo, JobPage, JobReceipt, JobState, JobTopic, JobTopics,
+        StopReason,
+    };
+    pub use crate::features::jobs::options::JobOptions;
+    pub use crate::features::jobs::stats::JobStats;
+    pub use crate::features::jobs::store::disk::{Disk, DiskFile};
+    pub use crate::features::jobs::worker::{Job, Worker};
+    pub use crate::session::jobs::Jobs;
+}
+
 /// Kept (retained) messages: the last message of a topic, which later subscribers get first.
 ///
 /// Start at [`Message::kept`](crate::Message::kept).

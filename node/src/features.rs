@@ -10,6 +10,7 @@ pub(crate) mod calls;
 pub(crate) mod changes;
 pub(crate) mod everywhere;
 pub(crate) mod explanation;
+pub(crate) mod jobs;
 pub(crate) mod kept;
 pub(crate) mod last_values;
 pub(crate) mod rates;
@@ -25,6 +26,7 @@ use tidings_transport::Budget;
 
 use self::assured::exchange::AssuredMessages;
 use self::changes::Changes;
+use self::jobs::router::Router;
 use self::kept::KeptMessages;
 use self::last_values::LastValues;
 use self::rates::Rates;
@@ -38,6 +40,7 @@ use crate::core::clock::Clock;
 pub(crate) struct Features {
     pub(crate) assured: AssuredMessages,
     pub(crate) changes: Arc<Changes>,
+    pub(crate) jobs: Arc<Router>,
     pub(crate) kept: KeptMessages,
     pub(crate) last_values: Arc<LastValues>,
     pub(crate) rates: Rates,
@@ -52,6 +55,7 @@ impl Features {
     pub(crate) fn new(
         broker: &Arc<Broker>,
         changes: Changes,
+        jobs: Arc<Router>,
         budget: &Arc<Budget>,
         clock: Clock,
     ) -> Self {
@@ -59,6 +63,7 @@ impl Features {
         Self {
             assured: AssuredMessages::new(broker, budget),
             changes: Arc::new(changes),
+            jobs,
             kept: KeptMessages::new(broker, &last_values),
             last_values,
             rates: Rates::default(),

@@ -26,7 +26,7 @@ pub use tidings_membership::{
 };
 
 pub use api::{
-    access, assured, changes, config, errors, gateway, identity, kept, monitoring, policy,
+    access, assured, changes, config, errors, gateway, identity, jobs, kept, monitoring, policy,
     requests, streams, topics, view,
 };
 pub use core::broker::receipt::Receipt;

@@ -48,6 +48,8 @@ use self::search::Search;
 use crate::core::registry::OpenError;
 use crate::core::stats::Stats;
 use crate::features::explanation::Explanation;
+use crate::features::jobs::service::Service;
+use crate::features::jobs::stats::JobStats;
 use crate::features::kept::file::KeptFile;
 use crate::features::{explanation, schemas};
 use crate::session::inbox::Inbox;
@@ -89,11 +91,11 @@ struct Inner {
     search: Arc<Search>,
     /// None without a data directory.
     kept_file: Option<Arc<KeptFile>>,
+    jobs: Arc<Service>,
     net: Arc<dyn Net>,
     tasks: TaskTracker,
     /// The tasks that a graceful leave waits for. They are in `tasks` as well.
     draining: TaskTracker,
-    leaving: CancellationToken,
     /// Set once the node has left.
     left: OnceCell<()>,
     token: CancellationToken,
@@ -152,6 +154,7 @@ impl Node {
         let (signer, trust) = (identity.signer(), identity.trust()?);
         transport.renew(identity)?;
         let credentials = wiring::credentials(signer, trust, transport, &self.inner.net);
+        self.inner.jobs.router.renew(credentials.clone());
         self.inner.sessions.membership.renew(credentials);
         Ok(())
     }
@@ -306,6 +309,11 @@ impl Node {
         }
     }
 
+    /// Returns the jobs that the node stores, and what has happened to jobs since it started.
+    pub fn job_stats(&self) -> JobStats {
+        self.inner.jobs.router.stats()
+    }
+
     /// Leaves the cluster.
     ///
     /// The node sends what was published, delivers what waits for its agents, and announces that it
@@ -350,7 +358,7 @@ impl Node {
 
     /// Cancelled when the node begins to leave. Accept no new clients from then on.
     pub fn leaving(&self) -> &CancellationToken {
-        &self.inner.leaving
+        &self.inner.sessions.leaving
     }
 
     /// Cancelled when the node stops.
@@ -388,13 +396,15 @@ impl Node {
 impl Inner {
     async fn leave(&self) {
         let drain = self.config.drain.get();
-        self.leaving.cancel();
+        self.sessions.leaving.cancel();
         self.sessions.stop();
         self.draining.close();
         let goodbye = async {
             let until = Instant::now() + drain;
             let left = || until.saturating_duration_since(Instant::now());
-            self.sessions.membership.depart(drain / 2).await;
+            // Peers stop listening to a node's messages about jobs once it has departed.
+            self.jobs.leave(drain / 4).await;
+            self.sessions.membership.depart(left() / 2).await;
             succession::hand_over(&self.sessions, left() / 2).await;
             // Peers know now that this node leaves. They keep their links until they
             // have received what was published here.

@@ -13,6 +13,7 @@ mod ending;
 pub(crate) mod errors;
 pub(crate) mod inbox;
 mod instructions;
+pub(crate) mod jobs;
 pub(crate) mod joining;
 mod loops;
 mod other_nodes;
@@ -155,6 +156,8 @@ pub(crate) struct Sessions {
     pub(crate) applied_policy: Mutex<Option<SignedPolicy>>,
     /// Cancelled at the start, or once a damaged policy has been replaced.
     pub(crate) has_policy: CancellationToken,
+    /// Cancelled when the node begins to leave, or stops.
+    pub(crate) leaving: CancellationToken,
     pub(crate) logged_loops: LoggedLoops,
     pub(crate) usage: UsageSwitch,
     pub(crate) member_ids: Mutex<MemberIds>,
@@ -181,6 +184,8 @@ pub(crate) struct SessionState {
     sender: ArcSwap<Sender>,
     /// Whether it counts among the sessions that ask for senders.
     shows_senders: AtomicBool,
+    /// Whether it has ever started a worker for jobs.
+    has_worked: AtomicBool,
     mailbox: Arc<Mailbox>,
     pub(crate) congestion: Congestion,
     /// Whether it has ended. It subscribes to nothing and publishes nothing from then on.
@@ -233,6 +238,7 @@ impl Sessions {
                     .sender(&self.broker.node, options.agent.as_ref()),
             ),
             shows_senders: AtomicBool::new(false),
+            has_worked: AtomicBool::new(false),
             agent: options.agent,
             mailbox: Arc::clone(&mailbox),
             congestion: options.congestion,

@@ -7,6 +7,7 @@ use tidings_identity::{ClusterName, Identity, NodeId};
 
 use super::seeds::Seed;
 use crate::core::limits::Limits;
+use crate::features::jobs::config::JobsConfig;
 
 /// The default port for links between nodes.
 pub const PORT: u16 = 7946;
@@ -34,7 +35,7 @@ pub struct Config {
     /// here. Default none: the node waits until others find it.
     pub seeds: Vec<Seed>,
     /// The directory for what must survive a restart: the last incarnation, the addresses of peers,
-    /// revocation lists, the policy, schemas and kept messages. Default none.
+    /// revocation lists, the policy, schemas, kept messages and jobs. Default none.
     ///
     /// Without it, the incarnation is the wall clock. If the clock has stepped back, the node has
     /// to start again ([`Node::outdated`](crate::Node::outdated)). The node learns the revocations
@@ -53,6 +54,8 @@ pub struct Config {
     pub links: tidings_transport::Config,
     /// The limits of the node and its sessions.
     pub limits: Limits,
+    /// The limits of the jobs that the node stores.
+    pub jobs: JobsConfig,
 }
 
 impl Default for Config {
@@ -69,6 +72,7 @@ impl Default for Config {
             gossip: tidings_membership::Config::default(),
             links: tidings_transport::Config::default(),
             limits: Limits::default(),
+            jobs: JobsConfig::default(),
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::core::broker::Broker;
 use crate::core::broker::envelope::Recipients;
 use crate::core::broker::receipt::{Dispatch, Receipt};
 use crate::core::message::batch::BATCH_DELIVERIES_MAX;
+use crate::features::jobs::router::Router;
 use crate::features::last_values::life::Life;
 use crate::features::{Features, changes};
 
@@ -110,6 +111,11 @@ impl Receive for Receiver {
         while deliveries < BATCH_DELIVERIES_MAX
             && let Some(frame) = frames.next()
         {
+            if Router::wants(frame) {
+                self.features.jobs.receive(from, incarnation, frame)?;
+                deliveries += JOB_FRAME_DELIVERIES;
+                continue;
+            }
             let receipt = self.receive(from, incarnation, frame, frames, &mut last_scope)?;
             deliveries += receipt.local + receipt.dropped;
         }
@@ -149,3 +155,6 @@ impl Receive for Receiver {
         self.features.assured.control(from, incarnation, &message)
     }
 }
+
+/// A frame about jobs takes about as long as this many deliveries.
+const JOB_FRAME_DELIVERIES: usize = 1_024;

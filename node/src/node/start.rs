@@ -29,6 +29,8 @@ use crate::core::stats::usage::UsageSwitch;
 use crate::features::Features;
 use crate::features::calls::CallReceivers;
 use crate::features::changes::Changes;
+use crate::features::jobs::service::Service;
+use crate::features::jobs::store::disk::{Directory, Disk};
 use crate::features::kept::file::KeptFile;
 use crate::features::streams::local_streams::LocalStreams;
 use crate::session::joining::JOIN_MAX;
@@ -55,6 +57,22 @@ impl Node {
         identity: Option<Identity>,
         net: Arc<dyn Net>,
     ) -> Result<Self, StartError> {
+        let directory = config.data_dir.clone().map(Directory);
+        let disk = directory.map(|directory| Arc::new(directory) as Arc<dyn Disk>);
+        Self::start_on_disk(config, identity, net, disk).await
+    }
+
+    /// Like [`start_on`](Self::start_on), but the node stores its jobs on this disk instead of in its
+    /// data directory. Without a disk it keeps them in memory.
+    ///
+    /// # Errors
+    /// As [`start_on`](Self::start_on).
+    pub async fn start_on_disk(
+        config: Config,
+        identity: Option<Identity>,
+        net: Arc<dyn Net>,
+        disk: Option<Arc<dyn Disk>>,
+    ) -> Result<Self, StartError> {
         config.check(identity.as_ref())?;
         let name = config.name_with(identity.as_ref());
         let cluster = config.cluster_with(identity.as_ref());
@@ -69,7 +87,16 @@ impl Node {
         let (broker, session_tasks) = Broker::new(name.clone(), credit_gate);
         let has_run_before = stored.run.follows_another || config.incarnation_min > 0;
         let changes = Changes::new(name.clone(), incarnation, has_run_before);
-        let features = Arc::new(Features::new(&broker, changes, &budget, clock.clone()));
+        let (jobs, job_inputs) =
+            Service::new(&name, disk, &config.jobs, config.links.hold.get(), &clock);
+        let router = Arc::clone(&jobs.router);
+        let features = Arc::new(Features::new(
+            &broker,
+            changes,
+            router,
+            &budget,
+            clock.clone(),
+        ));
         features.schemas.set_incomplete(stored.lacks_rules());
         let load_kept = |dir| KeptFile::load(dir, &features.last_values);
         let kept_file = config.data_dir.as_deref().map(load_kept);
@@ -98,6 +125,7 @@ impl Node {
         let has_seeds = !config.seeds.is_empty() || !stored.peers.is_empty();
         let (polls, long_polls) = LongPolls::new();
         let (ended, ended_sessions) = mpsc::unbounded_channel();
+        let token = unfinished.disarm();
         let sessions = Sessions {
             broker,
             features,
@@ -107,6 +135,7 @@ impl Node {
             joins_until: has_seeds.then(|| Instant::now() + JOIN_MAX),
             applied_policy: Mutex::default(),
             has_policy: CancellationToken::new(),
+            leaving: token.child_token(),
             logged_loops: LoggedLoops::default(),
             usage: UsageSwitch::off(),
             member_ids: Mutex::default(),
@@ -118,7 +147,6 @@ impl Node {
             clock,
             ended,
         };
-        let token = unfinished.disarm();
         let node = Self {
             inner: Arc::new(Inner {
                 config,
@@ -127,10 +155,10 @@ impl Node {
                 sessions: Arc::new(sessions),
                 search: Arc::new(search),
                 kept_file,
+                jobs,
                 net,
                 tasks,
                 draining: TaskTracker::new(),
-                leaving: token.child_token(),
                 left: OnceCell::new(),
                 token,
             }),
@@ -141,6 +169,7 @@ impl Node {
             withheld_credit,
             questions,
             long_polls,
+            job_inputs,
         };
         node.spawn_tasks(stored, queues);
         Ok(node)
@@ -173,6 +202,7 @@ impl Network<'_> {
         let (transport, credentials, pipe, events): (_, _, _, EventSink) = match identity {
             Some(identity) => {
                 let (transport, credentials, pipe) = self.start_links(identity)?;
+                features.jobs.renew(credentials.clone());
                 let window_bytes = config.limits.publish_window_bytes.get();
                 let events = wiring::events(
                     Arc::clone(broker),

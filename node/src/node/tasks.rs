@@ -14,6 +14,8 @@ use crate::core::broker::mailboxes::SessionTask;
 use crate::core::flow::credit_gate::Withholding;
 use crate::core::questions::long_polls;
 use crate::core::questions::long_polls::LongPoll;
+use crate::features::jobs::router::Inputs;
+use crate::features::jobs::service::follow_peers;
 use crate::features::streams::local_streams;
 use crate::session::{Remains, SessionState};
 
@@ -24,6 +26,7 @@ pub(super) struct Queues {
     pub(super) withheld_credit: UnboundedReceiver<Withholding>,
     pub(super) questions: UnboundedReceiver<PeerQuestion>,
     pub(super) long_polls: UnboundedReceiver<LongPoll>,
+    pub(super) job_inputs: Inputs,
 }
 
 impl Node {
@@ -55,6 +58,13 @@ impl Node {
             self.spawn(data_dir::store_incarnation(dir, self.incarnation()));
         }
         self.spawn(repair::offer(Arc::clone(sessions)));
+        self.spawn(Arc::clone(&self.inner.jobs).run(queues.job_inputs));
+        self.spawn(follow_peers(
+            Arc::clone(&features.jobs),
+            membership.clone(),
+            self.transport().cloned(),
+            Arc::clone(sessions).joined(),
+        ));
         sessions.apply_policy();
 
         let Some(transport) = self.transport() else {

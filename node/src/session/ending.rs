@@ -3,7 +3,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use tidings_membership::{MemberId, Pattern, QueueGroup, Scope};
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -143,11 +143,14 @@ impl SessionState {
     /// and the messages to hand over after that; none if the session was closed before.
     fn close(&self, reason: RecvError) -> Option<Remains> {
         let mut subscriptions = self.subscriptions.lock();
-        if self.ended.swap(true, Relaxed) {
+        if self.ended.swap(true, SeqCst) {
             return None;
         }
         let memberships = std::mem::take(&mut subscriptions.made);
         drop(subscriptions);
+        if self.has_worked.load(SeqCst) {
+            self.node.features.jobs.end_session(self.id.number());
+        }
         let lost = self.mailbox.end(reason);
         let ended_members = &self.node.features.assured.ended_members;
         ended_members.add(memberships.keys().copied());

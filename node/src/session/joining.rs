@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidings_membership::{NodeSummary, Topic, View};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Session, SessionState};
+use super::{Session, SessionState, Sessions};
 
 impl Session {
     /// Whether the node has just started, and may not know the subscribers on other nodes yet.
@@ -37,6 +37,17 @@ impl Session {
             // After this time, the node answers with what it knows.
             let _ = timeout_at(until, views.wait_for(is_known)).await;
         })
+    }
+}
+
+impl Sessions {
+    /// Waits until the node knows the peers that were there at its start.
+    pub(crate) async fn joined(self: Arc<Self>) {
+        if let Some(until) = self.joins_until {
+            let mut views = self.membership.views();
+            // After this time, the node goes on with the peers that it knows.
+            let _ = timeout_at(until, views.wait_for(|view| shows_all(view))).await;
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
 use tidings_membership::{QueueGroup, Scope};
 
@@ -45,6 +46,10 @@ impl Holder for SessionState {
     /// meanwhile is either checked against the new permissions or found here.
     fn review(&self) {
         let Some(grant) = &self.grant else { return };
+        if self.has_worked.load(SeqCst) {
+            let jobs = &self.node.features.jobs;
+            jobs.review_session(self.id.number(), grant);
+        }
         let subscriptions = self.subscriptions.lock();
         let allows = |subscription: &Subscription| {
             grant.subscribes(

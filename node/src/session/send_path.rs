@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use tidings_identity::NodeId;
 use tidings_membership::{MemberId, Pattern};
+use tokio::sync::oneshot;
 
 use super::SessionState;
 use super::errors::BroadcastError;
@@ -18,10 +19,14 @@ use crate::core::broker::receipt::{Dispatch, Receipt};
 use crate::core::flow::congestion::Congestion;
 use crate::core::message::batch::Batch;
 use crate::core::message::{ExtrasSlot, Message};
+use crate::core::routing::inbox_locations::is_inbox;
 use crate::features::assured::Assured;
 use crate::features::assured::outcome::AssuredOptions;
 use crate::features::assured::quorum;
 use crate::features::changes::is_change;
+use crate::features::jobs::error::JobError;
+use crate::features::jobs::info::JobReceipt;
+use crate::features::jobs::options::JobOptions;
 use crate::features::kept::request::Keep;
 use crate::features::spans::OpenSpan;
 
@@ -126,6 +131,23 @@ impl SessionState {
         self.settle(dispatch);
         let tracker = Arc::clone(&assured.tracker);
         Ok(Assured::new(tracker, accepted, options))
+    }
+
+    /// Submits a job, through the same stages. Its receipt comes once it is stored.
+    pub(super) fn submit(
+        &self,
+        mut message: Message,
+        options: &JobOptions,
+    ) -> Result<oneshot::Receiver<Result<JobReceipt, JobError>>, JobError> {
+        if is_inbox(&message.topic) {
+            return Err(JobError::Invalid("a reply inbox takes no jobs"));
+        }
+        self.admit(&message, false)?;
+        let _annotations = self.annotate(&mut message, false);
+        message.headers.remove_claims();
+        let sender = self.sender.load();
+        let submitter = (self.id.number(), &self.routes.scope, &**sender);
+        self.node.features.jobs.submit(submitter, message, options)
     }
 
     /// Broadcasts a message that the node itself makes for the session. The caller has checked it.

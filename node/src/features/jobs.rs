@@ -1,0 +1,33 @@
+//! Jobs: messages that are stored until one worker has finished them.
+//!
+//! Three parts work together, and talk only through [messages](protocol):
+//!
+//! - The [scheduler] owns the [store]. It hands the jobs that this node *owns* to workers, and keeps
+//!   the copies on other nodes current. Nothing that it decides leaves the node before it is on disk.
+//! - The [local workers](local_workers) know which jobs run on this node, and how many slots are
+//!   free. They need no disk.
+//! - The [router] connects both with each other, and with the same parts of every peer, through one
+//!   ordered [channel] for each node. When a channel restarts, both ends repeat what the other may
+//!   have missed. This is the only recovery mechanism, whether a link, a node or a disk has failed.
+//!
+//! Nodes never vote. If two of them own one job, for example in a partition, the
+//! [ranks](record::Status::outranks) of their records decide later. A node runs none of this until
+//! it or a peer first uses jobs.
+
+mod channel;
+pub(crate) mod config;
+pub(crate) mod error;
+pub(crate) mod id;
+pub(crate) mod info;
+mod local_workers;
+pub(crate) mod options;
+pub(crate) mod protocol;
+pub(crate) mod queries;
+mod record;
+pub(crate) mod router;
+mod scheduler;
+mod seal;
+pub(crate) mod service;
+pub(crate) mod stats;
+pub(crate) mod store;
+pub(crate) mod worker;

@@ -1,0 +1,140 @@
+//! An ordered channel of [messages](JobMessage) between two nodes, carried by frames on a lane.
+//!
+//! Lanes lose frames only after long outages, but then a channel must not go on as if nothing had
+//! happened. So frames are numbered within an *epoch*. An end that misses a frame, or has lost its
+//! state, begins a greater epoch, and the other end follows. Each epoch starts from nothing in both
+//! directions, so it does no harm if both ends begin the same one at the same time.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tidings_transport::Frame;
+
+use super::protocol::JobMessage;
+use crate::core::questions::{decode, encode};
+
+/// One end of a channel.
+#[derive(Debug, Default)]
+pub(super) struct Channel {
+    epoch: u64,
+    sent_frames: u64,
+    received_frames: u64,
+    /// Messages that wait for room in the lane, each after its length. The router restarts a channel
+    /// that exceeds [`UNSENT_BYTES_MAX`].
+    unsent: BytesMut,
+    /// The beginning of a message whose end has not arrived, up to [`MESSAGE_BYTES_MAX`].
+    partial: BytesMut,
+    /// Whether to send a frame even without content, so that the peer notices missing ones.
+    owes_frame: bool,
+}
+
+/// The effect of a frame.
+#[derive(Debug, Default)]
+pub(super) struct Received {
+    /// Whether a new epoch has begun. The messages belong to it.
+    pub(super) has_restarted: bool,
+    pub(super) messages: Vec<JobMessage>,
+    /// Their encoded size.
+    pub(super) bytes: usize,
+}
+
+/// A frame about jobs cannot be decoded.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a frame about jobs cannot be decoded")]
+pub(crate) struct Malformed;
+
+/// Whether a frame belongs to a channel, and is not an ordinary message.
+#[inline]
+pub(super) fn is_job_frame(frame: &[u8]) -> bool {
+    frame.starts_with(&MARK)
+}
+
+impl Channel {
+    /// Drops everything that is under way, and begins a new epoch.
+    pub(super) fn restart(&mut self) {
+        self.begin(self.epoch.saturating_add(1));
+    }
+
+    fn begin(&mut self, epoch: u64) {
+        *self = Self {
+            epoch,
+            owes_frame: true,
+            ..Self::default()
+        };
+    }
+
+    pub(super) fn probe(&mut self) {
+        self.owes_frame = true;
+    }
+
+    pub(super) fn push(&mut self, message: &JobMessage) {
+        let bytes = encode(message);
+        self.unsent.put_u32(bytes.len() as u32);
+        self.unsent.extend_from_slice(&bytes);
+    }
+
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.unsent.len()
+    }
+
+    /// Passes frames to `send` until it refuses one. Returns whether everything is sent.
+    pub(super) fn flush(&mut self, mut send: impl FnMut(&Frame) -> bool) -> bool {
+        while self.owes_frame || !self.unsent.is_empty() {
+            let part = &self.unsent[..self.unsent.len().min(FRAME_BYTES)];
+            let header = encode(&(MARK, self.epoch, self.sent_frames));
+            if !send(&Frame::new(&header, Bytes::copy_from_slice(part))) {
+                return false;
+            }
+            self.unsent.advance(part.len());
+            self.sent_frames += 1;
+            self.owes_frame = false;
+        }
+        // Gives back the memory of a large message.
+        self.unsent = BytesMut::new();
+        true
+    }
+
+    pub(super) fn receive(&mut self, frame: &[u8]) -> Result<Received, Malformed> {
+        let header = postcard::take_from_bytes::<([u8; 2], u64, u64)>(frame);
+        let ((_, epoch, number), part) = header.map_err(|_| Malformed)?;
+        let mut received = Received::default();
+        if epoch < self.epoch {
+            // A peer that has forgotten the channel learns the epoch from the answer.
+            self.owes_frame |= number == 0;
+            return Ok(received);
+        }
+        if epoch > self.epoch {
+            self.begin(epoch);
+            received.has_restarted = true;
+        }
+        if number != self.received_frames {
+            self.restart();
+            received.has_restarted = true;
+            return Ok(received);
+        }
+        self.received_frames += 1;
+        self.partial.extend_from_slice(part);
+        while let Some(length) = self.partial.first_chunk() {
+            let length = u32::from_be_bytes(*length) as usize;
+            if length > MESSAGE_BYTES_MAX {
+                return Err(Malformed);
+            }
+            let Some(message) = self.partial.get(4..4 + length) else {
+                break;
+            };
+            received.messages.push(decode(message).ok_or(Malformed)?);
+            received.bytes += length;
+            self.partial.advance(4 + length);
+        }
+        if self.partial.is_empty() {
+            self.partial = BytesMut::new();
+        }
+        Ok(received)
+    }
+}
+
+/// The first bytes of a frame: a publisher that no session is, and recipients that no message has.
+const MARK: [u8; 2] = [0, 8];
+/// Every node accepts frames of this size, whatever its limit for payloads.
+pub(super) const FRAME_BYTES: usize = 12 << 10;
+/// The largest payload that a setting allows, and room for its record.
+const MESSAGE_BYTES_MAX: usize = 65 << 20;
+pub(super) const UNSENT_BYTES_MAX: usize = 256 << 20;

@@ -1,0 +1,232 @@
+//! The descriptions of jobs that users get.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tidings_identity::NodeId;
+use tidings_membership::{AgentName, Pattern, Topic};
+
+use super::id::JobId;
+use crate::core::message::Message;
+use crate::core::message::sender::Sender;
+
+/// The confirmation that a job is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct JobReceipt {
+    /// The job.
+    pub id: JobId,
+    /// The number of nodes that store it. If these are fewer than were asked for, the owner adds a
+    /// copy as soon as it can.
+    pub copies: usize,
+    /// The number of those nodes that have synced it to a disk. With 0, the job is in memory only.
+    pub copies_on_disk: usize,
+    /// Whether a job with the same [key](crate::jobs::JobOptions::key) was stored before.
+    pub is_duplicate: bool,
+}
+
+/// The state of a job. Lists show the states in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum JobState {
+    /// A worker has it.
+    Running,
+    /// It has used up its attempts, or a worker has rejected it.
+    Failed,
+    /// It waits for a worker, or for the end of a backoff.
+    Waiting,
+    /// No worker took it in time.
+    Expired,
+    /// Somebody has cancelled it.
+    Cancelled,
+    /// A worker has finished it.
+    Done,
+}
+
+impl JobState {
+    /// All states.
+    pub const ALL: [Self; 6] = [
+        Self::Running,
+        Self::Failed,
+        Self::Waiting,
+        Self::Expired,
+        Self::Cancelled,
+        Self::Done,
+    ];
+
+    /// Whether the job has ended. It runs again only if somebody retries it.
+    pub fn has_ended(self) -> bool {
+        !matches!(self, Self::Running | Self::Waiting)
+    }
+
+    /// The name of the state, in lower case.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Failed => "failed",
+            Self::Waiting => "waiting",
+            Self::Expired => "expired",
+            Self::Cancelled => "cancelled",
+            Self::Done => "done",
+        }
+    }
+}
+
+impl fmt::Display for JobState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
+    }
+}
+
+/// Why a worker no longer has a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum StopReason {
+    /// Somebody has cancelled the job.
+    Cancelled,
+    /// The worker has reported no progress within the job's deadline.
+    Deadline,
+    /// The job has gone to another worker while this one was unreachable.
+    Superseded,
+    /// The worker's session has ended, or its node is leaving.
+    Ended,
+}
+
+impl fmt::Display for StopReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Cancelled => "the job was cancelled",
+            Self::Deadline => "the worker reported no progress within the deadline",
+            Self::Superseded => "the job went to another worker",
+            Self::Ended => "the worker's session ended",
+        })
+    }
+}
+
+/// A job, as a node that stores it describes it. Times are since the Unix epoch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JobInfo {
+    /// Its id.
+    pub id: JobId,
+    /// Its topic.
+    pub topic: Topic,
+    /// Its state.
+    pub state: JobState,
+    /// The number of its latest delivery; 0 before the first one.
+    pub attempt: u32,
+    /// Its submitter; none if another node has passed the job on without a valid signature.
+    pub sender: Option<Sender>,
+    /// The node that hands it to workers.
+    pub owner: NodeId,
+    /// The nodes that store it, including the owner.
+    pub holders: Vec<NodeId>,
+    /// The node of the worker that has it, or had it last.
+    pub worker_node: Option<NodeId>,
+    /// The name of that worker's agent.
+    pub worker: Option<AgentName>,
+    /// When it was submitted.
+    pub submitted: Duration,
+    /// When its state last changed.
+    pub changed: Duration,
+    /// When it expires, if it is waiting.
+    pub expires: Option<Duration>,
+    /// The last progress report of the running attempt.
+    pub progress: Option<String>,
+    /// The error of the last attempt that failed.
+    pub error: Option<String>,
+    /// Its headers and payload. Lists leave them out, and a job that is done no longer has them.
+    pub message: Option<Message>,
+    /// Its result, if it is done. Lists leave it out.
+    pub result: Option<Bytes>,
+}
+
+/// Selects the jobs of a list.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobFilter {
+    /// Only jobs on topics that match this. Default all.
+    pub pattern: Option<Pattern>,
+    /// Only jobs in this state. Default all.
+    pub state: Option<JobState>,
+    /// The [`next`](JobPage::next) of the previous page.
+    pub after: Option<String>,
+    /// The most jobs on the page. Default 100; more than 1,000 count as 1,000.
+    pub limit: usize,
+}
+
+impl Default for JobFilter {
+    fn default() -> Self {
+        Self {
+            pattern: None,
+            state: None,
+            after: None,
+            limit: 100,
+        }
+    }
+}
+
+/// A page of jobs, sorted by state, then by topic, and then in the order of submission.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JobPage {
+    /// The jobs. A page can be short, or even empty, although more follow.
+    pub jobs: Vec<JobInfo>,
+    /// Where the next page begins; none if this is the last one.
+    pub next: Option<String>,
+    /// Live nodes that have not answered. Jobs that only they store are missing.
+    pub unanswered: Vec<NodeId>,
+}
+
+/// The number of jobs in each state.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobCounts([u64; 6]);
+
+impl JobCounts {
+    /// Returns the number of jobs in this state.
+    pub fn of(&self, state: JobState) -> u64 {
+        self.0[state as usize]
+    }
+
+    /// Returns the number of jobs in all states.
+    pub fn total(&self) -> u64 {
+        self.0.into_iter().fold(0, u64::saturating_add)
+    }
+
+    pub(super) fn add(&mut self, state: JobState, jobs: i64) {
+        let count = &mut self.0[state as usize];
+        *count = count.saturating_add_signed(jobs);
+    }
+
+    pub(super) fn add_all(&mut self, other: &Self) {
+        for (count, more) in self.0.iter_mut().zip(other.0) {
+            *count = count.saturating_add(more);
+        }
+    }
+}
+
+/// The jobs of one topic in the whole cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JobTopic {
+    /// The topic.
+    pub topic: Topic,
+    /// Its jobs.
+    pub counts: JobCounts,
+    /// The number of workers whose patterns match it.
+    pub workers: usize,
+}
+
+/// The topics that have jobs, sorted by name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JobTopics {
+    /// Up to 1,000 topics.
+    pub topics: Vec<JobTopic>,
+    /// Whether there may be more. Ask with a narrower pattern to see them.
+    pub is_truncated: bool,
+    /// Live nodes that have not answered. The jobs that they own are not counted.
+    pub unanswered: Vec<NodeId>,
+}

@@ -1,0 +1,101 @@
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tidings_identity::NodeId;
+use tokio::time::Instant;
+
+use crate::features::jobs::id::JobId;
+use crate::features::jobs::protocol::{Outcome, Report};
+
+/// The outcomes that no scheduler has stored yet. Beyond [`BYTES_MAX`] or [`KEPT`], the oldest is
+/// forgotten, and its job runs again.
+#[derive(Debug, Default)]
+pub(crate) struct Outcomes {
+    by_job: BTreeMap<JobId, Retained>,
+    by_age: BTreeSet<(Instant, JobId)>,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct Retained {
+    /// Each scheduler that waited for the attempt, with its number for it.
+    schedulers: Vec<(NodeId, u32)>,
+    outcome: Outcome,
+    since: Instant,
+}
+
+impl Outcomes {
+    pub(super) fn retain(
+        &mut self,
+        id: JobId,
+        schedulers: Vec<(NodeId, u32)>,
+        outcome: Outcome,
+        since: Instant,
+    ) {
+        self.forget(id);
+        let retained = Retained {
+            schedulers,
+            outcome,
+            since,
+        };
+        self.bytes += retained.bytes();
+        self.by_job.insert(id, retained);
+        self.by_age.insert((since, id));
+        self.forget_old(since);
+    }
+
+    pub(super) fn forget(&mut self, id: JobId) {
+        if let Some(retained) = self.by_job.remove(&id) {
+            self.by_age.remove(&(retained.since, id));
+            self.bytes -= retained.bytes();
+        }
+    }
+
+    pub(super) fn forget_old(&mut self, now: Instant) {
+        while let Some(&(since, id)) = self.by_age.first()
+            && (self.bytes > BYTES_MAX || now - since > KEPT)
+        {
+            self.forget(id);
+        }
+    }
+
+    /// Returns the outcome of an attempt. A result counts whichever attempt it is from.
+    pub(super) fn of(&self, id: JobId, attempt: u32) -> Option<Outcome> {
+        let retained = self.by_job.get(&id)?;
+        let is_of_attempt = retained
+            .schedulers
+            .iter()
+            .any(|(_, number)| *number == attempt);
+        self.result(id)
+            .or_else(|| is_of_attempt.then(|| retained.outcome.clone()))
+    }
+
+    pub(super) fn result(&self, id: JobId) -> Option<Outcome> {
+        let outcome = &self.by_job.get(&id)?.outcome;
+        matches!(outcome, Outcome::Done(_)).then(|| outcome.clone())
+    }
+
+    /// Returns the reports of the outcomes that a scheduler waits for.
+    pub(crate) fn for_scheduler(&self, node: &NodeId) -> impl Iterator<Item = Report> {
+        self.by_job.iter().filter_map(move |(id, retained)| {
+            let (_, number) = retained
+                .schedulers
+                .iter()
+                .find(|(other, _)| other == node)?;
+            Some(Report::Ended(*id, *number, retained.outcome.clone()))
+        })
+    }
+}
+
+impl Retained {
+    fn bytes(&self) -> usize {
+        256 + match &self.outcome {
+            Outcome::Done(result) => result.len(),
+            Outcome::Failed(error) | Outcome::Rejected(error) => error.len(),
+            _ => 0,
+        }
+    }
+}
+
+const BYTES_MAX: usize = 128 << 20;
+const KEPT: Duration = Duration::from_secs(86_400);

@@ -1,0 +1,42 @@
+use serde::{Deserialize, Serialize};
+use tidings_bounds::{Count, Time};
+
+use super::config::DAY_MS;
+
+/// How a job is stored and retried.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct JobOptions {
+    /// A text that makes a repeated submission harmless. If the same identity has submitted a job
+    /// with this key on this topic, and a reachable node still lists it, the receipt names that job
+    /// and nothing is stored. Default none.
+    pub key: Option<String>,
+    /// The number of nodes that store the job: 1 or 2. Default 2, so that the job survives the loss
+    /// of one machine.
+    pub copies: Count<1, 2>,
+    /// The number of failed attempts after which the job stays failed. Default 5, at most 1,000. An
+    /// attempt also fails if its worker's session ends.
+    pub attempts: Count<1, 1_000>,
+    /// The wait after the first failure. It doubles with each further one, up to 64 times this
+    /// value. Default 1 s, at most a day.
+    pub backoff: Time<0, DAY_MS>,
+    /// How long the job waits for a worker before it expires. The time begins again with each retry.
+    /// Default 1 day, at most 30 days.
+    pub ttl: Time<1, { 30 * DAY_MS }>,
+    /// How long a worker may have the job without [reporting progress](crate::jobs::Job::progress).
+    /// After that, the attempt has failed. Default none: the job stays while its worker lives.
+    pub deadline: Option<Time<1, { 30 * DAY_MS }>>,
+}
+
+impl Default for JobOptions {
+    fn default() -> Self {
+        Self {
+            key: None,
+            copies: Count::MAX,
+            attempts: Count::of::<5>(),
+            backoff: Time::of_ms::<1_000>(),
+            ttl: Time::of_ms::<DAY_MS>(),
+            deadline: None,
+        }
+    }
+}

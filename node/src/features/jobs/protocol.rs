@@ -1,0 +1,216 @@
+//! The messages about jobs that nodes send each other, and that the parts of one node send each
+//! other. `docs/reference/protocol.md` describes their encoding. Add new variants only at the end.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tidings_identity::NodeId;
+use tidings_membership::{AgentName, Pattern, Scope, Topic};
+
+use super::id::JobId;
+use super::info::{JobCounts, JobReceipt, JobState, StopReason};
+use super::record::{Content, Record, Spec, Task};
+
+/// A message on a channel.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum JobMessage {
+    /// From a scheduler to the workers of a node.
+    Order(Order),
+    /// From the workers of a node to a scheduler.
+    Report(Report),
+    /// Between two schedulers.
+    Replication(Replication),
+    /// A question to a scheduler, with the asker's number for it.
+    Query(u64, Query),
+    /// The answer to the query with this number.
+    Answer(u64, Answer),
+}
+
+/// A node's number for one of its workers.
+pub(crate) type WorkerNumber = u64;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Order {
+    Offer(Box<Offer>),
+    /// The scheduler waits for a slot of this worker, in line with other schedulers.
+    Queue(WorkerNumber),
+    /// The scheduler has no job for the slot that it was invited to, and leaves the line.
+    Pass(WorkerNumber),
+    /// The scheduler believes that this attempt runs on the node, and wants its outcome.
+    Claim(JobId, u32),
+    Stop(JobId, StopReason),
+    /// The outcome is stored, so the node may forget it.
+    Settled(JobId),
+}
+
+/// A job for a worker.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    pub(super) worker: WorkerNumber,
+    /// Whether the offer answers an invitation, and so takes a reserved slot.
+    pub(super) is_invited: bool,
+    pub(super) id: JobId,
+    pub(super) attempt: u32,
+    pub(super) spec: Spec,
+    pub(super) task: Task,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Report {
+    Joined(WorkerNumber, WorkerProfile),
+    Left(WorkerNumber),
+    /// A slot of this worker is reserved for the scheduler, which must offer a job or pass.
+    Invite(WorkerNumber),
+    /// This attempt is running. It may come with the worker's report.
+    Running(JobId, u32, Option<String>),
+    /// This attempt has ended.
+    Ended(JobId, u32, Outcome),
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct WorkerProfile {
+    pub(crate) scope: Scope,
+    pub(crate) pattern: Pattern,
+    pub(crate) slots: usize,
+    pub(crate) agent: Option<AgentName>,
+}
+
+/// How an attempt has ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Outcome {
+    Done(Bytes),
+    /// The job is retried after its backoff.
+    Failed(String),
+    /// The job is not retried.
+    Rejected(String),
+    /// The worker has gone without an answer. The job is retried at once.
+    Abandoned,
+    /// The worker has given the job back, which is not a failure.
+    Released,
+    /// The node does not know the attempt, or was told to stop it.
+    Lost,
+    /// No worker has seen the job, because the slot was taken or the worker has left.
+    Declined,
+    /// No worker has seen the job, because this one may not receive its topic.
+    Forbidden,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Replication {
+    /// The first message on a channel, and repeated when it changes. None if the store is failing.
+    Hello(Option<Greeting>),
+    /// The receiver was gone for so long that others may have taken over its jobs.
+    WasGone,
+    /// The receiver's store is older than it once was, for example because it is from a backup.
+    Outdated,
+    /// Asks for [`CaughtUp`](Self::CaughtUp).
+    CatchUp,
+    /// The sender has sent every change that the receiver has missed.
+    CaughtUp,
+    Copy(Box<JobCopy>),
+    Copied(JobId, Copied),
+    /// Asks whether a job with this key exists.
+    Seek(JobId),
+    Sought(JobId, Option<JobReceipt>),
+}
+
+/// A node's description of its store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Greeting {
+    pub(super) store: u64,
+    pub(super) commits: u64,
+    pub(super) is_on_disk: bool,
+    pub(super) takes_copies: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct JobCopy {
+    pub(super) record: Record,
+    /// Left out if the receiver has it already.
+    pub(super) content: Option<Content>,
+    /// The commits of the sender's store so far.
+    pub(super) commits: u64,
+}
+
+/// The answer to a [`JobCopy`].
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Copied {
+    Stored,
+    LacksContent,
+    NoRoom,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Query {
+    Get(JobId),
+    /// Like `Get`, but the answer waits some seconds for the job to end.
+    Wait(JobId),
+    Cancel(JobId),
+    Retry(JobId),
+    List(Listing),
+    Topics(Scope, Option<Pattern>),
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Listing {
+    pub(super) scope: Scope,
+    pub(super) pattern: Option<Pattern>,
+    pub(super) state: Option<JobState>,
+    /// A key of the store's index.
+    pub(super) after: Vec<u8>,
+    pub(super) limit: usize,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Answer {
+    Unknown,
+    /// The store is not open.
+    Failing,
+    Job(Box<Found>),
+    /// The job's state does not allow the change.
+    Unchanged(JobState),
+    /// Jobs, and the last key that was looked at if the search is not complete.
+    Page(Vec<Found>, Option<Vec<u8>>),
+    /// Topics, and the first one that is left out if the search is not complete.
+    Topics(Vec<TopicRow>, Option<Topic>),
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Found {
+    pub(super) record: Record,
+    pub(super) content: Option<Content>,
+    pub(super) progress: Option<String>,
+}
+
+/// The jobs of one owner on one topic, as one of their holders counts them.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct TopicRow {
+    pub(super) topic: Topic,
+    pub(super) owner: NodeId,
+    pub(super) counts: JobCounts,
+    pub(super) workers: usize,
+}
+
+impl Outcome {
+    /// Whether the worker's node keeps the outcome until it is [settled](Order::Settled). If one of
+    /// the others is lost, the scheduler's next claim finds the attempt lost, which does no harm.
+    pub(super) fn is_retained(&self) -> bool {
+        !matches!(self, Self::Lost | Self::Declined | Self::Forbidden)
+    }
+}
+
+impl From<Order> for JobMessage {
+    fn from(order: Order) -> Self {
+        Self::Order(order)
+    }
+}
+
+impl From<Replication> for JobMessage {
+    fn from(message: Replication) -> Self {
+        Self::Replication(message)
+    }
+}
+
+/// The most jobs or topics in one answer.
+pub(super) const PAGE_MAX: usize = 1_000;
+/// The most workers of one node.
+pub(super) const WORKERS_MAX: usize = 10_000;

@@ -1,0 +1,330 @@
+//! Submits jobs for sessions, and asks the schedulers of the cluster about jobs.
+//!
+//! No node knows where all jobs are. So a query goes to this node first, and then to all others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt};
+use tidings_identity::NodeId;
+use tidings_membership::{Pattern, Scope, Topic};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use super::error::JobError;
+use super::id::JobId;
+use super::info::{JobFilter, JobInfo, JobPage, JobReceipt, JobTopic, JobTopics};
+use super::options::JobOptions;
+use super::protocol::{Answer, Found, Listing, PAGE_MAX, Query};
+use super::record::{Spec, Task};
+use super::router::{Router, SUBMITTED_BYTES_MAX};
+use super::scheduler::Input;
+use super::scheduler::intake::{Reply, Submission};
+use crate::core::message::Message;
+use crate::core::message::sender::Sender;
+
+/// The part of a scope's jobs that a session may see.
+pub(crate) trait Sight: Sync {
+    fn scope(&self) -> &Scope;
+    /// Whether it may see a job on this topic from this sender.
+    fn sees(&self, topic: &Topic, sender: Option<&Sender>) -> bool;
+    /// Whether it may see how many jobs a topic has.
+    fn counts(&self, topic: &Topic) -> bool;
+}
+
+impl Router {
+    /// Passes an admitted job to the scheduler. The receiver closes if the node stops.
+    pub(crate) fn submit(
+        &self,
+        (session, scope, sender): (u64, &Scope, &Sender),
+        message: Message,
+        options: &JobOptions,
+    ) -> Result<oneshot::Receiver<Result<JobReceipt, JobError>>, JobError> {
+        if options
+            .key
+            .as_ref()
+            .is_some_and(|key| !(1..=KEY_BYTES_MAX).contains(&key.len()))
+        {
+            return Err(JobError::Invalid("the key of a job has 1 to 1,024 bytes"));
+        }
+        let bytes =
+            (message.size_bytes() + message.topic.as_str().len() + 512).min(SUBMITTED_BYTES_MAX);
+        let room = Arc::clone(&self.submission_room).try_acquire_many_owned(bytes as u32);
+        let (reply, receipt) = oneshot::channel();
+        let id_of = |key| JobId::of_key(scope, &message.topic, sender.identity.as_deref(), key);
+        self.tell_scheduler(Input::Submit(Box::new(Submission {
+            session,
+            keyed_id: options.key.as_deref().map(id_of),
+            spec: Spec::new(scope, &message.topic, sender, options),
+            task: Task {
+                headers: message.headers.as_block().clone(),
+                payload: message.payload,
+                seal: None,
+            },
+            reply: Reply {
+                sender: reply,
+                _room: room.map_err(|_| JobError::Busy)?,
+            },
+        })));
+        Ok(receipt)
+    }
+
+    /// Returns the best description of a job, and the node that gave it.
+    pub(crate) async fn find(
+        &self,
+        sight: &impl Sight,
+        id: JobId,
+    ) -> Result<(NodeId, JobInfo), JobError> {
+        let mut best: Option<(NodeId, Box<Found>)> = None;
+        let mut is_complete = true;
+        let mut asked = BTreeSet::new();
+        let mut next = vec![self.node.clone()];
+        while !next.is_empty() {
+            asked.extend(next.iter().cloned());
+            let mut answers = self.ask_all(next, Query::Get(id)).await;
+            while let Some((node, answer)) = answers.next().await {
+                match answer {
+                    Some(Answer::Job(found)) if found.record.status.owner.node == node => {
+                        return Ok((node, visible(sight, *found, id)?));
+                    }
+                    Some(Answer::Job(found)) => {
+                        let status = &found.record.status;
+                        if best
+                            .as_ref()
+                            .is_none_or(|(_, best)| status.outranks(&best.record.status))
+                        {
+                            best = Some((node, found));
+                        }
+                    }
+                    answer => is_complete &= matches!(answer, Some(Answer::Unknown)),
+                }
+            }
+            // A copy names the nodes that know best.
+            let holders = best.as_ref().map(|(_, found)| &found.record.status.holders);
+            let may_know = |node: &NodeId| {
+                holders.is_none_or(|all| all.iter().any(|holder| holder.node == *node))
+            };
+            next = self.connected();
+            next.retain(|node| may_know(node) && !asked.contains(node));
+        }
+        match best {
+            Some((node, found)) => Ok((node, visible(sight, *found, id)?)),
+            None if is_complete => Err(JobError::Unknown(id)),
+            None => Err(JobError::Unreachable(id)),
+        }
+    }
+
+    /// Waits until a job has ended. It follows the job to another node if necessary.
+    pub(crate) async fn wait(&self, sight: &impl Sight, id: JobId) -> Result<JobInfo, JobError> {
+        let mut was_found = false;
+        let mut misses = 0;
+        loop {
+            match self.find(sight, id).await {
+                Ok((_, job)) if job.state.has_ended() => return Ok(job),
+                Ok((node, _)) => {
+                    (was_found, misses) = (true, 0);
+                    match self.ask_one(&node, Query::Wait(id)).await {
+                        Some(Answer::Job(found)) if found.record.status.state.has_ended() => {
+                            return visible(sight, *found, id);
+                        }
+                        _ => sleep(ASK_AGAIN).await,
+                    }
+                }
+                // Its holders may be restarting.
+                Err(error)
+                    if misses < MISSES_MAX && (was_found || error != JobError::Unknown(id)) =>
+                {
+                    misses += 1;
+                    sleep(10 * ASK_AGAIN).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Cancels or retries a job on a node that has it.
+    pub(crate) async fn change_job(
+        &self,
+        sight: &impl Sight,
+        node: &NodeId,
+        id: JobId,
+        query: Query,
+    ) -> Result<JobInfo, JobError> {
+        match self.ask_one(node, query).await {
+            Some(Answer::Job(found)) => visible(sight, *found, id),
+            Some(Answer::Unchanged(state)) => Err(JobError::State { id, state }),
+            Some(Answer::Unknown) => Err(JobError::Unknown(id)),
+            _ => Err(JobError::Unreachable(id)),
+        }
+    }
+
+    pub(crate) async fn list(
+        &self,
+        sight: &impl Sight,
+        filter: JobFilter,
+    ) -> Result<JobPage, JobError> {
+        let after = filter.after.as_deref().map_or(Some(Vec::new()), from_hex);
+        let limit = filter.limit.clamp(1, PAGE_MAX);
+        let listing = Listing {
+            scope: sight.scope().clone(),
+            pattern: filter.pattern,
+            state: filter.state,
+            after: after.ok_or(JobError::Invalid(
+                "`after` must be the `next` of an earlier page",
+            ))?,
+            limit,
+        };
+        let mut answers = self.ask_everybody(Query::List(listing)).await;
+        let mut best: BTreeMap<JobId, Found> = BTreeMap::new();
+        // Every node's answer is complete up to this key.
+        let mut complete_to: Option<Vec<u8>> = None;
+        let mut unanswered = Vec::new();
+        while let Some((node, answer)) = answers.next().await {
+            let Some(Answer::Page(page, last_key)) = answer else {
+                unanswered.push(node);
+                continue;
+            };
+            complete_to = complete_to.into_iter().chain(last_key).min();
+            for found in page {
+                let other = best.get(&found.record.id).map(|other| &other.record.status);
+                let status = &found.record.status;
+                // Only the owner knows the progress.
+                let is_better = |other| {
+                    status.outranks(other) || status.owner.node == node && !other.outranks(status)
+                };
+                if other.is_none_or(is_better) {
+                    best.insert(found.record.id, found);
+                }
+            }
+        }
+        let sorted: BTreeMap<_, _> = best
+            .into_values()
+            .map(|found| (found.record.list_key(), found))
+            .collect();
+        let next = complete_to
+            .into_iter()
+            .chain(sorted.keys().nth(limit - 1).cloned())
+            .min();
+        let page = sorted
+            .into_iter()
+            .take_while(|(key, _)| next.as_ref().is_none_or(|last| key <= last));
+        let jobs = page.filter_map(|(_, found)| {
+            let id = found.record.id;
+            visible(sight, found, id).ok()
+        });
+        unanswered.sort();
+        Ok(JobPage {
+            jobs: jobs.collect(),
+            next: next.map(|key| key.iter().map(|byte| format!("{byte:02x}")).collect()),
+            unanswered,
+        })
+    }
+
+    pub(crate) async fn topics(&self, sight: &impl Sight, pattern: Option<Pattern>) -> JobTopics {
+        let query = Query::Topics(sight.scope().clone(), pattern);
+        let mut answers = self.ask_everybody(query).await;
+        let (mut rows, mut answered, mut unanswered) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let mut left_out: Option<Topic> = None;
+        while let Some((node, answer)) = answers.next().await {
+            let Some(Answer::Topics(more, first_left_out)) = answer else {
+                unanswered.push(node);
+                continue;
+            };
+            left_out = left_out.into_iter().chain(first_left_out).min();
+            rows.extend(more.into_iter().map(|row| (node.clone(), row)));
+            answered.insert(node);
+        }
+        let mut topics = BTreeMap::new();
+        for (node, row) in rows {
+            // Copies count only in place of an owner that has not answered.
+            let counts = row.owner == node || !answered.contains(&row.owner);
+            if counts
+                && left_out.as_ref().is_none_or(|first| row.topic < *first)
+                && sight.counts(&row.topic)
+            {
+                let sum = topics.entry(row.topic.clone()).or_insert_with(|| JobTopic {
+                    topic: row.topic,
+                    counts: Default::default(),
+                    workers: 0,
+                });
+                sum.counts.add_all(&row.counts);
+                sum.workers = sum.workers.max(row.workers);
+            }
+        }
+        unanswered.sort();
+        JobTopics {
+            is_truncated: left_out.is_some() || topics.len() > PAGE_MAX,
+            topics: topics.into_values().take(PAGE_MAX).collect(),
+            unanswered,
+        }
+    }
+
+    async fn ask_everybody(
+        &self,
+        query: Query,
+    ) -> impl Stream<Item = (NodeId, Option<Answer>)> + Unpin + '_ {
+        self.get_ready().await;
+        self.ask_all(self.connected(), query).await
+    }
+
+    /// Returns the answers as they come; none for a node that gives none.
+    async fn ask_all(
+        &self,
+        nodes: Vec<NodeId>,
+        query: Query,
+    ) -> impl Stream<Item = (NodeId, Option<Answer>)> + Unpin + '_ {
+        self.get_ready().await;
+        let ask = |node| {
+            let query = query.clone();
+            async move {
+                let answer = self.ask_one(&node, query).await;
+                (node, answer)
+            }
+        };
+        nodes.into_iter().map(ask).collect::<FuturesUnordered<_>>()
+    }
+
+    /// Asks a node, and asks again if its channel restarts, as it does when the node first uses jobs.
+    async fn ask_one(&self, node: &NodeId, query: Query) -> Option<Answer> {
+        for _ in 0..TRIES_MAX {
+            if let Ok(answer) = timeout(ANSWER_WAIT, self.ask(node, query.clone()))
+                .await
+                .ok()?
+            {
+                return Some(answer);
+            }
+        }
+        None
+    }
+
+    async fn get_ready(&self) {
+        self.begin_use();
+        self.is_ready.wait().await;
+    }
+}
+
+fn visible(sight: &impl Sight, found: Found, id: JobId) -> Result<JobInfo, JobError> {
+    let is_in_scope = found.record.spec.scope == *sight.scope();
+    let job = found.record.info(found.content, found.progress);
+    let is_visible = is_in_scope && sight.sees(&job.topic, job.sender.as_ref());
+    is_visible.then_some(job).ok_or(JobError::Unknown(id))
+}
+
+fn from_hex(text: &str) -> Option<Vec<u8>> {
+    let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+    let is_short = text.len() <= 16 << 10;
+    (0..text.len())
+        .step_by(2)
+        .map(byte)
+        .collect::<Option<_>>()
+        .filter(|_| is_short)
+}
+
+const KEY_BYTES_MAX: usize = 1_024;
+const ANSWER_WAIT: Duration = Duration::from_secs(10);
+const TRIES_MAX: usize = 3;
+const ASK_AGAIN: Duration = Duration::from_millis(100);
+/// For how many seconds a wait goes on while no node describes the job.
+const MISSES_MAX: usize = 120;

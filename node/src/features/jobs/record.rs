@@ -1,0 +1,260 @@
+//! The record of a job, as the nodes that hold the job store it and send it to each other.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tidings_identity::NodeId;
+use tidings_membership::{AgentName, Scope, Topic};
+
+use super::id::JobId;
+use super::info::{JobInfo, JobState};
+use super::options::JobOptions;
+use crate::core::message::Message;
+use crate::core::message::headers::Headers;
+use crate::core::message::sender::Sender;
+
+/// Everything about a job except its [`Content`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(super) id: JobId,
+    pub(super) spec: Spec,
+    pub(super) status: Status,
+}
+
+/// The part of a record that never changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Spec {
+    pub(super) scope: Scope,
+    pub(super) topic: Topic,
+    pub(super) submitter: Option<Submitter>,
+    pub(super) copies: u8,
+    pub(super) attempts: u32,
+    pub(super) backoff_ms: u64,
+    pub(super) ttl_ms: u64,
+    pub(super) deadline_ms: Option<u64>,
+}
+
+/// A [`Sender`] in the form that is stored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Submitter {
+    pub(super) node: NodeId,
+    /// The agent, the identity and the role. A missing name is empty.
+    names: [String; 3],
+}
+
+/// The part of a record that its owner changes. Times are milliseconds since the Unix epoch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Status {
+    pub(super) state: JobState,
+    /// The place in the queue: the time of submission in microseconds, or later if the clock of the
+    /// submitter's node has stepped back.
+    pub(super) order: u64,
+    pub(super) owner: Holder,
+    /// Every store that has or should have the job, including the owner's.
+    pub(super) holders: Vec<Holder>,
+    /// How often somebody has retried the job after its end.
+    pub(super) round: u32,
+    /// How often the owner has changed.
+    pub(super) term: u32,
+    /// How often an owner has changed the record.
+    pub(super) version: u64,
+    pub(super) attempt: u32,
+    /// The attempts of this round that have failed.
+    pub(super) failures: u32,
+    /// The attempts of this round that were lost with a node, and may never have begun.
+    pub(super) losses: u32,
+    pub(super) changed_ms: u64,
+    pub(super) expires_ms: u64,
+    /// The backoff of a waiting job. The owner measures it with its monotonic clock.
+    pub(super) delay_ms: u64,
+    pub(super) worker: Option<WorkerName>,
+    pub(super) error: Option<String>,
+}
+
+/// The store of a node. A node that has lost its data directory comes back as another holder.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Holder {
+    pub(super) node: NodeId,
+    /// A random number that the store keeps.
+    pub(super) store: u64,
+    pub(super) is_on_disk: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct WorkerName {
+    pub(super) node: NodeId,
+    pub(super) agent: Option<AgentName>,
+}
+
+/// The large part of a job. The result replaces the task.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Content {
+    Task(Task),
+    Result(Bytes),
+}
+
+/// The message that a worker gets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Task {
+    pub(super) headers: Bytes,
+    pub(super) payload: Bytes,
+    /// None on the submitter's node, which signs the task when it sends a copy.
+    pub(super) seal: Option<Seal>,
+}
+
+/// The signature with which the submitter's node vouches for the sender of a task.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Seal {
+    /// The encoded certificates of that node.
+    pub(super) chain: Bytes,
+    pub(super) signed_s: u64,
+    pub(super) scheme: u16,
+    pub(super) signature: Bytes,
+}
+
+impl Spec {
+    pub(super) fn new(scope: &Scope, topic: &Topic, sender: &Sender, options: &JobOptions) -> Self {
+        Self {
+            scope: scope.clone(),
+            topic: topic.clone(),
+            submitter: Some(Submitter {
+                node: sender.node.clone(),
+                names: sender.names().unwrap_or_default().map(Into::into),
+            }),
+            copies: options.copies.get() as u8,
+            attempts: options.attempts.get() as u32,
+            backoff_ms: options.backoff.get().as_millis() as u64,
+            ttl_ms: options.ttl.get().as_millis() as u64,
+            deadline_ms: options.deadline.map(|time| time.get().as_millis() as u64),
+        }
+    }
+
+    pub(super) fn sender(&self) -> Option<Sender> {
+        let Submitter { node, names } = self.submitter.as_ref()?;
+        Some(Sender::new(node, names.each_ref().map(String::as_bytes)))
+    }
+
+    /// Whether the job was submitted on this node.
+    pub(super) fn is_from(&self, node: &NodeId) -> bool {
+        let submitter = self.submitter.as_ref();
+        submitter.is_some_and(|submitter| submitter.node == *node)
+    }
+}
+
+impl Status {
+    /// Whether this status replaces the other one. All holders apply the same order, so they end up
+    /// with the same status, in whatever order they hear of each other's.
+    ///
+    /// A result outranks everything, and an earlier result outranks a later one. After that come a
+    /// retry, a cancellation, and the newer owner.
+    pub(super) fn outranks(&self, other: &Self) -> bool {
+        self.rank() > other.rank()
+    }
+
+    fn rank(&self) -> impl Ord + '_ {
+        let result = Reverse((self.changed_ms, self.worker_node()));
+        (
+            (self.state == JobState::Done).then_some(result),
+            self.round,
+            self.state == JobState::Cancelled,
+            self.term,
+            &self.owner,
+            self.version,
+        )
+    }
+
+    /// Whether more has happened to the job here than the other owner knows of.
+    pub(super) fn is_ahead_of(&self, other: &Self) -> bool {
+        let progress = |status: &Self| (status.attempt, status.state != JobState::Waiting);
+        self.round == other.round && !other.state.has_ended() && progress(self) > progress(other)
+    }
+
+    pub(super) fn worker_node(&self) -> Option<&NodeId> {
+        self.worker.as_ref().map(|worker| &worker.node)
+    }
+
+    /// Names this node as that of the worker. The agent's name stays if the node does.
+    pub(super) fn run_on(&mut self, node: &NodeId) {
+        if self.worker_node() != Some(node) {
+            let node = node.clone();
+            self.worker = Some(WorkerName { node, agent: None });
+        }
+    }
+
+    /// Returns the node on which the job is running, if it is.
+    pub(super) fn running_on(&self) -> Option<&NodeId> {
+        self.worker_node()
+            .filter(|_| self.state == JobState::Running)
+    }
+}
+
+impl Record {
+    /// Whether the parts that a peer could inflate are within their bounds.
+    pub(super) fn is_bounded(&self) -> bool {
+        let names = self.spec.submitter.iter().flat_map(|from| &from.names);
+        let mut texts = names.chain(&self.status.error);
+        self.status.holders.len() <= HOLDERS_MAX && texts.all(|text| text.len() <= TEXT_BYTES_MAX)
+    }
+
+    pub(super) fn info(self, content: Option<Content>, progress: Option<String>) -> JobInfo {
+        let Self { id, spec, status } = self;
+        let (message, result) = match content {
+            Some(Content::Task(task)) => (Some(task.message(&spec)), None),
+            Some(Content::Result(result)) => (None, Some(result)),
+            None => (None, None),
+        };
+        let is_waiting = status.state == JobState::Waiting;
+        JobInfo {
+            id,
+            sender: spec.sender(),
+            topic: spec.topic,
+            state: status.state,
+            attempt: status.attempt,
+            worker_node: status.worker_node().cloned(),
+            worker: status.worker.and_then(|worker| worker.agent),
+            owner: status.owner.node,
+            holders: status
+                .holders
+                .into_iter()
+                .map(|holder| holder.node)
+                .collect(),
+            submitted: Duration::from_micros(status.order),
+            changed: Duration::from_millis(status.changed_ms),
+            expires: is_waiting.then(|| Duration::from_millis(status.expires_ms)),
+            progress,
+            error: status.error,
+            message,
+            result,
+        }
+    }
+}
+
+impl Task {
+    pub(super) fn message(self, spec: &Spec) -> Message {
+        let mut message = Message::new(spec.topic.clone(), self.payload);
+        message.headers = Headers::from_block(self.headers);
+        message.headers.remove_claims();
+        message.set_sender(spec.sender().map(Into::into));
+        message
+    }
+}
+
+impl Content {
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Task(task) => task.headers.len() + task.payload.len(),
+            Self::Result(result) => result.len(),
+        }
+    }
+}
+
+/// Shortens an error or a progress report to its bound.
+pub(super) fn shorten(text: &str) -> String {
+    text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
+}
+
+/// A job has more holders than copies only after faults, when holders that were gone come back.
+pub(super) const HOLDERS_MAX: usize = 8;
+const TEXT_BYTES_MAX: usize = 2_048;

@@ -1,0 +1,425 @@
+//! Carries [messages](JobMessage) among the sessions, the local workers, the scheduler, and the
+//! channels to peers. Each of them calls it directly, under one short lock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tidings_identity::{Incarnation, NodeId};
+use tidings_membership::Credentials;
+use tidings_transport::{Headroom, Peer, Violation};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SetOnce, mpsc, oneshot};
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::channel::{Channel, FRAME_BYTES, UNSENT_BYTES_MAX, is_job_frame};
+use super::local_workers::LocalWorkers;
+use super::protocol::{Answer, JobMessage, Order, Query};
+use super::scheduler::Input;
+use super::seal::Sealer;
+use super::stats::JobStats;
+
+/// The entry to the jobs of a node.
+#[derive(Debug)]
+pub(crate) struct Router {
+    pub(super) node: NodeId,
+    state: Mutex<State>,
+    pub(super) sealer: Sealer,
+    pub(super) stats: Mutex<JobStats>,
+    /// The bytes of submissions that may wait for their receipts. One more is refused.
+    pub(super) submission_room: Arc<Semaphore>,
+    /// Set when this node or a peer first uses jobs.
+    pub(super) is_used: SetOnce<()>,
+    /// Set once the channels to the peers that were known at the start exist.
+    pub(super) is_ready: SetOnce<()>,
+    /// Asks the task that follows the peers to look at them now.
+    pub(super) peers_changed: Notify,
+    /// Asks the scheduler for a step, because a channel has room again.
+    pub(super) has_room: Notify,
+}
+
+/// An input of the scheduler, with the number of its channel's start, and with its room in the queue.
+pub(super) type Queued = (Input, u64, Option<OwnedSemaphorePermit>);
+
+#[derive(Debug)]
+struct State {
+    ends: BTreeMap<NodeId, End>,
+    workers: LocalWorkers,
+    /// Submissions and each channel's messages bring their own bounds.
+    inputs: mpsc::UnboundedSender<Queued>,
+    last_number: u64,
+    /// The channels that have something to send.
+    unsent: BTreeSet<NodeId>,
+}
+
+/// This node's end of a channel. That to the node itself has no peer, and encodes nothing.
+#[derive(Debug)]
+struct End {
+    peer: Option<(Arc<Peer>, Incarnation)>,
+    /// The number of the channel's last start; none while the peer cannot be reached.
+    start: Option<u64>,
+    channel: Channel,
+    /// Whether the lane has as much of the channel as it should.
+    is_lane_full: bool,
+    /// The bytes of the peer's messages that may wait for the scheduler. Beyond them, the channel
+    /// restarts, which drops the frames that are under way.
+    room: Arc<Semaphore>,
+    /// The open queries, up to [`QUERIES_MAX`]. One more has no answer.
+    queries: BTreeMap<u64, oneshot::Sender<Answer>>,
+}
+
+impl Default for End {
+    fn default() -> Self {
+        Self {
+            peer: None,
+            start: None,
+            channel: Channel::default(),
+            is_lane_full: false,
+            room: Arc::new(Semaphore::new(RECEIVED_BYTES_MAX)),
+            queries: BTreeMap::new(),
+        }
+    }
+}
+
+impl Router {
+    pub(crate) fn new(node: NodeId) -> (Arc<Self>, Inputs) {
+        let (inputs, receiver) = mpsc::unbounded_channel();
+        let mut state = State {
+            ends: BTreeMap::from([(node.clone(), End::default())]),
+            workers: LocalWorkers::default(),
+            inputs,
+            last_number: 0,
+            unsent: BTreeSet::new(),
+        };
+        state.start(&node);
+        let router = Self {
+            node,
+            state: Mutex::new(state),
+            sealer: Sealer::default(),
+            stats: Mutex::default(),
+            submission_room: Arc::new(Semaphore::new(SUBMITTED_BYTES_MAX)),
+            is_used: SetOnce::new(),
+            is_ready: SetOnce::new(),
+            peers_changed: Notify::new(),
+            has_room: Notify::new(),
+        };
+        (Arc::new(router), Inputs(receiver))
+    }
+
+    pub(crate) fn renew(&self, credentials: Credentials) {
+        self.sealer.renew(credentials);
+    }
+
+    pub(crate) fn stats(&self) -> JobStats {
+        JobStats {
+            workers: self.state.lock().workers.count(),
+            ..self.stats.lock().clone()
+        }
+    }
+
+    /// Whether a frame is for [`receive`](Self::receive), and not an ordinary message.
+    #[inline]
+    pub(crate) fn wants(frame: &[u8]) -> bool {
+        is_job_frame(frame)
+    }
+
+    #[cold]
+    pub(crate) fn receive(
+        &self,
+        from: &Peer,
+        incarnation: Incarnation,
+        frame: &[u8],
+    ) -> Result<(), Violation> {
+        self.begin_use();
+        let node = from.name();
+        self.change(|state| {
+            let end = state.ends.entry(node.clone()).or_default();
+            let is_connected =
+                end.start.is_some() && end.peer.as_ref().is_some_and(|peer| peer.1 == incarnation);
+            // Even without a channel, the frame shows which epoch a new one has to exceed.
+            let received = end.channel.receive(frame);
+            if !is_connected {
+                self.peers_changed.notify_one();
+                state.stop(node, false);
+                return received.map(drop).map_err(Violation::new);
+            }
+            state.unsent.insert(node.clone());
+            let received = received.map_err(|malformed| {
+                state.restart(node);
+                Violation::new(malformed)
+            })?;
+            if received.has_restarted {
+                state.start(node);
+            }
+            let mut messages = received.messages;
+            for message in &mut messages {
+                if let JobMessage::Order(Order::Offer(offer)) = message {
+                    self.sealer
+                        .verify(node, offer.id, &mut offer.spec, &offer.task);
+                }
+            }
+            state.deliver(node, messages, received.bytes);
+            Ok(())
+        })
+    }
+
+    pub(super) fn begin_use(&self) {
+        if !self.is_used.initialized() {
+            let _ = self.is_used.set(());
+        }
+    }
+
+    /// Calls the local workers, and sends their reports.
+    pub(super) fn workers<T>(&self, call: impl FnOnce(&mut LocalWorkers, Instant) -> T) -> T {
+        self.change(|state| call(&mut state.workers, Instant::now()))
+    }
+
+    pub(super) fn tell_scheduler(&self, input: Input) {
+        self.begin_use();
+        // Fails only when the node has stopped, which the dropped input tells its sender.
+        let _ = self.state.lock().inputs.send((input, 0, None));
+    }
+
+    /// Sends a query. The receiver closes without an answer if the channel ends.
+    pub(super) fn ask(&self, node: &NodeId, query: Query) -> oneshot::Receiver<Answer> {
+        let (sender, receiver) = oneshot::channel();
+        self.change(|state| {
+            let end = state.ends.get_mut(node);
+            if let Some(end) =
+                end.filter(|end| end.start.is_some() && end.queries.len() < QUERIES_MAX)
+            {
+                state.last_number += 1;
+                end.queries.insert(state.last_number, sender);
+                state.send(node, vec![JobMessage::Query(state.last_number, query)]);
+            }
+        });
+        receiver
+    }
+
+    /// Returns the nodes that have a channel, including this one.
+    pub(super) fn connected(&self) -> Vec<NodeId> {
+        let state = self.state.lock();
+        let connected = state.ends.iter().filter(|(_, end)| end.start.is_some());
+        connected.map(|(node, _)| node.clone()).collect()
+    }
+
+    /// Returns the nodes whose channels wait for room in their lanes.
+    pub(super) fn congested(&self) -> BTreeSet<NodeId> {
+        self.state.lock().unsent.clone()
+    }
+
+    /// Sends the messages of the scheduler, unless their channel has restarted since the start that
+    /// the scheduler knows.
+    pub(super) fn send(
+        &self,
+        messages: BTreeMap<NodeId, Vec<JobMessage>>,
+        starts: &BTreeMap<NodeId, u64>,
+    ) {
+        self.change(|state| {
+            for (node, messages) in messages {
+                let start = state.ends.get(&node).and_then(|end| end.start);
+                if start == starts.get(&node).copied() {
+                    state.send(&node, messages);
+                }
+            }
+        });
+    }
+
+    /// Makes the channels those to exactly these peers, and sends what has waited for room.
+    pub(super) fn follow_peers(
+        &self,
+        reachable: BTreeMap<NodeId, (Arc<Peer>, Incarnation)>,
+        has_left: impl Fn(&NodeId) -> bool,
+    ) {
+        self.change(|state| {
+            let others = state.ends.keys().filter(|node| **node != self.node);
+            for node in others
+                .filter(|node| !reachable.contains_key(*node))
+                .cloned()
+                .collect::<Vec<_>>()
+            {
+                state.stop(&node, has_left(&node));
+                // The peer's first frame shows the epoch again.
+                state.ends.remove(&node);
+            }
+            for (node, (peer, incarnation)) in reachable {
+                let end = state.ends.entry(node.clone()).or_default();
+                let former = end.peer.replace((peer, incarnation));
+                if end.start.is_none() || former.is_none_or(|former| former.1 != incarnation) {
+                    state.restart(&node);
+                }
+            }
+        });
+    }
+
+    /// Lets a peer find out whether frames of its channel were among those that were lost.
+    pub(super) fn probe(&self, node: &NodeId) {
+        self.change(|state| {
+            if let Some(end) = state.ends.get_mut(node).filter(|end| end.start.is_some()) {
+                end.channel.probe();
+                state.unsent.insert(node.clone());
+            }
+        });
+    }
+
+    /// Restarts all channels, for a scheduler that has lost its state.
+    pub(super) fn restart_channels(&self) {
+        let connected = self.connected();
+        self.change(|state| connected.iter().for_each(|node| state.restart(node)));
+    }
+
+    /// Whether a connected scheduler has yet to store an outcome of this node's workers.
+    pub(super) fn has_unsettled_outcomes(&self) -> bool {
+        let connected = self.connected();
+        let outcomes = &self.state.lock().workers.outcomes;
+        connected
+            .iter()
+            .any(|node| outcomes.for_scheduler(node).next().is_some())
+    }
+
+    /// Makes a change, and then sends everything that it has caused.
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.state.lock();
+        let was_congested = !state.unsent.is_empty();
+        let result = change(&mut state);
+        state.send_reports();
+        let State { unsent, ends, .. } = &mut *state;
+        unsent.retain(|node| ends.get_mut(node).is_some_and(|end| !end.flush()));
+        match (was_congested, unsent.is_empty()) {
+            (true, true) => self.has_room.notify_one(),
+            (false, false) => self.peers_changed.notify_one(),
+            _ => {}
+        }
+        result
+    }
+}
+
+/// The scheduler's end of its queue.
+#[derive(Debug)]
+pub(crate) struct Inputs(pub(super) mpsc::UnboundedReceiver<Queued>);
+
+impl State {
+    fn restart(&mut self, node: &NodeId) {
+        if let Some(end) = self.ends.get_mut(node) {
+            end.channel.restart();
+            self.start(node);
+        }
+    }
+
+    /// Tells the scheduler and the workers that a channel has begun a new epoch.
+    fn start(&mut self, node: &NodeId) {
+        let Some(end) = self.ends.get_mut(node) else {
+            return;
+        };
+        self.last_number += 1;
+        end.start = Some(self.last_number);
+        end.queries.clear();
+        self.unsent.insert(node.clone());
+        let _ = self
+            .inputs
+            .send((Input::Connected(node.clone()), self.last_number, None));
+        self.workers.connect(node);
+    }
+
+    fn stop(&mut self, node: &NodeId, has_left: bool) {
+        if let Some(end) = self.ends.get_mut(node).filter(|end| end.start.is_some()) {
+            end.start = None;
+            end.queries.clear();
+            let input = Input::Disconnected {
+                node: node.clone(),
+                has_left,
+            };
+            let _ = self.inputs.send((input, 0, None));
+            self.workers.disconnect(node);
+        }
+    }
+
+    fn send_reports(&mut self) {
+        while !self.workers.reports.is_empty() {
+            let mut by_node: BTreeMap<NodeId, Vec<JobMessage>> = BTreeMap::new();
+            for (to, report) in std::mem::take(&mut self.workers.reports) {
+                let all = self.ends.keys().filter(|_| to.is_none());
+                for node in to.iter().chain(all) {
+                    let messages = by_node.entry(node.clone()).or_default();
+                    messages.push(JobMessage::Report(report.clone()));
+                }
+            }
+            for (node, messages) in by_node {
+                self.send(&node, messages);
+            }
+        }
+    }
+
+    fn send(&mut self, node: &NodeId, messages: Vec<JobMessage>) {
+        let Some(end) = self.ends.get_mut(node).filter(|end| end.start.is_some()) else {
+            return;
+        };
+        if end.peer.is_none() {
+            return self.deliver(node, messages, 0);
+        }
+        for message in &messages {
+            end.channel.push(message);
+            if end.channel.unsent_bytes() > UNSENT_BYTES_MAX {
+                warn!(peer = %node, "a peer does not read the messages about jobs; restarting the channel");
+                return self.restart(node);
+            }
+        }
+        self.unsent.insert(node.clone());
+    }
+
+    /// Passes messages of so many bytes on to the parts that they are for.
+    fn deliver(&mut self, from: &NodeId, messages: Vec<JobMessage>, bytes: usize) {
+        let Some(end) = self.ends.get_mut(from) else {
+            return;
+        };
+        let mut for_scheduler = Vec::new();
+        for message in messages {
+            match message {
+                JobMessage::Order(order) => self.workers.receive(from, order, Instant::now()),
+                JobMessage::Answer(number, answer) => {
+                    // The asker may have stopped waiting.
+                    let _ = end.queries.remove(&number).map(|asker| asker.send(answer));
+                }
+                message => for_scheduler.push(message),
+            }
+        }
+        if for_scheduler.is_empty() {
+            return;
+        }
+        let bytes = bytes + for_scheduler.len() * size_of::<JobMessage>();
+        let room = Arc::clone(&end.room)
+            .try_acquire_many_owned(bytes as u32)
+            .ok();
+        if room.is_none() && end.peer.is_some() {
+            warn!(peer = %from, "a peer sends more about jobs than this node can store; restarting the channel");
+            return self.stop(from, false);
+        }
+        let _ = self
+            .inputs
+            .send((Input::Messages(from.clone(), for_scheduler), 0, room));
+    }
+}
+
+impl End {
+    /// Passes frames to the lane while it has room for them. Returns whether everything is sent.
+    fn flush(&mut self) -> bool {
+        let Some((peer, _)) = self.peer.as_ref().filter(|_| self.start.is_some()) else {
+            return true;
+        };
+        self.channel.flush(|frame| {
+            self.is_lane_full &= peer.progress(PUBLISHER).has_frames;
+            if self.is_lane_full || peer.free_bytes(PUBLISHER) < 2 * FRAME_BYTES {
+                return false;
+            }
+            let sent = peer.send(PUBLISHER, frame);
+            self.is_lane_full = sent != Ok(Headroom::Plenty);
+            sent.is_ok()
+        })
+    }
+}
+
+/// The number by which lanes know the channel. No session has it.
+const PUBLISHER: u64 = 0;
+const QUERIES_MAX: usize = 65_536;
+const RECEIVED_BYTES_MAX: usize = 256 << 20;
+pub(super) const SUBMITTED_BYTES_MAX: usize = 64 << 20;

@@ -1,0 +1,262 @@
+//! The scheduler: decides what happens to the jobs that a node holds.
+//!
+//! It works in steps. A step applies the inputs that have gathered to the store's transaction,
+//! commits it, and only then returns its effects. So concurrent jobs share a sync, and nobody hears
+//! of a change that a crash could undo. The scheduler has no clock, and no I/O besides the store.
+//! Whatever it keeps in memory, it can rebuild from the store and from restarted channels.
+
+mod answers;
+mod attempts;
+mod catching_up;
+mod changes;
+mod copies;
+mod dispatcher;
+mod holders;
+pub(super) mod intake;
+mod limits;
+mod outbox;
+mod peers;
+mod timers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tidings_identity::NodeId;
+use tokio::time::Instant;
+
+use self::answers::Waiters;
+use self::attempts::Attempt;
+use self::catching_up::CatchingUp;
+use self::dispatcher::Dispatcher;
+use self::holders::Repair;
+use self::intake::{Intake, Reply, Submission};
+use self::peers::Peers;
+use super::config::JobsConfig;
+use super::error::JobError;
+use super::id::JobId;
+use super::info::JobReceipt;
+use super::protocol::JobMessage;
+use super::record::Holder;
+use super::seal::Sealer;
+use super::stats::JobStats;
+use super::store::tables::Tables;
+use super::store::{Result, Store};
+
+/// The state that the scheduler keeps in memory.
+pub(super) struct Scheduler {
+    node: NodeId,
+    config: JobsConfig,
+    is_on_disk: bool,
+    peers: Peers,
+    dispatcher: Dispatcher,
+    intake: Intake,
+    waiters: Waiters,
+    repair: Repair,
+    catching_up: CatchingUp,
+    /// The running attempts of the jobs that this node owns, by the node of their worker.
+    running: BTreeMap<NodeId, BTreeMap<JobId, Attempt>>,
+    /// The ends of backoffs. An entry may be outdated, so it names the version of the job.
+    backoffs: BTreeSet<(Instant, JobId, u64)>,
+    /// While the disk is full, the bytes up to which the store can reuse the room that it has.
+    pub(super) full_disk_bytes: Option<u64>,
+    /// When this node last had no room for a copy.
+    refused_copy: Option<Instant>,
+    is_loaded: bool,
+    is_leaving: bool,
+    /// When to commit changes that nobody waits for.
+    commit_by: Option<Instant>,
+}
+
+/// Something that has happened since the last step.
+#[derive(Debug)]
+pub(super) enum Input {
+    /// The channel to this node has started or restarted. The node has a channel to itself too.
+    Connected(NodeId),
+    /// There is no channel to this node any more.
+    Disconnected {
+        node: NodeId,
+        has_left: bool,
+    },
+    Messages(NodeId, Vec<JobMessage>),
+    Submit(Box<Submission>),
+    /// This node has been suspended for so long that others may have taken over its jobs.
+    Resumed,
+    /// This node is leaving, so no more jobs go to workers.
+    Leaving,
+}
+
+/// The circumstances of a step.
+pub(super) struct Moment {
+    pub(super) now: Instant,
+    pub(super) unix: Duration,
+    /// The nodes whose channels have a backlog, so that they get no more jobs for now.
+    pub(super) congested: BTreeSet<NodeId>,
+}
+
+/// The results of a step.
+#[derive(Default)]
+pub(super) struct Effects {
+    pub(super) messages: BTreeMap<NodeId, Vec<JobMessage>>,
+    pub(super) receipts: Vec<(Reply, std::result::Result<JobReceipt, JobError>)>,
+    /// When the next step is due at the latest, if that is before the next tick.
+    pub(super) wake_at: Option<Instant>,
+    /// Whether all connected holders have confirmed all changes.
+    pub(super) is_replicated: bool,
+    /// Whether all channels must restart, because the store has become another holder.
+    pub(super) restarts_channels: bool,
+}
+
+/// One step in progress. The modules of the scheduler each add their part to it.
+struct Step<'a> {
+    scheduler: &'a mut Scheduler,
+    tables: Tables<'a>,
+    /// This store.
+    me: Holder,
+    now: Instant,
+    unix_ms: u64,
+    sealer: &'a Sealer,
+    stats: &'a mut JobStats,
+    effects: &'a mut Effects,
+    must_commit: bool,
+}
+
+impl Scheduler {
+    /// A peer counts as gone once it has been absent for `hold`.
+    pub(super) fn new(store: &Store, config: JobsConfig, hold: Duration, now: Instant) -> Self {
+        Self {
+            node: store.summary.node.clone(),
+            config,
+            is_on_disk: store.is_on_disk,
+            peers: Peers::new(hold, now),
+            dispatcher: Dispatcher::default(),
+            intake: Intake::default(),
+            waiters: Waiters::default(),
+            repair: Repair::default(),
+            catching_up: CatchingUp::new(now),
+            running: BTreeMap::new(),
+            backoffs: BTreeSet::new(),
+            full_disk_bytes: None,
+            refused_copy: None,
+            is_loaded: false,
+            is_leaving: false,
+            commit_by: None,
+        }
+    }
+
+    /// Makes one step. After an error, the caller must drop the scheduler, the store and the
+    /// effects.
+    pub(super) fn step(
+        &mut self,
+        store: &mut Store,
+        inputs: &mut dyn Iterator<Item = Input>,
+        moment: &Moment,
+        (sealer, stats, effects): (&Sealer, &mut JobStats, &mut Effects),
+    ) -> Result<()> {
+        let me = Holder {
+            node: self.node.clone(),
+            store: store.summary.store,
+            is_on_disk: self.is_on_disk,
+        };
+        let step = Step {
+            scheduler: self,
+            tables: store.tables()?,
+            me,
+            now: moment.now,
+            unix_ms: moment.unix.as_millis() as u64,
+            sealer,
+            stats,
+            effects,
+            must_commit: false,
+        };
+        let must_commit = step.run(inputs, moment)?;
+        if must_commit || self.commit_by.is_some_and(|by| by <= moment.now) {
+            self.commit_by = None;
+            store.commit()?;
+        }
+        let summary = &store.summary;
+        stats.owned = summary.owned;
+        stats.copies = summary.all.jobs - summary.owned.total();
+        stats.bytes = summary.all.bytes;
+        stats.is_store_failing = self.full_disk_bytes.is_some();
+        Ok(())
+    }
+
+    /// Returns the submitters that still wait, for a scheduler that cannot go on.
+    pub(super) fn into_replies(self) -> Vec<Reply> {
+        self.intake.into_replies()
+    }
+}
+
+impl Step<'_> {
+    /// Returns whether the effects must wait for a commit.
+    fn run(mut self, inputs: &mut dyn Iterator<Item = Input>, moment: &Moment) -> Result<bool> {
+        if !std::mem::replace(&mut self.scheduler.is_loaded, true) {
+            self.load()?;
+            self.catch_up();
+        }
+        for input in inputs {
+            self.apply(input)?;
+        }
+        self.admit_submissions(moment.unix)?;
+        self.give_up_absent_workers()?;
+        self.repair_holders()?;
+        self.fire_timers()?;
+        self.dispatch(&moment.congested)?;
+        self.answer_submitters()?;
+        self.send_copies()?;
+        self.follow_catching_up();
+        self.greet_peers();
+        self.tables.close().map(|()| self.must_commit)
+    }
+
+    fn apply(&mut self, input: Input) -> Result<()> {
+        match input {
+            Input::Connected(node) => {
+                self.scheduler.dispatcher.remove_node(&node);
+                self.connect_peer(&node);
+                self.claim_attempts(&node);
+                self.seek_again(&node);
+            }
+            Input::Disconnected { node, has_left } => {
+                self.scheduler.dispatcher.remove_node(&node);
+                self.scheduler.peers.disconnect(&node, self.now);
+                self.scheduler.intake.stop_waiting_for(&node);
+                if has_left {
+                    self.give_up_workers_on(&node)?;
+                }
+            }
+            Input::Messages(node, messages) => {
+                for message in messages {
+                    match message {
+                        JobMessage::Report(report) => self.receive_report(&node, report)?,
+                        JobMessage::Replication(message) => self.replicate(&node, message)?,
+                        JobMessage::Query(number, query) => self.answer(&node, number, query)?,
+                        // The router gives these to the local workers and to the askers.
+                        JobMessage::Order(_) | JobMessage::Answer(..) => {}
+                    }
+                }
+            }
+            Input::Submit(submission) => self.scheduler.intake.add(*submission),
+            Input::Resumed => {
+                self.scheduler.catching_up.rejoin(self.now);
+                self.catch_up();
+            }
+            Input::Leaving => self.scheduler.is_leaving = true,
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, to: &NodeId, message: impl Into<JobMessage>) {
+        let messages = self.effects.messages.entry(to.clone()).or_default();
+        messages.push(message.into());
+    }
+
+    /// Asks for another step at this time or before.
+    fn wake_at(&mut self, at: Instant) {
+        let wake_at = self.effects.wake_at.get_or_insert(at);
+        *wake_at = at.min(*wake_at);
+    }
+}
+
+/// The most jobs that one part of a step takes on of its own accord, so that a step stays short.
+const BATCH_MAX: usize = 512;

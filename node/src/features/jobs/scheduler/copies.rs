@@ -1,0 +1,184 @@
+//! Receives the messages of other schedulers, and merges their records with those of this store.
+
+use tidings_identity::NodeId;
+use tracing::warn;
+
+use super::Step;
+use crate::features::jobs::info::JobState;
+use crate::features::jobs::protocol::{Copied, Greeting, JobCopy, Replication};
+use crate::features::jobs::record::{Content, HOLDERS_MAX, Holder, Record};
+use crate::features::jobs::store::Result;
+use crate::features::jobs::store::summary::Row;
+
+impl Step<'_> {
+    pub(super) fn connect_peer(&mut self, node: &NodeId) {
+        let peers = &mut self.scheduler.peers;
+        let was_gone = peers.is_gone(node, self.now);
+        let was_alone = peers.connected().all(|(node, _)| *node == self.me.node);
+        peers.connect(node, &self.me.node, self.now);
+        if *node == self.me.node {
+            return;
+        }
+        self.greet_peers();
+        if was_alone {
+            self.scheduler.catching_up.rejoin(self.now);
+        }
+        self.scheduler.catching_up.ask_again(node);
+        if was_gone {
+            self.send(node, Replication::WasGone);
+            self.catch_up();
+        }
+    }
+
+    /// Describes this store to each peer that does not have the present description.
+    pub(super) fn greet_peers(&mut self) {
+        let greeting = Greeting {
+            store: self.me.store,
+            commits: self.tables.summary.commits,
+            is_on_disk: self.me.is_on_disk,
+            takes_copies: self.takes_copies(),
+        };
+        for (node, peer) in self.scheduler.peers.connected_mut() {
+            let told = peer.greeted_with.replace(greeting);
+            if *node != self.me.node
+                && told.is_none_or(|told| told.takes_copies != greeting.takes_copies)
+            {
+                let messages = self.effects.messages.entry(node.clone()).or_default();
+                messages.push(Replication::Hello(Some(greeting)).into());
+            }
+        }
+    }
+
+    pub(super) fn replicate(&mut self, node: &NodeId, message: Replication) -> Result<()> {
+        let Some(peer) = self.scheduler.peers.get_mut(node) else {
+            return Ok(());
+        };
+        match (message, peer.holder(node)) {
+            (Replication::Hello(greeting), _) => {
+                peer.has_greeted = true;
+                peer.set_store(greeting, self.now);
+                let holder = peer.holder(node);
+                let shared = holder.and_then(|holder| self.tables.summary.holders.get(&holder));
+                if greeting
+                    .zip(shared)
+                    .is_some_and(|(now, then)| now.commits < then.commits)
+                {
+                    self.send(node, Replication::Outdated);
+                }
+                self.scheduler.intake.check_all_receipts();
+            }
+            (Replication::Outdated, _) => {
+                warn!(peer = %node, "the store of jobs is older than a peer knows it; repairing it");
+                self.tables.summary.become_another(&self.me.node);
+                self.must_commit = true;
+                self.effects.restarts_channels = true;
+            }
+            (Replication::WasGone, _) => self.catch_up(),
+            (Replication::CatchUp, _) => peer.awaits_catching_up = true,
+            (Replication::CaughtUp, _) => self.scheduler.catching_up.finish(node),
+            (Replication::Seek(id), _) => self.answer_seeker(node, id)?,
+            (Replication::Sought(id, found), _) => self.scheduler.intake.sought(node, id, found),
+            (Replication::Copied(id, copied), Some(holder)) => {
+                self.confirm_copy(&holder, id, copied)?
+            }
+            (Replication::Copy(copy), Some(holder)) => {
+                let (id, commits) = (copy.record.id, copy.commits);
+                let copied = self.store_copy(&holder, *copy)?;
+                if let Some(shared) = self.tables.summary.holders.get_mut(&holder) {
+                    shared.commits = commits;
+                }
+                self.send(node, Replication::Copied(id, copied));
+            }
+            // A node greets before it sends these.
+            (Replication::Copy(_) | Replication::Copied(..), None) => {}
+        }
+        Ok(())
+    }
+
+    fn store_copy(&mut self, from: &Holder, copy: JobCopy) -> Result<Copied> {
+        let JobCopy {
+            mut record,
+            content,
+            ..
+        } = copy;
+        let is_done = record.status.state == JobState::Done;
+        let content = content.filter(|content| is_done == matches!(content, Content::Result(_)));
+        if !record.is_bounded() || is_done && content.is_none() {
+            return Ok(Copied::NoRoom);
+        }
+        if let Some(old) = self.tables.row(record.id)? {
+            return self.merge(from, &old, record, content.filter(|_| is_done));
+        }
+        let Some(content) = content else {
+            return Ok(Copied::LacksContent);
+        };
+        if !self.has_room_for_copy(Row::bytes_with(&record, content.bytes()))? {
+            // The peer no longer counts on this node, so it has to hear when there is room again.
+            let peer = self.scheduler.peers.get_mut(&from.node);
+            if let Some(told) = peer.and_then(|peer| peer.greeted_with.as_mut()) {
+                told.takes_copies = false;
+            }
+            return Ok(Copied::NoRoom);
+        }
+        if let Content::Task(task) = &content {
+            self.sealer
+                .verify(&from.node, record.id, &mut record.spec, task);
+        }
+        let is_owned = record.status.owner == self.me;
+        let mut row = Row::new(record, is_owned);
+        self.tables.write_content(&mut row, content)?;
+        let row = self.save(None, row)?;
+        self.review(&row)?;
+        Ok(Copied::Stored)
+    }
+
+    /// Keeps the status that outranks the other, and the holders of both.
+    fn merge(
+        &mut self,
+        from: &Holder,
+        old: &Row,
+        theirs: Record,
+        result: Option<Content>,
+    ) -> Result<Copied> {
+        let id = theirs.id;
+        let (ours, theirs) = (&old.record.status, theirs.status);
+        let mut new = old.clone();
+        let is_outranked = theirs.outranks(ours);
+        // The other node took over without knowing of a later attempt here, which must not be wasted.
+        let takes_back = is_outranked && old.is_owned && ours.is_ahead_of(&theirs);
+        if takes_back {
+            new.record.status.term = theirs.term.saturating_add(1);
+        } else if is_outranked {
+            new.is_owned = theirs.owner == self.me;
+            new.record.status = theirs.clone();
+            if let Some(result) = result {
+                self.tables.write_content(&mut new, result)?;
+            }
+        }
+        let holders = &mut new.record.status.holders;
+        for holder in ours.holders.iter().chain(&theirs.holders) {
+            if holders.len() < HOLDERS_MAX && !holders.contains(holder) && !self.is_replaced(holder)
+            {
+                holders.push(holder.clone());
+            }
+        }
+        let status = &new.record.status;
+        if ours.outranks(&theirs) && status.holders.contains(from) {
+            self.owe(from, id, false)?;
+        }
+        if new == *old {
+            return Ok(Copied::Stored);
+        }
+        // The owner keeps all holders current, so it has to know them.
+        let knows_more = status.holders.len() > theirs.holders.len();
+        if !new.is_owned && knows_more && status.holders.contains(&status.owner) {
+            self.owe(&status.owner, id, false)?;
+        }
+        let row = match new.is_owned {
+            true => self.decide(Some(old), new)?,
+            false => self.save(Some(old), new)?,
+        };
+        self.review(&row)?;
+        Ok(Copied::Stored)
+    }
+}

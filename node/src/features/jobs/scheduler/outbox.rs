@@ -1,0 +1,194 @@
+//! Sends each change of a job to its other holders, until they have confirmed it.
+//!
+//! The store records which jobs are *owed* to which holder, so nothing is forgotten in a restart or
+//! an outage. Only the newest record of a job is sent, however often it has changed meanwhile.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tidings_identity::NodeId;
+
+use super::Step;
+use crate::features::jobs::id::JobId;
+use crate::features::jobs::info::JobState;
+use crate::features::jobs::protocol::{Copied, JobCopy, Replication};
+use crate::features::jobs::record::{Content, Holder};
+use crate::features::jobs::store::Result;
+
+/// The progress of sending to one connected holder.
+pub(super) struct Outbox {
+    /// Jobs that have changed since the channel started. They go before the backlog, so that a
+    /// submitter does not wait for it. Beyond [`FRESH_MAX`], jobs join the backlog.
+    fresh: BTreeSet<JobId>,
+    /// The id at which the search for other owed jobs goes on; none once it is complete.
+    backlog: Option<u128>,
+    /// The unconfirmed copies, up to a window of [`WINDOW_BYTES`].
+    sent: BTreeMap<JobId, Sent>,
+    sent_bytes: usize,
+}
+
+struct Sent {
+    bytes: usize,
+    has_content: bool,
+    /// Whether the job has changed since.
+    is_outdated: bool,
+}
+
+impl Default for Outbox {
+    fn default() -> Self {
+        Self {
+            fresh: BTreeSet::new(),
+            backlog: Some(0),
+            sent: BTreeMap::new(),
+            sent_bytes: 0,
+        }
+    }
+}
+
+impl Outbox {
+    /// Whether every change is on its way, or will follow a copy that is.
+    pub(super) fn has_sent_all(&self) -> bool {
+        self.fresh.is_empty() && self.backlog.is_none()
+    }
+
+    fn add(&mut self, id: JobId) {
+        if let Some(sent) = self.sent.get_mut(&id) {
+            sent.is_outdated = true;
+        } else if self.fresh.len() < FRESH_MAX {
+            self.fresh.insert(id);
+        } else {
+            self.backlog = Some(self.backlog.map_or(id.0, |next| next.min(id.0)));
+        }
+    }
+}
+
+impl Step<'_> {
+    /// Records that a holder has to hear of a job's present record.
+    pub(super) fn owe(&mut self, holder: &Holder, id: JobId, lacks_content: bool) -> Result<()> {
+        if holder.node == self.me.node {
+            return Ok(());
+        }
+        if lacks_content || self.tables.owed(holder.store, id)?.is_none() {
+            self.tables
+                .set_owed(holder.store, id, Some(lacks_content))?;
+        }
+        if let Some(outbox) = self.outbox(&holder.node, holder.store) {
+            outbox.add(id);
+        }
+        Ok(())
+    }
+
+    fn outbox(&mut self, node: &NodeId, store: u64) -> Option<&mut Outbox> {
+        let peer = self.scheduler.peers.get_mut(node)?;
+        (peer.store() == Some(store)).then_some(&mut peer.outbox)
+    }
+
+    pub(super) fn send_copies(&mut self) -> Result<()> {
+        let peers = self.scheduler.peers.connected();
+        let busy = peers.filter(|(_, peer)| !peer.outbox.has_sent_all());
+        let busy = busy.filter_map(|(node, peer)| Some((node.clone(), peer.store()?)));
+        for (node, store) in busy.collect::<Vec<_>>() {
+            while let Some(id) = self.next_to_send(&node, store)? {
+                self.send_copy(&node, store, id)?;
+            }
+        }
+        let mut peers = self.scheduler.peers.connected();
+        self.effects.is_replicated = peers.all(|(_, peer)| peer.outbox.sent.is_empty());
+        Ok(())
+    }
+
+    fn next_to_send(&mut self, node: &NodeId, store: u64) -> Result<Option<JobId>> {
+        let Some(peer) = self.scheduler.peers.get_mut(node) else {
+            return Ok(None);
+        };
+        let outbox = &mut peer.outbox;
+        if outbox.sent_bytes < WINDOW_BYTES
+            && let Some(id) = outbox.fresh.pop_first()
+        {
+            return Ok(Some(id));
+        }
+        // The backlog leaves most of the window to new jobs.
+        while let Some(from) = outbox
+            .backlog
+            .filter(|_| outbox.sent_bytes < WINDOW_BYTES / 4)
+        {
+            let next = self.tables.next_owed(store, from)?;
+            outbox.backlog = next.and_then(|id| id.0.checked_add(1));
+            if next.is_some_and(|id| !outbox.sent.contains_key(&id)) {
+                return Ok(next);
+            }
+        }
+        Ok(None)
+    }
+
+    fn send_copy(&mut self, node: &NodeId, store: u64, id: JobId) -> Result<()> {
+        let Some(lacks_content) = self.tables.owed(store, id)? else {
+            return Ok(());
+        };
+        let record = self.tables.indexed_row(id)?.record;
+        let has_content = lacks_content || record.status.state == JobState::Done;
+        let mut content = has_content.then(|| self.tables.content(id)).transpose()?;
+        if let Some(Content::Task(task)) = &mut content
+            && record.spec.is_from(&self.me.node)
+        {
+            task.seal = self.sealer.sign(id, &record.spec, task);
+        }
+        let sent = Sent {
+            bytes: content.as_ref().map_or(0, Content::bytes) + COPY_BYTES,
+            has_content,
+            is_outdated: false,
+        };
+        if let Some(outbox) = self.outbox(node, store) {
+            outbox.sent_bytes += sent.bytes;
+            outbox.sent.insert(id, sent);
+        }
+        let copy = JobCopy {
+            record,
+            content,
+            commits: self.tables.summary.commits,
+        };
+        self.send(node, Replication::Copy(Box::new(copy)));
+        Ok(())
+    }
+
+    /// Handles a holder's answer to a copy.
+    pub(super) fn confirm_copy(
+        &mut self,
+        holder: &Holder,
+        id: JobId,
+        copied: Copied,
+    ) -> Result<()> {
+        let Some(outbox) = self.outbox(&holder.node, holder.store) else {
+            return Ok(());
+        };
+        let Some(sent) = outbox.sent.remove(&id) else {
+            return Ok(());
+        };
+        outbox.sent_bytes -= sent.bytes;
+        if self.tables.owed(holder.store, id)?.is_none() {
+            return Ok(());
+        }
+        // If a crash undoes this, the copy is only sent again.
+        self.scheduler
+            .commit_by
+            .get_or_insert(self.now + COMMIT_DELAY);
+        self.scheduler.intake.check_receipt(id);
+        match copied {
+            Copied::Stored => {
+                self.tables.set_owed(holder.store, id, None)?;
+                match sent.is_outdated {
+                    true => self.owe(holder, id, false),
+                    false => Ok(()),
+                }
+            }
+            Copied::LacksContent if !sent.has_content => self.owe(holder, id, true),
+            Copied::LacksContent | Copied::NoRoom => self.replace_holder(holder, id),
+        }
+    }
+}
+
+const FRESH_MAX: usize = 65_536;
+const WINDOW_BYTES: usize = 4 << 20;
+/// The bytes that a copy counts for in the window, besides its content.
+const COPY_BYTES: usize = 1_024;
+const COMMIT_DELAY: Duration = Duration::from_secs(1);

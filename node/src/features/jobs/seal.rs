@@ -1,0 +1,91 @@
+//! Lets the verified sender of a job survive a takeover.
+//!
+//! No node may speak for another. So the submitter's node signs each task that it copies, and a node
+//! that gets the task from anybody else checks that signature.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use ring::digest::{SHA256, digest};
+use tidings_identity::{NodeId, Signature, VerifiedCertificate};
+use tidings_membership::Credentials;
+
+use super::id::JobId;
+use super::record::{Seal, Spec, Task};
+use crate::core::questions::{decode, encode};
+
+/// Signs and checks tasks with the node's current credentials. A node on its own has none.
+#[derive(Debug, Default)]
+pub(super) struct Sealer {
+    credentials: Mutex<Option<Credentials>>,
+    /// The chain that was checked last. A takeover brings many tasks with the same one.
+    checked: Mutex<Option<(Bytes, VerifiedCertificate)>>,
+}
+
+impl Sealer {
+    pub(super) fn renew(&self, credentials: Credentials) {
+        *self.credentials.lock() = Some(credentials);
+        *self.checked.lock() = None;
+    }
+
+    pub(super) fn sign(&self, id: JobId, spec: &Spec, task: &Task) -> Option<Seal> {
+        let credentials = self.credentials.lock().clone()?;
+        let signature = credentials.signer.sign(&statement(id, spec, task)).ok()?;
+        let chain = credentials.signer.chain().iter().map(AsRef::as_ref);
+        Some(Seal {
+            chain: encode(&chain.collect::<Vec<&[u8]>>()),
+            signed_s: (credentials.unix_time)().as_secs(),
+            scheme: signature.scheme,
+            signature: signature.bytes.into(),
+        })
+    }
+
+    /// Removes the submitter from a task that a peer has sent, unless the peer is the submitter's
+    /// node, or that node has signed the task.
+    pub(super) fn verify(&self, from: &NodeId, id: JobId, spec: &mut Spec, task: &Task) {
+        if !spec.is_from(from) && self.is_signed(id, spec, task) != Some(true) {
+            spec.submitter = None;
+        }
+    }
+
+    fn is_signed(&self, id: JobId, spec: &Spec, task: &Task) -> Option<bool> {
+        let seal = task.seal.as_ref()?;
+        let credentials = self.credentials.lock().clone()?;
+        let certificate = self.certificate(seal, &credentials)?;
+        let node = &certificate.subject().node;
+        let issued = certificate.validity().not_before();
+        let signature = Signature {
+            scheme: seal.scheme,
+            bytes: seal.signature.to_vec(),
+        };
+        Some(
+            spec.is_from(node)
+                && !credentials.revocations.is_revoked(node, issued)
+                && certificate.has_signed(&statement(id, spec, task), &signature),
+        )
+    }
+
+    /// Checks the certificate as of the time of the signature, because a job may outlive it.
+    fn certificate(&self, seal: &Seal, credentials: &Credentials) -> Option<VerifiedCertificate> {
+        let mut checked = self.checked.lock();
+        if checked
+            .as_ref()
+            .is_none_or(|(chain, _)| *chain != seal.chain)
+        {
+            let chain: Vec<Vec<u8>> = decode(&seal.chain)?;
+            let chain: Vec<_> = chain.into_iter().map(Into::into).collect();
+            let signed = Duration::from_secs(seal.signed_s);
+            let certificate = credentials.trust.check(&chain, signed).ok()?;
+            *checked = Some((seal.chain.clone(), certificate));
+        }
+        checked.as_ref().map(|(_, certificate)| certificate.clone())
+    }
+}
+
+/// Returns the bytes that are signed. Their first word keeps them apart from everything else that a
+/// node signs.
+fn statement(id: JobId, spec: &Spec, task: &Task) -> Bytes {
+    let payload = digest(&SHA256, &task.payload);
+    encode(&("tidings job", id, spec, &task.headers, payload.as_ref()))
+}

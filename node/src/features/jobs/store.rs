@@ -1,0 +1,152 @@
+//! The jobs that a node holds, in a redb database: a file in the data directory, or memory.
+//!
+//! The store always has one open transaction, so all changes since the last commit share one sync.
+//! It keeps its indexes and totals in step with the records, and makes no decisions. After any error
+//! it must be dropped and opened again.
+
+pub(crate) mod disk;
+mod keys;
+mod search;
+pub(super) mod summary;
+pub(super) mod tables;
+
+use std::io::{self, ErrorKind};
+
+use redb::backends::InMemoryBackend;
+use redb::{Builder, Database, ReadableTable, TableDefinition, WriteTransaction};
+use tidings_identity::NodeId;
+
+use self::disk::{Backend, Disk};
+use self::summary::Summary;
+use self::tables::Tables;
+use super::error::JobError;
+use crate::core::questions::{decode, encode};
+
+/// An open store.
+pub(super) struct Store {
+    /// None only after a commit has failed. It is dropped before the database.
+    transaction: Option<WriteTransaction>,
+    database: Database,
+    pub(super) summary: Summary,
+    pub(super) is_on_disk: bool,
+}
+
+/// Why the store cannot go on.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StoreError {
+    #[error(transparent)]
+    Database(Box<redb::Error>),
+    #[error(
+        "it is damaged; move it away, and other nodes take over the jobs that they have copies of"
+    )]
+    Damaged,
+    #[error("a later version has written it in format {0}; upgrade this node")]
+    Format(u8),
+}
+
+pub(super) type Result<T> = std::result::Result<T, StoreError>;
+
+impl Store {
+    /// Opens or creates the store of this node. It reads and checks the whole file.
+    pub(super) fn open(disk: Option<&dyn Disk>, node: &NodeId) -> Result<Self> {
+        let mut builder = Builder::new();
+        builder.set_check_integrity_on_open(true);
+        let database = match disk {
+            Some(disk) => builder
+                .set_cache_size(CACHE_BYTES)
+                .create_with_backend(Backend(disk.open(FILE)?))?,
+            None => builder
+                .set_cache_size(CACHE_BYTES / 4)
+                .create_with_backend(InMemoryBackend::new())?,
+        };
+        let transaction = database.begin_write()?;
+        let mut summary = match transaction.open_table(SUMMARY)?.get(())? {
+            None => Summary::new(node),
+            Some(stored) => match stored.value() {
+                [FORMAT, summary @ ..] => decode(summary).ok_or(StoreError::Damaged)?,
+                [format, ..] => return Err(StoreError::Format(*format)),
+                [] => return Err(StoreError::Damaged),
+            },
+        };
+        // The directory may be a copy, and two nodes must not pass for the same holder.
+        if summary.node != *node {
+            summary.become_another(node);
+        }
+        let mut store = Self {
+            transaction: Some(transaction),
+            database,
+            summary,
+            is_on_disk: disk.is_some(),
+        };
+        store.commit()?;
+        Ok(store)
+    }
+
+    /// Opens the tables. The caller must [close](Tables::close) them before it commits.
+    pub(super) fn tables(&mut self) -> Result<Tables<'_>> {
+        let transaction = self.transaction.as_ref().ok_or(StoreError::Damaged)?;
+        Tables::open(transaction, &mut self.summary)
+    }
+
+    /// Returns once the disk has all changes.
+    pub(super) fn commit(&mut self) -> Result<()> {
+        let transaction = self.transaction.take().ok_or(StoreError::Damaged)?;
+        self.summary.commits += 1;
+        let summary = encode(&(FORMAT, &self.summary));
+        transaction.open_table(SUMMARY)?.insert((), &*summary)?;
+        transaction.commit()?;
+        self.transaction = Some(self.database.begin_write()?);
+        Ok(())
+    }
+}
+
+impl StoreError {
+    pub(super) fn is_disk_full(&self) -> bool {
+        self.is_io(&[ErrorKind::StorageFull, ErrorKind::QuotaExceeded])
+    }
+
+    /// Whether an earlier run of the node still has the file open.
+    pub(super) fn is_locked(&self) -> bool {
+        self.is_io(&[ErrorKind::WouldBlock])
+    }
+
+    fn is_io(&self, kinds: &[ErrorKind]) -> bool {
+        let Self::Database(error) = self else {
+            return false;
+        };
+        matches!(&**error, redb::Error::Io(error) if kinds.contains(&error.kind()))
+    }
+
+    pub(super) fn for_users(&self) -> JobError {
+        match self.is_disk_full() {
+            true => JobError::DiskFull,
+            false => JobError::Store(self.to_string()),
+        }
+    }
+}
+
+macro_rules! store_error_from {
+    ($($source:ty),*) => {$(
+        impl From<$source> for StoreError {
+            fn from(error: $source) -> Self {
+                Self::Database(Box::new(error.into()))
+            }
+        }
+    )*};
+}
+
+store_error_from!(
+    io::Error,
+    redb::CommitError,
+    redb::DatabaseError,
+    redb::StorageError,
+    redb::TableError,
+    redb::TransactionError
+);
+
+/// The name of the file in the data directory.
+pub(super) const FILE: &str = "jobs.redb";
+/// One row: the format, followed by the [`Summary`].
+const SUMMARY: TableDefinition<'_, (), &[u8]> = TableDefinition::new("summary");
+const FORMAT: u8 = 1;
+const CACHE_BYTES: usize = 32 << 20;

@@ -1,0 +1,89 @@
+//! Lists jobs and topics. Each search looks at a bounded number of keys, and says where it stopped.
+
+use std::ops::Bound;
+
+use redb::ReadableTable;
+use tidings_identity::NodeId;
+use tidings_membership::{Pattern, Scope, Topic};
+
+use super::summary::Row;
+use super::tables::{Tables, read};
+use super::{Result, StoreError, keys};
+use crate::features::jobs::info::JobState;
+use crate::features::jobs::protocol::{Listing, PAGE_MAX, TopicRow};
+
+impl Tables<'_> {
+    /// Returns a page of jobs, and the last key that it has looked at unless there are no more.
+    pub(crate) fn list(&self, listing: &Listing) -> Result<(Vec<Row>, Option<Vec<u8>>)> {
+        let pattern = listing.pattern.as_ref();
+        let mut rows = Vec::new();
+        let mut steps = 0;
+        let states = JobState::ALL.into_iter();
+        for state in states.filter(|state| listing.state.is_none_or(|only| only == *state)) {
+            let with_state = |key: Vec<u8>| [vec![state as u8], key].concat();
+            let prefix = with_state(keys::matching(&listing.scope, pattern));
+            let mut after = listing.after.clone().max(prefix.clone());
+            while let Some(key) = self.list_key_after(&after)?
+                && key.starts_with(&prefix)
+            {
+                let (scope, topic, rest) = keys::parse(&key[1..]).ok_or(StoreError::Damaged)?;
+                if pattern.is_none_or(|pattern| pattern.matches(&topic)) {
+                    let (_, id) = keys::place(rest).ok_or(StoreError::Damaged)?;
+                    rows.push(self.indexed_row(id)?);
+                    after = key;
+                } else {
+                    after = with_state(keys::after_topic(&scope, &topic));
+                }
+                steps += 1;
+                if rows.len() >= listing.limit.min(PAGE_MAX) || steps >= STEPS_MAX {
+                    return Ok((rows, Some(after)));
+                }
+            }
+        }
+        Ok((rows, None))
+    }
+
+    fn list_key_after(&self, after: &[u8]) -> Result<Option<Vec<u8>>> {
+        let mut keys = self
+            .list
+            .range((Bound::Excluded(after), Bound::Unbounded))?;
+        Ok(keys
+            .next()
+            .transpose()?
+            .map(|(key, _)| key.value().to_vec()))
+    }
+
+    /// Returns the counts of the matching topics, and the first topic that is left out, if any.
+    pub(crate) fn topics(
+        &mut self,
+        scope: &Scope,
+        pattern: Option<&Pattern>,
+    ) -> Result<(Vec<TopicRow>, Option<Topic>)> {
+        self.write_counts()?;
+        let prefix = keys::matching(scope, pattern);
+        let mut rows = Vec::new();
+        for (steps, entry) in self.counts.range(&*prefix..)?.enumerate() {
+            let (key, counts) = entry?;
+            if !key.value().starts_with(&prefix) {
+                break;
+            }
+            let (_, topic, owner) = keys::parse(key.value()).ok_or(StoreError::Damaged)?;
+            if rows.len() >= 2 * PAGE_MAX || steps >= STEPS_MAX {
+                return Ok((rows, Some(topic)));
+            }
+            if pattern.is_none_or(|pattern| pattern.matches(&topic)) {
+                let owner = NodeId::parse(&String::from_utf8_lossy(owner));
+                rows.push(TopicRow {
+                    topic,
+                    owner: owner.map_err(|_| StoreError::Damaged)?,
+                    counts: read(counts.value())?,
+                    workers: 0,
+                });
+            }
+        }
+        Ok((rows, None))
+    }
+}
+
+/// A search of this many keys takes some milliseconds.
+const STEPS_MAX: usize = 5_000;

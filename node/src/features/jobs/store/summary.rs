@@ -1,0 +1,136 @@
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use tidings_identity::NodeId;
+
+use crate::features::jobs::info::JobCounts;
+use crate::features::jobs::record::{Holder, Record};
+
+/// A record, with the facts about it that concern only this store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Row {
+    pub(crate) record: Record,
+    /// Whether this node hands the job to workers.
+    pub(crate) is_owned: bool,
+    /// When the scheduler has to look at the job again, in milliseconds since the Unix epoch.
+    pub(crate) due_ms: u64,
+    /// The bytes that the job counts for in the limits.
+    pub(super) bytes: u64,
+    /// The fingerprint of the certificates in the seal of its task.
+    pub(super) chain: Option<u128>,
+}
+
+/// The identity and the totals of a store. It is written with every commit, so that a start need not
+/// count the jobs.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Summary {
+    pub(crate) node: NodeId,
+    pub(crate) store: u64,
+    pub(crate) commits: u64,
+    /// The [order](crate::features::jobs::record::Status::order) of the last submission.
+    pub(crate) last_order: u64,
+    /// Whether some jobs may have fewer copies than they should.
+    pub(crate) lacks_copies: bool,
+    pub(crate) owned: JobCounts,
+    pub(crate) all: Load,
+    /// The jobs that have not ended, and so cannot be evicted.
+    pub(crate) open: Load,
+    /// Every holder that a record names, including this store.
+    pub(crate) holders: BTreeMap<Holder, Shared>,
+    /// The number of tasks whose seals have each chain of certificates.
+    pub(super) chains: BTreeMap<u128, u64>,
+}
+
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Load {
+    pub(crate) jobs: u64,
+    pub(crate) bytes: u64,
+}
+
+/// The jobs that this store shares with a holder.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Shared {
+    jobs: u64,
+    /// Those of them that this node owns, and that have not ended.
+    pub(crate) open_and_owned: u64,
+    /// The commits that the holder's store had when it last sent a copy.
+    pub(crate) commits: u64,
+}
+
+impl Row {
+    pub(crate) fn new(record: Record, is_owned: bool) -> Self {
+        Self {
+            record,
+            is_owned,
+            due_ms: 0,
+            bytes: 0,
+            chain: None,
+        }
+    }
+
+    /// Returns the bytes that a job with so large a content counts for. Indexes repeat its topic.
+    pub(crate) fn bytes_with(record: &Record, content_bytes: usize) -> u64 {
+        (content_bytes + 4 * record.spec.topic.as_str().len() + 480) as u64
+    }
+}
+
+impl Summary {
+    pub(super) fn new(node: &NodeId) -> Self {
+        Self {
+            node: node.clone(),
+            store: rand::random(),
+            commits: 0,
+            last_order: 0,
+            lacks_copies: false,
+            owned: JobCounts::default(),
+            all: Load::default(),
+            open: Load::default(),
+            holders: BTreeMap::new(),
+            chains: BTreeMap::new(),
+        }
+    }
+
+    /// Makes this store a new holder. Everybody, including this node, then treats the former one as
+    /// gone, and repairs the jobs that it held.
+    pub(crate) fn become_another(&mut self, node: &NodeId) {
+        self.node = node.clone();
+        self.store = rand::random();
+    }
+
+    /// Adds a row to the totals if `sign` is 1, and subtracts it if it is -1.
+    pub(super) fn count(&mut self, row: &Row, sign: i64) {
+        let status = &row.record.status;
+        let is_open = !status.state.has_ended();
+        self.all.count(row, sign);
+        if is_open {
+            self.open.count(row, sign);
+        }
+        if row.is_owned {
+            self.owned.add(status.state, sign);
+        }
+        for holder in &status.holders {
+            let shared = self.holders.entry(holder.clone()).or_default();
+            add(&mut shared.jobs, sign);
+            if is_open && row.is_owned {
+                add(&mut shared.open_and_owned, sign);
+            }
+            if shared.jobs == 0 {
+                self.holders.remove(holder);
+            }
+        }
+        if let Some(chain) = row.chain {
+            add(self.chains.entry(chain).or_default(), sign);
+        }
+    }
+}
+
+impl Load {
+    fn count(&mut self, row: &Row, sign: i64) {
+        add(&mut self.jobs, sign);
+        add(&mut self.bytes, sign * row.bytes as i64);
+    }
+}
+
+fn add(total: &mut u64, change: i64) {
+    *total = total.saturating_add_signed(change);
+}

@@ -1,0 +1,234 @@
+//! The handles through which an agent works on jobs.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::SetOnce;
+
+use super::error::JobError;
+use super::id::JobId;
+use super::info::StopReason;
+use super::local_workers::{Ticket, WorkerSignal};
+use super::protocol::{Outcome, WorkerNumber, WorkerProfile};
+use super::record::shorten;
+use super::router::Router;
+use crate::core::access::grant::Grant;
+use crate::core::message::Message;
+
+/// The session of a worker.
+pub(crate) trait WorkerSession: std::fmt::Debug + Send + Sync {
+    /// Returns a number that no other session of the node has.
+    fn number(&self) -> u64;
+    fn grant(&self) -> Option<Arc<Grant>>;
+    fn result_bytes_max(&self) -> usize;
+    /// Records the span of a delivery, if the message is traced.
+    fn trace_delivery(&self, message: Message) -> Message;
+}
+
+/// Takes the jobs of the topics that match a pattern, and never has more of them than its slots. See
+/// [`Session::work`](crate::Session::work).
+///
+/// Dropping the worker stops new jobs. The [`Job`]s that it has returned stay valid for as long as
+/// the session lives.
+#[derive(Debug)]
+pub struct Worker {
+    router: Arc<Router>,
+    session: Arc<dyn WorkerSession>,
+    number: WorkerNumber,
+    signal: Arc<WorkerSignal>,
+}
+
+/// One attempt at a job. It takes a slot of its worker until it is answered or dropped.
+///
+/// Dropping it without an answer fails the attempt, and the job goes to another worker at once. The
+/// node keeps an answer until the job's owner has stored it, so the session may end right after it.
+#[derive(Debug)]
+pub struct Job {
+    router: Arc<Router>,
+    /// None once the attempt is answered.
+    ticket: Option<Ticket>,
+    id: JobId,
+    attempt: u32,
+    message: Message,
+    stop: Arc<SetOnce<StopReason>>,
+    result_bytes_max: usize,
+}
+
+impl Worker {
+    pub(crate) fn open(
+        router: &Arc<Router>,
+        session: Arc<dyn WorkerSession>,
+        profile: WorkerProfile,
+    ) -> Result<Self, JobError> {
+        if !(1..=SLOTS_MAX).contains(&profile.slots) {
+            return Err(JobError::Invalid("a worker has 1 to 4,096 slots"));
+        }
+        router.begin_use();
+        let (number, signal) =
+            router.workers(|workers, _| workers.add(profile, session.number(), session.grant()))?;
+        Ok(Self {
+            router: Arc::clone(router),
+            session,
+            number,
+            signal,
+        })
+    }
+
+    /// Waits for the next job. Cancelling the call loses nothing.
+    ///
+    /// # Errors
+    /// When the session has ended, or its permissions no longer allow the pattern. The worker gets no
+    /// more jobs then.
+    pub async fn next(&mut self) -> Result<Job, JobError> {
+        loop {
+            if let Some(job) = self.try_next() {
+                return Ok(job);
+            }
+            tokio::select! {
+                biased;
+                () = self.signal.changed.notified() => {}
+                error = self.signal.end.wait() => return Err(error.clone()),
+            }
+        }
+    }
+
+    /// Returns the next job if it has arrived already.
+    pub fn try_next(&mut self) -> Option<Job> {
+        let taken = self
+            .router
+            .workers(|workers, now| workers.take(self.number, now))?;
+        Some(Job {
+            router: Arc::clone(&self.router),
+            ticket: Some(taken.ticket),
+            id: taken.id,
+            attempt: taken.attempt,
+            message: self.session.trace_delivery(taken.message),
+            stop: taken.stop,
+            result_bytes_max: self.session.result_bytes_max(),
+        })
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        self.router
+            .workers(|workers, now| workers.remove(self.number, JobError::Ended, now));
+    }
+}
+
+impl Job {
+    /// The id of the job, which is the same in every attempt.
+    pub fn id(&self) -> JobId {
+        self.id
+    }
+
+    /// The number of this delivery, from 1. With a greater one, a worker may have begun the job before.
+    pub fn attempt(&self) -> u32 {
+        self.attempt
+    }
+
+    /// The topic, headers, payload and [sender](Message::sender) of the job.
+    pub fn message(&self) -> &Message {
+        &self.message
+    }
+
+    /// Reports that the work goes on, which extends the job's
+    /// [deadline](crate::jobs::JobOptions::deadline). The first 2 KiB of the text show in its
+    /// [description](crate::jobs::JobInfo::progress).
+    ///
+    /// # Errors
+    /// When the attempt has been [stopped](Self::stopped).
+    pub fn progress(&self, text: &str) -> Result<(), JobError> {
+        match (self.stop.get(), self.ticket) {
+            (Some(reason), _) => return Err(JobError::Stopped(*reason)),
+            (None, Some(ticket)) => self
+                .router
+                .workers(|workers, now| workers.progress(ticket, text, now)),
+            (None, None) => {}
+        }
+        Ok(())
+    }
+
+    /// Returns a future that ends when the job is taken away from this worker, for example because it
+    /// is cancelled. Stop the work then, and drop the job to free its slot. The future never ends for
+    /// an attempt that is answered in time.
+    pub fn stopped(&self) -> impl Future<Output = StopReason> + Send + use<> {
+        let stop = Arc::clone(&self.stop);
+        async move { *stop.wait().await }
+    }
+
+    /// Finishes the job with this result.
+    ///
+    /// # Errors
+    /// When the attempt has been [stopped](Self::stopped), or the result is larger than a payload may
+    /// be. In the second case the job has failed.
+    pub fn done(self, result: impl Into<Bytes>) -> Result<(), JobError> {
+        let result = result.into();
+        let (bytes, max) = (result.len(), self.result_bytes_max);
+        if bytes > max {
+            let error = JobError::ResultTooLarge { bytes, max };
+            return self.reject(&error.to_string()).and(Err(error));
+        }
+        self.answer(Outcome::Done(result))
+    }
+
+    /// Fails this attempt. The job is retried after its backoff, unless it has used up its attempts.
+    /// The first 2 KiB of the error stay with it.
+    ///
+    /// # Errors
+    /// When the attempt has been [stopped](Self::stopped).
+    pub fn fail(self, error: &str) -> Result<(), JobError> {
+        self.answer(Outcome::Failed(shorten(error)))
+    }
+
+    /// Fails the job without a retry, because another attempt would fail too.
+    ///
+    /// # Errors
+    /// When the attempt has been [stopped](Self::stopped).
+    pub fn reject(self, error: &str) -> Result<(), JobError> {
+        self.answer(Outcome::Rejected(shorten(error)))
+    }
+
+    /// Gives the job back, for example because the agent is shutting down. This is not a failure.
+    /// Drop the [`Worker`] first, or it may get the job again at once.
+    ///
+    /// # Errors
+    /// When the attempt has been [stopped](Self::stopped).
+    pub fn release(self) -> Result<(), JobError> {
+        self.answer(Outcome::Released)
+    }
+
+    fn answer(mut self, outcome: Outcome) -> Result<(), JobError> {
+        self.finish(outcome)
+    }
+
+    fn finish(&mut self, outcome: Outcome) -> Result<(), JobError> {
+        let Some(ticket) = self.ticket.take() else {
+            return Ok(());
+        };
+        let finished = self
+            .router
+            .workers(|workers, now| workers.finish(ticket, outcome, now));
+        finished.map_err(JobError::Stopped)
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        let _ = self.finish(Outcome::Abandoned);
+    }
+}
+
+impl Router {
+    /// Ends the workers of a session, and gives their jobs to others.
+    pub(crate) fn end_session(&self, session: u64) {
+        self.workers(|workers, now| workers.end_session(Some(session), now));
+    }
+
+    /// Ends the workers of a session that its changed permissions no longer allow.
+    pub(crate) fn review_session(&self, session: u64, grant: &Grant) {
+        self.workers(|workers, now| workers.review_session(session, grant, now));
+    }
+}
+
+const SLOTS_MAX: usize = 4_096;

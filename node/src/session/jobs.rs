@@ -1,0 +1,242 @@
+//! The jobs that a session submits, works on and looks at.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use tidings_membership::{Pattern, Scope, Topic};
+
+use super::{Session, SessionState};
+use crate::core::access::grant::Grant;
+use crate::core::access::permissions::Denied;
+use crate::core::message::Message;
+use crate::core::message::sender::Sender;
+use crate::features::jobs::error::JobError;
+use crate::features::jobs::id::JobId;
+use crate::features::jobs::info::{JobFilter, JobInfo, JobPage, JobReceipt, JobTopics};
+use crate::features::jobs::options::JobOptions;
+use crate::features::jobs::protocol::{Query, WorkerProfile};
+use crate::features::jobs::queries::Sight;
+use crate::features::jobs::router::Router;
+use crate::features::jobs::worker::{Worker, WorkerSession};
+
+/// Looks at the jobs in a session's scope, on whichever node they are, and cancels or retries them.
+/// It is cheap to clone, and does not keep the session open.
+///
+/// A session sees the jobs that its identity has submitted, and those of the topics that it may
+/// subscribe to. It may change the former, and the latter if it may also publish on their topic.
+#[derive(Debug, Clone)]
+pub struct Jobs(Arc<SessionState>);
+
+impl Session {
+    /// Submits a job: a message that is stored until one [worker](Self::work) has finished it.
+    /// Subscribers of its topic do not get it.
+    ///
+    /// The job is on its way when this returns, so a session's jobs keep the order of the calls. The
+    /// future ends once the job is stored, and dropping it withdraws nothing. Submit many jobs before
+    /// awaiting their receipts, and they share their syncs.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// use tidings::jobs::JobOptions;
+    /// use tidings::{Config, Message, Node, SessionOptions};
+    ///
+    /// let node = Node::start(Config::default(), None).await?;
+    /// let (session, _inbox) = node.session(SessionOptions::default())?;
+    /// let message = Message::new("render.video".parse()?, "scene 7");
+    /// let receipt = session.submit(message, &JobOptions::default()).await?;
+    ///
+    /// // Later, and on any node of the cluster.
+    /// let mut worker = session.work(&"render.*".parse()?, 1)?;
+    /// let job = worker.next().await?;
+    /// assert_eq!(job.message().payload, "scene 7");
+    /// job.done("scene-7.mp4")?;
+    ///
+    /// let finished = session.jobs().wait(receipt.id).await?;
+    /// assert_eq!(finished.result.as_deref(), Some(&b"scene-7.mp4"[..]));
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// When the job breaks a rule for messages, or the node has no room for it. If the store fails or
+    /// the node stops while the job waits for its copy, the job may run although the call has failed.
+    /// A [key](JobOptions::key) makes it safe to submit it again.
+    pub fn submit(
+        &self,
+        message: Message,
+        options: &JobOptions,
+    ) -> impl Future<Output = Result<JobReceipt, JobError>> + Send + use<> {
+        let receipt = self.state.submit(message, options);
+        async move { receipt?.await.unwrap_or(Err(JobError::Ended)) }
+    }
+
+    /// Starts a worker that takes the jobs of the matching topics, up to `slots` at a time.
+    ///
+    /// A job stays with the worker for as long as the session lives, and goes to another at once when
+    /// it ends. With one slot, the worker gets the jobs of each submitter in order, except that a job
+    /// in its backoff lets later ones pass.
+    ///
+    /// # Errors
+    /// When the session has ended, may not subscribe to the pattern, or has 256 workers. Also when
+    /// `slots` is 0 or more than 4,096.
+    pub fn work(&self, pattern: &Pattern, slots: usize) -> Result<Worker, JobError> {
+        let state = &self.state;
+        state.has_worked.store(true, SeqCst);
+        let profile = WorkerProfile {
+            scope: state.routes.scope.clone(),
+            pattern: pattern.clone(),
+            slots,
+            agent: state.agent.clone(),
+        };
+        let check = || match &state.grant {
+            _ if state.has_ended() => Err(JobError::Ended),
+            Some(grant) => Ok(grant.subscribe(pattern, None)?),
+            None => Ok(()),
+        };
+        check()?;
+        let worker = Worker::open(state.router(), Arc::<SessionState>::clone(state), profile)?;
+        // If the session has ended or lost its permission meanwhile, nobody else ends this worker.
+        check().map(|()| worker)
+    }
+
+    /// Returns the handle for looking at jobs.
+    pub fn jobs(&self) -> Jobs {
+        Jobs(Arc::clone(&self.state))
+    }
+}
+
+impl Jobs {
+    /// Describes a job, with its payload or its result.
+    ///
+    /// # Errors
+    /// When no node that answers knows the job, or the session may not see it.
+    pub async fn get(&self, id: JobId) -> Result<JobInfo, JobError> {
+        let found = self.while_open(self.0.router().find(&*self.0, id)).await?;
+        Ok(found.1)
+    }
+
+    /// Waits until a job has [ended](crate::jobs::JobState::has_ended), and describes it. The wait
+    /// goes on through restarts and takeovers.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get). Also when all nodes that store the job are down for two minutes.
+    pub async fn wait(&self, id: JobId) -> Result<JobInfo, JobError> {
+        self.while_open(self.0.router().wait(&*self.0, id)).await
+    }
+
+    /// Returns a page of jobs.
+    ///
+    /// # Errors
+    /// When the session has ended, or `filter.after` is not from an earlier page.
+    pub async fn list(&self, filter: JobFilter) -> Result<JobPage, JobError> {
+        self.while_open(self.0.router().list(&*self.0, filter))
+            .await
+    }
+
+    /// Counts the jobs of each matching topic on which the session may publish or subscribe.
+    ///
+    /// # Errors
+    /// When the session has ended.
+    pub async fn topics(&self, pattern: Option<Pattern>) -> Result<JobTopics, JobError> {
+        let topics = async { Ok(self.0.router().topics(&*self.0, pattern).await) };
+        self.while_open(topics).await
+    }
+
+    /// Cancels a job. A worker that has it is [told to stop](crate::jobs::Job::stopped).
+    ///
+    /// # Errors
+    /// As [`get`](Self::get). Also when the job is done, or the session may not change it.
+    pub async fn cancel(&self, id: JobId) -> Result<JobInfo, JobError> {
+        self.while_open(self.change(id, Query::Cancel(id))).await
+    }
+
+    /// Lets a job that has failed, expired or was cancelled wait for a worker again, with as many
+    /// attempts as at first.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get). Also when the job is in another state, or the session may not change it.
+    pub async fn retry(&self, id: JobId) -> Result<JobInfo, JobError> {
+        self.while_open(self.change(id, Query::Retry(id))).await
+    }
+
+    async fn change(&self, id: JobId, query: Query) -> Result<JobInfo, JobError> {
+        let (state, router) = (&*self.0, self.0.router());
+        let (node, job) = router.find(state, id).await?;
+        let is_withdrawal =
+            matches!(query, Query::Cancel(_)) && state.is_submitter(job.sender.as_ref());
+        if let Some(grant) = state.grant.as_ref().filter(|_| !is_withdrawal) {
+            grant
+                .publish_all(&Pattern::from(&job.topic))
+                .map_err(|_| Denied::Publish)?;
+        }
+        router.change_job(state, &node, id, query).await
+    }
+
+    /// Runs a query, and discards its answer if the session has ended meanwhile.
+    async fn while_open<T>(
+        &self,
+        query: impl Future<Output = Result<T, JobError>>,
+    ) -> Result<T, JobError> {
+        if self.0.has_ended() {
+            return Err(JobError::Ended);
+        }
+        let answer = self.0.node.leaving.run_until_cancelled(query).await;
+        answer
+            .filter(|_| !self.0.has_ended())
+            .unwrap_or(Err(JobError::Ended))
+    }
+}
+
+impl SessionState {
+    fn router(&self) -> &Arc<Router> {
+        &self.node.features.jobs
+    }
+
+    fn is_submitter(&self, sender: Option<&Sender>) -> bool {
+        sender.is_some_and(|sender| sender.identity == self.sender.load().identity)
+    }
+}
+
+impl Sight for SessionState {
+    fn scope(&self) -> &Scope {
+        &self.routes.scope
+    }
+
+    fn sees(&self, topic: &Topic, sender: Option<&Sender>) -> bool {
+        let may_receive = |grant: &Arc<Grant>| grant.subscribes(&Pattern::from(topic), None);
+        self.grant.as_ref().is_none_or(may_receive) || self.is_submitter(sender)
+    }
+
+    fn counts(&self, topic: &Topic) -> bool {
+        self.sees(topic, None)
+            || self
+                .grant
+                .as_ref()
+                .is_some_and(|grant| grant.publishes(topic))
+    }
+}
+
+impl WorkerSession for SessionState {
+    fn number(&self) -> u64 {
+        self.id.number()
+    }
+
+    fn grant(&self) -> Option<Arc<Grant>> {
+        self.grant.clone()
+    }
+
+    fn result_bytes_max(&self) -> usize {
+        self.payload_bytes_max()
+    }
+
+    fn trace_delivery(&self, mut message: Message) -> Message {
+        let Some(tracer) = self.node.features.tracer.get() else {
+            return message;
+        };
+        message.set_traced_at(self.node.clock.unix());
+        let mut message = Arc::new(message);
+        tracer.record_delivery(&self.routes.scope, &mut message, self.node.next_member());
+        Arc::unwrap_or_clone(message)
+    }
+}
