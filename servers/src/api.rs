@@ -3,6 +3,7 @@
 //! They only convert the library's types. They decide nothing, and no permission is checked here.
 
 mod explain;
+mod jobs;
 mod nodes;
 mod overview;
 mod publish;
@@ -13,6 +14,10 @@ use serde::{Deserialize, Serialize};
 
 pub use explain::{
     DifferenceAnswer, ExplainAnswer, NodeExplanation, ObservedMembers, PeerView, ViewComparison,
+};
+pub use jobs::{
+    JobAnswer, JobBytes, JobErrorAnswer, JobPageAnswer, JobReceiptAnswer, JobSender,
+    JobTopicAnswer, JobTopicsAnswer,
 };
 pub use nodes::{DrainAnswer, LinkAnswer, MissingLinkAnswer, NodeAnswer, ReadyAnswer};
 pub use overview::{LinkOverview, NodeMetrics, NodeOverview, NodeState, OverviewAnswer, TopicRate};

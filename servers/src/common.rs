@@ -7,6 +7,7 @@
 pub(crate) mod assured_options;
 pub(crate) mod audience;
 pub(crate) mod caller;
+pub(crate) mod job_options;
 pub(crate) mod long_answers;
 pub(crate) mod long_requests;
 pub(crate) mod mailbox_bounds;

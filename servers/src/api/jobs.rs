@@ -1,0 +1,262 @@
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tidings::jobs::{JobError, JobId, JobInfo, JobPage, JobReceipt, JobState, JobTopics};
+use tidings::{AgentName, NodeId, Sender, Topic};
+
+/// The confirmation that a job is stored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobReceiptAnswer {
+    /// The job.
+    pub id: JobId,
+    /// The number of nodes that store it.
+    pub copies: usize,
+    /// The number of those nodes that have it on a disk.
+    pub copies_on_disk: usize,
+    /// Whether no node has it on a disk.
+    pub memory_only: bool,
+    /// Whether a job with the same key was stored before.
+    pub duplicate: bool,
+}
+
+/// A job. Times are milliseconds since the Unix epoch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobAnswer {
+    /// Its id.
+    pub id: JobId,
+    /// Its topic.
+    pub topic: Topic,
+    /// Its state.
+    pub state: JobState,
+    /// The number of its latest delivery; 0 before the first one.
+    pub attempt: u32,
+    /// Its submitter.
+    pub sender: JobSender,
+    /// The node that hands it to workers.
+    pub owner: NodeId,
+    /// The nodes that store it, including the owner.
+    pub holders: Vec<NodeId>,
+    /// The node of the worker that has it, or had it last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker_node: Option<NodeId>,
+    /// The name of that worker's agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker: Option<AgentName>,
+    /// When it was submitted.
+    pub submitted_ms: u64,
+    /// When its state last changed.
+    pub changed_ms: u64,
+    /// When it expires, if it is waiting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_ms: Option<u64>,
+    /// The last progress report of the running attempt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<String>,
+    /// The error of the last attempt that failed. An answer with `error` is a refusal instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_error: Option<String>,
+    /// Its headers, as names and values. They come with the payload.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub headers: Vec<(String, String)>,
+    /// Its payload, unless it is done or in a list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub payload: Option<JobBytes>,
+    /// Its result, if it is done and not in a list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<JobBytes>,
+}
+
+/// The submitter of a job, as its node vouches for it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobSender {
+    /// The identity that the submitter has proved, or `unverified`.
+    pub identity: String,
+    /// The role of that identity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<String>,
+    /// The name that the submitter gave itself. It proves nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agent: Option<AgentName>,
+    /// The submitter's node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeId>,
+}
+
+/// A payload or a result.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum JobBytes {
+    /// Bytes that are UTF-8.
+    Text(String),
+    /// Any other bytes.
+    Binary {
+        /// The bytes in base64.
+        base64: String,
+    },
+}
+
+/// A page of jobs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobPageAnswer {
+    /// The jobs, sorted by state, then by topic, and then in the order of submission.
+    pub jobs: Vec<JobAnswer>,
+    /// The `after` of the next page; none if this is the last one.
+    pub next: Option<String>,
+    /// Live nodes that have not answered.
+    pub unanswered: Vec<NodeId>,
+}
+
+/// The topics that have jobs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobTopicsAnswer {
+    /// Up to 1,000 topics, sorted by name.
+    pub topics: Vec<JobTopicAnswer>,
+    /// Whether there may be more.
+    pub truncated: bool,
+    /// Live nodes that have not answered.
+    pub unanswered: Vec<NodeId>,
+}
+
+/// The number of workers for a topic, and of its jobs in each state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the fields are named after the states")]
+pub struct JobTopicAnswer {
+    pub topic: Topic,
+    pub workers: usize,
+    pub waiting: u64,
+    pub running: u64,
+    pub done: u64,
+    pub failed: u64,
+    pub cancelled: u64,
+    pub expired: u64,
+}
+
+/// The refusal of a request about jobs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobErrorAnswer {
+    /// The problem, in words.
+    pub error: String,
+    /// The kind of problem, as one word that programs can rely on.
+    pub code: String,
+}
+
+impl JobBytes {
+    /// Returns the bytes; none if the base64 is invalid.
+    pub fn decode(&self) -> Option<Vec<u8>> {
+        match self {
+            Self::Text(text) => Some(text.clone().into_bytes()),
+            Self::Binary { base64 } => STANDARD.decode(base64).ok(),
+        }
+    }
+}
+
+impl From<&Bytes> for JobBytes {
+    fn from(bytes: &Bytes) -> Self {
+        match str::from_utf8(bytes) {
+            Ok(text) => Self::Text(text.to_owned()),
+            Err(_) => Self::Binary {
+                base64: STANDARD.encode(bytes),
+            },
+        }
+    }
+}
+
+impl From<Option<&Sender>> for JobSender {
+    fn from(sender: Option<&Sender>) -> Self {
+        let identity = sender.and_then(|sender| sender.identity.as_deref());
+        Self {
+            identity: identity.unwrap_or(Sender::UNVERIFIED).to_owned(),
+            role: sender.and_then(|sender| sender.role.clone()),
+            agent: sender.and_then(|sender| sender.agent.clone()),
+            node: sender.map(|sender| sender.node.clone()),
+        }
+    }
+}
+
+impl From<JobReceipt> for JobReceiptAnswer {
+    fn from(receipt: JobReceipt) -> Self {
+        Self {
+            id: receipt.id,
+            copies: receipt.copies,
+            copies_on_disk: receipt.copies_on_disk,
+            memory_only: receipt.copies_on_disk == 0,
+            duplicate: receipt.is_duplicate,
+        }
+    }
+}
+
+impl From<JobInfo> for JobAnswer {
+    fn from(job: JobInfo) -> Self {
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let headers = job
+            .message
+            .iter()
+            .flat_map(|message| message.headers.iter());
+        Self {
+            headers: headers
+                .map(|(name, value)| (name.into(), value.into()))
+                .collect(),
+            payload: job
+                .message
+                .as_ref()
+                .map(|message| (&message.payload).into()),
+            result: job.result.as_ref().map(Into::into),
+            id: job.id,
+            topic: job.topic,
+            state: job.state,
+            attempt: job.attempt,
+            sender: job.sender.as_ref().into(),
+            owner: job.owner,
+            holders: job.holders,
+            worker_node: job.worker_node,
+            worker: job.worker,
+            submitted_ms: millis(job.submitted),
+            changed_ms: millis(job.changed),
+            expires_ms: job.expires.map(millis),
+            progress: job.progress,
+            last_error: job.error,
+        }
+    }
+}
+
+impl From<JobPage> for JobPageAnswer {
+    fn from(page: JobPage) -> Self {
+        Self {
+            jobs: page.jobs.into_iter().map(Into::into).collect(),
+            next: page.next,
+            unanswered: page.unanswered,
+        }
+    }
+}
+
+impl From<JobTopics> for JobTopicsAnswer {
+    fn from(all: JobTopics) -> Self {
+        let topics = all.topics.into_iter().map(|topic| JobTopicAnswer {
+            waiting: topic.counts.of(JobState::Waiting),
+            running: topic.counts.of(JobState::Running),
+            done: topic.counts.of(JobState::Done),
+            failed: topic.counts.of(JobState::Failed),
+            cancelled: topic.counts.of(JobState::Cancelled),
+            expired: topic.counts.of(JobState::Expired),
+            workers: topic.workers,
+            topic: topic.topic,
+        });
+        Self {
+            topics: topics.collect(),
+            truncated: all.is_truncated,
+            unanswered: all.unanswered,
+        }
+    }
+}
+
+impl From<&JobError> for JobErrorAnswer {
+    fn from(error: &JobError) -> Self {
+        Self {
+            error: error.to_string(),
+            code: error.code().to_owned(),
+        }
+    }
+}
