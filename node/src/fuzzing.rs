@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::core::broker::envelope;
 use crate::core::broker::envelope::Envelope;
+pub use crate::features::jobs::fuzzing::job_frame;
 
 #[cfg(test)]
 #[path = "../../fuzz/mutations.rs"]
@@ -49,5 +50,10 @@ mod tests {
     #[test]
     fn any_bytes_are_a_message_or_refused() {
         feed("envelope", 20_000, envelope);
+    }
+
+    #[test]
+    fn no_frame_about_jobs_does_harm() {
+        feed("jobs", 5_000, job_frame);
     }
 }

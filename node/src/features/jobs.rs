@@ -16,11 +16,15 @@
 
 mod channel;
 pub(crate) mod config;
+mod engine;
 pub(crate) mod error;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzzing;
 pub(crate) mod id;
 pub(crate) mod info;
 mod local_workers;
 pub(crate) mod options;
+pub(crate) mod peer_watch;
 pub(crate) mod protocol;
 pub(crate) mod queries;
 mod record;

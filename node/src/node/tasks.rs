@@ -14,8 +14,8 @@ use crate::core::broker::mailboxes::SessionTask;
 use crate::core::flow::credit_gate::Withholding;
 use crate::core::questions::long_polls;
 use crate::core::questions::long_polls::LongPoll;
+use crate::features::jobs::peer_watch::follow_peers;
 use crate::features::jobs::router::Inputs;
-use crate::features::jobs::service::follow_peers;
 use crate::features::streams::local_streams;
 use crate::session::{Remains, SessionState};
 

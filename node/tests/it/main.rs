@@ -12,6 +12,7 @@ mod everywhere;
 mod explain;
 mod flow;
 mod gateways;
+mod jobs;
 mod kept;
 mod many;
 mod membership_share;

@@ -5,8 +5,7 @@
 //! state, begins a greater epoch, and the other end follows. Each epoch starts from nothing in both
 //! directions, so it does no harm if both ends begin the same one at the same time.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use tidings_transport::Frame;
+use bytes::{Buf, BufMut, BytesMut};
 
 use super::protocol::JobMessage;
 use crate::core::questions::{decode, encode};
@@ -75,12 +74,13 @@ impl Channel {
         self.unsent.len()
     }
 
-    /// Passes frames to `send` until it refuses one. Returns whether everything is sent.
-    pub(super) fn flush(&mut self, mut send: impl FnMut(&Frame) -> bool) -> bool {
+    /// Passes the header and the rest of each frame to `send`, until it refuses one.
+    /// Returns whether everything is sent.
+    pub(super) fn flush(&mut self, mut send: impl FnMut(&[u8], &[u8]) -> bool) -> bool {
         while self.owes_frame || !self.unsent.is_empty() {
             let part = &self.unsent[..self.unsent.len().min(FRAME_BYTES)];
             let header = encode(&(MARK, self.epoch, self.sent_frames));
-            if !send(&Frame::new(&header, Bytes::copy_from_slice(part))) {
+            if !send(&header, part) {
                 return false;
             }
             self.unsent.advance(part.len());
@@ -96,9 +96,9 @@ impl Channel {
         let header = postcard::take_from_bytes::<([u8; 2], u64, u64)>(frame);
         let ((_, epoch, number), part) = header.map_err(|_| Malformed)?;
         let mut received = Received::default();
+        // The peer may have forgotten the channel. The answer shows it the epoch, and what it has missed.
+        self.owes_frame |= number == 0;
         if epoch < self.epoch {
-            // A peer that has forgotten the channel learns the epoch from the answer.
-            self.owes_frame |= number == 0;
             return Ok(received);
         }
         if epoch > self.epoch {
@@ -138,3 +138,102 @@ pub(super) const FRAME_BYTES: usize = 12 << 10;
 /// The largest payload that a setting allows, and room for its record.
 const MESSAGE_BYTES_MAX: usize = 65 << 20;
 pub(super) const UNSENT_BYTES_MAX: usize = 256 << 20;
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::features::jobs::id::JobId;
+    use crate::features::jobs::protocol::{Outcome, Report};
+
+    /// An end that begins each epoch with the numbers from 0 up to `count`, as a node repeats its state.
+    #[derive(Default)]
+    struct End {
+        channel: Channel,
+        count: u32,
+        received: u32,
+        under_way: VecDeque<Vec<u8>>,
+    }
+
+    impl End {
+        fn push(&mut self, number: u32) {
+            // Some messages take several frames.
+            let result = vec![0; number as usize % 3 * FRAME_BYTES];
+            let report = Report::Ended(JobId(0), number, Outcome::Done(result.into()));
+            self.channel.push(&JobMessage::Report(report));
+        }
+
+        fn repeat_all(&mut self) {
+            self.received = 0;
+            (0..self.count).for_each(|number| self.push(number));
+        }
+
+        fn flush(&mut self) {
+            self.channel.flush(|header, part| {
+                self.under_way.push_back([header, part].concat());
+                true
+            });
+        }
+
+        fn receive(&mut self, frame: &[u8]) {
+            let received = self.channel.receive(frame).unwrap();
+            if received.has_restarted {
+                self.repeat_all();
+            }
+            for message in received.messages {
+                let expected = self.received;
+                assert!(
+                    matches!(message, JobMessage::Report(Report::Ended(_, number, _)) if number == expected)
+                );
+                self.received += 1;
+            }
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn both_ends_have_everything_in_order_whatever_is_lost_or_forgotten(
+            steps in prop::collection::vec((any::<bool>(), 0..8), 0..60),
+        ) {
+            let mut ends = [End::default(), End::default()];
+            ends.iter_mut().for_each(|end| end.channel.restart());
+            let mut has_lost = false;
+            for (is_first, step) in steps {
+                let [first, second] = &mut ends;
+                let (end, other) = if is_first { (first, second) } else { (second, first) };
+                match step {
+                    0 | 1 => {
+                        end.push(end.count);
+                        end.count += 1;
+                    }
+                    2 => has_lost |= end.under_way.pop_front().is_some(),
+                    3 => {
+                        // Frames that are under way to a node do not outlive its state.
+                        other.under_way.clear();
+                        end.channel = Channel::default();
+                        end.channel.restart();
+                        end.repeat_all();
+                    }
+                    _ => end.under_way.pop_front().into_iter().for_each(|frame| other.receive(&frame)),
+                }
+                ends.iter_mut().for_each(End::flush);
+            }
+            // The transport reports lost frames as a gap.
+            ends.iter_mut().filter(|_| has_lost).for_each(|end| end.channel.probe());
+            for _ in 0..10 {
+                ends.iter_mut().for_each(End::flush);
+                for (from, to) in [(0, 1), (1, 0)] {
+                    for frame in std::mem::take(&mut ends[from].under_way) {
+                        ends[to].receive(&frame);
+                    }
+                }
+            }
+            let [first, second] = &ends;
+            prop_assert!(first.under_way.is_empty() && second.under_way.is_empty());
+            prop_assert_eq!((first.received, second.received), (second.count, first.count));
+        }
+    }
+}

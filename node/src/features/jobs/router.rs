@@ -1,13 +1,15 @@
 //! Carries [messages](JobMessage) among the sessions, the local workers, the scheduler, and the
 //! channels to peers. Each of them calls it directly, under one short lock.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::Credentials;
-use tidings_transport::{Headroom, Peer, Violation};
+use tidings_transport::{Frame, Headroom, Peer, Violation};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SetOnce, mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::warn;
@@ -280,15 +282,15 @@ impl Router {
     /// Makes a change, and then sends everything that it has caused.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
-        let was_congested = !state.unsent.is_empty();
+        let congested = state.unsent.len();
         let result = change(&mut state);
         state.send_reports();
         let State { unsent, ends, .. } = &mut *state;
         unsent.retain(|node| ends.get_mut(node).is_some_and(|end| !end.flush()));
-        match (was_congested, unsent.is_empty()) {
-            (true, true) => self.has_room.notify_one(),
-            (false, false) => self.peers_changed.notify_one(),
-            _ => {}
+        match unsent.len().cmp(&congested) {
+            Ordering::Less => self.has_room.notify_one(),
+            Ordering::Greater => self.peers_changed.notify_one(),
+            Ordering::Equal => {}
         }
         result
     }
@@ -406,12 +408,12 @@ impl End {
         let Some((peer, _)) = self.peer.as_ref().filter(|_| self.start.is_some()) else {
             return true;
         };
-        self.channel.flush(|frame| {
+        self.channel.flush(|header, part| {
             self.is_lane_full &= peer.progress(PUBLISHER).has_frames;
             if self.is_lane_full || peer.free_bytes(PUBLISHER) < 2 * FRAME_BYTES {
                 return false;
             }
-            let sent = peer.send(PUBLISHER, frame);
+            let sent = peer.send(PUBLISHER, &Frame::new(header, Bytes::copy_from_slice(part)));
             self.is_lane_full = sent != Ok(Headroom::Plenty);
             sent.is_ok()
         })

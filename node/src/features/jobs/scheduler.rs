@@ -212,6 +212,7 @@ impl Step<'_> {
     fn apply(&mut self, input: Input) -> Result<()> {
         match input {
             Input::Connected(node) => {
+                self.effects.messages.remove(&node);
                 self.scheduler.dispatcher.remove_node(&node);
                 self.connect_peer(&node);
                 self.claim_attempts(&node);

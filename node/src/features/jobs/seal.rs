@@ -89,3 +89,70 @@ fn statement(id: JobId, spec: &Spec, task: &Task) -> Bytes {
     let payload = digest(&SHA256, &task.payload);
     encode(&("tidings job", id, spec, &task.headers, payload.as_ref()))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use tidings_identity::{Authority, Identity, Revocations, Validity};
+    use tidings_transport::{Net, SystemNet};
+
+    use super::*;
+    use crate::core::message::sender::Sender;
+    use crate::features::jobs::options::JobOptions;
+
+    #[test]
+    fn only_the_submitters_node_vouches_for_a_sender() {
+        let now = SystemNet.unix_time();
+        let hour = Validity::starting(now, Duration::from_secs(3_600)).unwrap();
+        let authority = Authority::create(&"c".parse().unwrap(), hour).unwrap();
+        let [(origin, origins), (other, others)] = ["origin", "other"].map(|name| {
+            let node = NodeId::parse(name).unwrap();
+            let issued = authority.issue(&node, hour).unwrap();
+            let ca = authority.certificate_pem();
+            let identity =
+                Identity::from_pem(ca, &issued.certificate_pem, &issued.key_pem).unwrap();
+            let sealer = Sealer::default();
+            sealer.renew(Credentials {
+                signer: identity.signer(),
+                trust: identity.trust().unwrap(),
+                revocations: Revocations::new(&identity),
+                unix_time: Arc::new(move || now),
+            });
+            (node, sealer)
+        });
+        let sender = Sender::new(&origin, [b"", b"admin", b""]);
+        let spec = Spec::new(
+            &Default::default(),
+            &"a".parse().unwrap(),
+            &sender,
+            &JobOptions::default(),
+        );
+        let id = JobId(1);
+        let task = |payload: &'static str, seal| Task {
+            headers: Bytes::new(),
+            payload: payload.into(),
+            seal,
+        };
+        let sender_of = |from, id, task| {
+            let mut spec = spec.clone();
+            others.verify(from, id, &mut spec, &task);
+            spec.sender()
+        };
+        let seal = origins.sign(id, &spec, &task("pay 1", None));
+        let forged = others.sign(id, &spec, &task("pay 1", None));
+
+        assert_eq!(
+            sender_of(&origin, id, task("pay 1", None)),
+            Some(sender.clone())
+        );
+        assert_eq!(
+            sender_of(&other, id, task("pay 1", seal.clone())),
+            Some(sender)
+        );
+        assert_eq!(sender_of(&other, id, task("pay 1", None)), None);
+        assert_eq!(sender_of(&other, id, task("pay 1", forged)), None);
+        assert_eq!(sender_of(&other, id, task("pay 9", seal.clone())), None);
+        assert_eq!(sender_of(&other, JobId(2), task("pay 1", seal)), None);
+    }
+}

@@ -10,7 +10,7 @@ mod search;
 pub(super) mod summary;
 pub(super) mod tables;
 
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 
 use redb::backends::InMemoryBackend;
 use redb::{Builder, Database, ReadableTable, TableDefinition, WriteTransaction};
@@ -125,24 +125,15 @@ impl StoreError {
     }
 }
 
-macro_rules! store_error_from {
-    ($($source:ty),*) => {$(
-        impl From<$source> for StoreError {
-            fn from(error: $source) -> Self {
-                Self::Database(Box::new(error.into()))
-            }
+impl<E: Into<redb::Error>> From<E> for StoreError {
+    fn from(error: E) -> Self {
+        match error.into() {
+            redb::Error::Corrupted(_) => Self::Damaged,
+            redb::Error::Io(error) if error.kind() == ErrorKind::InvalidData => Self::Damaged,
+            error => Self::Database(Box::new(error)),
         }
-    )*};
+    }
 }
-
-store_error_from!(
-    io::Error,
-    redb::CommitError,
-    redb::DatabaseError,
-    redb::StorageError,
-    redb::TableError,
-    redb::TransactionError
-);
 
 /// The name of the file in the data directory.
 pub(super) const FILE: &str = "jobs.redb";

@@ -103,7 +103,14 @@ impl Step<'_> {
         } = copy;
         let is_done = record.status.state == JobState::Done;
         let content = content.filter(|content| is_done == matches!(content, Content::Result(_)));
-        if !record.is_bounded() || is_done && content.is_none() {
+        let known = &self.tables.summary.holders;
+        let adds_too_many = known.len() >= KNOWN_HOLDERS_MAX
+            && record
+                .status
+                .holders
+                .iter()
+                .any(|holder| !known.contains_key(holder));
+        if !record.is_bounded() || adds_too_many || is_done && content.is_none() {
             return Ok(Copied::NoRoom);
         }
         if let Some(old) = self.tables.row(record.id)? {
@@ -156,7 +163,14 @@ impl Step<'_> {
             }
         }
         let holders = &mut new.record.status.holders;
-        for holder in ours.holders.iter().chain(&theirs.holders) {
+        // An owner that has dropped a holder must not get it back from the others.
+        let is_update = is_outranked && (&ours.owner, ours.term) == (from, theirs.term);
+        for holder in ours
+            .holders
+            .iter()
+            .chain(&theirs.holders)
+            .filter(|_| !is_update)
+        {
             if holders.len() < HOLDERS_MAX && !holders.contains(holder) && !self.is_replaced(holder)
             {
                 holders.push(holder.clone());
@@ -182,3 +196,6 @@ impl Step<'_> {
         Ok(Copied::Stored)
     }
 }
+
+/// The most holders that all records of a store may name. Every commit writes their list.
+const KNOWN_HOLDERS_MAX: usize = 4_096;

@@ -67,7 +67,9 @@ impl Step<'_> {
             .filter(|_| status.expires_ms > self.unix_ms)
         {
             if self.tables.owed(holder.store, old.record.id)?.is_some() {
-                let due_ms = status.expires_ms.min(self.unix_ms + PURGE_AGAIN_MS);
+                let is_connected = self.scheduler.peers.store_of(&holder.node).is_some();
+                let wait_ms = if is_connected { 1_000 } else { 600_000 };
+                let due_ms = status.expires_ms.min(self.unix_ms + wait_ms);
                 return self.postpone(old, due_ms);
             }
         }
@@ -94,5 +96,3 @@ impl Step<'_> {
         self.write(Some(old), Some(&new))
     }
 }
-
-const PURGE_AGAIN_MS: u64 = 600_000;

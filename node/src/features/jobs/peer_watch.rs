@@ -1,0 +1,63 @@
+//! The task that keeps a channel to every live peer that has a link and knows jobs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidings_identity::NodeId;
+use tidings_membership::{Event, Membership, WatchFilter};
+use tidings_transport::{JOBS_VERSION, Transport};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::router::Router;
+use super::service::TICK;
+
+/// Does nothing until jobs are used. `joined` resolves when the node knows the peers that were there
+/// at its start.
+pub(crate) async fn follow_peers(
+    router: Arc<Router>,
+    membership: Membership,
+    transport: Option<Transport>,
+    joined: impl Future<Output = ()>,
+) {
+    router.is_used.wait().await;
+    joined.await;
+    let (_, mut watch) = membership.watch_only(WatchFilter::Nodes);
+    let began = Instant::now();
+    let mut next_tick = began;
+    loop {
+        let nodes = membership.view().nodes();
+        let live = nodes.iter().filter(|node| node.live && !node.is_self);
+        let live =
+            live.filter_map(|node| Some((&node.run, transport.as_ref()?.peer(&node.run.node))));
+        let (linked, unlinked): (Vec<_>, Vec<_>) = live.partition(|(_, peer)| peer.is_linked());
+        let capable = linked
+            .into_iter()
+            .filter(|(_, peer)| peer.version() >= JOBS_VERSION);
+        let reachable = capable.map(|(run, peer)| (run.node.clone(), (peer, run.incarnation)));
+        let has_left = |name: &NodeId| nodes.iter().any(|node| node.left && node.run.node == *name);
+        router.follow_peers(reachable.collect(), has_left);
+        if unlinked.is_empty() || began.elapsed() >= LINKS_WAIT {
+            let _ = router.is_ready.set(());
+        }
+        if next_tick <= Instant::now() {
+            router.workers(|workers, now| workers.tick(now));
+            next_tick = Instant::now() + TICK;
+        }
+        let is_waiting = !router.is_ready.initialized() || !router.congested().is_empty();
+        tokio::select! {
+            Some(events) = watch.next() => for event in events {
+                if let Event::Gap { from, to, .. } = event {
+                    router.probe(if from == router.node { &to } else { &from });
+                }
+            },
+            () = router.peers_changed.notified() => {}
+            () = sleep(LOOK_AGAIN), if is_waiting => {}
+            () = sleep_until(next_tick) => {}
+        }
+    }
+}
+
+/// How long the first jobs wait for links to the live peers, which may have their keys or take copies.
+const LINKS_WAIT: Duration = Duration::from_secs(1);
+/// How often to look whether a link has come up, or a full lane has room again.
+const LOOK_AGAIN: Duration = Duration::from_millis(5);
