@@ -87,8 +87,9 @@ impl Node {
         let (broker, session_tasks) = Broker::new(name.clone(), credit_gate);
         let has_run_before = stored.run.follows_another || config.incarnation_min > 0;
         let changes = Changes::new(name.clone(), incarnation, has_run_before);
+        let hold = config.links.hold.get();
         let (jobs, job_inputs) =
-            Service::new(&name, disk, &config.jobs, config.links.hold.get(), &clock);
+            Service::new(&name, disk, &config.jobs, hold, &clock, &broker.counters);
         let router = Arc::clone(&jobs.router);
         let features = Arc::new(Features::new(
             &broker,

@@ -20,12 +20,15 @@ use super::protocol::{Answer, JobMessage, Order, Query};
 use super::scheduler::Input;
 use super::seal::Sealer;
 use super::stats::JobStats;
+use crate::core::stats::Counters;
 
 /// The entry to the jobs of a node.
 #[derive(Debug)]
 pub(crate) struct Router {
     pub(super) node: NodeId,
     state: Mutex<State>,
+    /// Frames about jobs count as messages, because the transport counts them among its losses.
+    counters: Arc<Counters>,
     pub(super) sealer: Sealer,
     pub(super) stats: Mutex<JobStats>,
     /// The bytes of submissions that may wait for their receipts. One more is refused.
@@ -84,7 +87,7 @@ impl Default for End {
 }
 
 impl Router {
-    pub(crate) fn new(node: NodeId) -> (Arc<Self>, Inputs) {
+    pub(crate) fn new(node: NodeId, counters: Arc<Counters>) -> (Arc<Self>, Inputs) {
         let (inputs, receiver) = mpsc::unbounded_channel();
         let mut state = State {
             ends: BTreeMap::from([(node.clone(), End::default())]),
@@ -97,6 +100,7 @@ impl Router {
         let router = Self {
             node,
             state: Mutex::new(state),
+            counters,
             sealer: Sealer::default(),
             stats: Mutex::default(),
             submission_room: Arc::new(Semaphore::new(SUBMITTED_BYTES_MAX)),
@@ -133,6 +137,7 @@ impl Router {
         frame: &[u8],
     ) -> Result<(), Violation> {
         self.begin_use();
+        self.counters.traffic().received.add(1);
         let node = from.name();
         self.change(|state| {
             let end = state.ends.entry(node.clone()).or_default();
@@ -286,7 +291,10 @@ impl Router {
         let result = change(&mut state);
         state.send_reports();
         let State { unsent, ends, .. } = &mut *state;
-        unsent.retain(|node| ends.get_mut(node).is_some_and(|end| !end.flush()));
+        unsent.retain(|node| {
+            ends.get_mut(node)
+                .is_some_and(|end| !end.flush(&self.counters))
+        });
         match unsent.len().cmp(&congested) {
             Ordering::Less => self.has_room.notify_one(),
             Ordering::Greater => self.peers_changed.notify_one(),
@@ -404,7 +412,7 @@ impl State {
 
 impl End {
     /// Passes frames to the lane while it has room for them. Returns whether everything is sent.
-    fn flush(&mut self) -> bool {
+    fn flush(&mut self, counters: &Counters) -> bool {
         let Some((peer, _)) = self.peer.as_ref().filter(|_| self.start.is_some()) else {
             return true;
         };
@@ -414,6 +422,7 @@ impl End {
                 return false;
             }
             let sent = peer.send(PUBLISHER, &Frame::new(header, Bytes::copy_from_slice(part)));
+            counters.traffic().sent_remote.add(1);
             self.is_lane_full = sent != Ok(Headroom::Plenty);
             sent.is_ok()
         })

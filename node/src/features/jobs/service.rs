@@ -16,6 +16,7 @@ use super::scheduler::{Effects, Input, Moment};
 use super::store::FILE;
 use super::store::disk::Disk;
 use crate::core::clock::Clock;
+use crate::core::stats::Counters;
 
 /// Runs the scheduler of a node.
 #[derive(Debug)]
@@ -49,8 +50,9 @@ impl Service {
         config: &JobsConfig,
         hold: Duration,
         clock: &Clock,
+        counters: &Arc<Counters>,
     ) -> (Arc<Self>, Inputs) {
-        let (router, inputs) = Router::new(node.clone());
+        let (router, inputs) = Router::new(node.clone(), Arc::clone(counters));
         let service = Self {
             router,
             disk,
