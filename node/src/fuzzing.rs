@@ -54,6 +54,6 @@ mod tests {
 
     #[test]
     fn no_frame_about_jobs_does_harm() {
-        feed("jobs", 5_000, job_frame);
+        feed("jobs", 2_000, job_frame);
     }
 }

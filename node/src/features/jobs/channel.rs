@@ -60,6 +60,11 @@ impl Channel {
         };
     }
 
+    /// Frees the memory of a channel that will restart before it sends again.
+    pub(super) fn drop_unsent(&mut self) {
+        self.unsent = BytesMut::new();
+    }
+
     pub(super) fn probe(&mut self) {
         self.owes_frame = true;
     }
@@ -195,7 +200,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn both_ends_have_everything_in_order_whatever_is_lost_or_forgotten(
+        fn both_ends_have_everything_in_order_whatever_is_lost_or_ignored(
             steps in prop::collection::vec((any::<bool>(), 0..8), 0..60),
         ) {
             let mut ends = [End::default(), End::default()];
@@ -211,9 +216,10 @@ mod tests {
                     }
                     2 => has_lost |= end.under_way.pop_front().is_some(),
                     3 => {
-                        // Frames that are under way to a node do not outlive its state.
-                        other.under_way.clear();
-                        end.channel = Channel::default();
+                        // A node ignores the messages of a peer that it takes for down.
+                        for frame in other.under_way.drain(..) {
+                            end.channel.receive(&frame).unwrap();
+                        }
                         end.channel.restart();
                         end.repeat_all();
                     }

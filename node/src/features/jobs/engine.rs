@@ -14,7 +14,8 @@ use super::protocol::{Answer, JobMessage, Replication};
 use super::router::Router;
 use super::scheduler::{Effects, Input, Moment, Scheduler};
 use super::store::disk::{Disk, free_reserve, make_reserve};
-use super::store::{FILE, Store, StoreError};
+use super::store::error::StoreError;
+use super::store::{FILE, Store};
 
 /// The scheduler and its store. It moves to the thread of each step, and back.
 pub(super) struct Engine {

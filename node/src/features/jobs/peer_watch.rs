@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_identity::NodeId;
 use tidings_membership::{Event, Membership, WatchFilter};
 use tidings_transport::{JOBS_VERSION, Transport};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -34,8 +33,7 @@ pub(crate) async fn follow_peers(
             .into_iter()
             .filter(|(_, peer)| peer.version() >= JOBS_VERSION);
         let reachable = capable.map(|(run, peer)| (run.node.clone(), (peer, run.incarnation)));
-        let has_left = |name: &NodeId| nodes.iter().any(|node| node.left && node.run.node == *name);
-        router.follow_peers(reachable.collect(), has_left);
+        router.follow_peers(reachable.collect(), &nodes);
         if unlinked.is_empty() || began.elapsed() >= LINKS_WAIT {
             let _ = router.is_ready.set(());
         }

@@ -21,7 +21,7 @@ use super::protocol::{Answer, Found, Listing, PAGE_MAX, Query};
 use super::record::{Spec, Task};
 use super::router::{Router, SUBMITTED_BYTES_MAX};
 use super::scheduler::Input;
-use super::scheduler::intake::{Reply, Submission};
+use super::scheduler::state::intake::{Reply, Submission};
 use crate::core::message::Message;
 use crate::core::message::sender::Sender;
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId};
-use tidings_membership::Credentials;
+use tidings_membership::{Credentials, NodeSummary};
 use tidings_transport::{Frame, Headroom, Peer, Violation};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SetOnce, mpsc, oneshot};
 use tokio::time::Instant;
@@ -236,18 +236,21 @@ impl Router {
     pub(super) fn follow_peers(
         &self,
         reachable: BTreeMap<NodeId, (Arc<Peer>, Incarnation)>,
-        has_left: impl Fn(&NodeId) -> bool,
+        known: &[NodeSummary],
     ) {
+        let known: BTreeMap<_, _> = known
+            .iter()
+            .map(|node| (&node.run.node, node.left))
+            .collect();
         self.change(|state| {
-            let others = state.ends.keys().filter(|node| **node != self.node);
-            for node in others
-                .filter(|node| !reachable.contains_key(*node))
-                .cloned()
-                .collect::<Vec<_>>()
-            {
-                state.stop(&node, has_left(&node));
-                // The peer's first frame shows the epoch again.
-                state.ends.remove(&node);
+            let is_lost = |node: &&NodeId| **node != self.node && !reachable.contains_key(*node);
+            let lost: Vec<_> = state.ends.keys().filter(is_lost).cloned().collect();
+            for node in lost {
+                state.stop(&node, known.get(&node) == Some(&true));
+                // An epoch must not be used again while the peer may still be in it.
+                if !known.contains_key(&node) {
+                    state.ends.remove(&node);
+                }
             }
             for (node, (peer, incarnation)) in reachable {
                 let end = state.ends.entry(node.clone()).or_default();
@@ -334,6 +337,7 @@ impl State {
     fn stop(&mut self, node: &NodeId, has_left: bool) {
         if let Some(end) = self.ends.get_mut(node).filter(|end| end.start.is_some()) {
             end.start = None;
+            end.channel.drop_unsent();
             end.queries.clear();
             let input = Input::Disconnected {
                 node: node.clone(),

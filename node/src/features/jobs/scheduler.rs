@@ -10,12 +10,11 @@ mod attempts;
 mod catching_up;
 mod changes;
 mod copies;
-mod dispatcher;
 mod holders;
-pub(super) mod intake;
+mod intake;
 mod limits;
 mod outbox;
-mod peers;
+pub(super) mod state;
 mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,13 +23,11 @@ use std::time::Duration;
 use tidings_identity::NodeId;
 use tokio::time::Instant;
 
-use self::answers::Waiters;
-use self::attempts::Attempt;
-use self::catching_up::CatchingUp;
-use self::dispatcher::Dispatcher;
-use self::holders::Repair;
-use self::intake::{Intake, Reply, Submission};
-use self::peers::Peers;
+use self::state::catching_up::CatchingUp;
+use self::state::dispatcher::Dispatcher;
+use self::state::intake::{Intake, Reply, Submission};
+use self::state::peers::Peers;
+use self::state::{Attempt, Repair, Waiters};
 use super::config::JobsConfig;
 use super::error::JobError;
 use super::id::JobId;
@@ -39,8 +36,9 @@ use super::protocol::JobMessage;
 use super::record::Holder;
 use super::seal::Sealer;
 use super::stats::JobStats;
+use super::store::Store;
+use super::store::error::Result;
 use super::store::tables::Tables;
-use super::store::{Result, Store};
 
 /// The state that the scheduler keeps in memory.
 pub(super) struct Scheduler {

@@ -5,21 +5,20 @@
 //! it must be dropped and opened again.
 
 pub(crate) mod disk;
+pub(super) mod error;
 mod keys;
 mod search;
 pub(super) mod summary;
 pub(super) mod tables;
-
-use std::io::ErrorKind;
 
 use redb::backends::InMemoryBackend;
 use redb::{Builder, Database, ReadableTable, TableDefinition, WriteTransaction};
 use tidings_identity::NodeId;
 
 use self::disk::{Backend, Disk};
+use self::error::{Result, StoreError};
 use self::summary::Summary;
 use self::tables::Tables;
-use super::error::JobError;
 use crate::core::questions::{decode, encode};
 
 /// An open store.
@@ -30,21 +29,6 @@ pub(super) struct Store {
     pub(super) summary: Summary,
     pub(super) is_on_disk: bool,
 }
-
-/// Why the store cannot go on.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum StoreError {
-    #[error(transparent)]
-    Database(Box<redb::Error>),
-    #[error(
-        "it is damaged; move it away, and other nodes take over the jobs that they have copies of"
-    )]
-    Damaged,
-    #[error("a later version has written it in format {0}; upgrade this node")]
-    Format(u8),
-}
-
-pub(super) type Result<T> = std::result::Result<T, StoreError>;
 
 impl Store {
     /// Opens or creates the store of this node. It reads and checks the whole file.
@@ -97,41 +81,6 @@ impl Store {
         transaction.commit()?;
         self.transaction = Some(self.database.begin_write()?);
         Ok(())
-    }
-}
-
-impl StoreError {
-    pub(super) fn is_disk_full(&self) -> bool {
-        self.is_io(&[ErrorKind::StorageFull, ErrorKind::QuotaExceeded])
-    }
-
-    /// Whether an earlier run of the node still has the file open.
-    pub(super) fn is_locked(&self) -> bool {
-        self.is_io(&[ErrorKind::WouldBlock])
-    }
-
-    fn is_io(&self, kinds: &[ErrorKind]) -> bool {
-        let Self::Database(error) = self else {
-            return false;
-        };
-        matches!(&**error, redb::Error::Io(error) if kinds.contains(&error.kind()))
-    }
-
-    pub(super) fn for_users(&self) -> JobError {
-        match self.is_disk_full() {
-            true => JobError::DiskFull,
-            false => JobError::Store(self.to_string()),
-        }
-    }
-}
-
-impl<E: Into<redb::Error>> From<E> for StoreError {
-    fn from(error: E) -> Self {
-        match error.into() {
-            redb::Error::Corrupted(_) => Self::Damaged,
-            redb::Error::Io(error) if error.kind() == ErrorKind::InvalidData => Self::Damaged,
-            error => Self::Database(Box::new(error)),
-        }
     }
 }
 

@@ -1,25 +1,15 @@
 //! Answers queries about jobs, from the sessions of this node and of others.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use tidings_identity::NodeId;
-use tokio::time::Instant;
 
 use super::Step;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::protocol::{Answer, Found, JobMessage, Query};
-use crate::features::jobs::store::Result;
+use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
-
-/// The queries that wait for the end of a job. Beyond [`WAITERS_MAX`], a query is answered at once.
-#[derive(Default)]
-pub(super) struct Waiters {
-    by_job: BTreeMap<JobId, Vec<(NodeId, u64)>>,
-    /// When to answer the waiters of a job although it has not ended.
-    deadlines: VecDeque<(Instant, JobId)>,
-}
 
 impl Step<'_> {
     pub(super) fn answer(&mut self, node: &NodeId, number: u64, query: Query) -> Result<()> {

@@ -5,23 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tidings_identity::NodeId;
 
-use super::dispatcher::Match;
+use super::state::Attempt;
+use super::state::dispatcher::Match;
 use super::{BATCH_MAX, Step};
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::{JobState, StopReason};
-use crate::features::jobs::protocol::{Offer, Order, Outcome, Report, WorkerNumber};
+use crate::features::jobs::protocol::{Offer, Order, Outcome, Report};
 use crate::features::jobs::record::{Content, WorkerName, shorten};
+use crate::features::jobs::store::error::{Result, StoreError};
 use crate::features::jobs::store::summary::Row;
-use crate::features::jobs::store::{Result, StoreError};
-
-/// An attempt that is running.
-#[derive(Debug, Default)]
-pub(super) struct Attempt {
-    number: u32,
-    /// The worker whose slot it takes. That is unknown once the channel has restarted.
-    worker: Option<WorkerNumber>,
-    pub(super) progress: Option<String>,
-}
 
 impl Step<'_> {
     /// Offers waiting jobs to workers with free slots.

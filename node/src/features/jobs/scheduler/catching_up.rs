@@ -3,53 +3,13 @@
 //! After a start or a long absence, the scheduler hands out no jobs until the other holders of its
 //! jobs have sent it their changes. It waits only briefly for holders that do not appear.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidings_identity::NodeId;
-use tokio::time::Instant;
 
 use super::Step;
-use super::peers::GREETING_WAIT;
+use super::state::peers::GREETING_WAIT;
 use crate::features::jobs::protocol::Replication;
-
-pub(super) struct CatchingUp {
-    /// The nodes whose changes are awaited, and whether they have been asked.
-    awaited: BTreeMap<NodeId, bool>,
-    began: Instant,
-    /// When this node last started, or found a peer after it had been alone.
-    rejoined: Instant,
-}
-
-impl CatchingUp {
-    pub(super) fn new(now: Instant) -> Self {
-        Self {
-            awaited: BTreeMap::new(),
-            began: now,
-            rejoined: now,
-        }
-    }
-
-    pub(super) fn is_waiting(&self) -> bool {
-        !self.awaited.is_empty()
-    }
-
-    pub(super) fn rejoin(&mut self, now: Instant) {
-        self.rejoined = now;
-    }
-
-    pub(super) fn ask_again(&mut self, node: &NodeId) {
-        if let Some(is_asked) = self.awaited.get_mut(node) {
-            *is_asked = false;
-        }
-    }
-
-    pub(super) fn finish(&mut self, node: &NodeId) {
-        if self.awaited.get(node) == Some(&true) {
-            self.awaited.remove(node);
-        }
-    }
-}
 
 impl Step<'_> {
     /// Begins to wait for all nodes that could have taken over jobs of this one.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Step;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::record::Status;
-use crate::features::jobs::store::Result;
+use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
 use crate::features::jobs::store::tables::Timer;
 

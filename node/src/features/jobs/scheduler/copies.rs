@@ -7,7 +7,7 @@ use super::Step;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::protocol::{Copied, Greeting, JobCopy, Replication};
 use crate::features::jobs::record::{Content, HOLDERS_MAX, Holder, Record};
-use crate::features::jobs::store::Result;
+use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
 
 impl Step<'_> {

@@ -7,19 +7,8 @@ use tracing::info;
 use super::{BATCH_MAX, Step};
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::record::{HOLDERS_MAX, Holder, Status};
-use crate::features::jobs::store::Result;
+use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
-
-/// The state of the pass that reviews all jobs after the holders have changed.
-#[derive(Default)]
-pub(super) struct Repair {
-    /// The holders that were gone at the last step.
-    gone: BTreeSet<Holder>,
-    /// Whether a pass has to begin.
-    is_due: bool,
-    /// The last job that the running pass has reviewed.
-    reviewed: Option<JobId>,
-}
 
 impl Step<'_> {
     /// Reviews the next jobs, if a holder has gone or a missing copy has become possible.

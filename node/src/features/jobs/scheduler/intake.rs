@@ -4,114 +4,19 @@
 //! jobs of its session wait behind it, which keeps their order. If two nodes seek the same key at the
 //! same time, the one with the smaller name goes first.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidings_identity::NodeId;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use tokio::time::Instant;
 
 use super::Step;
-use crate::features::jobs::error::JobError;
+use super::state::intake::{Search, Submission};
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::{JobReceipt, JobState};
 use crate::features::jobs::protocol::Replication;
-use crate::features::jobs::record::{Content, Record, Spec, Status, Task};
-use crate::features::jobs::store::Result;
+use crate::features::jobs::record::{Content, Record, Spec, Status};
+use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
-
-/// A job on its way from a session to the store.
-#[derive(Debug)]
-pub(crate) struct Submission {
-    pub(crate) session: u64,
-    /// The id that follows from its key, if it has one.
-    pub(crate) keyed_id: Option<JobId>,
-    pub(crate) spec: Spec,
-    pub(crate) task: Task,
-    pub(crate) reply: Reply,
-}
-
-/// The submitter's wait for a receipt.
-#[derive(Debug)]
-pub(crate) struct Reply {
-    pub(crate) sender: oneshot::Sender<std::result::Result<JobReceipt, JobError>>,
-    /// Its part of the room for unconfirmed submissions, which bounds everything in [`Intake`].
-    pub(crate) _room: OwnedSemaphorePermit,
-}
-
-#[derive(Default)]
-pub(super) struct Intake {
-    arrived: VecDeque<Submission>,
-    /// The submissions that wait for a search, or behind one, by session.
-    lines: BTreeMap<u64, VecDeque<Submission>>,
-    searches: BTreeMap<JobId, Search>,
-    /// The submitters of stored jobs that wait for a copy, and whether they repeated a key.
-    unconfirmed: BTreeMap<JobId, Vec<(Reply, bool)>>,
-    deadlines: VecDeque<(Instant, JobId)>,
-    /// The unconfirmed jobs for which something has changed.
-    to_check: BTreeSet<JobId>,
-}
-
-struct Search {
-    awaited: BTreeSet<NodeId>,
-    until: Instant,
-    found: Option<JobReceipt>,
-    /// The nodes that seek the same job, and get their answer when this search is over.
-    rivals: BTreeSet<NodeId>,
-    submissions: usize,
-}
-
-impl Intake {
-    pub(super) fn add(&mut self, submission: Submission) {
-        self.arrived.push_back(submission);
-    }
-
-    pub(super) fn sought(&mut self, node: &NodeId, id: JobId, found: Option<JobReceipt>) {
-        if let Some(search) = self.searches.get_mut(&id) {
-            search.awaited.remove(node);
-            search.found = search
-                .found
-                .or(found.map(|found| JobReceipt { id, ..found }));
-        }
-    }
-
-    pub(super) fn stop_waiting_for(&mut self, node: &NodeId) {
-        for search in self.searches.values_mut() {
-            search.awaited.remove(node);
-        }
-        self.check_all_receipts();
-    }
-
-    pub(super) fn check_receipt(&mut self, id: JobId) {
-        if self.unconfirmed.contains_key(&id) {
-            self.to_check.insert(id);
-        }
-    }
-
-    pub(super) fn check_all_receipts(&mut self) {
-        self.to_check.extend(self.unconfirmed.keys());
-    }
-
-    pub(super) fn into_replies(self) -> Vec<Reply> {
-        let waiting = self
-            .arrived
-            .into_iter()
-            .chain(self.lines.into_values().flatten());
-        let unconfirmed = self.unconfirmed.into_values().flatten();
-        let replies = waiting.map(|submission| submission.reply);
-        replies.chain(unconfirmed.map(|(reply, _)| reply)).collect()
-    }
-
-    /// Takes the first submission of a session, unless it still waits for its search.
-    fn take_ready(&mut self, session: u64, now: Instant) -> Option<Submission> {
-        let line = self.lines.get_mut(&session)?;
-        let search = line.front()?.keyed_id.and_then(|id| self.searches.get(&id));
-        let is_over = |search: &Search| {
-            search.awaited.is_empty() || search.found.is_some() || search.until <= now
-        };
-        line.pop_front_if(|_| search.is_none_or(is_over))
-    }
-}
 
 impl Step<'_> {
     pub(super) fn admit_submissions(&mut self, unix: Duration) -> Result<()> {

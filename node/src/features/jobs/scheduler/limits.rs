@@ -6,7 +6,7 @@ use tidings_membership::{Scope, Topic};
 
 use super::Step;
 use crate::features::jobs::error::JobError;
-use crate::features::jobs::store::Result;
+use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Load;
 use crate::features::jobs::store::tables::Timer;
 

@@ -3,64 +3,17 @@
 //! The store records which jobs are *owed* to which holder, so nothing is forgotten in a restart or
 //! an outage. Only the newest record of a job is sent, however often it has changed meanwhile.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidings_identity::NodeId;
 
 use super::Step;
+use super::state::outbox::{Outbox, Sent};
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::protocol::{Copied, JobCopy, Replication};
 use crate::features::jobs::record::{Content, Holder};
-use crate::features::jobs::store::Result;
-
-/// The progress of sending to one connected holder.
-pub(super) struct Outbox {
-    /// Jobs that have changed since the channel started. They go before the backlog, so that a
-    /// submitter does not wait for it. Beyond [`FRESH_MAX`], jobs join the backlog.
-    fresh: BTreeSet<JobId>,
-    /// The id at which the search for other owed jobs goes on; none once it is complete.
-    backlog: Option<u128>,
-    /// The unconfirmed copies, up to a window of [`WINDOW_BYTES`].
-    sent: BTreeMap<JobId, Sent>,
-    sent_bytes: usize,
-}
-
-struct Sent {
-    bytes: usize,
-    has_content: bool,
-    /// Whether the job has changed since.
-    is_outdated: bool,
-}
-
-impl Default for Outbox {
-    fn default() -> Self {
-        Self {
-            fresh: BTreeSet::new(),
-            backlog: Some(0),
-            sent: BTreeMap::new(),
-            sent_bytes: 0,
-        }
-    }
-}
-
-impl Outbox {
-    /// Whether every change is on its way, or will follow a copy that is.
-    pub(super) fn has_sent_all(&self) -> bool {
-        self.fresh.is_empty() && self.backlog.is_none()
-    }
-
-    fn add(&mut self, id: JobId) {
-        if let Some(sent) = self.sent.get_mut(&id) {
-            sent.is_outdated = true;
-        } else if self.fresh.len() < FRESH_MAX {
-            self.fresh.insert(id);
-        } else {
-            self.backlog = Some(self.backlog.map_or(id.0, |next| next.min(id.0)));
-        }
-    }
-}
+use crate::features::jobs::store::error::Result;
 
 impl Step<'_> {
     /// Records that a holder has to hear of a job's present record.
@@ -187,7 +140,6 @@ impl Step<'_> {
     }
 }
 
-const FRESH_MAX: usize = 65_536;
 const WINDOW_BYTES: usize = 4 << 20;
 /// The bytes that a copy counts for in the window, besides its content.
 const COPY_BYTES: usize = 1_024;

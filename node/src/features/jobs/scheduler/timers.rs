@@ -3,7 +3,7 @@
 use super::{BATCH_MAX, Step};
 use crate::features::jobs::config::DAY_MS;
 use crate::features::jobs::info::JobState;
-use crate::features::jobs::store::Result;
+use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
 use crate::features::jobs::store::tables::Timer;
 

@@ -6,9 +6,10 @@ use redb::ReadableTable;
 use tidings_identity::NodeId;
 use tidings_membership::{Pattern, Scope, Topic};
 
+use super::error::{Result, StoreError};
+use super::keys;
 use super::summary::Row;
 use super::tables::{Tables, read};
-use super::{Result, StoreError, keys};
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::protocol::{Listing, PAGE_MAX, TopicRow};
 

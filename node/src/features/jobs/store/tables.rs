@@ -8,9 +8,10 @@ use redb::{Key, ReadableTable, Table, TableDefinition, WriteTransaction};
 use serde::de::DeserializeOwned;
 use tidings_membership::{Scope, Topic};
 
+use super::error::{Result, StoreError};
+use super::keys;
 pub(crate) use super::keys::{Place, Timer};
 use super::summary::{Row, Summary};
-use super::{Result, StoreError, keys};
 use crate::core::questions::{decode, encode};
 use crate::features::jobs::id::{JobId, fingerprint};
 use crate::features::jobs::info::{JobCounts, JobState};

@@ -14,29 +14,29 @@ use crate::features::jobs::protocol::Greeting;
 use crate::features::jobs::record::Holder;
 
 /// The connected nodes, including this one, and the nodes that have disconnected within the hold.
-pub(super) struct Peers {
+pub(crate) struct Peers {
     by_name: BTreeMap<NodeId, Peer>,
     hold: Duration,
     started: Instant,
 }
 
-pub(super) struct Peer {
+pub(crate) struct Peer {
     /// None while the node is connected.
     disconnected: Option<Instant>,
     /// The node's store, or since when it has had none that this node knows of.
     store: Result<Greeting, Instant>,
-    pub(super) has_greeted: bool,
+    pub(crate) has_greeted: bool,
     /// The greeting that this node has last sent.
-    pub(super) greeted_with: Option<Greeting>,
-    pub(super) outbox: Outbox,
+    pub(crate) greeted_with: Option<Greeting>,
+    pub(crate) outbox: Outbox,
     /// Whether the node waits for the message that it has caught up.
-    pub(super) awaits_catching_up: bool,
+    pub(crate) awaits_catching_up: bool,
     /// How much the node is preferred for copies. Nodes differ in this, so copies spread.
     preference: u128,
 }
 
 impl Peer {
-    pub(super) fn holder(&self, node: &NodeId) -> Option<Holder> {
+    pub(crate) fn holder(&self, node: &NodeId) -> Option<Holder> {
         let greeting = self.store.ok()?;
         Some(Holder {
             node: node.clone(),
@@ -45,18 +45,18 @@ impl Peer {
         })
     }
 
-    pub(super) fn store(&self) -> Option<u64> {
+    pub(crate) fn store(&self) -> Option<u64> {
         self.store.ok().map(|greeting| greeting.store)
     }
 
-    pub(super) fn set_store(&mut self, greeting: Option<Greeting>, now: Instant) {
+    pub(crate) fn set_store(&mut self, greeting: Option<Greeting>, now: Instant) {
         if self.store() != greeting.map(|greeting| greeting.store) {
             self.outbox = Outbox::default();
         }
         self.store = greeting.ok_or(self.store.err().unwrap_or(now));
     }
 
-    pub(super) fn refuse_copies(&mut self) {
+    pub(crate) fn refuse_copies(&mut self) {
         if let Ok(greeting) = &mut self.store {
             greeting.takes_copies = false;
         }
@@ -64,7 +64,7 @@ impl Peer {
 }
 
 impl Peers {
-    pub(super) fn new(hold: Duration, started: Instant) -> Self {
+    pub(crate) fn new(hold: Duration, started: Instant) -> Self {
         Self {
             by_name: BTreeMap::new(),
             hold,
@@ -72,7 +72,7 @@ impl Peers {
         }
     }
 
-    pub(super) fn connect(&mut self, node: &NodeId, this_node: &NodeId, now: Instant) {
+    pub(crate) fn connect(&mut self, node: &NodeId, this_node: &NodeId, now: Instant) {
         let former = self
             .by_name
             .get(node)
@@ -89,7 +89,7 @@ impl Peers {
         self.by_name.insert(node.clone(), peer);
     }
 
-    pub(super) fn disconnect(&mut self, node: &NodeId, now: Instant) {
+    pub(crate) fn disconnect(&mut self, node: &NodeId, now: Instant) {
         if let Some(peer) = self.get_mut(node) {
             peer.set_store(None, now);
             peer.disconnected = Some(now);
@@ -100,28 +100,28 @@ impl Peers {
     }
 
     /// Returns a connected node.
-    pub(super) fn get_mut(&mut self, node: &NodeId) -> Option<&mut Peer> {
+    pub(crate) fn get_mut(&mut self, node: &NodeId) -> Option<&mut Peer> {
         let peer = self.by_name.get_mut(node);
         peer.filter(|peer| peer.disconnected.is_none())
     }
 
-    pub(super) fn is_connected(&self, node: &NodeId) -> bool {
+    pub(crate) fn is_connected(&self, node: &NodeId) -> bool {
         let peer = self.by_name.get(node);
         peer.is_some_and(|peer| peer.disconnected.is_none())
     }
 
-    pub(super) fn connected(&self) -> impl Iterator<Item = (&NodeId, &Peer)> {
+    pub(crate) fn connected(&self) -> impl Iterator<Item = (&NodeId, &Peer)> {
         let peers = self.by_name.iter();
         peers.filter(|(_, peer)| peer.disconnected.is_none())
     }
 
-    pub(super) fn connected_mut(&mut self) -> impl Iterator<Item = (&NodeId, &mut Peer)> {
+    pub(crate) fn connected_mut(&mut self) -> impl Iterator<Item = (&NodeId, &mut Peer)> {
         let peers = self.by_name.iter_mut();
         peers.filter(|(_, peer)| peer.disconnected.is_none())
     }
 
     /// Whether the node has been without a channel for the whole hold.
-    pub(super) fn is_gone(&self, node: &NodeId, now: Instant) -> bool {
+    pub(crate) fn is_gone(&self, node: &NodeId, now: Instant) -> bool {
         match self.by_name.get(node) {
             Some(peer) => peer
                 .disconnected
@@ -131,7 +131,7 @@ impl Peers {
     }
 
     /// Whether the holder's node is gone, or has had another store or none for the whole hold.
-    pub(super) fn is_holder_gone(&self, holder: &Holder, now: Instant) -> bool {
+    pub(crate) fn is_holder_gone(&self, holder: &Holder, now: Instant) -> bool {
         match self.by_name.get(&holder.node).map(|peer| peer.store) {
             Some(Ok(greeting)) => greeting.store != holder.store,
             Some(Err(since)) if since + self.hold.max(GREETING_WAIT) <= now => true,
@@ -140,19 +140,19 @@ impl Peers {
     }
 
     /// Returns the store that a connected node has now.
-    pub(super) fn store_of(&self, node: &NodeId) -> Option<u64> {
+    pub(crate) fn store_of(&self, node: &NodeId) -> Option<u64> {
         self.by_name.get(node)?.store()
     }
 
     /// Whether a connected node has yet to say which store it has.
-    pub(super) fn awaits_greeting(&self, now: Instant) -> bool {
+    pub(crate) fn awaits_greeting(&self, now: Instant) -> bool {
         let is_recent = |since| now < since + GREETING_WAIT;
         let is_awaited = |peer: &Peer| !peer.has_greeted && peer.store.err().is_some_and(is_recent);
         self.connected().any(|(_, peer)| is_awaited(peer))
     }
 
     /// Returns the best store for a further copy. One in memory is chosen only if no disk is in sight.
-    pub(super) fn choose(&self, holders: &[Holder], now: Instant) -> Option<Holder> {
+    pub(crate) fn choose(&self, holders: &[Holder], now: Instant) -> Option<Holder> {
         let candidates = self.connected().filter_map(|(node, peer)| {
             let greeting = peer.store.ok().filter(|greeting| greeting.takes_copies)?;
             let is_new = holders.iter().all(|holder| holder.store != greeting.store);
@@ -165,4 +165,4 @@ impl Peers {
 }
 
 /// The time that a node gets to appear and open its store, however short the hold is.
-pub(super) const GREETING_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const GREETING_WAIT: Duration = Duration::from_secs(5);

@@ -22,7 +22,7 @@ type WorkerKey = (NodeId, WorkerNumber);
 type DemandKey = (Scope, Pattern);
 
 #[derive(Default)]
-pub(super) struct Dispatcher {
+pub(crate) struct Dispatcher {
     /// The first queued job of each topic.
     firsts: BTreeMap<(Scope, Topic), Place>,
     /// Up to [`WORKERS_MAX`] workers for each node; further ones are ignored.
@@ -61,12 +61,12 @@ struct Worker {
 }
 
 /// A job, and the worker that gets it. The slot counts as taken.
-pub(super) struct Match {
-    pub(super) place: Place,
-    pub(super) node: NodeId,
-    pub(super) worker: WorkerNumber,
-    pub(super) agent: Option<AgentName>,
-    pub(super) is_invited: bool,
+pub(crate) struct Match {
+    pub(crate) place: Place,
+    pub(crate) node: NodeId,
+    pub(crate) worker: WorkerNumber,
+    pub(crate) agent: Option<AgentName>,
+    pub(crate) is_invited: bool,
 }
 
 impl Worker {
@@ -81,15 +81,15 @@ impl Worker {
 
 impl Dispatcher {
     /// Returns the number of topics with queued jobs.
-    pub(super) fn topics(&self) -> usize {
+    pub(crate) fn topics(&self) -> usize {
         self.firsts.len()
     }
 
-    pub(super) fn first(&self, scope: &Scope, topic: &Topic) -> Option<Place> {
+    pub(crate) fn first(&self, scope: &Scope, topic: &Topic) -> Option<Place> {
         self.firsts.get(&(scope.clone(), topic.clone())).copied()
     }
 
-    pub(super) fn set_first(&mut self, scope: &Scope, topic: &Topic, first: Option<Place>) {
+    pub(crate) fn set_first(&mut self, scope: &Scope, topic: &Topic, first: Option<Place>) {
         let key = (scope.clone(), topic.clone());
         let former = match first {
             Some(place) => self.firsts.insert(key, place),
@@ -109,7 +109,7 @@ impl Dispatcher {
         }
     }
 
-    pub(super) fn workers_for(&self, scope: &Scope, topic: &Topic) -> usize {
+    pub(crate) fn workers_for(&self, scope: &Scope, topic: &Topic) -> usize {
         let keys = self.demands_for(scope, topic);
         let demands = keys.iter().filter_map(|key| self.demands.get(key));
         demands.map(|demand| demand.workers).sum()
@@ -125,7 +125,7 @@ impl Dispatcher {
         keys
     }
 
-    pub(super) fn add_worker(
+    pub(crate) fn add_worker(
         &mut self,
         node: &NodeId,
         number: WorkerNumber,
@@ -158,7 +158,7 @@ impl Dispatcher {
         self.change_worker(node, number, |_| {});
     }
 
-    pub(super) fn remove_worker(&mut self, node: &NodeId, number: WorkerNumber) {
+    pub(crate) fn remove_worker(&mut self, node: &NodeId, number: WorkerNumber) {
         let workers = self.workers.get_mut(node);
         let Some(worker) = workers.and_then(|workers| workers.remove(&number)) else {
             return;
@@ -183,7 +183,7 @@ impl Dispatcher {
         }
     }
 
-    pub(super) fn remove_node(&mut self, node: &NodeId) {
+    pub(crate) fn remove_node(&mut self, node: &NodeId) {
         let numbers = self.workers.get(node).into_iter().flat_map(BTreeMap::keys);
         for number in numbers.copied().collect::<Vec<_>>() {
             self.remove_worker(node, number);
@@ -191,14 +191,14 @@ impl Dispatcher {
         self.workers.remove(node);
     }
 
-    pub(super) fn free_slot(&mut self, node: &NodeId, number: WorkerNumber) {
+    pub(crate) fn free_slot(&mut self, node: &NodeId, number: WorkerNumber) {
         self.change_worker(node, number, |worker| {
             worker.busy = worker.busy.saturating_sub(1);
         });
     }
 
     /// Gets in line for a worker. Returns whether its node has to be told.
-    pub(super) fn get_in_line(&mut self, node: &NodeId, number: WorkerNumber) -> bool {
+    pub(crate) fn get_in_line(&mut self, node: &NodeId, number: WorkerNumber) -> bool {
         let mut is_new = false;
         self.change_worker(node, number, |worker| {
             is_new = !std::mem::replace(&mut worker.is_in_line, true);
@@ -206,18 +206,18 @@ impl Dispatcher {
         is_new
     }
 
-    pub(super) fn invite(&mut self, node: &NodeId, number: WorkerNumber) {
+    pub(crate) fn invite(&mut self, node: &NodeId, number: WorkerNumber) {
         self.change_worker(node, number, |worker| worker.invitations += 1);
         self.invited.insert((node.clone(), number));
     }
 
-    pub(super) fn forbid(&mut self, node: &NodeId, number: WorkerNumber, topic: Topic) {
+    pub(crate) fn forbid(&mut self, node: &NodeId, number: WorkerNumber, topic: Topic) {
         self.change_worker(node, number, |worker| worker.forbidden.extend([topic]));
         self.restricted.insert((node.clone(), number));
     }
 
     /// Now and then forgets which topics are forbidden, because permissions may have changed.
-    pub(super) fn review_permissions(&mut self, now: Instant) {
+    pub(crate) fn review_permissions(&mut self, now: Instant) {
         if self.reviewed.is_some_and(|at| now < at + REVIEW_INTERVAL) {
             return;
         }
@@ -228,7 +228,7 @@ impl Dispatcher {
     }
 
     /// Returns the next job for a worker on a node that `may_get` one.
-    pub(super) fn next_match(&mut self, may_get: impl Fn(&NodeId) -> bool) -> Option<Match> {
+    pub(crate) fn next_match(&mut self, may_get: impl Fn(&NodeId) -> bool) -> Option<Match> {
         while let Some(key) = self.promising.pop_front() {
             let Some(demand) = self.demands.get_mut(&key) else {
                 continue;
@@ -247,7 +247,7 @@ impl Dispatcher {
     }
 
     /// Ends the matching of a step. Returns one worker for each invitation that is left over.
-    pub(super) fn finish_matching(&mut self) -> Vec<WorkerKey> {
+    pub(crate) fn finish_matching(&mut self) -> Vec<WorkerKey> {
         for key in std::mem::take(&mut self.stalled) {
             self.consider(key);
         }
