@@ -4,6 +4,8 @@
 mod acks;
 mod assured;
 mod gaps;
+mod job_requests;
+mod jobs;
 mod missed_changes;
 mod no_responders;
 mod node_requests;
@@ -32,6 +34,7 @@ use crate::api::ReceiptAnswer;
 use crate::common::assured_options::ASSURED_HEADER;
 use crate::common::audience;
 use acks::PendingAcks;
+use jobs::{ClientJobs, JOB_PREFIX};
 use pending_requests::PendingRequests;
 use streams::StreamWriters;
 use tidings::assured::Outcomes;
@@ -58,6 +61,8 @@ pub(super) struct Client {
     receipts: Option<ReceiptAnswer>,
     /// Requests to the node that are not answered yet.
     pub(super) requests: PendingRequests,
+    /// The jobs that the client submits, works on and asks about.
+    pub(super) jobs: ClientJobs,
     /// The streams that the client writes.
     stream_writers: StreamWriters,
     /// Messages that the client has not acknowledged yet.
@@ -92,6 +97,7 @@ impl Client {
             last_topic: None,
             receipts: None,
             requests: PendingRequests::default(),
+            jobs: ClientJobs::default(),
             stream_writers: StreamWriters::default(),
             acks: PendingAcks::default(),
             gaps: None,
@@ -175,9 +181,11 @@ impl Client {
         };
         subscription.delivered += 1;
         let ack = self.acks.offer(delivery);
-        // A publisher could otherwise make the client acknowledge another publisher's message.
+        // A publisher could otherwise make the client acknowledge another publisher's message, or
+        // finish, submit or cancel a job.
         let reply_to = message.reply_to.as_ref().map(Topic::as_str);
-        let reply_to = reply_to.filter(|subject| !acks::is_ack_subject(subject));
+        let reply_to = reply_to
+            .filter(|subject| !acks::is_ack_subject(subject) && !subject.starts_with(JOB_PREFIX));
         let reply_to = ack.as_deref().or(reply_to).unwrap_or_default();
         let sid = &subscription.sid;
         // Its own messages return to a publisher byte for byte.

@@ -51,6 +51,7 @@ pub(super) async fn run(
     // A node that stops waits for its sessions. So the client gets all messages that the node
     // accepted for it before the session ends.
     let is_stopping = reason == CloseReason::NodeStopped;
+    connection.client.release_jobs_if_sent_away(is_stopping);
     if is_stopping {
         registration.announce_leave(&mut connection.client);
     }
@@ -245,6 +246,7 @@ impl Connection {
         let Client {
             session,
             requests,
+            jobs,
             assured,
             ..
         } = &mut self.client;
@@ -265,9 +267,13 @@ impl Connection {
             (target, answers) = requests.next(), if may_take_deliveries => {
                 self.client.send_answers(&target, answers);
             }
+            events = jobs.next(session), if may_take_deliveries => {
+                let record = &self.registration.record;
+                self.client.deliver_job_events(events, |bytes| record.count_out(bytes));
+            }
             ended = session.disallowed() => self.client.disallow(&ended),
             Some(Ok((reply_to, outcomes))) = assured.join_next() => self.client.send_outcomes(&reply_to, outcomes),
-            () = self.registration.record.notified() => if self.registration.take_notification(&self.client) {
+            () = self.registration.record.notified() => if self.registration.take_notification(&mut self.client) {
                 // Boxed, because it is rarely needed and
                 // would enlarge the task of every connection.
                 Box::pin(self.client.session.finish()).await;

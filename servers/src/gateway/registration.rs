@@ -92,8 +92,9 @@ impl ClientRegistration {
     /// Notes that there may be a new announcement, and answers those who ask about the client's
     /// subscriptions. Returns true if the session has to be finished. It then gets no new messages,
     /// and its inbox ends after those that already wait.
-    pub(crate) fn take_notification(&mut self, client: &Client) -> bool {
+    pub(crate) fn take_notification(&mut self, client: &mut Client) -> bool {
         self.may_have_announcement = true;
+        client.end_workers_if_draining();
         self.record
             .answer_inquiries(|part| client.part_of_subscriptions(part));
         self.record.is_to_end()

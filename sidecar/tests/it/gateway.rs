@@ -2,6 +2,7 @@
 
 mod answers;
 mod first_requests;
+mod jobs;
 mod limits;
 mod protocol;
 mod services;

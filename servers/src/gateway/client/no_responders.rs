@@ -28,7 +28,7 @@ impl Client {
 
     /// Whether the client's next operation has to wait.
     pub(in crate::gateway) fn must_wait(&self) -> bool {
-        self.has_backpressure || self.requests.holds_client()
+        self.has_backpressure || self.requests.holds_client() || self.jobs.holds_client()
     }
 
     /// Answers a request that nobody received, if the client itself waits for the answer.

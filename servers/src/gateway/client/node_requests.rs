@@ -8,6 +8,7 @@ use tidings::{Headers, Message, Metadata, Pattern, Session, Topic};
 use tracing::debug;
 
 use super::acks::ACK;
+use super::jobs::JOB_PREFIX;
 use super::pending_requests::AnswerTarget;
 use super::{Client, not_published, reply_to};
 use crate::gateway::protocol::client_error::ClientError;
@@ -65,6 +66,9 @@ impl Client {
         if let Some((ACK, number)) = request.split_once('.') {
             // The node itself gave the client this reply subject, so no permission is needed.
             return self.acknowledge(number, publication);
+        }
+        if subject.starts_with(JOB_PREFIX) {
+            return self.serve_job_request(publication).map(|()| 0);
         }
         let reply_to = reply_to(publication)?;
         let asked = Pattern::parse(subject);

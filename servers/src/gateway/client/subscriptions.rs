@@ -21,7 +21,8 @@ impl Client {
         sid: &str,
     ) -> Result<(), ClientError> {
         let asks_for_senders = self.senders.iter().any(|used| **used == *sid);
-        if self.tags.contains_key(sid) || self.gaps.as_deref() == Some(sid) || asks_for_senders {
+        let is_used = self.tags.contains_key(sid) || self.jobs.has_subscription(sid);
+        if is_used || self.gaps.as_deref() == Some(sid) || asks_for_senders {
             return self.subscribe_again(subject, queue);
         }
         if subject == GAPS {
@@ -29,6 +30,9 @@ impl Client {
         }
         if subject == SENDERS {
             return self.subscribe_to_senders(queue, sid);
+        }
+        if let Some(subscribed) = self.subscribe_to_jobs(subject, queue, sid) {
+            return subscribed;
         }
         let pattern = Pattern::parse(subject).map_err(|error| match error {
             TopicError::EmptyToken(_) | TopicError::RestNotLast => ClientError::InvalidSubject,
@@ -94,6 +98,7 @@ impl Client {
             self.end_gaps();
         }
         self.senders.retain(|used| **used != *sid);
+        self.jobs.unsubscribe(sid, max);
         if let Some(&tag) = self.tags.get(sid)
             && let Some(subscription) = self.subscriptions.get_mut(&tag)
         {

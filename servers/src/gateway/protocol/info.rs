@@ -27,6 +27,8 @@ pub(crate) struct Info<'a> {
     tidings: &'a str,
     /// The node names senders. An older one would pass on forged headers.
     tidings_senders: bool,
+    /// The node serves jobs. An older one would take a worker for an ordinary subscription.
+    tidings_jobs: bool,
     proto: u8,
     /// The Go version of the NATS server. Some clients require this field.
     go: &'a str,
@@ -101,6 +103,7 @@ impl<'a> Info<'a> {
             version: NATS_VERSION,
             tidings: env!("CARGO_PKG_VERSION"),
             tidings_senders: true,
+            tidings_jobs: true,
             proto: 1,
             go: "none",
             host: local.ip().to_string(),

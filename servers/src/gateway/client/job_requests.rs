@@ -1,0 +1,179 @@
+//! A client's operations on the subjects of jobs, and the output that follows from them.
+//!
+//! These subjects need no permission themselves, because the session checks the permissions for each
+//! job's topic.
+
+use bytes::Bytes;
+use tidings::jobs::JobError;
+use tidings::{Headers, Message, Pattern, Topic};
+use tracing::debug;
+
+use super::jobs::answer::{Answer, Recipient, invalid};
+use super::jobs::submissions::Submission;
+use super::jobs::workers::{ATTEMPT_PREFIX, Notice, STOPS, WORK_PREFIX};
+use super::jobs::{JOB_PREFIX, JobEvents};
+use super::{Client, is_dry_run, reply_to};
+use crate::gateway::protocol::client_error::ClientError;
+use crate::gateway::protocol::op::Publication;
+use crate::gateway::protocol::reply;
+
+impl Client {
+    /// Serves a publication on a subject that begins with [`JOB_PREFIX`].
+    pub(super) fn serve_job_request(
+        &mut self,
+        publication: &Publication<'_>,
+    ) -> Result<(), ClientError> {
+        let (subject, payload) = (publication.subject, publication.payload);
+        let reply_to = reply_to(publication)?;
+        let parts = self.jobs.parts(&self.session);
+        if let Some(attempt) = subject.strip_prefix(ATTEMPT_PREFIX) {
+            let outcome = parts.workers.answer(attempt, payload);
+            // A worker that asks for no answer cannot help it that its job was stopped.
+            let is_expected = matches!(outcome, Ok(Ok(()) | Err(JobError::Stopped(_))));
+            if reply_to.is_some() || !is_expected {
+                let recipient = Recipient::new(reply_to, subject);
+                self.send_job_answer(match outcome {
+                    Ok(outcome) => recipient.answer(outcome.map(|()| serde_json::Map::new())),
+                    Err(refusal) => recipient.refuse(refusal),
+                });
+            }
+            return Ok(());
+        }
+        let recipient = Recipient::new(reply_to, subject);
+        let request = &subject[JOB_PREFIX.len()..];
+        let answer = if let Some(topic) = request.strip_prefix("submit.") {
+            if publication.headers.is_some() && !self.options.headers {
+                return Err(ClientError::HeadersNotAnnounced);
+            }
+            let block = Bytes::copy_from_slice(publication.headers.unwrap_or_default());
+            let headers = Headers::from_block(block).without_applied();
+            if is_dry_run(&headers) {
+                return Ok(());
+            }
+            match Submission::parse(topic, &headers, payload) {
+                Ok(job) => parts.submissions.submit(job, recipient, &self.session),
+                Err(problem) => Some(recipient.refuse(invalid(problem))),
+            }
+        } else {
+            let jobs = self.session.jobs();
+            parts.queries.start(request, payload, recipient, jobs)
+        };
+        if let Some(answer) = answer {
+            self.send_job_answer(answer);
+        }
+        Ok(())
+    }
+
+    /// Starts a worker, or the notices of stopped jobs. Returns `None` for any other subject.
+    pub(super) fn subscribe_to_jobs(
+        &mut self,
+        subject: &str,
+        queue: Option<&str>,
+        sid: &str,
+    ) -> Option<Result<(), ClientError>> {
+        if subject == STOPS {
+            self.jobs.parts(&self.session).workers.report_stops(sid);
+            return Some(Ok(()));
+        }
+        let work = subject.strip_prefix(WORK_PREFIX)?;
+        Some(self.start_worker(work, sid).map_err(|error| match error {
+            None => ClientError::subscribe_denied(subject, queue),
+            Some(reason) => ClientError::subscribe(subject, queue, reason),
+        }))
+    }
+
+    /// Starts a worker for `<slots>.<pattern>`. A refusal has a reason, unless the role forbids it.
+    fn start_worker(&mut self, work: &str, sid: &str) -> Result<(), Option<String>> {
+        let parts = work.split_once('.');
+        let parts = parts.and_then(|(slots, pattern)| Some((slots.parse().ok()?, pattern)));
+        let (slots, pattern) = parts
+            .ok_or_else(|| format!("the subject of a worker is {WORK_PREFIX}<slots>.<pattern>"))?;
+        let pattern = Pattern::parse(pattern).map_err(|error| error.to_string())?;
+        let worker = match self.session.work(&pattern, slots) {
+            Ok(worker) => worker,
+            // The inbox reports why the session ended.
+            Err(JobError::Ended) => return Ok(()),
+            Err(JobError::Denied(_)) => return Err(None),
+            Err(error) => return Err(Some(error.to_string())),
+        };
+        let workers = &mut self.jobs.parts(&self.session).workers;
+        workers.add(worker, format!("{WORK_PREFIX}{work}"), sid);
+        self.end_workers_if_draining();
+        Ok(())
+    }
+
+    /// Stops new jobs if the node drains. The client can still answer those that it has.
+    pub(in crate::gateway) fn end_workers_if_draining(&mut self) {
+        if let Some(parts) = self.jobs.parts_in_use()
+            && self.context.clients.is_draining()
+        {
+            parts.workers.end_all();
+        }
+    }
+
+    /// Gives the client's jobs back if its connection ends because the node drains or `is_stopping`.
+    /// The client is not at fault, so its attempts must not count as failed.
+    pub(in crate::gateway) fn release_jobs_if_sent_away(&mut self, is_stopping: bool) {
+        if let Some(parts) = self.jobs.parts_in_use()
+            && (is_stopping || self.context.clients.is_draining())
+        {
+            parts.workers.release_all();
+        }
+    }
+
+    /// Translates events, and calls `count` with the size of each message that it writes.
+    pub(in crate::gateway) fn deliver_job_events(
+        &mut self,
+        events: JobEvents,
+        count: impl Fn(usize),
+    ) {
+        for notice in events.notices {
+            match notice {
+                Notice::Message {
+                    sid,
+                    message,
+                    reply_to,
+                } => {
+                    let takes_headers = self.options.headers;
+                    reply::message(&mut self.out, &sid, &message, &reply_to, takes_headers);
+                    count(message.size_bytes());
+                }
+                Notice::Error(error) => reply::error(&mut self.out, &error),
+            }
+        }
+        for answer in events.answers {
+            self.send_job_answer(answer);
+        }
+    }
+
+    fn send_job_answer(&mut self, answer: Answer) {
+        let message = match answer {
+            Answer::Nothing => return,
+            Answer::Error(error) => return reply::error(&mut self.out, &error),
+            Answer::Reply(reply_to, json) if json.len() > self.session.payload_bytes_max() => {
+                return self.send_long_answer(reply_to, json);
+            }
+            Answer::Reply(reply_to, json) => Message::new(reply_to, json),
+        };
+        match self.session.answered_by_node(message) {
+            Ok(receipt) => self.has_backpressure |= receipt.must_wait(),
+            Err(error) => debug!(%error, "cannot answer a client"),
+        }
+    }
+
+    /// Writes an answer that is too long for a message straight to the client. In JSON, a result can
+    /// exceed the payload limit that it has kept as bytes, and it must still be possible to fetch it.
+    fn send_long_answer(&mut self, reply_to: Topic, json: Vec<u8>) {
+        let mut subscriptions = self.subscriptions.iter_mut();
+        let Some((&tag, inbox)) = subscriptions.find(|(_, one)| one.pattern.matches(&reply_to))
+        else {
+            return;
+        };
+        let answer = Message::new(reply_to, json);
+        reply::message(&mut self.out, &inbox.sid, &answer, "", false);
+        inbox.delivered += 1;
+        if inbox.is_used_up() {
+            self.end_subscription(tag);
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! A client's requests to look at jobs, to wait for them and to change them.
+
+use std::task::{Context, Poll};
+
+use anyhow::{Context as _, bail, ensure};
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tidings::Pattern;
+use tidings::config::Time;
+use tidings::jobs::{JobError, JobFilter, JobId, JobInfo, JobState, Jobs};
+use tokio::time::timeout;
+
+use super::answer::{Answer, Recipient, invalid, refusal};
+use crate::api::{JobAnswer, JobPageAnswer, JobTopicsAnswer};
+
+/// The requests that are not answered yet.
+#[derive(Default)]
+pub(crate) struct Queries {
+    /// Up to [`WAITS_MAX`]. One more is refused, because a wait can take days.
+    waits: FuturesUnordered<BoxFuture<'static, Answer>>,
+    /// Up to [`OTHERS_MAX`]. Beyond that, nothing is read from the client.
+    others: FuturesUnordered<BoxFuture<'static, Answer>>,
+}
+
+enum Query {
+    Get(JobId),
+    Wait(JobId, Option<WaitLimit>),
+    Cancel(JobId),
+    Retry(JobId),
+    List(JobFilter),
+    Topics(Option<Pattern>),
+}
+
+type WaitLimit = Time<0, { 30 * 86_400_000 }>;
+
+/// The payload of a request for a page of jobs.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ListRequest {
+    pattern: Option<Pattern>,
+    state: Option<JobState>,
+    after: Option<String>,
+    limit: Option<usize>,
+}
+
+/// The payload of a request for the topics that have jobs.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TopicsRequest {
+    pattern: Option<Pattern>,
+}
+
+impl Queries {
+    /// Starts a request, by the part of its subject after the prefix. Returns an answer if it is
+    /// refused.
+    pub(crate) fn start(
+        &mut self,
+        request: &str,
+        payload: &[u8],
+        recipient: Recipient,
+        jobs: Jobs,
+    ) -> Option<Answer> {
+        let query = match Query::parse(request, payload, &recipient) {
+            Ok(query) => query,
+            Err(error) => return Some(recipient.refuse(invalid(format_args!("{error:#}")))),
+        };
+        let open = match query {
+            Query::Wait(..) if self.waits.len() >= WAITS_MAX => {
+                let problem = format!("this client already waits for {WAITS_MAX} jobs");
+                return Some(recipient.refuse(refusal("busy", problem)));
+            }
+            Query::Wait(..) => &self.waits,
+            _ => &self.others,
+        };
+        open.push(query.run(jobs, recipient).boxed());
+        None
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.others.len() >= OTHERS_MAX
+    }
+
+    pub(crate) fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Answer> {
+        for open in [&mut self.others, &mut self.waits] {
+            if !open.is_empty()
+                && let Poll::Ready(Some(answer)) = open.poll_next_unpin(cx)
+            {
+                return Poll::Ready(answer);
+            }
+        }
+        Poll::Pending
+    }
+}
+
+impl Query {
+    fn parse(request: &str, payload: &[u8], recipient: &Recipient) -> anyhow::Result<Self> {
+        let mut parts = request.splitn(2, '.');
+        let query = match (parts.next().unwrap_or_default(), parts.next()) {
+            ("get", Some(id)) => Self::Get(id.parse()?),
+            ("wait", Some(id)) => Self::Wait(id.parse()?, wait_limit(payload)?),
+            ("cancel", Some(id)) => Self::Cancel(id.parse()?),
+            ("retry", Some(id)) => Self::Retry(id.parse()?),
+            ("list", None) => {
+                let request: ListRequest = read(payload)?;
+                Self::List(JobFilter {
+                    pattern: request.pattern,
+                    state: request.state,
+                    after: request.after,
+                    limit: request.limit.unwrap_or(JobFilter::default().limit),
+                })
+            }
+            ("topics", None) => Self::Topics(read::<TopicsRequest>(payload)?.pattern),
+            _ => bail!("the node has no service of this name"),
+        };
+        // Without an answer, a client could close its connection before its change has been made.
+        ensure!(
+            matches!(recipient, Recipient::Reply(_)),
+            "the request needs a reply subject for the answer"
+        );
+        Ok(query)
+    }
+
+    async fn run(self, jobs: Jobs, recipient: Recipient) -> Answer {
+        let job = match self {
+            Self::Get(id) => jobs.get(id).await,
+            Self::Wait(id, limit) => wait(&jobs, id, limit).await,
+            Self::Cancel(id) => jobs.cancel(id).await,
+            Self::Retry(id) => jobs.retry(id).await,
+            Self::List(filter) => {
+                return recipient.answer(jobs.list(filter).await.map(JobPageAnswer::from));
+            }
+            Self::Topics(pattern) => {
+                return recipient.answer(jobs.topics(pattern).await.map(JobTopicsAnswer::from));
+            }
+        };
+        recipient.answer(job.map(JobAnswer::from))
+    }
+}
+
+/// Describes a job once it has ended, or as it is after the limit.
+async fn wait(jobs: &Jobs, id: JobId, limit: Option<WaitLimit>) -> Result<JobInfo, JobError> {
+    let Some(limit) = limit else {
+        return jobs.wait(id).await;
+    };
+    match timeout(limit.get(), jobs.wait(id)).await {
+        Ok(ended) => ended,
+        Err(_) => jobs.get(id).await,
+    }
+}
+
+fn wait_limit(payload: &[u8]) -> anyhow::Result<Option<WaitLimit>> {
+    let text = String::from_utf8_lossy(payload.trim_ascii());
+    let limit = (!text.is_empty()).then(|| text.parse()).transpose();
+    limit.context("the payload is not a time to wait, such as 30s")
+}
+
+fn read<T: DeserializeOwned + Default>(payload: &[u8]) -> anyhow::Result<T> {
+    match payload {
+        [] => Ok(T::default()),
+        json => serde_json::from_slice(json).context("the payload is not a valid request"),
+    }
+}
+
+const WAITS_MAX: usize = 4_096;
+const OTHERS_MAX: usize = 64;

@@ -1,0 +1,302 @@
+//! A client's workers, and the attempts that it has not answered yet.
+//!
+//! A worker is a subscription, so client libraries restore it when they connect again. Each attempt
+//! has a reply subject with a number that only its connection understands. The numbers begin at
+//! random, so a late answer for an earlier connection does not finish another job.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures::future::{AbortHandle, Abortable, BoxFuture, abortable};
+use futures::stream::{self, BoxStream, FuturesUnordered};
+use futures::{FutureExt, StreamExt};
+use rustc_hash::FxHashMap;
+use serde_json::json;
+use tidings::gateway::BudgetShare;
+use tidings::jobs::{Job, JobError, Worker};
+use tidings::{Message, Topic};
+
+use super::answer::{invalid, refusal};
+use crate::api::JobErrorAnswer;
+use crate::gateway::protocol::client_error::ClientError;
+
+/// The subject of a worker, before its slots and its pattern.
+pub(crate) const WORK_PREFIX: &str = "$TIDINGS.job.work.";
+/// The reply subject of an attempt, before its number.
+pub(crate) const ATTEMPT_PREFIX: &str = "$TIDINGS.job.attempt.";
+/// The subject on which a client learns that a job was taken from it.
+pub(crate) const STOPS: &str = "$TIDINGS.job.stops";
+
+/// The session limits the number of workers. Above [`FREE_BYTES`], the attempts need a share of the
+/// node's memory budget. Without one, the client gets its next job after it has answered another.
+pub(crate) struct Workers {
+    workers: Vec<ClientWorker>,
+    /// By the number in the reply subject.
+    attempts: FxHashMap<u64, Attempt>,
+    last_number: u64,
+    bytes: usize,
+    held: BudgetShare,
+    stops: Option<Subscription>,
+    /// The future notice of each attempt's stop, if the client has asked for such notices.
+    future_stops: FuturesUnordered<Abortable<BoxFuture<'static, String>>>,
+}
+
+struct ClientWorker {
+    subscription: Subscription,
+    subject: String,
+    /// Owns the worker, so dropping it stops new jobs.
+    jobs: BoxStream<'static, Result<Job, JobError>>,
+}
+
+struct Subscription {
+    sid: Arc<str>,
+    delivered: u64,
+    max: Option<u64>,
+}
+
+struct Attempt {
+    job: Job,
+    /// Removes its entry from `future_stops`.
+    stop_notice: Option<AbortHandle>,
+}
+
+/// Output for the client.
+pub(crate) enum Notice {
+    Message {
+        sid: Arc<str>,
+        message: Message,
+        reply_to: String,
+    },
+    Error(ClientError),
+}
+
+impl Workers {
+    pub(crate) fn new(held: BudgetShare) -> Self {
+        Self {
+            workers: Vec::new(),
+            attempts: FxHashMap::default(),
+            last_number: rand::random::<u64>() / 2,
+            bytes: 0,
+            held,
+            stops: None,
+            future_stops: FuturesUnordered::new(),
+        }
+    }
+
+    pub(crate) fn add(&mut self, worker: Worker, subject: String, sid: &str) {
+        let next = |mut worker: Worker| async move { Some((worker.next().await, worker)) };
+        self.workers.push(ClientWorker {
+            subscription: Subscription::new(sid),
+            subject,
+            jobs: stream::unfold(worker, next).boxed(),
+        });
+    }
+
+    /// Sends the notices of stopped jobs to this subscription, instead of any earlier one.
+    pub(crate) fn report_stops(&mut self, sid: &str) {
+        self.stops = Some(Subscription::new(sid));
+        // A client library may restore its workers first.
+        let attempts = self.attempts.values_mut();
+        for attempt in attempts.filter(|attempt| attempt.stop_notice.is_none()) {
+            self.future_stops.push(attempt.await_stop());
+        }
+    }
+
+    pub(crate) fn has_subscription(&self, sid: &str) -> bool {
+        let of_workers = self.workers.iter().map(|worker| &worker.subscription);
+        of_workers.chain(&self.stops).any(|one| *one.sid == *sid)
+    }
+
+    /// Ends a subscription, at once or after `max` messages. Its attempts can still be answered.
+    pub(crate) fn unsubscribe(&mut self, sid: &str, max: Option<u64>) {
+        let ends_now = |subscription: &mut Subscription| {
+            if *subscription.sid == *sid {
+                subscription.max = Some(max.unwrap_or(0));
+            }
+            subscription.is_used_up()
+        };
+        self.stops.take_if(ends_now);
+        self.workers
+            .retain_mut(|worker| !ends_now(&mut worker.subscription));
+    }
+
+    pub(crate) fn end_all(&mut self) {
+        self.workers.clear();
+    }
+
+    pub(crate) fn release_all(&mut self) {
+        self.end_all();
+        for (_, attempt) in self.attempts.drain() {
+            // An attempt that was stopped has nothing to give back.
+            let _ = attempt.job.release();
+        }
+    }
+
+    /// Applies a publication on the reply subject of an attempt, by the part of the subject after the
+    /// prefix. Returns the session's verdict, or a refusal if the subject means nothing here.
+    pub(crate) fn answer(
+        &mut self,
+        subject: &str,
+        payload: &[u8],
+    ) -> Result<Result<(), JobError>, JobErrorAnswer> {
+        let mut parts = subject.splitn(2, '.');
+        let number = parts.next().and_then(|number| number.parse().ok());
+        let unknown = || {
+            let problem = "this attempt was answered before, or belongs to another connection";
+            refusal("stopped", problem)
+        };
+        let number = number.ok_or_else(unknown)?;
+        let text = || String::from_utf8_lossy(payload);
+        let mut take = || self.take(number).ok_or_else(unknown);
+        Ok(match parts.next() {
+            None => take()?.done(Bytes::copy_from_slice(payload)),
+            Some("fail") => take()?.fail(&text()),
+            Some("reject") => take()?.reject(&text()),
+            Some("release") => take()?.release(),
+            Some("progress") => {
+                let attempt = self.attempts.get(&number).ok_or_else(unknown)?;
+                attempt.job.progress(&text())
+            }
+            Some(_) => {
+                let problem =
+                    "only .fail, .reject, .release or .progress may follow a job's reply subject";
+                return Err(invalid(problem));
+            }
+        })
+    }
+
+    fn take(&mut self, number: u64) -> Option<Job> {
+        let Attempt { job, stop_notice } = self.attempts.remove(&number)?;
+        stop_notice.inspect(AbortHandle::abort);
+        self.bytes -= held_bytes(&job);
+        self.held.set(self.bytes);
+        Some(job)
+    }
+
+    pub(crate) fn poll_notice(&mut self, cx: &mut Context<'_>) -> Poll<Notice> {
+        match self.poll_stop(cx) {
+            Poll::Pending if self.bytes < FREE_BYTES || self.held.admits(0) => self.poll_job(cx),
+            stop => stop,
+        }
+    }
+
+    fn poll_stop(&mut self, cx: &mut Context<'_>) -> Poll<Notice> {
+        while !self.future_stops.is_empty()
+            && let Poll::Ready(Some(stop)) = self.future_stops.poll_next_unpin(cx)
+        {
+            if let (Ok(json), Some(stops)) = (stop, &mut self.stops) {
+                let topic = Topic::parse(STOPS).expect("it is a topic");
+                let notice = stops.deliver(Message::new(topic, json), String::new());
+                self.stops.take_if(|stops| stops.is_used_up());
+                return Poll::Ready(notice);
+            }
+        }
+        Poll::Pending
+    }
+
+    fn poll_job(&mut self, cx: &mut Context<'_>) -> Poll<Notice> {
+        let mut workers = self.workers.iter_mut().enumerate();
+        let ready = workers.find_map(|(index, worker)| match worker.jobs.poll_next_unpin(cx) {
+            Poll::Ready(job) => Some((index, job?)),
+            Poll::Pending => None,
+        });
+        let Some((index, job)) = ready else {
+            return Poll::Pending;
+        };
+        let mut worker = self.workers.remove(index);
+        let job = match job {
+            Ok(job) => job,
+            Err(JobError::Denied(_)) => {
+                let sid = &worker.subscription.sid;
+                let error = ClientError::subscription_ended(&worker.subject, sid);
+                return Poll::Ready(Notice::Error(error));
+            }
+            // The inbox reports why the session ended.
+            Err(_) => return Poll::Pending,
+        };
+        self.last_number += 1;
+        let reply_to = format!("{ATTEMPT_PREFIX}{}", self.last_number);
+        let notice = worker.subscription.deliver(as_message(&job), reply_to);
+        if !worker.subscription.is_used_up() {
+            // Last in the list, so that every worker gets its turn.
+            self.workers.push(worker);
+        }
+        self.bytes += held_bytes(&job);
+        self.held.set(self.bytes);
+        let mut attempt = Attempt {
+            job,
+            stop_notice: None,
+        };
+        if self.stops.is_some() {
+            self.future_stops.push(attempt.await_stop());
+        }
+        self.attempts.insert(self.last_number, attempt);
+        Poll::Ready(notice)
+    }
+}
+
+impl Subscription {
+    fn new(sid: &str) -> Self {
+        Self {
+            sid: sid.into(),
+            delivered: 0,
+            max: None,
+        }
+    }
+
+    fn deliver(&mut self, message: Message, reply_to: String) -> Notice {
+        self.delivered += 1;
+        Notice::Message {
+            sid: Arc::clone(&self.sid),
+            message,
+            reply_to,
+        }
+    }
+
+    fn is_used_up(&self) -> bool {
+        self.max.is_some_and(|max| self.delivered >= max)
+    }
+}
+
+impl Attempt {
+    /// Returns the future notice of its stop, in JSON.
+    fn await_stop(&mut self) -> Abortable<BoxFuture<'static, String>> {
+        let (id, attempt) = (self.job.id(), self.job.attempt());
+        let notice = move |reason| json!({ "id": id, "attempt": attempt, "reason": reason });
+        let stopped = self.job.stopped().map(notice);
+        let (notice, handle) = abortable(stopped.map(|json| json.to_string()).boxed());
+        self.stop_notice = Some(handle);
+        notice
+    }
+}
+
+impl Notice {
+    pub(crate) fn size_bytes(&self) -> usize {
+        match self {
+            Self::Message { message, .. } => message.size_bytes(),
+            Self::Error(_) => 0,
+        }
+    }
+}
+
+/// Returns a job as its worker gets it, with the headers for its sender, its id and its attempt.
+fn as_message(job: &Job) -> Message {
+    let message = job.message();
+    let applied = message.headers.with_applied();
+    let headers = applied.as_ref().unwrap_or(&message.headers);
+    let headers = headers
+        .with_sender(message.sender())
+        .with("Tidings-Job", &job.id().to_string())
+        .and_then(|headers| headers.with("Tidings-Attempt", &job.attempt().to_string()))
+        .expect("digits can be added to a well-formed block");
+    Message::new(message.topic.clone(), message.payload.clone()).with_headers(headers)
+}
+
+/// Returns the memory that an attempt takes until it is answered.
+fn held_bytes(job: &Job) -> usize {
+    const OVERHEAD_BYTES: usize = 512;
+    job.message().size_bytes() + OVERHEAD_BYTES
+}
+
+const FREE_BYTES: usize = 1 << 20;
