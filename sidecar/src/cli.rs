@@ -1,6 +1,6 @@
 //! The commands of the `tidings` program.
 //!
-//! [`setup`] prepares a machine, and [`run`] starts nodes. The commands in [`messages`] and
+//! [`setup`] prepares a machine, and [`run`] starts nodes. The commands in [`messages`], [`jobs`] and
 //! [`cluster`] reach a running node through [`client`]. [`tls`], [`passwd`], [`config`] and [`help`]
 //! work without a node. No command contains a server: those are in [`tidings_servers`].
 
@@ -8,6 +8,7 @@ mod client;
 mod cluster;
 mod config;
 mod help;
+mod jobs;
 mod logging;
 mod messages;
 pub(crate) mod output;
@@ -28,6 +29,7 @@ use tokio::runtime::Builder;
 
 use cluster::{drain, explain, members, nodes, ready, top, topics, watch};
 use config::ConfigCommand;
+use jobs::JobCommand;
 use logging::LoggingArgs;
 use messages::{notify, process_one, publish, reply, request, stream, subscribe};
 use run::dev;
@@ -56,6 +58,9 @@ pub(crate) enum Command {
     Subscribe(subscribe::SubscribeArgs),
     Request(request::RequestArgs),
     Reply(reply::ReplyArgs),
+    /// Submit, work on and inspect jobs: messages that are stored until a worker has finished them
+    #[command(subcommand)]
+    Job(JobCommand),
     /// Write and follow streams: output that others read while it grows
     #[command(subcommand)]
     Stream(stream::StreamCommand),
@@ -131,7 +136,12 @@ impl Command {
         let done = |()| ExitCode::SUCCESS;
         let (node, client) = (Builder::new_multi_thread, Builder::new_current_thread);
         match self {
-            Self::Subscribe(_) | Self::Reply(_) | Self::Watch(_) if std::process::id() == 1 => {
+            Self::Subscribe(_)
+            | Self::Reply(_)
+            | Self::Watch(_)
+            | Self::Job(JobCommand::Work(_))
+                if std::process::id() == 1 =>
+            {
                 block_on(client(), process_one::supervise())
             }
             Self::Init(args) => setup::init(&args).map(done),
@@ -143,6 +153,7 @@ impl Command {
             Self::Subscribe(args) => block_on(client(), subscribe::subscribe(args)),
             Self::Request(args) => block_on(client(), request::request(args)).map(done),
             Self::Reply(args) => block_on(client(), reply::reply(args)),
+            Self::Job(command) => block_on(client(), command.execute()),
             Self::Stream(command) => block_on(client(), command.execute()).map(done),
             Self::Nodes(args) => block_on(client(), nodes::nodes(&args)).map(done),
             Self::Topics(args) => block_on(client(), topics::topics(&args)).map(done),

@@ -4,7 +4,7 @@
 
 pub(super) mod notify;
 pub(super) mod process_one;
-mod program;
+pub(super) mod program;
 pub(super) mod publish;
 pub(super) mod reply;
 pub(super) mod request;

@@ -40,7 +40,7 @@ pub(crate) struct Client {
     subscriptions: u64,
     unanswered_pings: usize,
     /// Messages that arrived while the client waited for an answer of the node.
-    pub(super) early: VecDeque<Message>,
+    pub(crate) early: VecDeque<Message>,
     receipt: Option<ReceiptAnswer>,
     /// Whether the client has sent no credentials.
     pub(super) lacks_credentials: bool,
@@ -53,6 +53,7 @@ pub(super) struct Info {
     /// The largest payload that the node accepts.
     max_payload: usize,
     tidings_senders: bool,
+    tidings_jobs: bool,
     pub(super) tls_required: bool,
     pub(super) tls_available: bool,
     /// The addresses of all nodes that take clients.
@@ -192,6 +193,25 @@ impl Client {
             Some(queue) => format!("SUB {pattern} {queue} {sid}\r\n"),
         })
         .await
+    }
+
+    /// Ends the newest subscription, at once or when it has had `max` messages.
+    pub(crate) async fn unsubscribe_last(&mut self, max: Option<u32>) -> anyhow::Result<()> {
+        let sid = self.subscriptions;
+        self.write(match max {
+            None => format!("UNSUB {sid}\r\n"),
+            Some(max) => format!("UNSUB {sid} {max}\r\n"),
+        })
+        .await
+    }
+
+    /// Fails unless the node serves jobs.
+    pub(crate) fn require_jobs(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.info.tidings_jobs,
+            "this server has no jobs: connect to a Tidings node of this version"
+        );
+        Ok(())
     }
 
     /// Makes the headers of all further messages name their senders.
@@ -400,7 +420,7 @@ impl Client {
     }
 
     /// Sends the bytes that were gathered.
-    pub(super) async fn send(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn send(&mut self) -> anyhow::Result<()> {
         let sent = self.stream.write_all_buf(&mut self.output).await;
         sent.map_err(broken)?;
         self.stream.flush().await.map_err(broken)

@@ -8,20 +8,17 @@
 //! may still answer them, but waits for no node any more.
 
 use std::collections::VecDeque;
-use std::net::IpAddr;
 use std::pin::pin;
 use std::time::Duration;
 
-use rand::seq::IndexedRandom;
 use tidings::{Message, Metadata, Pattern, QueueGroup};
 use tidings_servers::address::Address;
 use tokio_util::sync::CancellationToken;
-use tracing::debug;
 
 use crate::cli::client::connection::{Client, is_denial, is_line_too_long};
+use crate::cli::client::failover::Failover;
 use crate::cli::client::nats::ClientArgs;
-use crate::cli::client::retry::{Retry, RetryArgs, is_temporary, temporary};
-use crate::cli::client::servers::CLIENT_RULES;
+use crate::cli::client::retry::{RetryArgs, is_temporary, temporary};
 use crate::cli::output;
 
 /// The subscription to make at each node.
@@ -43,13 +40,10 @@ pub(crate) struct Subscription {
 /// A subscription at one node at a time.
 #[derive(Debug)]
 pub(crate) struct Subscriber {
-    args: ClientArgs,
+    failover: Failover,
     subscription: Subscription,
     /// `None` while there is no connection.
     connection: Option<(Address, Client)>,
-    /// The addresses that the last node has named. They are tried after the user's.
-    others: Discovered,
-    retry: Retry,
     stop: CancellationToken,
     /// The size of the largest message that the last node takes.
     payload_bytes_max: usize,
@@ -73,11 +67,9 @@ impl Subscriber {
         stop: CancellationToken,
     ) -> anyhow::Result<Self> {
         let mut subscriber = Self {
-            args,
-            retry: Retry::new(subscription.retry),
+            failover: Failover::new(args, subscription.retry),
             subscription,
             connection: None,
-            others: Discovered::default(),
             stop,
             payload_bytes_max: 0,
             was_connected: false,
@@ -215,14 +207,13 @@ impl Subscriber {
 
     /// Gives up the connection after an error. Returns the error if no other connection can help.
     fn lose(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
-        let Some((server, client)) = self.connection.take().filter(|_| is_temporary(&error)) else {
+        let Some((server, mut client)) = self.connection.take().filter(|_| is_temporary(&error))
+        else {
             return Err(error);
         };
-        self.others.learn(&server, &client);
         self.payload_bytes_max = client.payload_bytes_max();
-        self.waiting.extend(client.early);
-        let what = format!("the connection to {server} is lost");
-        self.retry.failed(error.context(what))
+        self.waiting.append(&mut client.early);
+        self.failover.lose(&server, &client, error)
     }
 
     /// Returns the connection. If there is none, tries all nodes until one takes the subscription.
@@ -236,58 +227,21 @@ impl Subscriber {
     }
 
     async fn connect(&mut self) -> anyhow::Result<(Address, Client)> {
-        loop {
-            self.retry.pause().await;
-            match self.try_servers().await {
-                Ok((server, client, report)) => {
-                    self.retry.succeeded();
-                    match std::mem::replace(&mut self.was_connected, true) {
-                        true => output::write_stderr(format_args!(
-                            "{report}, now at {server}; messages published in between may be missing"
-                        )),
-                        false => output::write_stderr(report),
-                    }
-                    return Ok((server, client));
-                }
-                Err(error) => self.retry.failed(error)?,
-            }
+        let subscribe = async |client: &mut Client| self.subscription.open(client).await;
+        let (server, client, report) = self.failover.connect(subscribe).await?;
+        match std::mem::replace(&mut self.was_connected, true) {
+            true => output::write_stderr(format_args!(
+                "{report}, now at {server}; messages published in between may be missing"
+            )),
+            false => output::write_stderr(report),
         }
-    }
-
-    /// Tries the user's servers, then one of those that a node has named.
-    async fn try_servers(&mut self) -> anyhow::Result<(Address, Client, String)> {
-        let (args, subscription, others) = (&self.args, &self.subscription, &mut self.others);
-        let subscribe =
-            async |server: &Address| subscription.open(args, server, None, others).await;
-        let error = match args.server.first_working(subscribe).await {
-            Err(error) if is_temporary(&error) => error,
-            result => return result,
-        };
-        let Some((other, tls_name)) = others.choose() else {
-            return Err(error);
-        };
-        // The user has not chosen this node, so its refusal does not matter.
-        let subscribed = subscription.open(args, &other, tls_name.as_deref(), others);
-        subscribed.await.map_err(|refusal| {
-            debug!("{refusal:#}");
-            error
-        })
+        Ok((server, client))
     }
 }
 
 impl Subscription {
-    /// Subscribes at this server, and stores which others it names.
-    /// Returns the connection, and what to tell the user.
-    async fn open(
-        &self,
-        args: &ClientArgs,
-        server: &Address,
-        tls_name: Option<&str>,
-        others: &mut Discovered,
-    ) -> anyhow::Result<(Address, Client, String)> {
-        let mut client = args.connect_to(server, tls_name).await?;
-        // A node that is full names others before it refuses.
-        others.learn(server, &client);
+    /// Subscribes on a new connection, and returns what to tell the user.
+    async fn open(&self, client: &mut Client) -> anyhow::Result<String> {
         if self.senders {
             client.ask_for_senders().await?;
         }
@@ -300,52 +254,10 @@ impl Subscription {
             }
         }
         client.flush().await?;
-        let report = match self.barrier {
+        Ok(match self.barrier {
             Some(limit) => client.barrier(limit).await?.to_string(),
             None => self.ready.to_owned(),
-        };
-        Ok((server.clone(), client, report))
-    }
-}
-
-/// The other nodes that the last node has named, for failover. One INFO line bounds their number.
-#[derive(Debug, Default)]
-struct Discovered {
-    servers: Vec<Address>,
-    /// The certified host of the node that sent the list. `None` if it came without TLS.
-    tls_name: Option<String>,
-}
-
-impl Discovered {
-    /// Takes the nodes that `server` has named, if any. They get its scheme and credentials.
-    fn learn(&mut self, server: &Address, client: &Client) {
-        let named = client.info.connect_urls.iter().filter_map(|url| {
-            let Address { host, port, .. } = Address::parse(url, &CLIENT_RULES).ok()?;
-            Some(Address {
-                host,
-                port,
-                ..server.clone()
-            })
-        });
-        let servers: Vec<_> = named.filter(|named| named != server).collect();
-        if !servers.is_empty() {
-            let tls_name = client.tls_name.clone();
-            *self = Self { servers, tls_name };
-        }
-    }
-
-    /// Chooses a node at random. If the list came over TLS, that node must use TLS too, with a
-    /// certificate for the returned host.
-    fn choose(&self) -> Option<(Address, Option<String>)> {
-        let server = self.servers.choose(&mut rand::rng())?;
-        let is_ip = |host: &str| host.parse::<IpAddr>().is_ok();
-        // Nodes name each other by IP address, which few certificates contain.
-        let tls_name = match &self.tls_name {
-            Some(name) if is_ip(&server.host) && !is_ip(name) => Some(name),
-            Some(_) => Some(&server.host),
-            None => None,
-        };
-        Some((server.clone(), tls_name.cloned()))
+        })
     }
 }
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tidings::monitoring::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
-use tidings::{Headers, Message, Pattern, Topic};
+use tidings::{Headers, Message, Pattern, Sender, Topic};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::process::{Child, ChildStdout, Command};
+use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 use tokio::time::timeout;
 
 use crate::cli::output;
@@ -19,6 +19,14 @@ use crate::cli::output;
 pub(crate) const TRACE_CONTEXT: [(&str, &str); 2] = [
     (TRACEPARENT_HEADER, "TRACEPARENT"),
     (TRACESTATE_HEADER, "TRACESTATE"),
+];
+
+/// In the order of [`Sender::HEADERS`].
+const SENDER_VARIABLES: [&str; 4] = [
+    "TIDINGS_SENDER_AGENT",
+    "TIDINGS_SENDER_IDENTITY",
+    "TIDINGS_SENDER_ROLE",
+    "TIDINGS_SENDER_NODE",
 ];
 
 /// The output of a program, or why it has failed.
@@ -37,6 +45,13 @@ pub(crate) fn restrict_reply(message: &mut Message, allowed: &Pattern) {
             "not answering on {topic}, which is outside --answer-on"
         ));
     }
+}
+
+/// Returns the variables that name the sender of a message. A missing name is set as empty, or the
+/// program would inherit the variable of this process.
+pub(crate) fn sender_variables(message: &Message) -> Vec<(&str, &str)> {
+    let names = Sender::HEADERS.map(|name| message.headers.get(name).unwrap_or_default());
+    SENDER_VARIABLES.into_iter().zip(names).collect()
 }
 
 /// A program in a process group of its own, so that Ctrl-C does not interrupt it. If it is dropped
@@ -61,6 +76,22 @@ pub(crate) async fn run(
     message: &Message,
     variables: &[(&str, &str)],
 ) -> ProgramResult {
+    finish(shell(command, message, variables), &message.payload, |_| {}).await
+}
+
+/// Like [`run`], but passes the program's standard error to `on_stderr` as it arrives.
+pub(crate) async fn run_with_stderr(
+    command: &str,
+    message: &Message,
+    variables: &[(&str, &str)],
+    on_stderr: impl FnMut(&[u8]),
+) -> ProgramResult {
+    let mut program = shell(command, message, variables);
+    program.stderr(Stdio::piped());
+    finish(program, &message.payload, on_stderr).await
+}
+
+fn shell(command: &str, message: &Message, variables: &[(&str, &str)]) -> Command {
     let mut program = Command::new("sh");
     program.args(["-c", command]).stdin(Stdio::piped());
     let context =
@@ -73,13 +104,18 @@ pub(crate) async fn run(
     if message.reply_to.is_some() {
         program.stdout(Stdio::piped());
     }
-    let program = program.spawn().map(Running);
-    let program = program.map_err(|error| format!("cannot run sh: {error}"))?;
-    finish(program, &message.payload).await
+    program
 }
 
-/// Feeds a program, and returns its output once it has exited.
-async fn finish(mut program: Running, payload: &[u8]) -> ProgramResult {
+/// Starts and feeds a program, and returns its output once it has exited.
+async fn finish(
+    mut command: Command,
+    payload: &[u8],
+    on_stderr: impl FnMut(&[u8]),
+) -> ProgramResult {
+    let program = command.spawn().map(Running);
+    let mut program = program.map_err(|error| format!("cannot run sh: {error}"))?;
+    let forwarding = forward(program.0.stderr.take(), on_stderr);
     let (input, output) = (program.0.stdin.take(), program.0.stdout.take());
     let writing = async move {
         if let Some(mut input) = input {
@@ -89,7 +125,8 @@ async fn finish(mut program: Running, payload: &[u8]) -> ProgramResult {
     };
     let mut bytes = Vec::new();
     let status = {
-        let mut serving = pin!(async { tokio::join!(read(output, &mut bytes), writing).0 });
+        let mut serving =
+            pin!(async { tokio::join!(read(output, &mut bytes), writing, forwarding).0 });
         let (status, read) = tokio::select! {
             read = &mut serving => (program.0.wait().await, read),
             status = program.0.wait() => {
@@ -112,6 +149,14 @@ async fn read(output: Option<ChildStdout>, bytes: &mut Vec<u8>) -> io::Result<()
         output.take(OUTPUT_BYTES_MAX + 1).read_to_end(bytes).await?;
     }
     Ok(())
+}
+
+async fn forward(stderr: Option<ChildStderr>, mut on_stderr: impl FnMut(&[u8])) {
+    let Some(mut stderr) = stderr else { return };
+    let mut buffer = vec![0; 16 << 10];
+    while let Ok(bytes @ 1..) = stderr.read(&mut buffer).await {
+        on_stderr(&buffer[..bytes]);
+    }
 }
 
 /// Builds the answer to a request, with the request's trace context. A failure, or an output beyond

@@ -1,6 +1,7 @@
 //! The commands that are clients of a running node.
 
 mod failover;
+mod jobs;
 mod kept;
 mod messages;
 mod nodes;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 use tidings::config::Time;
-use tidings::{Message, Pattern, Sender};
+use tidings::{Message, Pattern};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -76,10 +76,8 @@ impl WorkerArgs {
     /// Runs the command until it succeeds or has no retries left. Also returns the message.
     async fn run(mut self, command: Arc<str>, mut message: Message) -> (Message, ProgramResult) {
         program::restrict_reply(&mut message, &self.answer_on);
-        // A missing name is set as empty, or the program would inherit the variable of this process.
-        let names = Sender::HEADERS.map(|name| message.headers.get(name).unwrap_or_default());
         let age = message.age().map(|age| format!("{:.3}", age.as_secs_f64()));
-        let mut variables: Vec<_> = SENDER_VARIABLES.into_iter().zip(names).collect();
+        let mut variables = program::sender_variables(&message);
         variables.push(("TIDINGS_AGE", age.as_deref().unwrap_or_default()));
         let mut pause = self.retry_pause.get();
         loop {
@@ -104,11 +102,4 @@ impl WorkerArgs {
     }
 }
 
-/// In the order of [`Sender::HEADERS`].
-const SENDER_VARIABLES: [&str; 4] = [
-    "TIDINGS_SENDER_AGENT",
-    "TIDINGS_SENDER_IDENTITY",
-    "TIDINGS_SENDER_ROLE",
-    "TIDINGS_SENDER_NODE",
-];
 const PAUSE_MS_MAX: u64 = 600_000;

@@ -34,6 +34,7 @@ const SOURCES: &[(&str, &str, &str)] = &[
     ("[metrics]", "servers/src/http/config.rs", "MetricsConfig"),
     ("[tracing]", "servers/src/otlp/config.rs", "TracingConfig"),
     ("[limits]", "node/src/core/limits.rs", "Limits"),
+    ("[jobs]", "node/src/features/jobs/config.rs", "JobsConfig"),
     ("[gossip]", "membership/src/config.rs", "Config"),
     ("[links]", "transport/src/config.rs", "Config"),
     ("[[identities]]", AUTH, "IdentityConfig"),

@@ -1,0 +1,114 @@
+//! Describes, cancels and retries one job.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use clap::Args;
+use tidings::jobs::JobId;
+use tidings_servers::api::{JobAnswer, JobBytes};
+
+use super::requests::{Requests, request};
+use crate::cli::client::nats::ClientArgs;
+use crate::cli::client::retry::RetryArgs;
+use crate::cli::output;
+
+#[derive(Debug, Args)]
+pub(crate) struct JobArgs {
+    /// The id of the job, which may be on any node
+    id: JobId,
+    /// Print the job as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+pub(super) async fn show(args: JobArgs) -> anyhow::Result<()> {
+    ask_and_print("get", args, describe).await
+}
+
+/// Sends the request `cancel` or `retry`.
+pub(super) async fn change(verb: &str, args: JobArgs) -> anyhow::Result<()> {
+    ask_and_print(verb, args, |job| {
+        format!("job {} is {}\n", job.id, job.state)
+    })
+    .await
+}
+
+async fn ask_and_print(
+    verb: &str,
+    args: JobArgs,
+    render: fn(&JobAnswer) -> String,
+) -> anyhow::Result<()> {
+    let mut requests = Requests::connect(args.client, RetryArgs::default()).await?;
+    let job: JobAnswer = requests
+        .ask(request(&format!("{verb}.{}", args.id), "")?)
+        .await?;
+    output::write_stdout(match args.json {
+        true => serde_json::to_string(&job)? + "\n",
+        false => render(&job),
+    })
+}
+
+fn describe(job: &JobAnswer) -> String {
+    let holders: Vec<_> = job.holders.iter().map(ToString::to_string).collect();
+    let sender = match &job.sender.node {
+        Some(node) => format!("{} on {node}", job.sender.identity),
+        None => job.sender.identity.clone(),
+    };
+    let mut fields = vec![
+        ("id", Some(job.id.to_string())),
+        ("topic", Some(job.topic.to_string())),
+        ("state", Some(job.state.to_string())),
+        ("attempt", Some(job.attempt.to_string())),
+        ("sender", Some(sender)),
+        ("owner", Some(job.owner.to_string())),
+        ("stored on", Some(holders.join(", "))),
+        ("worker", worker(job)),
+        ("submitted", Some(time(job.submitted_ms))),
+        ("changed", Some(time(job.changed_ms))),
+        ("expires", job.expires_ms.map(time)),
+        ("progress", job.progress.clone()),
+        ("last error", job.last_error.clone()),
+    ];
+    for (name, value) in &job.headers {
+        fields.push(("header", Some(format!("{name}: {value}"))));
+    }
+    fields.push(("payload", job.payload.as_ref().map(as_text)));
+    fields.push(("result", job.result.as_ref().map(as_text)));
+    let mut text = String::new();
+    for (name, value) in fields {
+        // Further lines are indented, so that no text can pass for another field.
+        let value = output::printable(value.as_deref().unwrap_or_default());
+        let names = std::iter::once(name).chain(std::iter::repeat(""));
+        text.extend(
+            names
+                .zip(value.lines())
+                .map(|(name, line)| format!("{name:12}{line}\n")),
+        );
+    }
+    text
+}
+
+/// Names the worker that has the job, or had it last.
+pub(super) fn worker(job: &JobAnswer) -> Option<String> {
+    let node = job.worker_node.as_ref()?;
+    Some(match &job.worker {
+        Some(agent) => format!("{agent} on {node}"),
+        None => format!("on {node}"),
+    })
+}
+
+/// Formats milliseconds since the Unix epoch as a time in UTC.
+pub(super) fn time(unix_ms: u64) -> String {
+    /// The format ends with the year 9999.
+    const UNIX_MS_MAX: u64 = 253_402_300_799_000;
+    let time = UNIX_EPOCH + Duration::from_millis(unix_ms.min(UNIX_MS_MAX));
+    humantime::format_rfc3339_seconds(time).to_string()
+}
+
+fn as_text(bytes: &JobBytes) -> String {
+    match bytes {
+        JobBytes::Text(text) => text.clone(),
+        JobBytes::Binary { .. } => "(not text; --json prints it in base64)".into(),
+    }
+}

@@ -1,0 +1,179 @@
+//! Submits a job, and waits for its result.
+
+use std::io::{self, IsTerminal};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use clap::{Args, value_parser};
+use tidings::config::Time;
+use tidings::jobs::{JobId, JobOptions, JobState};
+use tidings_servers::api::{JobAnswer, JobReceiptAnswer};
+use tokio::time::sleep;
+
+use super::requests::{Requests, is_unknown_job, request};
+use crate::cli::client::nats::ClientArgs;
+use crate::cli::client::retry::RetryArgs;
+use crate::cli::messages::publish::MessageArgs;
+use crate::cli::output;
+
+/// Submit a job, and print its id once it is stored
+///
+/// Standard error warns if the job is in memory only, or on fewer nodes than were asked for. If the
+/// command loses its connection, it submits the job again with the same key, there or at another
+/// node of the cluster.
+#[derive(Debug, Args)]
+pub(crate) struct SubmitArgs {
+    #[command(flatten)]
+    message: MessageArgs,
+    /// Wait until the job has ended, as `tidings job wait` does, and print its result instead of its id
+    #[arg(long)]
+    wait: bool,
+    /// A text that makes a repeated submission harmless: while your job with this key is listed on
+    /// the topic, its id is printed and nothing is stored [default: a random one]
+    #[arg(long, value_name = "TEXT")]
+    key: Option<String>,
+    /// How many nodes store the job, 1 or 2 [default: 2]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=2))]
+    copies: Option<u16>,
+    /// After how many failed attempts the job stays failed, up to 1,000 [default: 5]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=1_000))]
+    attempts: Option<u16>,
+    /// The wait after the first failure, up to a day; it doubles with each further one, up to 64
+    /// times this value [default: 1s]
+    #[arg(long, value_name = "TIME")]
+    backoff: Option<Time<0, DAY_MS>>,
+    /// How long the job waits for a worker before it expires, up to 30 days [default: 1day]
+    #[arg(long, value_name = "TIME")]
+    ttl: Option<Time<1, { 30 * DAY_MS }>>,
+    /// How long a worker may have the job without reporting progress, up to 30 days [default: no limit]
+    #[arg(long, value_name = "TIME")]
+    deadline: Option<Time<1, { 30 * DAY_MS }>>,
+    /// Print the receipt as JSON, or with --wait the job that has ended
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    retry: RetryArgs,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// Wait until a job has ended and print its result; fail unless it is done
+///
+/// If the command loses its connection, it goes on waiting, there or at another node of the cluster.
+#[derive(Debug, Args)]
+pub(crate) struct WaitArgs {
+    /// The id of the job, which may be on any node
+    id: JobId,
+    /// Print the job as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    retry: RetryArgs,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+pub(super) async fn submit(args: SubmitArgs) -> anyhow::Result<()> {
+    let mut job = args.message.read(&[
+        option(KEY, args.key),
+        option(COPIES, args.copies),
+        option("Tidings-Attempts", args.attempts),
+        option("Tidings-Backoff", args.backoff),
+        option("Tidings-TTL", args.ttl),
+        option("Tidings-Deadline", args.deadline),
+    ])?;
+    let has_key = job.headers.get(KEY).is_some();
+    if !has_key {
+        let key = format!("{:032x}", rand::random::<u128>());
+        job.headers = job.headers.with(KEY, &key)?;
+    }
+    let copies = job.headers.get(COPIES).and_then(|text| text.parse().ok());
+    let copies = copies.unwrap_or(JobOptions::default().copies.get());
+    let submission = request(&format!("submit.{}", job.topic), job.payload)?;
+    let submission = submission.with_headers(job.headers);
+
+    let mut requests = Requests::connect(args.client, args.retry).await?;
+    let receipt: JobReceiptAnswer = requests.ask_any_node(&submission).await?;
+    if receipt.duplicate && has_key {
+        output::write_stderr("a job with this key was submitted before; nothing new is stored");
+    }
+    if receipt.memory_only {
+        output::write_stderr(
+            "warning: the job is in memory only, because its nodes have no data directory",
+        );
+    }
+    if receipt.copies < copies {
+        output::write_stderr(
+            "warning: only one node stores the job, until another can take a copy",
+        );
+    }
+    match (args.wait, args.json) {
+        (true, _) => {
+            output::write_stderr(format_args!("waiting for job {}", receipt.id));
+            print_outcome(&ended(&mut requests, receipt.id).await?, args.json)
+        }
+        (false, true) => output::write_stdout(serde_json::to_string(&receipt)? + "\n"),
+        (false, false) => output::write_stdout(format!("{}\n", receipt.id)),
+    }
+}
+
+pub(super) async fn wait(args: WaitArgs) -> anyhow::Result<()> {
+    let mut requests = Requests::connect(args.client, args.retry).await?;
+    // A mistyped id fails here, at once.
+    let get = request(&format!("get.{}", args.id), "")?;
+    let mut job: JobAnswer = requests.ask_any_node(&get).await?;
+    if !job.state.has_ended() {
+        job = ended(&mut requests, args.id).await?;
+    }
+    print_outcome(&job, args.json)
+}
+
+fn option(header: &str, value: Option<impl ToString>) -> Option<(&str, String)> {
+    value.map(|value| (header, value.to_string()))
+}
+
+/// Waits for the end of a job that exists. After a lost connection, the next node may not know the
+/// job until the nodes that store it are back.
+async fn ended(requests: &mut Requests, id: JobId) -> anyhow::Result<JobAnswer> {
+    const TRIES_MAX: usize = 120;
+    let wait = request(&format!("wait.{id}"), "")?;
+    let mut tries = 0;
+    loop {
+        tries += 1;
+        match requests.ask_any_node(&wait).await {
+            Err(error) if is_unknown_job(&error) && tries < TRIES_MAX => {
+                if tries == 1 {
+                    output::write_stderr(format_args!("{error}; asking again for two minutes"));
+                }
+                sleep(Duration::from_secs(1)).await;
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Prints the result of a job that has ended, and fails unless it is done.
+fn print_outcome(job: &JobAnswer, as_json: bool) -> anyhow::Result<()> {
+    if as_json {
+        output::write_stdout(serde_json::to_string(job)? + "\n")?;
+    } else if let Some(result) = &job.result {
+        let mut result = result.decode().context("cannot parse the node's answer")?;
+        if io::stdout().is_terminal() && result.last().is_some_and(|last| *last != b'\n') {
+            result.push(b'\n');
+        }
+        output::write_stdout(result)?;
+    }
+    let JobAnswer { id, attempt, .. } = job;
+    match (job.state, &job.last_error) {
+        (JobState::Done, _) => Ok(()),
+        (JobState::Failed, Some(error)) => {
+            bail!("job {id} has failed in attempt {attempt}: {error}")
+        }
+        (JobState::Expired, _) => bail!("job {id} has expired: no worker took it in time"),
+        (state, _) => bail!("job {id} is {state}"),
+    }
+}
+
+const KEY: &str = "Tidings-Key";
+const COPIES: &str = "Tidings-Copies";
+const DAY_MS: u64 = 86_400_000;

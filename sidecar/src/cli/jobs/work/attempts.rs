@@ -1,0 +1,209 @@
+//! The programs that run for the jobs of one connection.
+
+use std::collections::HashMap;
+use std::io::{self, Write};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::Deserialize;
+use tidings::jobs::StopReason;
+use tidings::{Message, Topic};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::cli::messages::program::{self, ProgramResult};
+use crate::cli::output;
+
+/// The running programs, as many as the worker has slots. Dropping this kills them.
+pub(super) struct Attempts {
+    /// By reply subject.
+    running: HashMap<Topic, Attempt>,
+    /// Each gives its reply subject and its result; no result if it was stopped.
+    programs: JoinSet<(Topic, Option<ProgramResult>)>,
+    /// Up to [`PROGRESS_MAX`] reports of progress. One more is dropped.
+    progress: mpsc::Receiver<(Topic, Bytes)>,
+    progress_sender: mpsc::Sender<(Topic, Bytes)>,
+    payload_bytes_max: usize,
+}
+
+struct Attempt {
+    id: String,
+    number: String,
+    stop: CancellationToken,
+}
+
+/// A message for the node about an attempt.
+pub(super) struct Report {
+    pub(super) message: Message,
+    pub(super) ends_attempt: bool,
+}
+
+/// The node's notice that a job was taken from this worker.
+#[derive(Deserialize)]
+struct StopNotice {
+    id: String,
+    attempt: u32,
+    reason: StopReason,
+}
+
+impl Attempts {
+    pub(super) fn new(payload_bytes_max: usize) -> Self {
+        let (progress_sender, progress) = mpsc::channel(PROGRESS_MAX);
+        Self {
+            running: HashMap::new(),
+            programs: JoinSet::new(),
+            progress,
+            progress_sender,
+            payload_bytes_max,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.running.is_empty()
+    }
+
+    pub(super) fn start(&mut self, command: Arc<str>, job: Message, reply_to: Topic) {
+        let header = |name| job.headers.get(name).unwrap_or_default().to_owned();
+        let (id, number) = (header("Tidings-Job"), header("Tidings-Attempt"));
+        let stop = CancellationToken::new();
+        let attempt = Attempt {
+            id: id.clone(),
+            number: number.clone(),
+            stop: stop.clone(),
+        };
+        self.running.insert(reply_to.clone(), attempt);
+        let progress = self.progress_sender.clone();
+        self.programs.spawn(async move {
+            let mut variables = program::sender_variables(&job);
+            variables.extend([("TIDINGS_JOB_ID", &*id), ("TIDINGS_JOB_ATTEMPT", &*number)]);
+            let report = |line| drop(progress.try_send((reply_to.clone(), line)));
+            let result = stop
+                .run_until_cancelled(run(&command, &job, &variables, report))
+                .await;
+            (reply_to, result)
+        });
+    }
+
+    /// Kills the program that a notice on `$TIDINGS.job.stops` is about.
+    pub(super) fn stop(&mut self, notice: &[u8]) {
+        let Ok(StopNotice {
+            id,
+            attempt,
+            reason,
+        }) = serde_json::from_slice(notice)
+        else {
+            return;
+        };
+        let number = attempt.to_string();
+        let mut running = self.running.values();
+        if let Some(attempt) = running.find(|one| one.id == id && one.number == number) {
+            output::write_stderr(format_args!("ending the program of job {id}: {reason}"));
+            attempt.stop.cancel();
+        }
+    }
+
+    /// Waits until a program reports progress or ends. Cancelling the call loses nothing.
+    pub(super) async fn next(&mut self) -> anyhow::Result<Report> {
+        loop {
+            tokio::select! {
+                Some(ended) = self.programs.join_next() => {
+                    let (reply_to, result) = ended?;
+                    return self.finish(reply_to, result);
+                }
+                Some((reply_to, line)) = self.progress.recv() => {
+                    if self.running.contains_key(&reply_to) {
+                        let message = self.text_message(&reply_to, "progress", line)?;
+                        return Ok(Report { message, ends_attempt: false });
+                    }
+                }
+            }
+        }
+    }
+
+    fn finish(&mut self, reply_to: Topic, result: Option<ProgramResult>) -> anyhow::Result<Report> {
+        let attempt = self.running.remove(&reply_to);
+        let Attempt { id, number, .. } = attempt.expect("each program has its attempt");
+        let max = self.payload_bytes_max;
+        let (verb, error) = match result {
+            // The node keeps the slot of a stopped job until it gets an answer.
+            None => return Report::release(&reply_to),
+            Some(Ok(output)) if output.len() <= max => return Ok(Report::done(reply_to, output)),
+            Some(Ok(output)) => {
+                let bytes = output.len();
+                (
+                    "reject",
+                    format!("the output has {bytes} bytes, the node's limit is {max}"),
+                )
+            }
+            Some(Err(error)) => ("fail", error),
+        };
+        let summary = error.lines().next().unwrap_or_default();
+        output::write_stderr(format_args!(
+            "attempt {number} of job {id} has failed ({summary})"
+        ));
+        Ok(Report {
+            message: self.text_message(&reply_to, verb, error.into())?,
+            ends_attempt: true,
+        })
+    }
+
+    fn text_message(
+        &self,
+        reply_to: &Topic,
+        verb: &str,
+        mut text: Bytes,
+    ) -> anyhow::Result<Message> {
+        text.truncate(self.payload_bytes_max);
+        Ok(Message::new(format!("{reply_to}.{verb}").parse()?, text))
+    }
+}
+
+impl Report {
+    pub(super) fn done(reply_to: Topic, result: Bytes) -> Self {
+        Self {
+            message: Message::new(reply_to, result),
+            ends_attempt: true,
+        }
+    }
+
+    pub(super) fn release(reply_to: &Topic) -> anyhow::Result<Self> {
+        Ok(Self {
+            message: Message::new(format!("{reply_to}.release").parse()?, ""),
+            ends_attempt: true,
+        })
+    }
+}
+
+/// Runs the program for a job. Its standard error goes on to that of this process, and its newest
+/// line to `report`. An error includes the last lines.
+async fn run(
+    command: &str,
+    job: &Message,
+    variables: &[(&str, &str)],
+    report: impl Fn(Bytes),
+) -> ProgramResult {
+    // Progress bars end their lines with a carriage return.
+    let is_line_end = |byte: &u8| matches!(byte, b'\n' | b'\r');
+    let mut tail = Vec::new();
+    let on_stderr = |bytes: &[u8]| {
+        // A closed standard error does not stop the work.
+        let _ = io::stderr().write_all(bytes);
+        tail.extend(bytes);
+        tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
+        if bytes.iter().any(is_line_end) {
+            let mut whole_lines = tail.rsplit(is_line_end).skip(1);
+            let line = whole_lines.find(|line| !line.is_empty());
+            report(Bytes::copy_from_slice(line.unwrap_or_default()));
+        }
+    };
+    let result = program::run_with_stderr(command, job, variables, on_stderr).await;
+    result.map_err(|problem| match String::from_utf8_lossy(&tail).trim() {
+        "" => problem,
+        last_lines => format!("{problem}: {last_lines}"),
+    })
+}
+
+const PROGRESS_MAX: usize = 1_024;
+/// Together with the exit status, it fits into the 2 KiB of an error that a node keeps.
+const TAIL_BYTES: usize = 1_900;

@@ -1,0 +1,148 @@
+//! The commands of `tidings job`.
+
+use std::process::Command;
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use super::process::{
+    Node, Running, complaint, lines, own_ip, path, printed, text, tidings, until,
+};
+
+fn job(node: &Node, arguments: &[&str]) -> Command {
+    tidings(&[&["job"], arguments, &["--server", &node.client]].concat())
+}
+
+/// Runs a command that must succeed, and returns its output without the last line end.
+fn run(node: &Node, arguments: &[&str]) -> String {
+    let output = printed(&[&["job"], arguments, &["--server", &node.client]].concat());
+    output.trim_end().to_owned()
+}
+
+fn json(node: &Node, arguments: &[&str]) -> Value {
+    serde_json::from_str(&run(node, &[arguments, &["--json"]].concat())).unwrap()
+}
+
+#[test]
+fn program_gives_the_result_or_the_error_of_its_job() {
+    let node = Node::start(&[]);
+    let program = r#"read -r text; [ "$text$TIDINGS_JOB_ATTEMPT" != bad1 ] || { printf 'no\npaper' >&2; exit 3; }
+        [ "$text" != huge ] || head -c 2000000 /dev/zero
+        printf '%s %s %s %s' "$text" "$TIDINGS_TOPIC" "$TIDINGS_SENDER_AGENT" "$TIDINGS_JOB_ID""#;
+    let _worker = Running::start(job(&node, &["work", "print.*", "--run", program]));
+    let result = run(
+        &node,
+        &["submit", "print.a4", "good", "--wait", "--agent=ann"],
+    );
+    assert!(result.starts_with("good print.a4 ann "), "{result}");
+
+    let id = run(&node, &["submit", "print.a4", "bad", "--attempts=1"]);
+    let failure = job(&node, &["wait", &id]).output().unwrap();
+    assert_eq!(
+        (failure.status.code(), &*text(&failure.stdout)),
+        (Some(1), "")
+    );
+    assert!(
+        text(&failure.stderr).contains("exit status: 3: no"),
+        "{failure:?}"
+    );
+    let failed = run(&node, &["list", "--state=failed"]);
+    assert!(
+        failed.lines().count() == 2 && failed.ends_with("3: no paper"),
+        "{failed}"
+    );
+    assert!(run(&node, &["show", &id]).ends_with("paper\npayload     bad"));
+    run(&node, &["retry", &id]);
+    assert_eq!(run(&node, &["wait", &id]), format!("bad print.a4  {id}"));
+    assert!(complaint(job(&node, &["cancel", &id])).ends_with("is done"));
+
+    let huge = job(&node, &["submit", "print.a4", "huge", "--wait"])
+        .output()
+        .unwrap();
+    assert!(
+        text(&huge.stderr).contains("in attempt 1: the output has"),
+        "{huge:?}"
+    );
+    assert!(complaint(job(&node, &["wait", &"0".repeat(32)])).contains("no job"));
+}
+
+#[test]
+fn mail_waits_and_is_listed_until_its_agent_reads_it() {
+    let node = Node::start(&[]);
+    let first = job(&node, &["submit", "mail.ann", "one", "--key=k"])
+        .output()
+        .unwrap();
+    let warnings = text(&first.stderr);
+    assert!(
+        warnings.contains("in memory only") && warnings.contains("only one node"),
+        "{warnings}"
+    );
+    assert_eq!(
+        run(&node, &["submit", "mail.ann", "one", "--key=k"]) + "\n",
+        text(&first.stdout)
+    );
+    run(&node, &["submit", "mail.ann", "two"]);
+    let last = run(&node, &["submit", "mail.ann", "three"]);
+
+    let page = json(&node, &["list", "mail.*", "--limit=2"]);
+    let rest = json(&node, &["list", "--after", page["next"].as_str().unwrap()]);
+    assert_eq!(rest["jobs"][0]["id"], last);
+    assert_eq!(run(&node, &["work", "mail.ann", "--count=2"]), "one\ntwo");
+    until("two are done", || {
+        let summary = run(&node, &["list", "--summary"]);
+        let row = summary.lines().nth(1).unwrap().split_whitespace();
+        row.eq(["mail.ann", "0", "1", "0", "2", "0", "0", "0"])
+    });
+    assert_eq!(json(&node, &["show", &last])["attempt"], 0);
+}
+
+#[test]
+fn cancellation_kills_the_program_and_a_signal_lets_it_finish() {
+    let (node, directory) = (Node::start(&[]), tempfile::tempdir().unwrap());
+    let gate = path(&directory, "gate");
+    let worker = Running::start(job(&node, &["work", "a", "--run", "sh"]));
+    let endless = run(&node, &["submit", "a", "echo half >&2; sleep 120"]);
+    until("its progress shows", || {
+        json(&node, &["show", &endless])["progress"] == "half"
+    });
+    let gated = format!(
+        "echo began >&2; timeout 60 sh -c 'until [ -e {gate} ]; do sleep 0.02; done'; echo ok"
+    );
+    let gated = run(&node, &["submit", "a", &gated]);
+    let late = run(&node, &["submit", "a", "true"]);
+    run(&node, &["cancel", &endless]);
+    worker.says("began");
+    worker.signal(Signal::TERM);
+    until("the worker has left", || {
+        json(&node, &["list", "--summary"])["topics"][0]["workers"] == 0
+    });
+    std::fs::write(gate, "").unwrap();
+    assert_eq!(worker.end().0, Some(0));
+    assert_eq!(run(&node, &["wait", &gated]), "ok");
+    assert_eq!(json(&node, &["show", &late])["attempt"], 0);
+}
+
+#[test]
+fn submitter_and_worker_outlast_a_crash_of_their_node() {
+    let directory = tempfile::tempdir().unwrap();
+    let (client, data) = (format!("{}:24222", own_ip()), path(&directory, "data"));
+    let arguments = [
+        "run",
+        "--client",
+        &client,
+        "--http=127.0.0.1:0",
+        "--data-dir",
+        &data,
+    ];
+    let node = Node::of(tidings(&arguments));
+    let program = "[ $TIDINGS_JOB_ATTEMPT != 1 ] || { echo began >&2; sleep 120; }; cat";
+    let worker = Running::start(job(&node, &["work", "a", "--run", program]));
+    let mut submitter = Running::start(job(&node, &["submit", "a", "survived", "--wait"]));
+    submitter.says("waiting for job");
+    worker.says("began");
+    drop(node);
+    let _node = Node::of(tidings(&arguments));
+    let result = submitter.stdout();
+    assert_eq!(submitter.end().0, Some(0));
+    assert_eq!(lines(result), ["survived"]);
+}
