@@ -9,6 +9,7 @@ mod differential;
 mod first_packets;
 mod gaps;
 mod hostile;
+mod jobs;
 mod joining;
 mod last_values;
 mod libraries;
