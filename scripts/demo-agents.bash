@@ -51,7 +51,7 @@ told "all three nodes have the policy" "$took"
 rm "$dir/n1/tls/policy.signed"
 collector=$(ip_of n1):4318
 start_program collector nsenter --net="/run/netns/$(ns n1)" "$python" "$root/tests/python/collector.py" "$collector"
-printf '[tracing]\nendpoint = "%s"\nsample_one_in = 0\n' "$collector" >"$dir/config.toml"
+printf '[tracing]\nendpoint = "%s"\nsample_one_in = 0\n[links]\nhold = "1s"\n' "$collector" >"$dir/config.toml"
 "$here/kill" "${nodes[@]}" --name "$name"
 "$here/start" "${nodes[@]}" --name "$name"
 since=$(now_ms)
@@ -96,7 +96,7 @@ wait_for "the late agent hears the weather" said late from 1
 check "a late agent on n2 gets" "$(grep kept "$dir/agents/late.heard")" 'kept {"temp": 18}'
 check "n1 refuses a payload without a temperature" "$(refusal as intern n1 pub weather.sf '{}' | sed 's/.*: //')" "/temp is missing"
 
-say "A job from a traced agent on n1 wakes a program on n2."
+say "A request from a traced agent on n1 wakes a program on n2."
 since=$(now_ms)
 # shellcheck disable=SC2016 # the worker's shell expands it
 TIDINGS_TOKEN=intern start_program worker "$bin" sub jobs --queue workers --barrier --timeout 60s --server "$(client_of n2)" \
@@ -112,3 +112,41 @@ wait_for "the trace is whole" is_whole
 chain | sed 's/^/    /'
 check "the collector has one chain of spans" "$(chain | paste -sd,)" \
     "agent ask,n1 publish jobs,n2 link jobs,n2 deliver jobs,n2 publish,n1 link,n1 deliver"
+
+say "n3 returns. It takes a job, and mail for an agent that is away. Then n3 is killed again."
+"$here/start" n3 --name "$name"
+since=$(now_ms)
+wait_for "n3 is back" nodes_agree 3 "${nodes[@]}"
+# Its key makes it harmless to submit a job again, until a second node has the copy.
+is_on_two_disks() { # TOPIC PAYLOAD
+    sleep 0.02
+    receipt=$(as supervisor n3 job submit "$1" "$2" --key demo --json 2>/dev/null)
+    [[ $receipt == *'"copies_on_disk":2'* ]]
+}
+wait_for "the mail is stored" is_on_two_disks mail.ann 'welcome back'
+wait_for "the job is stored" is_on_two_disks render.video 'scene 7'
+job=$(cut -d'"' -f4 <<<"$receipt")
+"$here/kill" n3 --name "$name"
+since=$(now_ms)
+# The first worker never finishes. Its program ends with it, when it can no longer report progress.
+TIDINGS_TOKEN=intern start_program slow "$bin" job work 'render.*' --server "$(client_of n1)" \
+    --run 'while echo rendering >&2; do sleep 0.1; done'
+has_begun() { sleep 0.02; grep -qs rendering "$dir/agents/slow.errors"; }
+wait_for "the first worker begins" has_begun
+told "another node has taken over, and a worker on n1 has the job" "$took"
+
+say "The worker is killed. Another one finishes the job, and the agent comes back for its mail."
+# shellcheck disable=SC2016 # the worker's shell expands it
+TIDINGS_TOKEN=intern start_program quick "$bin" job work 'render.*' --server "$(client_of n2)" \
+    --run 'echo "$(cat) for $TIDINGS_SENDER_IDENTITY"'
+is_waiting() { sleep 0.02; grep -qs 'waiting for jobs' "$dir/agents/quick.errors"; }
+wait_for "the second worker waits" is_waiting
+since=$(now_ms)
+signal_process "$dir/agents/slow.pid" KILL
+TIDINGS_TOKEN=supervisor start_program result "$bin" job wait "$job" --server "$(client_of n1)"
+wait_for "the result" said result . 1
+told "a worker on n2 has finished the killed worker's job" "$took"
+check "the job's result" "$(last_said result)" "scene 7 for supervisor"
+TIDINGS_TOKEN=intern start_program mail "$bin" job work mail.ann --count 1 --server "$(client_of n2)"
+wait_for "the mail" said mail . 1
+check "the agent's mail" "$(last_said mail)" "welcome back"
