@@ -13,6 +13,7 @@ use super::metrics_format::{MetricsFormat, to_prometheus};
 use crate::http::drops;
 use crate::http::state::HttpState;
 use crate::log::LostLines;
+use tidings::jobs::{JobState, JobStats};
 use tidings::monitoring::{Distribution, GossipFault, Published};
 
 /// Returns the metrics of a node in this format. Each name gets the prefix `tidings_`, and a
@@ -117,6 +118,7 @@ impl Collector for HttpState {
         to.gauge("kept_messages", "Messages that are kept now", stats.kept)?;
         let help = "Kept messages of other nodes for which this node had no room";
         to.counter("kept_refused", help, stats.kept_refused)?;
+        to.jobs(&self.node.job_stats())?;
         let help = "Spans that did not reach the collector";
         to.counter("spans_dropped", help, stats.spans_dropped)?;
         if self.metrics.has_names() {
@@ -248,6 +250,38 @@ impl Writer<'_> {
         let mut metric = self.0.encode_descriptor(name, help, unit, kind)?;
         let count = values.buckets.iter().map(|(_, count)| count).sum();
         metric.encode_histogram::<NoLabelSet>(values.sum, count, &values.buckets, None)
+    }
+
+    fn jobs(&mut self, stats: &JobStats) -> fmt::Result {
+        let help = "Jobs that this node owns, by state";
+        let kind = MetricType::Gauge;
+        let mut family = self.0.encode_descriptor("jobs", help, None, kind)?;
+        for state in JobState::ALL {
+            let jobs = i64::try_from(stats.owned.of(state)).unwrap_or(i64::MAX);
+            ConstGauge::new(jobs).encode(family.encode_family(&[("state", state.name())])?)?;
+        }
+        let help = "Jobs of other nodes of which this node has a copy";
+        self.gauge("job_copies", help, stats.copies)?;
+        let help = "Bytes of the jobs and copies that this node stores";
+        self.gauge("job_store_bytes", help, stats.bytes)?;
+        let help = "1 if the disk is full or the job store cannot be opened, otherwise 0";
+        self.gauge("job_store_failing", help, i64::from(stats.is_store_failing))?;
+        self.gauge("job_workers", "Workers on this node", stats.workers)?;
+
+        let help = "Jobs that were submitted and stored on this node";
+        self.counter("jobs_submitted", help, stats.submitted)?;
+        let help = "Submissions refused because the job store was full or had failed";
+        self.counter("jobs_refused", help, stats.refused)?;
+        let ends = JobState::ALL.into_iter().filter(|state| state.has_ended());
+        let ended = ends.map(|state| ([("state", state.name())], stats.ended.of(state)));
+        let help = "Jobs that ended while this node owned them, by state";
+        self.family("jobs_ended", help, ended)?;
+        let help = "Attempts that failed or lost their worker, after which the job waited again";
+        self.counter("jobs_retried", help, stats.retried)?;
+        let help = "Jobs that this node took over from an owner that was gone";
+        self.counter("jobs_taken_over", help, stats.taken_over)?;
+        let help = "Ended jobs that were forgotten early, to make room for new ones";
+        self.counter("jobs_evicted", help, stats.evicted)
     }
 
     /// Writes the messages and bytes that were published, by topic or by identity.
