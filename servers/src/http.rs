@@ -1,5 +1,5 @@
 //! HTTP for people, scripts and monitoring: the node's view of the cluster, its metrics, and ways
-//! to publish and follow messages.
+//! to publish and follow messages, and to submit jobs and work on them.
 //!
 //! Answers are JSON, and errors are `{"error": "…"}`. `/metrics` has the text format of Prometheus,
 //! or OpenMetrics if the caller prefers that. All data comes from published snapshots. Long answers are
@@ -9,6 +9,7 @@
 //!
 //! HTTP never decides what a caller may do: the library does.
 
+mod attempts;
 mod browsers;
 mod caller;
 mod config;
@@ -100,6 +101,7 @@ fn serve_all(
         publishers,
         watchers,
         feeds: Feeds::start(node),
+        attempts: Arc::default(),
         clients: clients.clone(),
         gateway,
         listens,

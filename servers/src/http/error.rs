@@ -5,8 +5,10 @@ use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use tidings::access::Denied;
+use tidings::errors::BroadcastError;
+use tidings::jobs::JobError;
 
-use crate::api::ErrorAnswer;
+use crate::api::{ErrorAnswer, JobErrorAnswer};
 use crate::common::long_answers::LongAnswerError;
 use crate::common::long_requests::TooManyLongRequests;
 use crate::common::publishers::PublisherError;
@@ -17,6 +19,8 @@ pub(super) struct Error {
     status: StatusCode,
     problem: String,
     retry_after: Option<Duration>,
+    /// The kind of a refusal that concerns jobs.
+    code: Option<&'static str>,
 }
 
 impl Error {
@@ -25,7 +29,14 @@ impl Error {
             status,
             problem: problem.to_string(),
             retry_after: None,
+            code: None,
         }
+    }
+
+    /// Adds the word by which programs tell refusals about jobs apart.
+    pub(super) fn with_code(self, code: &'static str) -> Self {
+        let code = Some(code);
+        Self { code, ..self }
     }
 
     /// Creates an error for a request that comes too early.
@@ -63,6 +74,25 @@ impl From<Denied> for Error {
     }
 }
 
+impl From<JobError> for Error {
+    fn from(error: JobError) -> Self {
+        let code = error.code();
+        if let JobError::Refused(BroadcastError::RateExceeded { retry_after, .. }) = error {
+            return Self::too_early(error.to_string(), retry_after).with_code(code);
+        }
+        let status = match code {
+            "invalid" | "schema" => StatusCode::BAD_REQUEST,
+            "denied" => StatusCode::FORBIDDEN,
+            "unknown" => StatusCode::NOT_FOUND,
+            "state" | "stopped" => StatusCode::CONFLICT,
+            "too_large" => StatusCode::PAYLOAD_TOO_LARGE,
+            "full" => StatusCode::INSUFFICIENT_STORAGE,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, error).with_code(code)
+    }
+}
+
 impl From<PublisherError> for Error {
     fn from(error: PublisherError) -> Self {
         Self::unavailable(error)
@@ -78,7 +108,10 @@ impl From<TooManyLongRequests> for Error {
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
         let error = self.problem;
-        let mut response = (self.status, Json(ErrorAnswer { error })).into_response();
+        let mut response = match self.code.map(str::to_owned) {
+            Some(code) => (self.status, Json(JobErrorAnswer { error, code })).into_response(),
+            None => (self.status, Json(ErrorAnswer { error })).into_response(),
+        };
         if self.status == StatusCode::UNAUTHORIZED {
             let schemes = HeaderValue::from_static(SCHEMES);
             response.headers_mut().insert(WWW_AUTHENTICATE, schemes);

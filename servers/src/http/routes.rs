@@ -7,6 +7,9 @@ mod body;
 mod drain;
 mod events;
 mod explain;
+mod job_submit;
+mod job_work;
+mod jobs;
 mod mcp;
 mod messages;
 mod overview;
@@ -36,6 +39,14 @@ pub(super) fn routes() -> Router<HttpState> {
         .route("/v1/topics/{topic}/members", get(view::members))
         .route("/v1/topics/{topic}/messages", get(messages::follow))
         .route("/v1/topics/{topic}/explain", get(explain::explain))
+        .route("/v1/topics/{topic}/jobs", post(job_submit::submit))
+        .route("/v1/topics/{topic}/workers", post(job_work::work))
+        .route("/v1/attempts/{token}/{report}", post(job_work::report))
+        .route("/v1/jobs", get(jobs::list))
+        .route("/v1/jobs/topics", get(jobs::topics))
+        .route("/v1/jobs/{id}", get(jobs::show))
+        .route("/v1/jobs/{id}/cancel", post(jobs::cancel))
+        .route("/v1/jobs/{id}/retry", post(jobs::retry))
         .route("/v1/overview", get(overview::follow))
         .route("/v1/policy", get(policy::show))
         .route("/v1/watch", get(watch::watch))

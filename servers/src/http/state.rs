@@ -3,6 +3,7 @@ use std::sync::Arc;
 
 use tidings::{Node, Scope};
 
+use super::attempts::Attempts;
 use super::config::MetricsConfig;
 use super::feeds::Feeds;
 use super::overview::Overviews;
@@ -24,6 +25,7 @@ pub(super) struct HttpState {
     pub(super) publishers: Arc<PublisherSessions>,
     pub(super) watchers: LongRequestSlots,
     pub(super) feeds: Arc<Feeds>,
+    pub(super) attempts: Arc<Attempts>,
     pub(super) overviews: Arc<Overviews>,
     /// The node as an MCP server.
     pub(super) mcp: Mcp,

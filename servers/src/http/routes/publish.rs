@@ -47,10 +47,7 @@ pub(super) async fn publish(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Error> {
-    if topic.as_str().starts_with(SERVICE_PREFIX) {
-        let problem = format!("topics that begin with {SERVICE_PREFIX} are reserved for the node");
-        return Err(Error::bad_request(problem));
-    }
+    check_unreserved(&topic)?;
     let headers = message_headers(&headers).map_err(Error::bad_request)?;
     let (reach, node, member) = (&query.reach, &query.node, &query.member);
     let to = match (reach.as_deref(), node.as_deref(), member.as_deref()) {
@@ -101,9 +98,17 @@ pub(super) async fn publish(
     Ok(Json(ReceiptAnswer::from(receipt)).into_response())
 }
 
+pub(super) fn check_unreserved(topic: &Topic) -> Result<(), Error> {
+    if topic.as_str().starts_with(SERVICE_PREFIX) {
+        let problem = format!("topics that begin with {SERVICE_PREFIX} are reserved for the node");
+        return Err(Error::bad_request(problem));
+    }
+    Ok(())
+}
+
 /// Returns the headers that go with the message: those that say how to read the payload, the context
 /// of a trace, and headers of Tidings.
-fn message_headers(headers: &HeaderMap) -> Result<Headers, String> {
+pub(super) fn message_headers(headers: &HeaderMap) -> Result<Headers, String> {
     let is_carried = |name: &HeaderName| {
         [CONTENT_TYPE, CONTENT_ENCODING].contains(name)
             || matches!(name.as_str(), "traceparent" | "tracestate")

@@ -1,0 +1,253 @@
+//! Jobs over HTTP, as a script with curl uses them.
+
+use reqwest::{RequestBuilder, Response};
+use serde_json::{Value, json};
+use tidings::config::Count;
+use tidings::jobs::JobsConfig;
+use tidings_sidecar::auth::hash_token;
+use tidings_sidecar::{Config, Sidecar};
+use tokio::time::timeout;
+
+use crate::DEADLINE;
+use crate::http::HttpServer;
+
+/// A caller of one node.
+struct Script {
+    base: String,
+    token: Option<&'static str>,
+}
+
+/// The events of a worker. Dropping it closes its connection.
+struct Worker {
+    response: Response,
+    unread: String,
+}
+
+impl Script {
+    fn new(addr: std::net::SocketAddr, token: Option<&'static str>) -> Self {
+        let base = format!("http://{addr}");
+        Self { base, token }
+    }
+
+    fn request(&self, method: &str, path: &str) -> RequestBuilder {
+        let client = reqwest::Client::builder().no_proxy().build().unwrap();
+        let request = client.request(method.parse().unwrap(), format!("{}{path}", self.base));
+        match self.token {
+            Some(token) => request.bearer_auth(token),
+            None => request,
+        }
+    }
+
+    async fn get(&self, path: &str) -> (u16, Value) {
+        send(self.request("GET", path)).await
+    }
+
+    async fn post(&self, path: &str, body: &'static str) -> (u16, Value) {
+        send(self.request("POST", path).body(body)).await
+    }
+
+    /// Submits a job, and returns its address.
+    async fn submit(&self, path: &str, payload: &'static str) -> String {
+        let (status, receipt) = self.post(path, payload).await;
+        assert_eq!(status, 201, "{receipt}");
+        format!("/v1/jobs/{}", receipt["id"].as_str().unwrap())
+    }
+
+    async fn work(&self, path: &str) -> Worker {
+        let response = self.request("POST", path).send().await.unwrap();
+        let unread = String::new();
+        let mut worker = Worker { response, unread };
+        worker.expect("working").await;
+        worker
+    }
+
+    async fn report(&self, job: &Value, report: &str, body: &'static str) -> u16 {
+        let path = format!("/v1/attempts/{}/{report}", job["token"].as_str().unwrap());
+        self.post(&path, body).await.0
+    }
+
+    /// Waits for the end of the job at this address.
+    async fn ended(&self, job: &str) -> Value {
+        self.get(&format!("{job}?wait=50s")).await.1
+    }
+}
+
+impl Worker {
+    /// Returns the data of the next event, which must have this name.
+    async fn expect(&mut self, name: &str) -> Value {
+        let reading = async {
+            loop {
+                let Some((event, rest)) = self.unread.split_once("\n\n") else {
+                    let chunk = self.response.chunk().await.unwrap().expect("more events");
+                    self.unread += str::from_utf8(&chunk).unwrap();
+                    continue;
+                };
+                let event = event.to_owned();
+                self.unread = rest.to_owned();
+                if !event.starts_with(':') {
+                    return event;
+                }
+            }
+        };
+        let event = timeout(DEADLINE, reading).await.expect("an event in time");
+        let data = event.strip_prefix(&format!("event: {name}\ndata: "));
+        serde_json::from_str(data.unwrap_or_else(|| panic!("{event}"))).unwrap()
+    }
+}
+
+async fn send(request: RequestBuilder) -> (u16, Value) {
+    let response = timeout(DEADLINE, request.send()).await.unwrap().unwrap();
+    let status = response.status().as_u16();
+    (status, response.json().await.unwrap_or_default())
+}
+
+#[tokio::test]
+async fn http_worker_gets_jobs_in_order_and_their_submitter_gets_the_results() {
+    let server = HttpServer::start().await;
+    let script = Script::new(server.addr, None);
+    let first = script.submit("/v1/topics/sum.a/jobs?key=k", "1").await;
+    let again = script.request("POST", "/v1/topics/sum.a/jobs");
+    let (status, receipt) = send(again.header("Tidings-Key", "k")).await;
+    assert_eq!((status, &receipt["duplicate"]), (200, &json!(true)));
+    let second = script.submit("/v1/topics/sum.a/jobs?attempts=1", "2").await;
+    let (_, waiting) = script.get(&format!("{first}?wait=1ms")).await;
+    assert_eq!(waiting["state"], "waiting");
+
+    let mut worker = script.work("/v1/topics/sum.*/workers?agent=adder").await;
+    let job = worker.expect("job").await;
+    assert_eq!(job["payload"], "1");
+    assert_eq!(script.report(&job, "progress", "half").await, 204);
+    assert_eq!(script.report(&job, "done", "one").await, 204);
+    assert_eq!(script.report(&job, "done", "twice").await, 404);
+    let done = script.ended(&first).await;
+    assert_eq!([&done["result"], &done["worker"]], ["one", "adder"]);
+
+    let job = worker.expect("job").await;
+    assert_eq!(script.report(&job, "fail", "no luck").await, 204);
+    assert_eq!(script.ended(&second).await["last_error"], "no luck");
+    let (_, failed) = script.get("/v1/jobs?state=failed&topic=sum.*").await;
+    assert_eq!(failed["jobs"].as_array().unwrap().len(), 1, "{failed}");
+    assert_eq!(failed["jobs"][0]["id"], job["id"]);
+    let row = &script.get("/v1/jobs/topics").await.1["topics"][0];
+    assert_eq!([&row["done"], &row["failed"], &row["workers"]], [1, 1, 1]);
+
+    let working = async {
+        let job = worker.expect("job").await;
+        script.report(&job, "done", "three").await
+    };
+    let asking = script.post("/v1/topics/sum.b/jobs?wait=50s", "3");
+    assert_eq!(tokio::join!(asking, working).0.1["job"]["result"], "three");
+    let metrics = script.request("GET", "/metrics").send().await.unwrap();
+    let metrics = metrics.text().await.unwrap();
+    for line in [
+        "tidings_jobs_submitted_total 3",
+        r#"tidings_jobs{state="failed"} 1"#,
+        r#"tidings_jobs_ended_total{state="failed"} 1"#,
+        "tidings_job_workers 1",
+    ] {
+        assert!(metrics.lines().any(|found| found == line), "{metrics}");
+    }
+}
+
+#[tokio::test]
+async fn job_leaves_an_http_worker_that_disconnects_or_hears_of_its_cancellation() {
+    let server = HttpServer::start().await;
+    let script = Script::new(server.addr, None);
+    let address = script.submit("/v1/topics/a/jobs", "x").await;
+    let mut first = script.work("/v1/topics/a/workers").await;
+    let lost = first.expect("job").await;
+    let mut second = script.work("/v1/topics/a/workers").await;
+    drop(first);
+    let job = second.expect("job").await;
+    assert_eq!((&job["id"], &job["attempt"]), (&lost["id"], &json!(2)));
+    assert_eq!(script.report(&lost, "done", "late").await, 404);
+
+    assert_eq!(script.post(&format!("{address}/cancel"), "").await.0, 200);
+    let stop = second.expect("stop").await;
+    assert_eq!(stop["token"], job["token"]);
+    assert_eq!(stop["reason"], "cancelled");
+    assert_eq!(script.report(&job, "progress", "").await, 409);
+    assert_eq!(script.report(&job, "release", "").await, 409);
+
+    assert_eq!(script.post(&format!("{address}/retry"), "").await.0, 200);
+    let job = second.expect("job").await;
+    assert_eq!(script.report(&job, "reject", "never").await, 204);
+    assert_eq!(script.ended(&address).await["state"], "failed");
+}
+
+#[tokio::test]
+async fn refused_request_about_jobs_has_a_fitting_status() {
+    let jobs = JobsConfig {
+        count_max: Count::of::<1>(),
+        ..JobsConfig::default()
+    };
+    let config = tidings::Config {
+        jobs,
+        ..tidings::Config::default()
+    };
+    let server = HttpServer::start_with(config, Default::default()).await;
+    let script = Script::new(server.addr, None);
+    let job = script.submit("/v1/topics/a/jobs", "x").await;
+    let unknown = format!("/v1/jobs/{}/cancel", "0".repeat(32));
+    for (path, status, cause) in [
+        ("/v1/topics/a/jobs", 507, "jobs.count_max"),
+        ("/v1/topics/a/jobs?copies=3", 400, "copies"),
+        ("/v1/topics/$TIDINGS.a/jobs", 400, "reserved"),
+        ("/v1/topics/a/workers?slots=0", 400, "slots"),
+        ("/v1/jobs/7/cancel", 400, "hexadecimal"),
+        (&unknown, 404, "no job"),
+        (&format!("{job}/retry"), 409, "is waiting"),
+    ] {
+        let (found, body) = script.post(path, "").await;
+        assert_eq!(found, status, "{path}: {body}");
+        assert!(body["error"].as_str().unwrap().contains(cause), "{body}");
+    }
+    let elsewhere = script.get(&format!("{job}?scope=other")).await;
+    assert_eq!(elsewhere.1["code"], "unknown");
+    let of_a_page = script.request("POST", "/v1/topics/a/workers");
+    let of_a_page = of_a_page.header("origin", "http://localhost:3000");
+    assert_eq!(send(of_a_page).await.0, 403);
+}
+
+#[tokio::test]
+async fn jobs_over_http_follow_the_roles_and_name_their_verified_sender() {
+    let identity = |name: &str| {
+        let token = hash_token(name);
+        format!("[[identities]]\nname = '{name}'\nrole = '{name}'\ntoken = '{token}'\n")
+    };
+    let roles = "
+        [roles.client]
+        publish = { allow = ['work.>'] }
+        subscribe = { allow = [] }
+        [roles.worker]
+        publish = { allow = [] }
+        subscribe = { allow = ['work.>'] }
+        [roles.stranger]
+        subscribe = { allow = ['other'] }";
+    let names = ["client", "worker", "stranger"];
+    let config = Config {
+        client: None,
+        http: Some("127.0.0.1:0".parse().unwrap()),
+        access: toml::from_str(&(names.map(identity).concat() + roles)).unwrap(),
+        ..Config::default()
+    };
+    let sidecar = Sidecar::start(config, None).await.unwrap();
+    let addr = sidecar.http_addr().unwrap();
+    let [client, worker, stranger] = names.map(|name| Script::new(addr, Some(name)));
+
+    let address = client.submit("/v1/topics/work.a/jobs", "x").await;
+    assert_eq!(worker.post("/v1/topics/work.a/jobs", "").await.0, 403);
+    assert_eq!(client.post("/v1/topics/work.a/workers", "").await.0, 403);
+    assert_eq!(client.get("/v1/jobs?scope=other").await.0, 403);
+    assert_eq!(worker.post(&format!("{address}/cancel"), "").await.0, 403);
+    assert_eq!(stranger.get(&address).await.0, 404);
+    assert_eq!(stranger.get("/v1/jobs").await.1["jobs"], json!([]));
+
+    let mut events = worker.work("/v1/topics/work.*/workers").await;
+    let job = events.expect("job").await;
+    assert_eq!(job["sender"]["identity"], "client");
+    assert_eq!(stranger.report(&job, "done", "forged").await, 404);
+    assert_eq!(worker.report(&job, "done", "true").await, 204);
+    assert_eq!(client.ended(&address).await["result"], "true");
+    assert_eq!(Script::new(addr, None).get(&address).await.0, 401);
+}
