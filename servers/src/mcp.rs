@@ -1,5 +1,5 @@
-//! The node's MCP server. Agents publish, subscribe and
-//! receive through tools, and see the cluster as resources.
+//! The node's MCP server. Agents exchange messages and jobs through tools, and see the cluster as
+//! resources.
 //!
 //! It keeps no protocol sessions, in any revision of MCP. Each request shows the agent's
 //! identity. An inbox outlasts its requests, and the agent finds it again by a handle. So an

@@ -4,6 +4,8 @@
 //! These files translate between JSON and the types of the library. They keep no state.
 
 pub(crate) mod arguments;
+pub(crate) mod job_arguments;
+pub(crate) mod job_results;
 pub(crate) mod json_size;
 pub(crate) mod message_result;
 pub(crate) mod parsing;

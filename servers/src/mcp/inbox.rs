@@ -1,4 +1,5 @@
-//! The inboxes of agents, where messages wait between two calls of `receive`.
+//! The inboxes of agents, where messages wait between two calls of `receive`, and where the jobs
+//! that an agent has taken stay until it reports their end.
 //!
 //! An inbox lives on the node that opened it. If its agent calls another node, that node forwards
 //! the call. Nothing here handles an HTTP request or authenticates a caller.
@@ -14,3 +15,4 @@ pub(crate) mod last_message;
 mod old_peers;
 pub(crate) mod reader;
 pub(crate) mod remote_inbox;
+pub(crate) mod taken_jobs;

@@ -5,7 +5,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::format::json_size::is_too_long;
 
-/// The calls that wait for messages, by the id of the request.
+/// The calls that wait for messages or for a job to take, by the id of the request.
 ///
 /// A client of a revision before 2026 cancels a call by a notification on another
 /// connection. Without sessions, the node cannot know whose call that is, because

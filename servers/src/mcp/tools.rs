@@ -1,9 +1,11 @@
-//! The tools. This file defines them as models see them, and [`calls`] implements them.
+//! The tools. This file defines them as models see them, and [`calls`] and [`job_calls`]
+//! implement them.
 //!
 //! A tool parses its arguments and calls the library or an inbox. It never decides what the caller
 //! may do.
 
 pub(super) mod calls;
+mod job_calls;
 mod tool_schema;
 
 use std::sync::{Arc, LazyLock};
@@ -15,6 +17,13 @@ use super::format::arguments::{
     MembersArguments, NodesArguments, PublishArguments, ReceiveArguments, RequestArguments,
     SubscribeArguments, TopicsArguments, UnsubscribeArguments,
 };
+use super::format::job_arguments::{
+    ChangeJobArguments, GetJobArguments, ListJobsArguments, ReportJobArguments, SubmitJobArguments,
+    TakeJobArguments,
+};
+use super::format::job_results::{
+    JobResult, ListJobsResult, ReportJobResult, SubmitJobResult, TakeJobResult,
+};
 use super::format::results::{
     MembersResult, NodesResult, PublishResult, ReceiveResult, RequestResult, SubscribeResult,
     TopicsResult, UnsubscribeResult,
@@ -25,7 +34,9 @@ pub(super) const INSTRUCTIONS: &str = "Agents in a cluster send each other messa
     To receive messages: call subscribe once, keep the inbox that it returns, and call receive again and again, each time with the cursor of the last result. Nothing notifies you of new messages. \
     To send a message to all subscribers: publish. To ask a question and get an answer: request. To answer a message that has a reply_to: publish on that topic. \
     To see who takes part: topics, members, nodes. \
-    Delivery is at most once, and nothing is stored: you get only messages published while you are subscribed.";
+    Messages are delivered at most once, and are not stored: you get only those published while you are subscribed. \
+    A job is stored until one agent has finished it, so use jobs for work or mail that must not get lost, or whose recipient may be offline. \
+    To send one: submit_job, and later get_job for its result. To work on jobs or read your mail: take_job, then report_job, and repeat. Jobs do not come through receive.";
 
 /// The list of tools, which never changes.
 pub(super) static TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
@@ -61,7 +72,7 @@ pub(super) static TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
         tool::<UnsubscribeArguments, UnsubscribeResult>(
             "unsubscribe",
             "End an inbox",
-            "Ends an inbox and its subscriptions. Messages that are still in it are lost.",
+            "Ends an inbox and its subscriptions. Messages that are still in it are lost, and its unfinished jobs go to other workers.",
             acts().destructive(true).idempotent(true).open_world(false),
         ),
         tool::<RequestArguments, RequestResult>(
@@ -87,6 +98,47 @@ pub(super) static TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
             "List nodes",
             "Lists the nodes of the cluster.",
             looks(),
+        ),
+        tool::<SubmitJobArguments, SubmitJobResult>(
+            "submit_job",
+            "Submit a job or send mail",
+            "Stores a job on a topic until one agent takes it with take_job and finishes it. That agent may start later. \
+             To send mail, submit a job on the recipient's own topic. Returns the job's id, and with wait_seconds also its result if that comes in time.",
+            acts().destructive(false).idempotent(false).open_world(true),
+        ),
+        tool::<TakeJobArguments, TakeJobResult>(
+            "take_job",
+            "Take a job or read mail",
+            "Takes the next job or mail of a topic, and waits for one if there is none. The first call, without an inbox, only returns an inbox: call again with it. \
+             You get the same job again until you report its end with report_job, so a failed call loses nothing. \
+             An answer without a job is not an error: none has arrived yet, so call take_job again.",
+            acts().destructive(false).idempotent(false).open_world(true),
+        ),
+        tool::<ReportJobArguments, ReportJobResult>(
+            "report_job",
+            "Finish a job or report progress",
+            "Reports on a job or mail that you have taken: done with your result or answer, or progress, fail, reject or release. \
+             Report progress during long work: it keeps the job yours, and the call fails if the job was cancelled.",
+            acts().destructive(false).idempotent(true).open_world(true),
+        ),
+        tool::<GetJobArguments, JobResult>(
+            "get_job",
+            "Get a job and its result",
+            "Returns the state of a job, with its result if it is done, and otherwise with its payload. It can wait for the job to end. \
+             A long payload or result comes in parts.",
+            looks().open_world(true),
+        ),
+        tool::<ListJobsArguments, ListJobsResult>(
+            "list_jobs",
+            "List jobs",
+            "Lists the jobs in the whole cluster with their states, progress and errors. Running and failed jobs come first.",
+            looks(),
+        ),
+        tool::<ChangeJobArguments, JobResult>(
+            "change_job",
+            "Cancel or retry a job",
+            "Cancels a job, or retries one that has failed, has expired or was cancelled.",
+            acts().destructive(true).idempotent(false).open_world(true),
         ),
     ]
 });

@@ -1,6 +1,7 @@
 //! The node as an MCP server, as agents use it.
 
 mod hosts;
+mod jobs;
 mod limits;
 mod messages;
 mod other_nodes;

@@ -160,7 +160,7 @@ pub(crate) struct NodesArguments {
     pub(crate) after: Option<String>,
 }
 
-fn payload<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+pub(super) fn payload<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     Ok(match Value::deserialize(deserializer)? {
         Value::String(text) => text,
         other => other.to_string(),
@@ -168,7 +168,7 @@ fn payload<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Erro
 }
 
 /// Names the types, because some hosts refuse a schema without any.
-fn any_value(_: &mut SchemaGenerator) -> Schema {
+pub(super) fn any_value(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "anyOf": [
         { "type": "string" },
         { "type": "object" },
@@ -193,7 +193,7 @@ fn one_or_more_texts(_: &mut SchemaGenerator) -> Schema {
 }
 
 /// Less than the 5 s after which the OpenAI Agents SDK gives up.
-fn wait_seconds() -> u64 {
+pub(super) fn wait_seconds() -> u64 {
     4
 }
 

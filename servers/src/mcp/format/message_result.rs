@@ -51,7 +51,7 @@ struct Part {
 
 /// The publisher of a message, as its node vouches for it.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-struct SenderResult {
+pub(super) struct SenderResult {
     /// The identity that the publisher has proved, or `unverified`.
     identity: String,
     /// The role of that identity.
@@ -93,16 +93,7 @@ impl MessageResult {
         let (offset, encoding) = at.unwrap_or_else(|| (0, encoding_of(&message.payload)));
         let (offset, mut part) = (offset.min(total), Self::envelope(message, encoding));
         if at.is_none() {
-            let (mut headers, mut bytes) = (headers_of(message), 0);
-            let all = headers.len();
-            headers.retain(|header| {
-                let with_it = bytes + bytes_of(header);
-                (with_it <= HEADERS_BYTES_MAX)
-                    .then(|| bytes = with_it)
-                    .is_some()
-            });
-            part.headers_omitted = Some(all - headers.len()).filter(|omitted| *omitted > 0);
-            part.headers = headers;
+            (part.headers, part.headers_omitted) = fitting_headers(message);
         }
         let rest = &message.payload[offset..];
         let room = ITEMS_BYTES_MAX.saturating_sub(bytes_of(&part));
@@ -143,14 +134,28 @@ fn headers_of(message: &Message) -> Vec<Header> {
     headers.map(header).collect()
 }
 
-fn encoding_of(payload: &[u8]) -> Encoding {
+/// Returns the headers that fit beside a long payload, and the number of those that do not.
+pub(super) fn fitting_headers(message: &Message) -> (Vec<Header>, Option<usize>) {
+    let (mut headers, mut bytes) = (headers_of(message), 0);
+    let all = headers.len();
+    headers.retain(|header| {
+        let with_it = bytes + bytes_of(header);
+        (with_it <= HEADERS_BYTES_MAX)
+            .then(|| bytes = with_it)
+            .is_some()
+    });
+    let omitted = Some(all - headers.len()).filter(|omitted| *omitted > 0);
+    (headers, omitted)
+}
+
+pub(super) fn encoding_of(payload: &[u8]) -> Encoding {
     match str::from_utf8(payload).is_ok_and(is_readable) {
         true => Encoding::Text,
         false => Encoding::Base64,
     }
 }
 
-fn encode(bytes: &[u8], encoding: Encoding) -> String {
+pub(super) fn encode(bytes: &[u8], encoding: Encoding) -> String {
     match encoding {
         Encoding::Text => String::from_utf8_lossy(bytes).into_owned(),
         Encoding::Base64 => STANDARD.encode(bytes),
@@ -159,7 +164,7 @@ fn encode(bytes: &[u8], encoding: Encoding) -> String {
 
 /// Returns how many bytes take up at most `room` in a JSON string. The parts of a text end between
 /// characters, and those in base64 have no padding. So the encoded parts can be joined.
-fn count_fitting(bytes: &[u8], encoding: Encoding, room: usize) -> usize {
+pub(super) fn count_fitting(bytes: &[u8], encoding: Encoding, room: usize) -> usize {
     if encoding == Encoding::Base64 {
         return bytes.len().min(room / 4 * 3);
     }
@@ -178,7 +183,7 @@ fn count_fitting(bytes: &[u8], encoding: Encoding, room: usize) -> usize {
 }
 
 impl SenderResult {
-    fn new(sender: Option<&Sender>) -> Self {
+    pub(super) fn new(sender: Option<&Sender>) -> Self {
         let identity = sender.and_then(|sender| sender.identity.as_deref());
         Self {
             identity: identity.unwrap_or(Sender::UNVERIFIED).into(),
@@ -199,7 +204,7 @@ fn is_readable(text: &str) -> bool {
 /// The room for the headers of a message that does not fit into one result.
 const HEADERS_BYTES_MAX: usize = 8_000;
 /// Every part has some of the payload, so that the parts come to an end.
-const PART_BYTES_MIN: usize = 256;
+pub(super) const PART_BYTES_MIN: usize = 256;
 /// At most one in this many characters of a text may
 /// be a control character, as in terminal escapes.
 const TEXT_PER_CONTROL_MIN: usize = 4;

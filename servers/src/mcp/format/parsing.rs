@@ -57,6 +57,15 @@ pub(crate) fn parse_member_cursor(text: &str) -> Result<(NodeId, MemberId), Tool
     Ok((node, parse_argument("after", member)?))
 }
 
+pub(crate) fn decode_payload(payload: String, encoding: Encoding) -> Result<Vec<u8>, ToolError> {
+    match encoding {
+        Encoding::Text => Ok(payload.into_bytes()),
+        Encoding::Base64 => STANDARD
+            .decode(payload)
+            .map_err(|error| ToolError::argument("payload", error)),
+    }
+}
+
 pub(crate) fn build_message(
     topic: &str,
     payload: String,
@@ -68,12 +77,7 @@ pub(crate) fn build_message(
         let problem = format!("topics that begin with {SERVICE_PREFIX} are reserved for the node");
         return Err(ToolError::argument("topic", problem));
     }
-    let payload = match encoding {
-        Encoding::Text => payload.into_bytes(),
-        Encoding::Base64 => STANDARD
-            .decode(payload)
-            .map_err(|error| ToolError::argument("payload", error))?,
-    };
+    let payload = decode_payload(payload, encoding)?;
     let with = |headers: Headers, header: &Header| headers.with(&header.name, &header.value);
     let headers = headers.iter().try_fold(Headers::default(), with);
     let headers = headers.map_err(|error| ToolError::argument("headers", error))?;

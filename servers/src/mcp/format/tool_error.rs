@@ -6,6 +6,7 @@ use tidings::NodeId;
 use tidings::access::Denied;
 use tidings::errors::{BroadcastError, OpenError, RecvError, SubscribeError};
 use tidings::gateway::CallError;
+use tidings::jobs::JobError;
 use tidings::requests::RequestError;
 
 use crate::common::long_answers::LongAnswerError;
@@ -49,6 +50,14 @@ impl ToolError {
         let seconds = expiry.as_secs_f64();
         Self(format!(
             "You have no such inbox. An inbox ends {seconds} s after the last receive, and when its node restarts. Call subscribe for a new one."
+        ))
+    }
+
+    /// The caller has no inbox with this handle, and wanted to use it for jobs.
+    pub(crate) fn unknown_job_inbox(expiry: Duration) -> Self {
+        let seconds = expiry.as_secs_f64();
+        Self(format!(
+            "You have no such inbox. An inbox ends {seconds} s after its last use, and when its node restarts. Its unfinished jobs then go to other workers. Call take_job without an inbox for a new one."
         ))
     }
 
@@ -150,6 +159,21 @@ impl From<RequestError> for ToolError {
     }
 }
 
+impl From<JobError> for ToolError {
+    fn from(error: JobError) -> Self {
+        match error {
+            JobError::Refused(error) => error.into(),
+            JobError::Denied(denied) => denied.into(),
+            JobError::Ended => Self::leaving(),
+            JobError::Stopped(reason) => Self(format!(
+                "This job is no longer yours, because {reason}. Stop working on it."
+            )),
+            JobError::State { .. } => Self(format!("Nothing was changed, because {error}.")),
+            error => Self(format!("The call has failed: {error}.")),
+        }
+    }
+}
+
 impl From<InboxError> for ToolError {
     fn from(error: InboxError) -> Self {
         match error {
@@ -173,7 +197,7 @@ impl From<RecvError> for ToolError {
 impl From<TooManyLongRequests> for ToolError {
     fn from(error: TooManyLongRequests) -> Self {
         Self(format!(
-            "Nothing was done: {error}. Call receive with wait_seconds 0, or try again later."
+            "Nothing was done: {error}. Call again with wait_seconds 0, or try again later."
         ))
     }
 }

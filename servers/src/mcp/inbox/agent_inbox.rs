@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tidings::gateway::{InboxItem, ResumableInbox};
-use tidings::{BroadcastOptions, Inbox, Message, Receipt, Session};
+use tidings::{BroadcastOptions, Inbox, Message, Pattern, Receipt, Session};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -14,12 +14,14 @@ use super::cursor::Cursor;
 use super::hand_over::HandOver;
 use super::old_peers::Uploads;
 use super::reader::{Reader, Wanted};
+use super::taken_jobs::{Claim, TakenJobs};
 use crate::mcp::format::arguments::{Encoding, PublishArguments};
-use crate::mcp::format::parsing::build_published;
+use crate::mcp::format::job_arguments::ReportJobArguments;
+use crate::mcp::format::parsing::{build_published, decode_payload};
 use crate::mcp::format::results::{PublishResult, ReceiveResult, to_json};
 use crate::mcp::format::tool_error::ToolError;
 
-/// An agent's subscriptions and the messages that wait for it.
+/// An agent's subscriptions, the messages that wait for it, and the jobs that it has taken.
 #[derive(Debug)]
 pub(crate) struct AgentInbox {
     pub(crate) session: Session,
@@ -28,6 +30,7 @@ pub(crate) struct AgentInbox {
     /// The messages on their way to an agent at another node.
     pub(crate) hand_over: HandOver,
     pub(crate) uploads: Mutex<Uploads>,
+    pub(crate) jobs: TakenJobs,
     reader: Mutex<Reader>,
     /// Lets one call wait at a time. Otherwise messages could arrive out of order.
     turn: Semaphore,
@@ -47,6 +50,7 @@ impl AgentInbox {
             session,
             identity,
             hand_over: HandOver::default(),
+            jobs: TakenJobs::default(),
             reader: Mutex::new(reader),
             turn: Semaphore::new(1),
             used: Mutex::new(Instant::now()),
@@ -133,6 +137,39 @@ impl AgentInbox {
         Ok(wait_for_room(&self.session, receipt, wait).await)
     }
 
+    /// Waits until the inbox has a job that matches the pattern, for up to `wait`.
+    pub(crate) async fn await_job(
+        &self,
+        pattern: &Pattern,
+        wait: Duration,
+    ) -> Result<(), ToolError> {
+        let awaited = self.jobs.await_job(&self.session, pattern, wait).await;
+        self.touch();
+        awaited
+    }
+
+    /// Returns the unanswered job that matches the pattern, if the inbox has one.
+    pub(crate) fn claim_job(&self, pattern: &Pattern) -> Claim {
+        self.touch();
+        self.jobs.claim(pattern)
+    }
+
+    /// Passes on a report about a job. If its payload is refused, the job stays with the agent.
+    pub(crate) fn report_job(&self, given: ReportJobArguments) -> Result<(), ToolError> {
+        self.touch();
+        // Two calls with overlapping patterns may each have got a job, and both have claimed the first.
+        self.jobs.release_unclaimed();
+        let content = decode_payload(given.payload, given.encoding)?;
+        let (bytes, max) = (content.len(), self.session.payload_bytes_max());
+        if bytes > max {
+            let problem = format!(
+                "it has {bytes} bytes, the limit is {max}. Report again with a shorter one"
+            );
+            return Err(ToolError::argument("payload", problem));
+        }
+        self.jobs.report(given.id, given.report, content.into())
+    }
+
     /// Takes the next messages, and also returns where they begin. Only the call whose turn it is
     /// may do so.
     async fn take(
@@ -167,9 +204,9 @@ impl AgentInbox {
         *self.used.lock() = Instant::now();
     }
 
-    /// Whether a call receives now, or has received since then.
+    /// Whether a call waits now, or the agent has received or dealt with jobs since then.
     pub(crate) fn is_used_since(&self, since: Instant) -> bool {
-        self.turn.available_permits() == 0 || *self.used.lock() >= since
+        self.turn.available_permits() == 0 || self.jobs.is_awaited() || *self.used.lock() >= since
     }
 }
 

@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tidings::Pattern;
 use tidings::gateway::{Call, CallBody};
 
+use crate::mcp::format::job_arguments::ReportJobArguments;
 use crate::mcp::format::results::to_json;
 use crate::mcp::format::tool_error::ToolError;
 
@@ -50,6 +52,12 @@ pub(crate) enum InboxAction {
     Publish,
     /// End the inbox.
     End,
+    /// Wait until the inbox has a job that matches the pattern.
+    AwaitJob(Pattern),
+    /// Return the unanswered job that matches the pattern.
+    ClaimJob(Pattern),
+    /// Pass on a report about a job.
+    ReportJob(ReportJobArguments),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,16 +1,18 @@
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidings::Node;
 use tidings::gateway::Caller;
-use tokio::time::Instant;
+use tidings::{Node, Pattern};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::agent_inbox::AgentInbox;
 use super::inbox_call::{InboxAction, InboxCall, InboxReply, WithData};
 use super::inboxes::Inboxes;
 use super::old_peers;
 use super::reader::Wanted;
+use super::taken_jobs::CLAIM_WAIT;
 use crate::mcp::format::results::to_json;
 use crate::mcp::format::tool_error::ToolError;
 
@@ -59,6 +61,16 @@ pub(crate) fn start(node: &Node, inboxes: Arc<Inboxes>, bytes_max: usize) {
                     inboxes.end(&asked.secret);
                     InboxReply::DONE
                 }
+                InboxAction::AwaitJob(pattern) => {
+                    spawner.spawn(await_job(inbox, pattern, caller));
+                    continue;
+                }
+                InboxAction::ClaimJob(pattern) => {
+                    InboxReply::new(Ok(to_json(&inbox.claim_job(&pattern))))
+                }
+                InboxAction::ReportJob(report) => {
+                    InboxReply::new(inbox.report_job(report).map(|()| Bytes::new()))
+                }
             };
             caller.answer(&reply);
         }
@@ -97,6 +109,29 @@ async fn publish(inbox: Arc<AgentInbox>, arguments: Vec<u8>, caller: Caller<Inbo
         Err(error) => Err(ToolError(format!("Invalid arguments: {error}."))),
     };
     caller.answer(&InboxReply::new(published.map(|result| to_json(&result))));
+}
+
+/// Waits for a job, and gives it back if the other node does not claim it. That node's agent may
+/// have gone meanwhile.
+async fn await_job(inbox: Arc<AgentInbox>, pattern: Pattern, caller: Caller<InboxCall>) {
+    let wait = caller.wait.min(WAIT_MAX);
+    {
+        let mut awaiting = pin!(inbox.await_job(&pattern, wait));
+        // On a busy link a call may wait only briefly, so the worker outlasts the answer.
+        match timeout(wait, awaiting.as_mut()).await {
+            Ok(awaited) => drop(caller.answer(&InboxReply::new(awaited.map(|()| Bytes::new())))),
+            Err(_) => {
+                caller.answer(&InboxReply::DONE);
+                let _ = awaiting.await;
+            }
+        }
+    }
+    let weak_inbox = Arc::downgrade(&inbox);
+    drop(inbox);
+    sleep(CLAIM_WAIT).await;
+    if let Some(inbox) = weak_inbox.upgrade() {
+        inbox.jobs.release_unclaimed();
+    }
 }
 
 /// The longest time that a call may wait, whatever it asks for.

@@ -82,11 +82,13 @@ impl Inboxes {
         inbox.filter(|inbox| inbox.identity.as_deref() == identity)
     }
 
-    /// Ends the inbox with this secret.
+    /// Ends the inbox with this secret, and gives its jobs back.
     pub(crate) fn end(&self, secret: &str) {
         let ended = self.open.lock().agents.remove(secret);
         // Ending subscriptions takes time, so the lock is free again.
-        drop(ended);
+        if let Some(inbox) = ended {
+            inbox.jobs.end();
+        }
     }
 
     /// Returns the last message of a topic. The first call subscribes

@@ -2,15 +2,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use tidings::Node;
 use tidings::gateway::CallError;
+use tidings::{Node, Pattern};
 use tokio::time::{Instant, sleep};
 
 use super::inbox_call::{InboxAction, InboxAnswer, InboxQuestion, InboxReply, WithData};
 use super::inbox_handle::InboxHandle;
 use super::old_peers::{self, Page};
 use super::reader::Wanted;
+use super::taken_jobs::Claim;
 use crate::mcp::format::arguments::PublishArguments;
+use crate::mcp::format::job_arguments::ReportJobArguments;
 use crate::mcp::format::results::{PublishResult, ReceiveResult, to_json};
 use crate::mcp::format::tool_error::ToolError;
 
@@ -99,6 +101,30 @@ impl RemoteInbox<'_> {
             error => ToolError::nothing_published(error),
         })?;
         self.parse(&self.result(published)?.unwrap_or_default().0)
+    }
+
+    /// Waits until the inbox has a job that matches the pattern. The inbox's node may wait for less
+    /// time than `wait`.
+    pub(crate) async fn await_job(
+        &self,
+        pattern: &Pattern,
+        wait: Duration,
+    ) -> Result<(), ToolError> {
+        let action = InboxAction::AwaitJob(pattern.clone());
+        self.ask_until_answered(0, action, wait).await.map(drop)
+    }
+
+    /// Returns the unanswered job that matches the pattern, if the inbox has one.
+    pub(crate) async fn claim_job(&self, pattern: &Pattern) -> Result<Claim, ToolError> {
+        let action = InboxAction::ClaimJob(pattern.clone());
+        let claim = self.ask_until_answered(0, action, Duration::ZERO).await?;
+        self.parse(&claim.unwrap_or_default().0)
+    }
+
+    /// Passes on a report about a job.
+    pub(crate) async fn report_job(&self, report: ReportJobArguments) -> Result<(), ToolError> {
+        let reported = self.ask_until_answered(0, InboxAction::ReportJob(report), Duration::ZERO);
+        reported.await.map(drop)
     }
 
     /// Ends the inbox.

@@ -1,4 +1,4 @@
-//! The tools' implementations.
+//! The call of a tool, and the implementations of the tools for messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub(crate) struct Call<'a> {
 
 /// The inbox that an agent names. It may be at another node, because a balancer gives each request
 /// to any node.
-enum FoundInbox<'a> {
+pub(super) enum FoundInbox<'a> {
     Here(InboxHandle, Arc<AgentInbox>),
     Elsewhere(RemoteInbox<'a>),
 }
@@ -72,13 +72,19 @@ impl Call<'_> {
             "members" => to_value(self.members(parse_arguments(given)?).await?),
             "topics" => to_value(self.topics(parse_arguments(given)?).await?),
             "nodes" => to_value(self.nodes(parse_arguments(given)?)?),
+            "submit_job" => to_value(self.submit_job(parse_arguments(given)?).await?),
+            "take_job" => to_value(self.take_job(parse_arguments(given)?).await?),
+            "report_job" => to_value(self.report_job(parse_arguments(given)?).await?),
+            "get_job" => to_value(self.get_job(parse_arguments(given)?).await?),
+            "list_jobs" => to_value(self.list_jobs(parse_arguments(given)?).await?),
+            "change_job" => to_value(self.change_job(parse_arguments(given)?).await?),
             _ => return Ok(None),
         };
         Ok(Some(result))
     }
 
     /// Adds the context of the call's trace, unless the agent has set one itself.
-    fn continue_trace(&self, headers: &mut Vec<Header>) {
+    pub(super) fn continue_trace(&self, headers: &mut Vec<Header>) {
         let meta = &self.context.meta;
         let is_parent = |header: &Header| header.name.eq_ignore_ascii_case(TRACEPARENT_HEADER);
         if meta.get_traceparent().is_none() || headers.iter().any(is_parent) {
@@ -121,16 +127,7 @@ impl Call<'_> {
         let topics = given.topics.iter();
         let patterns = topics.map(|topic| parse_argument("topics", topic));
         let patterns: Vec<Pattern> = patterns.collect::<Result<_, _>>()?;
-        let agent = given.agent.as_deref().map(AgentName::parse).transpose();
-        let agent = agent.map_err(|error| ToolError::argument("agent", error))?;
-        // By default, an agent has the name of its client program.
-        let client_name = || {
-            let client = self.context.client_info()?;
-            // Without a session, the SDK knows no client of a revision before 2026, and names itself.
-            let is_known = client.name != Implementation::default().name;
-            is_known.then(|| AgentName::nearest(&client.name)).flatten()
-        };
-        let agent = agent.or_else(client_name);
+        let agent = self.agent_name(given.agent)?;
         let queue: Option<QueueGroup> = parse_optional("queue", given.queue)?;
         let metadata = match given.metadata {
             Some(metadata) => Metadata::parse(&Value::Object(metadata).to_string()),
@@ -179,20 +176,8 @@ impl Call<'_> {
         let mut received = receive(now).await?;
         let before = received.cursor.clone();
         if received.is_empty() && given.wait_seconds > 0 {
-            let _place = self.shared.long_requests.acquire()?;
             let until = now + Duration::from_secs(given.wait_seconds);
-            let pending_receives = &self.shared.pending_receives;
-            let cancelled = pending_receives.begin(&self.context.id, &self.caller.access);
-            let _end = cancelled.drop_guard_ref();
-            let waiting = async {
-                tokio::select! {
-                    biased;
-                    // Checked first, so that a cancelled call takes no messages.
-                    () = cancelled.cancelled() => Ok(ReceiveResult::default()),
-                    received = receive(until) => received,
-                }
-            };
-            received = self.with_progress(waiting).await??;
+            received = self.wait_for_inbox(receive(until)).await?;
         }
         if received.is_empty() {
             received.cursor = received.cursor.or(before);
@@ -286,7 +271,19 @@ impl Call<'_> {
         Ok(NodesResult::new(&self.shared.node.view()).page(given.after.as_deref()))
     }
 
-    fn publish_scope(&self, named: Option<String>) -> Result<Scope, ToolError> {
+    /// Parses the name that an agent gives itself. The default is the name of its client program.
+    pub(super) fn agent_name(&self, given: Option<String>) -> Result<Option<AgentName>, ToolError> {
+        let agent = given.as_deref().map(AgentName::parse).transpose();
+        let agent = agent.map_err(|error| ToolError::argument("agent", error))?;
+        Ok(agent.or_else(|| {
+            let client = self.context.client_info()?;
+            // Without a session, the SDK knows no client of a revision before 2026, and names itself.
+            let is_known = client.name != Implementation::default().name;
+            is_known.then(|| AgentName::nearest(&client.name)).flatten()
+        }))
+    }
+
+    pub(super) fn publish_scope(&self, named: Option<String>) -> Result<Scope, ToolError> {
         let named = parse_optional("scope", named)?;
         Ok(self.caller.publish_scope(named)?)
     }
@@ -296,10 +293,18 @@ impl Call<'_> {
         Ok(self.caller.readable_scope(named)?)
     }
 
-    /// Finds the inbox with this handle. Whether another node has it is known only when that node
-    /// is asked.
     fn inbox(&self, handle: &str) -> Result<FoundInbox<'_>, ToolError> {
-        let unknown = || ToolError::unknown_inbox(self.shared.config.inbox_expiry.get());
+        self.inbox_or(handle, ToolError::unknown_inbox)
+    }
+
+    /// Finds the inbox with this handle. Whether another node has it is known only when that node
+    /// is asked. `unknown` makes the error from the expiry of inboxes.
+    pub(super) fn inbox_or(
+        &self,
+        handle: &str,
+        unknown: fn(Duration) -> ToolError,
+    ) -> Result<FoundInbox<'_>, ToolError> {
+        let unknown = || unknown(self.shared.config.inbox_expiry.get());
         let handle = InboxHandle::parse(handle).ok_or_else(unknown)?;
         if handle.node != *self.shared.node.name() {
             return Ok(FoundInbox::Elsewhere(RemoteInbox {
@@ -314,9 +319,33 @@ impl Call<'_> {
         Ok(FoundInbox::Here(handle, inbox.ok_or_else(unknown)?))
     }
 
+    /// Waits for something from an inbox, in a place for long requests. The result is empty if the
+    /// client cancels the call by a notification.
+    pub(super) async fn wait_for_inbox<T: Default>(
+        &self,
+        taking: impl Future<Output = Result<T, ToolError>>,
+    ) -> Result<T, ToolError> {
+        let _place = self.shared.long_requests.acquire()?;
+        let pending_receives = &self.shared.pending_receives;
+        let cancelled = pending_receives.begin(&self.context.id, &self.caller.access);
+        let _end = cancelled.drop_guard_ref();
+        let waiting = async {
+            tokio::select! {
+                biased;
+                // Checked first, so that a cancelled call takes nothing.
+                () = cancelled.cancelled() => Ok(T::default()),
+                taken = taking => taken,
+            }
+        };
+        self.with_progress(waiting).await?
+    }
+
     /// Waits for `work` until it is done, the client cancels the call, or the
     /// node leaves. Sends progress notifications if the client asked for them.
-    async fn with_progress<T>(&self, work: impl Future<Output = T>) -> Result<T, ToolError> {
+    pub(super) async fn with_progress<T>(
+        &self,
+        work: impl Future<Output = T>,
+    ) -> Result<T, ToolError> {
         let token = self.context.meta.get_progress_token();
         let is_endless = |token: &ProgressToken| is_too_long(&token.0);
         if token.as_ref().is_some_and(is_endless) {
@@ -352,7 +381,7 @@ fn to_value(result: impl Serialize) -> Value {
 const BARRIER_MAX: Duration = Duration::from_secs(2);
 /// The interval between progress notifications.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-const WAIT_SECONDS_MAX: u64 = 240;
+pub(super) const WAIT_SECONDS_MAX: u64 = 240;
 const CONTEXT_BYTES_MAX: usize = 512;
 const TOPICS_MAX: usize = 100;
-const ITEMS_MAX: usize = 1_000;
+pub(super) const ITEMS_MAX: usize = 1_000;

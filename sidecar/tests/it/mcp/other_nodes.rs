@@ -3,13 +3,13 @@
 use super::*;
 
 /// Two joined nodes that serve MCP.
-struct Cluster {
-    local: LocalCluster,
+pub(super) struct Cluster {
+    pub(super) local: LocalCluster,
     servers: Vec<TestServer>,
 }
 
 impl Cluster {
-    async fn start(change: impl Fn(&mut Config)) -> Self {
+    pub(super) async fn start(change: impl Fn(&mut Config)) -> Self {
         let local = LocalCluster::start(2).await.unwrap();
         local.joined(DEADLINE).await.unwrap();
         let mut servers = Vec::new();
@@ -19,7 +19,7 @@ impl Cluster {
         Self { local, servers }
     }
 
-    fn agents(&self, token: Option<&'static str>) -> [Agent; 2] {
+    pub(super) fn agents(&self, token: Option<&'static str>) -> [Agent; 2] {
         [0, 1].map(|number| self.servers[number].agent_with(token))
     }
 }

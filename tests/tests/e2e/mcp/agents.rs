@@ -22,6 +22,15 @@ async fn agents_of_different_languages_and_revisions_ask_answer_and_see_each_oth
     cluster.down()
 }
 
+#[test]
+fn agent_gets_and_answers_mail_that_was_sent_on_another_node_before_it_started() -> Result<()> {
+    let cluster = Cluster::up(2)?;
+    let url = |number| Ok::<_, anyhow::Error>(format!("http://{}/mcp", cluster.node(number)?.http));
+    let agents = Language::Python.run("mcp_mail", &[&url(1)?, &url(2)?]);
+    agents?.finish()?;
+    cluster.down()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn agent_reads_a_stream_while_it_is_written_on_another_node() -> Result<()> {
     let cluster = Cluster::up(2)?;

@@ -1,0 +1,157 @@
+//! The arguments of the tools for jobs. Models see the comments on the fields as descriptions in the
+//! tools' schemas.
+
+use rmcp::schemars::{self, JsonSchema};
+use serde::{Deserialize, Serialize};
+use tidings::jobs::{JobId, JobState};
+
+use super::arguments::{Encoding, Header, any_value, payload, wait_seconds};
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SubmitJobArguments {
+    /// The topic of the job, such as `render.video`. For mail, the topic from which the recipient
+    /// takes its jobs, such as `mail.planner`.
+    pub(crate) topic: String,
+    /// The content of the job: a text, or any other JSON value, which is sent as JSON.
+    #[serde(deserialize_with = "payload")]
+    #[schemars(schema_with = "any_value")]
+    pub(crate) payload: String,
+    /// The encoding of `payload`.
+    #[serde(default)]
+    pub(crate) encoding: Encoding,
+    /// Headers to send along.
+    #[serde(default)]
+    pub(crate) headers: Vec<Header>,
+    /// A unique text of your choice. If you submit again with the same key and topic, for example
+    /// after a failed call, you get the first job and not a second one.
+    pub(crate) key: Option<String>,
+    /// How many seconds to wait for the result. By default the call returns once the job is stored.
+    /// Many hosts give up a call after 60 seconds.
+    #[serde(default)]
+    #[schemars(range(min = 0, max = 240))]
+    pub(crate) wait_seconds: u64,
+    /// The number of failed attempts after which the job stays failed. Default 5.
+    #[schemars(range(min = 1, max = 1000))]
+    pub(crate) attempts: Option<u64>,
+    /// How many seconds the job waits for a worker before it expires. Default a day, at most 30 days.
+    pub(crate) ttl_seconds: Option<u64>,
+    /// How many seconds a worker may have the job without reporting progress. Default no limit.
+    pub(crate) deadline_seconds: Option<u64>,
+    /// The scope of the topic, if it is not your own.
+    pub(crate) scope: Option<String>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct TakeJobArguments {
+    /// The topic whose jobs you want, such as your mail topic. Or a pattern: `*` matches one token,
+    /// and `>` at the end all that follow.
+    pub(crate) topic: String,
+    /// Your inbox, from an earlier `take_job` or from `subscribe`. Without it, the call only returns
+    /// a new inbox.
+    pub(crate) inbox: Option<String>,
+    /// How many seconds to wait for a job if there is none. Wait for less time than your host does:
+    /// some give up after 5 seconds, and many after 60.
+    #[serde(default = "wait_seconds")]
+    #[schemars(range(min = 0, max = 240))]
+    pub(crate) wait_seconds: u64,
+    /// For a new inbox: your name in lists of jobs.
+    pub(crate) agent: Option<String>,
+    /// For a new inbox: the scope of the topic, if it is not your own.
+    pub(crate) scope: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ReportJobArguments {
+    /// The inbox with which you took the job.
+    pub(crate) inbox: String,
+    /// The id of the job.
+    #[schemars(with = "String")]
+    pub(crate) id: JobId,
+    /// `done`: you have finished the job. `progress`: you are still working on it. `fail`: this
+    /// attempt has failed, and the job is tried again later. `reject`: the job cannot succeed, and is
+    /// not tried again. `release`: you give the job back, which is not a failure.
+    pub(crate) report: Report,
+    /// The result for `done`, a short note for `progress`, or the reason for `fail` and `reject`: a
+    /// text, or any other JSON value, which is sent as JSON.
+    #[serde(default, deserialize_with = "payload")]
+    #[schemars(schema_with = "any_value")]
+    pub(crate) payload: String,
+    /// The encoding of `payload`.
+    #[serde(default)]
+    pub(crate) encoding: Encoding,
+}
+
+/// An agent's report about a job that it has taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Report {
+    Done,
+    Progress,
+    Fail,
+    Reject,
+    Release,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct GetJobArguments {
+    /// The id of the job.
+    #[schemars(with = "String")]
+    pub(crate) id: JobId,
+    /// How many seconds to wait for the job to end. By default the call does not wait.
+    #[serde(default)]
+    #[schemars(range(min = 0, max = 240))]
+    pub(crate) wait_seconds: u64,
+    /// The `next_offset` of the previous part, to continue a long payload or result.
+    #[serde(default)]
+    pub(crate) offset: usize,
+    /// The scope of the job, if it is not your own.
+    pub(crate) scope: Option<String>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ListJobsArguments {
+    /// Lists only the jobs of this topic or pattern.
+    pub(crate) topic: Option<String>,
+    /// Lists only the jobs in this state: `waiting`, `running`, `done`, `failed`, `cancelled` or
+    /// `expired`.
+    #[schemars(with = "Option<String>")]
+    pub(crate) state: Option<JobState>,
+    /// The maximum number of jobs to return.
+    #[serde(default = "jobs_max")]
+    #[schemars(range(min = 1, max = 1000))]
+    pub(crate) items_max: usize,
+    /// The `next` of the previous answer, to continue the list.
+    pub(crate) after: Option<String>,
+    /// The scope, if it is not your own.
+    pub(crate) scope: Option<String>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ChangeJobArguments {
+    /// The id of the job.
+    #[schemars(with = "String")]
+    pub(crate) id: JobId,
+    /// `cancel` ends a job that is not done. `retry` lets a job that has failed, has expired or was
+    /// cancelled wait for a worker again.
+    pub(crate) action: Change,
+    /// The scope of the job, if it is not your own.
+    pub(crate) scope: Option<String>,
+}
+
+/// A change of a job's state.
+#[derive(Debug, Clone, Copy, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Change {
+    Cancel,
+    Retry,
+}
+
+fn jobs_max() -> usize {
+    20
+}

@@ -1,0 +1,281 @@
+//! The implementations of the tools for jobs.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use tidings::config::Count;
+use tidings::jobs::{JobFilter, JobId, JobInfo, JobOptions};
+use tidings::{Pattern, Scope, Session};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+
+use super::calls::{Call, FoundInbox, ITEMS_MAX, WAIT_SECONDS_MAX};
+use crate::common::job_waits;
+use crate::mcp::format::job_arguments::{
+    Change, ChangeJobArguments, GetJobArguments, ListJobsArguments, ReportJobArguments,
+    SubmitJobArguments, TakeJobArguments,
+};
+use crate::mcp::format::job_results::{
+    JobResult, ListJobsResult, ReportJobResult, SubmitJobResult, TakeJobResult,
+};
+use crate::mcp::format::parsing::{build_message, check_range, parse_argument, parse_optional};
+use crate::mcp::format::result_size::{ITEMS_BYTES_MAX, bytes_of, count_fitting};
+use crate::mcp::format::tool_error::{InboxError, ToolError};
+use crate::mcp::inbox::taken_jobs::{Claim, WAIT_MIN};
+
+impl Call<'_> {
+    pub(super) async fn submit_job(
+        &self,
+        mut given: SubmitJobArguments,
+    ) -> Result<SubmitJobResult, ToolError> {
+        self.continue_trace(&mut given.headers);
+        let options = options(&given)?;
+        let message = build_message(&given.topic, given.payload, given.encoding, &given.headers)?;
+        let scope = self.publish_scope(given.scope)?;
+        // An agent that cannot wait is refused before its job is stored.
+        let waiter = self.waiter(&scope, given.wait_seconds)?;
+        let session = self.shared.publishers.session(self.caller, &scope)?;
+        let stored = session.submit(message, &options);
+        drop(session);
+        let receipt = stored.await?;
+        let mut result = SubmitJobResult {
+            id: receipt.id,
+            copies: receipt.copies,
+            memory_only: receipt.copies_on_disk == 0,
+            duplicate: receipt.is_duplicate,
+            job: None,
+            hint: None,
+        };
+        let Some(waiter) = waiter else {
+            return Ok(result);
+        };
+        // The job is stored, so the agent gets its id even if the wait fails.
+        let job = self.wait_for_end(waiter, receipt.id).await.ok();
+        match job.filter(|job| job.state.has_ended()) {
+            Some(job) => result.job = Some(JobResult::with_content(&job, 0)),
+            None => result.hint = Some(NOT_ENDED.into()),
+        }
+        Ok(result)
+    }
+
+    pub(super) async fn take_job(
+        &self,
+        given: TakeJobArguments,
+    ) -> Result<TakeJobResult, ToolError> {
+        check_range("wait_seconds", given.wait_seconds, 0..=WAIT_SECONDS_MAX)?;
+        let pattern: Pattern = parse_argument("topic", &given.topic)?;
+        let Some(handle) = given.inbox.filter(|handle| !handle.is_empty()) else {
+            return self.open_for_jobs(&pattern, given.agent, given.scope);
+        };
+        let inbox = self.job_inbox(&handle)?;
+        let mut claim = inbox.claim_job(&pattern).await?;
+        // News of a stopped job does not wait, because the agent may still be working on it.
+        if claim.is_empty() {
+            let until = Instant::now() + Duration::from_secs(given.wait_seconds).max(WAIT_MIN);
+            let taking = inbox.take_job(&pattern, until);
+            claim = match given.wait_seconds {
+                0 => self.with_progress(taking).await??,
+                _ => self.wait_for_inbox(taking).await?,
+            };
+        }
+        Ok(TakeJobResult {
+            inbox: handle,
+            hint: self.advice(&claim),
+            job: claim.job,
+        })
+    }
+
+    /// Opens an inbox, and takes no job yet. If this result were lost, the agent could not reach
+    /// that job again.
+    fn open_for_jobs(
+        &self,
+        pattern: &Pattern,
+        agent: Option<String>,
+        scope: Option<String>,
+    ) -> Result<TakeJobResult, ToolError> {
+        let (agent, scope) = (self.agent_name(agent)?, self.publish_scope(scope)?);
+        let (handle, inbox) = self.shared.inboxes.open(self.caller, scope, agent)?;
+        if let Err(error) = inbox.session.may_subscribe(pattern, None) {
+            self.shared.inboxes.end(&handle.secret);
+            return Err(InboxError::from(error).into());
+        }
+        Ok(TakeJobResult {
+            inbox: handle.to_string(),
+            job: None,
+            hint: "This is your new inbox. Now call take_job again with this inbox to get a job."
+                .into(),
+        })
+    }
+
+    fn advice(&self, claim: &Claim) -> String {
+        let stopped = claim.stopped.iter().take(STOPS_TOLD_MAX);
+        let stopped: String = stopped
+            .map(|(id, reason)| format!("Stop working on job {id}, because {reason}. "))
+            .collect();
+        if claim.job.is_none() {
+            return format!(
+                "{stopped}No job has arrived. Call take_job again. To wait longer, set wait_seconds, \
+                 up to {WAIT_SECONDS_MAX} and below the time after which your host gives up a call."
+            );
+        }
+        let whose = match claim.is_repeated {
+            true => "You took this job earlier, and have not reported its end.",
+            false => "This job is now yours.",
+        };
+        let seconds = self.shared.config.inbox_expiry.get().as_secs_f64();
+        format!(
+            "{stopped}{whose} Call report_job when you have finished it. Until then, report progress \
+             at least every {seconds} s, or your inbox ends and the job goes to another worker."
+        )
+    }
+
+    pub(super) async fn report_job(
+        &self,
+        given: ReportJobArguments,
+    ) -> Result<ReportJobResult, ToolError> {
+        match self.job_inbox(&given.inbox)? {
+            FoundInbox::Here(_, inbox) => inbox.report_job(given)?,
+            FoundInbox::Elsewhere(inbox) => inbox.report_job(given).await?,
+        }
+        Ok(ReportJobResult { accepted: true })
+    }
+
+    pub(super) async fn get_job(&self, given: GetJobArguments) -> Result<JobResult, ToolError> {
+        let scope = self.publish_scope(given.scope)?;
+        let job = match self.waiter(&scope, given.wait_seconds)? {
+            Some(waiter) => self.wait_for_end(waiter, given.id).await?,
+            None => {
+                let session = self.shared.publishers.session(self.caller, &scope)?;
+                session.jobs().get(given.id).await?
+            }
+        };
+        Ok(JobResult::with_content(&job, given.offset))
+    }
+
+    pub(super) async fn list_jobs(
+        &self,
+        given: ListJobsArguments,
+    ) -> Result<ListJobsResult, ToolError> {
+        check_range("items_max", given.items_max, 1..=ITEMS_MAX)?;
+        let mut filter = JobFilter {
+            pattern: parse_optional("topic", given.topic)?,
+            state: given.state,
+            after: given.after,
+            limit: given.items_max,
+        };
+        let scope = self.publish_scope(given.scope)?;
+        let session = self.shared.publishers.session(self.caller, &scope)?;
+        loop {
+            let page = session.jobs().list(filter.clone()).await?;
+            let jobs: Vec<_> = page.jobs.iter().map(JobResult::summary).collect();
+            let room = ITEMS_BYTES_MAX.saturating_sub(bytes_of(&page.next));
+            // Only the library can say where a shorter page ends, so it is asked again.
+            filter.limit = count_fitting(&jobs, room);
+            if filter.limit >= jobs.len() {
+                return Ok(ListJobsResult {
+                    jobs,
+                    next: page.next,
+                    nodes_unanswered: page.unanswered.len(),
+                });
+            }
+        }
+    }
+
+    pub(super) async fn change_job(
+        &self,
+        given: ChangeJobArguments,
+    ) -> Result<JobResult, ToolError> {
+        let scope = self.publish_scope(given.scope)?;
+        let session = self.shared.publishers.session(self.caller, &scope)?;
+        let job = match given.action {
+            Change::Cancel => session.jobs().cancel(given.id).await?,
+            Change::Retry => session.jobs().retry(given.id).await?,
+        };
+        Ok(JobResult::summary(&job))
+    }
+
+    fn job_inbox(&self, handle: &str) -> Result<FoundInbox<'_>, ToolError> {
+        self.inbox_or(handle, ToolError::unknown_job_inbox)
+    }
+
+    /// Prepares a wait for the end of a job. Returns `None` if the agent does not want to wait.
+    fn waiter(&self, scope: &Scope, seconds: u64) -> Result<Option<Waiter>, ToolError> {
+        check_range("wait_seconds", seconds, 0..=WAIT_SECONDS_MAX)?;
+        if seconds == 0 {
+            return Ok(None);
+        }
+        let place = self.shared.long_requests.acquire()?;
+        let (session, _) = self.caller.open_session(scope.clone()).map_err(|error| {
+            ToolError(format!(
+                "Nothing was done: {error}. Call again with wait_seconds 0, or try again later."
+            ))
+        })?;
+        Ok(Some(Waiter {
+            session,
+            wait: Duration::from_secs(seconds),
+            _place: place,
+        }))
+    }
+
+    async fn wait_for_end(&self, waiter: Waiter, id: JobId) -> Result<JobInfo, ToolError> {
+        let waiting = job_waits::ended_or_after(&waiter.session, id, waiter.wait);
+        Ok(self.with_progress(waiting).await??)
+    }
+}
+
+/// Everything that a call needs to wait for the end of a job.
+struct Waiter {
+    session: Session,
+    wait: Duration,
+    _place: OwnedSemaphorePermit,
+}
+
+impl FoundInbox<'_> {
+    async fn claim_job(&self, pattern: &Pattern) -> Result<Claim, ToolError> {
+        match self {
+            Self::Here(_, inbox) => Ok(inbox.claim_job(pattern)),
+            Self::Elsewhere(inbox) => inbox.claim_job(pattern).await,
+        }
+    }
+
+    /// Waits for a job until `until`, and claims it.
+    async fn take_job(&self, pattern: &Pattern, until: Instant) -> Result<Claim, ToolError> {
+        loop {
+            let wait = until.saturating_duration_since(Instant::now());
+            match self {
+                Self::Here(_, inbox) => inbox.await_job(pattern, wait).await?,
+                Self::Elsewhere(inbox) => inbox.await_job(pattern, wait).await?,
+            }
+            let claim = self.claim_job(pattern).await?;
+            if !claim.is_empty() || Instant::now() >= until {
+                return Ok(claim);
+            }
+        }
+    }
+}
+
+fn options(given: &SubmitJobArguments) -> Result<JobOptions, ToolError> {
+    let default = JobOptions::default();
+    let attempts: Option<Count<1, 1_000>> = convert("attempts", given.attempts)?;
+    let ttl = convert("ttl_seconds", given.ttl_seconds.map(Duration::from_secs))?;
+    let deadline = given.deadline_seconds.map(Duration::from_secs);
+    Ok(JobOptions {
+        key: given.key.clone(),
+        attempts: attempts.unwrap_or(default.attempts),
+        ttl: ttl.unwrap_or(default.ttl),
+        deadline: convert("deadline_seconds", deadline)?,
+        ..default
+    })
+}
+
+fn convert<V, T: TryFrom<V, Error: Display>>(
+    argument: &str,
+    value: Option<V>,
+) -> Result<Option<T>, ToolError> {
+    let converted = value.map(T::try_from).transpose();
+    converted.map_err(|error| ToolError::argument(argument, error))
+}
+
+const NOT_ENDED: &str = "The job is stored, but has not ended yet. Do not submit it again: call get_job with its id and wait_seconds.";
+/// The number of stopped jobs that the advice of one result names. `report_job` tells of the others.
+const STOPS_TOLD_MAX: usize = 4;
