@@ -104,6 +104,47 @@ async function markup(page) {
   assert.match(response.headers.get("content-security-policy"), /default-src 'none'.*trusted-types 'none'/);
 }
 
+async function jobs(page, requests) {
+  const topic = "<img/src=x/onerror=alert(1)>";
+  const text = `"><img src=x onerror=alert(1)>`;
+  const post = (path, body) => fetch(cluster.url(1, `/v1/${path}`), { method: "POST", body });
+  const jobRequests = () => requests.filter((url) => url.includes("/v1/jobs")).length;
+  const { id } = await (await post(`topics/${encodeURIComponent(topic)}/jobs`, text)).json();
+  await post("topics/mail/jobs", "unread");
+  const worker = (await post(`topics/${encodeURIComponent(topic)}/workers`)).body.pipeThrough(new TextDecoderStream());
+  const events = worker.getReader();
+  let read = "";
+  while (!/"token":"\w+"/.test(read)) read += (await events.read()).value;
+  const [, token] = /"token":"(\w+)"/.exec(read);
+  await post(`attempts/${token}/progress`, text);
+  await shows(page, "#totals", "Nodes up");
+  assert.equal(jobRequests(), 0);
+
+  await page.keyboard.press("4");
+  await shows(page, "#job-topics tr", "mail▲ 0100000");
+  await shows(page, "#job-list", text);
+  await post(`attempts/${token}/reject`, `broken ${text}`);
+  await events.cancel();
+  await page.getByRole("link", { name: "failed" }).click();
+  await shows(page, "#job-list tbody", /^…\w+<img.*✕ failed1.*broken[^…]*$/);
+  await page.getByRole("link", { name: id.slice(-8) }).click();
+  await shows(page, "#job-facts", `broken ${text}`);
+  await shows(page, "#job-text", text);
+  assert.equal(await page.locator("main img").count(), 0);
+  await page.getByRole("button", { name: "Retry job" }).click();
+  await page.getByRole("button", { name: "Cancel job" }).click();
+  await shows(page, "#job-facts", "cancelled since");
+  await page.setViewportSize({ width: 360, height: 700 });
+  assert.equal(await page.evaluate("document.documentElement.scrollWidth"), 360);
+
+  await page.keyboard.press("1");
+  await shows(page, "#cluster");
+  const before = jobRequests();
+  // The view refreshes every two seconds while it is open.
+  await page.waitForTimeout(3_000);
+  assert.equal(jobRequests(), before);
+}
+
 async function identities(page, requests) {
   await shows(page, "#connection", "live");
   cluster.addSettings(IDENTITIES);
@@ -170,7 +211,7 @@ async function large(page) {
 }
 
 try {
-  await withPage(cluster, { partition, markup, identities, large }[process.argv[2]]);
+  await withPage(cluster, { partition, markup, jobs, identities, large }[process.argv[2]]);
 } finally {
   await cluster.close();
 }

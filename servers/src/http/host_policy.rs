@@ -13,11 +13,13 @@ use crate::common::web_origin::{WebOrigin, has_host, host_form, is_from};
 /// A web page in a browser on this machine can reach a listener on loopback, and can read the
 /// answers if its own host name resolves to loopback. So on loopback the node answers only to names
 /// that no stranger controls. It answers pages of other sites only if the settings name their
-/// origins, and no page at all may change anything.
+/// origins. No page may change anything, except that the node's own page may cancel and retry jobs.
 #[derive(Debug, Clone)]
 pub(super) struct HostPolicy {
-    /// `None` allows every name.
-    names: Option<Vec<String>>,
+    /// The names that no stranger controls, besides `localhost` and IP addresses.
+    names: Vec<String>,
+    /// A listener that is not on loopback answers to every name.
+    is_loopback: bool,
     /// The origins of the pages that may read.
     readers: Vec<String>,
     identities: Identities,
@@ -34,7 +36,8 @@ impl HostPolicy {
     ) -> Self {
         let is_loopback = listener.is_none_or(|addr| addr.to_canonical().is_loopback());
         Self {
-            names: is_loopback.then_some(names),
+            names,
+            is_loopback,
             readers,
             identities,
         }
@@ -59,26 +62,36 @@ impl HostPolicy {
             return Err(Error::new(StatusCode::FORBIDDEN, problem));
         }
         let is_mcp = request.uri().path() == MCP_PATH;
-        if !request.method().is_safe() && is_of_a_page(request.headers(), is_mcp) {
+        let is_change = !request.method().is_safe() && is_of_a_page(request.headers(), is_mcp);
+        if is_change && is_job_button(request) {
+            // A foreign page is of the node's origin if its own name resolves to the node. It has no
+            // credentials, though.
+            if !self.knows_hosts(request) && !self.identities.requires_credentials() {
+                let problem = "the dashboard may change jobs only if `http_hosts` lists its host name, or the node requires credentials";
+                return Err(Error::new(StatusCode::FORBIDDEN, problem));
+            }
+        } else if is_change {
             let problem = "web pages may not change anything on this node";
             return Err(Error::new(StatusCode::FORBIDDEN, problem));
         }
-        let Some(names) = &self.names else {
+        if !self.is_loopback || self.knows_hosts(request) {
             return Ok(());
-        };
+        }
+        let problem = "this node does not answer to that host name; `http_hosts` lists the names that it accepts, and `*` there needs identities";
+        Err(Error::new(StatusCode::MISDIRECTED_REQUEST, problem))
+    }
+
+    /// Whether a request names only hosts that no stranger controls.
+    fn knows_hosts<B>(&self, request: &Request<B>) -> bool {
         let is_known = |host: Option<Authority>| {
             let host = host.map(|host| host_form(host.host()));
             host.is_some_and(|host| {
                 host == "localhost"
                     || host.parse::<IpAddr>().is_ok()
-                    || has_host(names, &host, &self.identities)
+                    || has_host(&self.names, &host, &self.identities)
             })
         };
-        if hosts(request.uri(), request.headers()).all(is_known) {
-            return Ok(());
-        }
-        let problem = "this node does not answer to that host name; `http_hosts` lists the names that it accepts, and `*` there needs identities";
-        Err(Error::new(StatusCode::MISDIRECTED_REQUEST, problem))
+        hosts(request.uri(), request.headers()).all(is_known)
     }
 }
 
@@ -91,14 +104,29 @@ pub(super) const MCP_PATH: &str = "/mcp";
 /// The path of the node's own page.
 pub(super) const PAGE_PATH: &str = "/";
 
+/// The header that the node's own page adds to its changes.
+const PAGE_HEADER: &str = "tidings-page";
+
 /// Whether a user follows a link to the node's page. The linking site cannot read the answer.
 fn is_link_to_the_page<B>(request: &Request<B>) -> bool {
     let destination = request.headers().get("sec-fetch-dest");
     request.uri().path() == PAGE_PATH && destination.is_some_and(|to| to == "document")
 }
 
-/// Whether a web page sent the request. The site does
-/// not matter, because the node's own page only reads.
+/// Whether a page of the node's own origin cancels or retries a job.
+///
+/// Browsers omit `Sec-Fetch-Site` over plain HTTP to another machine, so the proof is the header
+/// [`PAGE_HEADER`]. A page of another origin can add it only with the node's permission, which the
+/// node never gives.
+fn is_job_button<B>(request: &Request<B>) -> bool {
+    let job_path = request.uri().path().strip_prefix("/v1/jobs/");
+    let mut sites = request.headers().get_all("sec-fetch-site").iter();
+    job_path.is_some_and(|path| path.ends_with("/cancel") || path.ends_with("/retry"))
+        && request.headers().contains_key(PAGE_HEADER)
+        && sites.all(|site| site == "same-origin")
+}
+
+/// Whether a web page of any site sent the request.
 ///
 /// Programs that speak MCP may also name this machine as their origin. A page of this machine
 /// differs from them: browsers add `Sec-Fetch-Site`, and ask for permission before such a request.
@@ -229,6 +257,27 @@ mod tests {
         ] {
             assert!(!post(MCP_PATH, origin, None), "{origin}");
         }
+    }
+
+    #[test]
+    fn only_the_nodes_own_page_may_cancel_and_retry_jobs() {
+        let hosts = policy(Ipv4Addr::new(10, 0, 0, 1), &["node.internal"]);
+        let post = |path: &str, host: &str, headers: &[(&str, &str)]| {
+            let mut request = Request::post(path).header("host", host);
+            for (name, value) in headers {
+                request = request.header(*name, *value);
+            }
+            let request = request.header("origin", format!("http://{host}"));
+            hosts.check(&request.body(()).unwrap()).is_ok()
+        };
+        let page = [(PAGE_HEADER, "1")];
+        assert!(post("/v1/jobs/7/cancel", "10.0.0.1", &page));
+        assert!(post("/v1/jobs/7/retry", "node.internal", &page));
+        assert!(!post("/v1/jobs/7/cancel", "10.0.0.1", &[]));
+        assert!(!post("/v1/jobs/7/cancel", "evil.example", &page));
+        assert!(!post("/v1/topics/cancel", "10.0.0.1", &page));
+        let sibling = [page[0], ("sec-fetch-site", "same-site")];
+        assert!(!post("/v1/jobs/7/cancel", "10.0.0.1", &sibling));
     }
 
     #[test]

@@ -77,6 +77,8 @@ const FILES: &[(&str, &str)] = files![
     "views/cluster.js",
     "views/graph.js",
     "views/incident_list.js",
+    "views/job.js",
+    "views/jobs.js",
     "views/messages.js",
     "views/plot.js",
     "views/streams.js",

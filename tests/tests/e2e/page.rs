@@ -15,6 +15,11 @@ fn markup_in_topics_messages_and_streams_stays_text_on_the_page() -> Result<()> 
 }
 
 #[test]
+fn page_shows_cancels_and_retries_jobs_and_asks_for_them_only_in_their_view() -> Result<()> {
+    browse("jobs", Cluster::up(1)?)
+}
+
+#[test]
 fn page_asks_for_an_identity_and_shows_only_its_part() -> Result<()> {
     browse("identities", Cluster::up(1)?)
 }

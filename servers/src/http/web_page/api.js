@@ -27,10 +27,10 @@ export function address(parts, query = {}) {
   return `v1/${parts.map(encodeURIComponent).join("/")}?${new URLSearchParams(given)}`;
 }
 
-async function request(url, signal, headers = {}) {
+async function request(url, signal, headers = {}, method = "GET") {
   if (authorization) headers.authorization = authorization;
   // With the browser's own credentials allowed, a 401 would open its dialog, which knows no tokens.
-  const response = await fetch(url, { signal, headers, credentials: "omit", cache: "no-store" });
+  const response = await fetch(url, { method, signal, headers, credentials: "omit", cache: "no-store" });
   if (response.ok) return response;
   const body = await response.json().catch(() => ({}));
   throw new Refusal(response.status, body.error ?? `the node answers ${response.status}`);
@@ -38,6 +38,11 @@ async function request(url, signal, headers = {}) {
 
 export async function get(url, signal) {
   return (await request(url, signal)).json();
+}
+
+/** The header tells the node that the change comes from its own page. Other origins cannot send it. */
+export async function post(url) {
+  return (await request(url, undefined, { "tidings-page": "1" }, "POST")).json();
 }
 
 /**

@@ -4,12 +4,14 @@ const orDash = (format) => (value) => (value == null ? "–" : format(value));
 const numbers = (options) => new Intl.NumberFormat("en", options).format;
 const short = numbers({ maximumSignificantDigits: 3 });
 const clock = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" });
+const calendar = new Intl.DateTimeFormat("en", { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" });
 
 export const count = orDash(numbers({ maximumFractionDigits: 0 }));
 export const compact = orDash(numbers({ notation: "compact", maximumSignificantDigits: 3 }));
 export const rate = orDash((value) => (value > 0 && value < 10 ? value.toFixed(1) : count(value)));
 export const roundTrip = orDash((us) => `${short(us / 1000)} ms`);
 export const time = (ms) => clock.format(ms);
+export const dateAndTime = (ms) => calendar.format(ms);
 export const plural = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
 export const cut = (text, length) => (text.length > length ? `${text.slice(0, length - 1)}…` : text);
 
@@ -35,4 +37,14 @@ export const STATES = {
   draining: { sign: "↓", text: "draining", className: "bad" },
   unreachable: { sign: "✕", text: "unreachable", className: "bad" },
   left: { sign: "–", text: "left", className: "muted" },
+};
+
+/** The sign and colour of each state of a job. */
+export const JOB_STATES = {
+  waiting: { sign: "○", className: "" },
+  running: { sign: "●", className: "good" },
+  failed: { sign: "✕", className: "bad" },
+  expired: { sign: "✕", className: "bad" },
+  cancelled: { sign: "–", className: "" },
+  done: { sign: "✓", className: "good" },
 };

@@ -13,6 +13,7 @@ import { whileLookedAt } from "./presence.js";
 import { askForIdentity, showIdentity, startSignIn } from "./sign_in.js";
 import { startTheme } from "./theme.js";
 import { ClusterView } from "./views/cluster.js";
+import { JobsView } from "./views/jobs.js";
 import { StreamsView } from "./views/streams.js";
 import { TopicsView } from "./views/topics.js";
 
@@ -20,6 +21,7 @@ const views = new Map([
   ["cluster", new ClusterView()],
   ["topics", new TopicsView(render)],
   ["streams", new StreamsView(render)],
+  ["jobs", new JobsView(render)],
 ]);
 const search = byId("search");
 const main = document.querySelector("main");
