@@ -1,3 +1,4 @@
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -22,6 +23,13 @@ pub(crate) struct Arguments {
     /// root, ip and /dev/net/tun, and add a warm-up to --seconds
     #[arg(long)]
     pub(crate) links: bool,
+    /// Choose from the workloads with jobs instead. They store the jobs in TMPDIR, which should be
+    /// on a disk
+    #[arg(long, conflicts_with = "links")]
+    pub(crate) jobs: bool,
+    /// How many jobs the workload jobs-waiting submits
+    #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..2_000_000))]
+    pub(crate) waiting_jobs: u64,
     /// Print the names of the workloads and exit
     #[arg(long)]
     pub(crate) list: bool,
@@ -55,7 +63,7 @@ pub(crate) struct Arguments {
     #[arg(long)]
     pub(crate) json: bool,
     /// Rewrite the generated part of this Markdown page, and write plots and JSON into a directory
-    /// that has the page's name. The workloads of --links have a part of their own
+    /// that has the page's name. The workloads of --links and of --jobs have parts of their own
     #[arg(long, value_name = "PATH")]
     pub(crate) page: Option<PathBuf>,
     #[command(subcommand)]
@@ -73,6 +81,8 @@ pub(crate) enum Child {
     Quinn { job: String },
     #[command(hide = true)]
     Channels { job: String },
+    #[command(hide = true)]
+    Worker { node: SocketAddr },
 }
 
 fn seconds(text: &str) -> Result<Duration> {

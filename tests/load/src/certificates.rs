@@ -10,13 +10,15 @@ use anyhow::Result;
 use tidings::config::{Net, SystemNet};
 use tidings::identity::{Authority, Validity};
 
+/// The number of nodes in the largest cluster.
+pub(crate) const NODES_MAX: usize = 3;
 const LIFE: Duration = Duration::from_secs(90 * 86_400);
 
-/// Creates certificates for two nodes, each in a directory of `dir` that has the node's name.
+/// Creates certificates for all nodes, each in a directory of `dir` that has the node's name.
 pub(crate) fn create(dir: &Path) -> Result<()> {
     let validity = Validity::starting(SystemNet.unix_time(), LIFE)?;
     let authority = Authority::create(&"load".parse()?, validity)?;
-    for node in [0, 1].map(node_name) {
+    for node in (0..NODES_MAX).map(node_name) {
         let certificate = authority.issue(&node.parse()?, validity)?;
         let dir = dir.join(node);
         fs::create_dir(&dir)?;

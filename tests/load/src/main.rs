@@ -46,11 +46,13 @@ fn main() -> Result<()> {
         Some(Child::Tidings { job }) => return library::embedded::serve(job),
         Some(Child::Quinn { job }) => return library::bare_quinn::serve(job),
         Some(Child::Channels { job }) => return library::channels::serve(job),
+        Some(Child::Worker { node }) => return sockets::jobs::serve_worker(*node),
         None => {}
     }
-    let rows = match arguments.links {
-        true => rows::select_links(&arguments.workload)?,
-        false => rows::select(&arguments.workload, arguments.goals)?,
+    let rows = match part(&arguments) {
+        Part::Links => rows::select_links(&arguments.workload)?,
+        Part::Jobs => rows::select_jobs(&arguments.workload)?,
+        Part::Loopback => rows::select(&arguments.workload, arguments.goals)?,
     };
     if arguments.list {
         rows.iter().for_each(|row| println!("{}", row.name));
@@ -79,11 +81,18 @@ fn main() -> Result<()> {
     result
 }
 
+fn part(arguments: &Arguments) -> Part {
+    if arguments.links {
+        Part::Links
+    } else if arguments.jobs {
+        Part::Jobs
+    } else {
+        Part::Loopback
+    }
+}
+
 fn run_all(arguments: &Arguments, rows: &[Row], processes: &Processes, dir: &Path) -> Result<()> {
-    let part = match arguments.links {
-        true => Part::Links,
-        false => Part::Loopback,
-    };
+    let part = part(arguments);
     if let Some(path) = &arguments.page {
         page::check(path, part)?;
     }
@@ -114,6 +123,7 @@ fn run_all(arguments: &Arguments, rows: &[Row], processes: &Processes, dir: &Pat
         (true, _) => println!("{}", serde_json::to_string_pretty(&results)?),
         (false, Part::Loopback) => print!("\n{}", markdown::verdicts(&results)),
         (false, Part::Links) => print!("\n{}", markdown::links(&results)),
+        (false, Part::Jobs) => print!("\n{}", markdown::jobs(&results)),
     }
     let failures: usize = results.iter().map(|result| result.failures).sum();
     ensure!(failures == 0, "{failures} runs failed");

@@ -23,6 +23,8 @@ pub(crate) struct Outcome {
     pub(crate) duplicated: u64,
     pub(crate) disordered: u64,
     pub(crate) misdelivered: u64,
+    /// Jobs without a receipt for two copies on disk.
+    pub(crate) unconfirmed: u64,
     /// Subscribers that the server disconnected.
     pub(crate) cut_off: u64,
     /// The time from the first published message to the last delivered one.
@@ -43,6 +45,8 @@ pub(crate) struct Outcome {
     pub(crate) slow: Option<Slow>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) kib_per_idle_client: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) waiting_jobs: Option<WaitingJobs>,
     /// The losses that the server itself counts.
     pub(crate) server_counts: Counters,
     /// Errors of the clients.
@@ -65,6 +69,19 @@ pub(crate) struct Slow {
     pub(crate) lost: u64,
     /// The server's reason for disconnecting it, if it did.
     pub(crate) cut_off: Option<String>,
+}
+
+/// The cost of many waiting jobs.
+#[derive(Debug, Clone, Copy, Serialize)]
+pub(crate) struct WaitingJobs {
+    /// How far the peak memory of the jobs' owner exceeds its memory without jobs.
+    pub(crate) owner_growth_kib: u64,
+    /// The same for the node that has the copies.
+    pub(crate) copy_growth_kib: u64,
+    /// The size of the owner's data directory.
+    pub(crate) disk_kib: u64,
+    /// The time from starting the killed owner again until a worker has a job.
+    pub(crate) restart_seconds: f64,
 }
 
 /// Percentiles of the time that messages took, in milliseconds.

@@ -11,8 +11,10 @@ use crate::contender::Contender::{
 use crate::library::job::{Load, Mode};
 use crate::link::model::Conditions;
 use crate::link::scenario::Scenario;
-use crate::sockets::latency;
+use crate::outcome::Outcome;
+use crate::sockets::jobs::{JobLoad, WINDOW_MAX};
 use crate::sockets::workload::Workload;
+use crate::sockets::{job_queue, latency};
 
 const SUBSCRIBERS: [usize; 4] = [1, 10, 100, 1000];
 /// These rows show whether the goals cost something elsewhere.
@@ -41,6 +43,8 @@ pub(crate) enum Work {
     Latency { subscribers: usize },
     /// Programs that embed the contender.
     Library(Load),
+    /// Clients submit and finish jobs over sockets. The goals belong to [`Row::job_figures`].
+    Jobs(JobLoad),
 }
 
 /// The figure that a row compares.
@@ -53,6 +57,9 @@ pub(crate) enum Measure {
     Cpu,
 }
 
+/// One of the figures of a row about jobs: its name with the unit, its value in a round, and its goal.
+pub(crate) type JobFigure = (&'static str, fn(&Outcome) -> Option<f64>, Option<Goal>);
+
 /// The result that Tidings aims at. A ratio is its figure divided by the rival's.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -60,6 +67,8 @@ pub(crate) enum Goal {
     RatioAtLeast(f64),
     RatioAtMost(f64),
     MicrosAtMost(f64),
+    /// A limit in the unit of the figure.
+    AtMost(f64),
     /// The median latency of the bystander.
     BystanderMillisBelow(f64),
     /// Only what every goal includes: each message arrives once and in order.
@@ -84,6 +93,50 @@ impl Row {
             Work::Latency { .. } => Measure::Latency,
             Work::Library(load) if load.mode.is_flood() => Measure::Deliveries,
             Work::Library(_) => Measure::Latency,
+            Work::Jobs(JobLoad::Flood { .. } | JobLoad::Waiting) => Measure::Deliveries,
+            Work::Jobs(JobLoad::Steady | JobLoad::KilledWorker) => Measure::Latency,
+        }
+    }
+
+    /// Returns the figures of a row about jobs, and none for other rows.
+    pub(crate) fn job_figures(&self) -> Vec<JobFigure> {
+        let latencies = |goal| -> Vec<JobFigure> {
+            vec![
+                ("p50 ms", |round| Some(round.latency?.p50_ms), Some(goal)),
+                ("p99 ms", |round| Some(round.latency?.p99_ms), Some(goal)),
+            ]
+        };
+        match self.work {
+            Work::Jobs(JobLoad::Flood { .. }) => vec![(
+                "jobs/s",
+                |round| Some(round.delivered_per_second),
+                Some(Goal::RatioAtLeast(1.0)),
+            )],
+            Work::Jobs(JobLoad::Steady) => latencies(Goal::RatioAtMost(1.0)),
+            Work::Jobs(JobLoad::KilledWorker) => latencies(Goal::AtMost(100.0)),
+            Work::Jobs(JobLoad::Waiting) => vec![
+                (
+                    "memory of the owner, MiB",
+                    |round| Some(round.waiting_jobs?.owner_growth_kib as f64 / 1024.0),
+                    Some(Goal::AtMost(100.0)),
+                ),
+                (
+                    "memory for the copies, MiB",
+                    |round| Some(round.waiting_jobs?.copy_growth_kib as f64 / 1024.0),
+                    Some(Goal::AtMost(100.0)),
+                ),
+                (
+                    "disk of the owner, MiB",
+                    |round| Some(round.waiting_jobs?.disk_kib as f64 / 1024.0),
+                    None,
+                ),
+                (
+                    "restart, s",
+                    |round| Some(round.waiting_jobs?.restart_seconds),
+                    Some(Goal::AtMost(5.0)),
+                ),
+            ],
+            Work::Flood(_) | Work::Latency { .. } | Work::Library(_) => Vec::new(),
         }
     }
 
@@ -92,6 +145,7 @@ impl Row {
             Work::Flood(workload) => workload.payload_bytes,
             Work::Latency { .. } => latency::PAYLOAD_BYTES,
             Work::Library(load) => load.payload_bytes,
+            Work::Jobs(_) => job_queue::PAYLOAD_BYTES,
         }
     }
 }
@@ -110,6 +164,11 @@ pub(crate) fn select(names: &[String], goals: bool) -> Result<Vec<Row>> {
 /// Returns the rows across an emulated link with these names, or all of them without names.
 pub(crate) fn select_links(names: &[String]) -> Result<Vec<Row>> {
     named(link_rows(), names)
+}
+
+/// Returns the rows about jobs with these names, or all of them without names.
+pub(crate) fn select_jobs(names: &[String]) -> Result<Vec<Row>> {
+    named(job_rows(), names)
 }
 
 /// Returns for each name the row that has it, or else the rows whose names begin with it.
@@ -203,6 +262,23 @@ fn link_rows() -> Vec<Row> {
             OUTAGE_BACKLOG_MIB,
             Goal::NoLoss,
         ),
+    ]
+}
+
+fn job_rows() -> Vec<Row> {
+    let row = |name: &str, load, rivals: &[Contender]| Row {
+        name: name.to_owned(),
+        work: Work::Jobs(load),
+        rivals: rivals.iter().map(|rival| (*rival, None)).collect(),
+        floor: None,
+    };
+    let flood = |window| JobLoad::Flood { window };
+    vec![
+        row("jobs-flood", flood(WINDOW_MAX), &[NatsServer]),
+        row("jobs-one-by-one", flood(1), &[NatsServer]),
+        row("jobs-latency", JobLoad::Steady, &[NatsServer]),
+        row("jobs-killed-worker", JobLoad::KilledWorker, &[]),
+        row("jobs-waiting", JobLoad::Waiting, &[]),
     ]
 }
 

@@ -16,6 +16,7 @@ use crate::processes::Processes;
 use crate::programs::Programs;
 use crate::report::row_result::RowResult;
 use crate::rows::{Measure, Row, Work};
+use crate::sockets::jobs::{JobLoad, JobRun};
 use crate::sockets::running_servers::RunningServers;
 use crate::sockets::server_program::ServerProgram;
 use crate::sockets::{flood, latency};
@@ -33,6 +34,10 @@ pub(crate) struct Runner<'a> {
 impl Runner<'_> {
     /// Runs one round of a row. `number` is its position among all `rows`. Both count from 0.
     pub(crate) fn measure(&self, result: &mut RowResult, round: u32, number: usize, rows: usize) {
+        // Submitting a million jobs takes too long to repeat.
+        if round > 0 && matches!(result.row.work, Work::Jobs(JobLoad::Waiting)) {
+            return;
+        }
         let mut turns = result.row.contenders();
         turns.retain(|contender| self.programs.of(*contender).is_ok());
         // The order alternates, so that no contender profits from it.
@@ -67,6 +72,7 @@ impl Runner<'_> {
             contender,
             program: program.clone(),
             tls: self.arguments.nats_tls,
+            data: None,
         };
         let servers =
             |nodes, network| RunningServers::start(&server, processes, nodes, network, dir);
@@ -91,6 +97,16 @@ impl Runner<'_> {
                 latency::run(*subscribers, &servers(1, None)?, duration)
             }
             Work::Library(load) => peers.run(*load, duration),
+            Work::Jobs(load) => {
+                let run = JobRun {
+                    server: &server,
+                    processes,
+                    dir,
+                    duration,
+                    waiting_jobs: self.arguments.waiting_jobs,
+                };
+                run.run(*load)
+            }
         }
     }
 }

@@ -4,6 +4,8 @@
 mod client;
 mod counters;
 pub(crate) mod flood;
+pub(crate) mod job_queue;
+pub(crate) mod jobs;
 pub(crate) mod latency;
 mod parser;
 mod progress;

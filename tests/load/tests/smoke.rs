@@ -16,29 +16,47 @@ const ROWS: [&str; 8] = [
     "in-process-10",
 ];
 
-#[test]
-fn every_kind_of_benchmark_row_runs_and_loses_nothing() {
+const JOB_ROWS: [&str; 4] = [
+    "jobs-flood",
+    "jobs-latency",
+    "jobs-killed-worker",
+    "jobs-waiting",
+];
+
+/// Runs these rows briefly, and returns their results.
+fn run(rows: &[&str], options: &[&str]) -> Vec<Value> {
     let load = Path::new(env!("CARGO_BIN_EXE_tidings-load"));
     let tidings =
         std::env::var_os("TIDINGS_BIN").map_or(load.with_file_name("tidings"), PathBuf::from);
     assert!(tidings.exists(), "run cargo build, or set TIDINGS_BIN");
     let output = Command::new(load)
-        .args(["--json", "--seconds", "0.02", "--tidings"])
+        .args(["--json", "--seconds", "0.02", "--only=tidings", "--tidings"])
         .arg(tidings)
-        .args([
-            "--only=tidings",
-            "--only=relay",
-            "--only=quinn",
-            "--only=channels",
-        ])
-        .args(ROWS.map(|row| format!("--workload={row}")))
+        .args(options)
+        .args(rows.iter().map(|row| format!("--workload={row}")))
         .output()
-        .unwrap();
+        .expect("the benchmark starts");
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{errors}");
+    let results: Vec<Value> = serde_json::from_slice(&output.stdout).expect("it prints JSON");
+    assert_eq!(results.len(), rows.len());
+    results
+}
 
-    let rows: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(rows.len(), ROWS.len());
+#[test]
+fn every_kind_of_job_row_runs_and_loses_no_job() {
+    for row in run(&JOB_ROWS, &["--jobs", "--waiting-jobs=100"]) {
+        let round = &row["tidings"]["rounds"][0];
+        assert!(round["published"].as_u64().unwrap() > 0, "{row}");
+        assert_eq!(round["delivered"], round["published"], "{row}");
+        assert_eq!(round["duplicated"], 0, "{row}");
+        assert!(row["comparisons"][0]["tidings"].is_number(), "{row}");
+    }
+}
+
+#[test]
+fn every_kind_of_benchmark_row_runs_and_loses_nothing() {
+    let rows = run(&ROWS, &["--only=relay", "--only=quinn", "--only=channels"]);
     for row in &rows {
         let floor = row
             .get("relay")

@@ -22,6 +22,11 @@ pub(crate) fn links(results: &[RowResult]) -> String {
     link_comparisons(results, &[])
 }
 
+/// Returns the table of the rows about jobs for a terminal.
+pub(crate) fn jobs(results: &[RowResult]) -> String {
+    job_comparisons(results, &[])
+}
+
 /// Returns the tables of the loopback rows for a page.
 pub(crate) fn loopback_for_page(results: &[RowResult]) -> String {
     comparisons(results, GOAL_COLUMNS) + &costs(results)
@@ -30,6 +35,11 @@ pub(crate) fn loopback_for_page(results: &[RowResult]) -> String {
 /// Returns the table of the rows across an emulated link for a page.
 pub(crate) fn links_for_page(results: &[RowResult]) -> String {
     link_comparisons(results, GOAL_COLUMNS)
+}
+
+/// Returns the table of the rows about jobs for a page.
+pub(crate) fn jobs_for_page(results: &[RowResult]) -> String {
+    job_comparisons(results, GOAL_COLUMNS)
 }
 
 /// Returns the sections on rivals, floors and scaling, without the `hidden` columns.
@@ -123,6 +133,40 @@ fn link_comparisons(results: &[RowResult], hidden: &[&str]) -> String {
     section(title, &heads, hidden, lines)
 }
 
+/// Returns the section on the rows about jobs, without the `hidden` columns.
+fn job_comparisons(results: &[RowResult], hidden: &[&str]) -> String {
+    let mut lines = Vec::new();
+    for result in results {
+        let contenders = result.row.contenders().into_iter();
+        let faults = contenders.filter_map(|contender| result.faults(contender));
+        let faults: Vec<_> = faults.map(|count| short(count as f64)).collect();
+        for comparison in result.job_comparisons() {
+            let ratio = comparison.ratio.map(|ratio| format!("{ratio:.2}"));
+            lines.push(vec![
+                format!("`{}`", result.row.name),
+                comparison.figure.to_owned(),
+                short(comparison.tidings),
+                comparison.jetstream.map(short).unwrap_or_default(),
+                ratio.unwrap_or_default(),
+                faults.join(" / "),
+                comparison.goal.map(goal).unwrap_or_default(),
+                comparison.met.map(verdict).unwrap_or_default(),
+            ]);
+        }
+    }
+    let heads = [
+        "Workload",
+        "Figure",
+        "Tidings",
+        "JetStream",
+        "Ratio",
+        "Faults",
+        "Goal",
+        "Verdict",
+    ];
+    section("Jobs on three nodes", &heads, hidden, lines)
+}
+
 fn bystander_across_link(summary: &Summary) -> String {
     match summary.bystander_p50_ms {
         Some(ms) if summary.is_bystander_capped() => format!("≥ {}", short(ms)),
@@ -147,6 +191,7 @@ fn goal(goal: Goal) -> String {
         Goal::RatioAtLeast(ratio) => format!("≥ {ratio}"),
         Goal::RatioAtMost(ratio) => format!("≤ {ratio}"),
         Goal::MicrosAtMost(micros) => format!("≤ {micros} µs"),
+        Goal::AtMost(limit) => format!("≤ {limit}"),
         Goal::BystanderMillisBelow(millis) => format!("p50 < {millis} ms"),
         Goal::NoLoss => "no loss".to_owned(),
     }

@@ -24,11 +24,12 @@ const PLOTS: [(&str, Measure, &str); 2] = [
     ),
 ];
 
-/// A generated part of the page. A run rewrites one part and leaves the other as it is.
+/// A generated part of the page. A run rewrites one part and leaves the others as they are.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Part {
     Loopback,
     Links,
+    Jobs,
 }
 
 impl Part {
@@ -37,6 +38,7 @@ impl Part {
         let command = match self {
             Self::Loopback => "scripts/bench",
             Self::Links => "scripts/bench links",
+            Self::Jobs => "scripts/bench jobs",
         };
         ["begin", "end"].map(|edge| format!("<!-- {edge}: written by {command} -->"))
     }
@@ -82,6 +84,7 @@ pub(crate) fn write(page: &Path, part: Part, setup: &str, results: &[RowResult])
             ("results.json", write_plots(&dir, results)? + &tables)
         }
         Part::Links => ("links.json", markdown::links_for_page(results)),
+        Part::Jobs => ("jobs.json", markdown::jobs_for_page(results)),
     };
     fs::write(dir.join(file), format!("{all:#}\n"))?;
     let generated = format!("{setup}\n\n{text}");

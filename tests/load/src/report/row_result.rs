@@ -7,9 +7,9 @@ use serde_json::json;
 
 use crate::contender::Contender;
 use crate::outcome::Outcome;
-use crate::report::summary::{Ratios, Summary};
+use crate::report::summary::{Ratios, Summary, median};
 use crate::report::table;
-use crate::rows::{Goal, Measure, Row};
+use crate::rows::{Goal, JobFigure, Measure, Row, Work};
 
 /// All rounds of a row.
 #[derive(Debug)]
@@ -30,6 +30,18 @@ pub(crate) struct Comparison {
     pub(crate) ratio: f64,
     pub(crate) goal: Option<Goal>,
     /// Whether Tidings reached the goal, and delivered every message once and in order.
+    pub(crate) met: Option<bool>,
+}
+
+/// The median of one figure of a row about jobs.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct JobComparison {
+    pub(crate) figure: &'static str,
+    pub(crate) tidings: f64,
+    pub(crate) jetstream: Option<f64>,
+    pub(crate) ratio: Option<f64>,
+    pub(crate) goal: Option<Goal>,
+    /// Whether Tidings reached the goal, and confirmed and finished every job once.
     pub(crate) met: Option<bool>,
 }
 
@@ -69,6 +81,35 @@ impl RowResult {
         self.row.rivals.iter().filter_map(compare).collect()
     }
 
+    /// Returns the figures of a row about jobs, beside those of JetStream if it has run.
+    pub(crate) fn job_comparisons(&self) -> Vec<JobComparison> {
+        let compare = |(figure, value, goal): JobFigure| {
+            let of = |contender| median(self.rounds.get(&contender)?.iter().filter_map(value));
+            let tidings = of(Contender::Tidings)?;
+            let jetstream = of(Contender::NatsServer);
+            let ratio = jetstream.map(|jetstream| tidings / jetstream);
+            Some(JobComparison {
+                figure,
+                tidings,
+                jetstream,
+                ratio,
+                goal,
+                met: goal.and_then(|goal| self.meets(goal, tidings, ratio)),
+            })
+        };
+        let figures = self.row.job_figures().into_iter();
+        figures.filter_map(compare).collect()
+    }
+
+    /// Returns how many messages or jobs a contender has lost or mishandled in all rounds.
+    pub(crate) fn faults(&self, contender: Contender) -> Option<u64> {
+        let faults = |round: &Outcome| {
+            let mishandled = round.duplicated + round.disordered + round.misdelivered;
+            round.lost + round.bystander.lost + round.unconfirmed + mishandled
+        };
+        Some(self.rounds.get(&contender)?.iter().map(faults).sum())
+    }
+
     /// Compares Tidings with the floor. A floor carries bytes rather than messages.
     pub(crate) fn floor(&self) -> Option<Comparison> {
         let measure = match self.row.measure() {
@@ -103,21 +144,6 @@ impl RowResult {
         let tidings = self.figure(Contender::Tidings, measure)?;
         let other = self.figure(beside, measure)?;
         let ratio = tidings / other;
-        let ours = self.summary(Contender::Tidings)?;
-        let bystander_ms = ours
-            .bystander_p50_ms
-            .filter(|_| !ours.is_bystander_capped());
-        let reaches = |goal| match goal {
-            Goal::RatioAtLeast(least) => ratio >= least,
-            Goal::RatioAtMost(most) => ratio <= most,
-            Goal::MicrosAtMost(most) => tidings <= most,
-            Goal::BystanderMillisBelow(limit) => bystander_ms.is_some_and(|ms| ms < limit),
-            Goal::NoLoss => true,
-        };
-        let is_faultless = self.rounds[&Contender::Tidings].iter().all(|round| {
-            let faults = round.lost + round.duplicated + round.disordered + round.misdelivered;
-            faults + round.bystander.lost == 0 && round.troubles.is_empty()
-        });
         ratio.is_finite().then(|| Comparison {
             beside: beside.name(),
             unit: unit(measure),
@@ -125,8 +151,26 @@ impl RowResult {
             other,
             ratio,
             goal,
-            met: goal.map(|goal| is_faultless && reaches(goal)),
+            met: goal.and_then(|goal| self.meets(goal, tidings, Some(ratio))),
         })
+    }
+
+    /// Returns whether Tidings has met a goal, or `None` if the goal needs a rival that has not run.
+    fn meets(&self, goal: Goal, figure: f64, ratio: Option<f64>) -> Option<bool> {
+        let ours = self.summary(Contender::Tidings)?;
+        let bystander_ms = ours
+            .bystander_p50_ms
+            .filter(|_| !ours.is_bystander_capped());
+        let is_reached = match goal {
+            Goal::RatioAtLeast(least) => ratio? >= least,
+            Goal::RatioAtMost(most) => ratio? <= most,
+            Goal::MicrosAtMost(most) | Goal::AtMost(most) => figure <= most,
+            Goal::BystanderMillisBelow(limit) => bystander_ms.is_some_and(|ms| ms < limit),
+            Goal::NoLoss => true,
+        };
+        let rounds = &self.rounds[&Contender::Tidings];
+        let has_troubles = rounds.iter().any(|round| !round.troubles.is_empty());
+        Some(is_reached && !has_troubles && self.faults(Contender::Tidings)? == 0)
     }
 }
 
@@ -140,6 +184,9 @@ impl Serialize for RowResult {
         });
         for (contender, rounds) in &self.rounds {
             value[contender.name()] = json!({"summary": Summary::of(rounds), "rounds": rounds});
+        }
+        if let Work::Jobs(_) = self.row.work {
+            value["comparisons"] = json!(self.job_comparisons());
         }
         if let Some(ratios) = self.ratios() {
             value["ratios"] = json!(ratios);
@@ -162,7 +209,7 @@ pub(crate) fn unit(measure: Measure) -> &'static str {
 #[cfg(test)]
 mod tests {
     use crate::outcome::{Bystander, Latency};
-    use crate::rows::{select, select_links};
+    use crate::rows::{select, select_jobs, select_links};
 
     use super::*;
 
@@ -209,6 +256,34 @@ mod tests {
         ] {
             let comparisons = result(name, ours, theirs, lost).comparisons();
             assert_eq!(comparisons[0].met, Some(met), "{name} {ours}");
+        }
+    }
+
+    #[test]
+    fn goal_of_jobs_is_met_only_if_every_job_is_confirmed() {
+        let verdicts = |name: &str, unconfirmed| {
+            let mut result = RowResult::new(select_jobs(&[name.to_owned()]).unwrap().remove(0));
+            let outcome = |p50_ms, p99_ms| Outcome {
+                unconfirmed,
+                latency: Some(Latency {
+                    p50_ms,
+                    p99_ms,
+                    max_ms: p99_ms,
+                }),
+                ..Outcome::default()
+            };
+            result.add(Contender::Tidings, outcome(1.0, 101.0));
+            for (rival, _) in result.row.rivals.clone() {
+                result.add(rival, outcome(2.0, 3.0));
+            }
+            let comparisons = result.job_comparisons().into_iter();
+            comparisons
+                .filter_map(|figure| figure.met)
+                .collect::<Vec<_>>()
+        };
+        for name in ["jobs-latency", "jobs-killed-worker"] {
+            assert_eq!(verdicts(name, 0), [true, false], "{name}");
+            assert_eq!(verdicts(name, 1), [false, false], "{name}");
         }
     }
 

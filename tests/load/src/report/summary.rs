@@ -121,6 +121,7 @@ fn remarks(outcome: &Outcome) -> Vec<String> {
         ("duplicated", outcome.duplicated),
         ("out of order", outcome.disordered),
         ("delivered to the wrong subscriber", outcome.misdelivered),
+        ("not confirmed with two copies", outcome.unconfirmed),
     ];
     for (what, count) in wrong {
         if count > 0 {
@@ -151,7 +152,7 @@ fn counted(rounds: &[Outcome]) -> Option<String> {
 }
 
 /// Returns the median, or the lower of the two middle values.
-fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
+pub(crate) fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
     percentile(&values, 50)

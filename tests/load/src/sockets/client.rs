@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use serde_json::json;
 use tokio::time::Instant;
 
 use crate::sockets::parser::{Event, Parser};
@@ -39,18 +40,28 @@ impl Client {
         Self::connect_with(address, &format!("SUB {topic} 1\r\n"))
     }
 
+    /// Connects a client that accepts headers, and reads whole messages.
+    pub(crate) fn for_jobs(address: SocketAddr) -> Result<Self> {
+        Self::open(address, Parser::of_whole_messages(), true, "")
+    }
+
     fn connect_with(address: SocketAddr, operations: &str) -> Result<Self> {
+        Self::open(address, Parser::default(), false, operations)
+    }
+
+    fn open(address: SocketAddr, parser: Parser, headers: bool, operations: &str) -> Result<Self> {
         let stream = TcpStream::connect_timeout(&address, ANSWER_MAX)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(POLL))?;
         stream.set_write_timeout(Some(WRITE_MAX))?;
         let mut client = Self {
             stream,
-            parser: Parser::default(),
+            parser,
             buffer: vec![0; READ_BYTES],
         };
-        let connect = r#"CONNECT {"verbose":false,"pedantic":false,"lang":"load"}"#;
-        client.send(format!("{connect}\r\n{operations}").as_bytes())?;
+        let connect =
+            json!({"verbose": false, "pedantic": false, "lang": "load", "headers": headers});
+        client.send(format!("CONNECT {connect}\r\n{operations}").as_bytes())?;
         client.flush()?;
         Ok(client)
     }

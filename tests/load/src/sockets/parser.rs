@@ -1,7 +1,7 @@
 //! Parses the operations of a server from arbitrary pieces of its stream.
 //!
 //! It copies only the stamp of a payload, because a subscriber should cost little beside the
-//! server that is measured.
+//! server that is measured. The clients of jobs need whole messages, and get those instead.
 
 use memchr::{memchr, memrchr};
 
@@ -15,12 +15,23 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 pub(crate) enum Event<'a> {
     /// A complete message.
     Message { stamp: Stamp, payload_bytes: usize },
+    /// A message for a parser that was made by [`Parser::of_whole_messages`].
+    Whole(Message<'a>),
     /// The server checks whether the client is alive.
     Ping,
     /// The answer to the client's own `PING`.
     Pong,
     /// The text of `-ERR`.
     Error(&'a str),
+}
+
+/// A message without its headers.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Message<'a> {
+    pub(crate) subject: &'a str,
+    /// The reply subject, or an empty string.
+    pub(crate) reply: &'a str,
+    pub(crate) payload: &'a [u8],
 }
 
 /// The server sent something that is not its protocol.
@@ -35,6 +46,8 @@ pub(crate) struct Parser {
     message: Option<Partial>,
     /// The line of an earlier message and its payload size. Most messages repeat that line.
     usual: Option<(Vec<u8>, usize)>,
+    /// The beginning of an incomplete operation, if the parser reports whole messages.
+    unparsed: Option<Vec<u8>>,
 }
 
 /// A message whose payload is incomplete.
@@ -47,12 +60,29 @@ struct Partial {
 }
 
 impl Parser {
+    /// Returns a parser that reports [`Event::Whole`] instead of [`Event::Message`].
+    pub(crate) fn of_whole_messages() -> Self {
+        Self {
+            unparsed: Some(Vec::new()),
+            ..Self::default()
+        }
+    }
+
     /// Parses the next piece, and passes each operation that it completes to `on`.
     pub(crate) fn feed(
         &mut self,
         mut bytes: &[u8],
         mut on: impl FnMut(Event<'_>),
     ) -> Result<(), Malformed> {
+        if let Some(unparsed) = &mut self.unparsed {
+            unparsed.extend_from_slice(bytes);
+            let mut parsed = 0;
+            while let Some(length) = whole_operation(&unparsed[parsed..], &mut on)? {
+                parsed += length;
+            }
+            unparsed.drain(..parsed);
+            return Ok(());
+        }
         while !bytes.is_empty() {
             if let Some(message) = &mut self.message {
                 bytes = message.take(bytes);
@@ -121,6 +151,38 @@ impl Partial {
     fn is_whole(&self) -> bool {
         self.bytes_read == self.payload_bytes + 2
     }
+}
+
+/// Parses the first operation and returns its length, or `None` if it is incomplete.
+fn whole_operation(
+    bytes: &[u8],
+    on: &mut impl FnMut(Event<'_>),
+) -> Result<Option<usize>, Malformed> {
+    let Some(end) = memchr(b'\n', bytes) else {
+        return Ok(None);
+    };
+    let (line, body) = bytes.split_at(end + 1);
+    let malformed = || Malformed(String::from_utf8_lossy(line).into_owned());
+    let text = str::from_utf8(line).map_err(|_| malformed())?;
+    let words: Vec<_> = text.split_ascii_whitespace().collect();
+    let (subject, reply, header_bytes, total_bytes) = match words[..] {
+        ["MSG", subject, _, total] => (subject, "", "0", total),
+        ["MSG", subject, _, reply, total] => (subject, reply, "0", total),
+        ["HMSG", subject, _, headers, total] => (subject, "", headers, total),
+        ["HMSG", subject, _, reply, headers, total] => (subject, reply, headers, total),
+        _ => return operation(&line[..end], on).map(|_| Some(line.len())),
+    };
+    let header_bytes: usize = header_bytes.parse().map_err(|_| malformed())?;
+    let total_bytes: usize = total_bytes.parse().map_err(|_| malformed())?;
+    if body.len() < total_bytes + 2 {
+        return Ok(None);
+    }
+    on(Event::Whole(Message {
+        subject,
+        reply,
+        payload: body.get(header_bytes..total_bytes).ok_or_else(malformed)?,
+    }));
+    Ok(Some(line.len() + total_bytes + 2))
 }
 
 /// Parses a line. For `MSG` it returns the message whose payload follows.
@@ -210,6 +272,25 @@ mod tests {
         );
         for size in 1..=stream.len() {
             assert_eq!(told(&mut stream.chunks(size)), whole, "pieces of {size}");
+        }
+    }
+
+    #[test]
+    fn whole_messages_lose_their_headers_and_survive_any_split() {
+        let stream = b"MSG a 1 0\r\n\r\nPING\r\nHMSG b 1 r 4 6\r\nH\n\r\nx\n\r\n";
+        for size in 1..=stream.len() {
+            let mut parser = Parser::of_whole_messages();
+            let mut events = Vec::new();
+            for piece in stream.chunks(size) {
+                let on = |event: Event<'_>| match event {
+                    Event::Whole(m) => {
+                        events.push(format!("{}/{} {:?}", m.subject, m.reply, m.payload))
+                    }
+                    other => events.push(format!("{other:?}")),
+                };
+                parser.feed(piece, on).unwrap();
+            }
+            assert_eq!(events, ["a/ []", "Ping", "b/r [120, 10]"], "{size}");
         }
     }
 

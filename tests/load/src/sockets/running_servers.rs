@@ -30,7 +30,7 @@ pub(crate) struct RunningServers {
 }
 
 impl RunningServers {
-    /// Starts one or two nodes, and returns when each answers clients. It does not wait until they
+    /// Starts some nodes, and returns when each answers clients. It does not wait until they
     /// have found each other. With a network, each node and its clients use one of the hosts.
     pub(crate) fn start(
         program: &ServerProgram,
@@ -49,18 +49,43 @@ impl RunningServers {
             network,
         };
         for number in 0..nodes {
-            let command = program.command(number, &servers.addresses, dir)?;
-            let log = dir.join(node_name(number)).with_extension("log");
-            let node = servers.on_host(number, |addresses| {
-                let node = processes.start(command, &log)?;
-                wait_for(&node, addresses.client).with_context(|| {
-                    format!("the server did not start; its log:\n{}", node.log())
-                })?;
-                Ok(node)
-            })?;
-            servers.nodes.push(node);
+            servers.start_node(number, program, processes, dir)?;
         }
         Ok(servers)
+    }
+
+    /// Starts a node that is not running, and returns when it answers clients.
+    pub(crate) fn start_node(
+        &mut self,
+        number: usize,
+        program: &ServerProgram,
+        processes: &Processes,
+        dir: &Path,
+    ) -> Result<()> {
+        let command = program.command(number, &self.addresses, dir)?;
+        let log = dir.join(node_name(number)).with_extension("log");
+        let node = self.on_host(number, |addresses| {
+            let node = processes.start(command, &log)?;
+            wait_for(&node, addresses.client)
+                .with_context(|| format!("the server did not start; its log:\n{}", node.log()))?;
+            Ok(node)
+        })?;
+        self.nodes.insert(number, node);
+        Ok(())
+    }
+
+    /// Ends a node with SIGKILL. Start it again before you kill another or ask for the usage.
+    pub(crate) fn kill(&mut self, number: usize) {
+        self.nodes.remove(number);
+    }
+
+    pub(crate) fn contender(&self) -> Contender {
+        self.contender
+    }
+
+    /// Returns the address for the clients of a node on loopback.
+    pub(crate) fn address(&self, number: usize) -> SocketAddr {
+        self.addresses[number].client
     }
 
     /// Connects a client to a node.

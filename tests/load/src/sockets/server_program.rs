@@ -1,5 +1,5 @@
-//! The servers that are compared, and the commands that run them: alone, or as one of two nodes
-//! of a cluster.
+//! The servers that are compared, and the commands that run them: alone, or as a node of a
+//! cluster.
 
 use std::fmt::Write;
 use std::fs;
@@ -12,6 +12,9 @@ use crate::addresses::Addresses;
 use crate::certificates::node_name;
 use crate::contender::Contender;
 
+/// The tag of the two nats-servers that store the stream of jobs.
+pub(crate) const STREAM_TAG: &str = "stream";
+
 /// A server to measure, and the path of its program.
 #[derive(Debug, Clone)]
 pub(crate) struct ServerProgram {
@@ -19,6 +22,8 @@ pub(crate) struct ServerProgram {
     pub(crate) program: PathBuf,
     /// Whether two nats-servers encrypt their connection. Tidings nodes always do.
     pub(crate) tls: bool,
+    /// The directory in which each node gets a data directory. With it, nats-server runs JetStream.
+    pub(crate) data: Option<PathBuf>,
 }
 
 impl ServerProgram {
@@ -33,6 +38,7 @@ impl ServerProgram {
     ) -> Result<Command> {
         let mine = addresses[number];
         let others = || addresses.iter().map(|a| a.peer).filter(|p| *p != mine.peer);
+        let data = self.data.as_ref().map(|data| data.join(node_name(number)));
         match self.contender {
             Contender::Tidings => {
                 let mut command = without_settings(&self.program);
@@ -44,6 +50,9 @@ impl ServerProgram {
                     let certificate = dir.join(node_name(number));
                     command.arg("--tls-dir").arg(certificate);
                     command.args(["--listen", &mine.peer.to_string()]);
+                }
+                if let Some(data) = data {
+                    command.arg("--data-dir").arg(data);
                 }
                 for other in others() {
                     command.args(["--seed", &other.to_string()]);
@@ -57,11 +66,28 @@ impl ServerProgram {
                     mine.client,
                     mine.http
                 );
+                if let Some(data) = &data {
+                    writeln!(
+                        settings,
+                        "jetstream {{\nstore_dir: {data:?}\nsync_interval: always\n}}"
+                    )?;
+                    if number < 2 {
+                        writeln!(settings, "server_tags: [{STREAM_TAG}]")?;
+                    }
+                }
                 if addresses.len() > 1 {
                     // Only one side dials. Routes that cross on a long link are closed as
-                    // duplicates, and the servers may then take long to connect.
-                    let earlier = addresses[..number].iter().map(|other| other.peer);
-                    let routes: Vec<_> = earlier.map(|o| format!("\"nats://{o}\"")).collect();
+                    // duplicates, and the servers may then take long to connect. But
+                    // JetStream does not start on a server that has no routes.
+                    let dialled = if data.is_some() {
+                        addresses.len()
+                    } else {
+                        number
+                    };
+                    let routes: Vec<_> = others()
+                        .take(dialled)
+                        .map(|o| format!("\"nats://{o}\""))
+                        .collect();
                     let (routes, tls) = (routes.join(", "), self.tls_settings(number, dir));
                     let listen = mine.peer;
                     writeln!(
@@ -121,6 +147,7 @@ mod tests {
             contender: Contender::NatsServer,
             program: "nats-server".into(),
             tls,
+            data: None,
         };
         let addresses = Addresses::free(nodes).unwrap();
         nats.command(nodes - 1, &addresses, dir.path()).unwrap();
