@@ -142,12 +142,14 @@ impl SessionState {
         if is_inbox(&message.topic) {
             return Err(JobError::Invalid("a reply inbox takes no jobs"));
         }
+        let jobs = &self.node.features.jobs;
+        let room = jobs.make_room(&message, options)?;
         self.admit(&message, false)?;
         let _annotations = self.annotate(&mut message, false);
         message.headers.remove_claims();
         let sender = self.sender.load();
         let submitter = (self.id.number(), &self.routes.scope, &**sender);
-        self.node.features.jobs.submit(submitter, message, options)
+        Ok(jobs.submit(submitter, message, options, room))
     }
 
     /// Broadcasts a message that the node itself makes for the session. The caller has checked it.

@@ -14,6 +14,30 @@ const BACKOFF: &str = "Tidings-Backoff";
 const TTL: &str = "Tidings-TTL";
 const DEADLINE: &str = "Tidings-Deadline";
 
+/// Returns the headers that a job's worker gets: those of the submitter, without the options. A status
+/// is left out too, because NATS libraries would take the job for a notice, and never answer it.
+pub(crate) fn for_worker(headers: &Headers) -> Headers {
+    without(headers, &[KEY, COPIES, ATTEMPTS, BACKOFF, TTL, DEADLINE])
+}
+
+/// Returns the headers without those of these names, and without a status.
+pub(crate) fn without(headers: &Headers, names: &[&str]) -> Headers {
+    let is_named = |name: &[u8]| {
+        names
+            .iter()
+            .any(|one| name.eq_ignore_ascii_case(one.as_bytes()))
+    };
+    let mut lines = Vec::new();
+    for (name, value) in headers.pairs().filter(|(name, _)| !is_named(name)) {
+        lines.extend([name, b": ", value, b"\r\n"]);
+    }
+    if lines.is_empty() {
+        return Headers::default();
+    }
+    let block = [b"NATS/1.0\r\n", &lines.concat()[..], b"\r\n"].concat();
+    Headers::from_block(block.into())
+}
+
 /// Reads the options of a job. Returns a readable error if they are invalid.
 pub(crate) fn read(headers: &Headers) -> Result<JobOptions, String> {
     let default = JobOptions::default();

@@ -17,10 +17,7 @@ pub(crate) const NODE: &str = "Tidings-Node";
 pub(crate) const AGE: &str = "Tidings-Age";
 /// The header with the times of a message to keep, which only frames have.
 pub(crate) const LIFE: &str = "Tidings-Life";
-/// The headers with which a gateway tells a worker which job and which attempt it has.
-const JOB: &str = "Tidings-Job";
-const ATTEMPT: &str = "Tidings-Attempt";
-const RESERVED: [&str; 7] = [AGENT, IDENTITY, ROLE, AGE, LIFE, JOB, ATTEMPT];
+const RESERVED: [&str; 5] = [AGENT, IDENTITY, ROLE, AGE, LIFE];
 
 impl Sender {
     /// The names of the headers for the agent, identity, role and node.

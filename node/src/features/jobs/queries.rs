@@ -10,7 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
 use tidings_identity::NodeId;
 use tidings_membership::{Pattern, Scope, Topic};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::error::JobError;
@@ -35,23 +35,31 @@ pub(crate) trait Sight: Sync {
 }
 
 impl Router {
+    /// Takes room for a submission. This comes before the rules for messages, so that a job which has
+    /// to be submitted again counts only once towards a rate.
+    pub(crate) fn make_room(
+        &self,
+        message: &Message,
+        options: &JobOptions,
+    ) -> Result<OwnedSemaphorePermit, JobError> {
+        let key_bytes = options.key.as_ref().map(String::len);
+        if key_bytes.is_some_and(|bytes| !(1..=KEY_BYTES_MAX).contains(&bytes)) {
+            return Err(JobError::Invalid("the key of a job has 1 to 1,024 bytes"));
+        }
+        let bytes = message.size_bytes() + message.topic.as_str().len() + 512;
+        let room = Arc::clone(&self.submission_room);
+        let room = room.try_acquire_many_owned(bytes.min(SUBMITTED_BYTES_MAX) as u32);
+        room.map_err(|_| JobError::Busy)
+    }
+
     /// Passes an admitted job to the scheduler. The receiver closes if the node stops.
     pub(crate) fn submit(
         &self,
         (session, scope, sender): (u64, &Scope, &Sender),
         message: Message,
         options: &JobOptions,
-    ) -> Result<oneshot::Receiver<Result<JobReceipt, JobError>>, JobError> {
-        if options
-            .key
-            .as_ref()
-            .is_some_and(|key| !(1..=KEY_BYTES_MAX).contains(&key.len()))
-        {
-            return Err(JobError::Invalid("the key of a job has 1 to 1,024 bytes"));
-        }
-        let bytes =
-            (message.size_bytes() + message.topic.as_str().len() + 512).min(SUBMITTED_BYTES_MAX);
-        let room = Arc::clone(&self.submission_room).try_acquire_many_owned(bytes as u32);
+        room: OwnedSemaphorePermit,
+    ) -> oneshot::Receiver<Result<JobReceipt, JobError>> {
         let (reply, receipt) = oneshot::channel();
         let id_of = |key| JobId::of_key(scope, &message.topic, sender.identity.as_deref(), key);
         self.tell_scheduler(Input::Submit(Box::new(Submission {
@@ -65,10 +73,10 @@ impl Router {
             },
             reply: Reply {
                 sender: reply,
-                _room: room.map_err(|_| JobError::Busy)?,
+                _room: room,
             },
         })));
-        Ok(receipt)
+        receipt
     }
 
     /// Returns the best description of a job, and the node that gave it.
@@ -125,12 +133,17 @@ impl Router {
                 Ok((_, job)) if job.state.has_ended() => return Ok(job),
                 Ok((node, _)) => {
                     (was_found, misses) = (true, 0);
-                    match self.ask_one(&node, Query::Wait(id)).await {
-                        Some(Answer::Job(found)) if found.record.status.state.has_ended() => {
+                    while let Some(Answer::Job(found)) = self.ask_one(&node, Query::Wait(id)).await
+                    {
+                        let status = &found.record.status;
+                        if status.state.has_ended() {
                             return visible(sight, *found, id);
+                        } else if status.owner.node != node {
+                            break;
                         }
-                        _ => sleep(ASK_AGAIN).await,
+                        sleep(ASK_AGAIN).await;
                     }
+                    sleep(ASK_AGAIN).await;
                 }
                 // Its holders may be restarting.
                 Err(error)

@@ -132,6 +132,12 @@ impl Job {
         &self.message
     }
 
+    /// Takes the payload out of the [message](Self::message), so that a long attempt need not keep it
+    /// in memory.
+    pub fn take_payload(&mut self) -> Bytes {
+        std::mem::take(&mut self.message.payload)
+    }
+
     /// Reports that the work goes on, which extends the job's
     /// [deadline](crate::jobs::JobOptions::deadline). The first 2 KiB of the text show in its
     /// [description](crate::jobs::JobInfo::progress).

@@ -66,7 +66,8 @@ pub(super) async fn submit(
     let bytes_max = state.node.config().limits.payload_bytes_max.get();
     let (payload, held) = body::read(&connection, session.hold(), body, bytes_max).await?;
     let _open = connection.keep_open();
-    let stored = session.submit(Message::new(topic, payload).with_headers(headers), &options);
+    let message = Message::new(topic, payload).with_headers(job_options::for_worker(&headers));
+    let stored = session.submit(message, &options);
     // The node now counts the job where it waits for the store.
     drop((held, session));
     let receipt = stored.await?;

@@ -143,9 +143,10 @@ impl WorkerEvents {
         }
     }
 
-    fn deliver(&mut self, job: Job) -> Event {
+    fn deliver(&mut self, mut job: Job) -> Event {
         let (id, attempt) = (job.id(), job.attempt());
         let mut data = json!(MessageResult::new(job.message()));
+        drop(job.take_payload());
         let stopped = job.stopped();
         let (token, answered) = self.attempts.add(job);
         data["id"] = json!(id);

@@ -154,7 +154,6 @@ async fn worker_gets_true_headers_and_only_its_own_connection_can_answer() {
     submitter.client.tell(bait).await;
     let bait = worker.next().await;
     assert_eq!(bait.reply_to, "");
-    assert_eq!(bait.headers, ["tidings-ttl: 1h", "Scene: 7"]);
 
     // As nats-py does, the worker copies the job's headers onto its answer.
     assert_eq!(

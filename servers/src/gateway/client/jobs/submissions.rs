@@ -44,31 +44,10 @@ impl Submission {
         let topic = Topic::parse(topic).map_err(|error| error.to_string())?;
         let message = Message::new(topic, Bytes::copy_from_slice(payload));
         Ok(Self {
-            message: message.with_headers(for_worker(headers)),
+            message: message.with_headers(job_options::for_worker(headers)),
             options: job_options::read(headers)?,
         })
     }
-}
-
-/// Returns the headers without the options. It also leaves out a status, because client libraries
-/// would take the job for a notice of their server, and never answer it.
-fn for_worker(headers: &Headers) -> Headers {
-    let is_option = |name: &[u8]| {
-        let mut options = OPTIONS.iter();
-        options.any(|option| name.eq_ignore_ascii_case(option.as_bytes()))
-    };
-    let mut lines = Vec::new();
-    for (name, value) in headers.pairs().filter(|(name, _)| !is_option(name)) {
-        lines.extend([name, b": ", value, b"\r\n"]);
-    }
-    if lines.is_empty() {
-        return Headers::default();
-    }
-    Headers::from_block(
-        [b"NATS/1.0\r\n", &lines.concat()[..], b"\r\n"]
-            .concat()
-            .into(),
-    )
 }
 
 impl Submissions {
@@ -127,15 +106,6 @@ impl Submissions {
     }
 }
 
-/// The headers that [`job_options`] reads.
-const OPTIONS: [&str; 6] = [
-    "Tidings-Key",
-    "Tidings-Copies",
-    "Tidings-Attempts",
-    "Tidings-Backoff",
-    "Tidings-TTL",
-    "Tidings-Deadline",
-];
 /// Enough for several syncs of the store, so that it never waits for the socket.
 const COUNT_MAX: usize = 8_192;
 const BYTES_MAX: usize = 8 << 20;

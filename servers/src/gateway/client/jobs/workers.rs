@@ -19,6 +19,7 @@ use tidings::{Message, Topic};
 
 use super::answer::{invalid, refusal};
 use crate::api::JobErrorAnswer;
+use crate::common::job_options;
 use crate::gateway::protocol::client_error::ClientError;
 
 /// The subject of a worker, before its slots and its pattern.
@@ -205,7 +206,7 @@ impl Workers {
             return Poll::Pending;
         };
         let mut worker = self.workers.remove(index);
-        let job = match job {
+        let mut job = match job {
             Ok(job) => job,
             Err(JobError::Denied(_)) => {
                 let sid = &worker.subscription.sid;
@@ -217,7 +218,7 @@ impl Workers {
         };
         self.last_number += 1;
         let reply_to = format!("{ATTEMPT_PREFIX}{}", self.last_number);
-        let notice = worker.subscription.deliver(as_message(&job), reply_to);
+        let notice = worker.subscription.deliver(as_message(&mut job), reply_to);
         if !worker.subscription.is_used_up() {
             // Last in the list, so that every worker gets its turn.
             self.workers.push(worker);
@@ -281,16 +282,19 @@ impl Notice {
 }
 
 /// Returns a job as its worker gets it, with the headers for its sender, its id and its attempt.
-fn as_message(job: &Job) -> Message {
+fn as_message(job: &mut Job) -> Message {
+    const JOB: &str = "Tidings-Job";
+    const ATTEMPT: &str = "Tidings-Attempt";
+    let payload = job.take_payload();
     let message = job.message();
     let applied = message.headers.with_applied();
     let headers = applied.as_ref().unwrap_or(&message.headers);
-    let headers = headers
-        .with_sender(message.sender())
-        .with("Tidings-Job", &job.id().to_string())
-        .and_then(|headers| headers.with("Tidings-Attempt", &job.attempt().to_string()))
+    // Only well-formed lines are left after `with_sender`, so none can hide one of these names.
+    let headers = job_options::without(&headers.with_sender(message.sender()), &[JOB, ATTEMPT])
+        .with(JOB, &job.id().to_string())
+        .and_then(|headers| headers.with(ATTEMPT, &job.attempt().to_string()))
         .expect("digits can be added to a well-formed block");
-    Message::new(message.topic.clone(), message.payload.clone()).with_headers(headers)
+    Message::new(message.topic.clone(), payload).with_headers(headers)
 }
 
 /// Returns the memory that an attempt takes until it is answered.
