@@ -1,12 +1,13 @@
 //! Scripted clients of the nodes: agents that publish and subscribe, servers and their
-//! requesters, writers and followers of streams, readers of kept messages, and replicas of an MCP
-//! server.
+//! requesters, writers and followers of streams, readers of kept messages, submitters and workers
+//! of jobs, and replicas of an MCP server.
 //!
 //! They use the public API of the product, and record in the journal what they do and
 //! receive. They never judge it: that is the task of the oracles.
 
 /// Agents, which publish, subscribe and read.
 pub mod agent;
+pub(crate) mod jobs;
 pub(crate) mod kept;
 pub mod replica;
 /// Requests, and how they end.

@@ -1,8 +1,9 @@
-//! Simulated machines, and what a node gets from one: sockets, clock, tasks and randomness.
+//! Simulated machines, and what a node gets from one: sockets, disk, clock, tasks and randomness.
 //!
 //! A host runs the shipped node, one incarnation after the other. It can crash, freeze or
 //! restart it, and never touches a node's inner state.
 
+pub mod disk;
 pub mod entropy;
 pub mod sim_net;
 
@@ -21,13 +22,14 @@ use tokio_util::task::TaskTracker;
 use crate::clients::agent::Agent;
 use crate::clients::replica;
 use crate::clients::server::Server;
+use crate::host::disk::SimDisk;
 use crate::host::sim_net::SimNet;
 use crate::journal::watch_replay::WatchReplay;
 use crate::journal::{Journal, TraceEvent};
-use crate::name;
 use crate::network::Network;
 use crate::plan::Plan;
 use crate::task_group::TaskGroup;
+use crate::{name, seed};
 
 /// The lifetime of certificates that should not expire.
 const LONG: Duration = Duration::from_secs(86_400);
@@ -41,6 +43,8 @@ const SEEDS: usize = 3;
 pub struct Host {
     /// The host's number.
     pub number: usize,
+    /// Its disk, on which nodes store only jobs.
+    pub disk: Option<SimDisk>,
     instance: Option<NodeInstance>,
     /// The start of its last node.
     started: Option<Instant>,
@@ -119,9 +123,12 @@ impl Environment {
 
 impl Host {
     /// Creates a host without a node.
-    pub fn new(number: usize) -> Self {
+    pub fn new(number: usize, seed: u64, plan: &Plan) -> Self {
+        let random = seed::stream(seed, "disk", &[number as u64]);
+        let disk = SimDisk::new(random, plan.slow_disks.contains(&number));
         Self {
             number,
+            disk: (!plan.diskless.contains(&number)).then_some(disk),
             instance: None,
             started: None,
             last_incarnation: None,
@@ -186,11 +193,12 @@ impl Host {
         let ca = env.authority.certificate_pem();
         let identity = Identity::from_pem(ca, &certificate.certificate_pem, &certificate.key_pem)?;
         let config = Config {
-            // Hosts have no disks. This stands for the incarnation in a data directory.
+            // Nodes have no data directory, which would have their last incarnation.
             incarnation_min: self.last_incarnation.map_or(0, |last| last.next().get()),
             ..env.config(self.number)
         };
-        let node = Node::start_on(config, Some(identity), Arc::new(net)).await;
+        let disk = self.disk.as_ref().map(SimDisk::mount);
+        let node = Node::start_on_disk(config, Some(identity), Arc::new(net), disk).await;
         let node = node.with_context(|| format!("host {} does not start", self.number))?;
         let (host, incarnation) = (self.number, node.incarnation());
         self.last_incarnation = Some(incarnation);
@@ -216,6 +224,7 @@ impl Host {
             return;
         };
         env.network.unplug(self.number);
+        self.disk.iter().for_each(SimDisk::crash);
         env.journal
             .record(TraceEvent::Crashed { host: self.number });
         instance.tasks.end();
@@ -266,6 +275,11 @@ impl Host {
             }
             instance.tasks.gate.open();
         }
+    }
+
+    /// Returns whether the host runs no node, not even one that is leaving.
+    pub fn is_off(&self) -> bool {
+        self.instance.is_none() && self.leaving.is_empty()
     }
 
     /// Returns whether the host is frozen.

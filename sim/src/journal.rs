@@ -9,6 +9,8 @@ pub mod absences;
 mod event;
 /// The ground truth, which oracles compare with what nodes report.
 mod ground_truth;
+/// The events that concern jobs.
+pub mod job_event;
 /// The links that nodes report.
 mod links;
 pub mod reported_violations;

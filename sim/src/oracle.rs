@@ -3,10 +3,11 @@
 //! change what happens.
 //!
 //! - At any time they check [`order`], [`members_only`], [`mailbox`], [`accounting`],
-//!   [`needless_loss`], [`gossip`], [`barrier`], [`assurance`], [`questions`] and [`streams`].
+//!   [`needless_loss`], [`gossip`], [`barrier`], [`assurance`], [`questions`], [`streams`] and
+//!   [`jobs`].
 //! - Once the network is whole, they check [`views`](cluster::views), [`detection`] and [`links`].
 //! - At the end they check [`delivery`], [`gaps`], [`monitor`], [`changes`], [`kept`] and [`progress`],
-//!   and once more [`accounting`], [`assurance`], [`barrier`], [`questions`] and [`streams`].
+//!   and once more [`accounting`], [`assurance`], [`barrier`], [`questions`], [`streams`] and [`jobs`].
 
 /// Every accepted message is accounted for.
 pub mod accounting;
@@ -33,12 +34,13 @@ pub mod progress;
 mod scene;
 
 use crate::journal::Oracle;
+use crate::plan::Plan;
 use cluster::{detection, gossip, links, monitor};
-use features::{assurance, changes, kept, questions, streams};
+use features::{assurance, changes, jobs, kept, questions, streams};
 
 /// Returns the oracles that observe a running simulation.
-pub(crate) fn all() -> Vec<Box<dyn Oracle>> {
-    vec![
+pub(crate) fn all(plan: &Plan) -> Vec<Box<dyn Oracle>> {
+    let mut oracles: Vec<Box<dyn Oracle>> = vec![
         Box::<order::Order>::default(),
         Box::<members_only::MembersOnly>::default(),
         Box::<mailbox::Mailbox>::default(),
@@ -57,5 +59,9 @@ pub(crate) fn all() -> Vec<Box<dyn Oracle>> {
         Box::<kept::Kept>::default(),
         Box::<streams::Streams>::default(),
         Box::<progress::Progress>::default(),
-    ]
+    ];
+    if plan.has_jobs() {
+        oracles.push(Box::new(jobs::Jobs::new(plan)));
+    }
+    oracles
 }

@@ -6,6 +6,7 @@ pub mod byzantine_config;
 pub mod draw;
 /// The events of a plan.
 pub mod event;
+pub mod job_event;
 
 use serde::{Deserialize, Serialize};
 use tidings::config::{LinksConfig, Overflow};
@@ -76,6 +77,10 @@ pub struct Plan {
     pub dead_node_grace_s: f64,
     /// The time that nodes hold messages for a peer that is down, in seconds; 0 for none.
     pub hold_s: f64,
+    /// The hosts without a disk, whose nodes keep jobs in memory.
+    pub diskless: Vec<usize>,
+    /// The hosts whose disks often take tens of milliseconds.
+    pub slow_disks: Vec<usize>,
     /// The Byzantine members, on hosts of their own. Their
     /// numbers follow on those of the hosts with nodes.
     pub liar: Vec<ByzantineConfig>,
@@ -133,6 +138,8 @@ impl Default for Plan {
             waiting_bytes_max: 256 << 20,
             dead_node_grace_s: 600.0,
             hold_s: LinksConfig::default().hold.get().as_secs_f64(),
+            diskless: Vec::new(),
+            slow_disks: Vec::new(),
             liar: Vec::new(),
             event: Vec::new(),
         }
@@ -194,6 +201,13 @@ impl Plan {
                 }
             }
             let text = match event {
+                PlanEvent::Submit(submission)
+                    if submission.options().is_none()
+                        || submission.topic.parse::<Topic>().is_err() =>
+                {
+                    return wrong(format!("invalid topic or options of a job at {at} s"));
+                }
+                PlanEvent::Work(worker) => &worker.pattern,
                 PlanEvent::Serve { topic, .. } => topic,
                 PlanEvent::Subscribe { pattern, .. }
                 | PlanEvent::Update { pattern, .. }
@@ -237,6 +251,12 @@ impl Plan {
     /// Returns the plan as a scenario file.
     pub fn to_toml(&self) -> String {
         toml::to_string(self).expect("a plan has nothing that toml cannot hold")
+    }
+
+    /// Returns whether it submits any job.
+    pub fn has_jobs(&self) -> bool {
+        let mut events = self.event.iter();
+        events.any(|timed| matches!(timed.event, PlanEvent::Submit(_)))
     }
 
     /// Returns the scope of the agents with this number.

@@ -8,6 +8,7 @@ mod check_expectation;
 mod check_explanations;
 mod client_events;
 mod count_situations;
+mod job_events;
 /// Rare situations that a batch of runs must reach.
 pub mod situation_counts;
 mod workload;
@@ -27,6 +28,7 @@ use tokio_util::task::TaskTracker;
 use self::situation_counts::SituationCounts;
 use crate::byzantine::ByzantineHost;
 use crate::clients::agent::Agent;
+use crate::clients::jobs::Workers;
 use crate::host::sim_net::SimNet;
 use crate::host::{Environment, Host};
 use crate::journal::reported_violations::ReportedViolation;
@@ -35,6 +37,7 @@ use crate::network::{Network, Traffic};
 use crate::oracle::cluster::detection;
 use crate::oracle::cluster::views::{Expected, compare_topic_records};
 use crate::plan::Plan;
+use crate::plan::event::PlanEvent;
 use crate::task_group::TaskGroup;
 use crate::{name, oracle, seed};
 
@@ -56,6 +59,7 @@ pub struct Simulation {
     pub(crate) env: Environment,
     pub(crate) hosts: Vec<Host>,
     byzantine_hosts: Vec<ByzantineHost>,
+    workers: Workers,
     pub(crate) situations: SituationCounts,
     pub(crate) random: ChaCha8Rng,
     /// The time when each host publishes next.
@@ -118,7 +122,7 @@ impl Simulation {
             .clone()
             .run_until_cancelled_owned(network.clone().drive());
         TaskTracker::new().spawn(driving);
-        let journal = Journal::new(oracle::all(), &plan, keep_lines);
+        let journal = Journal::new(oracle::all(&plan), &plan, keep_lines);
         let began = Instant::now();
         let clock = SimNet::new(network.clone(), 0, began, 0, TaskGroup::default());
         // This is longer than the error of any clock.
@@ -126,7 +130,10 @@ impl Simulation {
         let authority = Authority::create(&"sim".parse()?, validity)?;
         Ok(Self {
             seed,
-            hosts: (0..nodes).map(Host::new).collect(),
+            hosts: (0..nodes)
+                .map(|host| Host::new(host, seed, &plan))
+                .collect(),
+            workers: Workers::default(),
             byzantine_hosts: Vec::new(),
             random: seed::stream(seed, "world", &[]),
             next_publish: vec![began; nodes],
@@ -194,6 +201,7 @@ impl Simulation {
             .network
             .set(None, None, &self.env.plan.network.clone());
         for host in 0..self.hosts.len() {
+            self.apply_to_jobs(&PlanEvent::FreeDisk { host });
             let is_down = self.env.plan.down.contains(&host);
             let machine = &mut self.hosts[host];
             machine.freeze(&self.env, false);
@@ -211,8 +219,7 @@ impl Simulation {
                 .flat_map(|instance| instance.agents.values())
                 .for_each(Agent::resume);
             if !is_down {
-                machine.start(&self.env, None).await?;
-                self.restore_agents(host);
+                self.start_with(host, None).await?;
             }
         }
         self.situations
@@ -243,7 +250,9 @@ impl Simulation {
         }
         self.env.plan.rate = 0.0;
         self.advance_until(Instant::now() + SETTLE).await;
+        self.finish_jobs().await;
         self.read_kept_everywhere().await;
+        self.wait_for_silence().await;
         self.check_counters();
         self.check_links();
         self.check_explanations().await;
@@ -327,7 +336,15 @@ impl Simulation {
         let plan = &self.env.plan;
         let expires = plan.expiring.contains(&host);
         let good_for = expires.then(|| Duration::from_secs_f64(plan.certificate_s));
-        self.hosts[host].start(&self.env, good_for).await?;
+        self.start_with(host, good_for).await
+    }
+
+    /// Starts a host with its agents and workers, and with a certificate that is valid for `good_for`.
+    async fn start_with(&mut self, host: usize, good_for: Option<Duration>) -> anyhow::Result<()> {
+        if self.hosts[host].instance().is_none() {
+            self.hosts[host].start(&self.env, good_for).await?;
+            self.restore_job_clients(host);
+        }
         self.restore_agents(host);
         Ok(())
     }

@@ -141,6 +141,8 @@ fn without_last_node(plan: &Plan) -> Plan {
         event => event.hosts().iter().all(|host| *host < nodes),
     });
     plan.down.retain(|host| *host < nodes);
+    plan.diskless.retain(|host| *host < nodes);
+    plan.slow_disks.retain(|host| *host < nodes);
     plan.expiring.retain(|host| *host < nodes);
     plan.clocks_off_s.truncate(nodes);
     plan

@@ -2,6 +2,7 @@ use std::io::{Read, Write};
 
 use tidings_sim::batch::runner::{self, RunRequest, Runner};
 use tidings_sim::journal::reported_violations::ViolationLayer;
+use tidings_sim::plan::{Plan, draw};
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -42,7 +43,35 @@ pub(crate) fn runner(log: bool) -> anyhow::Result<Runner> {
     Ok(Runner::new(std::env::current_exe()?, arguments))
 }
 
-/// Returns the option that adds Byzantine members, for a command line that repeats a run.
-pub(crate) fn liars(wanted: bool) -> &'static str {
-    if wanted { " --liars" } else { "" }
+/// The options that add something to every plan that is drawn from a seed.
+#[derive(Debug, Clone, Copy, clap::Args)]
+#[group(id = "additions")]
+pub(crate) struct Additions {
+    /// Add Byzantine members (liars), even if the seed would have none.
+    #[arg(long)]
+    pub(crate) liars: bool,
+    /// Add jobs and faults of disks, even if the seed would have none.
+    #[arg(long)]
+    pub(crate) with_jobs: bool,
+}
+
+impl Additions {
+    /// Draws the plan of a seed, with these additions.
+    pub(crate) fn plan(self, seed: u64, nodes: usize) -> Plan {
+        let mut plan = draw::plan(seed, nodes);
+        if self.with_jobs {
+            plan = draw::with_jobs(plan);
+        }
+        if self.liars {
+            plan = draw::with_liars(plan);
+        }
+        plan
+    }
+
+    /// Returns the options, for a command line that repeats a run.
+    pub(crate) fn options(self) -> String {
+        let liars = if self.liars { " --liars" } else { "" };
+        let jobs = if self.with_jobs { " --with-jobs" } else { "" };
+        format!("{liars}{jobs}")
+    }
 }

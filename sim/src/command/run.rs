@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use tidings_sim::batch::runner::RunReport;
 use tidings_sim::batch::timeline;
-use tidings_sim::plan::{Plan, draw};
+use tidings_sim::plan::Plan;
 
 use crate::command::one;
 use crate::report;
@@ -18,11 +18,10 @@ pub(crate) struct Run {
     /// The number of nodes, unless a scenario sets it.
     #[arg(long, default_value_t = 12)]
     nodes: usize,
-    /// Add Byzantine members (liars), even if the seed would have none.
-    #[arg(long, conflicts_with = "scenario")]
-    liars: bool,
+    #[command(flatten)]
+    additions: one::Additions,
     /// A scenario file, instead of faults drawn from the seed.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "additions")]
     scenario: Option<PathBuf>,
     /// Run it twice, and fail if anything differs.
     #[arg(long)]
@@ -48,7 +47,8 @@ impl Run {
             &[
                 ("seed", seed.to_string()),
                 ("nodes", plan.nodes.to_string()),
-                ("liars", self.liars.to_string()),
+                ("liars", self.additions.liars.to_string()),
+                ("with-jobs", self.additions.with_jobs.to_string()),
                 ("scenario", path(&self.scenario)),
                 ("check-determinism", self.check_determinism.to_string()),
                 ("out", path(&self.out)),
@@ -60,8 +60,8 @@ impl Run {
         let again = match &self.scenario {
             Some(scenario) => format!("run --seed {seed} --scenario {}", scenario.display()),
             None => {
-                let liars = one::liars(self.liars);
-                format!("run --seed {seed} --nodes {}{liars}", plan.nodes)
+                let options = self.additions.options();
+                format!("run --seed {seed} --nodes {}{options}", plan.nodes)
             }
         };
         let ran = match runner.run(seed, &plan, keep_lines) {
@@ -98,12 +98,7 @@ impl Run {
     fn plan(&self) -> anyhow::Result<Plan> {
         let Some(path) = &self.scenario else {
             let seed = self.seed.context("give a --seed, or a --scenario")?;
-            let plan = draw::plan(seed, self.nodes);
-            return Ok(if self.liars {
-                draw::with_liars(plan)
-            } else {
-                plan
-            });
+            return Ok(self.additions.plan(seed, self.nodes));
         };
         let text = fs::read_to_string(path).with_context(|| path.display().to_string())?;
         let plan = Plan::parse(&text).with_context(|| path.display().to_string())?;

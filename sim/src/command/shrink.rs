@@ -3,7 +3,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use tidings_sim::batch::shrink::Shrinking;
-use tidings_sim::plan::{Plan, draw};
+use tidings_sim::plan::Plan;
 
 use crate::command::one;
 use crate::report;
@@ -17,11 +17,10 @@ pub(crate) struct Shrink {
     /// The number of nodes, unless a scenario sets it.
     #[arg(long, default_value_t = 12)]
     nodes: usize,
-    /// Add Byzantine members (liars), even if the seed would have none.
-    #[arg(long, conflicts_with = "scenario")]
-    liars: bool,
+    #[command(flatten)]
+    additions: one::Additions,
     /// A scenario file, instead of faults drawn from the seed.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "additions")]
     scenario: Option<PathBuf>,
     /// The maximum number of runs to try.
     #[arg(long, default_value_t = 300)]
@@ -41,8 +40,7 @@ impl Shrink {
                     ..plan
                 }
             }
-            (None, Some(seed)) if self.liars => draw::with_liars(draw::plan(seed, self.nodes)),
-            (None, Some(seed)) => draw::plan(seed, self.nodes),
+            (None, Some(seed)) => self.additions.plan(seed, self.nodes),
             (None, None) => bail!("give a --seed, or a --scenario"),
         };
         let seed = plan.seed;

@@ -3,7 +3,6 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use tidings_sim::batch::swarm::{self, Batch};
-use tidings_sim::plan::draw;
 use tidings_sim::simulation::situation_counts::SituationCounts;
 
 use crate::command::one;
@@ -27,9 +26,8 @@ pub(crate) struct Swarm {
     /// Stop at the first violation of one of these invariants, separated by commas.
     #[arg(long, value_delimiter = ',')]
     until: Vec<String>,
-    /// Add Byzantine members (liars) to every run, not only to some.
-    #[arg(long)]
-    liars: bool,
+    #[command(flatten)]
+    additions: one::Additions,
     /// Fail if a rare situation never occurred. It takes a few hundred seeds to reach all of them.
     #[arg(long)]
     require_situations: bool,
@@ -45,7 +43,8 @@ impl Swarm {
                 ("jobs", self.jobs.to_string()),
                 ("budget", format!("{:?}", self.budget)),
                 ("until", self.until.join(",")),
-                ("liars", self.liars.to_string()),
+                ("liars", self.additions.liars.to_string()),
+                ("with-jobs", self.additions.with_jobs.to_string()),
                 ("require-situations", self.require_situations.to_string()),
             ],
         );
@@ -63,14 +62,7 @@ impl Swarm {
         swarm::run(
             &runner,
             &batch,
-            |seed| {
-                let plan = draw::plan(seed, nodes);
-                if self.liars {
-                    draw::with_liars(plan)
-                } else {
-                    plan
-                }
-            },
+            |seed| self.additions.plan(seed, nodes),
             |seed, result| {
                 runs += 1;
                 match result {
@@ -118,7 +110,7 @@ impl Swarm {
             hash,
             &format!(
                 "swarm --seeds {start}..{end} --nodes {nodes}{}",
-                one::liars(self.liars)
+                self.additions.options()
             ),
         );
         Ok(failed == 0 && !lacks)

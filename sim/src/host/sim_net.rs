@@ -19,7 +19,7 @@ use crate::task_group::TaskGroup;
 const EPOCH: Duration = Duration::from_secs(1_893_456_000);
 
 /// The [`Net`] of one incarnation of a host, which replaces its sockets,
-/// timers and clocks. The product has no other hook for the simulator.
+/// timers and clocks.
 #[derive(Debug, Clone)]
 pub struct SimNet {
     network: Arc<Network>,

@@ -3,6 +3,7 @@ use tidings::assured::Outcome;
 use tidings::view::Incarnation;
 use tidings::{MemberId, Metadata, Pattern, QueueGroup, Scope, Topic};
 
+use crate::journal::job_event::JobEvent;
 use crate::plan::byzantine_config::Lie;
 use crate::plan::event::{Finish, Reach, RequestKind, RequestResult};
 
@@ -376,6 +377,11 @@ pub enum TraceEvent {
         follower: usize,
         /// The chunk or status.
         told: StreamItem,
+    },
+    /// Something has happened that concerns jobs.
+    Job {
+        /// The event.
+        event: JobEvent,
     },
     /// A node considers another one up.
     NodeUp {

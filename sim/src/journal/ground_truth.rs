@@ -7,6 +7,7 @@ use tidings::{MemberId, Metadata, Pattern, Scope, Topic};
 
 use crate::journal::absences::{Absences, Run};
 use crate::journal::event::{Phase, SessionNumber, StreamItem, TraceEvent};
+use crate::journal::job_event::JobTruth;
 use crate::plan::byzantine_config::Lie;
 use crate::plan::event::{Reach, RequestResult};
 
@@ -75,6 +76,8 @@ pub struct GroundTruth {
     pub followers: usize,
     /// The number of notable results that followers received, by the name of the rare situation.
     pub stream_results: BTreeMap<&'static str, u64>,
+    /// The jobs.
+    pub jobs: JobTruth,
     /// The number of events so far. It tells their order within the same millisecond.
     pub step: u64,
     /// The time since the simulation began.
@@ -195,6 +198,7 @@ impl GroundTruth {
             streams: Vec::new(),
             followers: 0,
             stream_results: BTreeMap::new(),
+            jobs: JobTruth::default(),
             step: 0,
             at: Duration::ZERO,
         }
@@ -442,6 +446,7 @@ impl GroundTruth {
                 *self.stream_results.entry(what).or_default() += 1;
             }
             TraceEvent::Gap { on, from, to, .. } => _ = self.gaps.insert((*on, *from, *to)),
+            TraceEvent::Job { event } => self.jobs.apply(event),
             TraceEvent::Waiting { .. } => self.publisher_waits += 1,
             TraceEvent::Batched { .. } => self.batches += 1,
             TraceEvent::Lied { liar, lie, .. } => *self.lies.entry((*liar, *lie)).or_default() += 1,

@@ -5,6 +5,7 @@
 mod byzantine;
 mod clients;
 mod faults;
+mod jobs;
 mod memberships;
 mod outages;
 mod slow_links;
@@ -18,6 +19,7 @@ use crate::seed;
 pub use byzantine::with_liars;
 use clients::{with_kept, with_listeners, with_services, with_streams};
 use faults::with_faults;
+pub use jobs::with_jobs;
 use memberships::{with_barriers, with_updates};
 use outages::with_flooded_outage;
 use slow_links::with_slow_links;
@@ -73,6 +75,9 @@ pub fn plan(number: u64, nodes: usize) -> Plan {
     };
     // The sort is stable, so events of the same moment keep their order.
     plan.event.sort_by(|a, b| a.at.total_cmp(&b.at));
+    if seed::stream(number, "jobs", &[]).random_bool(0.25) {
+        plan = with_jobs(plan);
+    }
     let liars = seed::stream(number, "liars", &[]).random_bool(0.3);
     if liars { with_liars(plan) } else { plan }
 }

@@ -3,6 +3,7 @@ use tidings::Scope;
 use tidings::assured::Outcome;
 
 use crate::network::conditions::Conditions;
+use crate::plan::job_event::{Submission, WorkerPlan};
 
 /// An event that a plan makes happen. One that makes no sense at its moment does nothing,
 /// such as crashing a host that runs no node. So any event can be removed from a plan.
@@ -51,6 +52,14 @@ pub enum PlanEvent {
     Crash {
         /// The host.
         host: usize,
+    },
+    /// Kills a host's node while it writes to its disk, or after 0.3 s if it writes too little. Later
+    /// events wait for that.
+    CrashInCommit {
+        /// The host.
+        host: usize,
+        /// The number of writes and syncs that still succeed.
+        operations: u32,
     },
     /// Starts a node on a host that runs none.
     Start {
@@ -261,6 +270,67 @@ pub enum PlanEvent {
         host: usize,
         /// The resource's number.
         resource: u32,
+    },
+    /// Submits jobs.
+    Submit(Submission),
+    /// Starts a worker for jobs.
+    Work(WorkerPlan),
+    /// Ends the session of a worker.
+    EndWork {
+        /// The worker's host.
+        host: usize,
+        /// The worker's number.
+        worker: usize,
+    },
+    /// Cancels a job, if a submitter or a worker has seen its id.
+    Cancel {
+        /// The host that asks for it.
+        host: usize,
+        /// The job's number.
+        job: u32,
+    },
+    /// Retries a job, if a submitter or a worker has seen its id.
+    Retry {
+        /// The host that asks for it.
+        host: usize,
+        /// The job's number.
+        job: u32,
+    },
+    /// Takes a snapshot of a host's disk.
+    BackUpDisk {
+        /// The host.
+        host: usize,
+    },
+    /// Gives an empty disk to a host that runs no node.
+    ReplaceDisk {
+        /// The host.
+        host: usize,
+        /// Whether the disk gets the files of the last snapshot.
+        #[serde(default)]
+        from_backup: bool,
+    },
+    /// Leaves no free space on a host's disk, until the network heals at the latest.
+    FillDisk {
+        /// The host.
+        host: usize,
+        /// Whether every write fails, even to space that the node already has.
+        #[serde(default)]
+        totally: bool,
+    },
+    /// Undoes [`PlanEvent::FillDisk`].
+    FreeDisk {
+        /// The host.
+        host: usize,
+    },
+    /// Expects these totals of the attempts that all workers have had.
+    ExpectAttempts {
+        /// The number of attempts that have begun.
+        begun: u64,
+        /// The number of those that have given a result.
+        finished: u64,
+        /// The number of those that were stopped.
+        #[serde(default)]
+        stopped: u64,
     },
     /// Sets the description of a topic at a host's node.
     Describe {
@@ -503,6 +573,7 @@ impl PlanEvent {
         let is_of_host = matches!(
             self,
             Self::Crash { .. }
+                | Self::CrashInCommit { .. }
                 | Self::Start { .. }
                 | Self::Leave { .. }
                 | Self::Freeze { .. }
@@ -541,13 +612,14 @@ impl PlanEvent {
                 | Self::ExpectRequests { .. }
                 | Self::ExpectDropped { .. }
                 | Self::ExpectGap { .. }
+                | Self::ExpectAttempts { .. }
         )
     }
 
     /// Returns every host that it names.
     pub fn hosts(&self) -> Vec<usize> {
         match self {
-            Self::Heal | Self::ExpectReplies { .. } => Vec::new(),
+            Self::Heal | Self::ExpectReplies { .. } | Self::ExpectAttempts { .. } => Vec::new(),
             Self::Split { groups } => groups.concat(),
             Self::OneWay { from, to } => vec![*from, *to],
             Self::ExpectGap { on, from, to, .. } => [on.as_slice(), &[*from, *to]].concat(),
@@ -587,6 +659,16 @@ impl PlanEvent {
             | Self::Change { host, .. }
             | Self::Keep { host, .. }
             | Self::ReadKept { host }
+            | Self::CrashInCommit { host, .. }
+            | Self::Submit(Submission { host, .. })
+            | Self::Work(WorkerPlan { host, .. })
+            | Self::EndWork { host, .. }
+            | Self::Cancel { host, .. }
+            | Self::Retry { host, .. }
+            | Self::BackUpDisk { host }
+            | Self::ReplaceDisk { host, .. }
+            | Self::FillDisk { host, .. }
+            | Self::FreeDisk { host }
             | Self::Write { host, .. }
             | Self::Follow { host, .. }
             | Self::ExpectReceived { host, .. }

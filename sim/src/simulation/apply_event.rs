@@ -10,6 +10,7 @@ use tidings::{Scope, Topic};
 use crate::clients::agent::Agent;
 use crate::host::NodeInstance;
 use crate::journal::TraceEvent;
+use crate::journal::job_event::JobEvent;
 use crate::plan;
 use crate::plan::event::PlanEvent;
 use crate::simulation::Simulation;
@@ -55,7 +56,13 @@ impl Simulation {
                 from,
                 to,
                 conditions,
-            } => env.network.set(*from, *to, conditions),
+            } => {
+                env.network.set(*from, *to, conditions);
+                self.record_for_jobs(JobEvent::PathsChanged);
+            }
+            PlanEvent::CrashInCommit { host, operations } => {
+                self.crash_in_commit(*host, *operations).await;
+            }
             PlanEvent::Crash { host } => hosts[*host].crash(env),
             PlanEvent::Leave { host } => hosts[*host].leave(env),
             PlanEvent::Freeze { host } => hosts[*host].freeze(env, true),

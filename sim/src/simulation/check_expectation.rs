@@ -183,6 +183,16 @@ impl Simulation {
                 }
                 Err(format!("host {host} counts {dropped} frames as dropped for {reason:?}"))
             }
+            PlanEvent::ExpectAttempts { begun, finished, stopped } => self.env.journal.truth(|truth| {
+                let jobs = &truth.jobs;
+                if (jobs.begun, jobs.finished, jobs.stopped) == (*begun, *finished, *stopped) {
+                    return Ok(());
+                }
+                Err(format!(
+                    "{} attempts have begun, {} finished and {} were stopped, not {begun}, {finished} and {stopped}",
+                    jobs.begun, jobs.finished, jobs.stopped
+                ))
+            }),
             PlanEvent::ExpectGap { on, from, to, any } => on.iter().try_for_each(|host| {
                 let gap = (*host, *from, *to);
                 if self.env.journal.truth(|truth| truth.gaps.contains(&gap)) == *any {

@@ -148,7 +148,7 @@ impl Simulation {
                 }
             }
             PlanEvent::ReadKept { host } => self.read_kept(*host),
-            _ => {}
+            _ => self.apply_to_jobs(event),
         }
     }
 

@@ -128,11 +128,20 @@ impl Simulation {
             });
             self.situations.add(situation, times);
         }
+        let of_jobs = self
+            .env
+            .journal
+            .truth(|truth| truth.jobs.situations.clone());
+        for (situation, times) in of_jobs {
+            self.situations.add(situation, times);
+        }
         let mut counted = [0; 6];
         for host in &self.hosts {
             let Some(instance) = host.instance() else {
                 continue;
             };
+            let taken_over = instance.node.job_stats().taken_over;
+            self.situations.add("job taken over", taken_over);
             let stats = instance.node.stats();
             let (repeated, known) = (stats.assured_repeated, stats.assured_known);
             self.situations.add("assured message sent again", repeated);

@@ -1,0 +1,298 @@
+//! Submitters of jobs, workers, and clients that cancel, retry and describe jobs.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tidings::jobs::{Job, JobId, JobInfo, JobOptions, StopReason};
+use tidings::{Inbox, Message, Node, Session, SessionOptions};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use crate::journal::job_event::{Description, JobEvent, Stop};
+use crate::journal::{Journal, LinkEnd, TraceEvent};
+use crate::plan::job_event::{Act, Submission, WorkerPlan};
+use crate::task_group::TaskGroup;
+use crate::{name, plan};
+
+/// The time between two progress reports of a run.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+/// The time between two looks at the peers that a node reaches.
+const REACH_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The clients of one node.
+#[derive(Debug, Clone)]
+pub(crate) struct JobClients {
+    pub(crate) node: Node,
+    pub(crate) host: usize,
+    pub(crate) tasks: TaskGroup,
+    pub(crate) journal: Journal,
+    /// Cancelled when the simulation is about to end. From then on, workers finish every job at once.
+    pub(crate) closing: CancellationToken,
+}
+
+/// The workers that a plan has started.
+#[derive(Debug, Default)]
+pub(crate) struct Workers {
+    /// By host and number, each with the token that ends its session.
+    pub(crate) planned: BTreeMap<(usize, usize), (WorkerPlan, CancellationToken)>,
+    /// Tells all workers that the simulation is about to end.
+    pub(crate) closing: CancellationToken,
+}
+
+/// The payload of a job, which tells workers what to do.
+#[derive(Debug, Serialize, Deserialize)]
+struct Script {
+    job: u32,
+    work_ms: u64,
+    acts: Vec<Act>,
+}
+
+impl JobClients {
+    /// Submits jobs from a new session, without waiting for receipts in between.
+    pub(crate) fn submit(&self, submission: &Submission) {
+        let submitter = self.step();
+        let Some((session, _inbox)) = self.open(Some(submitter)) else {
+            return;
+        };
+        self.record(JobEvent::Submitted {
+            submitter,
+            submission: submission.clone(),
+        });
+        for job in submission.job..submission.job + submission.times {
+            let script = Script {
+                job,
+                work_ms: submission.work_ms,
+                acts: submission.acts.clone(),
+            };
+            let mut payload = serde_json::to_vec(&script).expect("a script is plain data");
+            payload.resize(payload.len().max(submission.bytes), b' ');
+            let options = JobOptions {
+                key: submission.keyed.then(|| job.to_string()),
+                ..submission.options().expect("a plan's options were checked")
+            };
+            let message = Message::new(plan::topic(&submission.topic), payload);
+            let receipt = session.submit(message, &options);
+            let clients = self.clone();
+            self.tasks.spawn(async move {
+                clients.record(match receipt.await {
+                    Ok(receipt) => JobEvent::Confirmed {
+                        submitter,
+                        job,
+                        id: receipt.id,
+                        copies: (receipt.copies, receipt.copies_on_disk),
+                        is_duplicate: receipt.is_duplicate,
+                    },
+                    Err(error) => JobEvent::Refused {
+                        submitter,
+                        job,
+                        code: error.code().into(),
+                    },
+                });
+            });
+        }
+    }
+
+    /// Starts a worker, whose session ends when `end` is cancelled.
+    pub(crate) fn work(&self, plan: &WorkerPlan, end: CancellationToken) {
+        let Some((session, inbox)) = self.open(None) else {
+            return;
+        };
+        let Ok(mut jobs) = session.work(&plan::pattern(&plan.pattern), plan.slots) else {
+            return;
+        };
+        let worker = self.step();
+        self.record(JobEvent::WorkerStarted {
+            worker,
+            plan: plan.clone(),
+        });
+        let clients = self.clone();
+        self.tasks.spawn(async move {
+            while let Some(Ok(job)) = end.run_until_cancelled(jobs.next()).await {
+                clients.begin(worker, job);
+            }
+            clients.record(JobEvent::WorkerEnded { worker });
+            drop((session, inbox));
+        });
+    }
+
+    fn begin(&self, worker: u64, job: Job) {
+        let Ok(script) = serde_json::from_slice::<Script>(&job.message().payload) else {
+            let text = format!("jobs: job {} has a payload that nobody submitted", job.id());
+            return self.journal.record_violation(text);
+        };
+        let sender = job.message().sender().and_then(|sender| {
+            let submitter = sender.agent.as_ref()?.as_str().parse().ok()?;
+            Some((name::host(&sender.node)?, submitter))
+        });
+        let run = self.step();
+        self.record(JobEvent::Began {
+            run,
+            worker,
+            job: script.job,
+            id: job.id(),
+            attempt: job.attempt(),
+            sender,
+        });
+        self.tasks.spawn(self.clone().run(run, job, script));
+    }
+
+    async fn run(self, run: u64, job: Job, script: Script) {
+        let act = script.acts.get(job.attempt() as usize - 1);
+        let act = act.copied().unwrap_or(Act::Finish);
+        let work = Duration::from_millis(script.work_ms);
+        let mut last_sign = Instant::now();
+        let working = async {
+            let until = Instant::now() + work;
+            while Instant::now() < until {
+                sleep(PROGRESS_INTERVAL.min(until - Instant::now())).await;
+                if job.progress("working").is_ok() {
+                    last_sign = Instant::now();
+                }
+            }
+            if act == Act::Hang {
+                std::future::pending::<()>().await;
+            }
+        };
+        let outcome = tokio::select! {
+            biased;
+            reason = job.stopped() => Err(reason),
+            () = self.closing.cancelled() => Ok(Act::Finish),
+            () = working => Ok(act),
+        };
+        let act = match outcome {
+            Ok(act) => answer(job, act, run).then_some(act),
+            Err(reason) => {
+                self.record(JobEvent::Stopped {
+                    run,
+                    reason: match reason {
+                        StopReason::Cancelled => Stop::Cancelled,
+                        StopReason::Deadline => Stop::Deadline,
+                        StopReason::Ended => Stop::Ended,
+                        _ => Stop::Superseded,
+                    },
+                    silent_ms: last_sign.elapsed().as_millis() as u64,
+                });
+                // A real worker also takes a moment to stop, and its slot is not free until then.
+                sleep(work.min(PROGRESS_INTERVAL)).await;
+                drop(job);
+                None
+            }
+        };
+        self.record(JobEvent::Ended { run, act });
+    }
+
+    /// Cancels or retries a job, if its id is known.
+    pub(crate) fn change(&self, job: u32, is_retry: bool) {
+        let id = self
+            .journal
+            .truth(|truth| truth.jobs.ids.get(&job).copied());
+        let Some((id, session)) = id.zip(self.open(None)) else {
+            return;
+        };
+        self.record(JobEvent::Changing { job, is_retry });
+        let clients = self.clone();
+        self.tasks.spawn(async move {
+            let (session, _inbox) = session;
+            if is_retry {
+                let _ = session.jobs().retry(id).await;
+            } else if session.jobs().cancel(id).await.is_ok() {
+                clients.record(JobEvent::Cancelled { job });
+            }
+        });
+    }
+
+    /// Returns whether the cluster lists no job that is waiting or running.
+    pub(crate) async fn have_all_ended(self) -> bool {
+        let Some((session, _inbox)) = self.open(None) else {
+            return false;
+        };
+        let filter = tidings::jobs::JobFilter {
+            limit: 1_000,
+            ..Default::default()
+        };
+        let page = session.jobs().list(filter).await;
+        page.is_ok_and(|page| {
+            page.unanswered.is_empty() && page.jobs.iter().all(|job| job.state.has_ended())
+        })
+    }
+
+    /// Records how this node describes a job.
+    pub(crate) async fn describe(self, job: u32, id: JobId) {
+        let Some((session, _inbox)) = self.open(None) else {
+            return;
+        };
+        let found = session.jobs().get(id).await;
+        self.record(JobEvent::Described {
+            host: self.host,
+            job,
+            answer: found.map(description).map_err(|error| error.code().into()),
+        });
+    }
+
+    /// Records which peers the node reaches. A link that has been replaced may have been down for a
+    /// moment, so its peer is left out once.
+    pub(crate) async fn record_reach(self) {
+        let mut links_before = BTreeMap::new();
+        let mut recorded = (Vec::new(), false);
+        loop {
+            let nodes = self.node.nodes();
+            let live = nodes.iter().filter(|node| node.live);
+            let live: Vec<_> = live.filter_map(|node| name::host(&node.run.node)).collect();
+            let links = LinkEnd::all_of(self.host, &self.node.links());
+            let is_steady = |link: &&LinkEnd| {
+                live.contains(&link.to) && links_before.get(&link.to).is_none_or(|old| old == *link)
+            };
+            let peers = links.iter().filter(is_steady).map(|link| link.to).collect();
+            links_before = links.iter().map(|link| (link.to, *link)).collect();
+            let reach = (peers, self.node.job_stats().is_store_failing);
+            if reach != recorded {
+                recorded = reach.clone();
+                self.record(JobEvent::Reaches {
+                    host: self.host,
+                    peers: reach.0,
+                    is_failing: reach.1,
+                });
+            }
+            sleep(REACH_INTERVAL).await;
+        }
+    }
+
+    /// Opens a session. A submitter's number is the name of its agent.
+    fn open(&self, submitter: Option<u64>) -> Option<(Session, Inbox)> {
+        let options = SessionOptions {
+            agent: submitter.and_then(|number| number.to_string().parse().ok()),
+            ..SessionOptions::default()
+        };
+        self.node.session(options).ok()
+    }
+
+    fn step(&self) -> u64 {
+        self.journal.truth(|truth| truth.step)
+    }
+
+    fn record(&self, event: JobEvent) {
+        self.journal.record(TraceEvent::Job { event });
+    }
+}
+
+/// Ends an attempt, and returns whether the node has accepted that. A result names its run.
+fn answer(job: Job, act: Act, run: u64) -> bool {
+    match act {
+        Act::Finish => job.done(run.to_string()).is_ok(),
+        Act::Fail => job.fail("it failed").is_ok(),
+        Act::Reject => job.reject("it cannot be done").is_ok(),
+        Act::Release => job.release().is_ok(),
+        Act::Drop | Act::Hang => true,
+    }
+}
+
+fn description(job: JobInfo) -> Description {
+    let run = |result: &[u8]| str::from_utf8(result).ok()?.parse().ok();
+    Description {
+        state: job.state,
+        attempt: job.attempt,
+        result: job.result.as_deref().and_then(run),
+        took_ms: job.changed.saturating_sub(job.submitted).as_millis() as u64,
+    }
+}

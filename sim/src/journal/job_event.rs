@@ -1,0 +1,211 @@
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use tidings::jobs::{JobId, JobState};
+
+use crate::plan::job_event::{Act, Submission, WorkerPlan};
+
+/// An event that concerns jobs. Jobs have the numbers that the plan gives them. Submitters, workers
+/// and runs are named by the [step](super::GroundTruth::step) at which they began. A *run* is one
+/// delivery of a job to a worker.
+#[derive(Debug, Clone, Hash, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "kebab-case")]
+pub enum JobEvent {
+    /// A session is about to submit jobs.
+    Submitted {
+        /// The submitter.
+        submitter: u64,
+        /// The jobs.
+        submission: Submission,
+    },
+    /// A submitter has got a receipt.
+    Confirmed {
+        /// The submitter.
+        submitter: u64,
+        /// The job.
+        job: u32,
+        /// The job's id.
+        id: JobId,
+        /// The number of copies, and of those on disks.
+        copies: (usize, usize),
+        /// Whether the key was known.
+        is_duplicate: bool,
+    },
+    /// A submitter has got an error.
+    Refused {
+        /// The submitter.
+        submitter: u64,
+        /// The job.
+        job: u32,
+        /// The error's code.
+        code: String,
+    },
+    /// A worker has started.
+    WorkerStarted {
+        /// The worker.
+        worker: u64,
+        /// Its host, pattern and slots.
+        plan: WorkerPlan,
+    },
+    /// A worker is about to end its session.
+    WorkerEnded {
+        /// The worker.
+        worker: u64,
+    },
+    /// A worker has got a job.
+    Began {
+        /// The run.
+        run: u64,
+        /// The worker.
+        worker: u64,
+        /// The job.
+        job: u32,
+        /// The job's id.
+        id: JobId,
+        /// The attempt number that came with it.
+        attempt: u32,
+        /// The host and the submitter that the job names as its sender.
+        sender: Option<(usize, u64)>,
+    },
+    /// A run has lost its job.
+    Stopped {
+        /// The run.
+        run: u64,
+        /// The reason.
+        reason: Stop,
+        /// The time since the run began or last reported progress, in milliseconds.
+        silent_ms: u64,
+    },
+    /// A run has ended, and freed its slot.
+    Ended {
+        /// The run.
+        run: u64,
+        /// Its answer, if its node has accepted one.
+        act: Option<Act>,
+    },
+    /// A session is about to cancel or retry a job.
+    Changing {
+        /// The job.
+        job: u32,
+        /// Whether it is a retry.
+        is_retry: bool,
+    },
+    /// A node has confirmed a cancellation.
+    Cancelled {
+        /// The job.
+        job: u32,
+    },
+    /// A node has described a job, at the end of the simulation.
+    Described {
+        /// The node's host.
+        host: usize,
+        /// The job.
+        job: u32,
+        /// The description, or the code of the error.
+        answer: Result<Description, String>,
+    },
+    /// The peers to which a node can send messages about jobs have changed.
+    Reaches {
+        /// The node's host.
+        host: usize,
+        /// The hosts that it takes for live, and to which its link has not changed.
+        peers: Vec<usize>,
+        /// Whether its store is failing.
+        is_failing: bool,
+    },
+    /// Some paths differ from the plan's usual ones, until the network heals.
+    PathsChanged,
+    /// A disk has become full, or has free space again.
+    DiskFull {
+        /// The host.
+        host: usize,
+        /// Whether the disk is full now.
+        is_full: bool,
+    },
+    /// A host has got an empty disk, or an older snapshot of its disk.
+    DiskReplaced {
+        /// The host.
+        host: usize,
+        /// Whether it is a snapshot.
+        from_backup: bool,
+    },
+}
+
+/// The reason why a run has lost its job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Stop {
+    /// The job was cancelled.
+    Cancelled,
+    /// The deadline has passed.
+    Deadline,
+    /// The job went to another worker.
+    Superseded,
+    /// The worker's session has ended.
+    Ended,
+}
+
+/// The facts about a job on which all nodes must agree.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Description {
+    /// Its state.
+    pub state: JobState,
+    /// The number of its last attempt.
+    pub attempt: u32,
+    /// The run whose result it has.
+    pub result: Option<u64>,
+    /// The time from its submission to its last change, in milliseconds.
+    pub took_ms: u64,
+}
+
+/// The part of the ground truth that concerns jobs.
+#[derive(Debug, Default)]
+pub struct JobTruth {
+    /// The ids that submitters and workers have seen, by job.
+    pub ids: BTreeMap<u32, JobId>,
+    /// The number of runs that have begun.
+    pub begun: u64,
+    /// The number of runs that have given a result.
+    pub finished: u64,
+    /// The number of runs that were stopped.
+    pub stopped: u64,
+    /// The number of notable events, by the name of the rare situation.
+    pub situations: BTreeMap<&'static str, u64>,
+}
+
+impl JobTruth {
+    pub(super) fn apply(&mut self, event: &JobEvent) {
+        match *event {
+            JobEvent::Confirmed { job, id, .. } => _ = self.ids.insert(job, id),
+            JobEvent::Began { job, id, .. } => {
+                self.ids.insert(job, id);
+                self.begun += 1;
+            }
+            JobEvent::Stopped { .. } => self.stopped += 1,
+            JobEvent::Ended { act, .. } => self.finished += u64::from(act == Some(Act::Finish)),
+            _ => {}
+        }
+        if let Some(situation) = situation(event) {
+            *self.situations.entry(situation).or_default() += 1;
+        }
+    }
+}
+
+fn situation(event: &JobEvent) -> Option<&'static str> {
+    Some(match event {
+        JobEvent::Confirmed {
+            is_duplicate: true, ..
+        } => "job key repeated",
+        JobEvent::Refused { code, .. } if code == "full" => "job refused by a full disk",
+        JobEvent::Stopped { reason, .. } => match reason {
+            Stop::Cancelled => "job cancelled while running",
+            Stop::Deadline => "job past its deadline",
+            Stop::Superseded | Stop::Ended => return None,
+        },
+        JobEvent::DiskReplaced { from_backup, .. } => match from_backup {
+            true => "disk restored from a backup",
+            false => "disk lost",
+        },
+        _ => return None,
+    })
+}

@@ -1,0 +1,394 @@
+mod faults;
+mod history;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tidings::Pattern;
+use tidings::jobs::JobId;
+use tidings::monitoring::Stats;
+
+use self::faults::{Faults, SETTLE};
+use self::history::{History, Receipt, Run, Submit};
+use crate::journal::job_event::{JobEvent, Stop};
+use crate::journal::{GroundTruth, Oracle, TraceEvent};
+use crate::plan::job_event::Act;
+use crate::plan::{self, Plan};
+
+/// Jobs are not lost, do not wait without a reason, and run once unless a fault explains more.
+///
+/// `sim/README.md` lists the rules, and the faults that excuse a breach of each.
+#[derive(Debug)]
+pub struct Jobs {
+    faults: Faults,
+    jobs: BTreeMap<u32, History>,
+    workers: BTreeMap<u64, Worker>,
+    /// The job of each run.
+    runs: BTreeMap<u64, u32>,
+    /// Whether all workers so far have been one agent with one slot, which restarted with its host.
+    has_one_slot: bool,
+    /// By submitter, the last of its jobs that has had its first run.
+    last_begun: BTreeMap<u64, u32>,
+    /// A node whose certificate has expired cannot vouch for a sender.
+    may_lose_senders: bool,
+}
+
+#[derive(Debug)]
+struct Worker {
+    host: usize,
+    pattern: Pattern,
+    slots: usize,
+    /// The runs that take its slots.
+    runs: BTreeSet<u64>,
+    /// Since when it has had a free slot. It is none for a worker that has ended.
+    idle_since: Option<Duration>,
+    has_ended: bool,
+    has_host_ended: bool,
+}
+
+impl Oracle for Jobs {
+    fn check_event(&mut self, event: &TraceEvent, truth: &GroundTruth) -> Result<(), String> {
+        self.faults.observe(event, truth);
+        match *event {
+            TraceEvent::Crashed { host } | TraceEvent::Leaving { host } => {
+                let workers = self.workers.iter_mut();
+                let here = workers.filter(|(_, worker)| worker.host == host);
+                let here = here.map(|(number, worker)| {
+                    worker.has_host_ended = true;
+                    *number
+                });
+                // The attempts that are lost in a crash do not count as failures.
+                let is_failure = matches!(event, TraceEvent::Leaving { .. });
+                for worker in here.collect::<Vec<_>>() {
+                    self.end_worker(worker, is_failure, truth.at);
+                }
+                Ok(())
+            }
+            TraceEvent::Job { ref event } => self
+                .check_job_event(event, truth)
+                .map_err(|problem| format!("jobs: {problem}")),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that nothing is overdue. The counters only serve as a regular occasion.
+    fn check_counters(
+        &mut self,
+        host: usize,
+        _: &Stats,
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
+        let Some(calm_since) = self.faults.calm_since().filter(|_| host == 0) else {
+            return Ok(());
+        };
+        let is_overdue = |since: Duration| since.max(calm_since + SETTLE) + SETTLE <= truth.at;
+        for (number, job) in &self.jobs {
+            let topic = plan::topic(&job.plan.topic);
+            let is_idle = |(_, worker): &(&u64, &Worker)| {
+                worker.idle_since.is_some_and(is_overdue) && worker.pattern.matches(&topic)
+            };
+            if job.ready_since().is_some_and(is_overdue)
+                && job.has_survived(&self.faults, truth)
+                && let Some((worker, _)) = self.workers.iter().find(is_idle)
+            {
+                return Err(format!(
+                    "jobs: job {number} waits, although worker {worker} has a free slot"
+                ));
+            }
+            if job.cancelled.is_some_and(is_overdue)
+                && !job.is_retry_requested
+                && !job.has_lost_store(&self.faults, truth)
+                && !job.may_have_twin(&self.faults, truth)
+                && let Some(run) = job.runs.iter().find(|run| run.ended.is_none())
+            {
+                return Err(format!(
+                    "jobs: job {number} is cancelled, but run {} has not been stopped",
+                    run.number
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, truth: &GroundTruth) -> Result<(), String> {
+        self.jobs.iter().try_for_each(|(number, job)| {
+            let checked = job.check_end(&self.faults, truth);
+            checked.map_err(|problem| format!("jobs: job {number} {problem}"))
+        })
+    }
+}
+
+impl Jobs {
+    /// Creates the oracle for the hold and the disks of a plan.
+    pub fn new(plan: &Plan) -> Self {
+        Self {
+            faults: Faults::new(plan),
+            jobs: BTreeMap::new(),
+            workers: BTreeMap::new(),
+            runs: BTreeMap::new(),
+            has_one_slot: true,
+            last_begun: BTreeMap::new(),
+            may_lose_senders: !plan.expiring.is_empty(),
+        }
+    }
+
+    fn check_job_event(&mut self, event: &JobEvent, truth: &GroundTruth) -> Result<(), String> {
+        let now = truth.at;
+        match *event {
+            JobEvent::Submitted {
+                submitter,
+                ref submission,
+            } => {
+                for job in submission.job..submission.job + submission.times {
+                    let history = self.jobs.entry(job);
+                    let history = history.or_insert_with(|| History::new(submission));
+                    history.submits.push(Submit {
+                        submitter,
+                        host: submission.host,
+                        at: now,
+                        receipt: None,
+                    });
+                }
+            }
+            JobEvent::Confirmed {
+                submitter,
+                job,
+                id,
+                copies: (copies, copies_on_disk),
+                is_duplicate,
+            } => {
+                self.check_id(job, id)?;
+                let receipt = Receipt {
+                    at: now,
+                    copies,
+                    copies_on_disk,
+                    is_duplicate,
+                };
+                return self.check_receipt(job, submitter, receipt, truth);
+            }
+            JobEvent::Refused { job, ref code, .. } => {
+                let is_of_disk = ["full", "unavailable"].contains(&code.as_str());
+                if code != "ended" && !(is_of_disk && self.faults.has_disk_been_full) {
+                    return Err(format!("job {job} is refused with the code {code}"));
+                }
+            }
+            JobEvent::WorkerStarted { worker, ref plan } => {
+                let is_earlier_run =
+                    |other: &Worker| other.host == plan.host && other.has_host_ended;
+                self.has_one_slot &= plan.slots == 1 && self.workers.values().all(is_earlier_run);
+                let state = Worker {
+                    host: plan.host,
+                    pattern: plan::pattern(&plan.pattern),
+                    slots: plan.slots,
+                    runs: BTreeSet::new(),
+                    idle_since: Some(now),
+                    has_ended: false,
+                    has_host_ended: false,
+                };
+                self.workers.insert(worker, state);
+            }
+            JobEvent::WorkerEnded { worker } => self.end_worker(worker, true, now),
+            JobEvent::Began {
+                run,
+                worker,
+                job,
+                id,
+                attempt,
+                sender,
+            } => {
+                self.check_id(job, id)?;
+                let run = Run {
+                    number: run,
+                    worker,
+                    host: self.workers[&worker].host,
+                    attempt,
+                    began: now,
+                    ended: None,
+                    act: None,
+                    has_failed: false,
+                };
+                let checked = self.check_run(job, &run, sender, truth);
+                self.add_run(job, run);
+                return checked.map_err(|problem| {
+                    format!("worker {worker} gets attempt {attempt} of job {job}, but {problem}")
+                });
+            }
+            JobEvent::Stopped {
+                run,
+                reason,
+                silent_ms,
+            } => return self.check_stop(run, reason, silent_ms, truth),
+            JobEvent::Ended { run: number, act } => {
+                let run = self.run(number);
+                run.ended.get_or_insert(now);
+                run.act = act;
+                run.has_failed |= matches!(act, Some(Act::Fail | Act::Drop));
+                let worker = run.worker;
+                let worker = self.worker(worker);
+                worker.runs.remove(&number);
+                if !worker.has_ended {
+                    worker.idle_since.get_or_insert(now);
+                }
+            }
+            JobEvent::Changing { job, is_retry } => match is_retry {
+                true => self.job(job).is_retry_requested = true,
+                false => self.job(job).is_cancel_requested = true,
+            },
+            JobEvent::Cancelled { job } => _ = self.job(job).cancelled.get_or_insert(now),
+            JobEvent::Described {
+                host,
+                job,
+                ref answer,
+            } => self.job(job).descriptions.push((host, answer.clone())),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn check_id(&mut self, job: u32, id: JobId) -> Result<(), String> {
+        match *self.job(job).id.get_or_insert(id) {
+            known if known == id => Ok(()),
+            known => Err(format!("job {job} has the two ids {known} and {id}")),
+        }
+    }
+
+    fn check_receipt(
+        &mut self,
+        number: u32,
+        submitter: u64,
+        receipt: Receipt,
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
+        let mut submits = self.job(number).submits.iter_mut();
+        let submit = submits.find(|submit| submit.submitter == submitter);
+        let submit = submit.expect("a receipt follows its submission");
+        submit.receipt = Some(receipt);
+        let submitted = submit.at;
+        let job = &self.jobs[&number];
+        let receipts = job.submits.iter().filter_map(|submit| submit.receipt);
+        let new = receipts.filter(|receipt| !receipt.is_duplicate).count();
+        if new > 1 && !job.may_have_twin(&self.faults, truth) {
+            return Err(format!("the key of job {number} has given two jobs"));
+        }
+        if receipt.is_duplicate && job.submits.len() == 1 {
+            return Err(format!("job {number} is new, but its key counts as known"));
+        }
+        let may_lack_copy = receipt.is_duplicate
+            || truth.hosts.len() == 1
+            || self.faults.has_disk_been_full
+            || !self
+                .faults
+                .was_calm(submitted.saturating_sub(SETTLE)..truth.at);
+        if receipt.copies < job.plan.copies && !may_lack_copy {
+            return Err(format!("job {number} is confirmed without its second copy"));
+        }
+        Ok(())
+    }
+
+    fn check_run(
+        &mut self,
+        number: u32,
+        run: &Run,
+        sender: Option<(usize, u64)>,
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
+        let job = &self.jobs[&number];
+        let mut submits = job.submits.iter();
+        let is_sender = submits.any(|submit| sender == Some((submit.host, submit.submitter)));
+        if !(is_sender || sender.is_none() && self.may_lose_senders) {
+            return Err(format!("its sender is {sender:?}"));
+        }
+        if let Some(repetition) = job.find_repetition(run.attempt, &self.faults, truth) {
+            return Err(repetition);
+        }
+        let keeps_order = self.has_one_slot && !self.faults.has_had_outage();
+        let is_first = job.runs.is_empty() && job.submits.len() == 1 && !job.is_retry_requested;
+        if keeps_order
+            && is_first
+            && let Some(last) = self.last_begun.insert(job.submits[0].submitter, number)
+            && last > number
+        {
+            return Err(format!(
+                "it has had job {last} of the same submitter before"
+            ));
+        }
+        let topic = plan::topic(&job.plan.topic);
+        let worker = &self.workers[&run.worker];
+        if !worker.pattern.matches(&topic) {
+            return Err(format!("its pattern does not match {topic}"));
+        }
+        if worker.runs.len() >= worker.slots {
+            return Err(format!("its {} slots are taken", worker.slots));
+        }
+        Ok(())
+    }
+
+    fn add_run(&mut self, job: u32, run: Run) {
+        let worker = self.worker(run.worker);
+        worker.runs.insert(run.number);
+        if worker.runs.len() >= worker.slots {
+            worker.idle_since = None;
+        }
+        self.runs.insert(run.number, job);
+        self.job(job).runs.push(run);
+    }
+
+    fn check_stop(
+        &mut self,
+        number: u64,
+        reason: Stop,
+        silent_ms: u64,
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
+        let run = self.run(number);
+        run.ended.get_or_insert(truth.at);
+        run.has_failed |= matches!(reason, Stop::Deadline | Stop::Ended);
+        let (worker, began) = (run.worker, run.began);
+        let job = &self.jobs[&self.runs[&number]];
+        let has_reason = match reason {
+            Stop::Cancelled => job.is_cancel_requested,
+            Stop::Deadline => job.plan.deadline_ms.is_some_and(|ms| silent_ms >= ms),
+            Stop::Ended => self.workers[&worker].has_ended,
+            Stop::Superseded => {
+                let mut runs = job.runs.iter();
+                let is_hidden = |run: &Run| self.faults.may_hide(run.began.min(began)..truth.at);
+                runs.any(is_hidden)
+                    || job.may_have_restarted()
+                    || job.may_have_twin(&self.faults, truth)
+            }
+        };
+        match has_reason {
+            true => Ok(()),
+            false => Err(format!(
+                "run {number} is stopped as {reason:?} without a cause"
+            )),
+        }
+    }
+
+    fn end_worker(&mut self, number: u64, is_failure: bool, now: Duration) {
+        let worker = self.worker(number);
+        worker.has_ended = true;
+        worker.idle_since = None;
+        for run in worker.runs.clone() {
+            let run = self.run(run);
+            run.has_failed |= is_failure && run.ended.is_none();
+            run.ended.get_or_insert(now);
+        }
+    }
+
+    fn job(&mut self, number: u32) -> &mut History {
+        let job = self.jobs.get_mut(&number);
+        job.expect("a job is submitted before anything else happens to it")
+    }
+
+    fn worker(&mut self, number: u64) -> &mut Worker {
+        let worker = self.workers.get_mut(&number);
+        worker.expect("a worker starts before anything else happens to it")
+    }
+
+    fn run(&mut self, number: u64) -> &mut Run {
+        let mut runs = self.job(self.runs[&number]).runs.iter_mut();
+        let run = runs.find(|run| run.number == number);
+        run.expect("a run begins before anything else happens to it")
+    }
+}

@@ -1,0 +1,196 @@
+//! Everything that has happened to one job, and the states that can follow from it.
+
+use std::time::Duration;
+
+use tidings::jobs::{JobId, JobState};
+
+use super::faults::Faults;
+use crate::journal::GroundTruth;
+use crate::journal::job_event::Description;
+use crate::plan::job_event::{Act, Submission};
+
+/// The time in which a node opens the channel to a peer that it reaches.
+const CHANNEL_DELAY: Duration = Duration::from_millis(300);
+
+#[derive(Debug)]
+pub(super) struct History {
+    pub(super) plan: Submission,
+    pub(super) id: Option<JobId>,
+    /// At least one. There are more only if the job has a key.
+    pub(super) submits: Vec<Submit>,
+    pub(super) runs: Vec<Run>,
+    pub(super) is_cancel_requested: bool,
+    pub(super) is_retry_requested: bool,
+    /// When a node first confirmed a cancellation.
+    pub(super) cancelled: Option<Duration>,
+    /// The final descriptions, each with the host that gave it.
+    pub(super) descriptions: Vec<(usize, Result<Description, String>)>,
+}
+
+#[derive(Debug)]
+pub(super) struct Submit {
+    pub(super) submitter: u64,
+    pub(super) host: usize,
+    pub(super) at: Duration,
+    pub(super) receipt: Option<Receipt>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Receipt {
+    pub(super) at: Duration,
+    pub(super) copies: usize,
+    pub(super) copies_on_disk: usize,
+    pub(super) is_duplicate: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Run {
+    pub(super) number: u64,
+    pub(super) worker: u64,
+    pub(super) host: usize,
+    pub(super) attempt: u32,
+    pub(super) began: Duration,
+    /// When it was answered or stopped, or lost its worker.
+    pub(super) ended: Option<Duration>,
+    pub(super) act: Option<Act>,
+    /// Whether it may count as a failed attempt.
+    pub(super) has_failed: bool,
+}
+
+impl History {
+    pub(super) fn new(plan: &Submission) -> Self {
+        Self {
+            plan: plan.clone(),
+            id: None,
+            submits: Vec::new(),
+            runs: Vec::new(),
+            is_cancel_requested: false,
+            is_retry_requested: false,
+            cancelled: None,
+            descriptions: Vec::new(),
+        }
+    }
+
+    /// Returns whether the job may have been stored twice, because a node could not find its key.
+    pub(super) fn may_have_twin(&self, faults: &Faults, truth: &GroundTruth) -> bool {
+        let is_new = |submit: &&Submit| submit.receipt.is_none_or(|receipt| !receipt.is_duplicate);
+        let mut new = self.submits.iter().filter(is_new);
+        let was_disturbed = |submit: &Submit| {
+            let until = submit.receipt.map_or(truth.at, |receipt| receipt.at);
+            !faults.was_calm(submit.at.saturating_sub(CHANNEL_DELAY)..until)
+        };
+        new.clone().count() > 1 && (new.any(was_disturbed) || self.has_lost_store(faults, truth))
+    }
+
+    /// Returns whether any store was lost since the job was submitted.
+    pub(super) fn has_lost_store(&self, faults: &Faults, truth: &GroundTruth) -> bool {
+        !faults.stores_lost(self.submits[0].at, truth).is_empty()
+    }
+
+    /// Returns whether a receipt has promised a copy that still exists.
+    pub(super) fn has_survived(&self, faults: &Faults, truth: &GroundTruth) -> bool {
+        self.submits.iter().any(|submit| {
+            let lost = faults.stores_lost(self.submits[0].at, truth);
+            let disks = lost.iter().filter(|host| faults.has_disk(**host)).count();
+            submit.receipt.is_some_and(|receipt| {
+                lost.len() < receipt.copies
+                    || disks < receipt.copies_on_disk
+                    || !receipt.is_duplicate && !lost.contains(&submit.host)
+            })
+        })
+    }
+
+    /// Returns whether a cancellation and a retry may have overtaken a run.
+    pub(super) fn may_have_restarted(&self) -> bool {
+        self.is_cancel_requested && self.is_retry_requested
+    }
+
+    /// Returns why the job must not run now with this attempt number, unless a fault explains it.
+    pub(super) fn find_repetition(
+        &self,
+        attempt: u32,
+        faults: &Faults,
+        truth: &GroundTruth,
+    ) -> Option<String> {
+        if self.may_have_restarted() || self.may_have_twin(faults, truth) {
+            return None;
+        }
+        let mut failures = 0;
+        for run in &self.runs {
+            let ended = run.ended.unwrap_or(truth.at);
+            if faults.may_hide(run.began..ended) {
+                continue;
+            }
+            let act = run.act.filter(|_| !faults.may_lose_answer(run.host, ended));
+            failures += usize::from(matches!(act, Some(Act::Fail | Act::Drop)));
+            let has_failed = act == Some(Act::Reject) || failures >= self.plan.attempts;
+            let problem = match act {
+                _ if run.ended.is_none() => "still has it",
+                Some(Act::Finish) => "has finished it",
+                _ if run.attempt >= attempt => "had no smaller attempt number",
+                _ if has_failed && !self.is_retry_requested => "has failed it for good",
+                _ => continue,
+            };
+            return Some(format!("run {} on host {} {problem}", run.number, run.host));
+        }
+        None
+    }
+
+    /// Returns the time since which the job has certainly been ready for a worker.
+    pub(super) fn ready_since(&self) -> Option<Duration> {
+        let may_have_ended = self.is_cancel_requested
+            || self.plan.ttl_ms.is_some()
+            || self.may_have_failed()
+            || self.runs.iter().any(|run| run.act == Some(Act::Finish));
+        let receipts = self.submits.iter().filter_map(|submit| submit.receipt);
+        let confirmed = receipts.map(|receipt| receipt.at).min();
+        let backoff = Duration::from_millis(self.plan.backoff_ms << self.runs.len().min(6));
+        let since = confirmed.filter(|_| !may_have_ended)?;
+        let mut runs = self.runs.iter();
+        runs.try_fold(since, |since, run| Some(since.max(run.ended? + backoff)))
+    }
+
+    fn may_have_failed(&self) -> bool {
+        let failures = self.runs.iter().filter(|run| run.has_failed).count();
+        failures >= self.plan.attempts || self.runs.iter().any(|run| run.act == Some(Act::Reject))
+    }
+
+    /// Checks the final descriptions.
+    pub(super) fn check_end(&self, faults: &Faults, truth: &GroundTruth) -> Result<(), String> {
+        let may_have_twin = self.may_have_twin(faults, truth);
+        for (host, answer) in &self.descriptions {
+            let (first_host, first) = &self.descriptions[0];
+            if answer != first && !may_have_twin {
+                return Err(format!(
+                    "is {first:?} on host {first_host}, but {answer:?} on host {host}"
+                ));
+            }
+            let is_right = match answer {
+                Ok(description) => self.may_end_as(description, faults, truth),
+                Err(code) => code == "unknown" && !self.has_survived(faults, truth),
+            };
+            if !is_right {
+                return Err(format!("ends as {answer:?} on host {host}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn may_end_as(&self, end: &Description, faults: &Faults, truth: &GroundTruth) -> bool {
+        let is_result = |run: &Run| Some(run.number) == end.result && run.act == Some(Act::Finish);
+        let must_be_cancelled = self.cancelled.is_some()
+            && !self.is_retry_requested
+            && !self.has_lost_store(faults, truth)
+            && !self.may_have_twin(faults, truth);
+        // Another node than the submitter's has another clock.
+        let has_one_clock = !faults.has_had_outage() && !self.is_retry_requested;
+        let has_waited = |ttl_ms| !has_one_clock || end.took_ms + 1 >= ttl_ms;
+        match end.state {
+            JobState::Waiting | JobState::Running => false,
+            JobState::Done => self.runs.iter().any(is_result),
+            JobState::Cancelled => self.is_cancel_requested,
+            JobState::Failed => !must_be_cancelled && self.may_have_failed(),
+            JobState::Expired => !must_be_cancelled && self.plan.ttl_ms.is_some_and(has_waited),
+        }
+    }
+}
