@@ -322,7 +322,9 @@ impl LocalWorkers {
                 }
             }
             Order::Claim(id, number) => {
-                if !self.adopt(from, id, number) {
+                if self.adopt(from, id, number) {
+                    self.send(from, Report::Running(id, number, None));
+                } else {
                     let outcome = self.outcomes.of(id, number).unwrap_or(Outcome::Lost);
                     self.send(from, Report::Ended(id, number, outcome));
                 }

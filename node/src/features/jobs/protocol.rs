@@ -35,7 +35,8 @@ pub(crate) enum Order {
     Queue(WorkerNumber),
     /// The scheduler has no job for the slot that it was invited to, and leaves the line.
     Pass(WorkerNumber),
-    /// The scheduler believes that this attempt runs on the node, and wants its outcome.
+    /// The scheduler believes that this attempt runs on the node, and wants its outcome. The node
+    /// answers that the attempt is running, or has ended.
     Claim(JobId, u32),
     Stop(JobId, StopReason),
     /// The outcome is stored, so the node may forget it.

@@ -53,6 +53,9 @@ pub(super) struct Scheduler {
     catching_up: CatchingUp,
     /// The running attempts of the jobs that this node owns, by the node of their worker.
     running: BTreeMap<NodeId, BTreeMap<JobId, Attempt>>,
+    /// The running attempts whose claims are not answered yet. Their nodes get no jobs meanwhile,
+    /// because those would overtake an attempt that turns out to be lost.
+    claimed: BTreeSet<(NodeId, JobId)>,
     /// The ends of backoffs. An entry may be outdated, so it names the version of the job.
     backoffs: BTreeSet<(Instant, JobId, u64)>,
     /// While the disk is full, the bytes up to which the store can reuse the room that it has.
@@ -132,6 +135,7 @@ impl Scheduler {
             repair: Repair::default(),
             catching_up: CatchingUp::new(now),
             running: BTreeMap::new(),
+            claimed: BTreeSet::new(),
             backoffs: BTreeSet::new(),
             full_disk_bytes: None,
             refused_copy: None,

@@ -20,7 +20,9 @@ impl Step<'_> {
     pub(super) fn dispatch(&mut self, congested: &BTreeSet<NodeId>) -> Result<()> {
         let is_paused = self.scheduler.is_leaving || self.scheduler.catching_up.is_waiting();
         let (mut jobs, mut bytes) = (0, 0);
-        let may_get = |node: &NodeId| !congested.contains(node);
+        let claimed = self.scheduler.claimed.iter();
+        let asked: BTreeSet<_> = claimed.map(|(node, _)| node.clone()).collect();
+        let may_get = |node: &NodeId| !congested.contains(node) && !asked.contains(node);
         while !is_paused && let Some(found) = self.scheduler.dispatcher.next_match(may_get) {
             bytes += self.offer(found)?;
             jobs += 1;
@@ -116,6 +118,7 @@ impl Step<'_> {
         let running = self.scheduler.running.get_mut(node);
         if let Some(attempt) = running.and_then(|running| running.get_mut(&id)) {
             attempt.progress = progress.as_deref().map(shorten);
+            self.scheduler.claimed.remove(&(node.clone(), id));
             return Ok(());
         }
         let Some(old) = self.tables.row(id)? else {
@@ -255,11 +258,16 @@ impl Step<'_> {
         let running = self.scheduler.running.get_mut(node).into_iter().flatten();
         let claims = running.map(|(id, attempt)| {
             attempt.worker = None;
-            Order::Claim(*id, attempt.number)
+            (*id, attempt.number)
         });
-        for claim in claims.collect::<Vec<_>>() {
-            self.send(node, claim);
+        for (id, number) in claims.collect::<Vec<_>>() {
+            self.claim(node, id, number);
         }
+    }
+
+    fn claim(&mut self, node: &NodeId, id: JobId, number: u32) {
+        self.scheduler.claimed.insert((node.clone(), id));
+        self.send(node, Order::Claim(id, number));
     }
 
     /// Follows a running job, and claims its attempt if this node has not begun it just now.
@@ -271,7 +279,7 @@ impl Step<'_> {
         let running = self.scheduler.running.entry(node.clone()).or_default();
         let attempt = running.entry(id).or_default();
         if std::mem::replace(&mut attempt.number, status.attempt) != status.attempt {
-            self.send(node, Order::Claim(id, status.attempt));
+            self.claim(node, id, status.attempt);
         }
     }
 
@@ -296,6 +304,7 @@ impl Step<'_> {
         if running.get(node).is_some_and(BTreeMap::is_empty) {
             running.remove(node);
         }
+        self.scheduler.claimed.remove(&(node.clone(), id));
         if let Some(worker) = attempt.worker {
             self.scheduler.dispatcher.free_slot(node, worker);
         }
