@@ -6,8 +6,8 @@ use tidings_identity::NodeId;
 
 use super::Step;
 use crate::features::jobs::id::JobId;
-use crate::features::jobs::info::JobState;
-use crate::features::jobs::protocol::{Answer, Found, JobMessage, Query};
+use crate::features::jobs::info::{JobState, StopReason};
+use crate::features::jobs::protocol::{Answer, Found, JobMessage, Order, Query};
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
 
@@ -82,6 +82,10 @@ impl Step<'_> {
         }
         if new != old {
             new = self.decide(Some(&old), new)?;
+            // The owner, which would stop the worker, may never come back.
+            if let Some(node) = old.record.status.running_on().filter(|_| !old.is_owned) {
+                self.send(node, Order::Stop(id, StopReason::Cancelled));
+            }
         }
         self.describe(Some(new))
     }
