@@ -75,10 +75,11 @@ impl Service {
         let mut engine = Engine::new(&self.router, self.disk.clone(), &self.config, self.hold);
         let mut starts = BTreeMap::new();
         let mut batch: Vec<Queued> = Vec::new();
-        let mut last_step = (Instant::now(), self.clock.unix());
+        let mut last_began = (Instant::now(), self.clock.unix());
         loop {
             let moment = self.moment();
-            let asleep = (moment.now - last_step.0).max(moment.unix.saturating_sub(last_step.1));
+            let asleep = (moment.now - last_began.0).max(moment.unix.saturating_sub(last_began.1));
+            last_began = (moment.now, moment.unix);
             let resumed = (asleep > self.hold.max(8 * TICK)).then_some(Input::Resumed);
             let mut room = Vec::new();
             let mut step_inputs = Vec::from_iter(resumed);
@@ -100,19 +101,19 @@ impl Service {
             };
             drop(room);
             engine = stepped;
-            last_step = (Instant::now(), self.clock.unix());
+            let now = Instant::now();
             let (wake_at, is_replicated) = (effects.wake_at, effects.is_replicated);
             self.perform(effects, &starts);
 
             let is_done =
                 || is_replicated && inputs.is_empty() && !self.router.has_unsettled_outcomes();
             let tick = match self.close_by.get() {
-                Some(by) if *by <= last_step.0 || is_done() => break,
-                Some(_) => last_step.0 + LEAVING_TICK,
-                None => last_step.0 + TICK,
+                Some(by) if *by <= now || is_done() => break,
+                Some(_) => now + LEAVING_TICK,
+                None => now + TICK,
             };
             let inputs_max = if self.disk.is_some() { 1_024 } else { 64 };
-            if wake_at.is_some_and(|at| at <= last_step.0) && inputs.is_empty() {
+            if wake_at.is_some_and(|at| at <= now) && inputs.is_empty() {
                 tokio::task::yield_now().await;
                 continue;
             }
