@@ -8,7 +8,7 @@ use tidings_membership::{AgentName, Pattern, Scope, Topic};
 
 use super::id::JobId;
 use super::info::{JobCounts, JobReceipt, JobState, StopReason};
-use super::record::{Content, Record, Spec, Task};
+use super::record::{Commit, Content, Record, Spec, Task};
 
 /// A message on a channel.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -101,8 +101,9 @@ pub(crate) enum Replication {
     Hello(Option<Greeting>),
     /// The receiver was gone for so long that others may have taken over its jobs.
     WasGone,
-    /// The receiver's store is older than it once was, for example because it is from a backup.
-    Outdated,
+    /// Answers a greeting with the last commit of the receiver's store that the sender has heard of.
+    /// A store that lacks this commit is outdated, for example because it is from a backup.
+    Knows(Commit),
     /// Asks for [`CaughtUp`](Self::CaughtUp).
     CatchUp,
     /// The sender has sent every change that the receiver has missed.
@@ -118,7 +119,6 @@ pub(crate) enum Replication {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Greeting {
     pub(super) store: u64,
-    pub(super) commits: u64,
     pub(super) is_on_disk: bool,
     pub(super) takes_copies: bool,
 }
@@ -128,8 +128,8 @@ pub(crate) struct JobCopy {
     pub(super) record: Record,
     /// Left out if the receiver has it already.
     pub(super) content: Option<Content>,
-    /// The commits of the sender's store so far.
-    pub(super) commits: u64,
+    /// The commit with which the sender has stored the record, or a later one.
+    pub(super) commit: Commit,
 }
 
 /// The answer to a [`JobCopy`].

@@ -82,6 +82,14 @@ pub(super) struct Holder {
     pub(super) is_on_disk: bool,
 }
 
+/// A commit of a store. A store from a backup uses numbers again, but with another opening.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Commit {
+    pub(super) number: u64,
+    /// A random number that the store draws whenever it is opened.
+    pub(super) opening: u32,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct WorkerName {
     pub(super) node: NodeId,

@@ -56,6 +56,7 @@ impl Store {
         if summary.node != *node {
             summary.become_another(node);
         }
+        summary.record_opening();
         let mut store = Self {
             transaction: Some(transaction),
             database,

@@ -34,7 +34,6 @@ impl Step<'_> {
     pub(super) fn greet_peers(&mut self) {
         let greeting = Greeting {
             store: self.me.store,
-            commits: self.tables.summary.commits,
             is_on_disk: self.me.is_on_disk,
             takes_copies: self.takes_copies(),
         };
@@ -59,15 +58,13 @@ impl Step<'_> {
                 peer.set_store(greeting, self.now);
                 let holder = peer.holder(node);
                 let shared = holder.and_then(|holder| self.tables.summary.holders.get(&holder));
-                if greeting
-                    .zip(shared)
-                    .is_some_and(|(now, then)| now.commits < then.commits)
-                {
-                    self.send(node, Replication::Outdated);
+                if let Some(commit) = shared.and_then(|shared| shared.commit) {
+                    self.send(node, Replication::Knows(commit));
                 }
                 self.scheduler.intake.check_all_receipts();
             }
-            (Replication::Outdated, _) => {
+            (Replication::Knows(commit), _) if self.tables.summary.has_made(commit) => {}
+            (Replication::Knows(_), _) => {
                 warn!(peer = %node, "the store of jobs is older than a peer knows it; repairing it");
                 self.tables.summary.become_another(&self.me.node);
                 self.must_commit = true;
@@ -82,10 +79,10 @@ impl Step<'_> {
                 self.confirm_copy(&holder, id, copied)?
             }
             (Replication::Copy(copy), Some(holder)) => {
-                let (id, commits) = (copy.record.id, copy.commits);
+                let (id, commit) = (copy.record.id, copy.commit);
                 let copied = self.store_copy(&holder, *copy)?;
                 if let Some(shared) = self.tables.summary.holders.get_mut(&holder) {
-                    shared.commits = commits;
+                    shared.commit = shared.commit.max(Some(commit));
                 }
                 self.send(node, Replication::Copied(id, copied));
             }

@@ -98,7 +98,7 @@ impl Step<'_> {
         let copy = JobCopy {
             record,
             content,
-            commits: self.tables.summary.commits,
+            commit: self.tables.summary.commit(self.must_commit),
         };
         self.send(node, Replication::Copy(Box::new(copy)));
         Ok(())

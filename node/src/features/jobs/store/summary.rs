@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use tidings_identity::NodeId;
 
 use crate::features::jobs::info::JobCounts;
-use crate::features::jobs::record::{Holder, Record};
+use crate::features::jobs::record::{Commit, Holder, Record};
 
 /// A record, with the facts about it that concern only this store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +26,9 @@ pub(crate) struct Row {
 pub(crate) struct Summary {
     pub(crate) node: NodeId,
     pub(crate) store: u64,
-    pub(crate) commits: u64,
+    pub(super) commits: u64,
+    /// The first commit of each of the last [`OPENINGS_MAX`] openings, the latest first.
+    openings: Vec<Commit>,
     /// The [order](crate::features::jobs::record::Status::order) of the last submission.
     pub(crate) last_order: u64,
     /// Whether some jobs may have fewer copies than they should.
@@ -53,8 +55,8 @@ pub(crate) struct Shared {
     jobs: u64,
     /// Those of them that this node owns, and that have not ended.
     pub(crate) open_and_owned: u64,
-    /// The commits that the holder's store had when it last sent a copy.
-    pub(crate) commits: u64,
+    /// The latest commit of the holder's store that came with a copy.
+    pub(crate) commit: Option<Commit>,
 }
 
 impl Row {
@@ -80,6 +82,7 @@ impl Summary {
             node: node.clone(),
             store: rand::random(),
             commits: 0,
+            openings: Vec::new(),
             last_order: 0,
             lacks_copies: false,
             owned: JobCounts::default(),
@@ -95,6 +98,30 @@ impl Summary {
     pub(crate) fn become_another(&mut self, node: &NodeId) {
         self.node = node.clone();
         self.store = rand::random();
+    }
+
+    pub(super) fn record_opening(&mut self) {
+        let first = Commit {
+            number: self.commits + 1,
+            opening: rand::random(),
+        };
+        self.openings.insert(0, first);
+        self.openings.truncate(OPENINGS_MAX);
+    }
+
+    /// Returns the last commit, or the one that is about to follow it.
+    pub(crate) fn commit(&self, is_next: bool) -> Commit {
+        Commit {
+            number: self.commits + u64::from(is_next),
+            opening: self.openings.first().map_or(0, |first| first.opening),
+        }
+    }
+
+    /// Whether the store has made this commit. It trusts those from before the openings that it knows.
+    pub(crate) fn has_made(&self, commit: Commit) -> bool {
+        let mut openings = self.openings.iter();
+        let first = openings.find(|first| first.number <= commit.number);
+        commit.number <= self.commits && first.is_none_or(|first| first.opening == commit.opening)
     }
 
     /// Adds a row to the totals if `sign` is 1, and subtracts it if it is -1.
@@ -134,3 +161,5 @@ impl Load {
 fn add(total: &mut u64, change: i64) {
     *total = total.saturating_add_signed(change);
 }
+
+const OPENINGS_MAX: usize = 16;
