@@ -421,8 +421,11 @@ impl End {
             return true;
         };
         self.channel.flush(|header, part| {
-            self.is_lane_full &= peer.progress(PUBLISHER).has_frames;
-            if self.is_lane_full || peer.free_bytes(PUBLISHER) < 2 * FRAME_BYTES {
+            let has_frames = peer.progress(PUBLISHER).has_frames;
+            self.is_lane_full &= has_frames;
+            // The smallest lane that the settings allow has room for one frame, but not for two.
+            let needed = FRAME_BYTES + if has_frames { FRAME_BYTES } else { 64 };
+            if self.is_lane_full || peer.free_bytes(PUBLISHER) < needed {
                 return false;
             }
             let sent = peer.send(PUBLISHER, &Frame::new(header, Bytes::copy_from_slice(part)));
