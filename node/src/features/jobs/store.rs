@@ -38,7 +38,7 @@ impl Store {
         let database = match disk {
             Some(disk) => builder
                 .set_cache_size(CACHE_BYTES)
-                .create_with_backend(Backend(disk.open(FILE)?))?,
+                .create_with_backend(Backend::open(disk, FILE)?)?,
             None => builder
                 .set_cache_size(CACHE_BYTES / 4)
                 .create_with_backend(InMemoryBackend::new())?,

@@ -106,7 +106,27 @@ fn io_error(error: BackendError) -> io::Error {
 
 /// A [`DiskFile`] in the form that redb needs.
 #[derive(Debug)]
-pub(super) struct Backend(pub(super) Box<dyn DiskFile>);
+pub(super) struct Backend(Box<dyn DiskFile>);
+
+impl Backend {
+    /// Opens the file of a database, and empties it if a crash or a full disk has interrupted its
+    /// creation. redb writes its magic number last, and refuses a file that lacks it.
+    pub(super) fn open(disk: &dyn Disk, name: &str) -> io::Result<Self> {
+        let file = disk.open(name)?;
+        let size = file.size()?;
+        if (HEADER_BYTES as u64..=NEW_FILE_BYTES_MAX).contains(&size) {
+            let mut bytes = vec![0; size as usize];
+            file.read(0, &mut bytes[..MAGIC_BYTES])?;
+            if bytes[..MAGIC_BYTES] == [0; MAGIC_BYTES] {
+                file.read(0, &mut bytes)?;
+                if bytes[HEADER_BYTES..].iter().all(|byte| *byte == 0) {
+                    file.resize(0)?;
+                }
+            }
+        }
+        Ok(Self(file))
+    }
+}
 
 impl StorageBackend for Backend {
     fn len(&self) -> Result<u64, BackendError> {
@@ -151,5 +171,10 @@ pub(crate) fn free_reserve(disk: &dyn Disk) -> io::Result<()> {
     disk.open(RESERVE_FILE)?.resize(0)
 }
 
+const MAGIC_BYTES: usize = 9;
+/// The first page of a database, which has no jobs.
+const HEADER_BYTES: usize = 4_096;
+/// redb creates a file of about 1 MiB.
+const NEW_FILE_BYTES_MAX: u64 = 4 << 20;
 const RESERVE_FILE: &str = "jobs.reserve";
 const RESERVE_BYTES: usize = 1 << 20;
