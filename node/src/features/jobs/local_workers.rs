@@ -334,7 +334,7 @@ impl LocalWorkers {
                     self.stop(ticket, reason, Outcome::Lost, now);
                 }
             }
-            Order::Settled(id) => self.outcomes.forget(id),
+            Order::Settled(id, number) => self.outcomes.settle(id, number),
         }
     }
 

@@ -39,8 +39,8 @@ pub(crate) enum Order {
     /// answers that the attempt is running, or has ended.
     Claim(JobId, u32),
     Stop(JobId, StopReason),
-    /// The outcome is stored, so the node may forget it.
-    Settled(JobId),
+    /// The outcome of this attempt is stored, so the node may forget it.
+    Settled(JobId, u32),
 }
 
 /// A job for a worker.
@@ -109,7 +109,8 @@ pub(crate) enum Replication {
     /// The sender has sent every change that the receiver has missed.
     CaughtUp,
     Copy(Box<JobCopy>),
-    Copied(JobId, Copied),
+    /// Answers a copy, and names the commit that has stored it.
+    Copied(JobId, Copied, Commit),
     /// Asks whether a job with this key exists.
     Seek(JobId),
     Sought(JobId, Option<JobReceipt>),

@@ -44,7 +44,13 @@ impl Outcomes {
         self.forget_old(since);
     }
 
-    pub(super) fn forget(&mut self, id: JobId) {
+    pub(super) fn settle(&mut self, id: JobId, attempt: u32) {
+        if self.of(id, attempt).is_some() {
+            self.forget(id);
+        }
+    }
+
+    fn forget(&mut self, id: JobId) {
         if let Some(retained) = self.by_job.remove(&id) {
             self.by_age.remove(&(retained.since, id));
             self.bytes -= retained.bytes();

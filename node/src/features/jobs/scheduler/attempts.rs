@@ -100,7 +100,7 @@ impl Step<'_> {
                     outcome => self.end_attempt(node, id, number, outcome)?,
                 }
                 if is_retained {
-                    self.send(node, Order::Settled(id));
+                    self.send(node, Order::Settled(id, number));
                 }
             }
         }

@@ -6,7 +6,7 @@ use tracing::warn;
 use super::Step;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::protocol::{Copied, Greeting, JobCopy, Replication};
-use crate::features::jobs::record::{Content, HOLDERS_MAX, Holder, Record};
+use crate::features::jobs::record::{Commit, Content, HOLDERS_MAX, Holder, Record};
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
 
@@ -75,21 +75,27 @@ impl Step<'_> {
             (Replication::CaughtUp, _) => self.scheduler.catching_up.finish(node),
             (Replication::Seek(id), _) => self.answer_seeker(node, id)?,
             (Replication::Sought(id, found), _) => self.scheduler.intake.sought(node, id, found),
-            (Replication::Copied(id, copied), Some(holder)) => {
-                self.confirm_copy(&holder, id, copied)?
+            (Replication::Copied(id, copied, commit), Some(holder)) => {
+                self.record_commit(&holder, commit);
+                self.confirm_copy(&holder, id, copied)?;
             }
             (Replication::Copy(copy), Some(holder)) => {
-                let (id, commit) = (copy.record.id, copy.commit);
+                let (id, their_commit) = (copy.record.id, copy.commit);
                 let copied = self.store_copy(&holder, *copy)?;
-                if let Some(shared) = self.tables.summary.holders.get_mut(&holder) {
-                    shared.commit = shared.commit.max(Some(commit));
-                }
-                self.send(node, Replication::Copied(id, copied));
+                self.record_commit(&holder, their_commit);
+                let commit = self.tables.summary.commit(self.must_commit);
+                self.send(node, Replication::Copied(id, copied, commit));
             }
             // A node greets before it sends these.
             (Replication::Copy(_) | Replication::Copied(..), None) => {}
         }
         Ok(())
+    }
+
+    fn record_commit(&mut self, holder: &Holder, commit: Commit) {
+        if let Some(shared) = self.tables.summary.holders.get_mut(holder) {
+            shared.commit = shared.commit.max(Some(commit));
+        }
     }
 
     fn store_copy(&mut self, from: &Holder, copy: JobCopy) -> Result<Copied> {

@@ -55,7 +55,7 @@ pub(crate) struct Shared {
     jobs: u64,
     /// Those of them that this node owns, and that have not ended.
     pub(crate) open_and_owned: u64,
-    /// The latest commit of the holder's store that came with a copy.
+    /// The latest commit of the holder's store that this node has heard of.
     pub(crate) commit: Option<Commit>,
 }
 
