@@ -120,6 +120,15 @@ pub(super) struct Seal {
     pub(super) signed_s: u64,
     pub(super) scheme: u16,
     pub(super) signature: Bytes,
+    /// The hashes of the tasks that share the signature, including this one.
+    pub(super) hashes: Bytes,
+}
+
+impl Seal {
+    /// Whether it is no larger than an honest one. The limits of a store do not count its bytes.
+    pub(super) fn is_bounded(&self) -> bool {
+        self.chain.len() <= 32 << 10 && self.signature.len() + self.hashes.len() <= 2 << 10
+    }
 }
 
 impl Spec {

@@ -66,6 +66,8 @@ pub(super) struct Scheduler {
     is_leaving: bool,
     /// When to commit changes that nobody waits for.
     commit_by: Option<Instant>,
+    /// When to look for jobs that have become quiet.
+    settle_at: Instant,
 }
 
 /// Something that has happened since the last step.
@@ -142,6 +144,7 @@ impl Scheduler {
             is_loaded: false,
             is_leaving: false,
             commit_by: None,
+            settle_at: now,
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use ring::digest::{SHA256, digest};
+use ring::digest::{Context, SHA256};
 use tidings_identity::{NodeId, Signature, VerifiedCertificate};
 use tidings_membership::Credentials;
 
@@ -29,15 +29,27 @@ impl Sealer {
         *self.checked.lock() = None;
     }
 
-    pub(super) fn sign(&self, id: JobId, spec: &Spec, task: &Task) -> Option<Seal> {
+    /// Seals tasks. Several share a signature, which takes longer than everything else about a job.
+    pub(super) fn sign(&self, tasks: &mut [(JobId, &Spec, &mut Task)]) {
+        for group in tasks.chunks_mut(GROUP_MAX) {
+            let hashes = group.iter().map(|(id, spec, task)| hash(*id, spec, task));
+            let seal = self.seal(hashes.collect::<Vec<_>>().concat().into());
+            for (_, _, task) in group {
+                task.seal = seal.clone();
+            }
+        }
+    }
+
+    fn seal(&self, hashes: Bytes) -> Option<Seal> {
         let credentials = self.credentials.lock().clone()?;
-        let signature = credentials.signer.sign(&statement(id, spec, task)).ok()?;
+        let signature = credentials.signer.sign(&statement(&hashes)).ok()?;
         let chain = credentials.signer.chain().iter().map(AsRef::as_ref);
         Some(Seal {
-            chain: encode(&chain.collect::<Vec<&[u8]>>()),
+            chain: encode(&chain.map(Bytes::copy_from_slice).collect::<Vec<_>>()),
             signed_s: (credentials.unix_time)().as_secs(),
             scheme: signature.scheme,
             signature: signature.bytes.into(),
+            hashes,
         })
     }
 
@@ -62,7 +74,8 @@ impl Sealer {
         Some(
             spec.is_from(node)
                 && !credentials.revocations.is_revoked(node, issued)
-                && certificate.has_signed(&statement(id, spec, task), &signature),
+                && seal.hashes.as_chunks().0.contains(&hash(id, spec, task))
+                && certificate.has_signed(&statement(&seal.hashes), &signature),
         )
     }
 
@@ -83,12 +96,25 @@ impl Sealer {
     }
 }
 
-/// Returns the bytes that are signed. Their first word keeps them apart from everything else that a
+/// Returns the bytes that are signed. Their first words keep them apart from everything else that a
 /// node signs.
-fn statement(id: JobId, spec: &Spec, task: &Task) -> Bytes {
-    let payload = digest(&SHA256, &task.payload);
-    encode(&("tidings job", id, spec, &task.headers, payload.as_ref()))
+fn statement(hashes: &[u8]) -> Vec<u8> {
+    [b"tidings jobs", hashes].concat()
 }
+
+fn hash(id: JobId, spec: &Spec, task: &Task) -> [u8; 32] {
+    let mut hash = Context::new(&SHA256);
+    hash.update(&encode(&(id, spec, &task.headers)));
+    hash.update(&task.payload);
+    *hash
+        .finish()
+        .as_ref()
+        .first_chunk()
+        .expect("the hash has 32 bytes")
+}
+
+/// Each further task in a group makes every seal 32 bytes longer.
+const GROUP_MAX: usize = 8;
 
 #[cfg(test)]
 mod tests {
@@ -139,8 +165,11 @@ mod tests {
             others.verify(from, id, &mut spec, &task);
             spec.sender()
         };
-        let seal = origins.sign(id, &spec, &task("pay 1", None));
-        let forged = others.sign(id, &spec, &task("pay 1", None));
+        let [seal, forged] = [&origins, &others].map(|sealer| {
+            let [mut neighbour, mut signed] = [task("pay 9", None), task("pay 1", None)];
+            sealer.sign(&mut [(JobId(2), &spec, &mut neighbour), (id, &spec, &mut signed)]);
+            signed.seal
+        });
 
         assert_eq!(
             sender_of(&origin, id, task("pay 1", None)),

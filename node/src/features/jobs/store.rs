@@ -7,7 +7,9 @@
 pub(crate) mod disk;
 pub(super) mod error;
 mod keys;
+mod recent;
 mod search;
+mod settling;
 pub(super) mod summary;
 pub(super) mod tables;
 
@@ -17,6 +19,7 @@ use tidings_identity::NodeId;
 
 use self::disk::{Backend, Disk};
 use self::error::{Result, StoreError};
+use self::recent::Recent;
 use self::summary::Summary;
 use self::tables::Tables;
 use crate::core::questions::{decode, encode};
@@ -27,6 +30,7 @@ pub(super) struct Store {
     transaction: Option<WriteTransaction>,
     database: Database,
     pub(super) summary: Summary,
+    recent: Recent,
     pub(super) is_on_disk: bool,
 }
 
@@ -61,8 +65,10 @@ impl Store {
             transaction: Some(transaction),
             database,
             summary,
+            recent: Recent::default(),
             is_on_disk: disk.is_some(),
         };
+        store.tables()?.load_recent()?;
         store.commit()?;
         Ok(store)
     }
@@ -70,7 +76,7 @@ impl Store {
     /// Opens the tables. The caller must [close](Tables::close) them before it commits.
     pub(super) fn tables(&mut self) -> Result<Tables<'_>> {
         let transaction = self.transaction.as_ref().ok_or(StoreError::Damaged)?;
-        Tables::open(transaction, &mut self.summary)
+        Tables::open(transaction, &mut self.summary, &mut self.recent)
     }
 
     /// Returns once the disk has all changes.

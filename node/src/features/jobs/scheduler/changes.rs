@@ -71,7 +71,7 @@ impl Step<'_> {
                 .dispatcher
                 .set_first(&scope, &topic, Some(place));
         }
-        for id in self.tables.due(Timer::Start, u64::MAX, usize::MAX)? {
+        for id in self.tables.with_timer(Timer::Start, usize::MAX)? {
             self.follow(&self.tables.indexed_row(id)?);
         }
         Ok(())

@@ -24,7 +24,7 @@ impl Step<'_> {
         while self
             .exceeded_limit(self.tables.summary.all, 1, bytes)
             .is_some()
-            && let [id] = self.tables.due(Timer::Purge, u64::MAX, 1)?[..]
+            && let [id] = self.tables.with_timer(Timer::Purge, 1)?[..]
         {
             self.write(Some(&self.tables.indexed_row(id)?), None)?;
             self.stats.evicted += 1;

@@ -11,7 +11,7 @@ use super::Step;
 use super::state::outbox::{Outbox, Sent};
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
-use crate::features::jobs::protocol::{Copied, JobCopy, Replication};
+use crate::features::jobs::protocol::{Copied, JobCopy, JobMessage, Replication};
 use crate::features::jobs::record::{Content, Holder};
 use crate::features::jobs::store::error::Result;
 
@@ -44,6 +44,7 @@ impl Step<'_> {
             while let Some(id) = self.next_to_send(&node, store)? {
                 self.send_copy(&node, store, id)?;
             }
+            self.seal_copies(&node);
         }
         let mut peers = self.scheduler.peers.connected();
         self.effects.is_replicated = peers.all(|(_, peer)| peer.outbox.sent.is_empty());
@@ -80,12 +81,7 @@ impl Step<'_> {
         };
         let record = self.tables.indexed_row(id)?.record;
         let has_content = lacks_content || record.status.state == JobState::Done;
-        let mut content = has_content.then(|| self.tables.content(id)).transpose()?;
-        if let Some(Content::Task(task)) = &mut content
-            && record.spec.is_from(&self.me.node)
-        {
-            task.seal = self.sealer.sign(id, &record.spec, task);
-        }
+        let content = has_content.then(|| self.tables.content(id)).transpose()?;
         let sent = Sent {
             bytes: content.as_ref().map_or(0, Content::bytes) + COPY_BYTES,
             has_content,
@@ -102,6 +98,26 @@ impl Step<'_> {
         };
         self.send(node, Replication::Copy(Box::new(copy)));
         Ok(())
+    }
+
+    /// Signs the tasks that were submitted on this node, among the copies of this step for a peer.
+    fn seal_copies(&mut self, node: &NodeId) {
+        let messages = self.effects.messages.get_mut(node).into_iter().flatten();
+        let tasks = messages.filter_map(|message| {
+            let JobMessage::Replication(Replication::Copy(copy)) = message else {
+                return None;
+            };
+            let JobCopy {
+                record, content, ..
+            } = &mut **copy;
+            match content {
+                Some(Content::Task(task)) if record.spec.is_from(&self.me.node) => {
+                    Some((record.id, &record.spec, task))
+                }
+                _ => None,
+            }
+        });
+        self.sealer.sign(&mut tasks.collect::<Vec<_>>());
     }
 
     /// Handles a holder's answer to a copy.

@@ -1,5 +1,7 @@
 //! Ends backoffs, lets jobs expire, and forgets those that have ended long enough ago.
 
+use std::time::Duration;
+
 use super::{BATCH_MAX, Step};
 use crate::features::jobs::config::DAY_MS;
 use crate::features::jobs::info::JobState;
@@ -9,6 +11,11 @@ use crate::features::jobs::store::tables::Timer;
 
 impl Step<'_> {
     pub(super) fn fire_timers(&mut self) -> Result<()> {
+        if self.scheduler.settle_at <= self.now {
+            self.scheduler.settle_at = self.now + QUIET;
+            // Committing now keeps these pages out of the next job's sync.
+            self.must_commit |= self.tables.settle_quiet()?;
+        }
         self.end_backoffs()?;
         self.scheduler.dispatcher.review_permissions(self.now);
         self.answer_patient_waiters()?;
@@ -96,3 +103,6 @@ impl Step<'_> {
         self.write(Some(old), Some(&new))
     }
 }
+
+/// A job that has not changed for this long enters the indexes of the store, and so its timer can fire.
+const QUIET: Duration = Duration::from_millis(200);

@@ -60,6 +60,11 @@ pub(super) fn queue(record: &Record) -> Vec<u8> {
     key
 }
 
+/// The key in the queue, if the job belongs there.
+pub(super) fn queued(row: &Row) -> Option<Vec<u8>> {
+    row.is_queued().then(|| queue(&row.record))
+}
+
 /// The key of a topic's counts: scope, topic and owner.
 pub(super) fn counts(record: &Record) -> Vec<u8> {
     let mut key = topic(&record.spec.scope, &record.spec.topic);

@@ -15,7 +15,8 @@ use crate::features::jobs::protocol::{Listing, PAGE_MAX, TopicRow};
 
 impl Tables<'_> {
     /// Returns a page of jobs, and the last key that it has looked at unless there are no more.
-    pub(crate) fn list(&self, listing: &Listing) -> Result<(Vec<Row>, Option<Vec<u8>>)> {
+    pub(crate) fn list(&mut self, listing: &Listing) -> Result<(Vec<Row>, Option<Vec<u8>>)> {
+        self.settle_all_but(0)?;
         let pattern = listing.pattern.as_ref();
         let mut rows = Vec::new();
         let mut steps = 0;
@@ -60,6 +61,7 @@ impl Tables<'_> {
         scope: &Scope,
         pattern: Option<&Pattern>,
     ) -> Result<(Vec<TopicRow>, Option<Topic>)> {
+        self.settle_all_but(0)?;
         self.write_counts()?;
         let prefix = keys::matching(scope, pattern);
         let mut rows = Vec::new();

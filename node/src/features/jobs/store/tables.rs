@@ -4,36 +4,40 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use redb::{Key, ReadableTable, Table, TableDefinition, WriteTransaction};
+use redb::{ReadableTable, Table, TableDefinition, WriteTransaction};
 use serde::de::DeserializeOwned;
 use tidings_membership::{Scope, Topic};
 
 use super::error::{Result, StoreError};
 use super::keys;
 pub(crate) use super::keys::{Place, Timer};
+use super::recent::{CONTENT_BYTES_MAX, Recent};
 use super::summary::{Row, Summary};
 use crate::core::questions::{decode, encode};
 use crate::features::jobs::id::{JobId, fingerprint};
 use crate::features::jobs::info::{JobCounts, JobState};
-use crate::features::jobs::record::Content;
+use crate::features::jobs::record::{Content, Seal};
 
 type Blob = &'static [u8];
 
-/// The tables of a store. Values are encoded with `postcard`.
+/// The tables of a store. Values are encoded with `postcard`. A recent job is in none of the indexes,
+/// and takes precedence over its row and its content.
 pub(crate) struct Tables<'a> {
+    pub(super) recent: &'a mut Recent,
+    pub(super) recent_jobs: Table<'a, u128, Blob>,
     /// The [`Row`] of each job.
-    rows: Table<'a, u128, Blob>,
+    pub(super) rows: Table<'a, u128, Blob>,
     /// The [`Content`] of each job, apart from its row, which changes more often.
-    contents: Table<'a, u128, Blob>,
+    pub(super) contents: Table<'a, u128, Blob>,
     /// The certificates in seals, by fingerprint. Many tasks share them.
     chains: Table<'a, u128, Blob>,
     /// All jobs, in the order of lists.
     pub(super) list: Table<'a, Blob, ()>,
     /// The jobs that may go to a worker now.
-    queue: Table<'a, Blob, ()>,
-    timers: Table<'a, (u8, u64, u128), ()>,
+    pub(super) queue: Table<'a, Blob, ()>,
+    pub(super) timers: Table<'a, (u8, u64, u128), ()>,
     /// The jobs whose record another store has not confirmed, and whether it lacks their content.
-    outbox: Table<'a, (u64, u128), bool>,
+    pub(super) outbox: Table<'a, (u64, u128), bool>,
     /// The [`JobCounts`] of each topic and owner.
     pub(super) counts: Table<'a, Blob, Blob>,
     /// The changes of `counts` that are not written yet.
@@ -45,8 +49,11 @@ impl<'a> Tables<'a> {
     pub(super) fn open(
         transaction: &'a WriteTransaction,
         summary: &'a mut Summary,
+        recent: &'a mut Recent,
     ) -> Result<Self> {
         Ok(Self {
+            recent,
+            recent_jobs: transaction.open_table(TableDefinition::new("recent"))?,
             rows: transaction.open_table(TableDefinition::new("rows"))?,
             contents: transaction.open_table(TableDefinition::new("contents"))?,
             chains: transaction.open_table(TableDefinition::new("chains"))?,
@@ -61,6 +68,7 @@ impl<'a> Tables<'a> {
     }
 
     pub(crate) fn close(mut self) -> Result<()> {
+        self.write_recent()?;
         self.write_counts()?;
         for (chain, _) in self.summary.chains.extract_if(.., |_, tasks| *tasks == 0) {
             self.chains.remove(chain)?;
@@ -69,6 +77,9 @@ impl<'a> Tables<'a> {
     }
 
     pub(crate) fn row(&self, id: JobId) -> Result<Option<Row>> {
+        if let Some(job) = self.recent.jobs.get(&id) {
+            return Ok(job.row.clone());
+        }
         self.rows
             .get(id.0)?
             .map(|row| read(row.value()))
@@ -81,15 +92,23 @@ impl<'a> Tables<'a> {
     }
 
     /// Returns up to `count` rows with greater ids than `after`.
-    pub(crate) fn rows_after(&self, after: Option<JobId>, count: usize) -> Result<Vec<Row>> {
+    pub(crate) fn rows_after(&mut self, after: Option<JobId>, count: usize) -> Result<Vec<Row>> {
+        self.settle_all_but(0)?;
         let start = after.map_or(Bound::Unbounded, |id| Bound::Excluded(id.0));
         let rows = self.rows.range((start, Bound::Unbounded))?.take(count);
         rows.map(|entry| read(entry?.1.value())).collect()
     }
 
     pub(crate) fn content(&self, id: JobId) -> Result<Content> {
-        let stored = self.contents.get(id.0)?.ok_or(StoreError::Damaged)?;
-        let mut content = read(stored.value())?;
+        let mut content = match self
+            .recent
+            .jobs
+            .get(&id)
+            .and_then(|job| job.content.clone())
+        {
+            Some(content) => content,
+            None => read(self.contents.get(id.0)?.ok_or(StoreError::Damaged)?.value())?,
+        };
         if let Content::Task(task) = &mut content
             && let Some(seal) = &mut task.seal
         {
@@ -105,7 +124,7 @@ impl<'a> Tables<'a> {
         row.chain = None;
         if let Content::Task(task) = &mut content {
             let chains = &self.summary.chains;
-            let seal = task.seal.take();
+            let seal = task.seal.take().filter(Seal::is_bounded);
             let seal = seal.map(|seal| (fingerprint(&seal.chain), seal));
             let has_room = |chain| chains.len() < CHAINS_MAX || chains.contains_key(&chain);
             if let Some((chain, mut seal)) = seal.filter(|(chain, _)| has_room(*chain)) {
@@ -117,32 +136,42 @@ impl<'a> Tables<'a> {
                 task.seal = Some(seal);
             }
         }
-        self.contents.insert(row.record.id.0, &*encode(&content))?;
+        let id = row.record.id;
+        if content.bytes() <= CONTENT_BYTES_MAX {
+            self.change(id)?.content = Some(content);
+        } else {
+            self.change(id)?.content = None;
+            self.contents.insert(id.0, &*encode(&content))?;
+        }
         Ok(())
     }
 
     /// Replaces the row `old` of a job with `new`. Without `new` it forgets the job.
     pub(crate) fn write(&mut self, old: Option<&Row>, new: Option<&Row>) -> Result<()> {
-        match (old, new) {
-            (_, Some(row)) => drop(self.rows.insert(row.record.id.0, &*encode(row))?),
-            (Some(row), None) => {
-                self.rows.remove(row.record.id.0)?;
-                self.contents.remove(row.record.id.0)?;
-            }
-            (None, None) => {}
-        }
         // Adding first keeps the totals that both rows are part of.
-        for (row, sign) in new.map(|row| (row, 1)).into_iter().chain(old.zip(Some(-1))) {
+        for (row, sign) in new.zip(Some(1)).into_iter().chain(old.zip(Some(-1))) {
             self.summary.count(row, sign);
-            let key = (keys::counts(&row.record), row.record.status.state);
-            *self.count_changes.entry(key).or_default() += sign;
         }
-        let [old_key, new_key] = [old, new].map(|row| row.map(|row| row.record.list_key()));
-        move_key(&mut self.list, old_key.as_deref(), new_key.as_deref())?;
-        let queued = [old, new].map(|row| row.filter(|row| row.is_queued()));
-        let [old_key, new_key] = queued.map(|row| row.map(|row| keys::queue(&row.record)));
-        move_key(&mut self.queue, old_key.as_deref(), new_key.as_deref())?;
-        move_key(&mut self.timers, old.map(keys::timer), new.map(keys::timer))
+        if let Some(new) = new {
+            self.change(new.record.id)?.row = Some(new.clone());
+            if let Some(key) = old.and_then(keys::queued) {
+                self.recent.queue.remove(&key);
+            }
+            self.recent.queue.extend(keys::queued(new));
+        } else if let Some(old) = old {
+            let id = old.record.id;
+            if self.remove_recent(id)?.is_none() {
+                self.unindex(old.clone())?;
+            }
+            self.rows.remove(id.0)?;
+            self.contents.remove(id.0)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn count_topic(&mut self, row: &Row, sign: i64) {
+        let key = (keys::counts(&row.record), row.record.status.state);
+        *self.count_changes.entry(key).or_default() += sign;
     }
 
     pub(super) fn write_counts(&mut self) -> Result<()> {
@@ -165,11 +194,17 @@ impl<'a> Tables<'a> {
     pub(crate) fn first_queued(&self, scope: &Scope, topic: &Topic) -> Result<Option<Place>> {
         let (start, end) = (keys::topic(scope, topic), keys::after_topic(scope, topic));
         let first = self.queue.range(&*start..&*end)?.next().transpose()?;
-        Ok(first.and_then(|(key, _)| keys::place(key.value())))
+        let settled = first.and_then(|(key, _)| keys::place(key.value()));
+        let recent = self.recent.queue.range(start..end).next();
+        Ok(settled
+            .into_iter()
+            .chain(recent.and_then(|key| keys::place(key)))
+            .min())
     }
 
     /// Returns the place of the first queued job of every topic.
-    pub(crate) fn all_first_queued(&self) -> Result<Vec<(Scope, Topic, Place)>> {
+    pub(crate) fn all_first_queued(&mut self) -> Result<Vec<(Scope, Topic, Place)>> {
+        self.settle_all_but(0)?;
         let mut firsts = Vec::new();
         let mut start = Vec::new();
         while let Some((key, _)) = self.queue.range(&*start..)?.next().transpose()? {
@@ -180,55 +215,51 @@ impl<'a> Tables<'a> {
         Ok(firsts)
     }
 
-    /// Returns up to `count` jobs whose timer of this kind is due by `now_ms`, the earliest first.
+    /// Returns up to `count` settled jobs whose timer of this kind is due by `now_ms`, the earliest
+    /// first.
     pub(crate) fn due(&self, timer: Timer, now_ms: u64, count: usize) -> Result<Vec<JobId>> {
         let due = (timer as u8, 0, 0)..=(timer as u8, now_ms, u128::MAX);
         let due = self.timers.range(due)?.take(count);
         due.map(|entry| Ok(JobId(entry?.0.value().2))).collect()
     }
 
+    /// Returns up to `count` jobs with a timer of this kind, however far away it is.
+    pub(crate) fn with_timer(&mut self, timer: Timer, count: usize) -> Result<Vec<JobId>> {
+        let settled = self.due(timer, u64::MAX, count)?;
+        if settled.len() == count || self.recent.jobs.is_empty() {
+            return Ok(settled);
+        }
+        self.settle_all_but(0)?;
+        self.due(timer, u64::MAX, count)
+    }
+
     /// Returns whether another store lacks the content of a job; none if it has confirmed the record.
     pub(crate) fn owed(&self, store: u64, id: JobId) -> Result<Option<bool>> {
-        Ok(self.outbox.get((store, id.0))?.map(|lacks| lacks.value()))
+        match self.recent.jobs.get(&id) {
+            Some(job) => Ok(job.owed.get(&store).copied()),
+            None => Ok(self.outbox.get((store, id.0))?.map(|lacks| lacks.value())),
+        }
     }
 
     pub(crate) fn set_owed(&mut self, store: u64, id: JobId, owed: Option<bool>) -> Result<()> {
-        match owed {
-            Some(lacks_content) => self.outbox.insert((store, id.0), lacks_content)?,
-            None => self.outbox.remove((store, id.0))?,
-        };
+        match (owed, self.recent.jobs.get_mut(&id)) {
+            (Some(lacks_content), _) => _ = self.change(id)?.owed.insert(store, lacks_content),
+            // This is not worth a write: after a crash, the copy is only sent again.
+            (None, Some(job)) => _ = job.owed.remove(&store),
+            (None, None) => _ = self.outbox.remove((store, id.0))?,
+        }
         Ok(())
     }
 
     /// Returns the next job that is owed to a store, beginning with the id `from`.
-    pub(crate) fn next_owed(&self, store: u64, from: u128) -> Result<Option<JobId>> {
+    pub(crate) fn next_owed(&mut self, store: u64, from: u128) -> Result<Option<JobId>> {
+        self.settle_all_but(0)?;
         let mut owed = self.outbox.range((store, from)..=(store, u128::MAX))?;
         Ok(owed
             .next()
             .transpose()?
             .map(|(key, _)| JobId(key.value().1)))
     }
-}
-
-/// Replaces one key of an index with another.
-fn move_key<'k, K: Key + 'static>(
-    index: &mut Table<'_, K, ()>,
-    old: Option<K::SelfType<'k>>,
-    new: Option<K::SelfType<'k>>,
-) -> Result<()>
-where
-    K::SelfType<'k>: PartialEq,
-{
-    if old == new {
-        return Ok(());
-    }
-    if let Some(key) = old {
-        index.remove(key)?;
-    }
-    if let Some(key) = new {
-        index.insert(key, ())?;
-    }
-    Ok(())
 }
 
 pub(super) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
