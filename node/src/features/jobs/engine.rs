@@ -28,6 +28,8 @@ pub(super) struct Engine {
     failure: Option<JobError>,
     /// Whether the reserve on the disk is missing, because the disk has been full.
     is_disk_full: bool,
+    /// Whether the store has been compacted since it was opened.
+    has_shrunk: bool,
     /// When to try again to open the store, or to make the reserve.
     retry_at: Option<Instant>,
 }
@@ -47,6 +49,7 @@ impl Engine {
             running: None,
             failure: None,
             is_disk_full: false,
+            has_shrunk: false,
             retry_at: None,
         }
     }
@@ -87,12 +90,14 @@ impl Engine {
             return Ok(false);
         }
         self.retry_at = Some(now + RETRY_STORE);
+        self.shrink_store()?;
         let disk = self.disk.as_deref();
         let was_closed = self.running.is_none();
         if was_closed {
             let store = open(disk, &self.router.node)?;
             let scheduler = Scheduler::new(&store, self.config.clone(), self.hold, now);
             self.running = Some((scheduler, store));
+            self.has_shrunk = false;
         }
         // Right after the disk has run full, the store needs the room of the reserve.
         if !(was_closed && self.is_disk_full) {
@@ -109,6 +114,18 @@ impl Engine {
             scheduler.full_disk_bytes = self.is_disk_full.then_some(reusable);
         }
         Ok(was_closed && self.failure.take().is_some())
+    }
+
+    /// Gives room back to a full disk, once most of the jobs that were stored then have ended.
+    fn shrink_store(&mut self) -> Result<(), StoreError> {
+        if let Some((scheduler, store)) = &mut self.running
+            && let Some(reusable) = scheduler.full_disk_bytes
+            && store.summary.all.bytes < reusable / 3
+            && !std::mem::replace(&mut self.has_shrunk, true)
+        {
+            store.compact()?;
+        }
+        Ok(())
     }
 
     /// Drops the store and the effects of a step that has failed. Returns the effects in their place.

@@ -14,7 +14,7 @@ pub(super) mod summary;
 pub(super) mod tables;
 
 use redb::backends::InMemoryBackend;
-use redb::{Builder, Database, ReadableTable, TableDefinition, WriteTransaction};
+use redb::{Builder, CompactionMode, Database, ReadableTable, TableDefinition, WriteTransaction};
 use tidings_identity::NodeId;
 
 use self::disk::{Backend, Disk};
@@ -81,11 +81,21 @@ impl Store {
 
     /// Returns once the disk has all changes.
     pub(super) fn commit(&mut self) -> Result<()> {
+        self.commit_and(|_| Ok(()))
+    }
+
+    /// Commits, and makes the file as small as it can be.
+    pub(super) fn compact(&mut self) -> Result<()> {
+        self.commit_and(|database| Ok(database.compact(CompactionMode::Balanced).map(drop)?))
+    }
+
+    fn commit_and(&mut self, between: impl FnOnce(&mut Database) -> Result<()>) -> Result<()> {
         let transaction = self.transaction.take().ok_or(StoreError::Damaged)?;
         self.summary.commits += 1;
         let summary = encode(&(FORMAT, &self.summary));
         transaction.open_table(SUMMARY)?.insert((), &*summary)?;
         transaction.commit()?;
+        between(&mut self.database)?;
         self.transaction = Some(self.database.begin_write()?);
         Ok(())
     }
