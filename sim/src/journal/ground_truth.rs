@@ -108,6 +108,8 @@ pub struct SessionState {
     pub incarnation: Incarnation,
     /// Whether it is open.
     pub open: bool,
+    /// Whether its agent has stopped reading. It then does not learn that it has been cut off.
+    pub is_paused: bool,
     /// Whether it is publishing as fast as flow control allows.
     pub flooding: bool,
     /// The number of missed messages of which it was notified.
@@ -292,6 +294,7 @@ impl GroundTruth {
                 scope: scope.clone(),
                 incarnation: self.hosts[*host].running.unwrap_or_default(),
                 open: true,
+                is_paused: false,
                 flooding: false,
                 missed: 0,
                 received: 0,
@@ -457,8 +460,10 @@ impl GroundTruth {
                 self.sessions[*session].passed_barriers += is_everywhere;
                 self.failed_barriers += 1 - is_everywhere;
             }
-            TraceEvent::Reading { .. }
-            | TraceEvent::ListeningEnded { .. }
+            TraceEvent::Reading { session, reading } => {
+                self.sessions[*session].is_paused = !reading
+            }
+            TraceEvent::ListeningEnded { .. }
             | TraceEvent::Changed { .. }
             | TraceEvent::Kept { .. }
             | TraceEvent::ReadingKept { .. }

@@ -213,8 +213,13 @@ impl Delivery {
             }
             truth.is_meant(*from, *session, *reach)
         });
+        // A paused session may have been cut off, and gossip updates the routes of a held node, too.
+        let may_be_gone = |session: SessionNumber, route| {
+            route == Route::Held && truth.sessions[session].is_paused
+        };
         let count_hosts = |wanted: Route| {
             let members = waiting.iter().filter(|(_, route)| **route == wanted);
+            let members = members.filter(|((session, _), _)| !may_be_gone(*session, wanted));
             let hosts: BTreeSet<usize> = members.map(|((session, _), _)| host(*session)).collect();
             hosts.len()
         };
@@ -478,6 +483,14 @@ mod tests {
             let published = scene.published(&[], 0, 0, &[]);
             assert_eq!(scene.try_record(published).is_ok(), holds);
         }
+    }
+
+    #[test]
+    fn receipt_may_omit_a_held_node_whose_member_has_stopped_reading() {
+        let mut scene = Scene::with_member();
+        scene.take_for_down();
+        scene.truth.sessions[1].is_paused = true;
+        assert!(scene.try_record(scene.published(&[], 0, 0, &[])).is_ok());
     }
 
     #[test]

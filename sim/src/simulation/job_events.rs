@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tidings::monitoring::Stats;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -121,9 +122,10 @@ impl Simulation {
         first.work(&worker_for_all, CancellationToken::new());
         let deadline = Instant::now() + Duration::from_secs_f64(self.env.plan.hold_s) + ENDING_MAX;
         while Instant::now() < deadline && !self.has_failed() {
+            let asking = TaskTracker::new();
             let answers = running.iter().map(|clients| {
                 let (sender, answer) = oneshot::channel();
-                let listing = clients.clone().have_all_ended();
+                let listing = asking.track_future(clients.clone().have_all_ended());
                 clients
                     .tasks
                     .spawn(async move { _ = sender.send(listing.await) });
@@ -131,6 +133,8 @@ impl Simulation {
             });
             let mut answers: Vec<_> = answers.collect();
             self.advance_until(Instant::now() + 2 * PAUSE).await;
+            // On a slow link, further questions would pile up behind the open ones.
+            self.wait_for_tasks(&asking).await;
             if answers
                 .iter_mut()
                 .all(|answer| answer.try_recv() == Ok(true))
@@ -146,7 +150,11 @@ impl Simulation {
                 clients.tasks.spawn(describe);
             }
         }
-        while !describing.is_empty() && !self.has_failed() {
+        self.wait_for_tasks(&describing).await;
+    }
+
+    async fn wait_for_tasks(&mut self, tasks: &TaskTracker) {
+        while !tasks.is_empty() && !self.has_failed() {
             self.advance_until(Instant::now() + PAUSE).await;
         }
     }
@@ -154,16 +162,19 @@ impl Simulation {
     /// Waits until no frame is under way. Nodes copy jobs whenever a hold ends, and the final checks
     /// compare the frames that were sent with those that have arrived.
     pub(super) async fn wait_for_silence(&mut self) {
-        let sent = |hosts: &[Host]| {
+        let moved = |hosts: &[Host]| {
             let instances = hosts.iter().filter_map(Host::instance);
-            let sent = instances.map(|instance| instance.node.stats().sent_remote);
-            sent.sum::<u64>()
+            let stats = instances.map(|instance| instance.node.stats());
+            let frames = |stats: Stats| {
+                stats.sent_remote + stats.transport.unwrap_or_default().frames_received
+            };
+            stats.map(frames).sum::<u64>()
         };
         let deadline = Instant::now() + ENDING_MAX;
         while self.env.plan.has_jobs() && !self.has_failed() {
-            let before = sent(&self.hosts);
+            let before = moved(&self.hosts);
             self.advance_until(Instant::now() + PAUSE).await;
-            if sent(&self.hosts) == before {
+            if moved(&self.hosts) == before {
                 return;
             }
             if Instant::now() >= deadline {
