@@ -12,6 +12,7 @@ mod fair_queue;
 mod max_heap;
 pub(crate) mod publisher_id;
 pub(crate) mod runs;
+pub(crate) mod wake_ups;
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -498,7 +499,7 @@ fn wake(mut state: MutexGuard<'_, State>) {
     let receiver = state.receiver.take();
     drop(state);
     if let Some(receiver) = receiver {
-        receiver.wake();
+        wake_ups::wake_soon(receiver);
     }
 }
 

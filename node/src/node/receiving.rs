@@ -14,6 +14,7 @@ use super::answering::PeerQuestion;
 use crate::core::broker::Broker;
 use crate::core::broker::envelope::Recipients;
 use crate::core::broker::receipt::{Dispatch, Receipt};
+use crate::core::mailbox::wake_ups::HeldWakeUps;
 use crate::core::message::batch::BATCH_DELIVERIES_MAX;
 use crate::features::jobs::router::Router;
 use crate::features::last_values::life::Life;
@@ -107,6 +108,7 @@ impl Receive for Receiver {
         incarnation: Incarnation,
         frames: &mut Iter<'_, Bytes>,
     ) -> Result<(), Violation> {
+        let _wake_ups = HeldWakeUps::begin();
         let (mut deliveries, mut last_scope) = (0, None);
         while deliveries < BATCH_DELIVERIES_MAX
             && let Some(frame) = frames.next()

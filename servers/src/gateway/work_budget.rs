@@ -19,7 +19,7 @@ impl WorkBudget {
         let work = if op.changes_membership() {
             MEMBERSHIP_WORK
         } else {
-            1
+            OPERATION_WORK
         };
         self.work = self.work.saturating_add(work).saturating_add(recipients);
     }
@@ -47,9 +47,11 @@ impl WorkBudget {
     }
 }
 
-/// The total work. An operation counts 1, and so does each recipient of its message, because
-/// one message to many costs as much as many to one.
+/// The total work. Each recipient of a message counts 1.
 const WORK_MAX: usize = 32_768;
+/// A turn ends after a thousand single messages. With longer turns, publishers outrun their
+/// subscribers, and the messages leave the processor's cache before they are delivered.
+const OPERATION_WORK: usize = 32;
 /// SUB, UNSUB and requests to the node change the routes
 /// and the view, which costs far more than a message.
 const MEMBERSHIP_WORK: usize = 128;
@@ -83,8 +85,8 @@ mod tests {
 
     #[test]
     fn work_budget_counts_every_kind_of_operation() {
-        assert_eq!(operations(&Op::Ping, 0), WORK_MAX);
-        assert_eq!(operations(&Op::Ping, 3), WORK_MAX / 4);
+        assert_eq!(operations(&Op::Ping, 0), 1_024);
+        assert_eq!(operations(&Op::Ping, 96), 256);
         assert_eq!(operations(&Op::Ping, usize::MAX), 1, "to many is work");
         assert_eq!(operations(&UNSUBSCRIBE, 0), 256);
         let update = Op::Publish(Publication {
