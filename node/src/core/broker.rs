@@ -107,7 +107,7 @@ impl Broker {
 
     pub(crate) fn forget_publisher(&self, session: SessionId) {
         for remote in self.remotes.pin().values() {
-            remote.windows.pin().remove(&session);
+            remote.forget_publisher(session);
         }
     }
 

@@ -172,10 +172,8 @@ impl Broker {
 
     /// Adds a peer's credit to the window of a publisher on this node.
     pub(crate) fn take_credit(&self, from: &Peer, credit: Credit) {
-        if let Some(remote) = self.routed_peer(from.name())
-            && let Some(window) = remote.windows.pin().get(&SessionId::new(credit.publisher))
-        {
-            window.credit(credit.position);
+        if let Some(remote) = self.routed_peer(from.name()) {
+            remote.credit(SessionId::new(credit.publisher), credit.position);
         }
     }
 }

@@ -1,6 +1,6 @@
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rustc_hash::FxBuildHasher;
@@ -22,8 +22,8 @@ pub(crate) struct PeerHandle {
     is_gone: Arc<AtomicBool>,
     window_bytes: usize,
     /// The windows of this node's sessions that have sent something to the peer: one for each open
-    /// session, so at most `sessions_max`.
-    pub(crate) windows: papaya::HashMap<SessionId, Arc<SendWindow>, FxBuildHasher>,
+    /// session, so at most `sessions_max`. Made on first use, because even an empty map takes 10 KiB.
+    windows: OnceLock<papaya::HashMap<SessionId, Arc<SendWindow>, FxBuildHasher>>,
 }
 
 /// The lane of one publisher to a peer.
@@ -44,7 +44,7 @@ impl PeerHandle {
             is_draining: AtomicBool::new(false),
             is_gone: Arc::default(),
             window_bytes,
-            windows: papaya::HashMap::default(),
+            windows: OnceLock::new(),
         }
     }
 
@@ -58,9 +58,24 @@ impl PeerHandle {
         self.peer.path().is_down()
     }
 
+    /// Adds credit to the window of a publisher, if it has one.
+    pub(crate) fn credit(&self, publisher: SessionId, position: u64) {
+        if let Some(windows) = self.windows.get()
+            && let Some(window) = windows.pin().get(&publisher)
+        {
+            window.credit(position);
+        }
+    }
+
+    pub(crate) fn forget_publisher(&self, publisher: SessionId) {
+        if let Some(windows) = self.windows.get() {
+            windows.pin().remove(&publisher);
+        }
+    }
+
     /// The window of a publisher that sends to this peer.
     pub(crate) fn window(&self, publisher: SessionId) -> Arc<SendWindow> {
-        let windows = self.windows.pin();
+        let windows = self.windows.get_or_init(Default::default).pin();
         if let Some(window) = windows.get(&publisher) {
             return Arc::clone(window);
         }
