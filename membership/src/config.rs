@@ -33,8 +33,8 @@ pub const BUCKETS_MAX: usize = 1_024;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// How often a node gossips with a few random peers when nothing changes. It also sets the pace
-    /// of failure detection: a dead node is gone after about eight intervals. Default 250 ms, 10 ms
+    /// How often a node gossips with a few random peers when nothing changes, or in a large cluster
+    /// probes one. It also sets the pace of failure detection: a dead node is gone after about eight intervals. Default 250 ms, 10 ms
     /// to 10 s. A shorter interval finds failures sooner and costs traffic.
     pub interval: Time<10, 10_000>,
     /// How long a node gathers further changes after it has sent one to its peers. Default 1 ms, up
@@ -43,8 +43,12 @@ pub struct Config {
     pub coalesce: Time<0, 1_000>,
     /// How long a node must be silent before it can count as down. Default 1 s, from
     /// `interval` to 1 min. Less than a few intervals can declare a busy node dead; a longer
-    /// time delays the detection of failures.
+    /// time delays the detection of failures. It counts twice in a cluster of more than 64 nodes.
     pub silence_min: Time<0, 60_000>,
+    /// The largest cluster in which nodes gossip heartbeats. Default 16, 1 to 1,024. A node then
+    /// counts as live while any peer hears it, at a cost that grows with the cluster. In a larger
+    /// cluster nodes probe each other, at a constant cost, and each needs a link to count another as live.
+    pub heartbeat_nodes_max: Count<1, 1_024>,
     /// How long gossip remembers a dead node. Default 10 min, at most 1 day, at least 1 s, eight
     /// intervals and `silence_min`. Each dead node adds 41 bytes and its name to every gossip
     /// message. Afterwards only the address book remembers it.
@@ -66,9 +70,9 @@ pub struct Config {
     /// How many peers the address book remembers. Default 1,024, 1 to 100,000. A full book forgets
     /// the peer that has been down or departed for longest, but no live one.
     pub address_book_max: Count<1, 100_000>,
-    /// How many peers a node sends a change to directly. Default 64, 1 to 1,024. The
-    /// others learn of it through them, some intervals later. More peers learn sooner, at
-    /// a higher cost for this node.
+    /// How many peers a node sends a change to directly. Default and maximum 1,024, minimum 1. The
+    /// others learn of it through them, seconds later in a large cluster. Fewer peers cost this node
+    /// less.
     pub eager_peers_max: Count<1, 1_024>,
     /// How many bytes of changed buckets a node sends per second, counting each bucket once for
     /// each peer. Default 8 MiB, 64 KiB to 1 GiB. Further changes wait, so that agents that come
@@ -139,12 +143,13 @@ impl Default for Config {
             interval: Time::of_ms::<250>(),
             coalesce: Time::of_ms::<1>(),
             silence_min: Time::of_ms::<1_000>(),
+            heartbeat_nodes_max: Count::of::<16>(),
             dead_node_grace: Time::of_ms::<600_000>(),
             rejoin_interval: Time::of_ms::<1_000>(),
             buckets: Count::MAX,
             memberships_bytes_max: Count::MAX,
             address_book_max: Count::of::<1_024>(),
-            eager_peers_max: Count::of::<64>(),
+            eager_peers_max: Count::MAX,
             change_bytes_per_second_max: Count::of::<{ 8 << 20 }>(),
         }
     }
@@ -191,7 +196,7 @@ mod tests {
     fn every_field_is_read_as_it_is_written() {
         let default = Config::default();
         let text = toml::to_string(&default).unwrap();
-        assert_eq!(text.lines().count(), 10, "{text}");
+        assert_eq!(text.lines().count(), 11, "{text}");
         assert!(text.contains("dead_node_grace = \"10m\""), "{text}");
         assert_eq!(read(&text).unwrap(), default);
         assert_eq!(read("").unwrap(), default);

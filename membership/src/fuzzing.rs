@@ -11,6 +11,7 @@ use crate::bucket::packed;
 use crate::config::BUCKET_BYTES_MAX;
 use crate::gossip::test_node::{TestNode, guard_without_heartbeat, node, prove_sound, run};
 use crate::pipe::GOSSIP_BYTES_MAX;
+use crate::wire::probe::Probe;
 
 #[cfg(test)]
 #[path = "../../fuzz/mutations.rs"]
@@ -48,6 +49,9 @@ pub fn guard(input: &[u8]) {
         states.insert(node(n, 1), NodeState::for_test());
     }
     for message in messages(input) {
+        if let Some(Ok(probe)) = Probe::read(message) {
+            assert_eq!(probe.write(), message);
+        }
         let Ok(mut message) = guard.read(message) else {
             continue;
         };

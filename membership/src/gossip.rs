@@ -11,20 +11,22 @@ pub(crate) mod greetings;
 #[cfg(test)]
 mod guard_tests;
 pub(crate) mod leave_tracker;
+mod long_answers;
 #[cfg(test)]
 pub(crate) mod message_builder;
 pub(crate) mod publish_schedule;
 pub(crate) mod record_signer;
+pub(crate) mod rounds;
 pub(crate) mod shared;
 pub(crate) mod sink_feed;
 pub(crate) mod socket;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod test_node;
+mod waits;
 pub(crate) mod write_barrier;
 pub(crate) mod written_state;
 
 use std::collections::BTreeSet;
-use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -32,9 +34,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chitchat::{Chitchat, ChitchatHandle};
-use tidings_identity::{RevocationWatch, Revocations, SignError};
+use rand::seq::SliceRandom;
+use tidings_identity::{Revocations, SignError};
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
+use tokio::time::Instant;
 use tracing::error;
 
 use crate::bucket::packed::bucket_text_bytes;
@@ -43,8 +46,10 @@ use crate::gossip::chitchat_starter::ChitchatStarter;
 use crate::gossip::greetings::Greetings;
 use crate::gossip::publish_schedule::PublishSchedule;
 use crate::gossip::record_signer::RecordSigner;
+use crate::gossip::rounds::{Contacts, Round, Rounds};
 use crate::gossip::shared::GossipShared;
 use crate::gossip::sink_feed::SinkFeed;
+use crate::gossip::waits::{at, changed_in, every};
 use crate::gossip::write_barrier::WriteBarrier;
 use crate::gossip::written_state::WrittenState;
 use crate::links::Links;
@@ -79,6 +84,7 @@ pub(crate) struct Gossip {
     pub(crate) pending_barrier: Option<PendingBarrier>,
     pub(crate) schedule: PublishSchedule,
     pub(crate) greetings: Greetings,
+    pub(crate) rounds: Rounds,
     /// Sends updates to peers directly, without a gossip round.
     pub(crate) outbound: Arc<Outbound>,
     /// The version of this node's state that peers have been sent.
@@ -121,6 +127,11 @@ impl Gossip {
                     self.handle = Arc::new(handle);
                     self.handles.send_replace(self.handle.clone());
                     self.peers.restart(Instant::now());
+                    self.gossip_with(
+                        self.peers
+                            .book
+                            .sample_live(RECOVERY_PEERS, &mut rand::rng()),
+                    );
                 }
                 Err(error) => {
                     let _ = self.shared.failure.set(format!("{reason}; {error}"));
@@ -135,8 +146,6 @@ impl Gossip {
         let peers_max = config.eager_peers_max.get();
         let mut round = every(config.interval.get());
         let mut rejoin = every(config.rejoin_interval.get());
-        let live = self.handle.with_chitchat(|c| c.live_nodes_watcher());
-        let mut live = live.await;
         let mut revoked = self.revoked.as_ref().map(Revocations::watch);
         let mut changed = self.views.subscribe();
         // Joins may precede the first run of this task.
@@ -147,17 +156,24 @@ impl Gossip {
         self.write_texts(peers_max).await;
         loop {
             tokio::select! {
-                () = self.shared.news.notified() => self.pull().await,
+                () = self.shared.news.notified() => self.rounds.request_pull(self.peers.tolerance()),
+                () = at(self.rounds.pull_at) => self.pull().await,
+                () = self.shared.probed.notified() => {
+                    let contacts = self.round().await.take_probes();
+                    self.contact(contacts).await;
+                }
                 () = changed_in(&mut revoked) => self.pull().await,
                 () = self.shared.renewed.notified() => self.rewrite_all(peers_max).await,
-                Ok(()) = live.changed() => self.pull().await,
                 _ = round.tick() => {
                     self.greetings.renew();
-                    if let Some(links) = self.shared.links.get() {
-                        self.peers.record_packets(links.heard());
+                    if !self.rounds.is_probing {
+                        let links = self.shared.links.get();
+                        self.peers.record_packets(links.map(|links| links.heard()).unwrap_or_default());
+                        // Detects silent peers when no other event triggers a pull.
+                        self.pull().await;
                     }
-                    // Detects silent peers when no other event triggers a pull.
-                    self.pull().await;
+                    let contacts = self.round().await.run();
+                    self.contact(contacts).await;
                     self.contact_seeds();
                     self.renew_heartbeat_anchors().await;
                 }
@@ -312,7 +328,8 @@ impl Gossip {
     async fn pull(&mut self) {
         let (peers, revoked, heard) = (&self.peers, self.revoked.as_ref(), self.shared.heard());
         let observe = |c: &mut Chitchat| observe_nodes(c, peers, revoked, &heard);
-        let nodes = self.handle.with_chitchat(observe).await;
+        let mut nodes = self.handle.with_chitchat(observe).await;
+        self.round().await.detect(&mut nodes);
         let truncated = self.shared.truncated.lock().take();
         let unfinished = std::mem::take(&mut *self.shared.unfinished.lock());
         self.gossip_with(unfinished);
@@ -327,6 +344,7 @@ impl Gossip {
         if !observed.changed {
             return;
         }
+        self.rounds.summary = self.peers.summary();
         let (remote, gone) = (Arc::new(self.peers.live()), Arc::new(self.peers.gone()));
         let before = self.views.snapshot();
         let newer: Vec<_> = remote
@@ -348,13 +366,37 @@ impl Gossip {
         self.views.adopt(&newer);
         // Only after progress; otherwise two nodes without news would ask each other forever.
         self.gossip_with(truncated);
-        self.greet(observed.met).await;
+        let mut met = observed.met;
+        match self.rounds.is_probing {
+            // No frequent round would reach a peer that is left out. The transport paces the dials.
+            true => met.shuffle(&mut rand::rng()),
+            false => met = self.greetings.choose(met, &mut rand::rng()),
+        }
+        self.greet(met).await;
+        if observed.has_returned {
+            let down = self.round().await.search();
+            self.greet(down).await;
+        }
+    }
+
+    async fn round(&mut self) -> Round<'_> {
+        let version = |c: &mut Chitchat| c.self_node_state().max_version();
+        Round {
+            version: self.handle.with_chitchat(version).await,
+            rounds: &mut self.rounds,
+            peers: &mut self.peers,
+            shared: &self.shared,
+        }
+    }
+
+    async fn contact(&mut self, contacts: Contacts) {
+        self.gossip_with(contacts.partners);
+        self.greet(contacts.greeted).await;
     }
 
     /// Sends the whole state of this node to peers that it has just met, because they may not know
     /// it yet. The view shows them by now, so a peer that gets the greeting can rely on that.
-    async fn greet(&mut self, met: Vec<SocketAddr>) {
-        let peers = self.greetings.choose(met, &mut rand::rng());
+    async fn greet(&mut self, peers: Vec<SocketAddr>) {
         if peers.is_empty() {
             return;
         }
@@ -400,17 +442,6 @@ impl Drop for Gossip {
     }
 }
 
-async fn changed_in(revoked: &mut Option<RevocationWatch>) {
-    match revoked {
-        Some(revoked) => {
-            revoked.changed().await;
-            // If another event cancels this wait, the next pull notices the revocation.
-            sleep(REVOKED_PAUSE).await;
-        }
-        None => pending().await,
-    }
-}
-
 /// Logs a change that could not be signed. Peers do not receive it.
 fn log_unsigned(signed: Result<(), SignError>) {
     if let Err(error) = signed {
@@ -422,28 +453,12 @@ fn log_unsigned(signed: Result<(), SignError>) {
     }
 }
 
-fn every(period: Duration) -> tokio::time::Interval {
-    let mut interval = interval(period);
-    interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    interval
-}
-
-async fn at(time: Option<Instant>) {
-    match time {
-        // A timer would wait for the next full millisecond.
-        Some(time) if time <= Instant::now() => {}
-        Some(time) => sleep_until(time).await,
-        None => pending().await,
-    }
-}
-
 /// The assumed size of a topic record for the send budget, in bytes. Few records
 /// are longer, even with a schema.
 const RECORD_BYTES: usize = 4_096;
 
-/// The delay before membership reacts to a revocation. Transport closes the links first
-/// and gives the peer the reason.
-const REVOKED_PAUSE: Duration = Duration::from_millis(50);
+/// The number of peers that a node asks for their state after a restart of gossip.
+const RECOVERY_PEERS: usize = 3;
 
 /// If gossip ends again within this time, a restart does not help.
 const RESTART_INTERVAL_MIN: Duration = Duration::from_secs(60);

@@ -22,6 +22,7 @@ use std::net::SocketAddr;
 
 use chitchat::{ChitchatId, NodeState};
 use tidings_identity::{ClusterName, NodeRun};
+use tokio::time::Instant;
 
 use crate::credentials::Keyring;
 use crate::fault::Fault;
@@ -95,11 +96,8 @@ impl Guard {
     /// which is at `version`. An old copy is harmless; claims of a newer state are counted.
     ///
     /// Entries of a digest stay: chitchat uses them only to send the peer what it misses.
-    fn drop_claims_about_self(&mut self, message: &mut GossipMessage, version: u64) -> u64 {
-        let heartbeat = self
-            .heartbeat
-            .as_mut()
-            .map_or(0, |source| source.newest().count);
+    fn drop_claims_about_self(&self, message: &mut GossipMessage, version: u64) -> u64 {
+        let heartbeat = self.heartbeat.as_ref().map_or(0, HeartbeatSource::count);
         let ahead = message.digest.iter().filter(|entry| {
             entry.node == self.local_id
                 && (entry.version > version || entry.heartbeat.count > heartbeat)
@@ -116,9 +114,10 @@ impl Guard {
     /// Prepares a message of this node's own chitchat for a peer. It truncates the message, adds
     /// the newest heartbeat of each incarnation, and requests from this peer only what it may send.
     pub(crate) fn send(&mut self, to: SocketAddr, bytes: &mut Vec<u8>) {
-        let newest = self.heartbeat.as_mut().map(HeartbeatSource::newest);
-        let prepared = outgoing::prepare(bytes, |entry| match newest {
-            Some(newest) if entry.node == self.local_id => entry.heartbeat = newest,
+        let prepared = outgoing::prepare(bytes, |entry| match &mut self.heartbeat {
+            Some(source) if entry.node == self.local_id => {
+                entry.heartbeat = source.next(Instant::now());
+            }
             _ => self.origin_verifier.complete(to, entry),
         });
         debug_assert!(prepared.is_ok(), "chitchat wrote a malformed message");

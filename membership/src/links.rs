@@ -1,7 +1,8 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use tidings_identity::NodeRun;
+use bytes::Bytes;
+use tidings_identity::{NodeId, NodeRun};
 use tokio::time::Instant;
 
 /// The links that carry a node's messages, as far as membership has to do with them.
@@ -19,6 +20,27 @@ pub trait Links: Debug + Send + Sync {
     /// Returns when each linked peer last sent a packet of any kind, or a later time if its round
     /// trip explains a pause. A peer whose packets arrive is not down, even if its heartbeats are late.
     fn heard(&self) -> Vec<(NodeRun, Instant)>;
+
+    /// Returns whether all linked peers understand probes. Otherwise the node gossips heartbeats,
+    /// however large its cluster is, and the next three methods may do nothing.
+    fn all_take_probes(&self) -> bool {
+        false
+    }
+
+    /// Asks a linked peer for a sign of life. It receives the message as gossip, if it understands
+    /// probes.
+    fn probe(&self, _run: &NodeRun, _message: Bytes) {}
+
+    /// Returns the peers that owe a sign of life, each with the time from which on it counts as
+    /// silent. A live peer owes one after any message to it, and while it has no link.
+    fn unanswered(&self) -> Vec<(NodeId, Instant)> {
+        Vec::new()
+    }
+
+    /// Returns whether there is a link to this incarnation of a peer.
+    fn is_linked(&self, _run: &NodeRun) -> bool {
+        false
+    }
 
     /// Learns that a peer is down and held, before the view drops it.
     fn held(&self, run: &NodeRun);

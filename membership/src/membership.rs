@@ -26,6 +26,7 @@ use crate::gossip::greetings::Greetings;
 use crate::gossip::leave_tracker::LeaveTracker;
 use crate::gossip::publish_schedule::PublishSchedule;
 use crate::gossip::record_signer::RecordSigner;
+use crate::gossip::rounds::Rounds;
 use crate::gossip::shared::GossipShared;
 use crate::gossip::sink_feed::SinkFeed;
 use crate::gossip::write_barrier::WriteBarrier;
@@ -153,6 +154,7 @@ impl Membership {
             pending_barrier: None,
             schedule: PublishSchedule::new(&config, Instant::now()),
             greetings: Greetings::new(config.eager_peers_max.get()),
+            rounds: Rounds::new(&config, Instant::now()),
             outbound,
             sent_version: 0,
         };

@@ -5,13 +5,16 @@
 //! here sends messages or checks signatures: [`guard`](crate::guard) has checked each state before.
 
 pub(crate) mod address_book;
+pub(crate) mod detector;
 mod liveness;
 pub(crate) mod observe;
 mod own_health;
 pub(crate) mod peer;
+pub(crate) mod prober;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,8 +27,10 @@ use crate::peers::address_book::{AddressBook, PeerState};
 use crate::peers::liveness::Liveness;
 use crate::peers::own_health::OwnHealth;
 use crate::peers::peer::{ObservedNode, Peer};
+use crate::peers::prober::Tolerance;
 use crate::view::NodeSummary;
 use crate::view::node_view::NodeView;
+use crate::wire::probe::Summary;
 
 /// All other nodes in the gossip state, and the address book.
 #[derive(Debug)]
@@ -54,6 +59,8 @@ pub(crate) struct Observed {
     pub(crate) outdated_by: Option<Incarnation>,
     /// The peers that this node has just learnt of, and those that have come up.
     pub(crate) met: Vec<SocketAddr>,
+    /// Whether a peer that was live before has come up again.
+    pub(crate) has_returned: bool,
 }
 
 impl Peers {
@@ -63,13 +70,17 @@ impl Peers {
         Self {
             silence_min,
             hold: Duration::ZERO,
-            health: OwnHealth::new(interval, silence_min),
+            health: OwnHealth::new(interval),
             settled_at: None,
             peers: BTreeMap::new(),
             later_incarnation: None,
             book: AddressBook::new(local_run.addr, config.address_book_max.get()),
             local_run,
         }
+    }
+
+    pub(crate) fn local_run(&self) -> &NodeRun {
+        &self.local_run
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&Peer> {
@@ -96,13 +107,94 @@ impl Peers {
         }
     }
 
+    /// Records which peers owe an answer, and since when. No other peer is silent.
+    pub(crate) fn record_unanswered(
+        &mut self,
+        unanswered: &BTreeMap<NodeId, Instant>,
+        now: Instant,
+    ) {
+        for (name, peer) in &mut self.peers {
+            if peer.live_view().is_some() {
+                let since = unanswered.get(name).map_or(now, |since| now.min(*since));
+                peer.liveness.record_packet(since);
+            }
+        }
+    }
+
+    /// Records that a peer has been silent since this time, and not for longer.
+    pub(crate) fn record_silence(&mut self, name: &NodeId, since: Instant) {
+        if let Some(peer) = self.peers.get_mut(name) {
+            peer.liveness.record_packet(since);
+        }
+    }
+
+    /// Records that a peer has answered this late.
+    pub(crate) fn record_late_answer(&mut self, late: Duration) {
+        self.health.record_late_answer(late);
+    }
+
+    /// Notices whether this node has stood still. Call it, or `observe`, at least once per interval.
+    pub(crate) fn keep_time(&mut self, now: Instant) {
+        let late = self.health.observe(now);
+        if !late.is_zero() {
+            let peers = self.peers.values_mut();
+            peers.for_each(|peer| peer.liveness.excuse(late, now));
+            if self.slowness() > 1 {
+                // Whatever has delayed this node may delay one of so many peers for much longer.
+                self.health.record_late_answer(2 * late);
+            }
+        }
+    }
+
+    /// Returns the factor by which probes and verdicts are slower than configured. In a large cluster
+    /// some node is nearly always late, and each false verdict makes work for all.
+    pub(crate) fn slowness(&self) -> u32 {
+        if self.peers.len() < BRISK_NODES_MAX {
+            1
+        } else {
+            2
+        }
+    }
+
+    /// Returns how long a peer may be silent.
+    pub(crate) fn tolerance(&self) -> Tolerance {
+        let usual = self.silence_min * self.slowness();
+        let present = usual + self.health.patience();
+        Tolerance { usual, present }
+    }
+
+    /// Returns the peer of this name if the view shows it.
+    pub(crate) fn shown(&self, name: &NodeId) -> Option<&Peer> {
+        self.peers
+            .get(name)
+            .filter(|peer| peer.live_view().is_some())
+    }
+
+    /// Returns the peers in this state, beginning with the next name after this node's.
+    pub(crate) fn in_state(&self, state: PeerState) -> impl Iterator<Item = &Peer> {
+        let name = &self.local_run.node;
+        let later = self.peers.range::<NodeId, _>((Excluded(name), Unbounded));
+        let all = later.chain(self.peers.range::<NodeId, _>(..name));
+        all.map(|(_, peer)| peer)
+            .filter(move |peer| peer.state == state)
+    }
+
+    /// Summarises the peers that the view shows.
+    pub(crate) fn summary(&self) -> Summary {
+        let shown = self
+            .peers
+            .values()
+            .filter(|peer| peer.live_view().is_some());
+        shown.fold(Summary::default(), |sum, peer| {
+            sum.with(&peer.run, peer.version)
+        })
+    }
+
     /// Records the newest incarnation of each other node in gossip. Forgets peers that are missing,
     /// once they are neither live nor held.
     pub(crate) fn observe(&mut self, nodes: Vec<ObservedNode>, now: Instant) -> Observed {
-        let late = self.health.observe(now);
-        for peer in self.peers.values_mut() {
-            peer.liveness.excuse(late, now);
-        }
+        self.keep_time(now);
+        let silence_min = self.tolerance().present;
         let mut observed = Observed::default();
         let mut seen = BTreeSet::new();
         for observed_node in nodes {
@@ -122,10 +214,7 @@ impl Peers {
             let is_missing = is_settled && !seen.contains(node);
             // While this node is patient after a pause, gossip may forget a peer that is still shown.
             if is_missing && peer.live_view().is_some() {
-                if peer
-                    .liveness
-                    .observe(0, false, now, self.health.silence_min())
-                {
+                if peer.liveness.observe(0, false, now, silence_min) {
                     return true;
                 }
                 peer.state = PeerState::Down;
@@ -171,6 +260,7 @@ impl Peers {
 
     /// Records one node. Returns false if it is outdated and must not be kept.
     fn observe_one(&mut self, seen: ObservedNode, now: Instant, observed: &mut Observed) -> bool {
+        let silence_min = self.tolerance().present;
         let known = self.peers.get_mut(&seen.run.node);
         let peer = match known.filter(|peer| peer.run == seen.run) {
             Some(peer) => peer,
@@ -193,7 +283,7 @@ impl Peers {
             peer.show_version(now);
         }
         let was_shown = peer.live_view().is_some();
-        let has_turned = peer.update_liveness(&seen, now, self.health.silence_min());
+        let has_turned = peer.update_liveness(&seen, now, silence_min);
         if peer.state != PeerState::Down || seen.is_revoked {
             observed.changed |= peer.held_until.take().is_some();
         } else if was_shown {
@@ -201,11 +291,16 @@ impl Peers {
         }
         observed.changed |= has_turned;
         let has_come_up = has_turned && peer.state == PeerState::Live;
+        observed.has_returned |= has_come_up && peer.has_been_live;
+        peer.has_been_live |= has_come_up;
         let is_met = peer.version > 0 && (was_unknown || has_come_up);
         if is_met && peer.state != PeerState::Left {
             observed.met.push(peer.run.addr);
         }
         self.book.record(&peer.run, peer.state);
+        if has_come_up && self.slowness() > 1 {
+            self.health.record_arrival();
+        }
         true
     }
 
@@ -237,6 +332,9 @@ impl Peers {
         (!is_running).then_some(seen.run.incarnation)
     }
 }
+
+/// The largest cluster that probes and judges at the configured pace.
+const BRISK_NODES_MAX: usize = 64;
 
 #[cfg(test)]
 mod tests {

@@ -1,5 +1,5 @@
 //! The formats of gossip: chitchat's messages, the keys of a node's state, signed records,
-//! delegated keys and heartbeat tokens.
+//! delegated keys, heartbeat tokens and probes.
 //!
 //! The parsers bound every count and length, and never panic on the bytes of a peer. Nothing here
 //! sends a message or decides whether to accept one: the [`guard`](crate::guard) decides that.
@@ -11,5 +11,6 @@ pub(crate) mod heartbeat;
 pub(crate) mod keys;
 pub(crate) mod message_error;
 pub(crate) mod outgoing;
+pub(crate) mod probe;
 pub(crate) mod reader;
 pub(crate) mod signed_record;

@@ -33,13 +33,15 @@ pub struct Config {
     /// Messages of up to 64 KiB are always read, because the answer to a question may be that long.
     pub control_bytes_max: Count<{ 1 << 10 }, { 1 << 20 }>,
 
-    /// A link on which nothing arrives for this long is lost: 100 ms to 5 min, default 5 s. A
-    /// shorter time notices a dead peer earlier, but gives up sooner in a short disturbance.
+    /// A link on which nothing arrives for this long, although the peer owes an answer, is lost: 100
+    /// ms to 5 min, default 5 s. A shorter time notices a dead peer earlier, but gives up sooner in a
+    /// short disturbance.
     pub idle_timeout: Time<100, 300_000>,
 
     /// The interval of the packets that keep an otherwise silent link alive: 10 ms to 150 s and at
     /// most half of `idle_timeout`, default 1 s. A longer interval saves packets, but fewer of them
-    /// may get lost before the link counts as lost.
+    /// may get lost before the link counts as lost. With more than 8 links the interval grows in
+    /// proportion to their number, up to 25 times, so that an idle node's cost stays the same.
     pub keep_alive: Time<10, 150_000>,
 
     /// The time for each of the two steps of a handshake, TLS and the nodes' introductions: 50 ms

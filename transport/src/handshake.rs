@@ -6,6 +6,7 @@
 
 pub(crate) mod acceptor;
 mod admission;
+pub(crate) mod dial_pacer;
 pub(crate) mod dialler;
 
 use std::net::SocketAddr;
@@ -18,6 +19,7 @@ use tidings_identity::{NodeId, Validity};
 use tracing::debug;
 
 use crate::auth::tls;
+use crate::handshake::dial_pacer::DialPacer;
 use crate::link::links::{ConnectionGuard, Links};
 use crate::link::refusal::Refusal;
 use crate::link::suspensions::SUSPENSION_MAX;
@@ -33,6 +35,7 @@ pub(crate) struct Handshake {
     /// Gets what arrives on the links. It may own a clone of the transport, so the transport itself
     /// must not own it.
     pub(crate) receiver: Arc<dyn Receive>,
+    pub(crate) dial_pacer: DialPacer,
 }
 
 /// Why a handshake did not bring up a link.

@@ -5,6 +5,7 @@
 //! reads or writes a stream. A link never outlives its connection: the next connection is another
 //! link.
 
+pub(crate) mod busy_peers;
 pub(crate) mod links;
 pub(crate) mod monitor;
 pub(crate) mod namesake;
@@ -21,7 +22,8 @@ use tidings_identity::{NodeRun, Validity};
 use crate::control::confirmations::Confirmations;
 use crate::control::gossip_queue::GossipQueue;
 use crate::control::questions::Questions;
-use crate::wire::control::{CONFIRM_VERSION, Hello};
+use crate::peer::path::PacketCounts;
+use crate::wire::control::{CONFIRM_VERSION, Hello, PROBE_VERSION};
 use crate::{LinkNumber, LinkUp, Peer};
 
 /// A connection that both sides agree on.
@@ -38,6 +40,8 @@ pub(crate) struct Link {
     pub(crate) gossip: GossipQueue,
     /// Whether both ends speak a version in which they confirm what they read on lanes.
     pub(crate) is_confirming: bool,
+    /// Whether the peer speaks a version in which membership sends probes.
+    pub(crate) takes_probes: bool,
     /// The confirmations that wait to be sent.
     pub(crate) confirmations: Confirmations,
     /// The bytes that this node has written on all lanes and the peer has not confirmed.
@@ -69,6 +73,7 @@ impl Link {
             connection,
             gossip: GossipQueue::default(),
             is_confirming: hello.version >= CONFIRM_VERSION,
+            takes_probes: hello.version >= PROBE_VERSION,
             confirmations: Confirmations::default(),
             unconfirmed_bytes: AtomicUsize::new(0),
             questions: Arc::default(),
@@ -86,6 +91,21 @@ impl Link {
             remote: self.connection.remote_address(),
             dialled: self.connection.side().is_client(),
             round_trip: self.connection.rtt(),
+        }
+    }
+
+    /// Reads QUIC's counters, and records the round trip in the peer's path.
+    pub(crate) fn measure(&self) -> PacketCounts {
+        let stats = self.connection.stats();
+        let (received, sent) = (stats.frame_rx, stats.frame_tx);
+        self.peer.path().record_round_trip(stats.path.rtt);
+        // Frames are counted after decryption, so nobody else can forge a sign of life.
+        PacketCounts {
+            link: self.number,
+            received: received.acks + received.stream + received.ping,
+            acknowledgements: received.acks,
+            sent: sent.stream + sent.ping,
+            lost_bytes: stats.path.lost_bytes,
         }
     }
 

@@ -81,8 +81,13 @@ impl<C: Copy + Eq> Mesh<C> {
     /// Returns the peers that are kept or have a link, each with the connection that is its link.
     pub(crate) fn peers(&self) -> impl Iterator<Item = (&NodeId, Option<C>)> {
         let peers = self.peers.iter();
-        let peers = peers.filter(|(_, record)| record.desired.is_some() || record.link().is_some());
+        let peers = peers.filter(|(_, record)| record.is_present());
         peers.map(|(peer, record)| (peer, record.link()))
+    }
+
+    /// Returns whether a peer is kept or has a link.
+    pub(crate) fn has(&self, peer: &NodeId) -> bool {
+        self.peers.get(peer).is_some_and(PeerRecord::is_present)
     }
 
     /// Returns the connection that is the link to a peer.

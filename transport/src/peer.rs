@@ -44,6 +44,8 @@ pub struct Peer {
     receive_positions: [Mutex<ReceivePosition>; LANES_MAX as usize],
     pub(crate) reports: ReportQueue,
     path: Path,
+    /// Whether the peer is among the `BusyPeers`.
+    pub(crate) is_busy: AtomicBool,
     /// The number of frames to the peer that this node dropped.
     dropped: AtomicU64,
     /// The number of frames from the peer that were lost with a link.
@@ -99,6 +101,7 @@ impl Peer {
             receive_positions: Default::default(),
             reports: ReportQueue::default(),
             path: Path::default(),
+            is_busy: AtomicBool::new(false),
             dropped: AtomicU64::new(0),
             lost: AtomicU64::new(0),
             dropped_there: AtomicU64::new(0),
@@ -314,6 +317,11 @@ impl Peer {
         if lost > 0 {
             self.reports.push_lost(lost);
         }
+    }
+
+    /// Sends a message that changes nothing, and that the peer's QUIC acknowledges.
+    pub(crate) fn ping(&self) {
+        self.reports.push_lost(self.carried().lost);
     }
 
     /// Takes in the peer's report of how many frames to its present incarnation were

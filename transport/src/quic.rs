@@ -1,13 +1,14 @@
 //! The configuration of QUIC: both roles of an endpoint, and the limits of every link.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
-    AckFrequencyConfig, AsyncUdpSocket, ClientConfig, Endpoint, IdleTimeout, MtuDiscoveryConfig,
-    ServerConfig, TransportConfig, VarInt,
+    AckFrequencyConfig, AsyncUdpSocket, ClientConfig, Endpoint, MtuDiscoveryConfig, ServerConfig,
+    TransportConfig, VarInt,
 };
 
 use crate::net::{Net, WallClock};
@@ -33,7 +34,7 @@ pub(crate) fn server(
     clock: Arc<WallClock>,
 ) -> ServerConfig {
     let mut server = ServerConfig::with_crypto(Arc::new(crypto));
-    server.transport_config(Arc::new(limits(config)));
+    server.transport_config(Arc::new(limits(config, MTU_STEP_MIN)));
     // A peer that moves dials anew. With migration, anyone who can replay its
     // packets could move it.
     server.migration(false);
@@ -51,8 +52,15 @@ pub(crate) fn client(crypto: QuicClientConfig, server: &ServerConfig) -> ClientC
     client
 }
 
-/// Returns the limits of every link, in both directions.
-fn limits(config: &Config) -> TransportConfig {
+/// Returns other limits than the usual ones if the peer is on this machine. Loopback nearly always
+/// carries the largest packet, and the search for the MTU would be a fifth of the link's setup.
+pub(crate) fn limits_for(config: &Config, peer: SocketAddr) -> Option<Arc<TransportConfig>> {
+    let is_near = peer.ip().to_canonical().is_loopback();
+    is_near.then(|| Arc::new(limits(config, LOOPBACK_MTU_STEP_MIN)))
+}
+
+/// Returns the limits of a link, in both directions.
+fn limits(config: &Config, mtu_step_min: u16) -> TransportConfig {
     let mut limits = TransportConfig::default();
     // The one bidirectional stream is the control stream. Each lane is one unidirectional stream.
     limits.max_concurrent_bidi_streams(VarInt::from_u32(1));
@@ -61,16 +69,16 @@ fn limits(config: &Config) -> TransportConfig {
     // QUIC announces free room only in steps of an eighth of the window.
     let for_lanes = config.link_window_bytes.get();
     limits.receive_window(window(for_lanes + for_lanes / 4 + CONTROL_ROOM_BYTES));
-    let idle = IdleTimeout::try_from(config.idle_timeout.get())
-        .expect("an idle timeout within its bounds is far below what quic can say");
-    limits.max_idle_timeout(Some(idle));
-    limits.keep_alive_interval(Some(config.keep_alive.get()));
+    // QUIC fixes its idle timeout and keep-alive in the handshake, but the right pace depends on the
+    // number of links. So `link::monitor` keeps links alive, and closes the silent ones.
+    limits.max_idle_timeout(None);
     // Nodes are usually close to each other. This matters only until the first round trip is
     // measured, and sets how soon a lost first packet is sent again.
     limits.initial_rtt(INITIAL_ROUND_TRIP);
     // Send few large packets instead of many small ones where the path allows it.
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.upper_bound(PACKET_BYTES_MAX);
+    discovery.minimum_change(mtu_step_min);
     limits.mtu_discovery_config(Some(discovery));
     // On a fast link, acknowledging every second packet costs several percent of the throughput.
     let mut acknowledgements = AckFrequencyConfig::default();
@@ -109,6 +117,10 @@ const UNCONFIRMED_LINK_BYTES_MAX: u64 = 2 << 20;
 /// The largest UDP payload. quinn sends up to ten packets with one system call, and Linux takes
 /// less than 64 KiB in one.
 const PACKET_BYTES_MAX: u16 = 6_500;
+/// The search for the MTU ends when its step would be smaller than this. It then tries the largest
+/// packet if that is at least a step away, so the second value makes that the only attempt.
+const MTU_STEP_MIN: u16 = 20;
+const LOOPBACK_MTU_STEP_MIN: u16 = PACKET_BYTES_MAX / 2;
 /// quinn's default holds ten small packets, but not two large ones. One MTU probe would then block
 /// everything else until it is acknowledged, and a close would never be sent.
 const INITIAL_WINDOW_BYTES: u64 = 10 * PACKET_BYTES_MAX as u64;

@@ -2,6 +2,7 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,10 +16,13 @@ use crate::auth::credentials::{Credentials, RenewError};
 use crate::auth::tls::TlsError;
 use crate::handshake::Handshake;
 use crate::handshake::acceptor::accept_connections;
+use crate::handshake::dial_pacer::DialPacer;
 use crate::handshake::dialler::dial_requested;
 use crate::link::links::Links;
 use crate::link::monitor::{monitor_certificates, monitor_paths};
 use crate::link::tasks::Tasks;
+use crate::peer::path::ANSWER_ROUND_TRIPS;
+use crate::wire::control::KIND_BYTES;
 use crate::{
     AskError, CloseCode, Config, ConfigError, Gap, GossipReceiver, Gossiped, LinkInfo, Local, Net,
     Peer, Receive, Stats, quic,
@@ -110,6 +114,7 @@ impl Transport {
         let handshake = Arc::new(Handshake {
             links: links.clone(),
             receiver,
+            dial_pacer: DialPacer::default(),
         });
         let tasks = &links.tasks;
         tasks.spawn(monitor_certificates(links.clone()));
@@ -157,7 +162,9 @@ impl Transport {
     /// before is ignored. Repeated calls do no harm.
     pub fn keep(&self, peer: &NodeRun) {
         self.links.decide(|mesh| mesh.keep(peer));
-        self.peer(&peer.node).path().record_live();
+        let peer = self.peer(&peer.node);
+        peer.path().record_live();
+        self.links.busy.add(&peer);
     }
 
     /// Holds the frames for a kept peer that membership calls down, and replaces its link. They go
@@ -177,10 +184,45 @@ impl Transport {
         let links = self.links.links_up().into_iter();
         let heard = links.filter_map(|link| {
             let path = link.peer.path();
-            let silent_from = path.heard_at()? + 2 * path.round_trip();
+            let silent_from = path.heard_at()? + ANSWER_ROUND_TRIPS * path.round_trip();
             Some((link.run.clone(), silent_from.min(now)))
         });
         heard.collect()
+    }
+
+    /// Asks this incarnation of a peer for a sign of life, if there is a link to it. The message
+    /// arrives as gossip, unless the peer is too old to understand probes.
+    pub fn probe(&self, run: &NodeRun, message: Bytes) {
+        let Some(link) = self.links.link_to(&run.node, run.incarnation) else {
+            return;
+        };
+        self.links.await_answer(&link);
+        let fits = message.len() + KIND_BYTES <= self.links.config.control_bytes_max.get();
+        if !(link.takes_probes && fits && link.gossip.push(message)) {
+            link.peer.ping();
+        }
+    }
+
+    /// Returns whether all peers that have a link understand [probes](Self::probe).
+    pub fn all_take_probes(&self) -> bool {
+        self.links.without_probes.load(Relaxed) == 0
+    }
+
+    /// Returns the peers that have sent nothing since this node last asked them for a sign of life, and
+    /// the kept ones without a link. Each comes with the time from which on it counts as silent,
+    /// which allows for its round trip. Idle peers add nothing to the cost of this call.
+    pub fn unanswered(&self) -> Vec<(NodeId, Instant)> {
+        let peers = self.links.busy_peers().into_iter();
+        let silent = peers.filter_map(|(peer, link)| {
+            let silent_from = peer.path().silent_from(link.map(|link| link.measure()))?;
+            Some((peer.name().clone(), silent_from))
+        });
+        silent.collect()
+    }
+
+    /// Returns whether there is a link to this incarnation of a peer.
+    pub fn is_linked(&self, run: &NodeRun) -> bool {
+        self.links.link_to(&run.node, run.incarnation).is_some()
     }
 
     /// Closes the link to a peer that membership calls dead. Queued frames are dropped and counted.

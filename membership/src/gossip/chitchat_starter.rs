@@ -80,7 +80,8 @@ impl ChitchatStarter {
             self.keyring.clone(),
         );
         let (shared, back) = (self.shared.clone(), self.back.clone());
-        let transport = PipeTransport::new(pipe, back, shared, guard, state.clone());
+        let interval = self.config.interval.get();
+        let transport = PipeTransport::new(pipe, back, shared, guard, state.clone(), interval);
         let config = gossip_config(&self.config, &self.local_run, &self.cluster);
         let handle = spawn_chitchat(config, Vec::new(), &transport)
             .await
@@ -112,20 +113,25 @@ pub(crate) fn gossip_config(
     local_run: &NodeRun,
     cluster: &ClusterName,
 ) -> ChitchatConfig {
+    // chitchat's timer has a fixed pace, and each tick takes time in proportion to the cluster. So
+    // membership starts the frequent rounds and detects failures itself. The timer only spreads enough
+    // heartbeats for chitchat to tell which nodes it should forget.
     let interval = config.interval.get();
-    let dead_node_grace_period = config.dead_node_grace.get();
+    let grace = config.dead_node_grace.get();
+    let tick = (grace / TICKS_IN_GRACE).max(interval);
+    // chitchat notices a death about two ticks late.
+    let dead_node_grace_period = grace - 2 * (tick - interval);
     let detector = FailureDetectorConfig {
-        initial_interval: interval,
-        // The detector remembers intervals. A longer one, from an earlier absence of the node,
-        // would delay the detection of its death.
-        max_interval: interval * 5,
+        phi_threshold: 1.5,
+        sampling_window_size: 1,
+        initial_interval: tick,
+        max_interval: tick * 5,
         dead_node_grace_period,
-        ..FailureDetectorConfig::default()
     };
     ChitchatConfig {
         chitchat_id: chitchat_id(local_run),
         cluster_id: cluster.to_string(),
-        gossip_interval: interval,
+        gossip_interval: tick,
         listen_addr: local_run.addr,
         // The address book replaces chitchat's seeds.
         seed_nodes: Vec::new(),
@@ -133,7 +139,7 @@ pub(crate) fn gossip_config(
         marked_for_deletion_grace_period: dead_node_grace_period.mul_f64(1.5),
         catchup_callback: None,
         // Despite its name, this selects the nodes whose whole state chitchat copies for watchers.
-        // Membership only needs to know that something has changed.
+        // Membership has no watcher.
         extra_liveness_predicate: Some(Box::new(|_| false)),
     }
 }
@@ -142,7 +148,11 @@ fn chitchat_id(run: &NodeRun) -> ChitchatId {
     ChitchatId::new(run.node.as_str(), run.incarnation.get(), run.addr)
 }
 
-/// Heartbeats per gossip interval.
+/// chitchat's own rounds within `dead_node_grace`. It stops passing on a node whose heartbeat has
+/// stood still for half of them.
+const TICKS_IN_GRACE: u32 = 16;
+
+/// The most heartbeats per gossip interval.
 const BEATS: u32 = 10;
 
 /// The longest wait for the pipe after a failure.

@@ -6,7 +6,6 @@ use chitchat::{Chitchat, ChitchatHandle, ChitchatId, NodeState};
 use parking_lot::Mutex;
 use tidings_identity::{ClusterName, SignError, Signer};
 use tokio::task::yield_now;
-use tokio::time::Instant;
 
 use crate::credentials::{Credentials, Keyring};
 use crate::wire::delegation::Delegation;
@@ -39,7 +38,7 @@ struct RecordKey {
 }
 
 impl RecordSigner {
-    /// Creates the signer of this incarnation. Its heartbeat advances once per `tick`.
+    /// Creates the signer of this incarnation. Its heartbeat advances at most once per `tick`.
     pub(crate) fn new(
         cluster: ClusterName,
         run: ChitchatId,
@@ -77,7 +76,7 @@ impl RecordSigner {
     pub(crate) fn renew_heartbeat_anchors(&self, state: &mut NodeState) -> Result<(), SignError> {
         let published = state.get(PULSE_KEY).map(text);
         let heartbeat = self.heartbeat.as_ref();
-        match heartbeat.and_then(|heartbeat| heartbeat.new_anchors(published, Instant::now())) {
+        match heartbeat.and_then(|heartbeat| heartbeat.new_anchors(published)) {
             Some(anchors) => self.write(state, PULSE_KEY, &anchors),
             None => Ok(()),
         }

@@ -11,8 +11,10 @@ use tokio::time::Instant;
 
 use crate::gossip::leave_tracker::LeaveTracker;
 use crate::links::Links;
+use crate::peers::detector::Detector;
 use crate::pipe::Handover;
 use crate::stats::Counters;
+use crate::wire::probe::Probe;
 
 /// State that the gossip socket shares with the rest of membership.
 #[derive(Debug, Default)]
@@ -23,6 +25,10 @@ pub(crate) struct GossipShared {
     /// chitchat has applied a delta, or a peer was heard for the first time. So the view may have
     /// to change.
     pub(crate) news: Notify,
+    pub(crate) detector: Mutex<Detector>,
+    /// The probes that have arrived, up to [`PROBES_MAX`]. Further ones are dropped: probes repeat.
+    probes: Mutex<Vec<(NodeRun, Probe)>>,
+    pub(crate) probed: Notify,
     /// This node's certificate was renewed.
     pub(crate) renewed: Notify,
     /// Every peer has received the leave announcement.
@@ -70,6 +76,18 @@ impl GossipShared {
         self.heard.lock().clone()
     }
 
+    pub(crate) fn add_probe(&self, from: NodeRun, probe: Probe) {
+        let mut probes = self.probes.lock();
+        if probes.len() < PROBES_MAX {
+            probes.push((from, probe));
+        }
+        self.probed.notify_one();
+    }
+
+    pub(crate) fn take_probes(&self) -> Vec<(NodeRun, Probe)> {
+        std::mem::take(&mut self.probes.lock())
+    }
+
     /// Counts a message by the outcome of sending it.
     pub(crate) fn count(&self, bytes: usize, handover: Handover) {
         let counters = &self.counters;
@@ -92,6 +110,7 @@ impl GossipShared {
     }
 }
 
+const PROBES_MAX: usize = 256;
 /// Above this number of peers, those that were silent for `HEARD_FOR` are forgotten.
 const HEARD_MAX: usize = 4_096;
 const HEARD_FOR: Duration = Duration::from_secs(60);

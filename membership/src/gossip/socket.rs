@@ -16,11 +16,13 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use crate::fault::Fault;
+use crate::gossip::long_answers::LongAnswers;
 use crate::gossip::shared::GossipShared;
 use crate::guard::Guard;
 use crate::pipe::{Handover, Pipe};
-use crate::wire::gossip_message::GossipMessage;
+use crate::wire::gossip_message::{GossipMessage, MessageKind};
 use crate::wire::message_error::MessageError;
+use crate::wire::probe::Probe;
 
 /// Opens the socket over a pipe, once.
 pub(crate) struct PipeTransport(Mutex<Option<PipeSocket>>);
@@ -42,6 +44,7 @@ impl PipeTransport {
         shared: Arc<GossipShared>,
         guard: Guard,
         state: State,
+        interval: Duration,
     ) -> Self {
         Self(Mutex::new(Some(PipeSocket {
             pipe: Some(pipe),
@@ -49,8 +52,10 @@ impl PipeTransport {
             shared,
             guard,
             state,
+            interval,
             waiting: None,
             has_news: false,
+            long_answers: LongAnswers::default(),
             warned: None,
         })))
     }
@@ -85,11 +90,14 @@ struct PipeSocket {
     shared: Arc<GossipShared>,
     guard: Guard,
     state: State,
+    /// The interval of gossip.
+    interval: Duration,
     /// A parsed message that waits for the lock of the gossip state, and its sender.
     waiting: Option<(NodeRun, GossipMessage)>,
     /// Whether the view may have to change for the last returned message. chitchat has applied it
     /// when it asks for the next one.
     has_news: bool,
+    long_answers: LongAnswers,
     warned: Option<Instant>,
 }
 
@@ -125,6 +133,28 @@ impl PipeSocket {
         self.shared.counters.faults[fault as usize].fetch_add(times, Relaxed);
     }
 
+    /// Passes on a probe, or lets one of chitchat's messages wait for the gossip state.
+    fn read(&mut self, from: NodeRun, bytes: &[u8]) {
+        match Probe::read(bytes) {
+            Some(Ok(probe)) => {
+                self.shared.set_heard(from.clone());
+                self.shared.add_probe(from, probe);
+            }
+            Some(Err(error)) => self.reject(&from, error),
+            None => match self.guard.read(bytes) {
+                Ok(message) => self.waiting = Some((from, message)),
+                Err(error) => self.reject(&from, error),
+            },
+        }
+    }
+
+    fn record_heartbeats(&self, message: &GossipMessage) {
+        let (mut detector, now) = (self.shared.detector.lock(), Instant::now());
+        for entry in &message.digest {
+            detector.record(&entry.node, entry.heartbeat.count, self.interval, now);
+        }
+    }
+
     async fn next(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         if std::mem::take(&mut self.has_news) {
             self.shared.news.notify_one();
@@ -141,10 +171,8 @@ impl PipeSocket {
                 let counters = &self.shared.counters;
                 counters.messages_in.fetch_add(1, Relaxed);
                 counters.bytes_in.fetch_add(bytes.len() as u64, Relaxed);
-                match self.guard.read(&bytes) {
-                    Ok(message) => self.waiting = Some((from, message)),
-                    Err(error) => self.reject(&from, error),
-                }
+                self.read(from, &bytes);
+                continue;
             }
             // The message stays in `waiting` during this wait, which may be cancelled. The
             // states of other nodes cannot change between this check and its use: only the caller
@@ -163,6 +191,7 @@ impl PipeSocket {
                 }
             };
             self.note(&from, outcome.dropped);
+            self.record_heartbeats(&message);
             let is_first = self.shared.set_heard(from.clone());
             if outcome.is_unfinished {
                 self.shared.unfinished.lock().insert(from.addr);
@@ -172,6 +201,13 @@ impl PipeSocket {
             self.has_news = is_first || !message.delta.is_empty() || outcome.is_unfinished;
             if message.may_be_truncated {
                 *self.shared.truncated.lock() = Some(from.addr);
+            }
+            if message.kind == MessageKind::Syn
+                && !self
+                    .long_answers
+                    .admit(from.addr, &message.digest, Instant::now())
+            {
+                continue;
             }
             match ChitchatMessage::deserialize(&mut &message.write()[..]) {
                 Ok(message) => return Ok((from.addr, message)),
@@ -205,6 +241,7 @@ impl Socket for PipeSocket {
         let len = bytes.len();
         let pipe = self.pipe.as_ref();
         let handover = pipe.map_or(Handover::Dropped, |pipe| (pipe.outbound)(to, bytes.into()));
+        self.long_answers.record(to, len, Instant::now());
         self.shared.count(len, handover);
         self.shared.record(to, is_syn, len, handover);
         Box::pin(ready(Ok(())))

@@ -72,6 +72,7 @@ impl TestNode {
             shared.clone(),
             guard,
             state.clone(),
+            config.interval.get(),
         );
         let handle = spawn_chitchat(gossip, Vec::new(), &transport).await;
         let handle = handle.expect("the pipe is not in use");

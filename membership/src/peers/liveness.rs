@@ -1,6 +1,6 @@
 //! Decides whether a node is up.
 //!
-//! chitchat's failure detector compares a silence with the mean interval between past heartbeats. A
+//! The [detector](super::detector) compares a silence with the mean interval between past heartbeats. A
 //! burst of changes makes these intervals very short, and a normal pause then looks like death. So
 //! a node goes down only if the detector says so and it was silent for `silence_min`. Any packet
 //! of the node ends a silence, so a full link does not look like death. Silence counts only while
@@ -8,6 +8,9 @@
 //!
 //! The detector alone is enough for a node to go up. So is one message that came directly from the
 //! node, because most heartbeats arrive through others.
+//!
+//! While nodes [probe](super::prober) each other, a new link takes the place of the detector, and a
+//! node is silent only while it owes an answer.
 
 use std::time::Duration;
 
@@ -69,6 +72,11 @@ impl Liveness {
             self.live = false;
         }
         self.live
+    }
+
+    /// Returns when the silence of the node began.
+    pub(crate) fn silent_since(&self) -> Instant {
+        self.advanced
     }
 
     /// Measures silence from now on.

@@ -1,6 +1,6 @@
 //! Reads the gossip state of other nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use chitchat::{Chitchat, ChitchatId, NodeState};
 use tidings_identity::{Incarnation, NodeId, NodeRun, Revocations};
@@ -11,14 +11,13 @@ use crate::peers::peer::{ObservedNode, Peer};
 use crate::wire::keys::CERTIFICATE_KEY;
 use crate::wire::signed_record::{shown_validity, text};
 
-/// Returns the newest incarnation of each other node in the gossip state.
+/// Returns the newest incarnation of each other node in the gossip state. None is detected yet.
 pub(crate) fn observe_nodes(
     chitchat: &Chitchat,
     peers: &Peers,
     revoked: Option<&Revocations>,
     heard: &BTreeMap<NodeId, (NodeRun, Instant)>,
 ) -> Vec<ObservedNode> {
-    let live: BTreeSet<&ChitchatId> = chitchat.live_nodes().collect();
     let local_id = chitchat.self_chitchat_id();
     let mut newest: Vec<(&ChitchatId, &NodeState)> = Vec::new();
     for (id, state) in chitchat
@@ -43,7 +42,7 @@ pub(crate) fn observe_nodes(
             last_heard: heard.map(|(_, at)| *at),
             run,
             heartbeat: state.heartbeat().into(),
-            detected: live.contains(id),
+            detected: false,
             version: state.max_version(),
             changes: changes(state, known.map_or(0, |peer| peer.version)),
         })

@@ -13,17 +13,15 @@ use tokio::time::Instant;
 #[derive(Debug)]
 pub(super) struct OwnHealth {
     interval: Duration,
-    silence_min: Duration,
     observed_at: Option<Instant>,
     /// How much longer than `silence_min` a peer may be silent.
     patience: Duration,
 }
 
 impl OwnHealth {
-    pub(super) fn new(interval: Duration, silence_min: Duration) -> Self {
+    pub(super) fn new(interval: Duration) -> Self {
         Self {
             interval,
-            silence_min,
             observed_at: None,
             patience: Duration::ZERO,
         }
@@ -41,14 +39,26 @@ impl OwnHealth {
         late
     }
 
-    /// Returns how long a peer must be silent at the moment before it can count as down.
-    pub(super) fn silence_min(&self) -> Duration {
-        self.silence_min + self.patience
+    /// Records that a peer has answered this late. Others may share its machine or its network.
+    pub(super) fn record_late_answer(&mut self, late: Duration) {
+        self.patience = self.patience.max(3 * late).min(PATIENCE_MAX);
+    }
+
+    /// Records that a peer has come up in a large cluster. When many do, all nodes are busy with
+    /// handshakes, and some answer late.
+    pub(super) fn record_arrival(&mut self) {
+        self.patience = (self.patience + PATIENCE_PER_ARRIVAL).min(PATIENCE_MAX);
+    }
+
+    /// Returns how much longer than usual a peer must be silent before it can count as down.
+    pub(super) fn patience(&self) -> Duration {
+        self.patience
     }
 }
 
 /// Timers of a healthy node on a busy machine are less late than this.
 const LATENESS_MIN: Duration = Duration::from_millis(200);
+const PATIENCE_PER_ARRIVAL: Duration = Duration::from_secs(1);
 /// A node that stays starved must still notice that a peer has died.
 const PATIENCE_MAX: Duration = Duration::from_secs(8);
 
@@ -57,22 +67,21 @@ mod tests {
     use super::*;
 
     const INTERVAL: Duration = Duration::from_millis(250);
-    const SILENCE_MIN: Duration = Duration::from_secs(1);
 
     #[test]
     fn starved_node_is_patient_within_a_bound_and_only_until_it_has_recovered() {
-        let mut health = OwnHealth::new(INTERVAL, SILENCE_MIN);
+        let mut health = OwnHealth::new(INTERVAL);
         let mut now = Instant::now();
         let mut run = |rounds, pace| {
             for _ in 0..rounds {
                 now += pace;
                 health.observe(now);
             }
-            health.silence_min()
+            health.patience()
         };
-        assert_eq!(run(100, INTERVAL + LATENESS_MIN / 2), SILENCE_MIN);
-        assert_eq!(run(2, 3 * INTERVAL), 3 * SILENCE_MIN);
-        assert_eq!(run(100, 3 * INTERVAL), SILENCE_MIN + PATIENCE_MAX);
-        assert_eq!(run(32, INTERVAL), SILENCE_MIN);
+        assert_eq!(run(100, INTERVAL + LATENESS_MIN / 2), Duration::ZERO);
+        assert_eq!(run(2, 3 * INTERVAL), 8 * INTERVAL);
+        assert_eq!(run(100, 3 * INTERVAL), PATIENCE_MAX);
+        assert_eq!(run(32, INTERVAL), Duration::ZERO);
     }
 }

@@ -29,6 +29,7 @@ pub(crate) struct Peer {
     pub(crate) version: u64,
     pub(crate) liveness: Liveness,
     pub(crate) state: PeerState,
+    pub(crate) has_been_live: bool,
     /// Set while it is down and [held](crate::Links).
     pub(crate) held_until: Option<Instant>,
     /// `None` until the number of buckets is known.
@@ -46,7 +47,7 @@ pub(crate) struct Peer {
 pub(crate) struct ObservedNode {
     pub(crate) run: NodeRun,
     pub(crate) heartbeat: u64,
-    /// Whether chitchat's failure detector considers it live.
+    /// Whether it seems to run, from its heartbeats or from a new link.
     pub(crate) detected: bool,
     /// Whether its certificate is revoked.
     pub(crate) is_revoked: bool,
@@ -90,6 +91,7 @@ impl Peer {
             version: 0,
             liveness,
             state: PeerState::Down,
+            has_been_live: false,
             held_until: None,
             view: None,
             names: NameTable::default(),

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chitchat::{ChitchatId, Serializable};
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use tidings_identity::{SignError, Signer};
 use tokio::time::Instant;
@@ -16,12 +17,16 @@ use tokio::time::Instant;
 use crate::wire::reader::COUNT_MAX;
 use crate::wire::signed_record::first;
 
-/// The heartbeat of this node: it counts time in ticks and derives the tokens.
+/// The heartbeat of this node. Clones share the count.
+///
+/// It advances only when it is sent, because each step costs every peer a hash, and each epoch a
+/// signature check.
 #[derive(Debug, Clone)]
 pub(crate) struct HeartbeatSource {
     hash_chain: HashChain,
     secret: [u8; 32],
-    start: Instant,
+    /// The count, and the time from which on it may advance again.
+    count: Arc<Mutex<(u64, Instant)>>,
     tick: Duration,
     /// The epoch of the last returned heartbeat, and its tokens.
     epoch: u64,
@@ -65,7 +70,7 @@ pub(crate) enum HeartbeatCheck {
 struct HashChain([u8; 16]);
 
 impl HeartbeatSource {
-    /// Starts the heartbeat of this incarnation. It advances once per `tick`.
+    /// Starts the heartbeat of this incarnation. It advances at most once per `tick`.
     pub(crate) fn new(
         run: &ChitchatId,
         signer: &Signer,
@@ -78,7 +83,7 @@ impl HeartbeatSource {
         Ok(Self {
             hash_chain,
             secret,
-            start: Instant::now(),
+            count: Arc::new(Mutex::new((0, Instant::now()))),
             tick: tick.max(Duration::from_millis(1)),
             epoch: 0,
             tokens: hash_chain.tokens(&secret, 0),
@@ -87,8 +92,8 @@ impl HeartbeatSource {
 
     /// Returns the text of the record with the anchors of this epoch and the next, or `None` if it
     /// is published already.
-    pub(crate) fn new_anchors(&self, published: Option<&str>, now: Instant) -> Option<String> {
-        let epoch = self.count(now) / EPOCH;
+    pub(crate) fn new_anchors(&self, published: Option<&str>) -> Option<String> {
+        let epoch = self.count() / EPOCH;
         let count = format!("{:x} ", epoch * EPOCH);
         if published.is_some_and(|text| text.starts_with(&count)) {
             return None;
@@ -101,10 +106,9 @@ impl HeartbeatSource {
         ))
     }
 
-    fn count(&self, now: Instant) -> u64 {
-        let ticks = now.duration_since(self.start).as_nanos() / self.tick.as_nanos();
-        // The first heartbeat comes immediately.
-        1 + u64::try_from(ticks).unwrap_or(u64::MAX - 1)
+    /// Returns the count of the newest heartbeat.
+    pub(crate) fn count(&self) -> u64 {
+        self.count.lock().0
     }
 
     fn tokens(&self, epoch: u64) -> Arc<[Token]> {
@@ -114,12 +118,16 @@ impl HeartbeatSource {
         self.hash_chain.tokens(&self.secret, epoch)
     }
 
-    pub(crate) fn newest(&mut self) -> Heartbeat {
-        self.at(Instant::now())
-    }
-
-    fn at(&mut self, now: Instant) -> Heartbeat {
-        let count = self.count(now);
+    /// Returns the heartbeat to send now.
+    pub(crate) fn next(&mut self, now: Instant) -> Heartbeat {
+        let count = {
+            let (count, due) = &mut *self.count.lock();
+            if now >= *due {
+                *count += 1;
+                *due = now + self.tick;
+            }
+            *count
+        };
         let epoch = count / EPOCH;
         (self.tokens, self.epoch) = (self.tokens(epoch), epoch);
         let token = self.tokens[(count % EPOCH) as usize];
@@ -233,49 +241,54 @@ mod tests {
         (source.clone(), source, HeartbeatVerifier::new(&run))
     }
 
-    /// The text of the record that the node publishes at this time.
-    fn anchors(source: &HeartbeatSource, now: Instant) -> String {
-        let text = source.new_anchors(None, now).unwrap();
-        assert_eq!(source.new_anchors(Some(&text), now), None);
+    /// The text of the record that the node publishes now.
+    fn anchors(source: &HeartbeatSource) -> String {
+        let text = source.new_anchors(None).unwrap();
+        assert_eq!(source.new_anchors(Some(&text)), None);
         text
+    }
+
+    /// Returns the last of this many heartbeats, which are sent a second apart.
+    fn advance(source: &mut HeartbeatSource, now: &mut Instant, steps: u64) -> Heartbeat {
+        let heartbeats = (0..steps).map(|_| {
+            *now += Duration::from_secs(1);
+            source.next(*now)
+        });
+        heartbeats.max_by_key(|heartbeat| heartbeat.count).unwrap()
     }
 
     #[tokio::test(start_paused = true)]
     async fn heartbeats_verify_against_their_anchor_across_epochs() {
         let (source, mut tokens, mut verifier) = source();
-        let start = Instant::now();
-        let first = tokens.at(start);
+        let mut now = Instant::now();
+        let first = tokens.next(now);
+        assert_eq!(tokens.next(now), first, "no tick has passed");
         assert_eq!(verifier.take(first), HeartbeatCheck::Unknown);
-        assert!(verifier.anchor(&anchors(&source, start)));
+        assert!(verifier.anchor(&anchors(&source)));
         assert_eq!(
             (verifier.take(first), verifier.take(first)),
             (HeartbeatCheck::New, HeartbeatCheck::Old)
         );
         assert_eq!(verifier.last(), first);
-        let mut seconds = 0;
-        for step in [1, 30, 100, 80, 70] {
-            seconds += step;
-            let now = start + Duration::from_secs(seconds);
-            let heartbeat = tokens.at(now);
-            assert_eq!(heartbeat.count, 1 + seconds * 40);
-            assert_eq!(
-                verifier.take(heartbeat),
-                HeartbeatCheck::New,
-                "after {seconds} s"
-            );
-            assert!(verifier.anchor(&anchors(&source, now)));
+        let mut count = 1;
+        for steps in [40, 1_200, 4_000, 3_200] {
+            count += steps;
+            let heartbeat = advance(&mut tokens, &mut now, steps);
+            assert_eq!(heartbeat.count, count);
+            assert_eq!(verifier.take(heartbeat), HeartbeatCheck::New, "{count}");
+            assert!(verifier.anchor(&anchors(&source)));
         }
-        let late = tokens.at(start + Duration::from_secs(1_000));
+        let late = advance(&mut tokens, &mut now, 2 * EPOCH);
         assert_eq!(verifier.take(late), HeartbeatCheck::Unknown);
     }
 
     #[tokio::test(start_paused = true)]
     async fn heartbeats_cannot_be_forged() {
         let (source, mut tokens, mut verifier) = source();
-        let start = Instant::now();
-        verifier.anchor(&anchors(&source, start));
-        verifier.take(tokens.at(start));
-        let true_one = tokens.at(start + Duration::from_secs(1));
+        let mut now = Instant::now();
+        verifier.anchor(&anchors(&source));
+        verifier.take(tokens.next(now));
+        let true_one = advance(&mut tokens, &mut now, 40);
         for forged in [
             Heartbeat {
                 token: 0,
@@ -298,7 +311,7 @@ mod tests {
         }
         assert_eq!(verifier.take(true_one), HeartbeatCheck::New);
         let mut of_another_run = HeartbeatVerifier::new(&node(1, 2));
-        of_another_run.anchor(&anchors(&source, start));
+        of_another_run.anchor(&anchors(&source));
         assert_eq!(of_another_run.take(true_one), HeartbeatCheck::Forged);
     }
 

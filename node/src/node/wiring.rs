@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tidings_identity::{NodeRun, Signer, Trust};
+use bytes::Bytes;
+use tidings_identity::{NodeId, NodeRun, Signer, Trust};
 use tidings_membership::{
     Credentials, Event, EventSink, Handover, Inbound, Links, Membership, Pattern, Pipe, Receiving,
     Scope, WatchFilter,
@@ -86,6 +87,22 @@ impl Links for PeerLinks {
 
     fn heard(&self) -> Vec<(NodeRun, Instant)> {
         self.transport.heard()
+    }
+
+    fn all_take_probes(&self) -> bool {
+        self.transport.all_take_probes()
+    }
+
+    fn probe(&self, run: &NodeRun, message: Bytes) {
+        self.transport.probe(run, message);
+    }
+
+    fn unanswered(&self) -> Vec<(NodeId, Instant)> {
+        self.transport.unanswered()
+    }
+
+    fn is_linked(&self, run: &NodeRun) -> bool {
+        self.transport.is_linked(run)
     }
 
     fn held(&self, run: &NodeRun) {

@@ -135,6 +135,9 @@ impl Forger {
             Lie::Garble => return Some(self.garble(&message)),
             Lie::Splice => return Some(self.splice(&message)),
             Lie::Replay => return Some(self.received_message(&message)),
+            Lie::Suspect => {
+                return Some(gossip_codec::probe(&message.digest, self.random.random()));
+            }
             Lie::Beats => self.falsify_heartbeats(&mut message),
             Lie::Versions => self.falsify_versions(&mut message),
             Lie::Runs => self.invent_nodes(&mut message),

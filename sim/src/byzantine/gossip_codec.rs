@@ -275,6 +275,17 @@ impl<'a> Reader<'a> {
 const HEAD: [u8; 3] = [0x53, 0xb0, 0];
 const BLOCK_BYTES_MAX: usize = 16_384;
 
+/// Writes a probe with any summary, which names the nodes of a digest as suspects.
+pub(super) fn probe(suspects: &[DigestEntry], summary: [u8; 10]) -> Vec<u8> {
+    let suspects = &suspects[..suspects.len().min(255)];
+    let mut bytes = [b"P1", &summary[..], &[suspects.len() as u8]].concat();
+    for suspect in suspects {
+        bytes.extend((suspect.run.name.len() as u16).to_le_bytes());
+        bytes.extend(suspect.run.name.as_bytes());
+    }
+    bytes
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

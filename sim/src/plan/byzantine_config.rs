@@ -48,10 +48,12 @@ pub enum Lie {
     Certify,
     /// The records of one node, presented as those of another.
     Impute,
+    /// A probe that names all nodes as suspects, with the summary of a view that nobody has.
+    Suspect,
 }
 
 impl Lie {
-    /// All kinds of lies.
+    /// All kinds of lies in the messages of chitchat.
     pub const ALL: [Self; 12] = [
         Self::Garble,
         Self::Splice,

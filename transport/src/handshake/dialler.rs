@@ -14,6 +14,7 @@ use tracing::debug;
 
 use crate::auth::tls;
 use crate::handshake::Handshake;
+use crate::handshake::dial_pacer::Turn;
 use crate::link::links::{DialRequest, Links};
 use crate::link::refusal::Refusal;
 use crate::mesh::{DialOutcome, DialStep, Target};
@@ -53,13 +54,18 @@ pub(crate) async fn dial_requested(
 async fn dial(handshake: Arc<Handshake>, addr: SocketAddr, wake: Arc<Notify>) {
     let links = &handshake.links;
     let mut avoided: Option<AvoidedNode> = None;
+    let (mut next_turn, mut has_failed) = (None, false);
     loop {
-        match links.next_dial(addr) {
+        let turn: Option<Turn<'_>> = next_turn.take();
+        let step = links.next_dial(addr);
+        let turn = turn.filter(|_| matches!(step, DialStep::Attempt { .. }));
+        match step {
             DialStep::Backoff { failures } => sleep(backoff(&links.config, failures)).await,
             DialStep::Attempt { target, redial } => {
                 if let Target::Peer(peer) = &target
                     && let Some(left) = links.suspended_for(peer)
                 {
+                    drop(turn);
                     let _ = timeout(left, wake.notified()).await;
                     continue;
                 }
@@ -69,10 +75,20 @@ async fn dial(handshake: Arc<Handshake>, addr: SocketAddr, wake: Arc<Notify>) {
                     // Another handshake would cost both sides signatures, and end like the
                     // last one.
                     DialOutcome::Failed
-                } else {
+                } else if let Some(turn) = turn {
                     links.counters.redials.fetch_add(redial.into(), Relaxed);
-                    attempt(&handshake, addr, target, &mut avoided).await
+                    // Boxed, because hundreds of these tasks may wait for their turn.
+                    let attempt = Box::pin(attempt(&handshake, addr, target, &mut avoided));
+                    turn.run(attempt).await
+                } else {
+                    let is_down = |peer| links.peer(peer).path().is_down();
+                    let is_doubtful =
+                        has_failed || matches!(&target, Target::Peer(peer) if is_down(peer));
+                    next_turn = Some(handshake.dial_pacer.turn(is_doubtful).await);
+                    // The peer may have dialled this node meanwhile.
+                    continue;
                 };
+                has_failed = matches!(outcome, DialOutcome::Failed | DialOutcome::Elsewhere(_));
                 links.decide(|mesh| mesh.dial_ended(addr, outcome));
             }
             DialStep::Linger => {
@@ -123,7 +139,10 @@ async fn attempt(
         Ok(endpoint) => endpoint,
         Err(error) => return failed(&error),
     };
-    let client = links.credentials.client();
+    let mut client = links.credentials.client();
+    if let Some(limits) = quic::limits_for(&links.config, addr) {
+        client.transport_config(limits);
+    }
     let connecting = match endpoint.connect_with(client, addr, &server_name) {
         Ok(connecting) => connecting,
         Err(error) => return failed(&error),

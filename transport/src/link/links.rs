@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use tracing::warn;
 use crate::auth::credentials::Credentials;
 use crate::control::gossip_inbox::GossipInbox;
 use crate::link::Link;
+use crate::link::busy_peers::BusyPeers;
 use crate::link::refusal::RefusalLog;
 use crate::link::suspensions::Suspensions;
 use crate::link::tasks::Tasks;
@@ -43,6 +44,9 @@ pub(crate) struct Links {
     /// The gossip that arrives.
     pub(crate) gossip_inbox: Arc<GossipInbox>,
     pub(crate) refusals: RefusalLog,
+    pub(crate) busy: BusyPeers,
+    /// The number of links to peers that do not understand probes.
+    pub(crate) without_probes: AtomicUsize,
     /// The address of the last dial that failed, and the reason.
     pub(crate) dial_failure: Mutex<Option<String>>,
     /// A later incarnation of this node, if a peer has reported one.
@@ -102,6 +106,8 @@ impl Links {
             gaps: Arc::default(),
             gossip_inbox: Arc::default(),
             refusals: RefusalLog::default(),
+            busy: BusyPeers::default(),
+            without_probes: AtomicUsize::new(0),
             dial_failure: Mutex::default(),
             outdated_by: watch::Sender::new(None),
             dials,
@@ -118,11 +124,26 @@ impl Links {
             let Some(connection) = state.mesh.link_to(to) else {
                 return state.mesh.wait_for_dial(to, message);
             };
-            match state.push_gossip(connection, message) {
+            match self.push_gossip(state, connection, message) {
                 true => Gossiped::Sent,
                 false => Gossiped::Dropped,
             }
         })
+    }
+
+    /// Queues a message on a link. Returns false if there is no room, or no link.
+    fn push_gossip(&self, state: &State, id: ConnectionId, message: Bytes) -> bool {
+        state.links.get(&id).is_some_and(|link| {
+            self.await_answer(link);
+            link.gossip.push(message)
+        })
+    }
+
+    /// Records that a peer owes a sign of life. Call it before sending the packet that asks for one.
+    pub(crate) fn await_answer(&self, link: &Link) {
+        let path = link.peer.path();
+        path.await_answer(link.measure(), Instant::now());
+        self.busy.add(&link.peer);
     }
 
     /// Returns the link to a peer, whatever its incarnation.
@@ -151,6 +172,23 @@ impl Links {
         state.mesh.peers().filter_map(known).collect()
     }
 
+    /// Returns those of the [`peers`](Self::peers) that are busy.
+    pub(crate) fn busy_peers(&self) -> Vec<(Arc<Peer>, Option<Arc<Link>>)> {
+        let state = self.state.lock();
+        let with_link = |peer: Arc<Peer>| {
+            if !state.mesh.has(peer.name()) {
+                self.busy.remove(&peer);
+                return None;
+            }
+            let connection = state.mesh.link(peer.name());
+            Some((
+                peer,
+                connection.and_then(|id| state.links.get(&id).cloned()),
+            ))
+        };
+        self.busy.list().into_iter().filter_map(with_link).collect()
+    }
+
     /// Returns the links that are up, including those that are just ending.
     pub(crate) fn links_up(&self) -> Vec<Arc<Link>> {
         self.state.lock().links.values().cloned().collect()
@@ -171,6 +209,9 @@ impl Links {
                 link.peer.record_link_up(link.lanes);
                 link.peer.path().record_link_up(link.connection.rtt());
                 self.counters.links_opened.fetch_add(1, Relaxed);
+                self.busy.add(&link.peer);
+                let is_old = !link.takes_probes;
+                self.without_probes.fetch_add(is_old.into(), Relaxed);
             }
             up
         })
@@ -184,6 +225,9 @@ impl Links {
             if let Some(link) = state.links.remove(&id) {
                 self.counters.links_closed.fetch_add(1, Relaxed);
                 link.peer.record_link_down();
+                self.busy.add(&link.peer);
+                let is_old = !link.takes_probes;
+                self.without_probes.fetch_sub(is_old.into(), Relaxed);
                 self.count_lost_gossip(link.gossip.clear());
                 link.questions.close();
             }
@@ -301,7 +345,7 @@ impl Links {
                 warn!(%addr, "not dialling: {DIALS_MAX} other addresses are being dialled");
             }
             Effect::Gossip(connection, message) => {
-                if !state.push_gossip(connection, message) {
+                if !self.push_gossip(state, connection, message) {
                     self.count_lost_gossip(1);
                 }
             }
@@ -359,11 +403,3 @@ impl Drop for ConnectionGuard {
 
 /// How far the clock may have been ahead in an earlier incarnation: a year.
 const CLOCK_OFF_MAX_MS: u64 = 366 * 86_400_000;
-
-impl State {
-    /// Queues a message on a link. Returns false if there is no room, or no link.
-    fn push_gossip(&self, id: ConnectionId, message: Bytes) -> bool {
-        let link = self.links.get(&id);
-        link.is_some_and(|link| link.gossip.push(message))
-    }
-}

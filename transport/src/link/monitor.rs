@@ -2,31 +2,51 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tidings_identity::NodeId;
 use tokio::task::consume_budget;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tracing::warn;
 
 use crate::link::Link;
 use crate::link::links::Links;
-use crate::peer::path::PacketCounts;
+use crate::peer::path::Findings;
 use crate::{CloseCode, Path, Peer};
 
-/// Keeps each peer's [`Path`] up to date, closes silent links, and warns of missing ones. Runs
-/// until the transport ends.
+/// Keeps each peer's [`Path`] up to date, keeps idle links alive, closes silent ones, and warns of
+/// missing ones. Runs until the transport ends.
+///
+/// Busy peers are inspected in every period. The others are inspected and kept alive more rarely the
+/// more peers there are, so that the cost of an idle node does not grow with its cluster.
 pub(crate) async fn monitor_paths(links: Arc<Links>) {
     let mut warned_at = BTreeMap::new();
-    loop {
-        sleep(Path::INSPECTION_PERIOD).await;
-        for (peer, link) in links.peers() {
+    let mut keep_alive = links.config.keep_alive.get();
+    let mut next_of_all = 0;
+    let mut ticks = every(Path::INSPECTION_PERIOD);
+    for inspection in 1.. {
+        ticks.tick().await;
+        let peers = if inspection < next_of_all {
+            links.busy_peers()
+        } else {
+            let all = links.peers();
+            keep_alive = stretched(links.config.keep_alive.get(), all.len());
+            let periods = keep_alive.div_duration_f64(Path::INSPECTION_PERIOD) as u64;
+            next_of_all = inspection + periods / INSPECTIONS_PER_KEEP_ALIVE;
+            all
+        };
+        for (peer, link) in peers {
+            // Removed first, so that traffic during the inspection makes the peer busy again.
+            links.busy.remove(&peer);
+            let counts = link.as_deref().map(Link::measure);
+            let findings = peer.path().inspect(counts, inspection, Instant::now());
+            if !findings.is_idle {
+                links.busy.add(&peer);
+            }
             match link {
-                Some(link) => inspect_link(&link, links.config.idle_timeout.get()),
-                None => {
-                    peer.path().inspect(None, Instant::now());
-                    warn_if_missing(&peer, &mut warned_at);
-                }
+                Some(link) => tend_link(&links, &link, findings, keep_alive),
+                None => warn_if_missing(&peer, &mut warned_at),
             }
             // Many links must not hold up other tasks on this thread.
             consume_budget().await;
@@ -34,23 +54,25 @@ pub(crate) async fn monitor_paths(links: Arc<Links>) {
     }
 }
 
-fn inspect_link(link: &Link, idle_timeout: Duration) {
-    let stats = link.connection.stats();
-    let (received, sent) = (stats.frame_rx, stats.frame_tx);
-    // Frames are counted after decryption, so nobody else can forge a sign of life.
-    let counts = PacketCounts {
-        link: link.number,
-        received: received.acks + received.stream + received.ping,
-        acknowledgements: received.acks,
-        sent: sent.stream + sent.ping,
-        lost_bytes: stats.path.lost_bytes,
-    };
-    let path = link.peer.path();
-    path.record_round_trip(stats.path.rtt);
-    // QUIC's own timeout is at least three times its estimate of the round trip, and a pause of
-    // either node inflates that estimate.
-    if path.inspect(Some(counts), Instant::now()) >= idle_timeout {
-        CloseCode::Silent.close(&link.connection);
+/// Returns the interval of keep-alives for a node with this many peers.
+fn stretched(keep_alive: Duration, peers: usize) -> Duration {
+    keep_alive.mul_f64((peers as f64 / UNSTRETCHED_PEERS_MAX).clamp(1.0, STRETCH_MAX))
+}
+
+/// Asks a silent peer for a sign of life, and closes the link if none comes.
+fn tend_link(links: &Links, link: &Link, findings: Findings, keep_alive: Duration) {
+    let idle_timeout = links.config.idle_timeout.get();
+    let answer_max = idle_timeout - links.config.keep_alive.get();
+    match findings.awaited {
+        Some(waited) if waited >= answer_max && findings.silent >= idle_timeout => {
+            CloseCode::Silent.close(&link.connection);
+        }
+        // The last packet may have come a whole period before an inspection found it.
+        None if findings.silent + Path::INSPECTION_PERIOD >= keep_alive => {
+            links.await_answer(link);
+            link.peer.ping();
+        }
+        _ => {}
     }
     link.confirmations.flush();
 }
@@ -74,14 +96,25 @@ fn warn_if_missing(peer: &Peer, warned_at: &mut BTreeMap<NodeId, Instant>) {
 pub(crate) async fn monitor_certificates(links: Arc<Links>) {
     let credentials = &links.credentials;
     let mut revocations = credentials.revocations.watch();
+    // The number of links that had been opened at the last check, and the first expiry among them.
+    let (mut checked, mut expiry) = (0, Duration::MAX);
+    let mut ticks = every(CERTIFICATE_CHECK_INTERVAL);
+    let opened = || links.counters.links_opened.load(Relaxed);
     loop {
         let is_renewed = tokio::select! {
             // The wall clock may jump, so a timer for a certificate's expiry would not be reliable.
-            () = sleep(CERTIFICATE_CHECK_INTERVAL) => false,
+            _ = ticks.tick() => {
+                if opened() == checked && links.tasks.net().unix_time() < expiry {
+                    continue;
+                }
+                false
+            }
             () = revocations.changed() => false,
             () = credentials.renewed.notified() => true,
         };
+        (checked, expiry) = (opened(), Duration::MAX);
         for link in links.links_up() {
+            expiry = expiry.min(link.validity.not_after());
             let rejection = if is_renewed {
                 credentials.full_rejection(&link.connection)
             } else {
@@ -103,6 +136,19 @@ pub(crate) async fn monitor_certificates(links: Arc<Links>) {
     }
 }
 
+/// Returns a timer that keeps its phase, so that both monitors share their wake-ups.
+fn every(period: Duration) -> Interval {
+    let mut ticks = interval_at(Instant::now() + period, period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    ticks
+}
+
+/// With more peers than this, the interval of keep-alives grows in proportion.
+const UNSTRETCHED_PEERS_MAX: f64 = 8.0;
+/// By default that is 25 s. Many routers forget an idle UDP flow after 30 s.
+const STRETCH_MAX: f64 = 25.0;
+/// How often an idle peer is inspected within the interval of keep-alives, unless that is short.
+const INSPECTIONS_PER_KEEP_ALIVE: u64 = 8;
 /// Short enough to end a link within a second of its certificate's expiry.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The least time between two warnings about one peer.

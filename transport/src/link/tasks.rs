@@ -35,7 +35,8 @@ impl Tasks {
 
     /// Runs `task` until it or the transport ends.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let task = self.token.clone().run_until_cancelled_owned(task);
+        // Boxed first, because each wrapper would double the memory of a dozen tasks for each link.
+        let task = self.token.clone().run_until_cancelled_owned(Box::pin(task));
         let task = self.tracker.track_future(task);
         self.net.spawn(Box::pin(async move {
             task.await;
@@ -44,7 +45,10 @@ impl Tasks {
 
     /// Runs `task` only while the node wants new links.
     pub(crate) fn spawn_dial(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let task = self.draining.clone().run_until_cancelled_owned(task);
+        let task = self
+            .draining
+            .clone()
+            .run_until_cancelled_owned(Box::pin(task));
         self.spawn(async move {
             task.await;
         });

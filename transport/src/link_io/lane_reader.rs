@@ -124,6 +124,7 @@ impl LinkReader {
                     None => break,
                 }
             }
+            self.links.busy.add(&self.link.peer);
             if self.link.is_confirming {
                 self.link.confirmations.record(lane, bytes);
             }

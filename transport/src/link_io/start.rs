@@ -31,6 +31,7 @@ pub(crate) fn start_link_tasks(
 
 fn spawn_writer(tasks: &Tasks, link: &Arc<Link>, task: impl Future<Output = ()> + Send + 'static) {
     let connection = link.connection.clone();
+    let task = Box::pin(task);
     tasks.spawn_writer(async move {
         tokio::select! {
             () = task => {}

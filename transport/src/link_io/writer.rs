@@ -56,6 +56,7 @@ async fn send_control(
             stream.write_chunk(report.encode()).await?;
         } else if let Some(message) = questions.pop() {
             // Questions and answers go last, because they may be long.
+            links.busy.add(&link.peer);
             stream.write_chunk(message.encode()).await?;
         } else if draining.is_cancelled() {
             return finish(&mut stream).await;
@@ -111,6 +112,7 @@ async fn send_lane(link: &Link, links: &Links, number: u8) -> Result<(), WriteEr
         let taken = lane.queue.lock().take(link.number, limit, &mut batch);
         match taken {
             Taken::Frames { frames, bytes } => {
+                links.busy.add(&link.peer);
                 counters.frames_sent.fetch_add(frames, Relaxed);
                 counters.frame_bytes_sent.fetch_add(bytes as u64, Relaxed);
                 let written = batch.iter().map(Bytes::len).sum();

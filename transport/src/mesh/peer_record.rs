@@ -31,6 +31,11 @@ impl<C: Copy + Eq> PeerRecord<C> {
         self.desired.map(|desired| desired.incarnation)
     }
 
+    /// Returns whether the peer is kept or has a link.
+    pub(super) fn is_present(&self) -> bool {
+        self.desired.is_some() || self.link().is_some()
+    }
+
     pub(super) fn link(&self) -> Option<C> {
         self.pair
             .slot()

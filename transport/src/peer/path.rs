@@ -50,16 +50,40 @@ pub(crate) struct PacketCounts {
 struct History {
     /// The counters at the last inspection. `None` if there was no link.
     last: Option<PacketCounts>,
+    /// The number of the last inspection. Those of an idle peer are not consecutive.
+    inspection: u64,
     /// `sent` at the last inspection that found an acknowledgement.
     sent_when_answered: u64,
     /// For how long the link has received nothing.
     silent: Duration,
     /// For how long the peer has owed an acknowledgement, or has had no link.
     unanswered: Duration,
+    awaited: Option<AwaitedAnswer>,
     heard_at: Option<Instant>,
     losses: u64,
     /// Why the last dial of the peer failed, unless nobody answered it.
     refusal: Option<String>,
+}
+
+/// The wait for a sign of life from a peer that owes one. Any packet ends it.
+#[derive(Debug, Clone, Copy)]
+struct AwaitedAnswer {
+    since: Instant,
+    /// The length of the wait, counted in inspections.
+    waited: Duration,
+    /// The link and its count of received packets when the wait began.
+    received: Option<(LinkNumber, u64)>,
+}
+
+/// The result of inspecting a path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Findings {
+    /// For how long the link has received nothing.
+    pub(crate) silent: Duration,
+    /// For how long a sign of life has been awaited, if one is.
+    pub(crate) awaited: Option<Duration>,
+    /// Whether no counter has changed since the last inspection, and nothing is owed.
+    pub(crate) is_idle: bool,
 }
 
 impl Path {
@@ -118,11 +142,18 @@ impl Path {
         self.history.lock().refusal = refusal;
     }
 
-    /// Takes in the counters of the link, if there is one. Returns for how long that link has
-    /// received nothing.
-    pub(crate) fn inspect(&self, counts: Option<PacketCounts>, now: Instant) -> Duration {
+    /// Takes in the counters of the link, if there is one. `inspection` counts the periods since the
+    /// node started.
+    pub(crate) fn inspect(
+        &self,
+        counts: Option<PacketCounts>,
+        inspection: u64,
+        now: Instant,
+    ) -> Findings {
         let mut history = self.history.lock();
-        history.add(counts, now);
+        let is_unchanged = history.last == counts;
+        history.add(counts, inspection, now);
+        history.update_wait(counts, now);
         let round_trip = self.round_trip();
         let state = if history.unanswered > UNREACHABLE_AFTER + 3 * round_trip {
             PathState::Unreachable
@@ -132,7 +163,29 @@ impl Path {
             PathState::Moving
         };
         self.state.store(state as u8, Relaxed);
-        history.silent
+        Findings {
+            silent: history.silent,
+            awaited: history.awaited.map(|awaited| awaited.waited),
+            is_idle: is_unchanged && history.unanswered.is_zero() && history.awaited.is_none(),
+        }
+    }
+
+    /// Records that the peer owes a sign of life from now on, unless it owes one already.
+    pub(crate) fn await_answer(&self, counts: PacketCounts, now: Instant) {
+        let mut history = self.history.lock();
+        history.end_wait_if_heard(Some(counts));
+        history.begin_wait(Some(counts), now);
+    }
+
+    /// Returns the time from which on a peer that owes a sign of life counts as silent.
+    pub(crate) fn silent_from(&self, counts: Option<PacketCounts>) -> Option<Instant> {
+        let mut history = self.history.lock();
+        history.end_wait_if_heard(counts);
+        let round_trips = match counts {
+            Some(_) => ANSWER_ROUND_TRIPS,
+            None => NEW_LINK_ROUND_TRIPS,
+        };
+        Some(history.awaited?.since + round_trips * self.round_trip())
     }
 
     /// Returns the time of the last inspection that found a new packet of the peer.
@@ -158,7 +211,8 @@ impl Path {
 }
 
 impl History {
-    fn add(&mut self, counts: Option<PacketCounts>, now: Instant) {
+    fn add(&mut self, counts: Option<PacketCounts>, inspection: u64, now: Instant) {
+        let periods = inspection - std::mem::replace(&mut self.inspection, inspection);
         let last = std::mem::replace(&mut self.last, counts);
         let Some(counts) = counts else {
             self.silent = Duration::ZERO;
@@ -173,7 +227,7 @@ impl History {
             self.silent = Duration::ZERO;
             self.heard_at = Some(now);
         } else {
-            self.silent += Path::INSPECTION_PERIOD;
+            self.silent += Path::INSPECTION_PERIOD * u32::try_from(periods).unwrap_or(u32::MAX);
         }
         if last.is_none_or(|last| last.acknowledgements != counts.acknowledgements) {
             self.unanswered = Duration::ZERO;
@@ -182,8 +236,34 @@ impl History {
             self.unanswered += Path::INSPECTION_PERIOD;
         }
     }
+
+    fn update_wait(&mut self, counts: Option<PacketCounts>, now: Instant) {
+        self.end_wait_if_heard(counts);
+        if let Some(awaited) = &mut self.awaited {
+            awaited.waited += Path::INSPECTION_PERIOD;
+        } else if counts.is_none() || !self.unanswered.min(self.silent).is_zero() {
+            self.begin_wait(counts, now);
+        }
+    }
+
+    fn begin_wait(&mut self, counts: Option<PacketCounts>, now: Instant) {
+        self.awaited.get_or_insert(AwaitedAnswer {
+            since: now,
+            waited: Duration::ZERO,
+            received: counts.map(|counts| (counts.link, counts.received)),
+        });
+    }
+
+    fn end_wait_if_heard(&mut self, counts: Option<PacketCounts>) {
+        let received = counts.map(|counts| (counts.link, counts.received));
+        self.awaited
+            .take_if(|awaited| received.is_some() && received != awaited.received);
+    }
 }
 
+/// A peer whose congestion window is full sends nothing until an acknowledgement comes.
+pub(crate) const ANSWER_ROUND_TRIPS: u32 = 2;
+const NEW_LINK_ROUND_TRIPS: u32 = 6;
 /// The smallest size that QUIC allows. The gossip of an idle link is mostly smaller.
 const FULL_PACKET_BYTES: u64 = 1_200;
 const STALLED_AFTER: Duration = Duration::from_millis(500);
@@ -204,9 +284,14 @@ mod tests {
         let mut silent = Duration::ZERO;
         for _ in 0..times {
             change(&mut counts);
-            silent = path.inspect(Some(counts), Instant::now());
+            silent = inspect_next(path, Some(counts)).silent;
         }
         silent
+    }
+
+    fn inspect_next(path: &Path, counts: Option<PacketCounts>) -> Findings {
+        let inspection = path.history.lock().inspection + 1;
+        path.inspect(counts, inspection, Instant::now())
     }
 
     fn answer(counts: &mut PacketCounts) {
@@ -231,6 +316,25 @@ mod tests {
     }
 
     #[test]
+    fn idle_peer_is_silent_only_while_it_owes_an_answer() {
+        let (path, now) = (Path::default(), Instant::now());
+        let mut counts = PacketCounts::default();
+        path.inspect(Some(counts), 1, now);
+        let findings = path.inspect(Some(counts), 41, now);
+        assert_eq!(findings.silent, Duration::from_secs(10));
+        assert!(findings.is_idle);
+        assert_eq!(path.silent_from(Some(counts)), None);
+
+        path.await_answer(counts, now);
+        path.await_answer(counts, now + Duration::from_secs(1));
+        assert!(!inspect_next(&path, Some(counts)).is_idle);
+        assert_eq!(path.silent_from(Some(counts)), Some(now));
+        assert_eq!(path.silent_from(None), Some(now), "the link has ended");
+        counts.received += 1;
+        assert_eq!(path.silent_from(Some(counts)), None);
+    }
+
+    #[test]
     fn long_path_gets_more_time() {
         let path = Path::default();
         path.record_link_up(Duration::from_secs(1));
@@ -241,7 +345,7 @@ mod tests {
     #[test]
     fn link_is_missing_after_some_seconds_and_only_while_the_peer_is_live() {
         let path = Path::default();
-        let wait = |times| (0..times).for_each(|_| _ = path.inspect(None, Instant::now()));
+        let wait = |times| (0..times).for_each(|_| _ = inspect_next(&path, None));
         wait(19);
         assert_eq!(path.missing_link(), None);
         wait(1);

@@ -33,7 +33,7 @@ pub(crate) enum Control {
     /// delivered all whole frames in them.
     Confirm { lane: u8, bytes: u64 },
     /// The total number of frames from the receiver's present incarnation that were
-    /// lost with links.
+    /// lost with links. Repeating it changes nothing, so it also keeps a silent link alive.
     Lost(u64),
     /// A message about assured messages, which the transport does not interpret.
     Assurance(Bytes),
@@ -236,7 +236,9 @@ fn take_question(mut body: Bytes, bytes_max: usize) -> Result<(u64, Bytes), Cont
 }
 
 /// The newest protocol version that this node speaks.
-pub(crate) const VERSION: u16 = 8;
+pub(crate) const VERSION: u16 = 9;
+/// The first protocol version in which a node understands probes among its gossip.
+pub(crate) const PROBE_VERSION: u16 = 9;
 /// The first protocol version in which a node understands frames about jobs.
 pub const JOBS_VERSION: u16 = 8;
 /// The first protocol version in which lanes are confirmed and sent again.

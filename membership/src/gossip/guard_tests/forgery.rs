@@ -302,7 +302,7 @@ async fn peer_cannot_forge_the_heartbeat_of_another_node() {
     tested.receive(&from(3), syn_of_n2).await;
     assert_eq!(
         tested.heartbeat_of(&heart).await,
-        Some(before + 200),
+        Some(before + 1),
         "others pass it on"
     );
 }

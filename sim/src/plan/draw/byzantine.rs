@@ -13,6 +13,9 @@ pub fn with_liars(mut plan: Plan) -> Plan {
     plan.liar = (0..random.random_range(1..=2))
         .map(|_| liar(random))
         .collect();
+    if plan.heartbeat_nodes_max < plan.nodes {
+        plan.liar[0].lies.push(Lie::Suspect);
+    }
     for timed in &mut plan.event {
         let PlanEvent::Split { groups } = &mut timed.event else {
             continue;

@@ -1,0 +1,319 @@
+//! The work of every interval, by which a node learns which peers are up.
+//!
+//! A small cluster gossips heartbeats. They travel in digests, which grow with the cluster. So a larger
+//! one sends [probes](crate::peers::prober), and exchanges digests only where their summaries differ.
+//! Both ways a node asks a silent peer itself before it calls that peer down, so nodes need not
+//! agree on the size of their cluster.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rand::RngExt;
+use rand::seq::{IteratorRandom, SliceRandom};
+use tidings_identity::{NodeId, NodeRun};
+use tokio::time::Instant;
+
+use crate::config::Config;
+use crate::gossip::shared::GossipShared;
+use crate::links::Links;
+use crate::peers::Peers;
+use crate::peers::address_book::PeerState;
+use crate::peers::peer::ObservedNode;
+use crate::peers::prober::{Prober, Tolerance};
+use crate::pipe::Handover;
+use crate::wire::probe::{Probe, Summary};
+
+/// The state of a node's rounds.
+#[derive(Debug)]
+pub(crate) struct Rounds {
+    interval: Duration,
+    heartbeat_nodes_max: usize,
+    /// Whether the node sends probes in place of heartbeats.
+    pub(super) is_probing: bool,
+    prober: Prober,
+    /// The summary of the peers in the view.
+    pub(super) summary: Summary,
+    /// The number of nodes in gossip that have not left.
+    nodes: usize,
+    count: u32,
+    pulled_at: Instant,
+    /// When to read the gossip state next, if that cannot wait for a round.
+    pub(super) pull_at: Option<Instant>,
+    /// The times from which on the node may repair its state, and look for peers that are down.
+    next_repair: Instant,
+    next_search: Instant,
+}
+
+impl Rounds {
+    pub(crate) fn new(config: &Config, now: Instant) -> Self {
+        Self {
+            interval: config.interval.get(),
+            heartbeat_nodes_max: config.heartbeat_nodes_max.get(),
+            is_probing: false,
+            prober: Prober::default(),
+            summary: Summary::default(),
+            nodes: 1,
+            count: 0,
+            pulled_at: now,
+            pull_at: None,
+            next_repair: now,
+            next_search: now,
+        }
+    }
+
+    /// Asks for the gossip state to be read. That takes time in proportion to the cluster, so in a
+    /// large one it waits for more news, and longer while the node is overloaded.
+    pub(super) fn request_pull(&mut self, tolerance: Tolerance) {
+        let overload = tolerance.present - tolerance.usual;
+        let pause = match self.is_probing {
+            true => {
+                self.per_node(PULL_PAUSE_PER_NODE)
+                    + (overload / 4).min(self.per_node(OVERLOAD_PAUSE_PER_NODE))
+            }
+            false => Duration::ZERO,
+        };
+        let at = self.pulled_at + pause;
+        self.pull_at = Some(self.pull_at.map_or(at, |planned| planned.min(at)));
+    }
+
+    fn per_node(&self, time: Duration) -> Duration {
+        time.saturating_mul(u32::try_from(self.nodes).unwrap_or(u32::MAX))
+    }
+}
+
+/// Everything that a round works on. It sends probes itself, and leaves chitchat's messages to its caller.
+pub(super) struct Round<'a> {
+    pub(super) rounds: &'a mut Rounds,
+    pub(super) peers: &'a mut Peers,
+    pub(super) shared: &'a GossipShared,
+    /// The version of this node's state.
+    pub(super) version: u64,
+}
+
+/// The peers to which a node should send gossip.
+#[derive(Debug, Default)]
+pub(super) struct Contacts {
+    /// These get its digest.
+    pub(super) partners: Vec<SocketAddr>,
+    /// These get its whole state.
+    pub(super) greeted: Vec<SocketAddr>,
+}
+
+impl<'a> Round<'a> {
+    /// Does the work of one interval.
+    pub(super) fn run(mut self) -> Contacts {
+        self.rounds.count = self.rounds.count.wrapping_add(1);
+        let mut contacts = Contacts::default();
+        match self.links().filter(|_| self.rounds.is_probing) {
+            Some(links) => self.probe_neighbour(links),
+            None => {
+                self.probe_silent_peers();
+                contacts.partners = self.partners();
+            }
+        }
+        contacts
+    }
+
+    fn links(&self) -> Option<&'a dyn Links> {
+        self.shared.links.get().map(Box::as_ref)
+    }
+
+    fn probe_silent_peers(&self) {
+        let (now, silence) = (Instant::now(), self.peers.tolerance().usual / 2);
+        let live = self.peers.in_state(PeerState::Live);
+        let silent = live.filter(|peer| peer.liveness.silent_since() + silence <= now);
+        let silent: Vec<_> = silent.map(|peer| peer.run.clone()).collect();
+        self.probe(&silent, Vec::new());
+    }
+
+    /// Returns a few live peers, and now and then one that is down.
+    fn partners(&self) -> Vec<SocketAddr> {
+        let addrs = |state| self.peers.in_state(state).map(|peer| peer.run.addr);
+        let rng = &mut rand::rng();
+        let (live, down) = (
+            addrs(PeerState::Live).count(),
+            addrs(PeerState::Down).count(),
+        );
+        let down_wanted = match live {
+            0 => PARTNERS,
+            _ => usize::from(rng.random_range(0..=live) < down),
+        };
+        let mut partners = addrs(PeerState::Live).sample(rng, PARTNERS);
+        partners.extend(addrs(PeerState::Down).sample(rng, down_wanted));
+        partners
+    }
+
+    /// Also asks for the gossip state to be read, if a peer may have gone down or come up.
+    fn probe_neighbour(&mut self, links: &dyn Links) {
+        let (now, rounds) = (Instant::now(), &self.rounds);
+        let unanswered = self.unanswered(links);
+        let tolerance = self.peers.tolerance();
+        let is_due = rounds.prober.has_work(&unanswered, tolerance, now)
+            || now >= rounds.pulled_at + PULL_PAUSE_MAX
+            || !links.all_take_probes()
+            || self.peers.in_state(PeerState::Down).any(|peer| {
+                peer.held_until.is_some_and(|until| until <= now) || links.is_linked(&peer.run)
+            });
+        if is_due {
+            self.rounds.request_pull(tolerance);
+        }
+        // The silences must be on record before a pause of this node is taken out of them.
+        for (name, since) in &unanswered {
+            self.peers.record_silence(name, now.min(*since));
+        }
+        self.peers.keep_time(now);
+        if self.rounds.count.is_multiple_of(self.peers.slowness()) {
+            let next = self.peers.in_state(PeerState::Live).find(|peer| {
+                peer.live_view().is_some() && !unanswered.contains_key(&peer.run.node)
+            });
+            let next = next.map(|peer| peer.run.clone());
+            self.probe(next.as_slice(), Vec::new());
+        }
+    }
+
+    /// Returns the peers in the view that owe an answer, each with the beginning of its silence.
+    fn unanswered(&self, links: &dyn Links) -> BTreeMap<NodeId, Instant> {
+        let unanswered = links.unanswered().into_iter();
+        let shown = unanswered.filter_map(|(name, since)| {
+            let heard = self.peers.shown(&name)?.liveness.silent_since();
+            Some((name, since.max(heard)))
+        });
+        shown.collect()
+    }
+
+    /// Adds to the observed nodes whether they seem to run, and reports the peers that are overdue.
+    pub(super) fn detect(&mut self, nodes: &mut [ObservedNode]) {
+        let (shared, links) = (self.shared, self.links());
+        let has_left = |node: &&ObservedNode| {
+            let known = self.peers.get(node.run.node.as_str());
+            known.is_some_and(|peer| peer.run == node.run && peer.state == PeerState::Left)
+        };
+        let rounds = &mut *self.rounds;
+        rounds.nodes = 1 + nodes.len() - nodes.iter().filter(has_left).count();
+        let is_large = rounds.nodes > rounds.heartbeat_nodes_max;
+        let is_probing = is_large && links.is_some_and(Links::all_take_probes);
+        let was_probing = std::mem::replace(&mut rounds.is_probing, is_probing);
+        (rounds.pulled_at, rounds.pull_at) = (Instant::now(), None);
+        // When probing ends, this also gives heartbeats time to resume.
+        if let Some(links) = links.filter(|_| is_probing || was_probing) {
+            self.review(links);
+        }
+
+        let (mut detector, now) = (shared.detector.lock(), Instant::now());
+        for node in &mut *nodes {
+            if let Some(links) = links.filter(|_| is_probing) {
+                // Heartbeats spread so slowly now that those of a dead node keep arriving.
+                node.heartbeat = 0;
+                let shown = self.peers.shown(&node.run.node);
+                let is_shown = shown.is_some_and(|peer| peer.run == node.run);
+                node.detected = !is_shown && links.is_linked(&node.run);
+            } else {
+                node.detected = detector.judge(&node.run, self.rounds.interval, now);
+            }
+        }
+        let position =
+            |name: &str| nodes.binary_search_by_key(&name, |node| node.run.node.as_str());
+        detector.retain(|name| position(name).is_ok());
+    }
+
+    fn review(&mut self, links: &dyn Links) {
+        let now = Instant::now();
+        self.peers.record_unanswered(&self.unanswered(links), now);
+        self.peers.keep_time(now);
+        // Read again, because a pause of this node has moved the beginnings of the silences.
+        let (unanswered, peers) = (self.unanswered(links), &self.peers);
+        let is_live = |name: &NodeId| peers.shown(name).is_some();
+        let prober = &mut self.rounds.prober;
+        let review = prober.review(&unanswered, is_live, peers.tolerance(), now);
+        self.peers.record_late_answer(review.lateness);
+        self.rounds.pull_at = review.next_verdict;
+        if !review.suspects.is_empty() {
+            let live = self.peers.in_state(PeerState::Live).map(|peer| &peer.run);
+            let others: Vec<_> = live
+                .filter(|run| !review.suspects.contains(&run.node))
+                .cloned()
+                .collect();
+            self.probe(&others, review.suspects);
+        }
+    }
+
+    /// Probes the suspects that peers have named, and gossips with a peer whose view differs.
+    pub(super) fn take_probes(mut self) -> Contacts {
+        let mut contacts = Contacts::default();
+        for (from, probe) in self.shared.take_probes() {
+            let (now, tolerance) = (Instant::now(), self.peers.tolerance());
+            let suspects = probe
+                .suspects
+                .iter()
+                .filter_map(|name| self.peers.shown(name));
+            let prober = &mut self.rounds.prober;
+            let mut suspects: Vec<_> = suspects.map(|peer| peer.run.clone()).collect();
+            suspects.retain(|run| prober.hear_of(&run.node, tolerance, now));
+            self.probe(&suspects, Vec::new());
+            if self.rounds.is_probing && probe.suspects.is_empty() {
+                self.compare(&from, probe.summary, &mut contacts);
+            }
+        }
+        contacts
+    }
+
+    fn compare(&mut self, from: &NodeRun, theirs: Summary, contacts: &mut Contacts) {
+        let (ours, now) = (self.summary(), Instant::now());
+        if ours == theirs || now < self.rounds.next_repair {
+            return;
+        }
+        self.rounds.next_repair =
+            now + self.rounds.per_node(self.rounds.interval / REPAIRING_NODES);
+        // Only neighbours compare their views. With a random peer, news also spreads beyond them.
+        let mut partners = self.peers.book.sample_live(1, &mut rand::rng());
+        partners.retain(|addr| *addr != from.addr);
+        partners.push(from.addr);
+        contacts.partners.extend(partners);
+        if theirs.nodes > ours.nodes {
+            contacts.greeted.extend(self.search());
+        }
+    }
+
+    /// Returns the peers that are down, to be greeted because some of them seem to run.
+    pub(super) fn search(&mut self) -> Vec<SocketAddr> {
+        let now = Instant::now();
+        if !self.rounds.is_probing || now < self.rounds.next_search {
+            return Vec::new();
+        }
+        self.rounds.next_search = now + SEARCH_PAUSE;
+        let down = self.peers.in_state(PeerState::Down);
+        let mut down: Vec<_> = down.map(|peer| peer.run.addr).collect();
+        down.shuffle(&mut rand::rng());
+        down
+    }
+
+    fn summary(&self) -> Summary {
+        self.rounds
+            .summary
+            .with(self.peers.local_run(), self.version)
+    }
+
+    fn probe(&self, peers: &[NodeRun], suspects: Vec<NodeId>) {
+        let Some(links) = self.links().filter(|_| !peers.is_empty()) else {
+            return;
+        };
+        let summary = self.summary();
+        let message = Bytes::from(Probe { summary, suspects }.write());
+        for run in peers {
+            links.probe(run, message.clone());
+            self.shared.count(message.len(), Handover::Sent);
+        }
+    }
+}
+
+/// The number of live peers with which a node exchanges heartbeats in a round.
+const PARTNERS: usize = 3;
+/// While views differ, about this many nodes of the cluster begin a repair in each interval.
+const REPAIRING_NODES: u32 = 4;
+const SEARCH_PAUSE: Duration = Duration::from_secs(5);
+const PULL_PAUSE_PER_NODE: Duration = Duration::from_micros(500);
+const OVERLOAD_PAUSE_PER_NODE: Duration = Duration::from_millis(10);
+/// Nothing else tells a probing node that gossip has forgotten a peer.
+const PULL_PAUSE_MAX: Duration = Duration::from_secs(5);

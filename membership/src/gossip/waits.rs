@@ -1,0 +1,37 @@
+//! The timers and optional events for which the gossip task waits.
+
+use std::future::pending;
+use std::time::Duration;
+
+use tidings_identity::RevocationWatch;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
+
+pub(super) async fn changed_in(revoked: &mut Option<RevocationWatch>) {
+    match revoked {
+        Some(revoked) => {
+            revoked.changed().await;
+            // If another event cancels this wait, the next pull notices the revocation.
+            sleep(REVOKED_PAUSE).await;
+        }
+        None => pending().await,
+    }
+}
+
+pub(super) fn every(period: Duration) -> tokio::time::Interval {
+    let mut interval = interval(period);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    interval
+}
+
+pub(super) async fn at(time: Option<Instant>) {
+    match time {
+        // A timer would wait for the next full millisecond.
+        Some(time) if time <= Instant::now() => {}
+        Some(time) => sleep_until(time).await,
+        None => pending().await,
+    }
+}
+
+/// The delay before membership reacts to a revocation. Transport closes the links first
+/// and gives the peer the reason.
+const REVOKED_PAUSE: Duration = Duration::from_millis(50);

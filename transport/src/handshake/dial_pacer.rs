@@ -1,0 +1,143 @@
+//! Limits how many handshakes a node begins at a time.
+//!
+//! When hundreds of nodes start or meet again, each has hundreds of peers to dial. All at once, the
+//! handshakes would take longer than their timeout, and be repeated without end.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout};
+
+use crate::mesh::DialOutcome;
+
+/// Gives dials their turns, in the order in which they ask. The mesh bounds how many wait.
+#[derive(Debug)]
+pub(crate) struct DialPacer {
+    /// Held by the dial whose turn is next, while it waits for `starting`.
+    next: Semaphore,
+    /// Held for as long as a handshake may plausibly take, so addresses that do not answer delay the
+    /// others only briefly. While handshakes are slow, each takes several permits.
+    starting: Semaphore,
+    /// Held throughout an attempt that will probably fail.
+    doubtful: Semaphore,
+    /// The duration of the slowest recent handshake.
+    slowest: Mutex<Duration>,
+}
+
+/// The permission for one attempt.
+#[derive(Debug)]
+pub(crate) struct Turn<'a> {
+    pacer: &'a DialPacer,
+    starting: Option<SemaphorePermit<'a>>,
+    _doubtful: Option<SemaphorePermit<'a>>,
+}
+
+impl DialPacer {
+    /// Waits for a turn. An attempt `is_doubtful` if the last one failed, or the peer is down.
+    pub(crate) async fn turn(&self, is_doubtful: bool) -> Turn<'_> {
+        // The semaphores are never closed.
+        let doubtful = match is_doubtful {
+            true => self.doubtful.acquire().await.ok(),
+            false => None,
+        };
+        let _next = self.next.acquire().await;
+        let slowness = self.slowest.lock().div_duration_f64(BRISK_MAX).ceil() as u32;
+        let starting = self.starting.acquire_many(slowness.clamp(1, STARTING_MAX));
+        Turn {
+            pacer: self,
+            starting: starting.await.ok(),
+            _doubtful: doubtful,
+        }
+    }
+}
+
+impl Turn<'_> {
+    pub(crate) async fn run(mut self, attempt: impl Future<Output = DialOutcome>) -> DialOutcome {
+        let (began, mut attempt) = (Instant::now(), pin!(attempt));
+        let plausible = *self.pacer.slowest.lock() * 2;
+        let outcome = match timeout(plausible.max(TURN_MIN), &mut attempt).await {
+            Ok(outcome) => outcome,
+            Err(_) => {
+                self.starting = None;
+                attempt.await
+            }
+        };
+        if outcome == DialOutcome::Up {
+            let mut slowest = self.pacer.slowest.lock();
+            *slowest = began.elapsed().max(*slowest * 7 / 8);
+        }
+        outcome
+    }
+}
+
+impl Default for DialPacer {
+    fn default() -> Self {
+        Self {
+            next: Semaphore::new(1),
+            starting: Semaphore::new(STARTING_MAX as usize),
+            doubtful: Semaphore::new(DOUBTFUL_MAX),
+            slowest: Mutex::new(TURN_MIN),
+        }
+    }
+}
+
+const STARTING_MAX: u32 = 4;
+/// A handshake that takes longer suggests an overloaded machine.
+const BRISK_MAX: Duration = Duration::from_millis(350);
+const DOUBTFUL_MAX: usize = 8;
+const TURN_MIN: Duration = Duration::from_millis(50);
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use tokio::task::JoinSet;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    /// Starts attempts that each take this long and end so.
+    fn dial(
+        pacer: &Arc<DialPacer>,
+        count: usize,
+        is_doubtful: bool,
+        (seconds, outcome): (u64, DialOutcome),
+    ) -> JoinSet<DialOutcome> {
+        let attempts = (0..count).map(|_| {
+            let (pacer, outcome) = (Arc::clone(pacer), outcome.clone());
+            async move {
+                let attempt = async {
+                    sleep(Duration::from_secs(seconds)).await;
+                    outcome
+                };
+                pacer.turn(is_doubtful).await.run(attempt).await
+            }
+        });
+        attempts.collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_handshakes_run_one_at_a_time() {
+        let pacer = Arc::default();
+        dial(&pacer, 1, false, (2, DialOutcome::Up))
+            .join_all()
+            .await;
+        let began = Instant::now();
+        let attempts = dial(&pacer, 10, false, (2, DialOutcome::Up));
+        attempts.join_all().await;
+        assert_eq!(began.elapsed().as_secs(), 20);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn dead_addresses_do_not_hold_up_a_new_peer() {
+        let pacer = Arc::default();
+        let _dead = dial(&pacer, 500, true, (3, DialOutcome::Failed));
+        let began = Instant::now();
+        dial(&pacer, 1, false, (0, DialOutcome::Up))
+            .join_all()
+            .await;
+        assert!(began.elapsed() < Duration::from_secs(1));
+    }
+}
