@@ -127,6 +127,15 @@ with_namespaces() {
 
 # --- The binary ------------------------------------------------------------------------------
 
+# Sets `bin` to the static program that the packages ship.
+build_static() { # TRIPLE
+    need cc make musl-gcc
+    add_rust_targets "$1" || die "needs Rust's target $1; install Rust with rustup, or name a program that is built already"
+    env "CC_${1//-/_}=musl-gcc" cargo build --locked --manifest-path "$root/Cargo.toml" \
+        --profile dist --features jemalloc --bin tidings --target "$1" >&2
+    bin=${CARGO_TARGET_DIR:-$root/target}/$1/dist/tidings
+}
+
 # Sets `bin` to $TIDINGS_BIN, or builds the program without optimisation.
 build_binary() {
     if [[ -n ${TIDINGS_BIN:-} ]]; then

@@ -20,6 +20,7 @@ packages_with() {
         ip) echo iproute2 ;;
         libnats) echo libnats-dev ;;
         musl-gcc) echo musl-tools ;;
+        nft) echo nftables ;;
         strip) echo binutils ;;
         systemd-nspawn) echo systemd-container ;;
         venv) echo python3 python3-venv ;;

@@ -27,6 +27,9 @@ pub(crate) struct Arguments {
     /// on a disk
     #[arg(long, conflicts_with = "links")]
     pub(crate) jobs: bool,
+    /// Choose from the workloads with the traffic of agents instead: many topics, headers, requests
+    #[arg(long, conflicts_with_all = ["links", "jobs"])]
+    pub(crate) traffic: bool,
     /// How many jobs the workload jobs-waiting submits
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..2_000_000))]
     pub(crate) waiting_jobs: u64,
@@ -63,7 +66,7 @@ pub(crate) struct Arguments {
     #[arg(long)]
     pub(crate) json: bool,
     /// Rewrite the generated part of this Markdown page, and write plots and JSON into a directory
-    /// that has the page's name. The workloads of --links and of --jobs have parts of their own
+    /// that has the page's name. The workloads of --traffic, --links and --jobs have parts of their own
     #[arg(long, value_name = "PATH")]
     pub(crate) page: Option<PathBuf>,
     #[command(subcommand)]

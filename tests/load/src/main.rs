@@ -50,6 +50,7 @@ fn main() -> Result<()> {
         None => {}
     }
     let rows = match part(&arguments) {
+        Part::Traffic => rows::select_traffic(&arguments.workload)?,
         Part::Links => rows::select_links(&arguments.workload)?,
         Part::Jobs => rows::select_jobs(&arguments.workload)?,
         Part::Loopback => rows::select(&arguments.workload, arguments.goals)?,
@@ -82,7 +83,9 @@ fn main() -> Result<()> {
 }
 
 fn part(arguments: &Arguments) -> Part {
-    if arguments.links {
+    if arguments.traffic {
+        Part::Traffic
+    } else if arguments.links {
         Part::Links
     } else if arguments.jobs {
         Part::Jobs
@@ -121,7 +124,7 @@ fn run_all(arguments: &Arguments, rows: &[Row], processes: &Processes, dir: &Pat
     }
     match (arguments.json, part) {
         (true, _) => println!("{}", serde_json::to_string_pretty(&results)?),
-        (false, Part::Loopback) => print!("\n{}", markdown::verdicts(&results)),
+        (false, Part::Traffic | Part::Loopback) => print!("\n{}", markdown::verdicts(&results)),
         (false, Part::Links) => print!("\n{}", markdown::links(&results)),
         (false, Part::Jobs) => print!("\n{}", markdown::jobs(&results)),
     }

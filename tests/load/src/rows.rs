@@ -12,6 +12,7 @@ use crate::library::job::{Load, Mode};
 use crate::link::model::Conditions;
 use crate::link::scenario::Scenario;
 use crate::outcome::Outcome;
+use crate::sockets::exchange::Exchange;
 use crate::sockets::jobs::{JobLoad, WINDOW_MAX};
 use crate::sockets::workload::Workload;
 use crate::sockets::{job_queue, latency};
@@ -41,6 +42,8 @@ pub(crate) enum Work {
     Flood(Workload),
     /// A client publishes over a socket, one message at a time.
     Latency { subscribers: usize },
+    /// A client sends over a socket and waits, as a caller does.
+    Exchange(Exchange),
     /// Programs that embed the contender.
     Library(Load),
     /// Clients submit and finish jobs over sockets. The goals belong to [`Row::job_figures`].
@@ -90,7 +93,7 @@ impl Row {
         match &self.work {
             Work::Flood(workload) if workload.idle > 0 => Measure::IdleMemory,
             Work::Flood(_) => Measure::Deliveries,
-            Work::Latency { .. } => Measure::Latency,
+            Work::Latency { .. } | Work::Exchange(_) => Measure::Latency,
             Work::Library(load) if load.mode.is_flood() => Measure::Deliveries,
             Work::Library(_) => Measure::Latency,
             Work::Jobs(JobLoad::Flood { .. } | JobLoad::Waiting) => Measure::Deliveries,
@@ -136,14 +139,14 @@ impl Row {
                     Some(Goal::AtMost(5.0)),
                 ),
             ],
-            Work::Flood(_) | Work::Latency { .. } | Work::Library(_) => Vec::new(),
+            _ => Vec::new(),
         }
     }
 
     pub(crate) fn payload_bytes(&self) -> usize {
         match &self.work {
             Work::Flood(workload) => workload.payload_bytes,
-            Work::Latency { .. } => latency::PAYLOAD_BYTES,
+            Work::Latency { .. } | Work::Exchange(_) => latency::PAYLOAD_BYTES,
             Work::Library(load) => load.payload_bytes,
             Work::Jobs(_) => job_queue::PAYLOAD_BYTES,
         }
@@ -164,6 +167,11 @@ pub(crate) fn select(names: &[String], goals: bool) -> Result<Vec<Row>> {
 /// Returns the rows across an emulated link with these names, or all of them without names.
 pub(crate) fn select_links(names: &[String]) -> Result<Vec<Row>> {
     named(link_rows(), names)
+}
+
+/// Returns the rows with the traffic of agents that have these names, or all of them without names.
+pub(crate) fn select_traffic(names: &[String]) -> Result<Vec<Row>> {
+    named(traffic_rows(), names)
 }
 
 /// Returns the rows about jobs with these names, or all of them without names.
@@ -216,6 +224,44 @@ fn socket_rows() -> Vec<Row> {
         floor: Some(Relay),
     });
     floods.chain(latencies).collect()
+}
+
+fn traffic_rows() -> Vec<Row> {
+    let mut rows = Vec::new();
+    let mut add = |name, work, goal| {
+        let (rivals, floor) = (vec![(NatsServer, Some(goal))], None);
+        rows.push(Row {
+            name,
+            work,
+            rivals,
+            floor,
+        });
+    };
+    for (prefix, nodes) in [("", 1), ("remote-", 2)] {
+        for (name, pairs, content, ratio) in [
+            ("tokens", 10, (16, false), 2.0),
+            ("tokens-one-to-one", 1, (16, false), 2.0),
+            ("events", 10, (300, true), 2.0),
+            ("documents", 10, (4 << 10, false), 1.5),
+        ] {
+            let name = format!("{prefix}{name}");
+            let workload = Workload::scattered(name.clone(), nodes, pairs, content);
+            add(name, Work::Flood(workload), Goal::RatioAtLeast(ratio));
+        }
+        for (name, is_answered, receivers) in [
+            ("one-way", false, 1),
+            ("request", true, 1),
+            ("request-queue-group", true, 4),
+        ] {
+            let work = Work::Exchange(Exchange {
+                nodes,
+                is_answered,
+                receivers,
+            });
+            add(format!("{prefix}{name}"), work, Goal::RatioAtMost(0.9));
+        }
+    }
+    rows
 }
 
 fn link_rows() -> Vec<Row> {

@@ -19,7 +19,7 @@ use crate::rows::{Measure, Row, Work};
 use crate::sockets::jobs::{JobLoad, JobRun};
 use crate::sockets::running_servers::RunningServers;
 use crate::sockets::server_program::ServerProgram;
-use crate::sockets::{flood, latency};
+use crate::sockets::{exchange, flood, latency};
 
 /// The common settings of all runs.
 #[derive(Debug)]
@@ -96,6 +96,7 @@ impl Runner<'_> {
             Work::Latency { subscribers } => {
                 latency::run(*subscribers, &servers(1, None)?, duration)
             }
+            Work::Exchange(work) => exchange::run(*work, &servers(work.nodes, None)?, duration),
             Work::Library(load) => peers.run(*load, duration),
             Work::Jobs(load) => {
                 let run = JobRun {

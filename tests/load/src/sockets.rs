@@ -3,6 +3,7 @@
 
 mod client;
 mod counters;
+pub(crate) mod exchange;
 pub(crate) mod flood;
 pub(crate) mod job_queue;
 pub(crate) mod jobs;
@@ -13,6 +14,7 @@ mod publisher;
 pub(crate) mod relay;
 pub(crate) mod running_servers;
 mod sequence;
+mod series;
 pub(crate) mod server_program;
 mod stamp;
 mod subscriber;

@@ -16,6 +16,8 @@ const ROWS: [&str; 8] = [
     "in-process-10",
 ];
 
+const TRAFFIC_ROWS: [&str; 3] = ["events", "one-way", "remote-request-queue-group"];
+
 const JOB_ROWS: [&str; 4] = [
     "jobs-flood",
     "jobs-latency",
@@ -56,7 +58,8 @@ fn every_kind_of_job_row_runs_and_loses_no_job() {
 
 #[test]
 fn every_kind_of_benchmark_row_runs_and_loses_nothing() {
-    let rows = run(&ROWS, &["--only=relay", "--only=quinn", "--only=channels"]);
+    let mut rows = run(&ROWS, &["--only=relay", "--only=quinn", "--only=channels"]);
+    rows.extend(run(&TRAFFIC_ROWS, &["--traffic"]));
     for row in &rows {
         let floor = row
             .get("relay")

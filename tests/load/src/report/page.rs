@@ -27,6 +27,7 @@ const PLOTS: [(&str, Measure, &str); 2] = [
 /// A generated part of the page. A run rewrites one part and leaves the others as they are.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Part {
+    Traffic,
     Loopback,
     Links,
     Jobs,
@@ -36,6 +37,7 @@ impl Part {
     /// Returns the lines before and after the part.
     fn markers(self) -> [String; 2] {
         let command = match self {
+            Self::Traffic => "scripts/bench traffic",
             Self::Loopback => "scripts/bench",
             Self::Links => "scripts/bench links",
             Self::Jobs => "scripts/bench jobs",
@@ -83,6 +85,7 @@ pub(crate) fn write(page: &Path, part: Part, setup: &str, results: &[RowResult])
             let tables = markdown::loopback_for_page(results);
             ("results.json", write_plots(&dir, results)? + &tables)
         }
+        Part::Traffic => ("traffic.json", markdown::loopback_for_page(results)),
         Part::Links => ("links.json", markdown::links_for_page(results)),
         Part::Jobs => ("jobs.json", markdown::jobs_for_page(results)),
     };

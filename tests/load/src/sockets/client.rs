@@ -40,16 +40,16 @@ impl Client {
         Self::connect_with(address, &format!("SUB {topic} 1\r\n"))
     }
 
-    /// Connects a client that accepts headers, and reads whole messages.
-    pub(crate) fn for_jobs(address: SocketAddr) -> Result<Self> {
-        Self::open(address, Parser::of_whole_messages(), true, "")
+    /// Connects a client that reads whole messages.
+    pub(crate) fn of_whole_messages(address: SocketAddr) -> Result<Self> {
+        Self::open(address, Parser::of_whole_messages(), "")
     }
 
     fn connect_with(address: SocketAddr, operations: &str) -> Result<Self> {
-        Self::open(address, Parser::default(), false, operations)
+        Self::open(address, Parser::default(), operations)
     }
 
-    fn open(address: SocketAddr, parser: Parser, headers: bool, operations: &str) -> Result<Self> {
+    fn open(address: SocketAddr, parser: Parser, operations: &str) -> Result<Self> {
         let stream = TcpStream::connect_timeout(&address, ANSWER_MAX)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(POLL))?;
@@ -59,8 +59,7 @@ impl Client {
             parser,
             buffer: vec![0; READ_BYTES],
         };
-        let connect =
-            json!({"verbose": false, "pedantic": false, "lang": "load", "headers": headers});
+        let connect = json!({"verbose": false, "pedantic": false, "lang": "load", "headers": true});
         client.send(format!("CONNECT {connect}\r\n{operations}").as_bytes())?;
         client.flush()?;
         Ok(client)

@@ -8,14 +8,17 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use crate::outcome::{Bystander, Latency, Outcome, Slow, rate};
+use crate::sockets::client::Client;
 use crate::sockets::progress::{Clock, Reading, RunProgress};
 use crate::sockets::publisher::{Published, Publisher};
 use crate::sockets::running_servers::RunningServers;
+use crate::sockets::series::{self, Series, TOPICS};
+use crate::sockets::stamp::Stamp;
 use crate::sockets::subscriber::{Received, Subscriber};
 use crate::sockets::workload::{Pace, Pattern, Workload};
 use crate::usage::ProcessUsage;
 
-const BYSTANDER: u32 = u32::MAX;
+const BYSTANDER: u32 = u16::MAX as u32;
 const BYSTANDER_TOPIC: &str = "bystander";
 const BYSTANDER_PAYLOAD_BYTES: usize = 64;
 /// The time between checks whether the load has begun.
@@ -74,11 +77,17 @@ pub(crate) fn run(
 fn connect(workload: &Workload, servers: &RunningServers) -> Result<Clients> {
     let last = workload.nodes - 1;
     let mut subscribers = Vec::new();
-    for subscriber in &workload.subscribers {
+    for (number, subscriber) in workload.subscribers.iter().enumerate() {
         let topic = &subscriber.place.topic;
         let shares = workload.pattern == Pattern::QueueGroup;
         let group = if shares { " workers" } else { "" };
-        let client = servers.subscribe(subscriber.place.node, &format!("{topic}{group}"))?;
+        let node = subscriber.place.node;
+        let client = match workload.pattern {
+            Pattern::Scattered { .. } => {
+                subscribe_to_part(servers.connect(node)?, number, workload)?
+            }
+            _ => servers.subscribe(node, &format!("{topic}{group}"))?,
+        };
         let mut subscriber =
             Subscriber::new(client, workload.publishers_of(topic), subscriber.pace);
         if shares {
@@ -93,20 +102,40 @@ fn connect(workload: &Workload, servers: &RunningServers) -> Result<Clients> {
         let client = servers.connect(place.node)?;
         let bytes = workload.payload_bytes;
         let topic = &place.topic;
-        let subjects: &[&str] = match workload.pattern {
-            Pattern::Unbatched => &[&format!("{topic} a"), &format!("{topic} b")],
-            _ => &[topic],
-        };
-        publishers.push(Publisher::new(client, number, subjects, bytes));
+        publishers.push(match workload.pattern {
+            Pattern::Unbatched => {
+                let series =
+                    Series::cycling(&[&format!("{topic} a"), &format!("{topic} b")], bytes);
+                let probes = Series::probes(number, std::slice::from_ref(topic), bytes);
+                Publisher::new(client, number, series, probes)
+            }
+            Pattern::Scattered { has_headers } => {
+                let subscribers = workload.subscribers.len();
+                let series = Series::scattered(subscribers, has_headers, bytes, number.into());
+                let topics: Vec<_> = (0..TOPICS).map(series::topic).collect();
+                let probes = Series::probes(number, &topics, Stamp::BYTES);
+                Publisher::new(client, number, series, probes)
+            }
+            _ => Publisher::on_topic(client, number, topic, bytes),
+        });
     }
     let client = servers.connect(0)?;
     let bytes = BYSTANDER_PAYLOAD_BYTES;
-    let bystander = Publisher::new(client, BYSTANDER, &[BYSTANDER_TOPIC], bytes);
+    let bystander = Publisher::on_topic(client, BYSTANDER, BYSTANDER_TOPIC, bytes);
     Ok(Clients {
         publishers,
         subscribers,
         bystanders: (bystander, listener),
     })
+}
+
+/// Subscribes to the part of the scattered topics that belongs to the subscriber with this number.
+fn subscribe_to_part(mut client: Client, number: usize, workload: &Workload) -> Result<Client> {
+    let part = (number..TOPICS).step_by(workload.subscribers.len());
+    let subscribe = |n| format!("SUB {} {n}\r\n", series::topic(n));
+    client.send(part.map(subscribe).collect::<String>().as_bytes())?;
+    client.flush()?;
+    Ok(client)
 }
 
 fn load(
@@ -115,21 +144,22 @@ fn load(
     servers: &RunningServers,
     duration: Duration,
 ) -> Result<RunResults> {
-    let publisher_count =
-        |s: &crate::sockets::workload::Subscriber| workload.publishers_of(&s.place.topic).len();
-    let paths = workload
-        .subscribers
-        .iter()
-        .map(publisher_count)
-        .sum::<usize>()
-        + 1;
-    let progress = &RunProgress::new(Clock::start(), paths);
+    let subscribers = workload.subscribers.iter();
+    let pairs = subscribers.map(|subscriber| workload.publishers_of(&subscriber.place.topic).len());
+    let (paths, parts) = match workload.pattern {
+        Pattern::Scattered { .. } => (workload.publishers.len() * TOPICS, pairs.len() as u64),
+        _ => (pairs.sum(), 1),
+    };
+    // The bystander has one more.
+    let progress = &RunProgress::new(Clock::start(), paths + 1);
     let link = workload.link.zip(servers.network());
     let length = link.map_or(duration, |(scenario, _)| scenario.length(duration));
     let (bystander, listener) = clients.bystanders;
     thread::scope(|scope| {
-        let subscribers = start(scope, clients.subscribers, |subscriber| {
-            subscriber.run(progress, |publishers| progress.sent_by(publishers))
+        let subscribers = start(scope, clients.subscribers, move |subscriber| {
+            subscriber.run(progress, |publishers| {
+                Some(progress.sent_by(publishers)? / parts)
+            })
         });
         let listener = start(scope, vec![listener], |listener| {
             listener.run(progress, |_| progress.bystander_sent.get().copied())

@@ -68,12 +68,12 @@ impl JobQueue {
     /// Waits until the cluster can store two copies of a job, and connects the submitter.
     pub(crate) fn create(servers: &RunningServers) -> Result<Self> {
         let is_jetstream = servers.contender() == Contender::NatsServer;
-        let mut control = Client::for_jobs(servers.address(OWNER))?;
+        let mut control = Client::of_whole_messages(servers.address(OWNER))?;
         match is_jetstream {
             true => create_stream(&mut control)?,
             false => create_topic(&mut control)?,
         }
-        let mut submitter = Client::for_jobs(servers.address(OWNER))?;
+        let mut submitter = Client::of_whole_messages(servers.address(OWNER))?;
         submitter.send(b"SUB _INBOX.receipts 1\r\n")?;
         Ok(Self {
             is_jetstream,
@@ -143,7 +143,7 @@ impl JobQueue {
 
     /// Connects to the owner again, after it has restarted.
     pub(crate) fn reconnect(&mut self, servers: &RunningServers) -> Result<()> {
-        self.control = Client::for_jobs(servers.address(OWNER))?;
+        self.control = Client::of_whole_messages(servers.address(OWNER))?;
         Ok(())
     }
 }
@@ -151,7 +151,7 @@ impl JobQueue {
 impl Worker {
     /// Connects a worker to a node. The owner may not know of the worker yet.
     pub(crate) fn join(servers: &RunningServers, node: usize, slots: u64) -> Result<Self> {
-        let client = Client::for_jobs(servers.address(node))?;
+        let client = Client::of_whole_messages(servers.address(node))?;
         Self::on(client, servers.contender(), slots)
     }
 

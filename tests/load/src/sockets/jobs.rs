@@ -292,7 +292,7 @@ impl Clients {
 
 /// Runs the worker that gets killed. It prints a line once it has a job, and never finishes the job.
 pub(crate) fn serve_worker(node: SocketAddr) -> Result<()> {
-    let mut worker = Worker::on(Client::for_jobs(node)?, Contender::Tidings, 1)?;
+    let mut worker = Worker::on(Client::of_whole_messages(node)?, Contender::Tidings, 1)?;
     loop {
         worker.hold_next()?;
         println!("started");

@@ -36,7 +36,7 @@ pub(crate) fn run(
         epoll::add(&poller, &client, key, epoll::EventFlags::IN)?;
         clients.push(client);
     }
-    let mut publisher = Publisher::new(servers.connect(0)?, 0, &[TOPIC], PAYLOAD_BYTES);
+    let mut publisher = Publisher::on_topic(servers.connect(0)?, 0, TOPIC, PAYLOAD_BYTES);
     let (mut outcome, mut times) = (Outcome::default(), Vec::new());
     let mut readable = Vec::with_capacity(subscribers);
     let (before, start) = (servers.usage()?, Instant::now());

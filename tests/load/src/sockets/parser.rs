@@ -3,7 +3,7 @@
 //! It copies only the stamp of a payload, because a subscriber should cost little beside the
 //! server that is measured. The clients of jobs need whole messages, and get those instead.
 
-use memchr::{memchr, memrchr};
+use memchr::memchr;
 
 use crate::sockets::stamp::Stamp;
 
@@ -54,6 +54,8 @@ pub(crate) struct Parser {
 #[derive(Debug)]
 struct Partial {
     stamp: [u8; Stamp::BYTES],
+    /// The bytes of the headers that are still to be skipped.
+    header_bytes: usize,
     payload_bytes: usize,
     /// The bytes read of the payload and the line end after it.
     bytes_read: usize,
@@ -121,7 +123,9 @@ impl Parser {
             bytes = rest;
             if self.line.is_empty() {
                 self.message = operation(line, &mut on)?;
-                if let (None, Some(message)) = (&self.usual, &self.message) {
+                if let (None, Some(message)) = (&self.usual, &self.message)
+                    && message.header_bytes == 0
+                {
                     self.usual = Some(([line, b"\n"].concat(), message.payload_bytes));
                 }
             } else {
@@ -137,9 +141,13 @@ impl Parser {
 impl Partial {
     /// Takes the bytes of this message and returns the rest.
     fn take<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
+        let (headers, bytes) = bytes.split_at(self.header_bytes.min(bytes.len()));
+        self.header_bytes -= headers.len();
         let wanted = self.payload_bytes + 2 - self.bytes_read;
         let (mine, rest) = bytes.split_at(wanted.min(bytes.len()));
-        if self.bytes_read < Stamp::BYTES {
+        if let (0, Some(stamp)) = (self.bytes_read, mine.first_chunk()) {
+            self.stamp = *stamp;
+        } else if self.bytes_read < Stamp::BYTES {
             let missing = &mut self.stamp[self.bytes_read..];
             let copied = missing.len().min(mine.len());
             missing[..copied].copy_from_slice(&mine[..copied]);
@@ -190,15 +198,24 @@ fn operation(line: &[u8], on: &mut impl FnMut(Event<'_>)) -> Result<Option<Parti
     let line = line.strip_suffix(b"\r").unwrap_or(line);
     let malformed = || Malformed(String::from_utf8_lossy(line).into_owned());
     // The relay passes `PUB` on unchanged.
-    if line.starts_with(b"MSG ") || line.starts_with(b"PUB ") {
-        let size = &line[memrchr(b' ', line).unwrap_or(0) + 1..];
-        let payload_bytes = str::from_utf8(size).ok().and_then(|size| size.parse().ok());
-        return match payload_bytes {
-            Some(payload_bytes) if payload_bytes >= Stamp::BYTES => Ok(Some(Partial {
-                stamp: [0; Stamp::BYTES],
-                payload_bytes,
-                bytes_read: 0,
-            })),
+    let has_headers = line.starts_with(b"HMSG ");
+    if has_headers || line.starts_with(b"MSG ") || line.starts_with(b"PUB ") {
+        let mut sizes = line.rsplit(|byte| *byte == b' ').map(number);
+        let total_bytes = sizes.next().flatten();
+        let header_bytes = if has_headers {
+            sizes.next().flatten()
+        } else {
+            Some(0)
+        };
+        return match (header_bytes, total_bytes) {
+            (Some(header_bytes), Some(total)) if total >= header_bytes + Stamp::BYTES => {
+                Ok(Some(Partial {
+                    stamp: [0; Stamp::BYTES],
+                    header_bytes,
+                    payload_bytes: total - header_bytes,
+                    bytes_read: 0,
+                }))
+            }
             _ => Err(malformed()),
         };
     }
@@ -214,6 +231,18 @@ fn operation(line: &[u8], on: &mut impl FnMut(Event<'_>)) -> Result<Option<Parti
         _ => return Err(malformed()),
     }
     Ok(None)
+}
+
+fn number(digits: &[u8]) -> Option<usize> {
+    let add = |sum: usize, digit: &u8| {
+        digit
+            .is_ascii_digit()
+            .then(|| 10 * sum + usize::from(digit - b'0'))
+    };
+    digits
+        .iter()
+        .try_fold(0, add)
+        .filter(|_| (1..10).contains(&digits.len()))
 }
 
 #[cfg(test)]
@@ -238,7 +267,9 @@ mod tests {
         let mut stream = b"INFO {\"x\":1}\r\nPING\r\n".to_vec();
         stream.extend(message(1, 20));
         stream.extend(message(2, 100));
-        stream.extend(message(3, 20));
+        let third = message(3, 20);
+        stream.extend(b"HMSG a.b 1 4 24\r\nH\n\r\n");
+        stream.extend(third.strip_prefix(b"MSG a.b 1 20\r\n").unwrap());
         stream.extend(b"+OK\r\n-ERR 'Slow Consumer'\r\nPONG\r\n");
         stream
     }
@@ -304,7 +335,7 @@ mod tests {
 
     #[test]
     fn invalid_protocol_text_is_an_error() {
-        for bytes in ["HELLO\r\n", "MSG a 1 x\r\n", "MSG a 1 19\r\n", "MSG \r\n"] {
+        for bytes in ["HELLO\r\n", "MSG a 1 x\r\n", "MSG a 1 15\r\n", "MSG \r\n"] {
             let result = Parser::default().feed(bytes.as_bytes(), |_| {});
             assert!(result.is_err(), "{bytes}");
         }

@@ -11,7 +11,7 @@ use crate::sockets::workload::Backlog;
 #[derive(Debug)]
 pub(crate) struct RunProgress {
     pub(crate) clock: Clock,
-    /// The number of paths, each from a publisher to one of its subscribers.
+    /// The number of paths, each from a publisher over a topic to a subscriber.
     paths: usize,
     open: AtomicUsize,
     /// The number of messages of each publisher. Set when all have finished.

@@ -5,11 +5,10 @@ use anyhow::{Result, ensure};
 
 use crate::sockets::client::Client;
 use crate::sockets::progress::RunProgress;
+use crate::sockets::series::Series;
 use crate::sockets::stamp::Stamp;
 use crate::sockets::workload::Backlog;
 
-/// The size of one write, which has at least one message.
-const BATCH_BYTES: usize = 256 << 10;
 /// The time between probes that check whether subscribers receive.
 const PROBE_INTERVAL: Duration = Duration::from_millis(5);
 /// How long it may take until subscribers receive.
@@ -19,12 +18,13 @@ const BYSTANDER_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a publisher pauses while too many deliveries are in flight.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(1);
 
-/// Publishes on one topic.
+/// Publishes a series of messages again and again.
 #[derive(Debug)]
 pub(crate) struct Publisher {
     client: Client,
     number: u32,
-    batch: Batch,
+    series: Series,
+    probes: Vec<u8>,
 }
 
 /// The outcome of a publisher.
@@ -40,19 +40,22 @@ pub(crate) struct Published {
 }
 
 impl Publisher {
-    /// Creates the publisher with this number and payload size. Its messages use the `subjects` in
-    /// turn: each is a topic and any reply subject, and all have one length.
-    pub(crate) fn new(
-        client: Client,
-        number: u32,
-        subjects: &[&str],
-        payload_bytes: usize,
-    ) -> Self {
+    /// Creates the publisher with this number. `probes` has one for each topic of the series.
+    pub(crate) fn new(client: Client, number: u32, series: Series, probes: Vec<u8>) -> Self {
         Self {
             client,
             number,
-            batch: Batch::new(subjects, payload_bytes),
+            series,
+            probes,
         }
+    }
+
+    /// Creates a publisher on one topic.
+    pub(crate) fn on_topic(client: Client, number: u32, topic: &str, payload_bytes: usize) -> Self {
+        let series = Series::cycling(&[topic], payload_bytes);
+        // The relay expects all messages of a publisher to have one size.
+        let probes = Series::probes(number, &[topic.to_owned()], payload_bytes);
+        Self::new(client, number, series, probes)
     }
 
     /// Waits until all paths are open. Then it publishes as fast as the server
@@ -69,7 +72,7 @@ impl Publisher {
                     sleep(BACKLOG_PAUSE);
                     continue;
                 }
-                let messages = publisher.batch.messages;
+                let messages = publisher.series.len();
                 publisher.send(messages, *sent, 0)?;
                 *sent += messages as u64;
                 progress.send(messages as u64);
@@ -118,7 +121,7 @@ impl Publisher {
                 waited < OPEN_MAX,
                 "not all subscribers received a message after {waited:.0?}"
             );
-            self.send(1, Stamp::PROBE, 0)?;
+            self.client.send(&self.probes)?;
             sleep(PROBE_INTERVAL);
         }
         Ok(())
@@ -131,69 +134,6 @@ impl Publisher {
             sequence,
             sent_nanos,
         };
-        self.client.send(self.batch.stamped(messages, stamp))
-    }
-}
-
-/// A prepared series of messages. Only their stamps change between writes.
-#[derive(Debug)]
-struct Batch {
-    bytes: Vec<u8>,
-    messages: usize,
-    /// The sizes of one message and of the line before its payload.
-    message_bytes: usize,
-    line_bytes: usize,
-}
-
-impl Batch {
-    fn new(subjects: &[&str], payload_bytes: usize) -> Self {
-        let line = |subject: &str| format!("PUB {subject} {payload_bytes}\r\n");
-        let payload = "x".repeat(payload_bytes) + "\r\n";
-        let line_bytes = line(subjects[0]).len();
-        let message_bytes = line_bytes + payload.len();
-        let messages = (BATCH_BYTES / message_bytes).max(1);
-        let subjects = subjects.iter().cycle().take(messages);
-        let text: String = subjects.map(|subject| line(subject) + &payload).collect();
-        Self {
-            bytes: text.into(),
-            messages,
-            message_bytes,
-            line_bytes,
-        }
-    }
-
-    /// Returns the first messages of the series, stamped with consecutive sequence numbers.
-    fn stamped(&mut self, messages: usize, first: Stamp) -> &[u8] {
-        let bytes = &mut self.bytes[..messages * self.message_bytes];
-        for (message, n) in bytes.chunks_exact_mut(self.message_bytes).zip(0..) {
-            let sequence = first.sequence + n;
-            Stamp { sequence, ..first }.write(&mut message[self.line_bytes..]);
-        }
-        bytes
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn batch_holds_whole_messages_with_consecutive_numbers() {
-        let mut batch = Batch::new(&["a.b"], 64);
-        assert!(batch.messages > 1000 && batch.bytes.len() <= BATCH_BYTES);
-        let first = Stamp {
-            publisher: 2,
-            sequence: 40,
-            sent_nanos: 9,
-        };
-        let mut rest = batch.stamped(3, first);
-        for sequence in 40..43 {
-            rest = rest.strip_prefix(b"PUB a.b 64\r\n").unwrap();
-            let stamp = Stamp::read(rest.first_chunk().unwrap());
-            assert_eq!(stamp, Stamp { sequence, ..first });
-            rest = rest[64..].strip_prefix(b"\r\n").unwrap();
-        }
-        assert!(rest.is_empty());
-        assert_eq!(Batch::new(&["a"], 1 << 20).messages, 1);
+        self.client.send(self.series.stamped(messages, stamp))
     }
 }

@@ -1,9 +1,10 @@
 /// The beginning of every payload: the publisher, the sequence number and the time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stamp {
-    /// The number of the publisher within the workload.
+    /// The number of the publisher within the workload, below 65,536.
     pub(crate) publisher: u32,
-    /// The position in the publisher's messages, from 0. Probes have [`Stamp::PROBE`] instead.
+    /// The position in the publisher's messages to one subscriber, from 0.
+    /// Probes have [`Stamp::PROBE`] instead.
     pub(crate) sequence: u64,
     /// The time of sending, in nanoseconds since the start of the run.
     pub(crate) sent_nanos: u64,
@@ -11,29 +12,31 @@ pub(crate) struct Stamp {
 
 impl Stamp {
     /// The size of a stamp, and so of the smallest payload.
-    pub(crate) const BYTES: usize = 20;
-    /// The sequence number of probes, which only check whether the path to a subscriber is open.
-    pub(crate) const PROBE: u64 = u64::MAX;
+    pub(crate) const BYTES: usize = 16;
+    /// The sequence number of probes, which only check whether the path to a subscriber is open. A
+    /// probe has the number of its topic in place of the time.
+    pub(crate) const PROBE: u64 = (1 << SEQUENCE_BITS) - 1;
 
     /// Writes the stamp over the beginning of a payload.
     pub(crate) fn write(self, payload: &mut [u8]) {
-        payload[..4].copy_from_slice(&self.publisher.to_le_bytes());
-        payload[4..12].copy_from_slice(&self.sequence.to_le_bytes());
-        payload[12..20].copy_from_slice(&self.sent_nanos.to_le_bytes());
+        let origin = u64::from(self.publisher) << SEQUENCE_BITS | self.sequence;
+        payload[..8].copy_from_slice(&origin.to_le_bytes());
+        payload[8..16].copy_from_slice(&self.sent_nanos.to_le_bytes());
     }
 
     /// Reads the stamp from the beginning of a payload.
     pub(crate) fn read(payload: &[u8; Self::BYTES]) -> Self {
-        let (publisher, rest) = payload.split_at(4);
-        let (sequence, sent_nanos) = rest.split_at(8);
-        let long = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
+        let both = u128::from_le_bytes(*payload);
         Self {
-            publisher: u32::from_le_bytes(publisher.try_into().expect("four bytes")),
-            sequence: long(sequence),
-            sent_nanos: long(sent_nanos),
+            publisher: (both as u64 >> SEQUENCE_BITS) as u32,
+            sequence: both as u64 & Self::PROBE,
+            sent_nanos: (both >> 64) as u64,
         }
     }
 }
+
+/// The rest of the first eight bytes has the publisher.
+const SEQUENCE_BITS: u32 = 48;
 
 #[cfg(test)]
 mod tests {

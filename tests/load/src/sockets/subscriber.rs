@@ -1,3 +1,4 @@
+use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -17,14 +18,14 @@ const DRAIN_MAX: Duration = Duration::from_secs(30);
 /// The longest single sleep of a subscriber.
 const SLEEP_MAX: Duration = Duration::from_millis(50);
 
-/// Reads the messages on one topic and checks that none is missing.
+/// Reads the messages of some publishers and checks that none is missing.
 #[derive(Debug)]
 pub(crate) struct Subscriber {
     client: Client,
     publishers: Vec<u32>,
     pace: Pace,
-    /// The publishers whose probes have arrived.
-    opened: Vec<u32>,
+    /// The publishers and topics whose probes have arrived.
+    opened: BTreeSet<(u32, u64)>,
     sequences: Sequences,
     in_queue_group: bool,
     payload_bytes: u64,
@@ -60,7 +61,7 @@ impl Subscriber {
     pub(crate) fn new(client: Client, publishers: Vec<u32>, pace: Pace) -> Self {
         Self {
             client,
-            opened: Vec::new(),
+            opened: BTreeSet::new(),
             sequences: Sequences::of(&publishers),
             publishers,
             pace,
@@ -169,9 +170,8 @@ impl Subscriber {
                 return;
             };
             if stamp.sequence == Stamp::PROBE {
-                let known = self.opened.contains(&stamp.publisher);
-                if !known && self.publishers.contains(&stamp.publisher) {
-                    self.opened.push(stamp.publisher);
+                let is_new = self.opened.insert((stamp.publisher, stamp.sent_nanos));
+                if is_new && self.publishers.contains(&stamp.publisher) {
                     progress.open_one();
                 }
                 return;

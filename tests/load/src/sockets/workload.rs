@@ -39,6 +39,8 @@ pub(crate) enum Pattern {
     FanOut,
     /// One of the subscribers gets each message.
     QueueGroup,
+    /// Each message has a random one of a thousand topics, and each subscriber an equal part of these.
+    Scattered { has_headers: bool },
 }
 
 /// The node of a client, counted from 0, and its topic.
@@ -151,6 +153,20 @@ impl Workload {
             deliveries_max: backlog_mib << 10,
         });
         workload.link = Some(link);
+        workload
+    }
+
+    /// Returns a flood over many topics, from some publishers on the first node to as many
+    /// subscribers on the last.
+    pub(crate) fn scattered(
+        name: String,
+        nodes: usize,
+        pairs: usize,
+        (payload_bytes, has_headers): (usize, bool),
+    ) -> Self {
+        let mut workload = Self::new(name, nodes, payload_bytes);
+        (0..pairs).for_each(|_| workload.pair(0, nodes - 1, "agent.*.out"));
+        workload.pattern = Pattern::Scattered { has_headers };
         workload
     }
 
