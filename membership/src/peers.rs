@@ -140,7 +140,8 @@ impl Peers {
             let peers = self.peers.values_mut();
             peers.for_each(|peer| peer.liveness.excuse(late, now));
             if self.slowness() > 1 {
-                // Whatever has delayed this node may delay one of so many peers for much longer.
+                // Peers may share the overload that delayed this node, and the slowest of many
+                // peers is delayed much longer.
                 self.health.record_late_answer(2 * late);
             }
         }

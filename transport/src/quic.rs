@@ -52,8 +52,8 @@ pub(crate) fn client(crypto: QuicClientConfig, server: &ServerConfig) -> ClientC
     client
 }
 
-/// Returns other limits than the usual ones if the peer is on this machine. Loopback nearly always
-/// carries the largest packet, and the search for the MTU would be a fifth of the link's setup.
+/// Returns the limits for a peer on loopback, and `None` for any other peer. Loopback nearly always
+/// carries the largest packet, so a full search for the MTU would only slow down the handshakes.
 pub(crate) fn limits_for(config: &Config, peer: SocketAddr) -> Option<Arc<TransportConfig>> {
     let is_near = peer.ip().to_canonical().is_loopback();
     is_near.then(|| Arc::new(limits(config, LOOPBACK_MTU_STEP_MIN)))
@@ -117,8 +117,8 @@ const UNCONFIRMED_LINK_BYTES_MAX: u64 = 2 << 20;
 /// The largest UDP payload. quinn sends up to ten packets with one system call, and Linux takes
 /// less than 64 KiB in one.
 const PACKET_BYTES_MAX: u16 = 6_500;
-/// The search for the MTU ends when its step would be smaller than this. It then tries the largest
-/// packet if that is at least a step away, so the second value makes that the only attempt.
+/// quinn ends its search for the MTU when the next step would be smaller than this, and then tries
+/// the largest packet. With the large step for loopback, that packet is the only one it tries.
 const MTU_STEP_MIN: u16 = 20;
 const LOOPBACK_MTU_STEP_MIN: u16 = PACKET_BYTES_MAX / 2;
 /// quinn's default holds ten small packets, but not two large ones. One MTU probe would then block

@@ -2,7 +2,7 @@
 //!
 //! A small cluster gossips heartbeats. They travel in digests, which grow with the cluster. So a larger
 //! one sends [probes](crate::peers::prober), and exchanges digests only where their summaries differ.
-//! Both ways a node asks a silent peer itself before it calls that peer down, so nodes need not
+//! In both cases a node probes a silent peer before it calls that peer down, so nodes need not
 //! agree on the size of their cluster.
 
 use std::collections::BTreeMap;
@@ -204,7 +204,8 @@ impl<'a> Round<'a> {
         let (mut detector, now) = (shared.detector.lock(), Instant::now());
         for node in &mut *nodes {
             if let Some(links) = links.filter(|_| is_probing) {
-                // Heartbeats spread so slowly now that those of a dead node keep arriving.
+                // Ignores heartbeats, because in a large cluster a node's last heartbeat may arrive
+                // long after the node has died.
                 node.heartbeat = 0;
                 let shown = self.peers.shown(&node.run.node);
                 let is_shown = shown.is_some_and(|peer| peer.run == node.run);

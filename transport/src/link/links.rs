@@ -172,7 +172,7 @@ impl Links {
         state.mesh.peers().filter_map(known).collect()
     }
 
-    /// Returns those of the [`peers`](Self::peers) that are busy.
+    /// Returns the [`peers`](Self::peers) that have recent traffic or owe an answer.
     pub(crate) fn busy_peers(&self) -> Vec<(Arc<Peer>, Option<Arc<Link>>)> {
         let state = self.state.lock();
         let with_link = |peer: Arc<Peer>| {
