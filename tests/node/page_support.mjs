@@ -88,7 +88,7 @@ export async function withPage(cluster, action) {
     if (line.type() === "error" && !line.text().startsWith("Failed to load resource")) problems.push(line.text());
   });
   try {
-    await page.goto(url);
+    await load(page, url);
     await action(page, requests);
     assert.deepEqual([...problems, ...requests.filter((one) => new URL(one).origin !== origin)], []);
   } catch (error) {
@@ -97,6 +97,23 @@ export async function withPage(cluster, action) {
   } finally {
     await browser.close();
   }
+}
+
+/** Chromium aborts its requests when the addresses of a new network namespace settle. */
+async function load(page, url) {
+  let isInterrupted;
+  page.on("requestfailed", (request) => {
+    const reason = request.failure().errorText;
+    isInterrupted ||= reason.includes("ERR_NETWORK_CHANGED");
+    if (request.resourceType() === "script") console.error(request.url(), reason);
+  });
+  do {
+    isInterrupted = false;
+    await page.goto(url).catch((error) => {
+      isInterrupted ||= error.message.includes("ERR_NETWORK_CHANGED");
+      if (!isInterrupted) throw error;
+    });
+  } while (isInterrupted);
 }
 
 /** Waits until an element with this text is visible. */
