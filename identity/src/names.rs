@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use rustls::pki_types::DnsName;
 use serde::{Deserialize, Serialize};
+use smol_str::SmolStr;
 
 /// The longest label in bytes, as in DNS.
 pub const LABEL_BYTES_MAX: usize = 63;
@@ -85,7 +86,7 @@ macro_rules! impl_text_newtype {
 /// exists. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String")]
-pub struct NodeId(Arc<str>);
+pub struct NodeId(SmolStr);
 
 impl NodeId {
     /// Parses a node name.
@@ -102,7 +103,7 @@ impl_text_newtype!(NodeId, NameError);
 
 impl From<NodeId> for Arc<str> {
     fn from(node: NodeId) -> Self {
-        node.0
+        node.0.into()
     }
 }
 

@@ -12,6 +12,8 @@ mod settings;
 
 use std::process::ExitCode;
 
+use tidings_memcpy as _;
+
 use crate::cli::Cli;
 use crate::cli::output::{self, StdoutClosed};
 

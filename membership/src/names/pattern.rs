@@ -1,7 +1,7 @@
 use std::str::Split;
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use smol_str::SmolStr;
 use tidings_identity::impl_text_newtype;
 
 use crate::names::topic;
@@ -28,7 +28,7 @@ use crate::names::topic::{Topic, TopicError};
 /// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Pattern(Arc<str>);
+pub struct Pattern(SmolStr);
 
 impl Pattern {
     /// Parses a pattern.

@@ -1,6 +1,5 @@
-use std::sync::Arc;
-
 use serde::{Deserialize, Serialize};
+use smol_str::SmolStr;
 use tidings_identity::impl_text_newtype;
 
 /// The longest scope name, in bytes.
@@ -11,7 +10,7 @@ pub const SCOPE_BYTES_MAX: usize = 63;
 /// 1 to 63 of `A-Z`, `a-z`, `0-9`, `-`, `_` and `.`. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Scope(Arc<str>);
+pub struct Scope(SmolStr);
 
 /// A text is not a valid scope name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -1,6 +1,5 @@
-use std::sync::Arc;
-
 use serde::{Deserialize, Serialize};
+use smol_str::SmolStr;
 use tidings_identity::impl_text_newtype;
 
 /// The longest topic or pattern that a configuration can allow, in bytes.
@@ -31,7 +30,7 @@ const TOKENS_MAX: usize = 256;
 /// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Topic(pub(crate) Arc<str>);
+pub struct Topic(pub(crate) SmolStr);
 
 /// A text is not a valid topic or pattern.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

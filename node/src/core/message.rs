@@ -37,12 +37,12 @@ pub struct Message {
     pub(crate) extras: ExtrasSlot,
 }
 
-/// The parts that few messages have. They share one pointer, so that a message with its reference
-/// counts fits two cache lines. They do not count when messages are compared.
+/// The parts that few messages have. They share one pointer, so that a message fits two
+/// cache lines. They do not count when messages are compared.
 #[derive(Debug, Default)]
 pub(crate) struct ExtrasSlot(Option<Arc<Extras>>);
 
-const _: () = assert!(size_of::<Message>() + 2 * size_of::<usize>() <= 128);
+const _: () = assert!(size_of::<Message>() <= 128);
 
 #[derive(Debug, Clone, Default)]
 struct Extras {

@@ -58,9 +58,6 @@ pub(super) struct Client {
     /// Whether a PING was answered since the last CONNECT.
     /// Before that, clients do not expect another INFO.
     is_first_ping_answered: bool,
-    /// The topic of the last publication. Most publishers stay
-    /// with one topic, which is then parsed and stored only once.
-    last_topic: Option<Topic>,
     /// The sum of the receipts that the client has asked for, and has not been sent yet.
     receipts: Option<ReceiptAnswer>,
     /// Requests to the node that are not answered yet.
@@ -77,7 +74,7 @@ pub(super) struct Client {
     refusals: Option<Box<str>>,
     /// The `sid` of each subscription that asks for senders. There are few.
     senders: Vec<Box<str>>,
-    context: Arc<GatewayContext>,
+    pub(super) context: Arc<GatewayContext>,
     /// Whether backpressure applies: the client may have to wait before its next operation, because
     /// a mailbox or a publish window is too full.
     pub(super) has_backpressure: bool,
@@ -101,7 +98,6 @@ impl Client {
             last_tag: 0,
             last_inbox: 0,
             is_first_ping_answered: false,
-            last_topic: None,
             receipts: None,
             requests: PendingRequests::default(),
             jobs: ClientJobs::default(),
@@ -230,24 +226,19 @@ impl Client {
         if let Some(request) = subject.strip_prefix(SERVICE_PREFIX) {
             return self.serve_request(request, publication);
         }
-        let topic = match &self.last_topic {
-            Some(topic) if topic.as_str() == subject => topic.clone(),
-            _ => match Topic::parse(subject) {
-                Ok(topic) => self.last_topic.insert(topic).clone(),
-                Err(error) if self.refusals.is_some() => {
-                    return Err(ClientError::publish(subject, error));
-                }
-                Err(TopicError::EmptyToken(_) | TopicError::Wildcard(_))
-                    if self.options.pedantic =>
-                {
-                    // The NATS server reports this error and then confirms the message.
-                    reply::error(&mut self.out, &ClientError::InvalidPublishSubject);
-                    return Ok(0);
-                }
-                // No subscription can match this topic.
-                Err(TopicError::EmptyToken(_)) => return Ok(0),
-                Err(error) => return Err(ClientError::publish(subject, error)),
-            },
+        let topic = match Topic::parse(subject) {
+            Ok(topic) => topic,
+            Err(error) if self.refusals.is_some() => {
+                return Err(ClientError::publish(subject, error));
+            }
+            Err(TopicError::EmptyToken(_) | TopicError::Wildcard(_)) if self.options.pedantic => {
+                // The NATS server reports this error and then confirms the message.
+                reply::error(&mut self.out, &ClientError::InvalidPublishSubject);
+                return Ok(0);
+            }
+            // No subscription can match this topic.
+            Err(TopicError::EmptyToken(_)) => return Ok(0),
+            Err(error) => return Err(ClientError::publish(subject, error)),
         };
         let mut message = Message::new(topic, Bytes::copy_from_slice(publication.payload));
         message.reply_to = reply_to(publication)?;
@@ -281,11 +272,6 @@ impl Client {
         match self.session.broadcast_batch(message, repeats, options) {
             Ok((receipt, count)) => {
                 *repeated = count;
-                if count > 0 {
-                    // Otherwise the subscribers of this batch contend with the next one for the
-                    // reference count of the topic.
-                    self.last_topic = None;
-                }
                 self.has_backpressure |= receipt.must_wait();
                 if self.options.tidings_receipts || self.receipts.is_some() {
                     let none = || Receipt::default().into();
