@@ -101,7 +101,7 @@ pub mod gateway {
     pub use tidings_transport::BudgetShare;
 
     pub use crate::core::atomic_file::replace_file;
-    pub use crate::core::mailbox::wake_ups::HeldWakeUps;
+    pub use crate::core::broker::parcels::Burst;
     pub use crate::features::calls::calling::CallError;
     pub use crate::features::calls::{Call, CallBody, Caller, Calls};
     pub use crate::session::Observer;

@@ -11,6 +11,7 @@ mod groups;
 pub(crate) mod incoming;
 pub(crate) mod mailboxes;
 mod outgoing;
+pub(crate) mod parcels;
 pub(crate) mod publisher;
 pub(crate) mod receipt;
 
@@ -115,7 +116,7 @@ impl Broker {
     /// be within the [limit](batch_limit::BatchLimit).
     pub(crate) fn broadcast(
         &self,
-        (routes, matching): (&Routes, &Matching),
+        (routes, matching): (&Routes, &Matching<'_>),
         publisher: Publisher,
         reach: Reach,
         batch: &Batch<'_>,
@@ -158,7 +159,8 @@ impl Broker {
     ) -> Dispatch {
         let started = self.counters.traffic().start(1);
         let mut dispatch = Dispatch::default();
-        let matching = routes.matching(&message.topic);
+        let reader = routes.read();
+        let matching = reader.matching(&message.topic);
         let arrival = Arrival::local(publisher, slice::from_ref(message));
         let here = matching.member(member);
         self.mailboxes.push(&arrival, here, ignore, &mut dispatch);
@@ -230,7 +232,7 @@ impl Broker {
     /// chosen for queue groups.
     pub(crate) fn send(
         &self,
-        matching: &Matching,
+        matching: &Matching<'_>,
         wanted: impl Fn(&PeerHandle) -> bool,
         mut chosen: ChosenPeers,
         outgoing: &mut Outgoing<'_>,
@@ -259,7 +261,7 @@ impl Broker {
     #[cold]
     fn send_to_other_peers(
         &self,
-        matching: &Matching,
+        matching: &Matching<'_>,
         chosen: &ChosenPeers,
         outgoing: &mut Outgoing<'_>,
         dispatch: &mut Dispatch,

@@ -12,10 +12,11 @@ mod fair_queue;
 mod max_heap;
 pub(crate) mod publisher_id;
 pub(crate) mod runs;
+mod state;
 pub(crate) mod wake_ups;
 
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -24,16 +25,16 @@ use tidings_transport::Budget;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use self::budget_charge::{BudgetCharge, MESSAGE_BYTES};
 pub use self::config::{MailboxConfig, Overflow};
 use self::delivery::{Addressee, LastTaken, RecvError};
-use self::fair_queue::FairQueue;
 use self::publisher_id::PublisherId;
-use self::runs::{Item, Taken};
+use self::runs::Taken;
+use self::state::State;
+pub(crate) use self::state::{Undelivered, can_be_handed_over};
 use crate::core::access::grant::Grant;
-use crate::core::flow::backpressure::{Backpressure, QueueFill};
+use crate::core::flow::backpressure::QueueFill;
 use crate::core::flow::full_queues::BlockingQueue;
-use crate::core::message::{Message, batch};
+use crate::core::message::Message;
 use crate::core::registry::SessionId;
 
 /// One subscription of one session, as the broker delivers to it.
@@ -73,6 +74,15 @@ pub(crate) enum PushOutcome {
 }
 
 impl Subscriber {
+    #[inline]
+    pub(crate) fn addressee(&self) -> Addressee {
+        Addressee {
+            member: self.member,
+            tag: self.tag,
+            queue: self.queue.clone(),
+        }
+    }
+
     /// Returns whether the subscription may get messages on this topic and its mailbox is open.
     pub(crate) fn may_have(&self, topic: &Topic) -> bool {
         self.may_receive(topic) && self.mailbox.closed().is_none()
@@ -86,9 +96,6 @@ impl Subscriber {
         grant.is_none_or(|grant| grant.receives(topic, queue))
     }
 }
-
-/// Undelivered messages for queue groups, in order. Other members of the groups can get them.
-pub(crate) type Undelivered = Vec<(QueueGroup, Arc<Message>)>;
 
 /// The deliveries that an inbox has taken from its mailbox.
 pub(crate) type Deliveries = Taken<Addressee, Arc<Message>>;
@@ -106,35 +113,12 @@ pub(crate) struct Mailbox {
     room: Notify,
 }
 
-#[derive(Debug)]
-struct State {
-    queue: FairQueue<Addressee, Arc<Message>>,
-    charge: BudgetCharge,
-    closed: Option<RecvError>,
-    /// Undelivered messages for queue groups after an overflow or the drop of the inbox, until they
-    /// are handed over.
-    undelivered: Undelivered,
-    /// The task that waits for something to take, or for the end.
-    receiver: Option<Waker>,
-    backpressure: Backpressure,
-    last_taken: Option<LastTaken>,
-}
-
 impl Mailbox {
     /// Creates a mailbox with these bounds and a part of the node's memory budget.
     pub(crate) fn new(config: MailboxConfig, budget: &Arc<Budget>) -> Self {
-        let state = State {
-            queue: FairQueue::default(),
-            charge: BudgetCharge::new(budget),
-            closed: None,
-            undelivered: Undelivered::new(),
-            receiver: None,
-            backpressure: Backpressure::default(),
-            last_taken: None,
-        };
         Self {
             config,
-            state: Mutex::new(state),
+            state: Mutex::new(State::new(budget)),
             room: Notify::new(),
         }
     }
@@ -229,14 +213,41 @@ impl Mailbox {
     /// Returns how many bytes a publisher may add at once, with the fixed cost of each message. The
     /// batch goes to this many `queues` in all.
     pub(crate) fn batch_bytes_max(&self, queues: usize) -> usize {
-        let state = self.state.lock();
-        if state.backpressure.is_active() {
-            return 0;
+        self.state.lock().batch_bytes_max(&self.config, queues)
+    }
+
+    /// Promises room for a batch, if the mailbox is less than half full and that is at least
+    /// `bytes_min`. The caller must [`redeem`](Self::redeem) the promise soon.
+    pub(crate) fn promise(&self, bytes_min: usize, queues: usize) -> Option<usize> {
+        let mut state = self.state.lock();
+        let bytes = state.batch_bytes_max(&self.config, queues);
+        let takes = bytes >= bytes_min && state.takes(&self.config, 1, bytes, QueueFill::Middle);
+        state.promises += usize::from(takes);
+        takes.then_some(bytes)
+    }
+
+    /// Puts in the messages for which room was promised. Returns how many are lost, because nothing
+    /// can be taken any more.
+    pub(crate) fn redeem(
+        &self,
+        source: PublisherId,
+        messages: Vec<(Addressee, Arc<Message>)>,
+    ) -> u64 {
+        let mut state = self.state.lock();
+        state.promises -= 1;
+        if state.is_cleared {
+            return messages.len() as u64;
         }
-        let messages = self.config.messages_max.get().saturating_mul(MESSAGE_BYTES);
-        let share = state.charge.budget.share(state.cost());
-        let bound = messages.min(self.config.bytes_max.get());
-        batch::part_of(bound, 1).min(batch::part_of(share, queues))
+        let was_empty = state.queue.is_empty();
+        state
+            .charge
+            .add(messages.iter().map(|(_, message)| &**message));
+        state.queue.append(source, messages);
+        state.update_backpressure(&self.config);
+        if was_empty {
+            wake(state);
+        }
+        0
     }
 
     /// Returns whether the mailbox is at most a quarter full, and takes this many messages with
@@ -257,18 +268,9 @@ impl Mailbox {
         lost: u64,
     ) -> PushOutcome {
         let was_empty = state.queue.is_empty();
-        let addressee = Addressee {
-            member: subscriber.member,
-            tag: subscriber.tag,
-            queue: subscriber.queue.clone(),
-        };
-        state.queue.extend(source, addressee, messages);
+        state.queue.extend(source, subscriber.addressee(), messages);
         state.charge.add(messages.iter().map(Arc::as_ref));
-        // A mailbox that drops the oldest never asks publishers to wait: its subscriber wants the
-        // latest messages.
-        let wants_all = self.config.overflow != Overflow::DropOldest;
-        let fill = state.fill(&self.config);
-        let backpressure = wants_all && state.backpressure.pushed(fill, Instant::now);
+        let backpressure = state.update_backpressure(&self.config);
         if was_empty {
             wake(state);
         } else {
@@ -300,7 +302,7 @@ impl Mailbox {
     pub(crate) fn take(&self, into: &mut Deliveries, max: usize) -> Result<(), RecvError> {
         let mut state = self.state.lock();
         if !state.queue.has_next() {
-            return state.closed.map_or(Ok(()), Err);
+            return state.end().map_or(Ok(()), Err);
         }
         // A message counts as read when it is taken. Small batches keep that accurate while
         // publishers wait for it.
@@ -327,7 +329,7 @@ impl Mailbox {
     /// task that asked last.
     pub(crate) fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = self.state.lock();
-        if state.queue.has_next() || state.closed.is_some() {
+        if state.queue.has_next() || state.end().is_some() {
             return Poll::Ready(());
         }
         state.receiver = Some(cx.waker().clone());
@@ -408,83 +410,6 @@ impl BlockingQueue for Mailbox {
     fn room(&self) -> &Notify {
         &self.room
     }
-}
-
-impl State {
-    fn fill(&self, config: &MailboxConfig) -> QueueFill {
-        let messages = QueueFill::of(self.queue.len(), config.messages_max.get());
-        let bytes = QueueFill::of(self.queue.bytes(), config.bytes_max.get());
-        let share = QueueFill::of(self.cost(), self.charge.budget.share(self.cost()));
-        messages.max(bytes).max(share)
-    }
-
-    fn takes(
-        &self,
-        config: &MailboxConfig,
-        count: usize,
-        bytes: usize,
-        fill_max: QueueFill,
-    ) -> bool {
-        self.closed.is_none()
-            && self.has_room(config, count, bytes)
-            && self.fill(config) <= fill_max
-    }
-
-    /// Returns whether there is room for this many messages with these bytes in all.
-    fn has_room(&self, config: &MailboxConfig, count: usize, bytes: usize) -> bool {
-        let len = self.queue.len() + count;
-        let is_within = len == 1
-            || (len <= config.messages_max.get()
-                && self.queue.bytes() + bytes <= config.bytes_max.get());
-        // Only the first message may use the reserve of the budget for empty mailboxes.
-        let held = self.cost() + (count - 1) * MESSAGE_BYTES;
-        is_within
-            && self
-                .charge
-                .budget
-                .admits(held, bytes + count * MESSAGE_BYTES)
-    }
-
-    /// Returns the bytes that the waiting messages would take of the budget if they
-    /// waited nowhere else.
-    fn cost(&self) -> usize {
-        self.queue.bytes() + self.queue.len() * MESSAGE_BYTES
-    }
-
-    fn lose_oldest(&mut self) {
-        if let Some(lost) = self.queue.lose_oldest() {
-            self.charge.remove([&*lost]);
-        }
-    }
-
-    /// Drops all messages except those that other members of queue groups can get. Returns the
-    /// number of lost messages.
-    fn clear(&mut self) -> u64 {
-        let mut lost = 0;
-        for (to, message) in self.queue.clear() {
-            self.charge.remove([&*message]);
-            match to.queue {
-                Some(queue) if can_be_handed_over(&message) => {
-                    self.undelivered.push((queue, message));
-                }
-                _ => lost += 1,
-            }
-        }
-        lost
-    }
-}
-
-impl Item for Arc<Message> {
-    #[inline]
-    fn bytes(&self) -> usize {
-        self.size_bytes()
-    }
-}
-
-/// Returns whether another member of a queue group can get a message. A message to be acknowledged
-/// cannot be handed over: its publisher learns that the member has died.
-pub(crate) fn can_be_handed_over(message: &Message) -> bool {
-    message.ticket().0.is_none()
 }
 
 /// How long nothing may be taken from a mailbox before publishers stop waiting for it.

@@ -54,7 +54,7 @@ impl<T: Clone + Default> PatternTree<T> {
     }
 
     /// Calls `found` with the value of each pattern that matches the topic.
-    pub(crate) fn for_each_match(&self, topic: &Topic, found: &mut impl FnMut(&T)) {
+    pub(crate) fn for_each_match<'a>(&'a self, topic: &Topic, found: &mut impl FnMut(&'a T)) {
         let text = topic.as_str();
         match separator(text) {
             Some('.') => self.dots.find(text.split('.'), found),
@@ -178,10 +178,10 @@ impl<T: Clone + Default> Tree<T> {
         })
     }
 
-    fn find<'a>(
-        &self,
-        mut tokens: impl Iterator<Item = &'a str> + Clone,
-        found: &mut impl FnMut(&T),
+    fn find<'a, 't>(
+        &'a self,
+        mut tokens: impl Iterator<Item = &'t str> + Clone,
+        found: &mut impl FnMut(&'a T),
     ) {
         for in_stem in tokens_of(&self.stem) {
             if !tokens

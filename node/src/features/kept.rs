@@ -76,9 +76,10 @@ impl KeptMessages {
             // version is unknown for frames that wait for the first link.
             _ => message.set_frame_headers(life.add_to(&message.headers)),
         }
+        let reader = routes.read();
         let matching = match keep {
             Keep::Clear => Matching::default(),
-            Keep::For(_) => routes.matching(&message.topic),
+            Keep::For(_) => reader.matching(&message.topic),
         };
         let message = Arc::new(message);
         let batch = Batch::single(&message);
@@ -165,9 +166,9 @@ impl KeptMessages {
         let now = self.values.now_us();
         if let Some(value) = map.get(scope, topic)
             && !value.life.is_over(now)
-            && let Some(matching) = self.broker.scopes.matching(scope, topic)
+            && let Some(routes) = self.broker.scopes.get(scope)
         {
-            self.push_copy(value, now, matching.local());
+            self.push_copy(value, now, routes.read().matching(topic).local());
         }
     }
 

@@ -13,9 +13,10 @@ use tokio::sync::mpsc;
 use super::answering::PeerQuestion;
 use crate::core::broker::Broker;
 use crate::core::broker::envelope::Recipients;
+use crate::core::broker::parcels::Burst;
 use crate::core::broker::receipt::{Dispatch, Receipt};
-use crate::core::mailbox::wake_ups::HeldWakeUps;
 use crate::core::message::batch::BATCH_DELIVERIES_MAX;
+use crate::core::routing::routes::Routes;
 use crate::features::jobs::router::Router;
 use crate::features::last_values::life::Life;
 use crate::features::{Features, changes};
@@ -37,7 +38,7 @@ impl Receiver {
         incarnation: Incarnation,
         frame: &Bytes,
         next: &mut Iter<'_, Bytes>,
-        last_scope: &mut Option<Scope>,
+        (last_scope, last_routes): &mut (Option<Scope>, Option<Arc<Routes>>),
     ) -> Result<Receipt, Violation> {
         let (broker, features) = (&*self.broker, &*self.features);
 
@@ -55,10 +56,16 @@ impl Receiver {
         let stored = life.map(|life| features.kept.store(&mut incoming, life));
 
         // 4. Route. The message that clears a topic goes to nobody.
-        let matching = broker
-            .scopes
-            .matching(scope, &incoming.envelope.message.topic);
-        let matching = matching.filter(|_| !life.is_some_and(Life::is_clear));
+        if stored.is_some() || last_routes.as_ref().is_none_or(|last| last.scope != *scope) {
+            *last_routes = broker.scopes.get(scope);
+        }
+        let routes = last_routes
+            .as_deref()
+            .filter(|_| !life.is_some_and(Life::is_clear));
+        let reader = routes.map(Routes::read);
+        let matching = reader
+            .as_ref()
+            .map(|reader| reader.matching(&incoming.envelope.message.topic));
         let matching = matching.unwrap_or_default();
 
         // 5. Annotate. A subscriber in the routes may have asked for senders only just now.
@@ -75,10 +82,11 @@ impl Receiver {
             let assured = &features.assured;
             assured.receive(incoming, incarnation, &matching, &mut dispatch);
         } else {
-            let more = match stored.is_some() || span.is_some() {
-                true => Vec::new(),
-                false => incoming.take_batch(&matching, next),
-            };
+            let mut more = Vec::new();
+            if stored.is_none() && span.is_none() {
+                more = incoming.take_batch(&matching, next);
+                incoming.may_gather = true;
+            }
             broker.receive(incoming, &more, &matching, &mut dispatch);
         }
         if let Some(stored) = stored {
@@ -108,8 +116,8 @@ impl Receive for Receiver {
         incarnation: Incarnation,
         frames: &mut Iter<'_, Bytes>,
     ) -> Result<(), Violation> {
-        let _wake_ups = HeldWakeUps::begin();
-        let (mut deliveries, mut last_scope) = (0, None);
+        let _burst = Burst::begin();
+        let (mut deliveries, mut last_scope) = (0, (None, None));
         while deliveries < BATCH_DELIVERIES_MAX
             && let Some(frame) = frames.next()
         {

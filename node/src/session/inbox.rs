@@ -12,7 +12,7 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use crate::core::access::grant::Grant;
-use crate::core::broker::Broker;
+use crate::core::broker::{Broker, parcels};
 use crate::core::mailbox::delivery::{Delivery, RecvError};
 use crate::core::mailbox::runs::Next;
 use crate::core::mailbox::{Deliveries, Mailbox, can_be_handed_over};
@@ -141,6 +141,7 @@ impl Inbox {
     /// Marks the deliveries that are in the inbox now, for [`is_past_mark`](Self::is_past_mark).
     /// This replaces an earlier mark.
     pub fn mark(&mut self) {
+        parcels::deliver_all();
         self.mailbox.mark();
     }
 

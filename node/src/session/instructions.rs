@@ -58,15 +58,16 @@ impl Headers {
         copied.chain([APPLIED]).fold(self.clone(), Self::without)
     }
 
-    /// Whether `Tidings-` occurs anywhere. This spares most messages the search for each name.
+    /// Returns whether `Tidings-` occurs anywhere. This spares most messages the search for each name.
     #[inline]
-    pub(crate) fn may_concern_node(&self) -> bool {
+    pub fn may_concern_node(&self) -> bool {
         let block = self.as_block();
         let ends_prefix = |dash: usize| {
             let name = dash.checked_sub(7).map(|start| &block[start..dash]);
             name.is_some_and(|name| name.eq_ignore_ascii_case(b"Tidings"))
         };
-        memchr::memchr_iter(b'-', block).any(ends_prefix)
+        let may_begin = |letter| self.has_bytes_at_distance(letter, 7, b'-');
+        (may_begin(b'T') || may_begin(b't')) && memchr::memchr_iter(b'-', block).any(ends_prefix)
     }
 }
 

@@ -27,7 +27,7 @@ impl Session {
         // The routes have a subscriber before the view shows it.
         let is_known = move |view: &Arc<View>| {
             let SessionState { node, routes, .. } = &*state;
-            routes.matching(&topic).has_any() || node.has_stopped() || shows_all(view)
+            routes.read().matching(&topic).has_any() || node.has_stopped() || shows_all(view)
         };
         let mut views = self.state.node.membership.views();
         if is_known(&views.borrow_and_update()) {

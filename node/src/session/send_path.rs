@@ -100,6 +100,10 @@ impl SessionState {
                     Audience::Everyone => Reach::Everywhere,
                     _ => Reach::ThisNode,
                 };
+                let publisher = Publisher {
+                    may_gather: publisher.congestion == Congestion::Ask,
+                    ..publisher
+                };
                 copies = self.broadcast(first, more, publisher, reach, &mut dispatch);
             }
         }
@@ -196,7 +200,8 @@ impl SessionState {
         reach: Reach,
         dispatch: &mut Dispatch,
     ) -> usize {
-        let matching = self.routes.matching(&first.topic);
+        let reader = self.routes.read();
+        let matching = reader.matching(&first.topic);
         // After the lookup, so that every subscriber in the routes has had time to ask for senders.
         self.stamp_if_asked(&mut first);
         let first = Arc::new(first);
@@ -279,6 +284,7 @@ impl SessionState {
             skips_itself,
             congestion: self.congestion.of(message),
             wait_max: self.node.limits.publish_wait_max.get(),
+            may_gather: false,
         }
     }
 

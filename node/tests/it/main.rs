@@ -6,6 +6,7 @@ mod access;
 mod agents;
 mod assured;
 mod batches;
+mod bursts;
 mod changes;
 mod clock;
 mod cluster;

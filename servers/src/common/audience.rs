@@ -22,6 +22,9 @@ const HEADERS: [&str; 3] = ["Tidings-Reach", "Tidings-Node", "Tidings-Member"];
 
 /// Reads the audience from a message's headers. Subscribers receive these headers like any other.
 pub(crate) fn from_headers(headers: &Headers) -> Result<Audience, AudienceError> {
+    if !headers.may_concern_node() {
+        return Ok(Audience::Everyone);
+    }
     let mut said = [None; 3];
     // One pass over all headers, because there may be many. The first header of a name counts.
     for (name, value) in headers.pairs() {

@@ -18,7 +18,7 @@ use super::registration::ClientRegistration;
 use super::transport::close_reason::CloseReason;
 use super::work_budget::WorkBudget;
 use tidings::Inbox;
-use tidings::gateway::{BudgetShare, HeldWakeUps};
+use tidings::gateway::{BudgetShare, Burst};
 
 /// Above this many bytes of unwritten output, nothing more is taken from the inbox. Messages then
 /// wait in the mailbox, whose overflow policy applies to them.
@@ -310,7 +310,7 @@ impl Connection {
     /// Applies the complete operations in the input, as many
     /// as the budget allows. Returns whether none is left.
     fn take_operations(&mut self) -> Result<bool, CloseReason> {
-        let _wake_ups = HeldWakeUps::begin();
+        let _burst = Burst::begin();
         let mut taken = 0;
         let mut is_input_used_up = false;
         while !is_input_used_up && self.may_take_operations() && !self.work.is_spent() {

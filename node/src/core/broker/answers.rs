@@ -24,7 +24,7 @@ impl Broker {
         let Some(reply_to) = &message.reply_to else {
             return InboxLocation::Unknown;
         };
-        if is_here(&routes.matching(reply_to), reply_to) {
+        if is_here(&routes.read().matching(reply_to), reply_to) {
             return InboxLocation::Sender;
         }
         if !self.inbox_locations.may_know(reply_to) {
@@ -63,7 +63,7 @@ impl Broker {
     pub(super) fn send_answer(
         &self,
         routes: &Routes,
-        matching: &Matching,
+        matching: &Matching<'_>,
         chosen: &ChosenPeers,
         outgoing: &mut Outgoing<'_>,
         dispatch: &mut Dispatch,
@@ -103,7 +103,7 @@ impl Broker {
 }
 
 /// Whether the asker of a request with this reply topic may be on this node.
-fn is_here(matching: &Matching, reply_to: &Topic) -> bool {
+fn is_here(matching: &Matching<'_>, reply_to: &Topic) -> bool {
     match is_inbox(reply_to) {
         true => matching.has_inbox(),
         false => matching.has_local(),

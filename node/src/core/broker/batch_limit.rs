@@ -21,7 +21,7 @@ pub(crate) struct BatchLimit {
 
 impl BatchLimit {
     /// Returns the limit for messages of a peer. They are under way already, and cannot wait.
-    pub(super) fn of_peer(matching: &Matching) -> Self {
+    pub(super) fn of_peer(matching: &Matching<'_>) -> Self {
         Self {
             messages: matching.batch_len_max(),
             bytes: BATCH_BYTES_MAX,
@@ -30,7 +30,11 @@ impl BatchLimit {
 
     /// Returns the limit for a publisher on this node. It learns only after the batch whether it
     /// should wait, so the batch has to be small compared with every queue on its path.
-    pub(crate) fn of_publisher(matching: &Matching, publisher: Publisher, first: &Message) -> Self {
+    pub(crate) fn of_publisher(
+        matching: &Matching<'_>,
+        publisher: Publisher,
+        first: &Message,
+    ) -> Self {
         let groups = matching.groups();
         let mut elsewhere = groups.iter().filter(|group| !group.is_local());
         let names = elsewhere.clone().map(|group| group.name.as_str().len());

@@ -26,7 +26,7 @@ impl Broker {
     /// it for the other groups.
     pub(super) fn serve_groups(
         &self,
-        matching: &Matching,
+        matching: &Matching<'_>,
         publisher: Publisher,
         reach: Reach,
         batch: &Batch<'_>,
@@ -164,7 +164,8 @@ impl Broker {
         queue: &QueueGroup,
         message: &Arc<Message>,
     ) -> bool {
-        let matching = routes.matching(&message.topic);
+        let reader = routes.read();
+        let matching = reader.matching(&message.topic);
         let groups = matching.groups();
         let Some(group) = groups.iter().find(|group| group.name == queue) else {
             return false;

@@ -24,6 +24,8 @@ use crate::core::routing::routes::Matching;
 pub(crate) struct Incoming<'a> {
     pub(crate) from: &'a Arc<Peer>,
     pub(crate) envelope: Envelope<'a>,
+    /// Whether the message may wait in a [parcel](super::parcels).
+    pub(crate) may_gather: bool,
     frame: &'a Bytes,
     has_sender: bool,
 }
@@ -44,7 +46,7 @@ impl Incoming<'_> {
     #[inline]
     pub(crate) fn take_batch<'f>(
         &self,
-        matching: &Matching,
+        matching: &Matching<'_>,
         next: &mut Iter<'f, Bytes>,
     ) -> Vec<&'f [u8]> {
         let message = &self.envelope.message;
@@ -83,6 +85,7 @@ impl Broker {
         Ok(Incoming {
             from,
             envelope,
+            may_gather: false,
             frame,
             has_sender: with_sender,
         })
@@ -91,16 +94,22 @@ impl Broker {
     /// Puts a peer's message, and more with these payloads, into the mailboxes of their recipients.
     pub(crate) fn receive(
         &self,
-        Incoming { from, envelope, .. }: Incoming<'_>,
+        Incoming {
+            from,
+            envelope,
+            may_gather,
+            ..
+        }: Incoming<'_>,
         more: &[&[u8]],
-        matching: &Matching,
+        matching: &Matching<'_>,
         dispatch: &mut Dispatch,
     ) {
         self.counters.traffic().received.add(more.len() as u64);
         let publisher = envelope.origin.publisher;
         let message = Arc::new(envelope.message);
         let batch = Batch::new(&message, more);
-        let arrival = Arrival::remote(PublisherId::remote(from, publisher), batch.messages());
+        let mut arrival = Arrival::remote(PublisherId::remote(from, publisher), batch.messages());
+        arrival.may_gather = may_gather;
         let mailboxes = &self.mailboxes;
         let (queues, times) = match envelope.recipients {
             Recipients::Topic | Recipients::Assured { .. } => {

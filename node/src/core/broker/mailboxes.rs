@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use tidings_membership::Topic;
 use tokio::sync::mpsc;
 
+use super::parcels;
 use super::publisher::Publisher;
 use super::receipt::Dispatch;
 use crate::core::flow::backpressure::QueueFill;
@@ -37,6 +38,8 @@ pub(crate) struct Arrival<'a> {
     /// The publisher, if it is on this node.
     publisher: Option<Publisher>,
     pub(crate) messages: &'a [Arc<Message>],
+    /// Whether a single message may wait in a [parcel](parcels).
+    pub(super) may_gather: bool,
 }
 
 impl Mailboxes {
@@ -64,6 +67,10 @@ impl Mailboxes {
         dispatch: &mut Dispatch,
     ) {
         let (source, messages) = (arrival.source, arrival.messages);
+        let gathers = arrival.may_gather && messages.len() == 1 && parcels::count_message();
+        if !arrival.may_gather || messages.len() > 1 {
+            parcels::deliver_all();
+        }
         let mut sent = 0;
         for subscriber in subscribers {
             let mailbox = &subscriber.mailbox;
@@ -76,6 +83,8 @@ impl Mailboxes {
             };
             if !subscriber.may_receive(arrival.topic()) {
                 settle(PushOutcome::Denied, messages.len());
+            } else if gathers && parcels::add(source, subscriber, &messages[0], &self.counters) {
+                settle(PushOutcome::Kept, 1);
             } else if arrival.drops_for(mailbox) {
                 messages
                     .iter()
@@ -103,6 +112,7 @@ impl Mailboxes {
         dispatch: &mut Dispatch,
     ) -> bool {
         let (source, messages) = (arrival.source, arrival.messages);
+        parcels::deliver_all();
         let first = subscribers.clone().take(SPARED_MAX);
         let first = first.map(|subscriber| (subscriber, QueueFill::Low));
         let all = subscribers.map(|subscriber| (subscriber, QueueFill::High));
@@ -130,6 +140,7 @@ impl Mailboxes {
         dispatch: &mut Dispatch,
     ) -> bool {
         let (source, messages) = (arrival.source, arrival.messages);
+        parcels::deliver_all();
         let outcome = subscriber
             .mailbox
             .push_promised(source, subscriber, messages);
@@ -189,6 +200,7 @@ impl<'a> Arrival<'a> {
             source: self.source,
             publisher: self.publisher,
             messages,
+            may_gather: self.may_gather,
         }
     }
 
@@ -203,6 +215,7 @@ impl<'a> Arrival<'a> {
             source: PublisherId::local(publisher.session),
             publisher: Some(publisher),
             messages,
+            may_gather: publisher.may_gather,
         }
     }
 
@@ -211,6 +224,7 @@ impl<'a> Arrival<'a> {
             source,
             publisher: None,
             messages,
+            may_gather: false,
         }
     }
 }

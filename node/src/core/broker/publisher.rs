@@ -17,6 +17,9 @@ pub(crate) struct Publisher {
     pub(crate) congestion: Congestion,
     /// The longest time that it waits for room in one queue.
     pub(crate) wait_max: Duration,
+    /// Whether its message may wait in a [parcel](super::parcels). It must not if a lock decides
+    /// the order of the messages of several threads.
+    pub(crate) may_gather: bool,
 }
 
 impl Publisher {

@@ -11,7 +11,7 @@ use slab::Slab;
 use super::budget_charge::MESSAGE_BYTES;
 use super::max_heap::MaxHeap;
 use super::publisher_id::PublisherId;
-use super::runs::{Item, Runs, Waiting};
+use super::runs::{Item, Portion, Runs, Waiting};
 
 /// Messages by publisher, each with a label `L`. They have no bounds; the mailbox sets them.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub(super) struct Backlogs<L, T> {
 struct Backlog<L, T> {
     source: PublisherId,
     waiting: Runs<L, T>,
-    /// Their total cost.
+    /// Their bytes, and a fixed cost for each, so that many small messages take turns too.
     cost: usize,
     /// The bytes left in its current turn. A negative value is a debt.
     credit: isize,
@@ -74,23 +74,29 @@ impl<L: Clone + PartialEq, T: Item> Backlogs<L, T> {
             .is_some_and(|place| self.backlogs[place].waiting.lose(1))
     }
 
-    /// Removes the message whose turn it is.
-    pub(super) fn pop(&mut self) -> Option<Waiting<L, T>> {
-        let place = self.next_turn()?;
-        let first = self.take_first(place)?;
-        let backlog = &mut self.backlogs[place];
-        backlog.credit = backlog
-            .credit
-            .saturating_sub_unsigned(cost(first.item.bytes()));
-        if backlog.waiting.is_empty() {
-            backlog.is_in_turns = false;
-            self.turns.pop_front();
+    /// Moves messages to a list in the order of their turns, until the portion is full.
+    pub(super) fn move_to(&mut self, to: &mut Runs<L, T>, portion: &mut Portion) {
+        while !portion.is_full()
+            && let Some(place) = self.next_turn()
+        {
+            let backlog = &mut self.backlogs[place];
+            let cost = backlog
+                .waiting
+                .move_to(to, portion, backlog.credit.unsigned_abs());
+            backlog.credit = backlog.credit.saturating_sub_unsigned(cost);
+            if backlog.waiting.is_empty() {
+                backlog.is_in_turns = false;
+                self.turns.pop_front();
+            }
+            self.count_out(place, cost);
         }
-        Some(first)
     }
 
     pub(super) fn pop_of_longest(&mut self) -> Option<Waiting<L, T>> {
-        self.take_first(self.longest.first()?)
+        let place = self.longest.first()?;
+        let first = self.backlogs[place].waiting.pop()?;
+        self.count_out(place, first.item.bytes() + MESSAGE_BYTES);
+        Some(first)
     }
 
     /// Removes all messages, in no particular order.
@@ -179,17 +185,15 @@ impl<L: Clone + PartialEq, T: Item> Backlogs<L, T> {
         }
     }
 
-    /// Removes the first message of a backlog that is not empty.
-    fn take_first(&mut self, place: usize) -> Option<Waiting<L, T>> {
+    /// Records that messages of this cost have left a backlog.
+    fn count_out(&mut self, place: usize, cost: usize) {
         let backlog = &mut self.backlogs[place];
-        let first = backlog.waiting.pop()?;
-        backlog.cost -= cost(first.item.bytes());
+        backlog.cost -= cost;
         self.longest.shrunk(place, backlog.cost);
         backlog.waiting.shrink();
         if self.longest.len() == 0 {
             self.round += ROUNDS_WHEN_EMPTY;
         }
-        Some(first)
     }
 }
 
@@ -204,11 +208,6 @@ impl<L, T> Default for Backlogs<L, T> {
             round: 0,
         }
     }
-}
-
-/// The cost of a message in a turn. The fixed part makes many small messages take turns too.
-fn cost(bytes: usize) -> usize {
-    bytes + MESSAGE_BYTES
 }
 
 /// The bytes that a publisher may deliver in one turn.
@@ -233,10 +232,20 @@ mod tests {
         PublisherId::local(SessionId::new(publisher as u64))
     }
 
+    fn cost(bytes: usize) -> usize {
+        bytes + MESSAGE_BYTES
+    }
+
     impl Labelled {
         fn push(&mut self, publisher: usize, bytes: usize) {
             let waiting = self.grow(source(publisher), 1, bytes);
             waiting.extend(publisher, 0, [bytes].into_iter());
+        }
+
+        fn pop(&mut self) -> Option<Waiting<usize, usize>> {
+            let mut taken = Runs::default();
+            self.move_to(&mut taken, &mut Portion::new(1, usize::MAX, 0));
+            taken.pop()
         }
 
         fn next(&mut self) -> usize {

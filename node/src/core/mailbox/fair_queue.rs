@@ -7,7 +7,7 @@
 
 use super::backlogs::Backlogs;
 use super::publisher_id::PublisherId;
-use super::runs::{Item, Removed, Runs, Taken};
+use super::runs::{Item, Portion, Runs, Taken};
 
 /// Messages in the order of delivery, each with a label `L`. The queue itself has no bounds; the
 /// mailbox sets them.
@@ -58,6 +58,26 @@ impl<L: Clone + PartialEq, T: Item + Clone> FairQueue<L, T> {
     /// Adds one or more messages with one label to the backlog of their publisher.
     #[inline]
     pub(crate) fn extend(&mut self, source: PublisherId, label: L, items: &[T]) {
+        let (number, bytes) = (self.pushed, items.iter().map(T::bytes).sum());
+        let waiting = self.grow(source, items.len(), bytes);
+        waiting.extend(label, number, items.iter().cloned());
+    }
+
+    /// Adds one or more messages, each with its label, to the backlog of their publisher.
+    pub(crate) fn append(&mut self, source: PublisherId, items: Vec<(L, T)>) {
+        let (first, bytes) = (
+            self.pushed,
+            items.iter().map(|(_, item)| item.bytes()).sum(),
+        );
+        let waiting = self.grow(source, items.len(), bytes);
+        for ((label, item), number) in items.into_iter().zip(first..) {
+            waiting.extend(label, number, [item].into_iter());
+        }
+    }
+
+    /// Counts messages of a publisher, with their bytes. The caller adds them to the returned list.
+    #[inline]
+    fn grow(&mut self, source: PublisherId, count: usize, bytes: usize) -> &mut Runs<L, T> {
         let is_kept = source == PublisherId::KEPT;
         if is_kept {
             self.end_turns();
@@ -71,18 +91,16 @@ impl<L: Clone + PartialEq, T: Item + Clone> FairQueue<L, T> {
                 &mut self.sole,
             );
         }
-        let (number, bytes) = (self.pushed, items.iter().map(T::bytes).sum::<usize>());
-        let waiting = match is_kept || self.sole_source.is_some() {
+        self.pushed += count as u64;
+        self.messages += count;
+        self.bytes += bytes;
+        match is_kept || self.sole_source.is_some() {
             true => &mut self.sole,
             false => self
                 .backlogs
                 .get_or_insert_default()
-                .grow(source, items.len(), bytes),
-        };
-        waiting.extend(label, number, items.iter().cloned());
-        self.pushed += items.len() as u64;
-        self.messages += items.len();
-        self.bytes += bytes;
+                .grow(source, count, bytes),
+        }
     }
 
     /// Puts all waiting messages in front of those that come later, in the order of their arrival.
@@ -116,7 +134,9 @@ impl<L: Clone + PartialEq, T: Item + Clone> FairQueue<L, T> {
             .sole
             .pop()
             .or_else(|| self.backlogs.as_mut()?.pop_of_longest())?;
-        self.count_out(&lost.removed());
+        self.messages -= 1;
+        self.bytes -= lost.item.bytes();
+        self.marked -= usize::from(lost.number < self.mark);
         self.missed += 1 + lost.missed_after;
         Some(lost.item)
     }
@@ -126,24 +146,15 @@ impl<L: Clone + PartialEq, T: Item + Clone> FairQueue<L, T> {
     #[inline]
     pub(crate) fn take(&mut self, into: &mut Taken<L, T>, max: usize, bytes_max: usize) {
         into.missed = std::mem::take(&mut self.missed);
-        let (mut len, mut bytes) = (0, 0);
-        while len < max && bytes < bytes_max {
-            let run = self
-                .sole
-                .move_run(&mut into.messages, max - len, bytes_max - bytes);
-            let in_turn = || {
-                let next = self.backlogs.as_mut()?.pop()?;
-                let removed = next.removed();
-                into.messages.push(next);
-                Some(removed)
-            };
-            let Some(removed) = run.or_else(in_turn) else {
-                break;
-            };
-            len += removed.len;
-            bytes += removed.bytes;
-            self.count_out(&removed);
+        let mut portion = Portion::new(max, bytes_max, self.mark);
+        self.sole
+            .move_to(&mut into.messages, &mut portion, usize::MAX);
+        if let Some(backlogs) = &mut self.backlogs {
+            backlogs.move_to(&mut into.messages, &mut portion);
         }
+        self.messages -= portion.len;
+        self.bytes -= portion.bytes;
+        self.marked -= portion.marked;
     }
 
     /// Removes everything, including unreported losses. Returns the messages in the order of their
@@ -173,13 +184,6 @@ impl<L: Clone + PartialEq, T: Item + Clone> FairQueue<L, T> {
         if let Some(backlogs) = &mut self.backlogs {
             backlogs.shrink();
         }
-    }
-
-    fn count_out(&mut self, removed: &Removed) {
-        self.messages -= removed.len;
-        self.bytes -= removed.bytes;
-        let before_mark = self.mark.saturating_sub(removed.first_number);
-        self.marked -= before_mark.min(removed.len as u64) as usize;
     }
 }
 

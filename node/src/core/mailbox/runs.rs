@@ -5,6 +5,8 @@
 
 use std::collections::{VecDeque, vec_deque};
 
+use super::budget_charge::MESSAGE_BYTES;
+
 /// A message in a queue.
 pub(crate) trait Item {
     /// Returns the bytes of its payload and headers.
@@ -41,21 +43,33 @@ pub(crate) struct Waiting<L, T> {
     pub(super) missed_after: u64,
 }
 
-/// The messages that have left a list. Their numbers are consecutive.
+/// The count of the messages that leave a queue together, and its limits.
 #[derive(Debug)]
-pub(super) struct Removed {
+pub(super) struct Portion {
     pub(super) len: usize,
     pub(super) bytes: usize,
-    pub(super) first_number: u64,
+    /// How many of them have a number below the mark.
+    pub(super) marked: usize,
+    len_max: usize,
+    /// The last message may exceed this limit.
+    bytes_max: usize,
+    mark: u64,
 }
 
-impl<L, T: Item> Waiting<L, T> {
-    pub(super) fn removed(&self) -> Removed {
-        Removed {
-            len: 1,
-            bytes: self.item.bytes(),
-            first_number: self.number,
+impl Portion {
+    pub(super) fn new(len_max: usize, bytes_max: usize, mark: u64) -> Self {
+        Self {
+            len: 0,
+            bytes: 0,
+            marked: 0,
+            len_max,
+            bytes_max,
+            mark,
         }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.len >= self.len_max || self.bytes >= self.bytes_max
     }
 }
 
@@ -78,20 +92,12 @@ impl<L: Clone + PartialEq, T: Item> Runs<L, T> {
     ) {
         let len = items.len();
         self.items.extend(items);
-        let goes_on = |last: &&mut Run<L>| {
-            let next_number = last.first_number + last.len as u64;
-            next_number == first_number && last.missed_after == 0 && last.label == label
-        };
-        if let Some(last) = self.last.as_mut().filter(goes_on) {
-            last.len += len;
-        } else if let Some(before) = self.last.replace(Run {
+        self.add_run(Run {
             label,
             len,
             first_number,
             missed_after: 0,
-        }) {
-            self.earlier.push_back(before);
-        }
+        });
     }
 
     /// Adds a message that was taken from another list.
@@ -109,43 +115,44 @@ impl<L: Clone + PartialEq, T: Item> Runs<L, T> {
     /// Removes the first message.
     #[inline(always)]
     pub(super) fn pop(&mut self) -> Option<Waiting<L, T>> {
-        let label = self.earlier.front().or(self.last.as_ref())?.label.clone();
-        let item = self.items.pop_front()?;
-        let (number, missed_after) = self.advance(1)?;
+        let run = self.take_run(1)?;
         Some(Waiting {
-            label,
-            item,
-            number,
-            missed_after,
+            label: run.label,
+            item: self.items.pop_front()?,
+            number: run.first_number,
+            missed_after: run.missed_after,
         })
     }
 
-    /// Moves messages of the first run to another list, until it has moved `max` of them or
-    /// `bytes_max` bytes. Both limits are above zero.
+    /// Moves messages to another list, until the portion is full or their cost has reached
+    /// `cost_max`. Returns that cost: their bytes, and the fixed cost of each.
     #[inline]
-    pub(super) fn move_run(
+    pub(super) fn move_to(
         &mut self,
         to: &mut Self,
-        max: usize,
-        bytes_max: usize,
-    ) -> Option<Removed> {
-        let run = self.earlier.front().or(self.last.as_ref())?;
-        let (mut len, mut bytes) = (0, 0);
-        for item in self.items.range(..run.len.min(max)) {
-            if bytes >= bytes_max {
+        portion: &mut Portion,
+        cost_max: usize,
+    ) -> usize {
+        let (mut len, mut cost) = (0, 0);
+        for item in &self.items {
+            if portion.is_full() || cost >= cost_max {
                 break;
             }
             len += 1;
-            bytes += item.bytes();
+            cost += item.bytes() + MESSAGE_BYTES;
+            portion.len += 1;
+            portion.bytes += item.bytes();
         }
-        to.extend(run.label.clone(), run.first_number, self.items.drain(..len));
-        let (first_number, missed_after) = self.advance(len)?;
-        to.lose(missed_after);
-        Some(Removed {
-            len,
-            bytes,
-            first_number,
-        })
+        to.items.extend(self.items.drain(..len));
+        while len > 0
+            && let Some(run) = self.take_run(len)
+        {
+            len -= run.len;
+            let marked = portion.mark.saturating_sub(run.first_number);
+            portion.marked += marked.min(run.len as u64) as usize;
+            to.add_run(run);
+        }
+        cost
     }
 
     /// Removes all messages, in order.
@@ -167,19 +174,36 @@ impl<L: Clone + PartialEq, T: Item> Runs<L, T> {
         }
     }
 
-    /// Shortens the first run. Returns the number of its first message, and the losses that now
-    /// come first.
     #[inline(always)]
-    fn advance(&mut self, len: usize) -> Option<(u64, u64)> {
-        let run = self.earlier.front_mut().or(self.last.as_mut())?;
-        let first_number = run.first_number;
-        run.first_number += len as u64;
-        run.len -= len;
-        if run.len > 0 {
-            return Some((first_number, 0));
+    fn add_run(&mut self, run: Run<L>) {
+        let goes_on = |last: &&mut Run<L>| {
+            let next_number = last.first_number + last.len as u64;
+            next_number == run.first_number && last.missed_after == 0 && last.label == run.label
+        };
+        if let Some(last) = self.last.as_mut().filter(goes_on) {
+            last.len += run.len;
+            last.missed_after = run.missed_after;
+        } else if let Some(before) = self.last.replace(run) {
+            self.earlier.push_back(before);
         }
-        let ended = self.earlier.pop_front().or_else(|| self.last.take())?;
-        Some((first_number, ended.missed_after))
+    }
+
+    /// Removes the first run, or its beginning if it is longer than `len_max`.
+    #[inline(always)]
+    fn take_run(&mut self, len_max: usize) -> Option<Run<L>> {
+        let run = self.earlier.front_mut().or(self.last.as_mut())?;
+        if run.len <= len_max {
+            return self.earlier.pop_front().or_else(|| self.last.take());
+        }
+        let beginning = Run {
+            label: run.label.clone(),
+            len: len_max,
+            first_number: run.first_number,
+            missed_after: 0,
+        };
+        run.first_number += len_max as u64;
+        run.len -= len_max;
+        Some(beginning)
     }
 }
 
@@ -276,15 +300,16 @@ mod tests {
                     5 => prop_assert_eq!(runs.pop(), single.pop_front()),
                     6 => runs.shrink(),
                     _ => {
-                        let mut to = Runs::default();
-                        let Some(removed) = runs.move_run(&mut to, count, 7) else {
-                            prop_assert!(single.is_empty());
-                            continue;
-                        };
-                        let moved: Vec<_> = single.drain(..removed.len).collect();
+                        let (mut to, mark) = (Runs::default(), number / 2);
+                        let mut portion = Portion::new(count, 7, mark);
+                        runs.move_to(&mut to, &mut portion, usize::MAX);
+                        let moved: Vec<_> = single.drain(..portion.len).collect();
                         let bytes = moved.iter().map(|waiting| waiting.item).sum();
-                        prop_assert_eq!((removed.bytes, removed.first_number), (bytes, moved[0].number));
-                        prop_assert!(moved.len() <= count && bytes - moved[moved.len() - 1].item < 7);
+                        let marked = moved.iter().filter(|waiting| waiting.number < mark).count();
+                        prop_assert_eq!((portion.bytes, portion.marked), (bytes, marked));
+                        prop_assert!(portion.is_full() || single.is_empty());
+                        let last = moved.last().map_or(0, |last| last.item);
+                        prop_assert!(moved.len() <= count && bytes - last < 7);
                         prop_assert_eq!(to.take_all().collect::<Vec<_>>(), moved);
                     }
                 }

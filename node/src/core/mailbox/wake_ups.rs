@@ -8,10 +8,10 @@ use std::marker::PhantomData;
 use std::task::Waker;
 
 /// While this exists, subscribers are not woken for the messages that this thread delivers. They are
-/// woken when it is dropped. Hold it while publishing the messages that have arrived together.
+/// woken when it is dropped.
 #[derive(Debug)]
 #[must_use = "dropping it wakes the subscribers"]
-pub struct HeldWakeUps {
+pub(crate) struct HeldWakeUps {
     is_outermost: bool,
     /// A task that may change its thread cannot hold it across an await.
     _same_thread: PhantomData<*const ()>,
@@ -24,7 +24,7 @@ thread_local! {
 
 impl HeldWakeUps {
     /// Begins to hold wake-ups on this thread.
-    pub fn begin() -> Self {
+    pub(crate) fn begin() -> Self {
         let is_outermost = HELD.with_borrow_mut(|held| {
             let is_outermost = held.is_none();
             held.get_or_insert_default();

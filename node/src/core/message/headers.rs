@@ -118,6 +118,10 @@ impl Headers {
     /// Returns the first value of this name that is text, without surrounding white space. Names
     /// are compared without regard to ASCII case.
     pub fn get(&self, name: &str) -> Option<&str> {
+        // Most lookups find nothing, which this shows without splitting the block into lines.
+        if !self.has_bytes_at_distance(b'\n', name.len() + 1, b':') {
+            return None;
+        }
         let mut values = self.lines().filter(|line| has_name(line, name));
         values.find_map(|line| text(&line[name.len() + 1..]))
     }
@@ -155,6 +159,19 @@ impl Headers {
     pub fn description(&self) -> Option<&str> {
         let (_, description) = self.status_line()?;
         (!description.is_empty()).then_some(description)
+    }
+
+    /// Returns whether the block has the byte `second` at this distance after the byte `first`.
+    #[inline]
+    pub(crate) fn has_bytes_at_distance(&self, first: u8, distance: usize, second: u8) -> bool {
+        let pairs = self
+            .0
+            .iter()
+            .zip(self.0.get(distance..).unwrap_or_default());
+        // Without an early exit, the compiler compares many bytes at once.
+        pairs.fold(false, |found, (a, b)| {
+            found | ((*a == first) & (*b == second))
+        })
     }
 
     fn status_line(&self) -> Option<(&str, &str)> {

@@ -1,6 +1,7 @@
 use std::sync::Arc;
 
 use rpds::HashTrieMapSync;
+use smallvec::SmallVec;
 use tidings_identity::NodeId;
 use tidings_membership::{MemberId, QueueGroup};
 
@@ -35,7 +36,7 @@ pub(crate) struct GroupTargets {
 pub(crate) struct RouteTargets {
     pub(crate) local: LocalSubscribers,
     /// Each interested peer once, with the number of its members.
-    pub(crate) remote: Vec<(Arc<PeerHandle>, usize)>,
+    pub(crate) remote: SmallVec<[(Arc<PeerHandle>, usize); 1]>,
 }
 
 /// The subscribers of a route on this node, in the order in which they subscribed.
@@ -43,11 +44,11 @@ pub(crate) struct RouteTargets {
 /// They are in pieces, which a version of the route shares with the one before. A change copies one
 /// piece and only references to the others, however many subscribers a topic has.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct LocalSubscribers(Vec<Piece>);
+pub(crate) struct LocalSubscribers(SmallVec<[Piece; 1]>);
 
 /// Never empty. The ids are stored beside the subscribers, so that a search need not look
 /// at each subscriber.
-type Piece = Arc<Vec<(MemberId, Arc<Subscriber>)>>;
+type Piece = Arc<[(MemberId, Arc<Subscriber>)]>;
 
 /// One change of a route.
 #[derive(Debug, Clone)]
@@ -151,8 +152,10 @@ impl LocalSubscribers {
     pub(crate) fn push(&mut self, subscriber: Arc<Subscriber>) {
         let entry = (subscriber.member, subscriber);
         match self.0.last_mut() {
-            Some(last) if last.len() < PIECE_MAX => Arc::make_mut(last).push(entry),
-            _ => self.0.push(Arc::new(vec![entry])),
+            Some(last) if last.len() < PIECE_MAX => {
+                *last = last.iter().cloned().chain([entry]).collect()
+            }
+            _ => self.0.push(Arc::new([entry])),
         }
     }
 
@@ -163,8 +166,12 @@ impl LocalSubscribers {
         let Some((index, at)) = found.filter_map(|(index, p)| Some((index, at(p)?))).next() else {
             return;
         };
-        let piece = Arc::make_mut(&mut self.0[index]);
-        piece.remove(at);
+        let piece = &mut self.0[index];
+        *piece = piece[..at]
+            .iter()
+            .chain(&piece[at + 1..])
+            .cloned()
+            .collect();
         if piece.is_empty() {
             self.0.remove(index);
         }
@@ -173,7 +180,8 @@ impl LocalSubscribers {
     fn retain(&mut self, keep: impl Fn(&Subscriber) -> bool) {
         self.0.retain_mut(|piece| {
             if !piece.iter().all(|(_, subscriber)| keep(subscriber)) {
-                Arc::make_mut(piece).retain(|(_, subscriber)| keep(subscriber));
+                let kept = piece.iter().filter(|(_, subscriber)| keep(subscriber));
+                *piece = kept.cloned().collect();
             }
             !piece.is_empty()
         });

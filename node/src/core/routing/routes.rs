@@ -3,8 +3,10 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
+use papaya::{HashMapRef, LocalGuard};
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 use tidings_membership::{MemberId, Pattern, QueueGroup, Scope, Topic};
 
 use super::peer_handle::PeerHandle;
@@ -19,7 +21,7 @@ use crate::core::pattern_tree::PatternTree;
 #[derive(Debug)]
 pub(crate) struct Routes {
     pub(crate) scope: Scope,
-    literal: papaya::HashMap<Pattern, Arc<Route>, ahash::RandomState>,
+    literal: papaya::HashMap<Pattern, Route, ahash::RandomState>,
     wildcards: ArcSwap<PatternTree<Arc<Route>>>,
     /// Held during a change, so that no two changes start from the same version.
     changing: Mutex<()>,
@@ -63,8 +65,8 @@ impl Routes {
                     });
                 continue;
             }
-            match Route::changed(literal.get(pattern).map(Arc::as_ref), &change) {
-                Some(route) => literal.insert(pattern.clone(), Arc::new(route)),
+            match Route::changed(literal.get(pattern), &change) {
+                Some(route) => literal.insert(pattern.clone(), route),
                 None => literal.remove(pattern),
             };
         }
@@ -73,28 +75,45 @@ impl Routes {
         }
     }
 
-    /// Returns the routes that a message on this topic takes.
-    pub(crate) fn matching(&self, topic: &Topic) -> Matching {
-        let literal = self.literal.pin().get(topic.as_str()).map(Arc::clone);
-        let mut wildcards = Vec::new();
-        let tree = self.wildcards.load();
-        if !tree.is_empty() {
-            tree.for_each_match(topic, &mut |route| wildcards.push(Arc::clone(route)));
+    /// Begins a lookup. Replaced routes stay in memory until it ends, so it should be brief.
+    #[inline]
+    pub(crate) fn read(&self) -> RouteReader<'_> {
+        RouteReader {
+            literal: self.literal.pin(),
+            wildcards: self.wildcards.load(),
         }
-        Matching { literal, wildcards }
+    }
+}
+
+/// Lends routes to one message. Counting references would make all publishing threads write to them.
+pub(crate) struct RouteReader<'a> {
+    literal: HashMapRef<'a, Pattern, Route, ahash::RandomState, LocalGuard<'a>>,
+    wildcards: Guard<Arc<PatternTree<Arc<Route>>>>,
+}
+
+impl RouteReader<'_> {
+    /// Returns the routes that a message on this topic takes.
+    #[inline]
+    pub(crate) fn matching(&self, topic: &Topic) -> Matching<'_> {
+        let mut routes = SmallVec::new();
+        if let Some(literal) = self.literal.get(topic.as_str()) {
+            routes.push(literal);
+        }
+        if !self.wildcards.is_empty() {
+            self.wildcards
+                .for_each_match(topic, &mut |route| routes.push(&**route));
+        }
+        Matching(routes)
     }
 }
 
 /// The routes of one message.
 #[derive(Default)]
-pub(crate) struct Matching {
-    literal: Option<Arc<Route>>,
-    wildcards: Vec<Arc<Route>>,
-}
+pub(crate) struct Matching<'a>(SmallVec<[&'a Route; 4]>);
 
-impl Matching {
+impl Matching<'_> {
     fn routes(&self) -> impl Iterator<Item = &Route> {
-        self.literal.iter().chain(&self.wildcards).map(Arc::as_ref)
+        self.0.iter().copied()
     }
 
     /// The subscribers that receive every message, by route.
@@ -205,7 +224,7 @@ impl Matching {
 
     /// Whether no peer can be in more than one of the routes.
     pub(crate) fn is_single(&self) -> bool {
-        self.wildcards.len() + usize::from(self.literal.is_some()) <= 1
+        self.0.len() <= 1
     }
 }
 
@@ -214,7 +233,7 @@ const BATCHED_MEMBERS_MAX: usize = 32;
 
 /// A hasher that is fast for short names. Its seeds come from the standard library's
 /// `RandomState`, so they repeat in a simulated run; ahash's own seeds would not.
-pub(super) fn hasher() -> ahash::RandomState {
+pub(crate) fn hasher() -> ahash::RandomState {
     let seeds = RandomState::new();
     let [a, b, c, d] = [0, 1, 2, 3].map(|n: u64| seeds.hash_one(n));
     ahash::RandomState::with_seeds(a, b, c, d)
@@ -261,6 +280,6 @@ mod tests {
             routes.change(&pattern, remove(number));
         }
         let topic = Topic::parse("jobs.7").unwrap();
-        assert_eq!(routes.matching(&topic).groups().len(), 40);
+        assert_eq!(routes.read().matching(&topic).groups().len(), 40);
     }
 }

@@ -3,9 +3,9 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tidings_membership::{Scope, Topic};
+use tidings_membership::Scope;
 
-use super::routes::{Matching, Routes, hasher};
+use super::routes::{Routes, hasher};
 
 /// The routes of each scope that is in use.
 ///
@@ -40,10 +40,10 @@ impl Scopes {
         }
     }
 
-    /// Returns the routes that a message on this topic takes, or none if the scope is not in use.
-    pub(crate) fn matching(&self, scope: &Scope, topic: &Topic) -> Option<Matching> {
-        let routes = self.routes.pin();
-        Some(routes.get(scope)?.matching(topic))
+    /// Returns the routes of a scope, to look up a message that has arrived. Returns none if the scope
+    /// is not in use.
+    pub(crate) fn get(&self, scope: &Scope) -> Option<Arc<Routes>> {
+        self.routes.pin().get(scope).cloned()
     }
 }
 
@@ -89,6 +89,7 @@ mod tests {
     use crate::core::mailbox::{Mailbox, MailboxConfig, Subscriber};
     use crate::core::registry::SessionId;
     use crate::core::routing::route::RouteChange;
+    use tidings_membership::Topic;
     use tidings_membership::{MemberId, Pattern};
     use tidings_transport::Budget;
 
@@ -120,8 +121,8 @@ mod tests {
 
     fn reached(scopes: &Scopes, scope: &Scope) -> usize {
         let topic = Topic::parse("a.b").unwrap();
-        let matching = scopes.matching(scope, &topic);
-        matching.map_or(0, |found| found.local().count())
+        let count = |routes: Arc<Routes>| routes.read().matching(&topic).local().count();
+        scopes.get(scope).map_or(0, count)
     }
 
     #[test]

@@ -78,7 +78,8 @@ impl AssuredMessages {
     ) -> Result<(Accepted, Dispatch), BroadcastError> {
         let broker = &*self.broker;
         let started = broker.counters.traffic().start(1);
-        let matching = routes.matching(&message.topic);
+        let reader = routes.read();
+        let matching = reader.matching(&message.topic);
         let (members, chosen) = self.choose(members, &matching)?;
         let nodes: HashSet<NodeId> = members.iter().map(|member| member.node.clone()).collect();
         let chosen_ids: HashSet<MemberId> = chosen.iter().map(|(_, member)| *member).collect();
@@ -131,7 +132,7 @@ impl AssuredMessages {
         &self,
         Incoming { from, envelope, .. }: Incoming<'_>,
         incarnation: Incarnation,
-        matching: &Matching,
+        matching: &Matching<'_>,
         dispatch: &mut Dispatch,
     ) {
         let Recipients::Assured { header, chosen } = &envelope.recipients else {
@@ -178,7 +179,11 @@ impl AssuredMessages {
 
     /// Chooses one member of each queue group, on a reachable node if possible. Returns all members
     /// that get the message, and the chosen ones among them.
-    fn choose(&self, members: Vec<Member>, matching: &Matching) -> Result<Choice, BroadcastError> {
+    fn choose(
+        &self,
+        members: Vec<Member>,
+        matching: &Matching<'_>,
+    ) -> Result<Choice, BroadcastError> {
         let broker = &*self.broker;
         let is_linked = |remote: Arc<PeerHandle>| remote.peer.is_linked();
         let is_reachable =
@@ -210,10 +215,10 @@ impl AssuredMessages {
 type Choice = (Vec<Member>, Vec<(NodeId, MemberId)>);
 
 /// Returns the subscribers on this node that are in no queue group, or were chosen for theirs.
-fn recipients(
-    matching: &Matching,
+fn recipients<'a>(
+    matching: &'a Matching<'_>,
     is_chosen: impl Fn(&MemberId) -> bool,
-) -> impl Iterator<Item = &Arc<Subscriber>> {
+) -> impl Iterator<Item = &'a Arc<Subscriber>> {
     let subscribers = matching.all_local();
     subscribers
         .filter(move |subscriber| subscriber.queue.is_none() || is_chosen(&subscriber.member))

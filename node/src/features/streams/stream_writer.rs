@@ -121,7 +121,7 @@ impl StreamWriter {
 
     /// Broadcasts a chunk or the end to the subscribers of the stream's topic.
     fn broadcast_live(&self, offset: u64, payload: Bytes, end: Option<&StreamEnd>) {
-        if !self.is_live || !self.session.routes().matching(&self.topic).has_any() {
+        if !self.is_live || !self.session.routes().read().matching(&self.topic).has_any() {
             return;
         }
         let headers = Headers::default().with(STREAM_OFFSET_HEADER, &offset.to_string());
