@@ -49,6 +49,9 @@ pub struct GatewayConfig {
     /// The time over which the gateway then closes the remaining clients, one after the other.
     /// Default 30 s, at most 1 h. A shorter time sends more clients to the other nodes at once.
     pub lame_duck_duration: Time<0, 3_600_000>,
+    /// Whether one thread stays awake while single messages come at most 150 µs apart. Default true.
+    /// That halves their latency, but takes up to a core, so turn it off where processor time is scarce.
+    pub busy_polling: bool,
     /// TLS for clients that connect over the network. Default none.
     pub tls: TlsConfig,
     /// The path of the Unix socket for clients on this machine. Default none.
@@ -83,6 +86,7 @@ impl Default for GatewayConfig {
             advertise: Advertise::Auto,
             lame_duck_grace: Time::of_ms::<3_000>(),
             lame_duck_duration: Time::of_ms::<30_000>(),
+            busy_polling: true,
             tls: TlsConfig::default(),
             unix: None,
             unix_mode: FileMode::OWNER,

@@ -3,6 +3,7 @@ use std::sync::Arc;
 use tidings::Node;
 use tokio::sync::Semaphore;
 
+use super::busy_polling::BusyPolling;
 use super::clients::Clients;
 use super::config::GatewayConfig;
 use super::transport::tls::Tls;
@@ -16,6 +17,8 @@ pub(super) struct GatewayContext {
     /// Builds long answers for all clients.
     pub(super) builder: LongAnswerPool,
     pub(super) clients: Clients,
+    /// `None` if it is turned off.
+    pub(super) polling: Option<Arc<BusyPolling>>,
     /// `None` if the gateway does not serve TLS.
     pub(super) tls: Option<Arc<Tls>>,
     /// One permit for each connection, over all listeners.
