@@ -7,7 +7,7 @@
 pub(crate) mod long_polls;
 pub(crate) mod node_questions;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 use postcard::ser_flavors::Size;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -57,6 +57,11 @@ pub(crate) fn encode(value: &impl Serialize) -> Bytes {
     let mut bytes = vec![0; size.unwrap_or_default()];
     postcard::to_slice(value, &mut bytes).expect("plain data always has a postcard form");
     bytes.into()
+}
+
+/// Appends the encoding of a value.
+pub(crate) fn encode_into(value: &impl Serialize, bytes: &mut impl BufMut) {
+    postcard::to_io(value, bytes.writer()).expect("plain data always has a postcard form");
 }
 
 /// Decodes a value that takes up all of the bytes.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidings::monitoring::Stats;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -18,6 +18,8 @@ use crate::simulation::Simulation;
 
 /// The longest wait for a commit in which to crash.
 const COMMIT_WAIT: Duration = Duration::from_millis(300);
+/// A host sends while its disk works, so frames from before a failed commit may still leave.
+const SENDING: Duration = Duration::from_millis(2);
 /// The time that all jobs have to end, besides the holds.
 const ENDING_MAX: Duration = Duration::from_secs(20);
 /// Longer than a frame takes in a quiet network, and than a slow disk takes to answer it.
@@ -90,6 +92,9 @@ impl Simulation {
             let failed = timeout(COMMIT_WAIT, disk.fail_after(operations)).await;
             self.situations
                 .add("crash within a commit", failed.is_ok().into());
+            if failed.is_ok() {
+                sleep(SENDING).await;
+            }
         }
         machine.crash(&self.env);
     }

@@ -8,7 +8,7 @@
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::protocol::JobMessage;
-use crate::core::questions::{decode, encode};
+use crate::core::questions::{decode, encode, encode_into};
 
 /// One end of a channel.
 #[derive(Debug, Default)]
@@ -70,9 +70,11 @@ impl Channel {
     }
 
     pub(super) fn push(&mut self, message: &JobMessage) {
-        let bytes = encode(message);
-        self.unsent.put_u32(bytes.len() as u32);
-        self.unsent.extend_from_slice(&bytes);
+        self.unsent.put_u32(0);
+        let start = self.unsent.len();
+        encode_into(message, &mut self.unsent);
+        let length = (self.unsent.len() - start) as u32;
+        self.unsent[start - 4..start].copy_from_slice(&length.to_be_bytes());
     }
 
     pub(super) fn unsent_bytes(&self) -> usize {

@@ -1,5 +1,6 @@
 //! Keeps the scheduler's store open, and stands in for the scheduler while the store fails.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use tracing::{error, info};
 
 use super::config::JobsConfig;
 use super::error::JobError;
+use super::id::JobId;
 use super::protocol::{Answer, JobMessage, Replication};
 use super::router::Router;
 use super::scheduler::{Effects, Input, Moment, Scheduler};
@@ -24,8 +26,12 @@ pub(super) struct Engine {
     config: JobsConfig,
     hold: Duration,
     running: Option<(Scheduler, Store)>,
+    /// The start of each channel that the scheduler knows of.
+    pub(super) starts: BTreeMap<NodeId, u64>,
     /// The error with which requests are refused while the store is not open.
     failure: Option<JobError>,
+    /// The new jobs of the last step that has failed with any. Other nodes may have copies of them.
+    refused: BTreeSet<JobId>,
     /// Whether the reserve on the disk is missing, because the disk has been full.
     is_disk_full: bool,
     /// Whether the store has been compacted since it was opened.
@@ -47,7 +53,9 @@ impl Engine {
             config: config.clone(),
             hold,
             running: None,
+            starts: BTreeMap::new(),
             failure: None,
+            refused: BTreeSet::new(),
             is_disk_full: false,
             has_shrunk: false,
             retry_at: None,
@@ -66,7 +74,10 @@ impl Engine {
                 return Ok(());
             };
             let outputs = (&self.router.sealer, &mut stats, &mut effects);
-            scheduler.step(store, &mut inputs, moment, outputs)
+            let send_now = |node: &NodeId, messages| {
+                self.router.send([(node.clone(), messages)], &self.starts);
+            };
+            scheduler.step(store, &mut inputs, moment, outputs, &send_now)
         }));
         if let Err(error) = stepped.unwrap_or(Err(StoreError::Damaged)) {
             stats = self.router.stats.lock().clone();
@@ -95,7 +106,8 @@ impl Engine {
         let was_closed = self.running.is_none();
         if was_closed {
             let store = open(disk, &self.router.node)?;
-            let scheduler = Scheduler::new(&store, self.config.clone(), self.hold, now);
+            let mut scheduler = Scheduler::new(&store, self.config.clone(), self.hold, now);
+            scheduler.refused.clone_from(&self.refused);
             self.running = Some((scheduler, store));
             self.has_shrunk = false;
         }
@@ -133,6 +145,9 @@ impl Engine {
         let failure = error.for_users();
         if self.failure.as_ref() != Some(&failure) {
             error!(%error, file = FILE, "cannot use the store of jobs; trying again");
+        }
+        if !lost.admitted.is_empty() {
+            self.refused = lost.admitted;
         }
         let mut replies: Vec<_> = lost.receipts.into_iter().map(|(reply, _)| reply).collect();
         let was_open = self.running.is_some();

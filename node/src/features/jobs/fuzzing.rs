@@ -67,7 +67,13 @@ pub fn job_frame(frame: &[u8]) {
             &mut JobStats::default(),
             &mut Effects::default(),
         );
-        let stepped = scheduler.step(&mut store, &mut inputs.into_iter(), &moment, outputs);
+        let stepped = scheduler.step(
+            &mut store,
+            &mut inputs.into_iter(),
+            &moment,
+            outputs,
+            &|_, _| {},
+        );
         stepped.expect("no message damages the store");
     }
 }

@@ -116,6 +116,8 @@ pub(crate) enum Replication {
     /// Asks whether a job with this key exists.
     Seek(JobId),
     Sought(JobId, Option<JobReceipt>),
+    /// The copy of a new job, which its owner stores only with its next commit.
+    EarlyCopy(Box<JobCopy>),
 }
 
 /// A node's description of its store.
@@ -131,7 +133,8 @@ pub(crate) struct JobCopy {
     pub(super) record: Record,
     /// Left out if the receiver has it already.
     pub(super) content: Option<Content>,
-    /// The commit with which the sender has stored the record, or a later one.
+    /// The commit with which the sender has stored the record, or a later one. An early copy names
+    /// the commit before.
     pub(super) commit: Commit,
 }
 
@@ -141,6 +144,8 @@ pub(crate) enum Copied {
     Stored,
     LacksContent,
     NoRoom,
+    /// The receiver has sent an early copy of the job, and then refused it. Nobody should keep it.
+    Refused,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -162,6 +162,26 @@ impl Spec {
 }
 
 impl Status {
+    pub(super) fn new(owner: Holder, order: u64) -> Self {
+        Self {
+            state: JobState::Waiting,
+            order,
+            holders: vec![owner.clone()],
+            owner,
+            round: 0,
+            term: 0,
+            version: 0,
+            attempt: 0,
+            failures: 0,
+            losses: 0,
+            changed_ms: 0,
+            expires_ms: 0,
+            delay_ms: 0,
+            worker: None,
+            error: None,
+        }
+    }
+
     /// Whether this status replaces the other one. All holders apply the same order, so they end up
     /// with the same status, in whatever order they hear of each other's.
     ///

@@ -219,7 +219,7 @@ impl Router {
     /// the scheduler knows.
     pub(super) fn send(
         &self,
-        messages: BTreeMap<NodeId, Vec<JobMessage>>,
+        messages: impl IntoIterator<Item = (NodeId, Vec<JobMessage>)>,
         starts: &BTreeMap<NodeId, u64>,
     ) {
         self.change(|state| {

@@ -2,14 +2,16 @@
 //!
 //! It works in steps. A step applies the inputs that have gathered to the store's transaction,
 //! commits it, and only then returns its effects. So concurrent jobs share a sync, and nobody hears
-//! of a change that a crash could undo. The scheduler has no clock, and no I/O besides the store.
-//! Whatever it keeps in memory, it can rebuild from the store and from restarted channels.
+//! of a change that a crash could undo, except through [early copies](early_copies). The scheduler has no
+//! clock, and no I/O of its own besides the store. It can rebuild everything that it keeps in memory
+//! from the store and from restarted channels.
 
 mod answers;
 mod attempts;
 mod catching_up;
 mod changes;
 mod copies;
+mod early_copies;
 mod holders;
 mod intake;
 mod late_results;
@@ -27,13 +29,14 @@ use tokio::time::Instant;
 use self::state::catching_up::CatchingUp;
 use self::state::dispatcher::Dispatcher;
 use self::state::intake::{Intake, Reply, Submission};
+use self::state::pace::Pace;
 use self::state::peers::Peers;
 use self::state::{Attempt, Repair, Waiters};
 use super::config::JobsConfig;
 use super::error::JobError;
 use super::id::JobId;
 use super::info::JobReceipt;
-use super::protocol::{JobMessage, Report};
+use super::protocol::JobMessage;
 use super::record::Holder;
 use super::seal::Sealer;
 use super::stats::JobStats;
@@ -49,6 +52,7 @@ pub(super) struct Scheduler {
     peers: Peers,
     dispatcher: Dispatcher,
     intake: Intake,
+    pace: Pace,
     waiters: Waiters,
     repair: Repair,
     catching_up: CatchingUp,
@@ -60,10 +64,12 @@ pub(super) struct Scheduler {
     /// The ends of backoffs. An entry may be outdated, so it names the version of the job.
     backoffs: BTreeSet<(Instant, JobId, u64)>,
     /// The results that wait for another commit, and the time until which they may.
-    late_results: Vec<(NodeId, Report)>,
+    late_results: Vec<(NodeId, JobMessage)>,
     late_results_due: Option<Instant>,
     /// While the disk is full, the bytes up to which the store can reuse the room that it has.
     pub(super) full_disk_bytes: Option<u64>,
+    /// The jobs of a step whose commit has failed, after their early copies had left.
+    pub(super) refused: BTreeSet<JobId>,
     /// When this node last had no room for a copy.
     refused_copy: Option<Instant>,
     is_loaded: bool,
@@ -105,6 +111,8 @@ pub(super) struct Moment {
 pub(super) struct Effects {
     pub(super) messages: BTreeMap<NodeId, Vec<JobMessage>>,
     pub(super) receipts: Vec<(Reply, std::result::Result<JobReceipt, JobError>)>,
+    /// The new jobs of this step that have no key.
+    pub(super) admitted: BTreeSet<JobId>,
     /// When the next step is due at the latest, if that is before the next tick.
     pub(super) wake_at: Option<Instant>,
     /// Whether all connected holders have confirmed all changes.
@@ -112,6 +120,9 @@ pub(super) struct Effects {
     /// Whether all channels must restart, because the store has become another holder.
     pub(super) restarts_channels: bool,
 }
+
+/// Sends messages to a node without waiting for the end of the step.
+pub(super) type SendNow<'a> = &'a dyn Fn(&NodeId, Vec<JobMessage>);
 
 /// One step in progress. The modules of the scheduler each add their part to it.
 struct Step<'a> {
@@ -124,6 +135,9 @@ struct Step<'a> {
     sealer: &'a Sealer,
     stats: &'a mut JobStats,
     effects: &'a mut Effects,
+    send_now: SendNow<'a>,
+    /// Whether the copies of the changes that are being made may wait.
+    defers_copies: bool,
     must_commit: bool,
 }
 
@@ -137,6 +151,7 @@ impl Scheduler {
             peers: Peers::new(hold, now),
             dispatcher: Dispatcher::default(),
             intake: Intake::default(),
+            pace: Pace::default(),
             waiters: Waiters::default(),
             repair: Repair::default(),
             catching_up: CatchingUp::new(now),
@@ -146,6 +161,7 @@ impl Scheduler {
             late_results: Vec::new(),
             late_results_due: None,
             full_disk_bytes: None,
+            refused: BTreeSet::new(),
             refused_copy: None,
             is_loaded: false,
             is_leaving: false,
@@ -162,6 +178,7 @@ impl Scheduler {
         inputs: &mut dyn Iterator<Item = Input>,
         moment: &Moment,
         (sealer, stats, effects): (&Sealer, &mut JobStats, &mut Effects),
+        send_now: SendNow<'_>,
     ) -> Result<()> {
         let me = Holder {
             node: self.node.clone(),
@@ -177,6 +194,8 @@ impl Scheduler {
             sealer,
             stats,
             effects,
+            send_now,
+            defers_copies: false,
             must_commit: false,
         };
         let must_commit = step.run(inputs, moment)?;
@@ -244,15 +263,8 @@ impl Step<'_> {
             }
             Input::Messages(node, messages) => {
                 for message in messages {
-                    let Some(message) = self.keep_result(&node, message)? else {
-                        continue;
-                    };
-                    match message {
-                        JobMessage::Report(report) => self.receive_report(&node, report)?,
-                        JobMessage::Replication(message) => self.replicate(&node, message)?,
-                        JobMessage::Query(number, query) => self.answer(&node, number, query)?,
-                        // The router gives these to the local workers and to the askers.
-                        JobMessage::Order(_) | JobMessage::Answer(..) => {}
+                    if let Some(message) = self.keep_result(&node, message)? {
+                        self.receive(&node, message)?;
                     }
                 }
             }
@@ -264,6 +276,16 @@ impl Step<'_> {
             Input::Leaving => self.scheduler.is_leaving = true,
         }
         Ok(())
+    }
+
+    fn receive(&mut self, node: &NodeId, message: JobMessage) -> Result<()> {
+        match message {
+            JobMessage::Report(report) => self.receive_report(node, report),
+            JobMessage::Replication(message) => self.replicate(node, message),
+            JobMessage::Query(number, query) => self.answer(node, number, query),
+            // The router gives these to the local workers and to the askers.
+            JobMessage::Order(_) | JobMessage::Answer(..) => Ok(()),
+        }
     }
 
     fn send(&mut self, to: &NodeId, message: impl Into<JobMessage>) {

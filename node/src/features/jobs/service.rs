@@ -73,7 +73,6 @@ impl Service {
         let _workers = EndsWorkers(&self.router);
         self.router.is_ready.wait().await;
         let mut engine = Engine::new(&self.router, self.disk.clone(), &self.config, self.hold);
-        let mut starts = BTreeMap::new();
         let mut batch: Vec<Queued> = Vec::new();
         let mut last_began = (Instant::now(), self.clock.unix());
         loop {
@@ -85,8 +84,8 @@ impl Service {
             let mut step_inputs = Vec::from_iter(resumed);
             for (input, start, permit) in batch.drain(..) {
                 match &input {
-                    Input::Connected(node) => drop(starts.insert(node.clone(), start)),
-                    Input::Disconnected { node, .. } => drop(starts.remove(node)),
+                    Input::Connected(node) => drop(engine.starts.insert(node.clone(), start)),
+                    Input::Disconnected { node, .. } => drop(engine.starts.remove(node)),
                     _ => {}
                 }
                 step_inputs.push(input);
@@ -103,7 +102,7 @@ impl Service {
             engine = stepped;
             let now = Instant::now();
             let (wake_at, is_replicated) = (effects.wake_at, effects.is_replicated);
-            self.perform(effects, &starts);
+            self.perform(effects, &engine.starts);
 
             let is_done =
                 || is_replicated && inputs.is_empty() && !self.router.has_unsettled_outcomes();

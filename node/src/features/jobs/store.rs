@@ -6,6 +6,7 @@
 
 pub(crate) mod disk;
 pub(super) mod error;
+mod journal;
 mod keys;
 mod recent;
 mod search;
@@ -68,7 +69,7 @@ impl Store {
             recent: Recent::default(),
             is_on_disk: disk.is_some(),
         };
-        store.tables()?.load_recent()?;
+        store.tables()?.load_journal()?;
         store.commit()?;
         Ok(store)
     }

@@ -24,6 +24,8 @@ impl Step<'_> {
         let asked: BTreeSet<_> = claimed.map(|(node, _)| node.clone()).collect();
         let may_get = |node: &NodeId| !congested.contains(node) && !asked.contains(node);
         while !is_paused && let Some(found) = self.scheduler.dispatcher.next_match(may_get) {
+            // When many attempts begin at once, most of them soon end, and then need only one copy.
+            self.defers_copies = jobs >= PROMPT_COPIES_MAX;
             bytes += self.offer(found)?;
             jobs += 1;
             if jobs >= BATCH_MAX || bytes >= OFFERED_BYTES_MAX {
@@ -31,6 +33,7 @@ impl Step<'_> {
                 break;
             }
         }
+        self.defers_copies = false;
         for (node, worker) in self.scheduler.dispatcher.finish_matching() {
             self.send(&node, Order::Pass(worker));
         }
@@ -140,6 +143,7 @@ impl Step<'_> {
 
     /// Stores a result. Any holder takes the first one that it gets, from whichever attempt.
     fn finish(&mut self, node: &NodeId, id: JobId, number: u32, result: Bytes) -> Result<()> {
+        self.scheduler.pace.count_result();
         self.take_attempt(node, id);
         let is_open = |row: &Row| {
             !matches!(
@@ -321,5 +325,7 @@ fn stop_reason(row: Option<&Row>) -> StopReason {
 
 /// A step offers no further job once it has offered this many bytes.
 const OFFERED_BYTES_MAX: usize = 4 << 20;
+/// The other holders hear at once of this many attempts that a step begins.
+const PROMPT_COPIES_MAX: usize = 16;
 const DOUBLINGS_MAX: u32 = 6;
 const LOSSES_MAX: u32 = 20;

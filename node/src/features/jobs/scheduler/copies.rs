@@ -76,20 +76,31 @@ impl Step<'_> {
             (Replication::Seek(id), _) => self.answer_seeker(node, id)?,
             (Replication::Sought(id, found), _) => self.scheduler.intake.sought(node, id, found),
             (Replication::Copied(id, copied, commit), Some(holder)) => {
+                self.end_doubts(&holder, commit)?;
                 self.record_commit(&holder, commit);
                 self.confirm_copy(&holder, id, copied)?;
             }
-            (Replication::Copy(copy), Some(holder)) => {
-                let (id, their_commit) = (copy.record.id, copy.commit);
-                let copied = self.store_copy(&holder, *copy)?;
-                self.record_commit(&holder, their_commit);
-                let commit = self.tables.summary.commit(self.must_commit);
-                self.send(node, Replication::Copied(id, copied, commit));
+            (Replication::Copy(copy), Some(holder)) => _ = self.answer_copy(&holder, *copy)?,
+            (Replication::EarlyCopy(copy), Some(owner)) => {
+                let (id, commit) = (copy.record.id, copy.commit);
+                if let Copied::Stored = self.answer_copy(&owner, *copy)? {
+                    self.doubt(&owner, id, commit)?;
+                }
             }
             // A node greets before it sends these.
-            (Replication::Copy(_) | Replication::Copied(..), None) => {}
+            (Replication::Copy(_) | Replication::EarlyCopy(_) | Replication::Copied(..), None) => {}
         }
         Ok(())
+    }
+
+    fn answer_copy(&mut self, from: &Holder, copy: JobCopy) -> Result<Copied> {
+        let (id, their_commit) = (copy.record.id, copy.commit);
+        self.end_doubts(from, their_commit)?;
+        let copied = self.store_copy(from, copy)?;
+        self.record_commit(from, their_commit);
+        let commit = self.tables.summary.commit(self.must_commit);
+        self.send(&from.node, Replication::Copied(id, copied, commit));
+        Ok(copied)
     }
 
     fn record_commit(&mut self, holder: &Holder, commit: Commit) {
@@ -118,6 +129,9 @@ impl Step<'_> {
         }
         if let Some(old) = self.tables.row(record.id)? {
             return self.merge(from, &old, record, content.filter(|_| is_done));
+        }
+        if self.scheduler.refused.contains(&record.id) {
+            return Ok(Copied::Refused);
         }
         let Some(content) = content else {
             return Ok(Copied::LacksContent);

@@ -14,7 +14,7 @@ use super::state::intake::{Search, Submission};
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::{JobReceipt, JobState};
 use crate::features::jobs::protocol::Replication;
-use crate::features::jobs::record::{Content, Record, Spec, Status};
+use crate::features::jobs::record::{Content, Record, Status};
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
 
@@ -32,8 +32,18 @@ impl Step<'_> {
             }
         }
         let sessions: Vec<_> = self.scheduler.intake.lines.keys().copied().collect();
+        let has_waiting_jobs = self.tables.summary.owned.of(JobState::Waiting) > 0;
+        let limited_until = self
+            .scheduler
+            .pace
+            .review(has_waiting_jobs && !self.scheduler.is_leaving, self.now);
         for session in sessions {
-            while let Some(submission) = self.scheduler.intake.take_ready(session, self.now) {
+            let mut admitted = 0;
+            while self.scheduler.pace.admits(admitted)
+                && let Some(submission) = self.scheduler.intake.take_ready(session, self.now)
+            {
+                admitted += 1;
+                self.scheduler.pace.count_admission();
                 let keyed_id = submission.keyed_id;
                 self.admit(submission, unix)?;
                 if let Some(id) = keyed_id {
@@ -45,6 +55,9 @@ impl Step<'_> {
             .intake
             .lines
             .retain(|_, line| !line.is_empty());
+        if let Some(until) = limited_until.filter(|_| !self.scheduler.intake.lines.is_empty()) {
+            self.wake_at(until);
+        }
         Ok(())
     }
 
@@ -147,7 +160,11 @@ impl Step<'_> {
         if keyed_id.is_some() && self.tables.row(id)?.is_some() {
             return self.answer_submitter(id, true);
         }
-        let record = self.new_record(id, order, spec);
+        let record = Record {
+            id,
+            spec: spec.into(),
+            status: Status::new(self.me.clone(), order),
+        };
         let content = Content::Task(task);
         let refusal = match self.check_topics(&record.spec.scope, &record.spec.topic) {
             None => self.make_room(Row::bytes_with(&record, content.bytes()))?,
@@ -167,6 +184,9 @@ impl Step<'_> {
         intake.deadlines.push_back((self.now + PEER_WAIT, id));
         self.tables.summary.last_order = order;
         self.stats.submitted += 1;
+        self.effects
+            .admitted
+            .extend(keyed_id.is_none().then_some(id));
         let mut row = Row::new(record, true);
         self.requeue(&mut row, 0);
         self.add_missing_holder(&mut row);
@@ -176,28 +196,6 @@ impl Step<'_> {
             self.scheduler.intake.check_receipt(id);
         }
         Ok(())
-    }
-
-    fn new_record(&self, id: JobId, order: u64, spec: Spec) -> Record {
-        let status = Status {
-            state: JobState::Waiting,
-            order,
-            owner: self.me.clone(),
-            holders: vec![self.me.clone()],
-            round: 0,
-            term: 0,
-            version: 0,
-            attempt: 0,
-            failures: 0,
-            losses: 0,
-            changed_ms: 0,
-            expires_ms: 0,
-            delay_ms: 0,
-            worker: None,
-            error: None,
-        };
-        let spec = spec.into();
-        Record { id, spec, status }
     }
 
     /// Sends the receipts for the jobs of earlier steps at once. These jobs are committed, and their

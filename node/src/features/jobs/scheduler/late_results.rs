@@ -2,7 +2,8 @@
 //!
 //! A sync for one result, here and at the other holder, would delay the next submission. So while no
 //! job waits for a slot and nobody waits for a result, the scheduler treats results as if they had
-//! arrived a little later. Their workers' nodes keep them until they are settled.
+//! arrived a little later. It does the same with the copies of changes to jobs that it holds. The senders
+//! of both keep them until they are confirmed.
 
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use tidings_identity::NodeId;
 use super::Step;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::protocol::{JobMessage, Outcome, Replication, Report};
+use crate::features::jobs::record::Content;
 use crate::features::jobs::store::error::Result;
 
 impl Step<'_> {
@@ -21,17 +23,23 @@ impl Step<'_> {
         node: &NodeId,
         message: JobMessage,
     ) -> Result<Option<JobMessage>> {
-        match message {
-            JobMessage::Report(report @ Report::Ended(_, _, Outcome::Done(_))) => {
-                self.scheduler
-                    .late_results_due
-                    .get_or_insert(self.now + DELAY_MAX);
-                self.scheduler.late_results.push((node.clone(), report));
-                Ok(None)
+        let may_wait = match &message {
+            JobMessage::Report(Report::Ended(_, _, Outcome::Done(_))) => true,
+            JobMessage::Replication(Replication::Copy(copy)) => {
+                !matches!(copy.content, Some(Content::Task(_)))
             }
-            JobMessage::Replication(Replication::Copied(..)) => Ok(Some(message)),
-            _ => self.take_results().map(|()| Some(message)),
+            JobMessage::Replication(Replication::Copied(..)) => return Ok(Some(message)),
+            _ => false,
+        };
+        if !may_wait {
+            return self.take_results().map(|()| Some(message));
         }
+        let scheduler = &mut *self.scheduler;
+        scheduler
+            .late_results_due
+            .get_or_insert(self.now + DELAY_MAX);
+        scheduler.late_results.push((node.clone(), message));
+        Ok(None)
     }
 
     /// Takes the results that must not wait any longer.
@@ -53,8 +61,8 @@ impl Step<'_> {
 
     pub(super) fn take_results(&mut self) -> Result<()> {
         self.scheduler.late_results_due = None;
-        for (node, report) in std::mem::take(&mut self.scheduler.late_results) {
-            self.receive_report(&node, report)?;
+        for (node, message) in std::mem::take(&mut self.scheduler.late_results) {
+            self.receive(&node, message)?;
         }
         Ok(())
     }

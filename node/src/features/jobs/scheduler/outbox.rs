@@ -25,18 +25,40 @@ impl Step<'_> {
             self.tables
                 .set_owed(holder.store, id, Some(lacks_content))?;
         }
-        if let Some(outbox) = self.outbox(&holder.node, holder.store) {
-            outbox.add(id);
+        let due = (self.defers_copies && !lacks_content).then(|| self.now + DEFERRAL);
+        match (self.outbox(&holder.node, holder.store), due) {
+            (Some(outbox), Some(due)) => outbox.defer(id, due),
+            (Some(outbox), None) => outbox.add(id),
+            (None, _) => {}
         }
         Ok(())
     }
 
-    fn outbox(&mut self, node: &NodeId, store: u64) -> Option<&mut Outbox> {
+    pub(super) fn outbox(&mut self, node: &NodeId, store: u64) -> Option<&mut Outbox> {
         let peer = self.scheduler.peers.get_mut(node)?;
         (peer.store() == Some(store)).then_some(&mut peer.outbox)
     }
 
+    /// Ends the wait of the deferred copies that are due, or that somebody is waiting for.
+    fn end_deferrals(&mut self) {
+        let scheduler = &mut *self.scheduler;
+        let is_urgent = scheduler.is_leaving || scheduler.catching_up.is_waiting();
+        let next = scheduler.peers.connected_mut().filter_map(|(_, peer)| {
+            let is_urgent = is_urgent || peer.awaits_catching_up;
+            let until = if is_urgent {
+                self.now + DEFERRAL
+            } else {
+                self.now
+            };
+            peer.outbox.end_deferrals(until)
+        });
+        if let Some(next) = next.min() {
+            self.wake_at(next);
+        }
+    }
+
     pub(super) fn send_copies(&mut self) -> Result<()> {
+        self.end_deferrals();
         let peers = self.scheduler.peers.connected();
         let busy = peers.filter(|(_, peer)| !peer.outbox.has_sent_all());
         let busy = busy.filter_map(|(node, peer)| Some((node.clone(), peer.store()?)));
@@ -45,6 +67,7 @@ impl Step<'_> {
                 self.send_copy(&node, store, id)?;
             }
             self.seal_copies(&node);
+            self.send_early_copies(&node);
         }
         let mut peers = self.scheduler.peers.connected();
         self.effects.is_replicated = peers.all(|(_, peer)| peer.outbox.sent.is_empty());
@@ -150,6 +173,13 @@ impl Step<'_> {
                     false => Ok(()),
                 }
             }
+            Copied::Refused => {
+                let row = self.tables.indexed_row(id)?;
+                match row.record.status.owner == *holder {
+                    true => self.write(Some(&row), None),
+                    false => self.replace_holder(holder, id),
+                }
+            }
             Copied::LacksContent if !sent.has_content => self.owe(holder, id, true),
             Copied::LacksContent | Copied::NoRoom => self.replace_holder(holder, id),
         }
@@ -159,4 +189,5 @@ impl Step<'_> {
 const WINDOW_BYTES: usize = 4 << 20;
 /// The bytes that a copy counts for in the window, besides its content.
 const COPY_BYTES: usize = 1_024;
+const DEFERRAL: Duration = Duration::from_millis(50);
 const COMMIT_DELAY: Duration = Duration::from_secs(1);

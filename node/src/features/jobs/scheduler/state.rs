@@ -4,6 +4,7 @@ pub(super) mod catching_up;
 pub(super) mod dispatcher;
 pub(crate) mod intake;
 pub(super) mod outbox;
+pub(super) mod pace;
 pub(super) mod peers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -1,13 +1,16 @@
 //! Moves jobs between the [recent](super::recent) ones and the indexed tables.
 
-use redb::ReadableTable;
+use std::ops::Bound;
+
+use redb::{CursorError, Key, Table, Value};
+use serde::Serialize;
 
 use super::error::Result;
 use super::keys;
 use super::recent::{RECENT_MAX, RecentJob};
 use super::summary::Row;
-use super::tables::{Tables, read};
-use crate::core::questions::encode;
+use super::tables::Tables;
+use crate::core::questions::encode_into;
 use crate::features::jobs::id::JobId;
 
 impl Tables<'_> {
@@ -17,39 +20,66 @@ impl Tables<'_> {
         let quiet =
             jobs.filter_map(|(id, job)| std::mem::replace(&mut job.is_quiet, true).then_some(*id));
         let quiet: Vec<_> = quiet.collect();
-        quiet.iter().try_for_each(|id| self.settle(*id))?;
-        Ok(!quiet.is_empty())
+        let has_settled = !quiet.is_empty();
+        self.settle_all(quiet)?;
+        self.trim_journal()?;
+        Ok(has_settled)
     }
 
-    /// Settles jobs until at most `count` are left.
+    /// Settles the finished jobs if there are many, and others if there are too many.
+    pub(super) fn settle_excess(&mut self) -> Result<()> {
+        if self.recent.finished.len() >= FINISHED_MAX {
+            let mut finished = std::mem::take(&mut self.recent.finished);
+            finished.retain(|id| {
+                self.recent
+                    .jobs
+                    .get(id)
+                    .is_some_and(|job| job.is_finished())
+            });
+            self.settle_all(finished)?;
+        }
+        match self.recent.jobs.len() > RECENT_MAX {
+            true => self.settle_all_but(RECENT_MAX * 7 / 8),
+            false => Ok(()),
+        }
+    }
+
+    /// Settles all jobs except the `count` newest ones.
     pub(super) fn settle_all_but(&mut self, count: usize) -> Result<()> {
-        while self.recent.jobs.len() > count
-            && let Some(&id) = self.recent.jobs.keys().next()
-        {
-            self.settle(id)?;
-        }
-        Ok(())
+        let mut ids: Vec<_> = self.recent.jobs.keys().copied().collect();
+        ids.sort_unstable();
+        ids.truncate(ids.len().saturating_sub(count));
+        self.settle_all(ids)
     }
 
-    fn settle(&mut self, id: JobId) -> Result<()> {
-        let Some(job) = self.remove_recent(id)? else {
-            return Ok(());
-        };
-        let Some(row) = job.row else { return Ok(()) };
-        self.rows.insert(id.0, &*encode(&row))?;
-        if let Some(content) = job.content {
-            self.contents.insert(id.0, &*encode(&content))?;
+    fn settle_all(&mut self, ids: Vec<JobId>) -> Result<()> {
+        let (mut rows, mut contents) = (Vec::new(), Vec::new());
+        let (mut list, mut queue, mut timers) = (Vec::new(), Vec::new(), Vec::new());
+        for id in ids {
+            let Some(job) = self.recent.remove(id) else {
+                continue;
+            };
+            let Some(row) = &job.row else { continue };
+            rows.push((id.0, encoded(row)));
+            contents.extend(job.content.as_ref().map(|content| (id.0, encoded(content))));
+            for (store, lacks_content) in &job.owed {
+                self.outbox.insert((*store, id.0), lacks_content)?;
+            }
+            list.push(row.record.list_key());
+            queue.extend(keys::queued(row));
+            timers.push((keys::timer(row), ()));
+            self.count_topic(row, 1);
         }
-        for (store, lacks_content) in job.owed {
-            self.outbox.insert((store, id.0), lacks_content)?;
+        for (table, values) in [(&mut self.rows, &rows), (&mut self.contents, &contents)] {
+            insert_all(
+                table,
+                values.iter().map(|(id, value)| (*id, &value[..])).collect(),
+            )?;
         }
-        self.list.insert(&*row.record.list_key(), ())?;
-        self.timers.insert(keys::timer(&row), ())?;
-        if row.is_queued() {
-            self.queue.insert(&*keys::queue(&row.record), ())?;
+        for (table, keys) in [(&mut self.list, &list), (&mut self.queue, &queue)] {
+            insert_all(table, keys.iter().map(|key| (&key[..], ())).collect())?;
         }
-        self.count_topic(&row, 1);
-        Ok(())
+        insert_all(&mut self.timers, timers)
     }
 
     /// Makes a job a recent one, because it is about to change.
@@ -58,11 +88,13 @@ impl Tables<'_> {
             && let Some(row) = self.row(id)?
         {
             let job = self.unindex(row)?;
-            self.add_recent(id, job);
+            self.recent.add(id, job);
         }
-        self.recent.unwritten.insert(id);
         let job = self.recent.jobs.entry(id).or_default();
         job.is_quiet = false;
+        if !std::mem::replace(&mut job.is_changed, true) {
+            self.recent.changed.push(id);
+        }
         Ok(job)
     }
 
@@ -83,45 +115,40 @@ impl Tables<'_> {
         job.row = Some(row);
         Ok(job)
     }
-
-    fn add_recent(&mut self, id: JobId, job: RecentJob) {
-        self.recent
-            .queue
-            .extend(job.row.as_ref().and_then(keys::queued));
-        self.recent.jobs.insert(id, Box::new(job));
-    }
-
-    pub(super) fn remove_recent(&mut self, id: JobId) -> Result<Option<Box<RecentJob>>> {
-        let Some(job) = self.recent.jobs.remove(&id) else {
-            return Ok(None);
-        };
-        self.recent.unwritten.remove(&id);
-        self.recent_jobs.remove(id.0)?;
-        if let Some(key) = job.row.as_ref().and_then(keys::queued) {
-            self.recent.queue.remove(&key);
-        }
-        Ok(Some(job))
-    }
-
-    pub(super) fn write_recent(&mut self) -> Result<()> {
-        self.settle_all_but(RECENT_MAX)?;
-        for id in std::mem::take(&mut self.recent.unwritten) {
-            if let Some(job) = self.recent.jobs.get(&id) {
-                self.recent_jobs.insert(id.0, &*encode(job))?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Loads the jobs that were recent when the store was last used.
-    pub(super) fn load_recent(&mut self) -> Result<()> {
-        let mut jobs = Vec::new();
-        for entry in self.recent_jobs.iter()? {
-            let (id, job) = entry?;
-            jobs.push((JobId(id.value()), read(job.value())?));
-        }
-        jobs.into_iter()
-            .for_each(|(id, job)| self.add_recent(id, job));
-        Ok(())
-    }
 }
+
+fn encoded(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(USUAL_ROW_BYTES);
+    encode_into(value, &mut bytes);
+    bytes
+}
+
+/// Inserts or replaces entries. Those that are neighbours in the table go in together, which is three
+/// times as fast, and fills the pages.
+fn insert_all<'a, K: Key + 'static, V: Value + 'static>(
+    table: &mut Table<'_, K, V>,
+    mut entries: Vec<(K::SelfType<'a>, V::SelfType<'a>)>,
+) -> Result<()>
+where
+    K::SelfType<'a>: Ord,
+{
+    entries.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+    let mut entries = entries.iter().peekable();
+    while let Some((first, value)) = entries.next() {
+        table.insert(first, value)?;
+        let mut cursor = table.lower_bound_mut(Bound::Excluded(first))?;
+        while let Some((key, value)) = entries.peek() {
+            match cursor.insert_before(key, value) {
+                Err(CursorError::UnorderedKey) => break,
+                inserted => inserted?,
+            }
+            entries.next();
+        }
+        cursor.close()?;
+    }
+    Ok(())
+}
+
+const USUAL_ROW_BYTES: usize = 192;
+/// Finished jobs settle in groups of this size, while they are still in the processor's cache.
+const FINISHED_MAX: usize = 64;

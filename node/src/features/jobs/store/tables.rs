@@ -24,7 +24,7 @@ type Blob = &'static [u8];
 /// and takes precedence over its row and its content.
 pub(crate) struct Tables<'a> {
     pub(super) recent: &'a mut Recent,
-    pub(super) recent_jobs: Table<'a, u128, Blob>,
+    pub(super) journal: Table<'a, u128, Blob>,
     /// The [`Row`] of each job.
     pub(super) rows: Table<'a, u128, Blob>,
     /// The [`Content`] of each job, apart from its row, which changes more often.
@@ -53,7 +53,7 @@ impl<'a> Tables<'a> {
     ) -> Result<Self> {
         Ok(Self {
             recent,
-            recent_jobs: transaction.open_table(TableDefinition::new("recent"))?,
+            journal: transaction.open_table(TableDefinition::new("recent"))?,
             rows: transaction.open_table(TableDefinition::new("rows"))?,
             contents: transaction.open_table(TableDefinition::new("contents"))?,
             chains: transaction.open_table(TableDefinition::new("chains"))?,
@@ -68,7 +68,8 @@ impl<'a> Tables<'a> {
     }
 
     pub(crate) fn close(mut self) -> Result<()> {
-        self.write_recent()?;
+        self.settle_excess()?;
+        self.write_journal()?;
         self.write_counts()?;
         for (chain, _) in self.summary.chains.extract_if(.., |_, tasks| *tasks == 0) {
             self.chains.remove(chain)?;
@@ -153,14 +154,18 @@ impl<'a> Tables<'a> {
             self.summary.count(row, sign);
         }
         if let Some(new) = new {
-            self.change(new.record.id)?.row = Some(new.clone());
+            let job = self.change(new.record.id)?;
+            job.row = Some(new.clone());
+            if job.is_finished() {
+                self.recent.finished.push(new.record.id);
+            }
             if let Some(key) = old.and_then(keys::queued) {
                 self.recent.queue.remove(&key);
             }
             self.recent.queue.extend(keys::queued(new));
         } else if let Some(old) = old {
             let id = old.record.id;
-            if self.remove_recent(id)?.is_none() {
+            if self.recent.remove(id).is_none() {
                 self.unindex(old.clone())?;
             }
             self.rows.remove(id.0)?;
@@ -245,7 +250,10 @@ impl<'a> Tables<'a> {
         match (owed, self.recent.jobs.get_mut(&id)) {
             (Some(lacks_content), _) => _ = self.change(id)?.owed.insert(store, lacks_content),
             // This is not worth a write: after a crash, the copy is only sent again.
-            (None, Some(job)) => _ = job.owed.remove(&store),
+            (None, Some(job)) => {
+                job.owed.remove(&store);
+                self.recent.finished.extend(job.is_finished().then_some(id));
+            }
             (None, None) => _ = self.outbox.remove((store, id.0))?,
         }
         Ok(())

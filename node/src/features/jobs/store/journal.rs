@@ -1,0 +1,163 @@
+//! Stores the [recent](super::recent) jobs, in the order of their changes.
+//!
+//! Each step appends the jobs that it has changed, many to a row. The last entry of a job counts. An
+//! entry without a record says that the job is no longer recent, and is followed by the job's id. Rows
+//! are removed from the front only, so such an entry outlives those that it cancels.
+
+use std::collections::BTreeMap;
+
+use redb::ReadableTable;
+
+use super::error::{Result, StoreError};
+use super::recent::RecentJob;
+use super::tables::Tables;
+use crate::core::questions::encode_into;
+use crate::features::jobs::id::JobId;
+
+impl Tables<'_> {
+    /// Appends the changes since the last call.
+    pub(super) fn write_journal(&mut self) -> Result<()> {
+        let recent = &mut *self.recent;
+        let mut entries = Vec::new();
+        for id in std::mem::take(&mut recent.changed) {
+            let before = entries.len();
+            let mut job = recent.jobs.get_mut(&id);
+            match &job {
+                Some(job) if !job.is_changed => continue,
+                Some(job) if job.row.is_some() => encode_into(job, &mut entries),
+                _ => encode_into(&(RecentJob::default(), id), &mut entries),
+            }
+            if before > 0 && entries.len() > ROW_BYTES {
+                self.journal.insert(recent.next_key, &entries[..before])?;
+                entries.drain(..before);
+                recent.next_key += 1;
+            }
+            if let Some(job) = &mut job {
+                (job.is_changed, job.key) = (false, recent.next_key);
+            }
+        }
+        if !entries.is_empty() {
+            self.journal.insert(recent.next_key, &*entries)?;
+            recent.next_key += 1;
+        }
+        Ok(())
+    }
+
+    /// Removes the rows before the first one that a recent job needs.
+    pub(super) fn trim_journal(&mut self) -> Result<()> {
+        let written = self.recent.jobs.values().filter(|job| !job.is_changed);
+        let needed = written.map(|job| job.key).min();
+        let needed = needed.unwrap_or(self.recent.next_key);
+        Ok(self.journal.retain_in(..needed, |_, _| false)?)
+    }
+
+    /// Loads the jobs that were recent when the store was last used.
+    pub(super) fn load_journal(&mut self) -> Result<()> {
+        let mut jobs = BTreeMap::new();
+        for row in self.journal.iter()? {
+            let (key, entries) = row?;
+            let (key, mut entries) = (key.value(), entries.value());
+            while !entries.is_empty() {
+                let job: RecentJob = take(&mut entries)?;
+                match job.row.as_ref().map(|row| row.record.id) {
+                    Some(id) => jobs.insert(id, RecentJob { key, ..job }),
+                    None => jobs.remove(&take::<JobId>(&mut entries)?),
+                };
+            }
+            self.recent.next_key = key.checked_add(1).ok_or(StoreError::Damaged)?;
+        }
+        for (id, job) in jobs {
+            self.recent.add(id, job);
+        }
+        Ok(())
+    }
+}
+
+fn take<T: serde::de::DeserializeOwned>(bytes: &mut &[u8]) -> Result<T> {
+    let (value, rest) = postcard::take_from_bytes(bytes).map_err(|_| StoreError::Damaged)?;
+    *bytes = rest;
+    Ok(value)
+}
+
+/// A row of this size fits into one page. On a full disk, the store may have only single pages to reuse.
+const ROW_BYTES: usize = 4_000;
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use redb::ReadableTableMetadata;
+    use tidings_identity::NodeId;
+
+    use super::*;
+    use crate::core::message::sender::Sender;
+    use crate::features::jobs::info::JobState;
+    use crate::features::jobs::options::JobOptions;
+    use crate::features::jobs::record::{Content, Holder, Record, Spec, Status};
+    use crate::features::jobs::store::Store;
+    use crate::features::jobs::store::summary::Row;
+
+    fn node() -> NodeId {
+        NodeId::parse("n1").unwrap()
+    }
+
+    fn row(id: JobId, state: JobState, version: u64) -> Row {
+        let sender = Sender::new(&node(), Default::default());
+        let topic = "t".parse().unwrap();
+        let spec = Spec::new(&Default::default(), &topic, &sender, &JobOptions::default()).into();
+        let owner = Holder {
+            node: node(),
+            store: 1,
+            is_on_disk: false,
+        };
+        let status = Status {
+            state,
+            version,
+            ..Status::new(owner, 1)
+        };
+        Row::new(Record { id, spec, status }, true)
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(24))]
+
+        #[test]
+        fn a_store_that_loads_its_journal_has_the_last_form_of_every_job(
+            steps in prop::collection::vec(prop::collection::vec((0..120_u128, 0..8_u8), 0..90), 1..8),
+        ) {
+            let (mut store, mut expected) = (Store::open(None, &node()).unwrap(), BTreeMap::new());
+            for (changes, version) in steps.into_iter().zip(0..) {
+                let mut tables = store.tables().unwrap();
+                for (id, change) in changes.iter().map(|(id, change)| (JobId(*id), *change)) {
+                    let state = if change < 5 { JobState::Failed } else { JobState::Waiting };
+                    let mut new = (change > 0).then(|| row(id, state, version));
+                    let old = tables.row(id).unwrap();
+                    if let Some(new) = &mut new {
+                        tables.write_content(new, Content::Result("r".into())).unwrap();
+                    }
+                    tables.write(old.as_ref(), new.as_ref()).unwrap();
+                    expected.insert(id, new);
+                }
+                if changes.len() % 2 == 0 {
+                    tables.settle_quiet().unwrap();
+                }
+                tables.close().unwrap();
+                if changes.len() % 3 == 0 {
+                    store.recent = Default::default();
+                    store.tables().unwrap().load_journal().unwrap();
+                }
+                let tables = store.tables().unwrap();
+                for (id, row) in &expected {
+                    prop_assert_eq!(&tables.row(*id).unwrap(), row);
+                }
+            }
+            for _ in 0..3 {
+                let mut tables = store.tables().unwrap();
+                tables.settle_quiet().unwrap();
+                tables.close().unwrap();
+            }
+            let tables = store.tables().unwrap();
+            prop_assert!(tables.journal.is_empty().unwrap());
+            prop_assert_eq!(tables.list.len().unwrap() as usize, expected.values().flatten().count());
+        }
+    }
+}
