@@ -7,7 +7,6 @@
 //! [`Pipe`](crate::Pipe).
 
 pub(crate) mod chitchat_starter;
-pub(crate) mod greetings;
 #[cfg(test)]
 mod guard_tests;
 pub(crate) mod leave_tracker;
@@ -34,7 +33,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chitchat::{Chitchat, ChitchatHandle};
-use rand::seq::SliceRandom;
 use tidings_identity::{Revocations, SignError};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -43,7 +41,6 @@ use tracing::error;
 use crate::bucket::packed::bucket_text_bytes;
 use crate::config::Config;
 use crate::gossip::chitchat_starter::ChitchatStarter;
-use crate::gossip::greetings::Greetings;
 use crate::gossip::publish_schedule::PublishSchedule;
 use crate::gossip::record_signer::RecordSigner;
 use crate::gossip::rounds::{Contacts, Round, Rounds};
@@ -83,7 +80,6 @@ pub(crate) struct Gossip {
     /// The write barrier that is being served.
     pub(crate) pending_barrier: Option<PendingBarrier>,
     pub(crate) schedule: PublishSchedule,
-    pub(crate) greetings: Greetings,
     pub(crate) rounds: Rounds,
     /// Sends updates to peers directly, without a gossip round.
     pub(crate) outbound: Arc<Outbound>,
@@ -160,12 +156,11 @@ impl Gossip {
                 () = at(self.rounds.pull_at) => self.pull().await,
                 () = self.shared.probed.notified() => {
                     let contacts = self.round().await.take_probes();
-                    self.contact(contacts).await;
+                    self.contact(contacts);
                 }
                 () = changed_in(&mut revoked) => self.pull().await,
                 () = self.shared.renewed.notified() => self.rewrite_all(peers_max).await,
                 _ = round.tick() => {
-                    self.greetings.renew();
                     if !self.rounds.is_probing {
                         let links = self.shared.links.get();
                         self.peers.record_packets(links.map(|links| links.heard()).unwrap_or_default());
@@ -173,11 +168,11 @@ impl Gossip {
                         self.pull().await;
                     }
                     let contacts = self.round().await.run();
-                    self.contact(contacts).await;
+                    self.contact(contacts);
                     self.contact_seeds();
                     self.renew_heartbeat_anchors().await;
                 }
-                _ = rejoin.tick() => self.contact_rejoin_candidate(),
+                _ = rejoin.tick() => self.contact_rejoin_candidate().await,
                 Ok(()) = changed.changed() => {
                     // Borrows the view instead of cloning it. While a clone exists, every
                     // change copies its bucket.
@@ -287,8 +282,9 @@ impl Gossip {
             if let Some(delta) = delta.await {
                 self.shared.counters.eager_rounds.fetch_add(1, Relaxed);
                 self.sent_version = delta.version;
+                self.rounds.updated_at = Instant::now();
                 let peers = self.peers.book.sample_live(peers_max, &mut rand::rng());
-                self.send_update(delta, peers);
+                self.send_update(vec![delta], peers);
             }
             if !self.unwritten.is_empty() {
                 self.pull().await;
@@ -300,8 +296,8 @@ impl Gossip {
     /// Sends an update to these peers. A peer that has all earlier versions is then up to date; any
     /// other asks for the rest. A long update goes through a normal gossip round instead, in which
     /// each peer first says what it has.
-    fn send_update(&self, delta: NodeDelta, peers: Vec<SocketAddr>) {
-        let message = Bytes::from(GossipMessage::ack(vec![delta]).write());
+    fn send_update(&self, deltas: Vec<NodeDelta>, peers: Vec<SocketAddr>) {
+        let message = Bytes::from(GossipMessage::ack(deltas).write());
         if message.len() > UPDATE_BYTES_MAX {
             return self.gossip_with(peers);
         }
@@ -366,16 +362,10 @@ impl Gossip {
         self.views.adopt(&newer);
         // Only after progress; otherwise two nodes without news would ask each other forever.
         self.gossip_with(truncated);
-        let mut met = observed.met;
-        match self.rounds.is_probing {
-            // No frequent round would reach a peer that is left out. The transport paces the dials.
-            true => met.shuffle(&mut rand::rng()),
-            false => met = self.greetings.choose(met, &mut rand::rng()),
-        }
-        self.greet(met).await;
+        self.greet(self.rounds.to_greet(observed.met)).await;
         if observed.has_returned {
             let down = self.round().await.search();
-            self.greet(down).await;
+            self.knock(down);
         }
     }
 
@@ -389,9 +379,16 @@ impl Gossip {
         }
     }
 
-    async fn contact(&mut self, contacts: Contacts) {
+    fn contact(&self, contacts: Contacts) {
         self.gossip_with(contacts.partners);
-        self.greet(contacts.greeted).await;
+        self.knock(contacts.sought);
+    }
+
+    /// Sends an empty update, so that each of these peers is dialled, and hears from this node.
+    fn knock(&self, peers: Vec<SocketAddr>) {
+        if !peers.is_empty() {
+            self.send_update(Vec::new(), peers);
+        }
     }
 
     /// Sends the whole state of this node to peers that it has just met, because they may not know
@@ -411,7 +408,7 @@ impl Gossip {
                 .flatten()
         });
         match whole.await {
-            Some(whole) => self.send_update(whole, peers),
+            Some(whole) => self.send_update(vec![whole], peers),
             None => self.gossip_with(peers),
         }
     }
@@ -422,8 +419,13 @@ impl Gossip {
         }
     }
 
-    fn contact_rejoin_candidate(&self) {
-        self.gossip_with(self.peers.book.rejoin_candidate(&mut rand::rng()));
+    async fn contact_rejoin_candidate(&mut self) {
+        let candidate = self.peers.book.rejoin_candidate(&mut rand::rng());
+        match self.rounds.is_probing {
+            // A digest is long here, and probes soon show whether the two nodes need one.
+            true => self.greet(Vec::from_iter(candidate)).await,
+            false => self.gossip_with(candidate),
+        }
     }
 
     /// Starts a gossip round with each of these peers. Ignores errors:

@@ -22,7 +22,6 @@ use crate::error::{DescribeError, GossipError, JoinError, LeaveError, StartError
 use crate::event::EventSink;
 use crate::gossip::Gossip;
 use crate::gossip::chitchat_starter::ChitchatStarter;
-use crate::gossip::greetings::Greetings;
 use crate::gossip::leave_tracker::LeaveTracker;
 use crate::gossip::publish_schedule::PublishSchedule;
 use crate::gossip::record_signer::RecordSigner;
@@ -153,7 +152,6 @@ impl Membership {
             write_barrier,
             pending_barrier: None,
             schedule: PublishSchedule::new(&config, Instant::now()),
-            greetings: Greetings::new(config.eager_peers_max.get()),
             rounds: Rounds::new(&config, Instant::now()),
             outbound,
             sent_version: 0,

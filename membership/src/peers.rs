@@ -12,7 +12,7 @@ mod own_health;
 pub(crate) mod peer;
 pub(crate) mod prober;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
@@ -57,8 +57,9 @@ pub(crate) struct Observed {
     pub(crate) malformed: u64,
     /// A later incarnation of this node that has ended. Peers ignore the present one.
     pub(crate) outdated_by: Option<Incarnation>,
-    /// The peers that this node has just learnt of, and those that have come up.
-    pub(crate) met: Vec<SocketAddr>,
+    /// The peers that this node has just learnt of, and those that have come up. A peer that has
+    /// returned comes with the time at which it fell silent.
+    pub(crate) met: Vec<(SocketAddr, Option<Instant>)>,
     /// Whether a peer that was live before has come up again.
     pub(crate) has_returned: bool,
 }
@@ -125,6 +126,13 @@ impl Peers {
     pub(crate) fn record_silence(&mut self, name: &NodeId, since: Instant) {
         if let Some(peer) = self.peers.get_mut(name) {
             peer.liveness.record_packet(since);
+        }
+    }
+
+    /// Makes the next observation find a peer down, unless it has sent a message meanwhile.
+    pub(crate) fn call_down(&mut self, name: &NodeId) {
+        if let Some(peer) = self.peers.get_mut(name) {
+            peer.liveness.call_down();
         }
     }
 
@@ -197,7 +205,7 @@ impl Peers {
         self.keep_time(now);
         let silence_min = self.tolerance().present;
         let mut observed = Observed::default();
-        let mut seen = BTreeSet::new();
+        let mut seen = Vec::new();
         for observed_node in nodes {
             let node = observed_node.run.node.clone();
             if node == self.local_run.node {
@@ -205,14 +213,15 @@ impl Peers {
                 continue;
             }
             if self.observe_one(observed_node, now, &mut observed) {
-                seen.insert(node);
+                seen.push(node);
             }
         }
+        seen.sort_unstable();
         let is_settled = self.settled_at.is_none_or(|at| now >= at);
         let known = self.peers.len();
         let book = &mut self.book;
         self.peers.retain(|node, peer| {
-            let is_missing = is_settled && !seen.contains(node);
+            let is_missing = is_settled && seen.binary_search(node).is_err();
             // While this node is patient after a pause, gossip may forget a peer that is still shown.
             if is_missing && peer.live_view().is_some() {
                 if peer.liveness.observe(0, false, now, silence_min) {
@@ -288,6 +297,7 @@ impl Peers {
         if peer.state != PeerState::Down || seen.is_revoked {
             observed.changed |= peer.held_until.take().is_some();
         } else if was_shown {
+            peer.fell_silent = Some(peer.liveness.silent_since());
             peer.held_until = Some(now + self.hold);
         }
         observed.changed |= has_turned;
@@ -296,7 +306,7 @@ impl Peers {
         peer.has_been_live |= has_come_up;
         let is_met = peer.version > 0 && (was_unknown || has_come_up);
         if is_met && peer.state != PeerState::Left {
-            observed.met.push(peer.run.addr);
+            observed.met.push((peer.run.addr, peer.fell_silent));
         }
         self.book.record(&peer.run, peer.state);
         if has_come_up && self.slowness() > 1 {

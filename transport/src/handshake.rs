@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use quinn::{Connection, ConnectionError, RecvStream, SendStream};
+use quinn::{Connection, ConnectionError, RecvStream, SendStream, TransportConfig};
 use tidings_identity::{NodeId, Validity};
 use tracing::debug;
 
@@ -61,6 +61,18 @@ pub(crate) enum HandshakeError {
 }
 
 impl Handshake {
+    /// Returns QUIC's limits for a new connection.
+    pub(crate) fn limits_for(&self, peer: SocketAddr) -> Arc<TransportConfig> {
+        let mut limits = quic::limits_for(&self.links.config, peer);
+        if self.links.count() >= FEW_LINKS {
+            quic::repeat_later(
+                &mut limits,
+                self.dial_pacer.slowest() / HANDSHAKE_ROUND_TRIPS,
+            );
+        }
+        Arc::new(limits)
+    }
+
     /// Performs the handshake on a connection that this node dialled. On success the link is up.
     pub(crate) async fn initiate(
         &self,
@@ -273,6 +285,8 @@ fn authenticated_peer(connection: &Connection) -> Result<(NodeId, Validity), Han
     tls::peer(connection).ok_or(HandshakeError::Refused(CloseCode::Unauthenticated))
 }
 
+const FEW_LINKS: usize = 16;
+const HANDSHAKE_ROUND_TRIPS: u32 = 3;
 /// Lanes have priority 0.
 const CONTROL_PRIORITY: i32 = 1;
 /// The reason text for a suspended peer. The remaining milliseconds follow.

@@ -44,7 +44,7 @@ pub struct Peer {
     receive_positions: [Mutex<ReceivePosition>; LANES_MAX as usize],
     pub(crate) reports: ReportQueue,
     path: Path,
-    /// Whether the peer is among the `BusyPeers`.
+    /// Whether the peer was added to the `BusyPeers` since its last inspection began.
     pub(crate) is_busy: AtomicBool,
     /// The number of frames to the peer that this node dropped.
     dropped: AtomicU64,

@@ -52,11 +52,22 @@ pub(crate) fn client(crypto: QuicClientConfig, server: &ServerConfig) -> ClientC
     client
 }
 
-/// Returns the limits for a peer on loopback, and `None` for any other peer. Loopback nearly always
-/// carries the largest packet, so a full search for the MTU would only slow down the handshakes.
-pub(crate) fn limits_for(config: &Config, peer: SocketAddr) -> Option<Arc<TransportConfig>> {
-    let is_near = peer.ip().to_canonical().is_loopback();
-    is_near.then(|| Arc::new(limits(config, LOOPBACK_MTU_STEP_MIN)))
+/// Returns the limits for a link to this peer.
+pub(crate) fn limits_for(config: &Config, peer: SocketAddr) -> TransportConfig {
+    // Loopback nearly always carries the largest packet, so a full search for the MTU would only slow
+    // down the handshakes.
+    match peer.ip().to_canonical().is_loopback() {
+        true => limits(config, LOOPBACK_MTU_STEP_MIN),
+        false => limits(config, MTU_STEP_MIN),
+    }
+}
+
+/// Makes a link repeat its packets later. In a large cluster a late answer mostly comes from an
+/// overloaded peer, and the early repetitions of hundreds of nodes would keep it overloaded.
+pub(crate) fn repeat_later(limits: &mut TransportConfig, round_trip: Duration) {
+    limits.initial_rtt(round_trip.clamp(INITIAL_ROUND_TRIP, INITIAL_ROUND_TRIP_MAX));
+    // By default, QUIC acknowledges every second packet, and allows 25 ms for a single one.
+    limits.ack_frequency_config(None);
 }
 
 /// Returns the limits of a link, in both directions.
@@ -129,6 +140,7 @@ const INITIAL_WINDOW_BYTES: u64 = 10 * PACKET_BYTES_MAX as u64;
 const UNACKNOWLEDGED_PACKETS_MAX: u32 = 31;
 const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(1);
 const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(20);
+const INITIAL_ROUND_TRIP_MAX: Duration = Duration::from_millis(200);
 /// The number of connection attempts that may wait for the acceptor. quinn ignores further ones.
 const INCOMING_MAX: usize = 1024;
 /// The bytes that quinn buffers for one waiting attempt after its first packet, which is

@@ -5,7 +5,7 @@
 //! In both cases a node probes a silent peer before it calls that peer down, so nodes need not
 //! agree on the size of their cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -38,6 +38,8 @@ pub(crate) struct Rounds {
     /// The number of nodes in gossip that have not left.
     nodes: usize,
     count: u32,
+    /// When this node last sent a change of its state.
+    pub(super) updated_at: Instant,
     pulled_at: Instant,
     /// When to read the gossip state next, if that cannot wait for a round.
     pub(super) pull_at: Option<Instant>,
@@ -56,6 +58,7 @@ impl Rounds {
             summary: Summary::default(),
             nodes: 1,
             count: 0,
+            updated_at: now,
             pulled_at: now,
             pull_at: None,
             next_repair: now,
@@ -78,6 +81,17 @@ impl Rounds {
         self.pull_at = Some(self.pull_at.map_or(at, |planned| planned.min(at)));
     }
 
+    /// Returns which of the peers that this node has [met](crate::peers::Observed::met) need its state.
+    /// While nodes probe, a peer that returns needs it only if it may have missed a change.
+    pub(super) fn to_greet(&self, mut met: Vec<(SocketAddr, Option<Instant>)>) -> Vec<SocketAddr> {
+        let is_informed =
+            |silent: Instant| self.is_probing && self.updated_at + UPDATE_TIME < silent;
+        met.retain(|(_, fell_silent)| !fell_silent.is_some_and(is_informed));
+        // The transport dials in this order, and not all nodes should begin with the same peer.
+        met.shuffle(&mut rand::rng());
+        met.into_iter().map(|(addr, _)| addr).collect()
+    }
+
     fn per_node(&self, time: Duration) -> Duration {
         time.saturating_mul(u32::try_from(self.nodes).unwrap_or(u32::MAX))
     }
@@ -97,8 +111,8 @@ pub(super) struct Round<'a> {
 pub(super) struct Contacts {
     /// These get its digest.
     pub(super) partners: Vec<SocketAddr>,
-    /// These get its whole state.
-    pub(super) greeted: Vec<SocketAddr>,
+    /// These are down, and should be dialled.
+    pub(super) sought: Vec<SocketAddr>,
 }
 
 impl<'a> Round<'a> {
@@ -197,9 +211,8 @@ impl<'a> Round<'a> {
         let was_probing = std::mem::replace(&mut rounds.is_probing, is_probing);
         (rounds.pulled_at, rounds.pull_at) = (Instant::now(), None);
         // When probing ends, this also gives heartbeats time to resume.
-        if let Some(links) = links.filter(|_| is_probing || was_probing) {
-            self.review(links);
-        }
+        let reviewed = links.filter(|_| is_probing || was_probing);
+        let down = reviewed.map(|links| self.review(links)).unwrap_or_default();
 
         let (mut detector, now) = (shared.detector.lock(), Instant::now());
         for node in &mut *nodes {
@@ -209,7 +222,10 @@ impl<'a> Round<'a> {
                 node.heartbeat = 0;
                 let shown = self.peers.shown(&node.run.node);
                 let is_shown = shown.is_some_and(|peer| peer.run == node.run);
-                node.detected = !is_shown && links.is_linked(&node.run);
+                node.detected = match is_shown {
+                    true => !down.contains(&node.run.node),
+                    false => links.is_linked(&node.run),
+                };
             } else {
                 node.detected = detector.judge(&node.run, self.rounds.interval, now);
             }
@@ -219,7 +235,8 @@ impl<'a> Round<'a> {
         detector.retain(|name| position(name).is_ok());
     }
 
-    fn review(&mut self, links: &dyn Links) {
+    /// Returns the peers that are down from now on.
+    fn review(&mut self, links: &dyn Links) -> BTreeSet<NodeId> {
         let now = Instant::now();
         self.peers.record_unanswered(&self.unanswered(links), now);
         self.peers.keep_time(now);
@@ -238,6 +255,15 @@ impl<'a> Round<'a> {
                 .collect();
             self.probe(&others, review.suspects);
         }
+        for (reporter, down) in review.confirmations {
+            let reporter = self.peers.shown(&reporter).map(|peer| peer.run.clone());
+            self.probe(reporter.as_slice(), down);
+        }
+        review
+            .down
+            .iter()
+            .for_each(|name| self.peers.call_down(name));
+        review.down
     }
 
     /// Probes the suspects that peers have named, and gossips with a peer whose view differs.
@@ -251,7 +277,7 @@ impl<'a> Round<'a> {
                 .filter_map(|name| self.peers.shown(name));
             let prober = &mut self.rounds.prober;
             let mut suspects: Vec<_> = suspects.map(|peer| peer.run.clone()).collect();
-            suspects.retain(|run| prober.hear_of(&run.node, tolerance, now));
+            suspects.retain(|run| prober.hear_of(&run.node, &from.node, tolerance, now));
             self.probe(&suspects, Vec::new());
             if self.rounds.is_probing && probe.suspects.is_empty() {
                 self.compare(&from, probe.summary, &mut contacts);
@@ -273,11 +299,11 @@ impl<'a> Round<'a> {
         partners.push(from.addr);
         contacts.partners.extend(partners);
         if theirs.nodes > ours.nodes {
-            contacts.greeted.extend(self.search());
+            contacts.sought.extend(self.search());
         }
     }
 
-    /// Returns the peers that are down, to be greeted because some of them seem to run.
+    /// Returns the peers that are down, to be dialled because some of them seem to run.
     pub(super) fn search(&mut self) -> Vec<SocketAddr> {
         let now = Instant::now();
         if !self.rounds.is_probing || now < self.rounds.next_search {
@@ -313,6 +339,8 @@ impl<'a> Round<'a> {
 const PARTNERS: usize = 3;
 /// While views differ, about this many nodes of the cluster begin a repair in each interval.
 const REPAIRING_NODES: u32 = 4;
+/// A peer that answered for this long after an update has probably received it. If not, its summary shows that.
+const UPDATE_TIME: Duration = Duration::from_secs(3);
 const SEARCH_PAUSE: Duration = Duration::from_secs(5);
 const PULL_PAUSE_PER_NODE: Duration = Duration::from_micros(500);
 const OVERLOAD_PAUSE_PER_NODE: Duration = Duration::from_millis(10);

@@ -12,6 +12,7 @@ use chitchat::{Chitchat, ChitchatMessage, Deserializable, Serializable};
 use parking_lot::Mutex;
 use tidings_identity::NodeRun;
 use tokio::sync::{SetOnce, mpsc};
+use tokio::task::yield_now;
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -55,6 +56,7 @@ impl PipeTransport {
             interval,
             waiting: None,
             has_news: false,
+            has_worked_hard: false,
             long_answers: LongAnswers::default(),
             warned: None,
         })))
@@ -97,6 +99,8 @@ struct PipeSocket {
     /// Whether the view may have to change for the last returned message. chitchat has applied it
     /// when it asks for the next one.
     has_news: bool,
+    /// Whether chitchat has compared many states for the last returned message.
+    has_worked_hard: bool,
     long_answers: LongAnswers,
     warned: Option<Instant>,
 }
@@ -159,6 +163,11 @@ impl PipeSocket {
         if std::mem::take(&mut self.has_news) {
             self.shared.news.notify_one();
         }
+        if std::mem::take(&mut self.has_worked_hard) {
+            // A seed answers hundreds of digests in a row. Meanwhile the runtime may not look at its
+            // sockets, and peers would take the missing acknowledgements for a death.
+            yield_now().await;
+        }
         loop {
             if self.waiting.is_none() {
                 let arrived = match &mut self.pipe {
@@ -182,6 +191,8 @@ impl PipeSocket {
                 continue;
             };
             let filtered = self.guard.filter(&from, &mut message, state.node_states());
+            self.has_worked_hard =
+                message.kind != MessageKind::Ack && state.node_states().len() > FEW_STATES;
             drop(state);
             let outcome = match filtered {
                 Ok(outcome) => outcome,
@@ -266,5 +277,7 @@ impl Drop for PipeSocket {
     }
 }
 
+/// With more states than this, answering a digest can take a millisecond.
+const FEW_STATES: usize = 16;
 /// The least time between two warnings about dropped parts.
 const WARN_INTERVAL: Duration = Duration::from_secs(10);

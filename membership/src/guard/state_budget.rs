@@ -1,4 +1,5 @@
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use chitchat::{ChitchatId, NodeState};
 
@@ -17,7 +18,7 @@ pub(crate) struct StateBudget {
 }
 
 /// The size of an incarnation's state at a version.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct MeasuredState {
     version: u64,
     bytes: usize,
@@ -70,27 +71,36 @@ impl StateBudget {
 
     /// The size of all incarnations of a node when they were last measured.
     fn of_node(&self, node: &ChitchatId) -> usize {
-        let of_name = self
-            .measured
-            .iter()
-            .filter(|(measured, _)| measured.node_id == node.node_id);
+        let first = ChitchatId::new(node.node_id.clone(), 0, ([0; 4], 0).into());
+        let from_first = self.measured.range(first..);
+        let of_name = from_first.take_while(|(measured, _)| measured.node_id == node.node_id);
         of_name.map(|(_, measured)| measured.bytes).sum()
     }
 
     /// Measures the states that have changed, and returns the size of all other nodes' states.
     fn bytes(&mut self, local_id: &ChitchatId, states: &BTreeMap<ChitchatId, NodeState>) -> usize {
-        self.measured.retain(|node, _| states.contains_key(node));
-        for (node, state) in states.iter().filter(|(node, _)| *node != local_id) {
-            let version = state.max_version();
-            let measured = self.measured.get(node);
+        let others = || states.iter().filter(|(node, _)| *node != local_id);
+        // Both maps have the same order. Comparing the addresses of their names saves a cache miss for each.
+        let is_same = |(known, (node, _)): (&ChitchatId, (&ChitchatId, _))| {
+            Arc::ptr_eq(&known.node_id, &node.node_id) && known.generation_id == node.generation_id
+        };
+        if self.measured.len() != others().count()
+            || !self.measured.keys().zip(others()).all(is_same)
+        {
+            let mut known = std::mem::take(&mut self.measured);
+            let keep = |(node, _): (&ChitchatId, _)| {
+                (node.clone(), known.remove(node).unwrap_or_default())
+            };
+            self.measured = others().map(keep).collect();
+        }
+        for (measured, (_, state)) in self.measured.values_mut().zip(others()) {
             // The version changes with every change of a state. A state that
             // was reset has a lower one.
-            if measured.is_none_or(|measured| measured.version != version) {
+            if measured.version != state.max_version() {
                 let values = state.key_values_including_deleted();
                 let sizes = values.map(|(key, value)| value_bytes(key, &value.value));
-                let bytes = sizes.sum();
-                self.measured
-                    .insert(node.clone(), MeasuredState { version, bytes });
+                measured.bytes = sizes.sum();
+                measured.version = state.max_version();
             }
         }
         self.measured.values().map(|measured| measured.bytes).sum()
@@ -99,6 +109,9 @@ impl StateBudget {
 
 /// Drops entries of unknown nodes that would make this node's own digest too long.
 fn drop_unknown_nodes(digest: &mut Vec<DigestEntry>, states: &BTreeMap<ChitchatId, NodeState>) {
+    if digest.is_empty() {
+        return;
+    }
     let mut bytes: usize = states.keys().map(DigestEntry::bytes).sum();
     digest.retain(|entry| {
         if states.contains_key(&entry.node) {

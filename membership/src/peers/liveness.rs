@@ -9,8 +9,8 @@
 //! The detector alone is enough for a node to go up. So is one message that came directly from the
 //! node, because most heartbeats arrive through others.
 //!
-//! While nodes [probe](super::prober) each other, a new link takes the place of the detector, and a
-//! node is silent only while it owes an answer.
+//! While nodes [probe](super::prober) each other, a new link brings a node up, and the prober
+//! decides when it is down. A node is then silent only while it owes an answer.
 
 use std::time::Duration;
 
@@ -72,6 +72,10 @@ impl Liveness {
             self.live = false;
         }
         self.live
+    }
+
+    pub(crate) fn call_down(&mut self) {
+        self.live = false;
     }
 
     /// Returns when the silence of the node began.

@@ -30,6 +30,8 @@ pub(crate) struct Peer {
     pub(crate) liveness: Liveness,
     pub(crate) state: PeerState,
     pub(crate) has_been_live: bool,
+    /// The beginning of the silence for which it was last called down.
+    pub(crate) fell_silent: Option<Instant>,
     /// Set while it is down and [held](crate::Links).
     pub(crate) held_until: Option<Instant>,
     /// `None` until the number of buckets is known.
@@ -92,6 +94,7 @@ impl Peer {
             liveness,
             state: PeerState::Down,
             has_been_live: false,
+            fell_silent: None,
             held_until: None,
             view: None,
             names: NameTable::default(),

@@ -5,10 +5,14 @@
 //! So a lie costs a packet, and can take no node out of a view. A peer is down when it has not answered
 //! this node for `silence_min`.
 //!
+//! A node waits longer while nobody else has named the peer. The silence may then concern only its own
+//! link, for example because the thread that serves the link at one end is stalled. So a node that calls
+//! down the suspect of another *confirms* that to the reporter.
+//!
 //! A report costs the whole cluster work. So a node that is overloaded, or has had a late answer,
-//! reports only the peers that it is about to call down.
+//! reports a peer only halfway to its verdict.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidings_identity::NodeId;
@@ -19,8 +23,10 @@ use crate::wire::probe::Probe;
 /// The suspicions of one node. They name only live peers, which bounds them.
 #[derive(Debug, Default)]
 pub(crate) struct Prober {
-    /// When each peer was last named as a suspect, by this node or by another.
-    named: BTreeMap<NodeId, Instant>,
+    /// When this node last reported each suspect.
+    reported: BTreeMap<NodeId, Instant>,
+    /// When another node last named each suspect, and which node that was.
+    heard: BTreeMap<NodeId, (Instant, NodeId)>,
     /// The peers whose answers are overdue, each with the beginning of its silence.
     overdue: BTreeMap<NodeId, Instant>,
     /// Until then, this node does not report early.
@@ -41,6 +47,10 @@ pub(crate) struct Tolerance {
 pub(crate) struct Review {
     /// The peers to name to all others.
     pub(crate) suspects: Vec<NodeId>,
+    /// The peers that have been silent for too long.
+    pub(crate) down: BTreeSet<NodeId>,
+    /// The peers among them that other nodes have reported, by reporter.
+    pub(crate) confirmations: BTreeMap<NodeId, Vec<NodeId>>,
     /// The longest time that an overdue peer has taken to answer after all.
     pub(crate) lateness: Duration,
     /// When the next overdue peer will be down, unless it answers.
@@ -82,10 +92,11 @@ impl Prober {
                 self.wary_until = Some(now + WARY_FOR);
             }
         }
-        self.named.retain(|peer, _| is_live(peer));
+        self.reported.retain(|peer, _| is_live(peer));
+        self.heard.retain(|peer, _| is_live(peer));
         let is_wary = self.wary_until.is_some_and(|until| now < until);
         let report_after = match is_wary || tolerance.present > tolerance.usual {
-            true => tolerance.present,
+            true => tolerance.present / 2,
             false => tolerance.overdue(),
         };
         for (peer, &since) in unanswered {
@@ -93,32 +104,52 @@ impl Prober {
                 continue;
             }
             self.overdue.insert(peer.clone(), since);
-            let verdict = Some(since + tolerance.present).filter(|at| *at > now);
-            review.next_verdict = verdict.into_iter().chain(review.next_verdict).min();
-            let is_fresh = |named: &Instant| *named + tolerance.usual >= since;
+            let is_fresh = |at: &Instant| *at + tolerance.usual >= since;
+            let accuser = self.heard.get(peer).filter(|(at, _)| is_fresh(at));
+            let is_reported = self.reported.get(peer).is_some_and(is_fresh);
+            let silence_max = match accuser {
+                Some(_) => tolerance.present,
+                None => tolerance.present + UNCONFIRMED_SILENCES * tolerance.usual,
+            };
+            let verdict = since + silence_max;
+            if now >= verdict {
+                review.down.insert(peer.clone());
+                if let Some((_, accuser)) = accuser.filter(|_| !is_reported) {
+                    let confirmed = review.confirmations.entry(accuser.clone());
+                    confirmed.or_default().push(peer.clone());
+                }
+            } else {
+                review.next_verdict = review.next_verdict.into_iter().chain([verdict]).min();
+            }
+            let is_known = is_reported || accuser.is_some();
             let has_room = review.suspects.len() < Probe::SUSPECTS_MAX;
-            if now >= since + report_after
-                && has_room
-                && !self.named.get(peer).is_some_and(is_fresh)
-            {
-                self.named.insert(peer.clone(), now);
+            if now >= since + report_after && has_room && !is_known {
+                self.reported.insert(peer.clone(), now);
                 review.suspects.push(peer.clone());
             }
         }
         review
     }
 
-    /// Takes in that another node suspects this live peer. Returns whether to probe it.
-    pub(crate) fn hear_of(&mut self, suspect: &NodeId, tolerance: Tolerance, now: Instant) -> bool {
-        let is_fresh = |named: &Instant| now < *named + tolerance.overdue();
-        let is_news = !self.named.get(suspect).is_some_and(is_fresh);
+    /// Takes in that the node `by` suspects this live peer. Returns whether to probe it.
+    pub(crate) fn hear_of(
+        &mut self,
+        suspect: &NodeId,
+        by: &NodeId,
+        tolerance: Tolerance,
+        now: Instant,
+    ) -> bool {
+        let is_fresh = |(at, _): &(Instant, NodeId)| now < *at + tolerance.overdue();
+        let is_news = !self.heard.get(suspect).is_some_and(is_fresh);
         if is_news {
-            self.named.insert(suspect.clone(), now);
+            self.heard.insert(suspect.clone(), (now, by.clone()));
         }
         is_news
     }
 }
 
+/// How many times the usual silence a node waits in addition while nobody shares its suspicion.
+const UNCONFIRMED_SILENCES: u32 = 2;
 /// How long a node that has had a late answer does not report early.
 const WARY_FOR: Duration = Duration::from_secs(30);
 
@@ -131,8 +162,17 @@ mod tests {
         present: Duration::from_secs(1),
     };
 
+    const OVERLOADED: Tolerance = Tolerance {
+        present: Duration::from_secs(3),
+        ..HEALTHY
+    };
+
     fn peer() -> NodeId {
         NodeId::parse("n1").unwrap()
+    }
+
+    fn accuser() -> NodeId {
+        NodeId::parse("n2").unwrap()
     }
 
     /// Lets the peer be silent from `since` on. Returns after how many tenths of a second it is reported.
@@ -157,20 +197,44 @@ mod tests {
     #[test]
     fn suspect_of_another_node_is_probed_once_and_not_reported_again() {
         let (mut prober, now) = (Prober::default(), Instant::now());
-        assert!(prober.hear_of(&peer(), HEALTHY, now));
-        assert!(!prober.hear_of(&peer(), HEALTHY, now));
+        assert!(prober.hear_of(&peer(), &accuser(), HEALTHY, now));
+        assert!(!prober.hear_of(&peer(), &accuser(), HEALTHY, now));
         assert!(reports(&mut prober, now, 10, HEALTHY).is_empty());
     }
 
+    /// Lets the peer be silent, and lets the accuser name it after so many tenths of a second. Returns
+    /// after how many tenths the peer is down, and who gets a confirmation.
+    fn verdict(named: Option<u64>) -> (u64, Vec<NodeId>) {
+        let (mut prober, since) = (Prober::default(), Instant::now());
+        let unanswered = BTreeMap::from([(peer(), since)]);
+        let found = (0..100).find_map(|tenth| {
+            let now = since + Duration::from_millis(100 * tenth);
+            if named == Some(tenth) {
+                prober.hear_of(&peer(), &accuser(), HEALTHY, now);
+            }
+            let review = prober.review(&unanswered, |_| true, HEALTHY, now);
+            let told = review.confirmations.into_keys().collect();
+            review.down.contains(&peer()).then_some((tenth, told))
+        });
+        found.unwrap()
+    }
+
     #[test]
-    fn overloaded_node_reports_only_its_verdict() {
-        let tolerance = Tolerance {
-            present: Duration::from_secs(3),
-            ..HEALTHY
-        };
+    fn peer_that_only_this_node_suspects_gets_more_time() {
+        assert_eq!(verdict(None), (30, Vec::new()));
+        assert_eq!(verdict(Some(15)), (15, Vec::new()));
+    }
+
+    #[test]
+    fn suspect_of_another_node_is_confirmed_after_the_usual_silence() {
+        assert_eq!(verdict(Some(0)), (10, vec![accuser()]));
+    }
+
+    #[test]
+    fn overloaded_node_reports_halfway_to_its_verdict() {
         assert_eq!(
-            reports(&mut Prober::default(), Instant::now(), 30, tolerance),
-            [30]
+            reports(&mut Prober::default(), Instant::now(), 30, OVERLOADED),
+            [15]
         );
     }
 
@@ -181,10 +245,7 @@ mod tests {
         let late = Duration::from_millis(600);
         let review = prober.review(&BTreeMap::new(), |_| true, HEALTHY, start + late);
         assert_eq!(review.lateness, late);
-        assert_eq!(
-            reports(&mut prober, start + WARY_FOR / 2, 10, HEALTHY),
-            [10]
-        );
+        assert_eq!(reports(&mut prober, start + WARY_FOR / 2, 10, HEALTHY), [5]);
         prober.review(&BTreeMap::new(), |_| false, HEALTHY, start + WARY_FOR);
         assert_eq!(reports(&mut prober, start + 2 * WARY_FOR, 10, HEALTHY), [4]);
     }

@@ -10,7 +10,6 @@ use tracing::debug;
 use crate::CloseCode;
 use crate::handshake::Handshake;
 use crate::handshake::admission::{Admission, HandshakeSlot, HandshakeSlots};
-use crate::quic;
 
 /// A taken slot. Dropping it gives the slot back, even if the handshake panics or is cancelled.
 struct SlotGuard {
@@ -65,9 +64,7 @@ async fn accept(handshake: Arc<Handshake>, incoming: Incoming, _slot: SlotGuard)
     let deadline = Instant::now() + step_max;
     let remote = incoming.remote_address();
     let mut server = handshake.links.credentials.server();
-    if let Some(limits) = quic::limits_for(&handshake.links.config, remote) {
-        server.transport_config(limits);
-    }
+    server.transport_config(handshake.limits_for(remote));
     let connecting = async { incoming.accept_with(Arc::new(server))?.await };
     let connection = match timeout_at(deadline, connecting).await {
         Ok(Ok(connection)) => connection,

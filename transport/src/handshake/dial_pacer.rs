@@ -35,6 +35,11 @@ pub(crate) struct Turn<'a> {
 }
 
 impl DialPacer {
+    /// Returns the duration of the slowest recent handshake.
+    pub(crate) fn slowest(&self) -> Duration {
+        *self.slowest.lock()
+    }
+
     /// Waits for a turn. An attempt `is_doubtful` if the last one failed, or the peer is down.
     pub(crate) async fn turn(&self, is_doubtful: bool) -> Turn<'_> {
         // The semaphores are never closed.
@@ -43,7 +48,7 @@ impl DialPacer {
             false => None,
         };
         let _next = self.next.acquire().await;
-        let slowness = self.slowest.lock().div_duration_f64(BRISK_MAX).ceil() as u32;
+        let slowness = self.slowest().div_duration_f64(BRISK_MAX).ceil() as u32;
         let starting = self.starting.acquire_many(slowness.clamp(1, STARTING_MAX));
         Turn {
             pacer: self,
@@ -56,7 +61,7 @@ impl DialPacer {
 impl Turn<'_> {
     pub(crate) async fn run(mut self, attempt: impl Future<Output = DialOutcome>) -> DialOutcome {
         let (began, mut attempt) = (Instant::now(), pin!(attempt));
-        let plausible = *self.pacer.slowest.lock() * 2;
+        let plausible = self.pacer.slowest() * 2;
         let outcome = match timeout(plausible.max(TURN_MIN), &mut attempt).await {
             Ok(outcome) => outcome,
             Err(_) => {

@@ -140,9 +140,7 @@ async fn attempt(
         Err(error) => return failed(&error),
     };
     let mut client = links.credentials.client();
-    if let Some(limits) = quic::limits_for(&links.config, addr) {
-        client.transport_config(limits);
-    }
+    client.transport_config(handshake.limits_for(addr));
     let connecting = match endpoint.connect_with(client, addr, &server_name) {
         Ok(connecting) => connecting,
         Err(error) => return failed(&error),

@@ -177,7 +177,8 @@ impl Links {
         let state = self.state.lock();
         let with_link = |peer: Arc<Peer>| {
             if !state.mesh.has(peer.name()) {
-                self.busy.remove(&peer);
+                self.busy.begin_inspection(&peer);
+                self.busy.remove_unless_added(&peer);
                 return None;
             }
             let connection = state.mesh.link(peer.name());
@@ -187,6 +188,11 @@ impl Links {
             ))
         };
         self.busy.list().into_iter().filter_map(with_link).collect()
+    }
+
+    /// Returns the number of links that are up.
+    pub(crate) fn count(&self) -> usize {
+        self.state.lock().links.len()
     }
 
     /// Returns the links that are up, including those that are just ending.

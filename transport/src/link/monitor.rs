@@ -37,12 +37,12 @@ pub(crate) async fn monitor_paths(links: Arc<Links>) {
             all
         };
         for (peer, link) in peers {
-            // Removed first, so that traffic during the inspection makes the peer busy again.
-            links.busy.remove(&peer);
+            links.busy.begin_inspection(&peer);
             let counts = link.as_deref().map(Link::measure);
             let findings = peer.path().inspect(counts, inspection, Instant::now());
-            if !findings.is_idle {
-                links.busy.add(&peer);
+            match findings.is_idle {
+                true => links.busy.remove_unless_added(&peer),
+                false => links.busy.add(&peer),
             }
             match link {
                 Some(link) => tend_link(&links, &link, findings, keep_alive),

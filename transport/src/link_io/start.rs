@@ -5,10 +5,10 @@ use tracing::info;
 
 use crate::CloseCode;
 use crate::link::Link;
-use crate::link::links::ConnectionGuard;
+use crate::link::links::{ConnectionGuard, Links};
 use crate::link::tasks::Tasks;
 use crate::link_io::LinkReader;
-use crate::link_io::writer::{write_control, write_lane};
+use crate::link_io::writer::{open_lane, write_control};
 
 /// Starts the tasks of a link that is up. There are two for the control stream, one for each lane
 /// and direction, one that accepts lanes, and one that waits for the end of the link.
@@ -21,9 +21,7 @@ pub(crate) fn start_link_tasks(
     let tasks = &links.tasks;
     let control_writer = write_control(link.clone(), links.clone(), send);
     spawn_writer(tasks, &link, control_writer);
-    for lane in 0..links.config.lane_count() {
-        spawn_writer(tasks, &link, write_lane(link.clone(), links.clone(), lane));
-    }
+    spawn_writer(tasks, &link, open_lanes(link.clone(), links.clone()));
     tasks.spawn(reader.clone().read_control(receive));
     tasks.spawn(accept_lanes(reader));
     tasks.spawn(supervise(link, guard));
@@ -38,6 +36,15 @@ fn spawn_writer(tasks: &Tasks, link: &Arc<Link>, task: impl Future<Output = ()> 
             _ = connection.closed() => {}
         }
     });
+}
+
+/// Opens all lanes in one task, so that their headers share a packet.
+async fn open_lanes(link: Arc<Link>, links: Arc<Links>) {
+    for lane in 0..links.config.lane_count() {
+        if let Some(writer) = open_lane(link.clone(), links.clone(), lane).await {
+            spawn_writer(&links.tasks, &link, writer);
+        }
+    }
 }
 
 async fn accept_lanes(reader: LinkReader) {

@@ -73,20 +73,30 @@ async fn send_control(
     }
 }
 
-/// Sends the frames of one lane over one link.
+/// Opens one lane on a link. Returns the task that sends its frames, unless the link has ended.
 ///
 /// A writer hands QUIC no more than the window of its lane, and all writers of a link together
 /// about `send_window_bytes`. So the control stream always finds room in QUIC's own windows, and
 /// waiting frames stay in the lane, where publishers take turns.
-pub(crate) async fn write_lane(link: Arc<Link>, links: Arc<Links>, lane: u8) {
-    if let Err(error) = send_lane(&link, &links, lane).await {
+pub(crate) async fn open_lane(
+    link: Arc<Link>,
+    links: Arc<Links>,
+    lane: u8,
+) -> Option<impl Future<Output = ()>> {
+    let end = move |link: &Link, error: &WriteError| {
         debug!(peer = %link.run.node, lane, %error, "lane ended");
-        abandon(&link, &error);
-    }
+        abandon(link, error);
+    };
+    let stream = begin_lane(&link, &links, lane).await;
+    let stream = stream.inspect_err(|error| end(&link, error)).ok()?;
+    Some(async move {
+        if let Err(error) = send_lane(&link, &links, lane, stream).await {
+            end(&link, &error);
+        }
+    })
 }
 
-async fn send_lane(link: &Link, links: &Links, number: u8) -> Result<(), WriteError> {
-    let (counters, draining) = (&links.counters, links.tasks.draining());
+async fn begin_lane(link: &Link, links: &Links, number: u8) -> Result<Unfinished, WriteError> {
     let lane = &link.peer.send_lanes[usize::from(number)];
     let mut stream = Unfinished(link.connection.open_uni().await?);
     let bytes_max = links.config.unconfirmed_bytes_max();
@@ -96,9 +106,20 @@ async fn send_lane(link: &Link, links: &Links, number: u8) -> Result<(), WriteEr
         let header = queue.attach(link.number, number, window);
         (header, queue.taken - header.first)
     };
-    counters.frames_resent.fetch_add(repeated, Relaxed);
+    links.counters.frames_resent.fetch_add(repeated, Relaxed);
     stream.0.write_chunk(header.encode()).await?;
+    Ok(stream)
+}
 
+async fn send_lane(
+    link: &Link,
+    links: &Links,
+    number: u8,
+    mut stream: Unfinished,
+) -> Result<(), WriteError> {
+    let (counters, draining) = (&links.counters, links.tasks.draining());
+    let lane = &link.peer.send_lanes[usize::from(number)];
+    let bytes_max = links.config.unconfirmed_bytes_max();
     let mut batch: Vec<Bytes> = Vec::new();
     loop {
         // If the peer is leaving too, it may have ended its control stream.

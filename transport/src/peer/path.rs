@@ -82,7 +82,7 @@ pub(crate) struct Findings {
     pub(crate) silent: Duration,
     /// For how long a sign of life has been awaited, if one is.
     pub(crate) awaited: Option<Duration>,
-    /// Whether no counter has changed since the last inspection, and nothing is owed.
+    /// Whether no counter has changed since the last inspection, and no answer is expected.
     pub(crate) is_idle: bool,
 }
 
@@ -163,10 +163,11 @@ impl Path {
             PathState::Moving
         };
         self.state.store(state as u8, Relaxed);
+        let owes_nothing = history.unanswered.is_zero() && history.awaited.is_none();
         Findings {
             silent: history.silent,
             awaited: history.awaited.map(|awaited| awaited.waited),
-            is_idle: is_unchanged && history.unanswered.is_zero() && history.awaited.is_none(),
+            is_idle: is_unchanged && (owes_nothing || counts.is_none() && self.is_down()),
         }
     }
 
