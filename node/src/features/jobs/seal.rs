@@ -109,11 +109,17 @@ fn statement(root: &Hash) -> Vec<u8> {
 
 /// Returns the root of a tree with at least one leaf, and the path from each leaf to the root.
 fn tree(mut level: Vec<Hash>) -> (Hash, Vec<Vec<u8>>) {
-    let mut paths = vec![Vec::new(); level.len()];
+    let path_bytes = level.len().next_power_of_two().ilog2() as usize * size_of::<Hash>();
+    let mut paths: Vec<_> = level
+        .iter()
+        .map(|_| Vec::with_capacity(path_bytes))
+        .collect();
     let mut height = 0;
     while level.len() > 1 {
         for (leaf, path) in paths.iter_mut().enumerate() {
-            path.extend(level.get((leaf >> height) ^ 1).into_iter().flatten());
+            if let Some(sibling) = level.get((leaf >> height) ^ 1) {
+                path.extend_from_slice(sibling);
+            }
         }
         let parents = level.chunks(2).map(|pair| match pair {
             [left, right] => parent(left, right),

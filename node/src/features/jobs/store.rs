@@ -107,4 +107,4 @@ pub(super) const FILE: &str = "jobs.redb";
 /// One row: the format, followed by the [`Summary`].
 const SUMMARY: TableDefinition<'_, (), &[u8]> = TableDefinition::new("summary");
 const FORMAT: u8 = 1;
-const CACHE_BYTES: usize = 32 << 20;
+const CACHE_BYTES: usize = 16 << 20;

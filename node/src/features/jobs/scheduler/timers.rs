@@ -11,7 +11,13 @@ use crate::features::jobs::store::tables::Timer;
 
 impl Step<'_> {
     pub(super) fn fire_timers(&mut self) -> Result<()> {
-        if self.scheduler.settle_at <= self.now {
+        // If possible, jobs settle in a step whose commit nobody is waiting for.
+        let patience = if self.must_commit {
+            QUIET
+        } else {
+            Duration::ZERO
+        };
+        if self.scheduler.settle_at + patience <= self.now {
             self.scheduler.settle_at = self.now + QUIET;
             // Committing now keeps these pages out of the next job's sync.
             self.must_commit |= self.tables.settle_quiet()?;

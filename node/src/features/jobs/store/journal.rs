@@ -18,7 +18,7 @@ impl Tables<'_> {
     /// Appends the changes since the last call.
     pub(super) fn write_journal(&mut self) -> Result<()> {
         let recent = &mut *self.recent;
-        let mut entries = Vec::new();
+        let mut entries = Vec::with_capacity(2 * ROW_BYTES);
         for id in std::mem::take(&mut recent.changed) {
             let before = entries.len();
             let mut job = recent.jobs.get_mut(&id);
@@ -118,11 +118,11 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(24))]
+        #![proptest_config(ProptestConfig::with_cases(12))]
 
         #[test]
         fn a_store_that_loads_its_journal_has_the_last_form_of_every_job(
-            steps in prop::collection::vec(prop::collection::vec((0..120_u128, 0..8_u8), 0..90), 1..8),
+            steps in prop::collection::vec(prop::collection::vec((0..500_u128, 0..8_u8), 0..450), 1..8),
         ) {
             let (mut store, mut expected) = (Store::open(None, &node()).unwrap(), BTreeMap::new());
             for (changes, version) in steps.into_iter().zip(0..) {

@@ -79,7 +79,13 @@ pub(super) fn timer(row: &Row) -> (u8, u64, u128) {
 /// The beginning of all keys of a topic.
 pub(super) fn topic(scope: &Scope, topic: &Topic) -> Vec<u8> {
     let (scope, topic) = (scope.as_str().as_bytes(), topic.as_str().as_bytes());
-    [scope, &[0], topic, &[0]].concat()
+    // Most keys go on with a place.
+    let mut key = Vec::with_capacity(scope.len() + topic.len() + 2 + size_of::<Place>());
+    for name in [scope, topic] {
+        key.extend_from_slice(name);
+        key.push(0);
+    }
+    key
 }
 
 /// The first key after all keys of a topic.

@@ -22,6 +22,7 @@ impl Tables<'_> {
         let quiet: Vec<_> = quiet.collect();
         let has_settled = !quiet.is_empty();
         self.settle_all(quiet)?;
+        self.recent.finished.clear();
         self.trim_journal()?;
         Ok(has_settled)
     }
@@ -150,5 +151,5 @@ where
 }
 
 const USUAL_ROW_BYTES: usize = 192;
-/// Finished jobs settle in groups of this size, while they are still in the processor's cache.
-const FINISHED_MAX: usize = 64;
+/// In a flood, finished jobs settle in groups of this size, while they are still in the processor's cache.
+const FINISHED_MAX: usize = 256;
