@@ -76,7 +76,7 @@ impl Pace {
 }
 
 /// How long the thread polls after a message.
-const WINDOW: Duration = Duration::from_micros(150);
+const WINDOW: Duration = Duration::from_micros(200);
 /// Polling begins after this many quick messages. So at most one in this many causes polling in vain.
 const STREAK: u32 = 32;
 
@@ -100,8 +100,8 @@ mod tests {
     #[test]
     fn only_a_rapid_exchange_of_single_messages_keeps_a_thread_polling() {
         assert!(polling_percent(1, 100) > 95);
-        assert!(polling_percent(1, 200) < 3, "each poll is in vain");
-        assert_eq!(polling_percent(1, 400), 0);
+        assert!(polling_percent(1, 300) < 3, "each poll is in vain");
+        assert_eq!(polling_percent(1, 500), 0);
         assert_eq!(polling_percent(100, 100), 0, "a flood needs the processor");
     }
 }
