@@ -286,7 +286,8 @@ impl Peers {
             }
         };
         let was_unknown = peer.version == 0;
-        if peer.version != seen.version {
+        let has_changed = peer.version != seen.version;
+        if has_changed {
             peer.version = seen.version;
             observed.changed = true;
             observed.malformed += peer.apply(&seen.changes);
@@ -311,6 +312,8 @@ impl Peers {
         self.book.record(&peer.run, peer.state);
         if has_come_up && self.slowness() > 1 {
             self.health.record_arrival();
+        } else if has_changed && self.slowness() > 1 {
+            self.health.record_change();
         }
         true
     }

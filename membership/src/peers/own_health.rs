@@ -50,6 +50,13 @@ impl OwnHealth {
         self.patience = (self.patience + PATIENCE_PER_ARRIVAL).min(PATIENCE_MAX);
     }
 
+    /// Records that a peer in a large cluster has changed its state. Each change makes work for all
+    /// nodes, so after many in a row some answer late, even if this node is still punctual.
+    pub(super) fn record_change(&mut self) {
+        let raised = (self.patience + PATIENCE_PER_CHANGE).min(PATIENCE_FOR_CHANGES_MAX);
+        self.patience = self.patience.max(raised);
+    }
+
     /// Returns how much longer than usual a peer must be silent before it can count as down.
     pub(super) fn patience(&self) -> Duration {
         self.patience
@@ -59,6 +66,8 @@ impl OwnHealth {
 /// Timers of a healthy node on a busy machine are less late than this.
 const LATENESS_MIN: Duration = Duration::from_millis(200);
 const PATIENCE_PER_ARRIVAL: Duration = Duration::from_secs(1);
+const PATIENCE_PER_CHANGE: Duration = Duration::from_millis(300);
+const PATIENCE_FOR_CHANGES_MAX: Duration = Duration::from_secs(4);
 /// A node that stays starved must still notice that a peer has died.
 const PATIENCE_MAX: Duration = Duration::from_secs(8);
 
@@ -83,5 +92,19 @@ mod tests {
         assert_eq!(run(2, 3 * INTERVAL), 8 * INTERVAL);
         assert_eq!(run(100, 3 * INTERVAL), PATIENCE_MAX);
         assert_eq!(run(32, INTERVAL), Duration::ZERO);
+    }
+
+    #[test]
+    fn only_frequent_changes_make_a_node_patient() {
+        let patience_after = |changes_a_second| {
+            let (mut health, start) = (OwnHealth::new(Duration::from_secs(1)), Instant::now());
+            for second in 0..20 {
+                health.observe(start + Duration::from_secs(second));
+                (0..changes_a_second).for_each(|_| health.record_change());
+            }
+            health.patience()
+        };
+        assert!(patience_after(3) < Duration::from_secs(1));
+        assert_eq!(patience_after(10), PATIENCE_FOR_CHANGES_MAX);
     }
 }
