@@ -124,9 +124,11 @@ impl Program {
     /// Starts the command, with its standard output and error in one file.
     pub fn start(mut command: Command) -> Result<Self> {
         let output = tempfile::NamedTempFile::new()?;
+        // Both streams share one position in the file. Otherwise they overwrite each other.
+        let file = output.reopen()?;
         let child = command
-            .stdout(output.reopen()?)
-            .stderr(output.reopen()?)
+            .stdout(file.try_clone()?)
+            .stderr(file)
             .spawn()
             .with_context(|| format!("start {:?}", command.get_program()))?;
         Ok(Self { child, output })
