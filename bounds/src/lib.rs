@@ -1,4 +1,4 @@
-//! Numbers and durations whose bounds are part of their type.
+//! Values of settings: numbers and durations whose bounds are part of their type, and [addresses](address).
 //!
 //! Building a value, in code or from a file, fails if it is out of bounds. Code that receives a
 //! value does not have to check it again.
@@ -24,6 +24,7 @@
 //! # Ok::<(), tidings_bounds::CountError>(())
 //! ```
 
+pub mod address;
 mod count;
 mod time;
 

@@ -6,6 +6,7 @@
 //! released the lock of the gossip state. It never opens a socket: messages go through a
 //! [`Pipe`](crate::Pipe).
 
+mod aliases;
 pub(crate) mod chitchat_starter;
 #[cfg(test)]
 mod guard_tests;
@@ -33,13 +34,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chitchat::{Chitchat, ChitchatHandle};
-use tidings_identity::{Revocations, SignError};
+use tidings_identity::{NodeRun, Revocations, SignError};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::error;
 
 use crate::bucket::packed::bucket_text_bytes;
 use crate::config::Config;
+use crate::contact::Contact;
 use crate::gossip::chitchat_starter::ChitchatStarter;
 use crate::gossip::publish_schedule::PublishSchedule;
 use crate::gossip::record_signer::RecordSigner;
@@ -296,14 +298,14 @@ impl Gossip {
     /// Sends an update to these peers. A peer that has all earlier versions is then up to date; any
     /// other asks for the rest. A long update goes through a normal gossip round instead, in which
     /// each peer first says what it has.
-    fn send_update(&self, deltas: Vec<NodeDelta>, peers: Vec<SocketAddr>) {
+    fn send_update(&self, deltas: Vec<NodeDelta>, peers: Vec<impl Into<Contact>>) {
         let message = Bytes::from(GossipMessage::ack(deltas).write());
         if message.len() > UPDATE_BYTES_MAX {
             return self.gossip_with(peers);
         }
         for peer in peers {
-            let handover = (self.outbound)(peer, message.clone());
-            self.shared.count(message.len(), handover);
+            self.shared
+                .send(&*self.outbound, &peer.into(), message.clone());
         }
     }
 
@@ -385,7 +387,7 @@ impl Gossip {
     }
 
     /// Sends an empty update, so that each of these peers is dialled, and hears from this node.
-    fn knock(&self, peers: Vec<SocketAddr>) {
+    fn knock(&self, peers: Vec<NodeRun>) {
         if !peers.is_empty() {
             self.send_update(Vec::new(), peers);
         }
@@ -393,7 +395,7 @@ impl Gossip {
 
     /// Sends the whole state of this node to peers that it has just met, because they may not know
     /// it yet. The view shows them by now, so a peer that gets the greeting can rely on that.
-    async fn greet(&mut self, peers: Vec<SocketAddr>) {
+    async fn greet(&mut self, peers: Vec<impl Into<Contact>>) {
         if peers.is_empty() {
             return;
         }
@@ -430,9 +432,9 @@ impl Gossip {
 
     /// Starts a gossip round with each of these peers. Ignores errors:
     /// `run` notices when gossip ends.
-    fn gossip_with(&self, peers: impl IntoIterator<Item = SocketAddr>) {
+    fn gossip_with(&self, peers: impl IntoIterator<Item: Into<Contact>>) {
         for peer in peers {
-            let _ = self.handle.gossip(peer);
+            let _ = self.handle.gossip(self.shared.address(peer.into()));
         }
     }
 }

@@ -18,10 +18,9 @@ mod partial_states;
 mod state_budget;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 
 use chitchat::{ChitchatId, NodeState};
-use tidings_identity::{ClusterName, NodeRun};
+use tidings_identity::{ClusterName, NodeId, NodeRun};
 use tokio::time::Instant;
 
 use crate::credentials::Keyring;
@@ -113,7 +112,10 @@ impl Guard {
 
     /// Prepares a message of this node's own chitchat for a peer. It truncates the message, adds
     /// the newest heartbeat of each incarnation, and requests from this peer only what it may send.
-    pub(crate) fn send(&mut self, to: SocketAddr, bytes: &mut Vec<u8>) {
+    /// `to` is `None` if the name of the peer is unknown.
+    pub(crate) fn send(&mut self, to: Option<&NodeId>, bytes: &mut Vec<u8>) {
+        // No node has an empty name.
+        let to = to.map_or("", NodeId::as_str);
         let prepared = outgoing::prepare(bytes, |entry| match &mut self.heartbeat {
             Some(source) if entry.node == self.local_id => {
                 entry.heartbeat = source.next(Instant::now());

@@ -6,6 +6,7 @@
 
 mod bucket;
 mod config;
+mod contact;
 mod credentials;
 mod error;
 mod event;

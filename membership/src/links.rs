@@ -5,6 +5,8 @@ use bytes::Bytes;
 use tidings_identity::{NodeId, NodeRun};
 use tokio::time::Instant;
 
+use crate::pipe::Handover;
+
 /// The links that carry a node's messages, as far as membership has to do with them.
 ///
 /// The view drops a peer as soon as it is down. Delivery may wait longer: for the
@@ -20,6 +22,12 @@ pub trait Links: Debug + Send + Sync {
     /// Returns when each linked peer last sent a packet of any kind, or a later time if its round
     /// trip explains a pause. A peer whose packets arrive is not down, even if its heartbeats are late.
     fn heard(&self) -> Vec<(NodeRun, Instant)>;
+
+    /// Sends gossip to a peer by its name, whichever other nodes advertise the same address. Returns
+    /// `None` if the links cannot do that, as by default. The message then goes to the peer's address.
+    fn gossip(&self, _to: &NodeRun, _message: &Bytes) -> Option<Handover> {
+        None
+    }
 
     /// Returns whether all linked peers understand probes. Otherwise the node gossips heartbeats,
     /// however large its cluster is, and the next three methods may do nothing.

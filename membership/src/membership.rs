@@ -457,7 +457,7 @@ impl Membership {
                 let error: &dyn std::error::Error = &error;
                 warn!(error, "cannot tell peers that this node is leaving");
             }
-            let peers = view.remote.values().map(|peer| peer.run.addr);
+            let peers = view.remote.values().map(|peer| peer.run.clone());
             shared.gossip.track_leave(LeaveTracker::new(peers));
         });
         mark.await;
@@ -468,7 +468,7 @@ impl Membership {
             }
             for peer in pending {
                 // If gossip has ended, the deadline ends this loop.
-                let _ = self.handle().gossip(peer);
+                let _ = self.handle().gossip(shared.gossip.address(peer.into()));
             }
             // Repeat it, because a message may get lost.
             let complete = shared.gossip.leave_complete.notified();

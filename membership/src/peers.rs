@@ -13,7 +13,6 @@ pub(crate) mod peer;
 pub(crate) mod prober;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +58,7 @@ pub(crate) struct Observed {
     pub(crate) outdated_by: Option<Incarnation>,
     /// The peers that this node has just learnt of, and those that have come up. A peer that has
     /// returned comes with the time at which it fell silent.
-    pub(crate) met: Vec<(SocketAddr, Option<Instant>)>,
+    pub(crate) met: Vec<(NodeRun, Option<Instant>)>,
     /// Whether a peer that was live before has come up again.
     pub(crate) has_returned: bool,
 }
@@ -307,7 +306,7 @@ impl Peers {
         peer.has_been_live |= has_come_up;
         let is_met = peer.version > 0 && (was_unknown || has_come_up);
         if is_met && peer.state != PeerState::Left {
-            observed.met.push((peer.run.addr, peer.fell_silent));
+            observed.met.push((peer.run.clone(), peer.fell_silent));
         }
         self.book.record(&peer.run, peer.state);
         if has_come_up && self.slowness() > 1 {

@@ -9,7 +9,8 @@ use tokio::sync::mpsc;
 /// The longest gossip message, in bytes.
 pub const GOSSIP_BYTES_MAX: usize = 65_507;
 
-/// Carries gossip messages to and from peers. Advertised addresses identify peers.
+/// Carries gossip messages to and from peers. Advertised addresses identify peers, unless the node's
+/// [`Links`](crate::Links::gossip) address them by name.
 ///
 /// Messages may be lost, repeated, reordered or corrupt. Gossip accepts
 /// only signed records of each node.

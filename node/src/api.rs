@@ -50,7 +50,9 @@ pub mod changes {
 pub mod config {
     pub use tidings_bounds::{Count, CountError, Time, TimeError};
     pub use tidings_membership::Config as GossipConfig;
-    pub use tidings_transport::{Config as LinksConfig, CongestionControl, Net, SystemNet};
+    pub use tidings_transport::{
+        Config as LinksConfig, CongestionControl, Connecting, Net, Proxy, SystemNet,
+    };
 
     pub use crate::core::limits::Limits;
     pub use crate::core::mailbox::{MailboxConfig, Overflow};
@@ -93,12 +95,13 @@ pub mod errors {
 /// | let a client read again what its connection has lost | [`ResumableInbox`](crate::gateway::ResumableInbox) |
 /// | tell clients where the other nodes listen | [`Node::announce_listeners`], [`watch_listeners`](Node::watch_listeners) |
 /// | call the same gateway on another node | [`Node::call`], [`calls`](Node::calls) |
+/// | serve TLS on the port for peers | [`Node::guests`] |
 /// | run tasks that end with the node | [`Node::spawn`], [`spawn_draining`](Node::spawn_draining) |
 pub mod gateway {
     pub use tidings_membership::{
         CLIENT_ADDRS_MAX, ClientAddr, ClientListeners, ClientListenersError, ListenerWatch,
     };
-    pub use tidings_transport::BudgetShare;
+    pub use tidings_transport::{BudgetShare, Guest};
 
     pub use crate::core::atomic_file::replace_file;
     pub use crate::core::broker::parcels::Burst;
@@ -150,7 +153,10 @@ pub mod kept {
 /// Start at [`Node::stats`], [`Node::links`] and [`Node::trace`].
 pub mod monitoring {
     pub use tidings_membership::Fault as GossipFault;
-    pub use tidings_transport::{Carried, LinkInfo, LinkNumber, LinkUp, MissingLink};
+    pub use tidings_transport::{
+        Carried, Checkup, LinkInfo, LinkNumber, LinkPath, LinkUp, MissingLink, OpenPorts,
+        PeerCheckup, SOCKET_BUFFER_BYTES,
+    };
 
     pub use crate::core::stats::Stats;
     pub use crate::core::stats::histogram::Distribution;

@@ -34,7 +34,7 @@ use tidings_membership::{
     DescribeError, GossipError, Member, NodeSummary, Pattern, Scope, Topic, TopicInfo, TopicRecord,
     TopicSummary, View, Watch, WatchFilter,
 };
-use tidings_transport::{LinkInfo, Net, Transport};
+use tidings_transport::{Checkup, LinkInfo, Net, Transport};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -327,6 +327,12 @@ impl Node {
     pub fn links(&self) -> Vec<LinkInfo> {
         let links = self.transport().map(Transport::links);
         links.unwrap_or_default()
+    }
+
+    /// Tests the node's ports, paths and clock against its peers, which takes a few seconds at most.
+    /// Returns `None` for a node on its own.
+    pub async fn check_up(&self) -> Option<Checkup> {
+        Some(self.transport()?.check_up().await)
     }
 
     /// Returns what the node has done since it started.

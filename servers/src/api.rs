@@ -3,6 +3,7 @@
 //! They only convert the library's types. They decide nothing, and no permission is checked here.
 
 mod agents;
+mod checkup;
 mod explain;
 mod jobs;
 mod mcp_agent;
@@ -15,6 +16,7 @@ mod watch;
 use serde::{Deserialize, Serialize};
 
 pub use agents::{AgentAnswer, AgentPageAnswer};
+pub use checkup::{CertificateAnswer, CheckupAnswer, PeerCheckupAnswer};
 pub use explain::{
     DifferenceAnswer, ExplainAnswer, NodeExplanation, ObservedMembers, PeerView, ViewComparison,
 };

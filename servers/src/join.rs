@@ -20,9 +20,10 @@ mod token;
 use std::path::Path;
 
 use tidings::Node;
-use tokio::net::TcpListener;
+use tidings::gateway::Guest;
+use tokio::sync::mpsc;
 
-pub use client::{RequestError, request};
+pub use client::{RequestError, answers_over_udp, request, request_through};
 pub use issuer::{Issuer, IssuerError};
 pub use ledger::Offer;
 pub use messages::{Refusal, Request, Welcome};
@@ -30,10 +31,10 @@ pub use node_key::{NodeKey, NodeKeyError};
 pub use renewal::enable_renewal;
 pub use token::{Token, TokenError};
 
-/// Starts the tasks of a node with this TLS directory. Only an issuer has a listener.
-pub(crate) fn start(node: &Node, tls_dir: &Path, listener: Option<TcpListener>) {
-    if let Some(listener) = listener {
-        node.spawn(server::serve(node.clone(), tls_dir.into(), listener));
+/// Starts the tasks of a node with this TLS directory. Only an issuer has guests.
+pub(crate) fn start(node: &Node, tls_dir: &Path, guests: Option<mpsc::Receiver<Guest>>) {
+    if let Some(guests) = guests {
+        node.spawn(server::serve(node.clone(), tls_dir.into(), guests));
         node.spawn(renewal::answer(node.clone(), tls_dir.into()));
         node.spawn(revocations::keep_whole(node.clone(), tls_dir.into()));
     }

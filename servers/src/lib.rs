@@ -12,7 +12,7 @@
     reason = "they panic where nothing can be written"
 )]
 
-pub mod address;
+pub use tidings_bounds::address;
 pub mod api;
 pub mod auth;
 mod common;

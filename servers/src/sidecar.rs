@@ -1,11 +1,13 @@
 use std::io;
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use tidings::config::ConfigError;
 use tidings::errors::StartError;
+use tidings::gateway::Guest;
 use tidings::{Identity, Node};
 use tokio::net::TcpListener;
+use tokio::sync::mpsc;
 
 use crate::auth::{Identities, IdentitiesError};
 use crate::gateway::{self, Clients, Gateway, GatewayConfig, TlsError, UnixSocketListener};
@@ -58,7 +60,7 @@ impl Sidecar {
         // Find a bad certificate before other nodes know of this one.
         gateway::check_tls(&config.gateway)?;
         let node = Node::start(config.node.clone(), identity).await?;
-        let joins = bind_joins(&config, &node)?;
+        let joins = joins(&config, &node)?;
         let mut sidecar = listeners.open(node, &config, identities).await?;
         if let Some(dir) = config.tls_dir.clone() {
             let node = &sidecar.node;
@@ -214,23 +216,19 @@ fn bind(key: &'static str, addr: Option<SocketAddr>) -> Result<Option<TcpListene
     bound.map_err(|source| SidecarError::Bind { key, addr, source })
 }
 
-/// Binds the TCP port with the number of the node's UDP port, if the node lets others join.
-fn bind_joins(config: &Config, node: &Node) -> Result<Option<TcpListener>, SidecarError> {
+/// Returns the connections of joining nodes, if this node lets others join.
+fn joins(config: &Config, node: &Node) -> Result<Option<mpsc::Receiver<Guest>>, SidecarError> {
     let is_issuer = config.tls_dir.as_deref().is_some_and(join::Issuer::is_in);
-    let Some(advertised) = node.addr().filter(|_| is_issuer) else {
+    if !is_issuer || node.addr().is_none() {
         return Ok(None);
-    };
-    let mut addr = config.node.listen;
-    if addr.port() == 0 {
-        addr.set_port(advertised.port());
     }
-    if addr.ip().is_unspecified() && advertised.is_ipv6() {
-        addr.set_ip(Ipv6Addr::UNSPECIFIED.into());
-    }
-    bind("listen", Some(addr)).map_err(|error| match PortTaken::is_cause_of(&error) {
-        true => PortTaken::tcp(addr).into(),
-        false => error,
-    })
+    let (key, addr) = ("listen", config.node.listen);
+    node.guests()
+        .map(Some)
+        .map_err(|source| match source.kind() {
+            io::ErrorKind::AddrInUse => PortTaken::tcp(addr).into(),
+            _ => SidecarError::Bind { key, addr, source },
+        })
 }
 
 async fn bind_unix(config: &GatewayConfig) -> Result<Option<UnixSocketListener>, SidecarError> {

@@ -28,7 +28,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tidings_servers::address::unquoted;
 use tokio::runtime::Builder;
 
-use cluster::{agents, drain, explain, members, nodes, ready, top, topics, watch};
+use cluster::{agents, doctor, drain, explain, members, nodes, ready, top, topics, watch};
 use config::ConfigCommand;
 use jobs::JobCommand;
 use logging::LoggingArgs;
@@ -74,6 +74,7 @@ pub(crate) enum Command {
     Explain(explain::ExplainArgs),
     Watch(watch::WatchArgs),
     Top(top::TopArgs),
+    Doctor(doctor::DoctorArgs),
     Ready(ready::ReadyArgs),
     Drain(drain::DrainArgs),
     /// Serve an agent in an MCP host, or act on behalf of an MCP server
@@ -177,6 +178,7 @@ impl Command {
             Self::Explain(args) => block_on(client(), explain::explain(&args)).map(done),
             Self::Watch(args) => block_on(client(), watch::watch(&args)).map(done),
             Self::Top(args) => block_on(client(), top::top(&args)),
+            Self::Doctor(args) => block_on(client(), doctor::doctor(&args)).map(done),
             Self::Ready(args) => block_on(client(), ready::ready(&args)).map(done),
             Self::Drain(args) => block_on(client(), drain::drain(&args)).map(done),
             Self::Mcp(McpCommand::Serve(args)) => {

@@ -92,7 +92,7 @@ impl Environment {
         let plan = &self.plan;
         let seeds = (0..SEEDS.min(plan.nodes)).filter(|seed| *seed != host);
         Config {
-            listen: Network::addr(host),
+            listen: self.network.local_addr(host),
             seeds: seeds.map(|seed| Network::addr(seed).into()).collect(),
             drain: Time::of_ms::<2_000>(),
             gossip: GossipConfig {
@@ -110,6 +110,7 @@ impl Environment {
                 hold: Duration::from_secs_f64(plan.hold_s)
                     .try_into()
                     .expect("plans have a hold of some seconds at most"),
+                relay_bytes_per_second_max: within(plan.relay_bytes_per_second_max),
                 ..LinksConfig::default()
             },
             limits: Limits {

@@ -1,11 +1,14 @@
-//! The simulated network between all hosts: delay, loss, bandwidth, splits and cuts.
+//! The simulated network between all hosts: delay, loss, bandwidth, NATs, splits and cuts.
 //!
-//! It carries the datagrams of the hosts, and never changes or creates one.
+//! It carries the datagrams of the hosts, and never creates one or changes its content.
 
 /// The conditions of network paths.
 pub mod conditions;
 mod handshake_observer;
+mod nat;
 mod path;
+/// NATs and missing paths.
+pub mod topology;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
@@ -20,7 +23,9 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::network::conditions::Conditions;
 use crate::network::handshake_observer::HandshakeObserver;
+use crate::network::nat::Nat;
 use crate::network::path::{PacketOutcome, Path};
+use crate::network::topology::Topology;
 
 /// The port of every host.
 const PORT: u16 = 7946;
@@ -57,6 +62,8 @@ struct State {
     /// The conditions of new paths.
     usual: Conditions,
     ports: Vec<Option<Port>>,
+    topology: Topology,
+    nats: BTreeMap<usize, Nat>,
     cuts: Cuts,
     in_flight: BinaryHeap<Reverse<Packet>>,
     sent: u64,
@@ -86,15 +93,18 @@ struct Port {
 struct Packet {
     at: Instant,
     number: u64,
-    from: usize,
+    source: SocketAddr,
     to: usize,
+    to_port: u16,
     bytes: Vec<u8>,
 }
 
 impl Network {
     /// Creates a network of this number of hosts, for the simulation with
     /// this seed. It delivers nothing unless [`drive`](Self::drive) runs.
-    pub fn new(run: u64, hosts: usize) -> Arc<Self> {
+    pub fn new(run: u64, hosts: usize, topology: &Topology) -> Arc<Self> {
+        let is_symmetric = |host| topology.behind_symmetric_nat.contains(&host);
+        let hidden = (0..hosts).filter(|host| topology.is_hidden(*host));
         let started = Instant::now();
         let state = State {
             run,
@@ -102,6 +112,10 @@ impl Network {
             paths: BTreeMap::new(),
             usual: Conditions::default(),
             ports: (0..hosts).map(|_| None).collect(),
+            topology: topology.clone(),
+            nats: hidden
+                .map(|host| (host, Nat::new(PORT, is_symmetric(host))))
+                .collect(),
             cuts: Cuts::default(),
             in_flight: BinaryHeap::new(),
             sent: 0,
@@ -114,18 +128,28 @@ impl Network {
         })
     }
 
-    /// Returns the address of a host.
+    /// Returns the public address of a host.
     pub fn addr(host: usize) -> SocketAddr {
         SocketAddr::from(([10, 0, (host >> 8) as u8, host as u8], PORT))
     }
 
-    /// Returns the number that an address stands for. There may be no such host.
+    /// Returns the address of a host's socket, which is private behind a NAT.
+    pub fn local_addr(&self, host: usize) -> SocketAddr {
+        let topology = &self.state.lock().topology;
+        match topology.is_hidden(host) {
+            false => Self::addr(host),
+            true if topology.twins => ([172, 17, 0, 2], PORT).into(),
+            true => ([192, 168, (host >> 8) as u8, host as u8], PORT).into(),
+        }
+    }
+
+    /// Returns the number that a public address stands for. There may be no such host.
     pub(crate) fn host(addr: SocketAddr) -> Option<usize> {
         let IpAddr::V4(ip) = addr.ip() else {
             return None;
         };
-        let [.., high, low] = ip.octets();
-        Some(usize::from(high) << 8 | usize::from(low))
+        let [first, _, high, low] = ip.octets();
+        (first == 10).then_some(usize::from(high) << 8 | usize::from(low))
     }
 
     /// Delivers packets when they are due. Never returns.
@@ -233,9 +257,13 @@ impl Network {
         self.state.lock().cuts.sides = sides.collect();
     }
 
-    /// Cuts a host off from all others.
+    /// Cuts a host off from all others. Its NAT forgets all flows, as if the host changed networks.
     pub fn isolate(&self, host: usize) {
-        self.state.lock().cuts.isolated.insert(host);
+        let mut state = self.state.lock();
+        state.cuts.isolated.insert(host);
+        if let Some(nat) = state.nats.get_mut(&host) {
+            nat.forget();
+        }
     }
 
     /// Undoes [`isolate`](Self::isolate).
@@ -253,7 +281,7 @@ impl Network {
         self.state.lock().cuts = Cuts::default();
     }
 
-    /// Returns whether any host cannot reach another.
+    /// Returns whether there is a split or a cut.
     pub fn is_cut(&self) -> bool {
         let cuts = &self.state.lock().cuts;
         !(cuts.sides.is_empty() && cuts.isolated.is_empty() && cuts.one_way.is_empty())
@@ -278,14 +306,19 @@ impl Network {
 
 impl State {
     /// Returns whether the packet is the next one to arrive.
-    fn send(&mut self, from: usize, to: SocketAddr, bytes: &[u8]) -> bool {
-        let Some(to) = Network::host(to).filter(|host| *host < self.ports.len()) else {
+    fn send(&mut self, from: usize, target: SocketAddr, bytes: &[u8]) -> bool {
+        let Some(to) = Network::host(target).filter(|host| *host < self.ports.len()) else {
             return false;
         };
         let now = Instant::now();
+        let mut source = Network::addr(from);
+        if let Some(nat) = self.nats.get_mut(&from) {
+            source.set_port(nat.translate(target, now));
+        }
         let is_cut = self.cuts.between(from, to);
+        let is_missing = self.topology.missing.contains(&[from, to]);
         let outcome = match self.path(from, to).send(bytes.len(), now) {
-            _ if is_cut => PacketOutcome::Lost,
+            _ if is_cut || is_missing => PacketOutcome::Lost,
             outcome => outcome,
         };
         self.count(now, (from, to), bytes.len(), outcome);
@@ -300,8 +333,9 @@ impl State {
             let packet = Packet {
                 at,
                 number: self.sent,
-                from,
+                source,
                 to,
+                to_port: target.port(),
                 bytes: bytes.to_vec(),
             };
             self.in_flight.push(Reverse(packet));
@@ -316,7 +350,9 @@ impl State {
             && packet.at <= now
             && let Some(Reverse(packet)) = self.in_flight.pop()
         {
-            let port = self.ports[packet.to].as_mut();
+            let nat = self.nats.get(&packet.to);
+            let is_admitted = nat.is_none_or(|nat| nat.admits(packet.source, packet.to_port, now));
+            let port = self.ports[packet.to].as_mut().filter(|_| is_admitted);
             let is_full =
                 |port: &&mut Port| port.waiting_bytes + packet.bytes.len() > RECEIVE_BYTES_MAX;
             let Some(port) = port.filter(|port| !is_full(port)) else {
@@ -324,8 +360,7 @@ impl State {
                 continue;
             };
             port.waiting_bytes += packet.bytes.len();
-            port.waiting
-                .push_back((Network::addr(packet.from), packet.bytes));
+            port.waiting.push_back((packet.source, packet.bytes));
             readers.extend(port.reader.take());
         }
         readers
@@ -374,7 +409,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_hosts_on_one_side_reach_each_other() {
-        let network = Network::new(1, 4);
+        let network = Network::new(1, 4, &Topology::default());
         let ports: Vec<_> = (0..4).map(|host| (host, network.plug(host))).collect();
         network.split(&[vec![0, 1], vec![2]]);
         network.cut_one_way(0, 1);

@@ -13,6 +13,7 @@ use tidings::config::{GossipConfig, LinksConfig, Overflow};
 use tidings::{Metadata, Pattern, QueueGroup, Scope, Topic};
 
 use crate::network::conditions::Conditions;
+use crate::network::topology::Topology;
 use crate::plan::byzantine_config::ByzantineConfig;
 use crate::plan::event::PlanEvent;
 
@@ -44,6 +45,10 @@ pub struct Plan {
     pub batch: usize,
     /// The conditions of the network, until an event changes them.
     pub network: Conditions,
+    /// The NATs and missing paths, which last for the whole run.
+    pub topology: Topology,
+    /// The bytes a second that each node relays for others; 0 for none.
+    pub relay_bytes_per_second_max: usize,
     /// The length of the chaos phase, in seconds. All events happen in it.
     pub chaos_s: f64,
     /// The length of the quiet phase, in seconds.
@@ -125,6 +130,8 @@ impl Default for Plan {
             assured: 0.0,
             batch: 1,
             network: Conditions::default(),
+            topology: Topology::default(),
+            relay_bytes_per_second_max: LinksConfig::default().relay_bytes_per_second_max.get(),
             chaos_s: 10.0,
             quiet_s: 3.0,
             lossy_quiet: false,
@@ -167,6 +174,13 @@ impl Plan {
         }
         if plan.scopes.is_empty() {
             return wrong("a plan needs at least one scope".into());
+        }
+        if plan
+            .topology
+            .hosts()
+            .any(|host| host == Topology::HUB || host >= plan.nodes)
+        {
+            return wrong("the topology names host 0, which is its hub, or no host".into());
         }
         for Timed { at, event } in &plan.event {
             let hosts = if event.is_of_network() {

@@ -6,6 +6,7 @@
 mod apply_event;
 mod check_expectation;
 mod check_explanations;
+mod check_paths;
 mod client_events;
 mod count_situations;
 mod job_events;
@@ -33,6 +34,7 @@ use crate::host::sim_net::SimNet;
 use crate::host::{Environment, Host};
 use crate::journal::reported_violations::ReportedViolation;
 use crate::journal::{Journal, Line, Phase, TraceEvent, reported_violations};
+use crate::network::topology::Topology;
 use crate::network::{Network, Traffic};
 use crate::oracle::cluster::detection;
 use crate::oracle::cluster::views::{Expected, compare_topic_records};
@@ -115,7 +117,7 @@ impl Simulation {
     fn new(seed: u64, plan: Plan, keep_lines: bool) -> anyhow::Result<Self> {
         let nodes = plan.nodes;
         let liars = plan.liar.len();
-        let network = Network::new(seed, nodes + liars);
+        let network = Network::new(seed, nodes + liars, &plan.topology);
         network.set(None, None, &plan.network);
         let token = CancellationToken::new();
         let driving = token
@@ -232,6 +234,11 @@ impl Simulation {
         self.advance_until(began + idle_timeout + Duration::from_secs(1))
             .await;
         self.wait_for_true_views().await;
+        if !self.env.plan.lossy_quiet {
+            let bound = detection::path_bound(&self.env.config(0), self.hosts.len());
+            self.wait_until_right(bound, "paths", Self::find_wrong_path)
+                .await;
+        }
         Ok(())
     }
 
@@ -270,28 +277,39 @@ impl Simulation {
             .env
             .journal
             .truth(|t| t.running().map(|r| r.0).collect());
-        let victim = running.into_iter().choose(&mut self.random);
+        let is_needed = |host: &usize| *host == Topology::HUB && !self.env.plan.topology.is_whole();
+        let victim = running
+            .into_iter()
+            .filter(|host| !is_needed(host))
+            .choose(&mut self.random);
         let Some(victim) = victim else { return };
         self.begin_phase(Phase::Detection);
         self.hosts[victim].crash(&self.env);
         let bound = detection::detection_bound(&self.env.config(0));
-        self.wait_for_agreement(bound, "detection").await;
+        self.wait_until_right(bound, "detection", Self::find_disagreement)
+            .await;
     }
 
     /// Waits until all views match the ground truth, for as long as that may take.
     async fn wait_for_true_views(&mut self) {
         let bound = detection::healing_bound(&self.env.config(0), self.hosts.len());
-        self.wait_for_agreement(bound, "views").await;
+        self.wait_until_right(bound, "views", Self::find_disagreement)
+            .await;
     }
 
-    async fn wait_for_agreement(&mut self, bound: Duration, what: &str) {
+    async fn wait_until_right(
+        &mut self,
+        bound: Duration,
+        what: &str,
+        find_wrong: fn(&Self) -> Option<String>,
+    ) {
         let deadline = Instant::now() + bound;
         while !self.has_failed() {
-            let Some(disagreement) = self.find_disagreement() else {
+            let Some(wrong) = find_wrong(self) else {
                 return;
             };
             if Instant::now() >= deadline {
-                let text = format!("{what}: after {bound:?}, {disagreement}");
+                let text = format!("{what}: after {bound:?}, {wrong}");
                 return self.env.journal.record_violation(text);
             }
             self.advance_until(Instant::now() + COMPARE_INTERVAL).await;

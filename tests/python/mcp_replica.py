@@ -88,7 +88,7 @@ async def serve(server: MCPServer, port: int = 0) -> None:
     while not http.started and not serving.done():
         await asyncio.sleep(0.01)
     _, port = http.servers[0].sockets[0].getsockname()
-    print("serves", port, flush=True)
+    print(f"serves {port}", flush=True)
     with contextlib.suppress(asyncio.CancelledError):
         await serving
 

@@ -8,7 +8,7 @@ use tidings_identity::Incarnation;
 
 use crate::wire::LANES_MAX;
 use crate::wire::frame::LENGTH_BYTES;
-use crate::{Budget, CongestionControl};
+use crate::{Budget, CongestionControl, Proxy};
 
 /// The settings of a node's links. The nodes of a cluster may differ in all of them.
 ///
@@ -84,6 +84,20 @@ pub struct Config {
     /// short. Choose `cubic` to behave exactly like most TCP connections. Each node chooses for what
     /// it sends.
     pub congestion_control: CongestionControl,
+
+    /// The bytes a second that this node forwards between peers that cannot reach each other: up to
+    /// 2 GiB, default 128 MiB. Choose less than the node's uplink carries, or what you want to pay for.
+    /// With 0 the node does not relay, but still uses other relays.
+    pub relay_bytes_per_second_max: Count<0, { 1 << 31 }>,
+
+    /// Whether links may run over TCP where UDP gets no answer, default true. The node then also listens
+    /// on the TCP port with the number of its UDP port. Turn it off if another program needs that port.
+    pub tcp: bool,
+
+    /// The HTTP proxy for links over TCP, as in `http://user:password@proxy.example:3128`; none by
+    /// default. Set it if the network allows no other connections to the outside. The proxy must allow
+    /// `CONNECT` to the ports of the peers.
+    pub proxy: Option<Proxy>,
 }
 
 /// The facts about its node that a transport needs besides the settings.
@@ -183,6 +197,9 @@ impl Default for Config {
             send_window_bytes: Count::of::<{ 16 << 20 }>(),
             hold: Time::of_ms::<30_000>(),
             congestion_control: CongestionControl::default(),
+            relay_bytes_per_second_max: Count::of::<{ 128 << 20 }>(),
+            tcp: true,
+            proxy: None,
         }
     }
 }

@@ -5,6 +5,8 @@ use tidings_identity::{Document, RevocationList, SignedPolicy};
 
 use crate::wire::control::{Control, VERSION};
 use crate::wire::frame::{FrameDecoder, FrameTooLargeError, LaneItem, put_head};
+use crate::wire::inquiry::{self, Inquiry, Sighting};
+use crate::wire::relay::RelayHeader;
 
 #[cfg(test)]
 #[path = "../../fuzz/mutations.rs"]
@@ -74,12 +76,31 @@ pub fn control(input: &[u8]) {
             | Control::Answer { .. }
     );
     assert!(longer.is_err() || is_opaque);
+    if let Control::Ask { body, .. } | Control::Answer { body, .. } = &message {
+        about_paths(body);
+    }
     if let Control::Revoked(bytes) = &message
         && let Ok(list) = RevocationList::parse(bytes)
     {
         assert_eq!(list.as_bytes(), bytes);
     }
     assert_eq!(Control::decode(again).ok(), Some(message));
+}
+
+/// Decodes bytes as each of the messages about paths. A valid one must survive encoding and decoding.
+fn about_paths(bytes: &[u8]) {
+    if let Some(inquiry) = Inquiry::decode(bytes) {
+        assert_eq!(Inquiry::decode(&inquiry.encode()), Some(inquiry));
+    }
+    if let Some(sightings) = inquiry::decode::<Vec<Sighting>>(bytes) {
+        assert_eq!(
+            inquiry::decode(&inquiry::encode(&sightings)),
+            Some(sightings)
+        );
+    }
+    if let Some(header) = RelayHeader::read(bytes) {
+        assert!(bytes.starts_with(&header.encode()));
+    }
 }
 
 const FRAME_BYTES_MAX: usize = 300;

@@ -8,6 +8,8 @@ pub(crate) mod acceptor;
 mod admission;
 pub(crate) mod dial_pacer;
 pub(crate) mod dialler;
+mod fallback;
+pub(crate) mod tcp_port;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -73,11 +75,18 @@ impl Handshake {
         Arc::new(limits)
     }
 
+    /// Returns how long a direct path is tried before a detour. An overloaded cluster answers late, and
+    /// detours would add to its load.
+    pub(crate) fn head_start(&self) -> Duration {
+        HEAD_START_MIN.max(2 * self.dial_pacer.slowest()) * self.links.slowness()
+    }
+
     /// Performs the handshake on a connection that this node dialled. On success the link is up.
+    /// `dialled` is the address for which the mesh has asked, if it has.
     pub(crate) async fn initiate(
         &self,
         connection: &Connection,
-        addr: SocketAddr,
+        dialled: Option<SocketAddr>,
     ) -> Result<(), HandshakeError> {
         let links = &self.links;
         let (peer, validity) = authenticated_peer(connection)?;
@@ -100,7 +109,7 @@ impl Handshake {
         hello.number = number.map_err(refused)?;
         send.write_chunk(Control::Ready.encode()).await?;
         let control = (send, receive);
-        self.begin(connection, guard, &hello, validity, control, Some(addr))
+        self.begin(connection, guard, &hello, validity, control, dialled)
     }
 
     /// Performs the handshake on a connection that the peer dialled. On success the link is up.
@@ -192,7 +201,9 @@ impl Handshake {
         if refusal.needs_attention() {
             let links = &self.links;
             links.counters.handshakes_refused.fetch_add(1, Relaxed);
-            links.refusals.log(remote, refusal, detail);
+            links
+                .refusals
+                .log(links.socket.describe(remote).1, refusal, detail);
         }
     }
 
@@ -252,7 +263,8 @@ impl Handshake {
         dialled: Option<SocketAddr>,
     ) -> Result<(), HandshakeError> {
         let peer = self.links.peer(&guard.peer);
-        let link = Arc::new(Link::new(peer, hello, validity, connection.clone()));
+        let path = self.links.socket.describe(connection.remote_address());
+        let link = Arc::new(Link::new(peer, hello, validity, connection.clone(), path));
         if !self.links.up(guard.id, &link, dialled) {
             return Err(HandshakeError::Refused(CloseCode::Replaced));
         }
@@ -285,6 +297,7 @@ fn authenticated_peer(connection: &Connection) -> Result<(NodeId, Validity), Han
     tls::peer(connection).ok_or(HandshakeError::Refused(CloseCode::Unauthenticated))
 }
 
+const HEAD_START_MIN: Duration = Duration::from_millis(300);
 const FEW_LINKS: usize = 16;
 const HANDSHAKE_ROUND_TRIPS: u32 = 3;
 /// Lanes have priority 0.

@@ -3,7 +3,8 @@
 //! A [`Transport`] owns one UDP port. Over it runs one *link* to each peer: a QUIC connection on
 //! which both sides have proven with certificates that they are nodes of the same cluster. A link
 //! carries gossip messages on its control stream, and [`Frame`]s on several *lanes*. Each lane is a
-//! stream that keeps its own order.
+//! stream that keeps its own order. Where two nodes cannot exchange UDP packets, their link runs
+//! through a third node or over TCP.
 //!
 //! The crate knows peers as names, addresses and bytes. It never interprets the bytes, and never
 //! decides which peers exist or are alive. Its user reports that with [`Transport::keep`],
@@ -13,6 +14,7 @@
 
 mod auth;
 mod budget;
+mod checkup;
 mod config;
 mod congestion;
 mod control;
@@ -25,28 +27,35 @@ mod link;
 mod link_io;
 mod mesh;
 mod net;
+mod pathfinder;
 mod peer;
+mod proxy;
 mod quic;
 mod receive;
+mod socket;
 mod stats;
 mod transport;
+mod tunnel;
 mod wire;
 
 pub use auth::credentials::RenewError;
 pub use auth::tls::TlsError;
 pub use budget::{Budget, BudgetShare};
+pub use checkup::{Checkup, PeerCheckup};
 pub use config::{Config, ConfigError, Local};
 pub use congestion::CongestionControl;
 pub use control::gossip_inbox::GossipReceiver;
 pub use control::questions::{Answering, AskError};
+pub use handshake::tcp_port::Guest;
 pub use lane::queue::{Headroom, LaneProgress, SendError};
 pub use lane::window::PathWindow;
 pub use mesh::effect::Gossiped;
-pub use net::{Net, SystemNet, Task};
+pub use net::{Connecting, Net, SOCKET_BUFFER_BYTES, SystemNet, Task};
 pub use peer::Peer;
 pub use peer::gap::{Direction, Gap};
-pub use peer::link_info::{Carried, LinkInfo, LinkUp, MissingLink};
+pub use peer::link_info::{Carried, LinkInfo, LinkPath, LinkUp, MissingLink};
 pub use peer::path::{Path, PathState};
+pub use proxy::Proxy;
 pub use receive::{Receive, Violation};
 pub use stats::Stats;
 pub use transport::{StartError, Transport};
@@ -54,6 +63,7 @@ pub use wire::LinkNumber;
 pub use wire::close_code::CloseCode;
 pub use wire::control::{Credit, JOBS_VERSION};
 pub use wire::frame::{Frame, Frames};
+pub use wire::inquiry::OpenPorts;
 
 #[doc(hidden)]
 pub use former_names::*;

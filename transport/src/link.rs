@@ -1,30 +1,39 @@
 //! The links of a node: which there are, which peers are refused or suspended, and the monitors
 //! that close silent links and those whose certificate is no longer valid.
 //!
-//! [`Links`](links::Links) performs the decisions of the `mesh` module. Nothing here dials, or
-//! reads or writes a stream. A link never outlives its connection: the next connection is another
+//! [`Links`](links::Links) performs the decisions of the `mesh` module. Nothing here decides what to
+//! dial, or reads or writes a stream. A link never outlives its connection: the next connection is another
 //! link.
 
 pub(crate) mod busy_peers;
+pub(crate) mod connector;
 pub(crate) mod links;
 pub(crate) mod monitor;
 pub(crate) mod namesake;
 pub(crate) mod refusal;
+pub(crate) mod searches;
 pub(crate) mod suspensions;
 pub(crate) mod tasks;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use quinn::Connection;
+use serde::de::DeserializeOwned;
 use tidings_identity::{NodeRun, Validity};
+use tokio::time::timeout;
 
 use crate::control::confirmations::Confirmations;
 use crate::control::gossip_queue::GossipQueue;
 use crate::control::questions::Questions;
 use crate::peer::path::PacketCounts;
-use crate::wire::control::{CONFIRM_VERSION, Hello, PROBE_VERSION};
-use crate::{LinkNumber, LinkUp, Peer};
+use crate::socket::Hop;
+use crate::wire::control::{CONFIRM_VERSION, Hello, PROBE_VERSION, RELAY_VERSION};
+use crate::wire::inquiry::{self, Inquiry};
+use crate::wire::relay::Token;
+use crate::{LinkNumber, LinkPath, LinkUp, PathState, Peer};
 
 /// A connection that both sides agree on.
 #[derive(Debug)]
@@ -36,6 +45,11 @@ pub(crate) struct Link {
     /// The period in which the peer's certificate is valid.
     pub(crate) validity: Validity,
     pub(crate) connection: Connection,
+    pub(crate) path: LinkPath,
+    /// The address from which the packets come: the peer's, its proxy's or its relay's.
+    pub(crate) remote: SocketAddr,
+    /// Set if the link can carry relayed packets.
+    pub(crate) hop: Option<Hop>,
     /// Gossip that waits to be sent.
     pub(crate) gossip: GossipQueue,
     /// Whether both ends speak a version in which they confirm what they read on lanes.
@@ -64,8 +78,13 @@ impl Link {
         hello: &Hello,
         validity: Validity,
         connection: Connection,
+        (path, remote): (LinkPath, SocketAddr),
     ) -> Self {
+        let is_hop = hello.version >= RELAY_VERSION && !matches!(path, LinkPath::Relay(_));
         Self {
+            hop: is_hop.then(|| hop(&connection)).flatten(),
+            path,
+            remote,
             run: NodeRun::new(peer.name().clone(), hello.incarnation, hello.advertised),
             peer,
             number: hello.number,
@@ -88,10 +107,40 @@ impl Link {
             number: self.number,
             incarnation: self.run.incarnation,
             advertised: self.run.addr,
-            remote: self.connection.remote_address(),
+            path: self.path.clone(),
+            remote: self.remote,
             dialled: self.connection.side().is_client(),
             round_trip: self.connection.rtt(),
         }
+    }
+
+    /// Returns the address from which the peer's packets come, if the link is direct.
+    pub(crate) fn seen_at(&self) -> Option<SocketAddr> {
+        (self.path == LinkPath::Direct).then_some(self.remote)
+    }
+
+    /// Returns whether the link can carry relayed packets, and the peer acknowledges packets.
+    pub(crate) fn is_working_hop(&self) -> bool {
+        self.hop.is_some() && self.peer.path().state() == PathState::Moving
+    }
+
+    /// Asks the peer's transport. Returns `None` if no valid answer comes in time.
+    pub(crate) async fn inquire<T: DeserializeOwned>(
+        &self,
+        inquiry: &Inquiry,
+        patience: Duration,
+    ) -> Option<T> {
+        if self.peer.version() < RELAY_VERSION {
+            return None;
+        }
+        let answer = timeout(patience, self.questions.ask(inquiry.encode())).await;
+        inquiry::decode(&answer.ok()?.ok()?)
+    }
+
+    /// Estimates how many bytes a second the link sends while it has enough to send.
+    pub(crate) fn rate(&self) -> u64 {
+        let path = self.connection.stats().path;
+        (path.cwnd as f64 / path.rtt.as_secs_f64()) as u64
     }
 
     /// Reads QUIC's counters, and records the round trip in the peer's path.
@@ -116,3 +165,18 @@ impl Link {
         lane < self.lanes && self.lanes_opened.fetch_or(bit, Relaxed) & bit == 0
     }
 }
+
+fn hop(connection: &Connection) -> Option<Hop> {
+    let mut token = Token::default();
+    connection
+        .export_keying_material(&mut token, TOKEN_LABEL, &[])
+        .ok()?;
+    Some(Hop {
+        token,
+        remote: connection.remote_address(),
+        local_ip: connection.local_ip(),
+    })
+}
+
+/// RFC 5705 reserves this prefix for labels that are not registered.
+const TOKEN_LABEL: &[u8] = b"EXPERIMENTAL tidings relay";

@@ -4,6 +4,7 @@
 //! these queues or to the [`Receive`], and report violations. They never dial or accept a peer.
 
 mod control_reader;
+mod inquiries;
 mod lane_reader;
 pub(crate) mod start;
 mod writer;

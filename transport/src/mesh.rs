@@ -95,6 +95,32 @@ impl<C: Copy + Eq> Mesh<C> {
         self.peers.get(peer)?.link()
     }
 
+    /// Returns the address of a kept peer.
+    pub(crate) fn kept_at(&self, peer: &NodeId) -> Option<SocketAddr> {
+        Some(self.peers.get(peer)?.desired?.addr)
+    }
+
+    /// Returns whether a connection to a peer is its link, or is becoming it.
+    pub(crate) fn is_connecting(&self, peer: &NodeId) -> bool {
+        self.peers
+            .get(peer)
+            .is_some_and(|record| record.pair.slot().is_some())
+    }
+
+    /// Returns whether an address is being dialled, and has not failed yet.
+    pub(crate) fn is_first_dial(&self, addr: SocketAddr) -> bool {
+        self.dials.get(&addr).is_some_and(|dial| dial.failures == 0)
+    }
+
+    /// Closes this link to a peer, because a connection on a better path is about to be offered.
+    pub(crate) fn replace(&mut self, peer: &NodeId, link: C) {
+        if let Some(record) = self.peers.get_mut(peer)
+            && record.link() == Some(link)
+        {
+            self.effects.extend(record.evict(CloseCode::Replaced));
+        }
+    }
+
     /// Keeps a link to this incarnation of a peer, because membership calls it live.
     pub(crate) fn keep(&mut self, run: &NodeRun) {
         let (peer, incarnation, addr) = (&run.node, run.incarnation, run.addr);
@@ -108,9 +134,10 @@ impl<C: Copy + Eq> Mesh<C> {
         if record.pair.go_back_to(incarnation) {
             self.effects.push(Effect::RenumberLinks(peer.clone()));
         }
-        let is_elsewhere = record.desired.is_some_and(|desired| {
-            desired.is_elsewhere && (desired.incarnation, desired.addr) == (incarnation, addr)
-        });
+        let is_elsewhere = self.local_addrs.contains(&addr)
+            || record.desired.is_some_and(|desired| {
+                desired.is_elsewhere && (desired.incarnation, desired.addr) == (incarnation, addr)
+            });
         let before = record.desired.replace(DesiredPeer {
             incarnation,
             addr,
@@ -372,12 +399,6 @@ impl<C: Copy + Eq> Mesh<C> {
                 .push(Effect::Close(replaced, CloseCode::Replaced));
         }
         Ok(record.pair.latest)
-    }
-
-    /// Returns whether another peer than this one has answered at `addr`.
-    pub(crate) fn belongs_to_another(&self, addr: SocketAddr, peer: &NodeId) -> bool {
-        let to = self.routes.get(&addr);
-        to.is_some_and(|to| to.is_confirmed && to.peer != *peer)
     }
 
     /// Handles a peer's claim that it is reached at `addr`. If two peers with links claim the same

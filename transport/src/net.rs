@@ -9,6 +9,9 @@ use quinn::udp::UdpSocketState;
 use quinn::{AsyncUdpSocket, EndpointConfig, Runtime, TimeSource, TokioRuntime};
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::Proxy;
 
 /// Everything that differs between a real network and a simulated one: sockets, timers, tasks, the
 /// wall clock and the random source of the endpoint.
@@ -20,6 +23,28 @@ pub trait Net: Debug + Send + Sync + 'static {
     /// # Errors
     /// Returns the system's error if the address cannot be bound. Nothing is left open.
     fn open(&self, listen: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>>;
+
+    /// Listens on a TCP port, for peers whose UDP is blocked.
+    ///
+    /// # Errors
+    /// Returns the system's error if the address cannot be bound. By default TCP is
+    /// [unsupported](io::ErrorKind::Unsupported).
+    fn listen_tcp(&self, listen: SocketAddr) -> io::Result<TcpListener> {
+        let _ = listen;
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Opens a TCP connection, through the proxy if there is one. By default TCP is
+    /// [unsupported](io::ErrorKind::Unsupported).
+    fn connect_tcp<'a>(&'a self, target: SocketAddr, proxy: Option<&'a Proxy>) -> Connecting<'a> {
+        let _ = (target, proxy);
+        Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
+    }
+
+    /// Returns the size of the receive buffer that an [opened](Self::open) socket gets, if it is known.
+    fn socket_buffer_bytes(&self) -> Option<usize> {
+        None
+    }
 
     /// Returns the address of this machine from which packets to `target` would come. Sends
     /// nothing.
@@ -61,20 +86,41 @@ pub trait Net: Debug + Send + Sync + 'static {
 /// A task that a [`Net`] runs.
 pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The real network: a UDP socket of the operating system, tokio's timers and the system clock.
+/// The future that [`Net::connect_tcp`] returns.
+pub type Connecting<'a> = Pin<Box<dyn Future<Output = io::Result<TcpStream>> + Send + 'a>>;
+
+/// The real network: the sockets of the operating system, tokio's timers and the system clock.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemNet;
 
 impl Net for SystemNet {
     fn open(&self, listen: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        let socket = UdpSocket::bind(listen)?;
-        let state = UdpSocketState::new((&socket).into())?;
-        // One socket carries the traffic of all links, and the system's default buffer of some 200
-        // kB overflows in a burst. The system may grant less than this. That costs retransmissions,
-        // not correctness, so a refusal is not an error.
-        let _ = state.set_recv_buffer_size((&socket).into(), SOCKET_BUFFER_BYTES);
-        let _ = state.set_send_buffer_size((&socket).into(), SOCKET_BUFFER_BYTES);
-        self.runtime().wrap_udp_socket(socket)
+        self.runtime().wrap_udp_socket(bind_udp(listen)?.0)
+    }
+
+    fn listen_tcp(&self, listen: SocketAddr) -> io::Result<TcpListener> {
+        // On Unix this also lets the node restart while its old connections are in TIME_WAIT.
+        let listener = std::net::TcpListener::bind(listen)?;
+        listener.set_nonblocking(true)?;
+        TcpListener::from_std(listener)
+    }
+
+    fn connect_tcp<'a>(&'a self, target: SocketAddr, proxy: Option<&'a Proxy>) -> Connecting<'a> {
+        match proxy {
+            Some(proxy) => Box::pin(proxy.connect(target)),
+            None => Box::pin(TcpStream::connect(target)),
+        }
+    }
+
+    fn socket_buffer_bytes(&self) -> Option<usize> {
+        let (socket, state) = bind_udp((Ipv4Addr::LOCALHOST, 0).into()).ok()?;
+        let bytes = state.recv_buffer_size((&socket).into()).ok()?;
+        // Linux reports twice what it has granted, to cover its own bookkeeping.
+        Some(if cfg!(target_os = "linux") {
+            bytes / 2
+        } else {
+            bytes
+        })
     }
 
     fn source_addr(&self, target: SocketAddr) -> io::Result<IpAddr> {
@@ -109,6 +155,17 @@ impl Net for SystemNet {
     }
 }
 
+fn bind_udp(listen: SocketAddr) -> io::Result<(UdpSocket, UdpSocketState)> {
+    let socket = UdpSocket::bind(listen)?;
+    let state = UdpSocketState::new((&socket).into())?;
+    // One socket carries the traffic of all links, and the system's default buffer of some 200
+    // kB overflows in a burst. The system may grant less than this. That costs retransmissions,
+    // not correctness, so a refusal is not an error.
+    let _ = state.set_recv_buffer_size((&socket).into(), SOCKET_BUFFER_BYTES);
+    let _ = state.set_send_buffer_size((&socket).into(), SOCKET_BUFFER_BYTES);
+    Ok((socket, state))
+}
+
 /// The wall clock of a network, in the form that rustls and quinn need.
 #[derive(Debug)]
 pub(crate) struct WallClock(pub(crate) Arc<dyn Net>);
@@ -125,4 +182,5 @@ impl TimeSource for WallClock {
     }
 }
 
-const SOCKET_BUFFER_BYTES: usize = 4 << 20;
+/// The size of the buffers that [`SystemNet`] asks for.
+pub const SOCKET_BUFFER_BYTES: usize = 4 << 20;

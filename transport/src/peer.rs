@@ -286,6 +286,12 @@ impl Peer {
         }
     }
 
+    /// Returns whether more frames wait for the link than a short burst explains.
+    pub(crate) fn has_backlog(&self) -> bool {
+        let mut lanes = self.send_lanes.iter();
+        lanes.any(|lane| lane.queue.lock().bytes > BURST_BYTES_MAX)
+    }
+
     fn carried(&self) -> Carried {
         let mut carried = Carried::default();
         for lane in &self.send_lanes {
@@ -451,3 +457,5 @@ impl fmt::Debug for Peer {
         f.debug_tuple("Peer").field(&self.name).finish()
     }
 }
+
+const BURST_BYTES_MAX: usize = 64 << 10;

@@ -25,6 +25,8 @@ pub(crate) fn endpoint(
     config
         .max_udp_payload_size(PACKET_BYTES_MAX)
         .map_err(io::Error::other)?;
+    // The socket tells relayed packets from QUIC's own by this bit.
+    config.grease_quic_bit(false);
     Endpoint::new_with_abstract_socket(config, server, socket, net.runtime())
 }
 
@@ -60,6 +62,13 @@ pub(crate) fn limits_for(config: &Config, peer: SocketAddr) -> TransportConfig {
         true => limits(config, LOOPBACK_MTU_STEP_MIN),
         false => limits(config, MTU_STEP_MIN),
     }
+}
+
+/// Returns the limits for a dial that is repeated often and rarely answered. It sends few packets.
+pub(crate) fn limits_for_unlikely(config: &Config, peer: SocketAddr) -> TransportConfig {
+    let mut limits = limits_for(config, peer);
+    limits.initial_rtt(INITIAL_ROUND_TRIP_MAX);
+    limits
 }
 
 /// Makes a link repeat its packets later. In a large cluster a late answer mostly comes from an

@@ -87,4 +87,9 @@ stats! {
     /// full or the link ended. Inbound: the link ended before there was room, or the node
     /// ignored the peer.
     gossip_dropped,
+    /// Bytes that this node has relayed between peers.
+    relay_bytes_forwarded,
+    /// Bytes of peers that this node did not relay, because of its budget, its own traffic or a missing
+    /// link. Their senders repeat them.
+    relay_bytes_dropped,
 }

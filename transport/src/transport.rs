@@ -6,22 +6,30 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quinn::AsyncUdpSocket;
 use tidings_bounds::{Count, CountError};
 use tidings_identity::{Identity, Incarnation, NodeId, NodeRun, Policies, Revocations, Validity};
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
+use tracing::warn;
 
 use crate::auth::credentials::{Credentials, RenewError};
 use crate::auth::tls::TlsError;
+use crate::checkup::{self, Checkup};
 use crate::handshake::Handshake;
 use crate::handshake::acceptor::accept_connections;
 use crate::handshake::dial_pacer::DialPacer;
 use crate::handshake::dialler::dial_requested;
+use crate::handshake::tcp_port::{Guest, TcpPort};
 use crate::link::links::Links;
 use crate::link::monitor::{monitor_certificates, monitor_paths};
 use crate::link::tasks::Tasks;
+use crate::pathfinder::search_requested;
 use crate::peer::path::ANSWER_ROUND_TRIPS;
+use crate::socket::Socket;
 use crate::wire::control::KIND_BYTES;
 use crate::{
     AskError, CloseCode, Config, ConfigError, Gap, GossipReceiver, Gossiped, LinkInfo, Local, Net,
@@ -39,6 +47,7 @@ use crate::{
 #[derive(Clone)]
 pub struct Transport {
     links: Arc<Links>,
+    tcp_port: Arc<TcpPort>,
     /// Ends all tasks when the last clone is dropped.
     _running: Arc<DropGuard>,
 }
@@ -93,7 +102,11 @@ impl Transport {
         let credentials = Credentials::new(&config, &identity, net.clone())?;
         let listen = local.listen;
         let failed = |source| StartError::Listen { listen, source };
-        let socket = net.open(listen).map_err(failed)?;
+        let (socket, listener) = open_ports(&*net, listen, config.tcp).map_err(failed)?;
+        let socket = Arc::new(Socket::new(
+            socket,
+            config.relay_bytes_per_second_max.get() as u64,
+        ));
         let listen = socket.local_addr().map_err(failed)?;
         let mut advertise = local.advertise.unwrap_or(listen);
         if advertise.ip().is_unspecified() {
@@ -102,13 +115,15 @@ impl Transport {
         if advertise.port() == 0 {
             advertise.set_port(listen.port());
         }
-        let endpoint = quic::endpoint(&*net, Some(credentials.server()), socket).map_err(failed)?;
+        let endpoint =
+            quic::endpoint(&*net, Some(credentials.server()), socket.clone()).map_err(failed)?;
 
         let run = NodeRun::new(identity.name().clone(), local.incarnation, advertise);
         let local = Local { listen, ..local };
         let token = token.child_token();
         let tasks = Tasks::new(net, tasks, token.clone());
-        let (links, dials) = Links::new(run, config, local, endpoint, credentials, tasks);
+        let (links, dials, searches) =
+            Links::new(run, config, local, (endpoint, socket), credentials, tasks);
         let links = Arc::new(links);
         let gossip = GossipReceiver::new(links.gossip_inbox.clone(), token.clone());
         let handshake = Arc::new(Handshake {
@@ -120,9 +135,15 @@ impl Transport {
         tasks.spawn(monitor_certificates(links.clone()));
         tasks.spawn(monitor_paths(links.clone()));
         tasks.spawn(accept_connections(handshake.clone()));
+        tasks.spawn(search_requested(handshake.clone(), searches));
         tasks.spawn(dial_requested(handshake, dials));
+        let tcp_port = Arc::<TcpPort>::default();
+        if let Some(listener) = listener {
+            tcp_port.serve(&links, listener);
+        }
         let transport = Self {
             links,
+            tcp_port,
             _running: Arc::new(token.drop_guard()),
         };
         Ok((transport, gossip))
@@ -152,7 +173,14 @@ impl Transport {
     /// [`Sent`](Gossiped::Sent) or [`Waiting`](Gossiped::Waiting), but not those that are
     /// [`Dropped`](Gossiped::Dropped).
     pub fn gossip(&self, to: SocketAddr, message: Bytes) -> Gossiped {
-        self.links.gossip(to, message)
+        self.links.gossip(None, to, message)
+    }
+
+    /// Sends a gossip message to a peer by its name, like [`gossip`](Self::gossip). No other node that
+    /// is linked at the same address gets it. Without a link, the node dials the peer's address, and
+    /// asks other peers for a path.
+    pub fn gossip_to(&self, peer: &NodeRun, message: Bytes) -> Gossiped {
+        self.links.gossip(Some(peer), peer.addr, message)
     }
 
     /// Keeps a link to a peer that membership calls live, and dials its address as
@@ -311,6 +339,21 @@ impl Transport {
         self.links.dial_failure.lock().clone()
     }
 
+    /// Tests the node's ports, paths and clock against its peers. It takes a few seconds at most.
+    pub async fn check_up(&self) -> Checkup {
+        checkup::check(&self.links, self.tcp_port.is_open()).await
+    }
+
+    /// Shares the node's TCP port with another TLS service, and opens the port if necessary. The
+    /// receiver gets the clients that ask for another protocol than a tunnel, in place of any earlier
+    /// receiver. Up to 64 wait there, and further ones are closed.
+    ///
+    /// # Errors
+    /// Returns the system's error if the port cannot be opened.
+    pub fn guests(&self) -> io::Result<mpsc::Receiver<Guest>> {
+        self.tcp_port.guests(&self.links)
+    }
+
     /// Returns the revocations that this node knows. If they learn a new list, the node sends it to
     /// its peers at once, and closes its links to revoked nodes.
     pub fn revocations(&self) -> &Revocations {
@@ -399,6 +442,30 @@ impl fmt::Debug for Transport {
     }
 }
 
+/// Opens the UDP port, and if possible the TCP port with the same number.
+fn open_ports(
+    net: &dyn Net,
+    listen: SocketAddr,
+    with_tcp: bool,
+) -> io::Result<(Arc<dyn AsyncUdpSocket>, Option<TcpListener>)> {
+    let mut retries = if listen.port() == 0 { PORT_RETRIES } else { 0 };
+    loop {
+        let socket = net.open(listen)?;
+        let addr = socket.local_addr()?;
+        match with_tcp.then(|| net.listen_tcp(addr)).transpose() {
+            Ok(listener) => return Ok((socket, listener)),
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok((socket, None)),
+            Err(_) if retries > 0 => retries -= 1,
+            Err(error) => {
+                warn!(%addr, %error, "cannot listen on TCP, so peers without UDP cannot dial this node");
+                return Ok((socket, None));
+            }
+        }
+    }
+}
+
+/// How often a node that may choose its port tries another one, because TCP has the number.
+const PORT_RETRIES: u32 = 8;
 /// No incarnation is later.
 const ANY_INCARNATION: Incarnation = Incarnation::new(u64::MAX);
 /// The time to tell the peers that their links are closed, even if sending takes too long.

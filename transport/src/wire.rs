@@ -1,10 +1,13 @@
-//! The formats that two nodes exchange: control messages, frames, close codes and link numbers.
+//! The formats that two nodes exchange: control messages, frames, close codes, link numbers,
+//! questions about paths, and the header of relayed packets.
 //!
 //! This is the lowest layer. It encodes and decodes, and never queues a message or acts on one.
 
 pub(crate) mod close_code;
 pub(crate) mod control;
 pub(crate) mod frame;
+pub(crate) mod inquiry;
+pub(crate) mod relay;
 
 use std::fmt;
 

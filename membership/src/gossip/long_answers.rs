@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::Duration;
 
+use tidings_identity::NodeId;
 use tokio::time::Instant;
 
 use crate::wire::gossip_message::{DigestEntry, TRUNCATED_BYTES_MIN};
@@ -13,9 +13,9 @@ use crate::wire::gossip_message::{DigestEntry, TRUNCATED_BYTES_MIN};
 #[derive(Debug, Default)]
 pub(super) struct LongAnswers {
     /// The Syn that chitchat is answering.
-    open: Option<(SocketAddr, Knowledge)>,
+    open: Option<(NodeId, Knowledge)>,
     /// The Syns that got a long answer within [`REPEAT_AFTER`], at most one for each peer.
-    answered: BTreeMap<SocketAddr, (Knowledge, Instant)>,
+    answered: BTreeMap<NodeId, (Knowledge, Instant)>,
 }
 
 /// The number of entries in a digest and the sum of their versions, which grow as its sender learns.
@@ -23,23 +23,23 @@ type Knowledge = (usize, u128);
 
 impl LongAnswers {
     /// Returns whether to answer a Syn. It needs no answer if an equal one has just got a long one.
-    pub(super) fn admit(&mut self, from: SocketAddr, digest: &[DigestEntry], now: Instant) -> bool {
+    pub(super) fn admit(&mut self, from: &NodeId, digest: &[DigestEntry], now: Instant) -> bool {
         let versions = digest.iter().map(|entry| u128::from(entry.version));
         let knowledge = (digest.len(), versions.sum());
         self.answered.retain(|_, (_, at)| now < *at + REPEAT_AFTER);
         let is_new = self
             .answered
-            .get(&from)
+            .get(from)
             .is_none_or(|(known, _)| *known != knowledge);
-        self.open = is_new.then_some((from, knowledge));
+        self.open = is_new.then(|| (from.clone(), knowledge));
         is_new
     }
 
     /// Records a message that chitchat has built.
-    pub(super) fn record(&mut self, to: SocketAddr, bytes: usize, now: Instant) {
-        let open = self.open.take().filter(|(from, _)| *from == to);
-        if let Some((_, knowledge)) = open.filter(|_| bytes >= TRUNCATED_BYTES_MIN) {
-            self.answered.insert(to, (knowledge, now));
+    pub(super) fn record(&mut self, to: Option<&NodeId>, bytes: usize, now: Instant) {
+        let open = self.open.take().filter(|(from, _)| Some(from) == to);
+        if let Some((from, knowledge)) = open.filter(|_| bytes >= TRUNCATED_BYTES_MIN) {
+            self.answered.insert(from, (knowledge, now));
         }
     }
 }
@@ -54,14 +54,14 @@ mod tests {
 
     #[test]
     fn repeated_syn_gets_no_second_long_answer_for_a_while() {
-        let (mut answers, now, peer) = (LongAnswers::default(), Instant::now(), run(2, 1).addr);
+        let (mut answers, now, peer) = (LongAnswers::default(), Instant::now(), &run(2, 1).node);
         let digest = |version| [DigestEntry::new(&node(1, 1), version)];
         for bytes in [100, TRUNCATED_BYTES_MIN] {
             assert!(answers.admit(peer, &digest(5), now));
-            answers.record(peer, bytes, now);
+            answers.record(Some(peer), bytes, now);
         }
         assert!(!answers.admit(peer, &digest(5), now));
-        assert!(answers.admit(run(3, 1).addr, &digest(5), now));
+        assert!(answers.admit(&run(3, 1).node, &digest(5), now));
         assert!(
             answers.admit(peer, &digest(6), now),
             "it has learnt something"

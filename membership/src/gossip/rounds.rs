@@ -6,7 +6,6 @@
 //! agree on the size of their cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -83,13 +82,13 @@ impl Rounds {
 
     /// Returns which of the peers that this node has [met](crate::peers::Observed::met) need its state.
     /// While nodes probe, a peer that returns needs it only if it may have missed a change.
-    pub(super) fn to_greet(&self, mut met: Vec<(SocketAddr, Option<Instant>)>) -> Vec<SocketAddr> {
+    pub(super) fn to_greet(&self, mut met: Vec<(NodeRun, Option<Instant>)>) -> Vec<NodeRun> {
         let is_informed =
             |silent: Instant| self.is_probing && self.updated_at + UPDATE_TIME < silent;
         met.retain(|(_, fell_silent)| !fell_silent.is_some_and(is_informed));
         // The transport dials in this order, and not all nodes should begin with the same peer.
         met.shuffle(&mut rand::rng());
-        met.into_iter().map(|(addr, _)| addr).collect()
+        met.into_iter().map(|(run, _)| run).collect()
     }
 
     fn per_node(&self, time: Duration) -> Duration {
@@ -110,9 +109,9 @@ pub(super) struct Round<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
     /// These get its digest.
-    pub(super) partners: Vec<SocketAddr>,
+    pub(super) partners: Vec<NodeRun>,
     /// These are down, and should be dialled.
-    pub(super) sought: Vec<SocketAddr>,
+    pub(super) sought: Vec<NodeRun>,
 }
 
 impl<'a> Round<'a> {
@@ -143,19 +142,16 @@ impl<'a> Round<'a> {
     }
 
     /// Returns a few live peers, and now and then one that is down.
-    fn partners(&self) -> Vec<SocketAddr> {
-        let addrs = |state| self.peers.in_state(state).map(|peer| peer.run.addr);
+    fn partners(&self) -> Vec<NodeRun> {
+        let runs = |state| self.peers.in_state(state).map(|peer| peer.run.clone());
         let rng = &mut rand::rng();
-        let (live, down) = (
-            addrs(PeerState::Live).count(),
-            addrs(PeerState::Down).count(),
-        );
+        let (live, down) = (runs(PeerState::Live).count(), runs(PeerState::Down).count());
         let down_wanted = match live {
             0 => PARTNERS,
             _ => usize::from(rng.random_range(0..=live) < down),
         };
-        let mut partners = addrs(PeerState::Live).sample(rng, PARTNERS);
-        partners.extend(addrs(PeerState::Down).sample(rng, down_wanted));
+        let mut partners = runs(PeerState::Live).sample(rng, PARTNERS);
+        partners.extend(runs(PeerState::Down).sample(rng, down_wanted));
         partners
     }
 
@@ -295,8 +291,8 @@ impl<'a> Round<'a> {
             now + self.rounds.per_node(self.rounds.interval / REPAIRING_NODES);
         // Only neighbours compare their views. With a random peer, news also spreads beyond them.
         let mut partners = self.peers.book.sample_live(1, &mut rand::rng());
-        partners.retain(|addr| *addr != from.addr);
-        partners.push(from.addr);
+        partners.retain(|run| run.node != from.node);
+        partners.push(from.clone());
         contacts.partners.extend(partners);
         if theirs.nodes > ours.nodes {
             contacts.sought.extend(self.search());
@@ -304,14 +300,14 @@ impl<'a> Round<'a> {
     }
 
     /// Returns the peers that are down, to be dialled because some of them seem to run.
-    pub(super) fn search(&mut self) -> Vec<SocketAddr> {
+    pub(super) fn search(&mut self) -> Vec<NodeRun> {
         let now = Instant::now();
         if !self.rounds.is_probing || now < self.rounds.next_search {
             return Vec::new();
         }
         self.rounds.next_search = now + SEARCH_PAUSE;
         let down = self.peers.in_state(PeerState::Down);
-        let mut down: Vec<_> = down.map(|peer| peer.run.addr).collect();
+        let mut down: Vec<_> = down.map(|peer| peer.run.clone()).collect();
         down.shuffle(&mut rand::rng());
         down
     }

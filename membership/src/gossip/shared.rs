@@ -4,15 +4,18 @@ use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId, NodeRun};
 use tokio::sync::{Notify, SetOnce, watch};
 use tokio::time::Instant;
 
+use crate::contact::Contact;
+use crate::gossip::aliases::Aliases;
 use crate::gossip::leave_tracker::LeaveTracker;
 use crate::links::Links;
 use crate::peers::detector::Detector;
-use crate::pipe::Handover;
+use crate::pipe::{Handover, Outbound};
 use crate::stats::Counters;
 use crate::wire::probe::Probe;
 
@@ -39,21 +42,47 @@ pub(crate) struct GossipShared {
     pub(crate) failure: SetOnce<String>,
     leave_tracker: Mutex<Option<LeaveTracker>>,
     /// The sender of the last delta that may have been truncated.
-    pub(crate) truncated: Mutex<Option<SocketAddr>>,
+    pub(crate) truncated: Mutex<Option<NodeRun>>,
     /// The incarnation of each peer that sent a message last, and when.
     heard: Mutex<BTreeMap<NodeId, (NodeRun, Instant)>>,
     /// The peers that have sent a part of a state and have more of it.
-    pub(crate) unfinished: Mutex<BTreeSet<SocketAddr>>,
+    pub(crate) unfinished: Mutex<BTreeSet<NodeRun>>,
+    aliases: Mutex<Aliases>,
 }
 
 impl GossipShared {
+    /// Returns the address under which chitchat knows a contact.
+    pub(crate) fn address(&self, contact: Contact) -> SocketAddr {
+        self.aliases.lock().address(contact)
+    }
+
+    /// Returns the contact that an address of chitchat stands for.
+    pub(crate) fn contact(&self, addr: SocketAddr) -> Contact {
+        self.aliases.lock().contact(addr)
+    }
+
+    /// Sends a message, and counts it. It goes by name if the links can do that.
+    pub(crate) fn send(&self, outbound: &Outbound, to: &Contact, message: Bytes) -> Handover {
+        let bytes = message.len();
+        let handover = match to {
+            Contact::Address(addr) => outbound(*addr, message),
+            Contact::Peer(run) => {
+                let links = self.links.get();
+                let by_name = links.and_then(|links| links.gossip(run, &message));
+                by_name.unwrap_or_else(|| outbound(run.addr, message))
+            }
+        };
+        self.count(bytes, handover);
+        handover
+    }
+
     /// Starts to track which peers have received the leave announcement.
     pub(crate) fn track_leave(&self, tracker: LeaveTracker) {
         *self.leave_tracker.lock() = Some(tracker);
     }
 
     /// Returns the peers that still need the leave announcement.
-    pub(crate) fn leave_pending(&self) -> Vec<SocketAddr> {
+    pub(crate) fn leave_pending(&self) -> Vec<NodeRun> {
         let tracker = self.leave_tracker.lock();
         tracker.iter().flat_map(LeaveTracker::pending).collect()
     }
@@ -100,9 +129,9 @@ impl GossipShared {
     }
 
     /// Records a message that chitchat built, and the outcome of sending it.
-    pub(crate) fn record(&self, to: SocketAddr, is_syn: bool, bytes: usize, handover: Handover) {
+    pub(crate) fn record(&self, to: &Contact, is_syn: bool, bytes: usize, handover: Handover) {
         if let Some(tracker) = self.leave_tracker.lock().as_mut() {
-            tracker.record(to, is_syn, bytes, handover);
+            tracker.record(to.name(), is_syn, bytes, handover);
             if tracker.is_complete() {
                 self.leave_complete.notify_one();
             }

@@ -205,23 +205,23 @@ impl PipeSocket {
             self.record_heartbeats(&message);
             let is_first = self.shared.set_heard(from.clone());
             if outcome.is_unfinished {
-                self.shared.unfinished.lock().insert(from.addr);
+                self.shared.unfinished.lock().insert(from.clone());
             }
             // The next round is early enough for a message with heartbeats only, unless it shows
             // that the peer is up.
             self.has_news = is_first || !message.delta.is_empty() || outcome.is_unfinished;
             if message.may_be_truncated {
-                *self.shared.truncated.lock() = Some(from.addr);
+                *self.shared.truncated.lock() = Some(from.clone());
             }
             if message.kind == MessageKind::Syn
                 && !self
                     .long_answers
-                    .admit(from.addr, &message.digest, Instant::now())
+                    .admit(&from.node, &message.digest, Instant::now())
             {
                 continue;
             }
             match ChitchatMessage::deserialize(&mut &message.write()[..]) {
-                Ok(message) => return Ok((from.addr, message)),
+                Ok(message) => return Ok((self.shared.address(from.into()), message)),
                 Err(error) => {
                     debug_assert!(
                         false,
@@ -241,20 +241,20 @@ impl Socket for PipeSocket {
     where
         'a: 'f,
     {
+        let to = self.shared.contact(to);
         let is_syn = matches!(message, ChitchatMessage::Syn { .. });
         let mut bytes = message.serialize_to_vec();
         if GossipMessage::is_empty_ack(&bytes) {
             // The receiver knows everything already.
-            self.shared.record(to, is_syn, 0, Handover::Sent);
+            self.shared.record(&to, is_syn, 0, Handover::Sent);
             return Box::pin(ready(Ok(())));
         }
-        self.guard.send(to, &mut bytes);
+        self.guard.send(to.name(), &mut bytes);
         let len = bytes.len();
-        let pipe = self.pipe.as_ref();
-        let handover = pipe.map_or(Handover::Dropped, |pipe| (pipe.outbound)(to, bytes.into()));
-        self.long_answers.record(to, len, Instant::now());
-        self.shared.count(len, handover);
-        self.shared.record(to, is_syn, len, handover);
+        let send = |pipe: &Pipe| self.shared.send(&*pipe.outbound, &to, bytes.into());
+        let handover = self.pipe.as_ref().map_or(Handover::Dropped, send);
+        self.long_answers.record(to.name(), len, Instant::now());
+        self.shared.record(&to, is_syn, len, handover);
         Box::pin(ready(Ok(())))
     }
 

@@ -12,7 +12,6 @@
 
 use std::collections::BTreeMap;
 use std::mem::take;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -105,7 +104,7 @@ impl OriginVerifier {
             return Ok(outcome);
         };
         for mut changes in delta {
-            match self.verify_delta(&credentials, from.addr, &mut changes, states, now)? {
+            match self.verify_delta(&credentials, from.node.as_str(), &mut changes, states, now)? {
                 DeltaVerdict::Complete => message.delta.push(changes),
                 DeltaVerdict::Partial => outcome.is_unfinished = true,
                 DeltaVerdict::NothingNew => {}
@@ -127,7 +126,7 @@ impl OriginVerifier {
 
     /// Completes an entry in this node's digest for a peer: sets the newest verified heartbeat, and
     /// the version to request from this peer.
-    pub(crate) fn complete(&self, to: SocketAddr, entry: &mut DigestEntry) {
+    pub(crate) fn complete(&self, to: &str, entry: &mut DigestEntry) {
         let verifier = self.incarnations.get(&entry.node);
         let heartbeat = verifier.map(|verifier| verifier.heartbeats.last());
         entry.heartbeat = heartbeat.unwrap_or_default();
@@ -138,7 +137,7 @@ impl OriginVerifier {
     fn verify_delta(
         &mut self,
         credentials: &Credentials,
-        from: SocketAddr,
+        from: &str,
         changes: &mut NodeDelta,
         states: &BTreeMap<ChitchatId, NodeState>,
         now: Instant,
@@ -157,7 +156,7 @@ impl OriginVerifier {
         if changes.from > base {
             // A node sends updates to peers that it assumes to be up to date. If this node is
             // not, it asks for the rest.
-            let is_from_origin = from == changes.node.gossip_advertise_addr && state.is_some();
+            let is_from_origin = from == &*changes.node.node_id && state.is_some();
             return Ok(
                 match is_from_origin && !self.partial_states.is_sending(from, now) {
                     true => DeltaVerdict::Partial,

@@ -1,5 +1,4 @@
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use chitchat::ChitchatId;
@@ -27,7 +26,8 @@ pub(crate) struct PartialStates {
 /// The changes of a node that one source has sent, beyond the last complete state.
 #[derive(Debug)]
 pub(crate) struct PartialState {
-    source: SocketAddr,
+    /// The name of the source.
+    source: String,
     /// When the source sent its first and its last changes.
     started: Instant,
     last_received: Instant,
@@ -44,20 +44,15 @@ pub(crate) struct PartialState {
 
 impl PartialStates {
     /// Returns the part that this peer has sent of a node, if it goes beyond a version.
-    pub(crate) fn part(
-        &self,
-        from: SocketAddr,
-        node: &ChitchatId,
-        beyond: u64,
-    ) -> Option<&PartialState> {
+    pub(crate) fn part(&self, from: &str, node: &ChitchatId, beyond: u64) -> Option<&PartialState> {
         let part = self.parts.get(node)?;
         (part.source == from && part.version > beyond).then_some(part)
     }
 
     /// Whether this node accepts a part of a state from this peer.
-    pub(crate) fn accepts_from(&self, from: SocketAddr, node: &ChitchatId, now: Instant) -> bool {
+    pub(crate) fn accepts_from(&self, from: &str, node: &ChitchatId, now: Instant) -> bool {
         match self.parts.get(node) {
-            Some(part) if part.source == from || from == node.gossip_advertise_addr => true,
+            Some(part) if part.source == from || from == &*node.node_id => true,
             Some(part) => part.is_over(node, now),
             None => self.parts.len() < STATES_MAX || self.oldest_expired(now).is_some(),
         }
@@ -68,7 +63,7 @@ impl PartialStates {
     /// peer is sending another state.
     pub(crate) fn version_to_request(
         &self,
-        to: SocketAddr,
+        to: &str,
         node: &ChitchatId,
         version: u64,
         now: Instant,
@@ -76,7 +71,7 @@ impl PartialStates {
         if let Some(part) = self.part(to, node, version) {
             return part.version;
         }
-        let is_direct = to == node.gossip_advertise_addr;
+        let is_direct = to == &*node.node_id;
         let is_wanted = || self.accepts_from(to, node, now) && !self.is_sending(to, now);
         match is_direct || is_wanted() {
             true => version,
@@ -85,7 +80,7 @@ impl PartialStates {
     }
 
     /// Whether this peer is sending a state in parts.
-    pub(crate) fn is_sending(&self, from: SocketAddr, now: Instant) -> bool {
+    pub(crate) fn is_sending(&self, from: &str, now: Instant) -> bool {
         let mut of_peer = self.parts.values().filter(|part| part.source == from);
         of_peer.any(|part| now.duration_since(part.last_received) < PAUSE_MAX)
     }
@@ -94,7 +89,7 @@ impl PartialStates {
     /// new part if there is none.
     pub(crate) fn take(
         &mut self,
-        from: SocketAddr,
+        from: &str,
         node: &ChitchatId,
         beyond: u64,
         now: Instant,
@@ -103,7 +98,7 @@ impl PartialStates {
         let turns = before.as_ref().map_or(0, |part| part.turns + 1);
         let continued = before.filter(|part| part.source == from && part.version > beyond);
         continued.unwrap_or_else(|| PartialState {
-            source: from,
+            source: from.to_owned(),
             started: now,
             last_received: now,
             turns,
@@ -177,7 +172,7 @@ impl PartialState {
     /// Whether another peer may replace the source. A node that sends its own state may continue as
     /// long as it makes progress.
     fn is_over(&self, node: &ChitchatId, now: Instant) -> bool {
-        match self.source == node.gossip_advertise_addr {
+        match self.source == *node.node_id {
             true => now.duration_since(self.last_received) >= PAUSE_MAX,
             false => self.turn_is_over(now),
         }
@@ -206,8 +201,8 @@ mod tests {
     use super::*;
     use crate::gossip::test_node::node;
 
-    fn addr(n: u8) -> SocketAddr {
-        node(n, 1).gossip_advertise_addr
+    fn name(n: u8) -> String {
+        node(n, 1).node_id.to_string()
     }
 
     fn after(ms: u64) -> Instant {
@@ -224,7 +219,7 @@ mod tests {
         bytes: usize,
         ms: u64,
     ) -> bool {
-        let (from, of) = (addr(from), node(of, 1));
+        let (from, of) = (&name(from), node(of, 1));
         if !states.accepts_from(from, &of, after(ms)) {
             return false;
         }
@@ -245,7 +240,7 @@ mod tests {
     }
 
     fn requested(states: &PartialStates, to: u8, of: u8, ms: u64) -> Option<u64> {
-        let version = states.version_to_request(addr(to), &node(of, 1), 5, after(ms));
+        let version = states.version_to_request(&name(to), &node(of, 1), 5, after(ms));
         (version < COUNT_MAX - 1).then_some(version)
     }
 

@@ -11,6 +11,8 @@ use rand::Rng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use tidings_identity::{NodeId, NodeRun};
 
+use crate::contact::Contact;
+
 /// The seeds and a bounded number of known peers
 /// ([`Config::address_book_max`](crate::Config::address_book_max)). A full book forgets the peer
 /// that has been down or departed for longest. It never forgets a live peer, because those get
@@ -92,13 +94,13 @@ impl AddressBook {
         true
     }
 
-    pub(crate) fn live(&self) -> impl Iterator<Item = SocketAddr> {
+    pub(crate) fn live(&self) -> impl Iterator<Item = &NodeRun> {
         self.with_state(PeerState::Live)
     }
 
     /// Returns up to `max` live peers, chosen at random.
-    pub(crate) fn sample_live(&self, max: usize, rng: &mut impl Rng) -> Vec<SocketAddr> {
-        self.live().sample(rng, max)
+    pub(crate) fn sample_live(&self, max: usize, rng: &mut impl Rng) -> Vec<NodeRun> {
+        self.live().sample(rng, max).into_iter().cloned().collect()
     }
 
     /// Returns some seeds, for a node that has no live peer.
@@ -107,19 +109,17 @@ impl AddressBook {
     }
 
     /// Returns a random seed or peer that is not live. Peers that left are excluded.
-    pub(crate) fn rejoin_candidate(&self, rng: &mut impl Rng) -> Option<SocketAddr> {
-        let live: BTreeSet<_> = self.live().collect();
-        let seeds = self.seeds.iter().copied();
-        seeds
-            .chain(self.with_state(PeerState::Down))
-            .filter(|addr| *addr != self.local_addr && !live.contains(addr))
-            .choose(rng)
+    pub(crate) fn rejoin_candidate(&self, rng: &mut impl Rng) -> Option<Contact> {
+        let live: BTreeSet<_> = self.live().map(|run| run.addr).collect();
+        let seeds = self.seeds.iter().filter(|seed| !live.contains(seed));
+        let down = self.with_state(PeerState::Down).cloned().map(Contact::Peer);
+        seeds.copied().map(Contact::Address).chain(down).choose(rng)
     }
 
-    fn with_state(&self, state: PeerState) -> impl Iterator<Item = SocketAddr> {
+    fn with_state(&self, state: PeerState) -> impl Iterator<Item = &NodeRun> {
         let peers = self.peers.values();
         let with_state = peers.filter(move |entry| entry.state == state);
-        with_state.map(|entry| entry.run.addr)
+        with_state.map(|entry| &entry.run)
     }
 }
 
@@ -142,10 +142,18 @@ mod tests {
         ([10, 0, 0, 1], n).into()
     }
 
+    fn live(book: &AddressBook) -> Vec<SocketAddr> {
+        book.live().map(|run| run.addr).collect()
+    }
+
     fn candidates(book: &AddressBook) -> BTreeSet<SocketAddr> {
         let mut rng = StdRng::seed_from_u64(1);
         (0..200)
             .filter_map(|_| book.rejoin_candidate(&mut rng))
+            .map(|contact| match contact {
+                Contact::Peer(run) => run.addr,
+                Contact::Address(addr) => addr,
+            })
             .collect()
     }
 
@@ -158,7 +166,7 @@ mod tests {
         assert!(book.record(&run(3, 7), PeerState::Down));
         assert!(book.record(&run(4, 7), PeerState::Left));
         assert_eq!(candidates(&book), [addr(2), addr(3)].into());
-        assert_eq!(book.live().collect::<Vec<_>>(), [addr(1)]);
+        assert_eq!(live(&book), [addr(1)]);
     }
 
     #[test]
@@ -171,7 +179,7 @@ mod tests {
         };
         assert!(!book.record(&elsewhere(6), PeerState::Live));
         assert!(book.record(&elsewhere(8), PeerState::Live));
-        assert_eq!(book.live().collect::<Vec<_>>(), [addr(3)]);
+        assert_eq!(live(&book), [addr(3)]);
     }
 
     #[test]
@@ -189,7 +197,7 @@ mod tests {
         assert_eq!(candidates(&book), [addr(3), addr(4)].into());
         book.record(&run(3, 1), PeerState::Live);
         book.record(&run(4, 1), PeerState::Live);
-        assert_eq!(book.live().collect::<Vec<_>>(), [addr(1), addr(3), addr(4)]);
+        assert_eq!(live(&book), [addr(1), addr(3), addr(4)]);
     }
 
     #[test]

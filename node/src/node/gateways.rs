@@ -1,9 +1,12 @@
 //! The parts of a node's API that only gateways need.
 
+use std::io;
 use std::time::Duration;
 
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::{ClientListeners, ListenerWatch, Scope, Topic};
+use tidings_transport::Guest;
+use tokio::sync::mpsc;
 
 use super::Node;
 use crate::core::access::handle::Access;
@@ -14,6 +17,15 @@ use crate::features::calls::{Call, CallBody, Calls};
 
 /// Methods for [gateways](crate::gateway).
 impl Node {
+    /// Shares the TCP port for peers with another TLS service, and opens the port if necessary. The
+    /// receiver gets the clients that ask for another protocol than the nodes' own.
+    ///
+    /// # Errors
+    /// If the port cannot be opened, or the node runs on its own.
+    pub fn guests(&self) -> io::Result<mpsc::Receiver<Guest>> {
+        self.transport().ok_or(io::ErrorKind::Unsupported)?.guests()
+    }
+
     /// Checks that a client with this access, in the scope `home`, may see the [view](Self::view) of
     /// `scope`, or that of all scopes if `scope` is none.
     ///

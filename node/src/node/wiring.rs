@@ -52,13 +52,17 @@ impl Inbound for GossipInbound {
 pub(crate) fn pipe(transport: &Transport, inbound: GossipReceiver) -> Pipe {
     let (carrier, judge) = (transport.clone(), transport.clone());
     Pipe {
-        outbound: Arc::new(move |to, message| match carrier.gossip(to, message) {
-            Gossiped::Sent => Handover::Sent,
-            Gossiped::Waiting => Handover::Waiting,
-            Gossiped::Dropped => Handover::Dropped,
-        }),
+        outbound: Arc::new(move |to, message| handover(carrier.gossip(to, message))),
         inbound: Box::new(GossipInbound(inbound)),
         blame: Box::new(move |run, reason| judge.blame(run, &reason)),
+    }
+}
+
+fn handover(gossiped: Gossiped) -> Handover {
+    match gossiped {
+        Gossiped::Sent => Handover::Sent,
+        Gossiped::Waiting => Handover::Waiting,
+        Gossiped::Dropped => Handover::Dropped,
     }
 }
 
@@ -87,6 +91,10 @@ impl Links for PeerLinks {
 
     fn heard(&self) -> Vec<(NodeRun, Instant)> {
         self.transport.heard()
+    }
+
+    fn gossip(&self, to: &NodeRun, message: &Bytes) -> Option<Handover> {
+        Some(handover(self.transport.gossip_to(to, message.clone())))
     }
 
     fn all_take_probes(&self) -> bool {

@@ -48,6 +48,9 @@ pub struct LinkAnswer {
     /// Set if the peer is live, but has had no working link for some seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing: Option<MissingLinkAnswer>,
+    /// The path of the link, if it is up: `direct`, `TCP`, or `via` and the name of a relay.
+    #[serde(default)]
+    pub path: Option<String>,
     /// The estimated round-trip time in microseconds, if the link is up.
     pub round_trip_us: Option<u64>,
     /// The source address of the peer's packets, if the link is up.
@@ -140,6 +143,7 @@ impl From<LinkInfo> for LinkAnswer {
                 seconds: missing.duration.as_secs(),
                 cause: missing.cause,
             }),
+            path: up.map(|up| up.path.to_string()),
             round_trip_us: up.map(|up| micros(up.round_trip)),
             remote: up.map(|up| up.remote),
             dialled: up.map(|up| up.dialled),

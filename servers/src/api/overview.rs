@@ -91,6 +91,9 @@ pub struct LinkOverview {
     pub to: NodeId,
     /// The estimated round-trip time in microseconds, or `None` while the link is down.
     pub round_trip_us: Option<u64>,
+    /// `TCP`, or `via` and the name of a relay, if the link is up and not direct.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detour: Option<String>,
     /// For how many seconds the link has been missing although `to` is live, from five on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_s: Option<u64>,

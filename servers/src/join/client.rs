@@ -1,8 +1,9 @@
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use tokio::net::{TcpStream, lookup_host};
+use tidings::config::{Net, Proxy, SystemNet};
+use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -18,7 +19,7 @@ pub enum RequestError {
     /// The issuer cannot be reached.
     #[error(
         "cannot connect; name the node on which `tidings init` ran, start it, and let TCP and UDP \
-         through to its port"
+         through to its port; if this network needs a proxy, name it with --proxy"
     )]
     Connect(#[source] io::Error),
     /// The TLS library refuses the settings.
@@ -32,8 +33,8 @@ pub enum RequestError {
     OtherAuthority,
     /// The handshake failed for another reason.
     #[error(
-        "the server takes no tokens: it is another program, or a node whose authority's key is \
-         offline"
+        "the server takes no tokens: it is another program, another node than the one on which \
+         `tidings init` ran, or a node whose authority's key is offline"
     )]
     Handshake(#[source] io::Error),
     /// The request cannot be sent.
@@ -61,7 +62,22 @@ pub async fn request(
     token: &Token,
     request: &Request,
 ) -> Result<(Welcome, SocketAddr), RequestError> {
-    let (stream, addr) = connect(issuer).await.map_err(RequestError::Connect)?;
+    request_through(None, issuer, token, request).await
+}
+
+/// Works like [`request`], through a proxy if there is one.
+///
+/// # Errors
+/// As [`request`].
+pub async fn request_through(
+    proxy: Option<&Proxy>,
+    issuer: &Address,
+    token: &Token,
+    request: &Request,
+) -> Result<(Welcome, SocketAddr), RequestError> {
+    let (stream, addr) = connect(proxy, issuer)
+        .await
+        .map_err(RequestError::Connect)?;
     let exchange = async {
         let handshake = tls::connector(token.authority)?.connect(addr.ip().into(), stream);
         let mut stream = handshake.await.map_err(explain_handshake)?;
@@ -75,14 +91,38 @@ pub async fn request(
     Ok((welcome, addr))
 }
 
+/// Returns whether the node at this address answers over UDP, within two seconds.
+///
+/// It needs no certificate: a QUIC server answers a first packet of an unknown version with a list of its
+/// own versions (RFC 9000, section 6).
+pub async fn answers_over_udp(addr: SocketAddr) -> bool {
+    let mut packet = [0; 1_200];
+    // A long header, a reserved version, and connection ids of 8 and 0 bytes.
+    packet[..6].copy_from_slice(&[0xc0, 0x0a, 0x0a, 0x0a, 0x0a, 8]);
+    let any: IpAddr = match addr {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let Ok(socket) = UdpSocket::bind((any, 0)).await else {
+        return false;
+    };
+    for _ in 0..UDP_ATTEMPTS {
+        let _ = socket.send_to(&packet, addr).await;
+        if let Ok(Ok(_)) = timeout(RETRY_DELAY, socket.recv_from(&mut [0; 100])).await {
+            return true;
+        }
+    }
+    false
+}
+
 /// Tries each address of the host. Tries again for a while, because the issuer may just be starting.
-async fn connect(issuer: &Address) -> io::Result<(TcpStream, SocketAddr)> {
+async fn connect(proxy: Option<&Proxy>, issuer: &Address) -> io::Result<(TcpStream, SocketAddr)> {
     let addrs: Vec<_> = lookup_host((&*issuer.host, issuer.port)).await?.collect();
     let deadline = Instant::now() + CONNECT_MAX;
     loop {
         let mut error = ErrorKind::TimedOut.into();
         for &addr in &addrs {
-            match timeout(CONNECT_MAX, TcpStream::connect(addr)).await {
+            match timeout(CONNECT_MAX, SystemNet.connect_tcp(addr, proxy)).await {
                 Ok(Ok(stream)) => return Ok((stream, addr)),
                 Ok(Err(failed)) => error = failed,
                 Err(_) => {}
@@ -106,5 +146,6 @@ const NO_ANSWER: &str =
     "there is no answer; run the command again, which costs no use of the token";
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+const UDP_ATTEMPTS: usize = 10;
 /// Long enough to wait behind other connections.
 const ANSWER_MAX: Duration = Duration::from_secs(60);

@@ -15,11 +15,11 @@ use rustls::{
     SignatureScheme,
 };
 use tidings::identity::Authority;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::TlsConnector;
 
 use super::token::{Fingerprint, fingerprint};
 
-pub(super) fn acceptor(authority: &Authority) -> anyhow::Result<TlsAcceptor> {
+pub(super) fn server(authority: &Authority) -> anyhow::Result<Arc<ServerConfig>> {
     let certificate = CertificateDer::from_pem_slice(authority.certificate_pem().as_bytes())?;
     let key = PrivateKeyDer::from_pem_slice(authority.key_pem().as_bytes())?;
     let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
@@ -28,7 +28,7 @@ pub(super) fn acceptor(authority: &Authority) -> anyhow::Result<TlsAcceptor> {
         .with_single_cert(vec![certificate], key)?;
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.send_tls13_tickets = 0;
-    Ok(Arc::new(config).into())
+    Ok(Arc::new(config))
 }
 
 pub(super) fn connector(authority: Fingerprint) -> Result<TlsConnector, rustls::Error> {

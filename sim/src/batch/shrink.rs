@@ -140,6 +140,7 @@ fn without_last_node(plan: &Plan) -> Plan {
         }
         event => event.hosts().iter().all(|host| *host < nodes),
     });
+    plan.topology.remove(nodes);
     plan.down.retain(|host| *host < nodes);
     plan.diskless.retain(|host| *host < nodes);
     plan.slow_disks.retain(|host| *host < nodes);

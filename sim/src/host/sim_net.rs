@@ -153,7 +153,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(Network::addr(self.host))
+        Ok(self.network.local_addr(self.host))
     }
 
     fn may_fragment(&self) -> bool {

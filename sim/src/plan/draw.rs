@@ -9,6 +9,7 @@ mod jobs;
 mod memberships;
 mod outages;
 mod slow_links;
+mod topologies;
 
 use rand::Rng;
 use tidings::Scope;
@@ -23,6 +24,7 @@ pub use jobs::with_jobs;
 use memberships::{with_barriers, with_updates};
 use outages::with_flooded_outage;
 use slow_links::with_slow_links;
+use topologies::with_topology;
 
 /// Draws a plan from a seed, as in swarm testing: first the kinds of faults that occur at
 /// all, then how often each occurs. Runs with few kinds of faults find bugs that others hide.
@@ -65,6 +67,9 @@ pub fn plan(number: u64, nodes: usize) -> Plan {
     }
     if nodes > 1 && seed::stream(number, "slow", &[]).random_bool(0.25) {
         plan = with_slow_links(plan);
+    }
+    if seed::stream(number, "nat", &[]).random_bool(0.3) {
+        plan = with_topology(plan);
     }
     let mut hold = seed::stream(number, "hold", &[]);
     plan.hold_s = match hold.random_range(0..5) {

@@ -27,7 +27,8 @@ impl Simulation {
                 matches!(event, PlanEvent::Path { conditions, .. } if !conditions.is_sound());
             let event = toml::to_string(event)?.trim_end().replace('\n', ", ");
             let cut = self.env.network.is_cut();
-            let lossy = cut || is_unsound;
+            // The fault may hit a relay, and so cut the paths that lead through it.
+            let lossy = cut || is_unsound || !self.env.plan.topology.is_whole();
             self.env
                 .journal
                 .record(TraceEvent::Fault { event, cut, lossy });

@@ -49,6 +49,15 @@ impl Simulation {
         let false_deaths = self.env.journal.truth(|truth| truth.false_deaths);
         self.situations
             .add("live node taken for dead", false_deaths);
+        let nodes = self
+            .hosts
+            .iter()
+            .filter_map(|host| Some(&host.instance()?.node));
+        let relayed = nodes.filter_map(|node| Some(node.stats().transport?.relay_bytes_forwarded));
+        self.situations.add(
+            "packets relayed",
+            relayed.filter(|bytes| *bytes > 0).count() as u64,
+        );
         let overflows = self.env.network.overflows();
         self.situations.add("queue of a slow link full", overflows);
         self.env.journal.truth(|truth| {

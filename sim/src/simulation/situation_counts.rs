@@ -52,6 +52,7 @@ pub const SITUATIONS: &[&str] = &[
     "node back after the hold",
     "node back within the hold",
     "node stays down",
+    "packets relayed",
     "publisher made to wait",
     "question answered",
     "question forwarded within a queue group",

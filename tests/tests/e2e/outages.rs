@@ -80,7 +80,10 @@ async fn only_broadcasts_are_held_for_a_node_that_is_down() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_link_between_live_nodes_is_shown_and_loses_nothing() -> Result<()> {
-    let cluster = Cluster::with_config(3, LONG_HOLD)?;
+    let cluster = Cluster::with_config(
+        3,
+        &format!("{LONG_HOLD}\nlinks.relay_bytes_per_second_max = 0"),
+    )?;
     let (near, far) = (cluster.node(1)?, cluster.node(3)?);
     let mut inbox = Inbox::open(&far, "t").await?;
     cluster.wait_members(&[1, 2, 3], "t", 1).await?;
@@ -93,15 +96,68 @@ async fn missing_link_between_live_nodes_is_shown_and_loses_nothing() -> Result<
     .await;
     let output = tidings(["nodes", "--http", &near.http]).output()?;
     let table = String::from_utf8_lossy(&output.stdout);
-    for part in ["live, no link", "no link to n3 for", "UDP"] {
+    for part in ["live, no link", "no link to n3 for", "no other node relays"] {
         ensure!(table.contains(part), "{table}");
     }
     let missing = async || cluster.metric(&[1], "tidings_links_missing").await;
     ensure!(missing().await? == 1.0);
+    let doctor = tidings(["doctor", "--http", &near.http]).output()?;
+    let advice = String::from_utf8_lossy(&doctor.stdout);
+    ensure!(
+        !doctor.status.success() && advice.contains("No link to n3"),
+        "{advice}"
+    );
 
     cluster.heal()?;
     ensure!(inbox.texts(sent.len()).await? == sent);
     ensure!(missing().await? == 0.0);
+    cluster.down()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_bridges_a_missing_path_is_shown_and_may_be_killed() -> Result<()> {
+    let cluster = Cluster::with_config(4, LONG_HOLD)?;
+    let (near, far) = (cluster.node(1)?, cluster.node(4)?);
+    let (mut inbox, client) = (Inbox::open(&far, "t").await?, near.connect().await?);
+    cluster.wait_members(&[1, 2, 3, 4], "t", 1).await?;
+    let shown = |command: &[&str]| -> Result<String> {
+        let output = tidings(command).args(["--http", &near.http]).output()?;
+        Ok(String::from_utf8(output.stdout)?)
+    };
+    let path = || -> Result<String> {
+        let nodes: serde_json::Value = serde_json::from_str(&shown(&["nodes", "--json"])?)?;
+        Ok(nodes[3]["link"]["path"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned())
+    };
+
+    cluster.cut_one_way("n1", "n4")?;
+    let sent = publish(&client, 0..100).await?;
+    ensure!(inbox.texts(sent.len()).await? == sent);
+    wait_until("the path is shown", async || {
+        path().is_ok_and(|path| path.starts_with("via "))
+    })
+    .await;
+    let via = path()?;
+    for command in [&["nodes", "--long"][..], &["explain", "t"], &["doctor"]] {
+        let text = shown(command)?;
+        ensure!(text.contains(&via) && text.contains("direct"), "{text}");
+    }
+    let metrics = reqwest::get(format!("http://{}/metrics", near.http)).await?;
+    let gauge = format!("tidings_link_paths{{path=\"{via}\"}} 1");
+    ensure!(metrics.text().await?.contains(&gauge));
+
+    let mut sent = publish(&client, 100..5_000).await?;
+    cluster.kill(via.trim_start_matches("via "))?;
+    sent.extend(publish(&client, 5_000..10_000).await?);
+    ensure!(inbox.texts(sent.len()).await? == sent);
+
+    cluster.heal()?;
+    wait_until("the link is direct", async || {
+        path().is_ok_and(|path| path == "direct")
+    })
+    .await;
     cluster.down()
 }
 

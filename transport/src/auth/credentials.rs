@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use tracing::warn;
 
 use crate::auth::tls;
-use crate::auth::tls::{ClusterVerifier, TlsError};
+use crate::auth::tls::{ClusterVerifier, TlsError, TunnelTls};
 use crate::net::WallClock;
 use crate::{CloseCode, Config, Net, quic};
 
@@ -32,6 +32,7 @@ pub(crate) struct Credentials {
 struct Present {
     server: ServerConfig,
     client: ClientConfig,
+    tunnel: TunnelTls,
     validity: Validity,
     verifier: Arc<ClusterVerifier>,
 }
@@ -81,6 +82,7 @@ impl Credentials {
         let present = Present {
             client: quic::client(tls.client, &server),
             server,
+            tunnel: tls.tunnel,
             validity: identity.validity(),
             verifier: tls.verifier,
         };
@@ -117,6 +119,7 @@ impl Credentials {
         // The rest of the configuration stays, and with it the Retry tokens that peers hold.
         present.server.crypto = Arc::new(tls.server);
         present.client = quic::client(tls.client, &present.server);
+        present.tunnel = tls.tunnel;
         present.validity = identity.validity();
         present.verifier = tls.verifier;
         drop(present);
@@ -128,6 +131,10 @@ impl Credentials {
 
     pub(crate) fn client(&self) -> ClientConfig {
         self.present.lock().client.clone()
+    }
+
+    pub(crate) fn tunnel(&self) -> TunnelTls {
+        self.present.lock().tunnel.clone()
     }
 
     /// Returns the present configuration for accepting connections.

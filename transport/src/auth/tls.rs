@@ -39,7 +39,15 @@ pub enum TlsError {
 pub(crate) struct Tls {
     pub(crate) server: QuicServerConfig,
     pub(crate) client: QuicClientConfig,
+    pub(crate) tunnel: TunnelTls,
     pub(crate) verifier: Arc<ClusterVerifier>,
+}
+
+/// The configuration of both ends of a TCP tunnel.
+#[derive(Clone)]
+pub(crate) struct TunnelTls {
+    pub(crate) server: Arc<rustls::ServerConfig>,
+    pub(crate) client: Arc<rustls::ClientConfig>,
 }
 
 /// Creates the TLS configuration for an identity. It refuses certificates that are
@@ -86,7 +94,14 @@ pub(crate) fn configs(
     client.alpn_protocols = vec![ALPN.to_vec()];
     client.resumption = Resumption::disabled();
 
+    let (mut tunnel_server, mut tunnel_client) = (server.clone(), client.clone());
+    tunnel_server.alpn_protocols = vec![TUNNEL_ALPN.to_vec()];
+    tunnel_client.alpn_protocols = vec![TUNNEL_ALPN.to_vec()];
     Ok(Tls {
+        tunnel: TunnelTls {
+            server: Arc::new(tunnel_server),
+            client: Arc::new(tunnel_client),
+        },
         server: server.try_into().map_err(TlsError::Suite)?,
         client: client.try_into().map_err(TlsError::Suite)?,
         verifier,
@@ -95,7 +110,12 @@ pub(crate) fn configs(
 
 /// Returns the peer's name and the validity of its certificate, which the handshake has verified.
 pub(crate) fn peer(connection: &quinn::Connection) -> Option<(NodeId, Validity)> {
-    let (subject, validity) = Subject::with_validity(chain(connection)?.first()?).ok()?;
+    subject(&chain(connection)?)
+}
+
+/// Returns the name and the validity in the first certificate of a chain.
+pub(crate) fn subject(chain: &[CertificateDer<'_>]) -> Option<(NodeId, Validity)> {
+    let (subject, validity) = Subject::with_validity(chain.first()?).ok()?;
     Some((subject.node, validity))
 }
 
@@ -262,3 +282,4 @@ impl ServerCertVerifier for ClusterVerifier {
 }
 
 const ALPN: &[u8] = b"tidings/1";
+pub(crate) const TUNNEL_ALPN: &[u8] = b"tidings-tunnel/1";

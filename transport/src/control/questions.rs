@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -130,6 +131,17 @@ impl Questions {
         }
     }
 
+    /// Waits until neither end has an unanswered question.
+    pub(crate) async fn idle(&self) {
+        let is_busy = || {
+            let state = self.state.lock();
+            !state.open.is_empty() || state.unanswered > 0
+        };
+        while is_busy() {
+            tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
+        }
+    }
+
     /// Accepts a question from the other end, unless that has too many unanswered ones.
     pub(crate) fn accept_question(
         self: &Arc<Self>,
@@ -191,6 +203,8 @@ impl Default for Questions {
         }
     }
 }
+
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 #[cfg(test)]
 mod tests {

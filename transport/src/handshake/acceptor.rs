@@ -9,13 +9,7 @@ use tracing::debug;
 
 use crate::CloseCode;
 use crate::handshake::Handshake;
-use crate::handshake::admission::{Admission, HandshakeSlot, HandshakeSlots};
-
-/// A taken slot. Dropping it gives the slot back, even if the handshake panics or is cancelled.
-struct SlotGuard {
-    slot: HandshakeSlot,
-    slots: Arc<Mutex<HandshakeSlots>>,
-}
+use crate::handshake::admission::{Admission, HandshakeSlots, SlotGuard};
 
 /// Accepts the connections that peers dial, until the endpoint is closed.
 ///
@@ -29,8 +23,7 @@ pub(crate) async fn accept_connections(handshake: Arc<Handshake>) {
         let admission = slots.lock().admit(incoming.remote_address(), is_validated);
         let count = match admission {
             Admission::Admitted(slot) => {
-                let slots = slots.clone();
-                let task = accept(handshake.clone(), incoming, SlotGuard { slot, slots });
+                let task = accept(handshake.clone(), incoming, SlotGuard::new(slot, &slots));
                 links.tasks.spawn(task);
                 &links.counters.handshakes_admitted
             }
@@ -49,12 +42,6 @@ pub(crate) async fn accept_connections(handshake: Arc<Handshake>) {
         // In a flood `accept` is always ready, and this loop would never yield. Other tasks on
         // this thread, such as the handshakes that it has just begun, must run too.
         consume_budget().await;
-    }
-}
-
-impl Drop for SlotGuard {
-    fn drop(&mut self) {
-        self.slots.lock().release(self.slot);
     }
 }
 

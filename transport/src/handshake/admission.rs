@@ -17,6 +17,9 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// The 256 slots for handshakes that peers have begun.
 ///
@@ -46,6 +49,12 @@ pub(crate) enum Admission {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use = "a slot that is not given back is lost"]
 pub(crate) struct HandshakeSlot(Option<Source>);
+
+/// A taken slot. Dropping it gives the slot back, even if the handshake panics or is cancelled.
+pub(crate) struct SlotGuard {
+    slot: HandshakeSlot,
+    slots: Arc<Mutex<HandshakeSlots>>,
+}
 
 /// All addresses that one party may control: one IPv4 address, or the network of an IPv6 address,
 /// because any host there can choose among all of its addresses.
@@ -83,6 +92,19 @@ impl HandshakeSlots {
                 self.by_source.remove(&source);
             }
         }
+    }
+}
+
+impl SlotGuard {
+    pub(crate) fn new(slot: HandshakeSlot, slots: &Arc<Mutex<HandshakeSlots>>) -> Self {
+        let slots = Arc::clone(slots);
+        Self { slot, slots }
+    }
+}
+
+impl Drop for SlotGuard {
+    fn drop(&mut self) {
+        self.slots.lock().release(self.slot);
     }
 }
 

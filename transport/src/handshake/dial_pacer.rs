@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{Instant, timeout};
-
-use crate::mesh::DialOutcome;
+use tokio::time::timeout;
 
 /// Gives dials their turns, in the order in which they ask. The mesh bounds how many wait.
 #[derive(Debug)]
@@ -40,6 +38,12 @@ impl DialPacer {
         *self.slowest.lock()
     }
 
+    /// Records the duration of a handshake that has brought up a link.
+    pub(crate) fn record(&self, duration: Duration) {
+        let mut slowest = self.slowest.lock();
+        *slowest = duration.max(*slowest * 7 / 8);
+    }
+
     /// Waits for a turn. An attempt `is_doubtful` if the last one failed, or the peer is down.
     pub(crate) async fn turn(&self, is_doubtful: bool) -> Turn<'_> {
         // The semaphores are never closed.
@@ -59,21 +63,16 @@ impl DialPacer {
 }
 
 impl Turn<'_> {
-    pub(crate) async fn run(mut self, attempt: impl Future<Output = DialOutcome>) -> DialOutcome {
-        let (began, mut attempt) = (Instant::now(), pin!(attempt));
+    pub(crate) async fn run<T>(mut self, attempt: impl Future<Output = T>) -> T {
+        let mut attempt = pin!(attempt);
         let plausible = self.pacer.slowest() * 2;
-        let outcome = match timeout(plausible.max(TURN_MIN), &mut attempt).await {
+        match timeout(plausible.max(TURN_MIN), &mut attempt).await {
             Ok(outcome) => outcome,
             Err(_) => {
                 self.starting = None;
                 attempt.await
             }
-        };
-        if outcome == DialOutcome::Up {
-            let mut slowest = self.pacer.slowest.lock();
-            *slowest = began.elapsed().max(*slowest * 7 / 8);
         }
-        outcome
     }
 }
 
@@ -99,24 +98,16 @@ mod tests {
     use std::sync::Arc;
 
     use tokio::task::JoinSet;
-    use tokio::time::sleep;
+    use tokio::time::{Instant, sleep};
 
     use super::*;
 
-    /// Starts attempts that each take this long and end so.
-    fn dial(
-        pacer: &Arc<DialPacer>,
-        count: usize,
-        is_doubtful: bool,
-        (seconds, outcome): (u64, DialOutcome),
-    ) -> JoinSet<DialOutcome> {
+    /// Starts attempts that each take this long.
+    fn dial(pacer: &Arc<DialPacer>, count: usize, is_doubtful: bool, seconds: u64) -> JoinSet<()> {
         let attempts = (0..count).map(|_| {
-            let (pacer, outcome) = (Arc::clone(pacer), outcome.clone());
+            let pacer = Arc::clone(pacer);
             async move {
-                let attempt = async {
-                    sleep(Duration::from_secs(seconds)).await;
-                    outcome
-                };
+                let attempt = async { sleep(Duration::from_secs(seconds)).await };
                 pacer.turn(is_doubtful).await.run(attempt).await
             }
         });
@@ -125,24 +116,19 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_handshakes_run_one_at_a_time() {
-        let pacer = Arc::default();
-        dial(&pacer, 1, false, (2, DialOutcome::Up))
-            .join_all()
-            .await;
+        let pacer = Arc::<DialPacer>::default();
+        pacer.record(Duration::from_secs(2));
         let began = Instant::now();
-        let attempts = dial(&pacer, 10, false, (2, DialOutcome::Up));
-        attempts.join_all().await;
+        dial(&pacer, 10, false, 2).join_all().await;
         assert_eq!(began.elapsed().as_secs(), 20);
     }
 
     #[tokio::test(start_paused = true)]
     async fn dead_addresses_do_not_hold_up_a_new_peer() {
         let pacer = Arc::default();
-        let _dead = dial(&pacer, 500, true, (3, DialOutcome::Failed));
+        let _dead = dial(&pacer, 500, true, 3);
         let began = Instant::now();
-        dial(&pacer, 1, false, (0, DialOutcome::Up))
-            .join_all()
-            .await;
+        dial(&pacer, 1, false, 0).join_all().await;
         assert!(began.elapsed() < Duration::from_secs(1));
     }
 }

@@ -1,11 +1,9 @@
 use std::fmt::Display;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use quinn::Endpoint;
 use rand::RngExt;
 use tidings_identity::NodeId;
 use tokio::sync::{Notify, mpsc};
@@ -15,10 +13,13 @@ use tracing::debug;
 use crate::auth::tls;
 use crate::handshake::Handshake;
 use crate::handshake::dial_pacer::Turn;
+use crate::handshake::fallback::{self, ConnectError};
+use crate::link::connector::endpoint_on_another_port;
 use crate::link::links::{DialRequest, Links};
 use crate::link::refusal::Refusal;
 use crate::mesh::{DialOutcome, DialStep, Target};
-use crate::{CloseCode, Config, quic};
+use crate::socket::route::Route;
+use crate::{CloseCode, Config};
 
 /// A node that answered at an address, but with which there can be no link now: a peer suspended
 /// for a violation, or this node itself. It is not dialled there again before `until`.
@@ -77,8 +78,10 @@ async fn dial(handshake: Arc<Handshake>, addr: SocketAddr, wake: Arc<Notify>) {
                     DialOutcome::Failed
                 } else if let Some(turn) = turn {
                     links.counters.redials.fetch_add(redial.into(), Relaxed);
+                    let tries_tcp = links.config.tcp && (has_failed || expects_blocked_udp(links));
                     // Boxed, because hundreds of these tasks may wait for their turn.
-                    let attempt = Box::pin(attempt(&handshake, addr, target, &mut avoided));
+                    let attempt =
+                        Box::pin(attempt(&handshake, addr, target, tries_tcp, &mut avoided));
                     turn.run(attempt).await
                 } else {
                     let is_down = |peer| links.peer(peer).path().is_down();
@@ -90,6 +93,9 @@ async fn dial(handshake: Arc<Handshake>, addr: SocketAddr, wake: Arc<Notify>) {
                 };
                 has_failed = matches!(outcome, DialOutcome::Failed | DialOutcome::Elsewhere(_));
                 links.decide(|mesh| mesh.dial_ended(addr, outcome));
+                if has_failed {
+                    links.searches.dial_failed(addr);
+                }
             }
             DialStep::Linger => {
                 if timeout(LINGER, wake.notified()).await.is_err() {
@@ -106,9 +112,11 @@ async fn attempt(
     handshake: &Handshake,
     addr: SocketAddr,
     target: Target,
+    tries_tcp: bool,
     avoided: &mut Option<AvoidedNode>,
 ) -> DialOutcome {
     let links = &handshake.links;
+    let began = Instant::now();
     let step_max = links.config.handshake_timeout.get();
     let cluster = &links.credentials.cluster;
     let server_name = match &target {
@@ -131,6 +139,8 @@ async fn attempt(
     let found_self = avoided
         .as_ref()
         .is_some_and(|found| found.node == links.run.node);
+    // Balancers send all packets from one port to the same node. So an address that has led to this
+    // node itself would lead here again, for as long as the node keeps trying from its usual port.
     let endpoint = match found_self {
         true => endpoint_on_another_port(links),
         false => Ok(links.endpoint.clone()),
@@ -139,15 +149,16 @@ async fn attempt(
         Ok(endpoint) => endpoint,
         Err(error) => return failed(&error),
     };
-    let mut client = links.credentials.client();
-    client.transport_config(handshake.limits_for(addr));
-    let connecting = match endpoint.connect_with(client, addr, &server_name) {
-        Ok(connecting) => connecting,
-        Err(error) => return failed(&error),
+    let connect = |addr| {
+        let mut client = links.credentials.client();
+        client.transport_config(handshake.limits_for(addr));
+        endpoint.connect_with(client, addr, &server_name)
     };
-    let connection = match timeout(step_max, connecting).await {
-        Ok(Ok(connection)) => connection,
-        Ok(Err(reason)) => {
+    let head_start = (tries_tcp && !found_self).then(|| handshake.head_start());
+    let connection = match fallback::connect(links, addr, head_start, connect).await {
+        Ok(connection) => connection,
+        Err(ConnectError::Local(error)) => return failed(&error),
+        Err(ConnectError::Lost(reason)) => {
             handshake.handle_lost(addr, &reason);
             let outcome = match Refusal::from_error(&reason) {
                 Some(refusal) => failed(&refusal),
@@ -160,10 +171,19 @@ async fn attempt(
                 _ => outcome,
             };
         }
-        Err(_) => return failed(&NO_ANSWER),
+        // A refused or unanswered TCP connection says no more than the silence over UDP.
+        Err(ConnectError::Silent(Some(cause))) if cause.get_ref().is_some() => {
+            return failed(&format_args!("no answer over UDP, and over TCP: {cause}"));
+        }
+        Err(ConnectError::Silent(_)) => return failed(&NO_ANSWER),
     };
-    let code = match timeout(step_max, handshake.initiate(&connection, addr)).await {
-        Ok(Ok(())) => return DialOutcome::Up,
+    let code = match timeout(step_max, handshake.initiate(&connection, Some(addr))).await {
+        // A link over TCP has waited for head starts, which say nothing about the load.
+        Ok(Ok(())) if Route::of(connection.remote_address()).is_some() => return DialOutcome::Up,
+        Ok(Ok(())) => {
+            handshake.dial_pacer.record(began.elapsed());
+            return DialOutcome::Up;
+        }
         Ok(Err(error)) => handshake.close_failed(&connection, &error),
         Err(_) => {
             CloseCode::HandshakeTimeout.close(&connection);
@@ -189,14 +209,8 @@ async fn attempt(
     }
 }
 
-/// Returns an endpoint for one dial, on a port of its own. The link outlives it.
-///
-/// Balancers send all packets from one port to the same node. So an address that has led to this
-/// node itself would lead here again, for as long as the node keeps trying from its usual port.
-fn endpoint_on_another_port(links: &Links) -> io::Result<Endpoint> {
-    let net = links.tasks.net();
-    let socket = net.open((links.local.listen.ip(), 0).into())?;
-    quic::endpoint(net, None, socket)
+fn expects_blocked_udp(links: &Links) -> bool {
+    links.config.proxy.is_some() || !links.socket.tunnels.is_empty()
 }
 
 /// Returns the wait after this many failures in a row: a random 50 to 100 % of the longest.
@@ -210,8 +224,7 @@ fn longest_backoff(config: &Config, failures: u32) -> Duration {
     longest.min(config.redial_max.get())
 }
 
-const NO_ANSWER: &str =
-    "no answer; check that the node runs, and that no firewall blocks its UDP port";
+const NO_ANSWER: &str = "no answer; check that the node runs, and that no firewall blocks its port";
 /// How long the node remembers a failed address after its last use. Without that, frequent requests
 /// for the address would get around the backoff.
 const LINGER: Duration = Duration::from_secs(10);

@@ -1,3 +1,5 @@
+mod lack;
+
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -9,7 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quinn::{Connection, Endpoint};
 use tidings_identity::{Incarnation, NodeId, NodeRun};
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -18,13 +20,17 @@ use crate::control::gossip_inbox::GossipInbox;
 use crate::link::Link;
 use crate::link::busy_peers::BusyPeers;
 use crate::link::refusal::RefusalLog;
+use crate::link::searches::{SearchRequest, Searches};
 use crate::link::suspensions::Suspensions;
 use crate::link::tasks::Tasks;
 use crate::mesh::{DIALS_MAX, DialStep, Effect, Mesh};
 use crate::peer::gap::Gaps;
+use crate::socket::Socket;
 use crate::stats::Counters;
 use crate::wire::control::KIND_BYTES;
 use crate::{CloseCode, Config, Gossiped, Local, Peer};
+
+pub(crate) use self::lack::Lack;
 
 /// The peers and links of a node, and the state that their tasks share. Performs the effects of
 /// the [`Mesh`].
@@ -37,6 +43,7 @@ pub(crate) struct Links {
     /// `listen` is the address to which the socket is bound.
     pub(crate) local: Local,
     pub(crate) endpoint: Endpoint,
+    pub(crate) socket: Arc<Socket>,
     pub(crate) credentials: Credentials,
     pub(crate) tasks: Tasks,
     pub(crate) counters: Arc<Counters>,
@@ -45,6 +52,9 @@ pub(crate) struct Links {
     pub(crate) gossip_inbox: Arc<GossipInbox>,
     pub(crate) refusals: RefusalLog,
     pub(crate) busy: BusyPeers,
+    pub(crate) searches: Searches,
+    /// Limits how many peers this node dials at a time to test their ports. Others get no answer.
+    pub(crate) dial_backs: Arc<Semaphore>,
     /// The number of links to peers that do not understand probes.
     pub(crate) without_probes: AtomicUsize,
     /// The address of the last dial that failed, and the reason.
@@ -76,15 +86,20 @@ struct State {
 }
 
 impl Links {
-    /// Creates the links of `run`. The receiver gets the addresses to dial.
+    /// Creates the links of `run`. The receivers get the addresses to dial and the peers to search for.
     pub(crate) fn new(
         run: NodeRun,
         config: Config,
         local: Local,
-        endpoint: Endpoint,
+        (endpoint, socket): (Endpoint, Arc<Socket>),
         credentials: Credentials,
         tasks: Tasks,
-    ) -> (Self, mpsc::Receiver<DialRequest>) {
+    ) -> (
+        Self,
+        mpsc::Receiver<DialRequest>,
+        mpsc::Receiver<SearchRequest>,
+    ) {
+        let (searches, sought) = Searches::new();
         let (dials, requests) = mpsc::channel(DIALS_MAX);
         let state = State {
             mesh: Mesh::new(&run, local.listen),
@@ -102,7 +117,10 @@ impl Links {
             endpoint,
             credentials,
             tasks,
-            counters: Arc::default(),
+            counters: Arc::clone(&socket.counters),
+            socket,
+            searches,
+            dial_backs: Arc::new(Semaphore::new(DIAL_BACKS_MAX)),
             gaps: Arc::default(),
             gossip_inbox: Arc::default(),
             refusals: RefusalLog::default(),
@@ -113,21 +131,38 @@ impl Links {
             dials,
             state: Mutex::new(state),
         };
-        (links, requests)
+        (links, requests, sought)
     }
 
-    pub(crate) fn gossip(&self, to: SocketAddr, message: Bytes) -> Gossiped {
+    /// Sends gossip to a `peer`, or without one to whichever node is reached at `addr`.
+    pub(crate) fn gossip(
+        &self,
+        peer: Option<&NodeRun>,
+        addr: SocketAddr,
+        message: Bytes,
+    ) -> Gossiped {
         if message.len() + KIND_BYTES > self.config.control_bytes_max.get() {
             return Gossiped::Dropped;
         }
         self.update(|state| {
-            let Some(connection) = state.mesh.link_to(to) else {
-                return state.mesh.wait_for_dial(to, message);
-            };
-            match self.push_gossip(state, connection, message) {
-                true => Gossiped::Sent,
-                false => Gossiped::Dropped,
+            let at_addr = state.mesh.link_to(addr);
+            if let Some(connection) = peer.map_or(at_addr, |run| state.mesh.link(&run.node)) {
+                return match self.push_gossip(state, connection, message) {
+                    true => Gossiped::Sent,
+                    false => Gossiped::Dropped,
+                };
             }
+            let gossiped = match at_addr {
+                Some(_) => Gossiped::Dropped,
+                None => state.mesh.wait_for_dial(addr, message),
+            };
+            if let Some(run) = peer {
+                self.searches.want(run);
+                if self.lack_in(state, &run.node).is_some() {
+                    self.searches.start(&run.node);
+                }
+            }
+            gossiped
         })
     }
 
@@ -212,6 +247,9 @@ impl Links {
             let up = state.mesh.up(node, id, *addr, dialled);
             if up {
                 state.links.insert(id, link.clone());
+                link.hop
+                    .inspect(|hop| self.socket.hops.lock().add(node, *hop));
+                self.searches.settle(node);
                 link.peer.record_link_up(link.lanes);
                 link.peer.path().record_link_up(link.connection.rtt());
                 self.counters.links_opened.fetch_add(1, Relaxed);
@@ -230,6 +268,7 @@ impl Links {
             state.connections.remove(&id);
             if let Some(link) = state.links.remove(&id) {
                 self.counters.links_closed.fetch_add(1, Relaxed);
+                link.hop.inspect(|hop| self.socket.hops.lock().remove(hop));
                 link.peer.record_link_down();
                 self.busy.add(&link.peer);
                 let is_old = !link.takes_probes;
@@ -407,5 +446,6 @@ impl Drop for ConnectionGuard {
     }
 }
 
+const DIAL_BACKS_MAX: usize = 2;
 /// How far the clock may have been ahead in an earlier incarnation: a year.
 const CLOCK_OFF_MAX_MS: u64 = 366 * 86_400_000;

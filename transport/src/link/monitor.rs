@@ -13,10 +13,10 @@ use tracing::warn;
 use crate::link::Link;
 use crate::link::links::Links;
 use crate::peer::path::Findings;
-use crate::{CloseCode, Path, Peer};
+use crate::{CloseCode, LinkPath, Path, Peer};
 
-/// Keeps each peer's [`Path`] up to date, keeps idle links alive, closes silent ones, and warns of
-/// missing ones. Runs until the transport ends.
+/// Keeps each peer's [`Path`] up to date, keeps idle links alive, closes silent ones, starts searches
+/// for better paths, and warns of missing links. Runs until the transport ends.
 ///
 /// Busy peers are inspected in every period. The others are inspected and kept alive more rarely the
 /// more peers there are, so that the cost of an idle node does not grow with its cluster.
@@ -43,6 +43,11 @@ pub(crate) async fn monitor_paths(links: Arc<Links>) {
             match findings.is_idle {
                 true => links.busy.remove_unless_added(&peer),
                 false => links.busy.add(&peer),
+            }
+            let is_fine =
+                |link: &Arc<Link>| link.path == LinkPath::Direct && !peer.path().is_stalled(1);
+            if !link.as_ref().is_some_and(is_fine) && links.lack(peer.name()).is_some() {
+                links.searches.start(peer.name());
             }
             match link {
                 Some(link) => tend_link(&links, &link, findings, keep_alive),
@@ -75,6 +80,14 @@ fn tend_link(links: &Links, link: &Link, findings: Findings, keep_alive: Duratio
         _ => {}
     }
     link.confirmations.flush();
+    if !findings.is_idle && link.peer.has_backlog() {
+        let (peer, rate) = (link.peer.name(), link.rate());
+        links
+            .socket
+            .hops
+            .lock()
+            .give_way(peer, rate, Instant::now());
+    }
 }
 
 fn warn_if_missing(peer: &Peer, warned_at: &mut BTreeMap<NodeId, Instant>) {

@@ -17,10 +17,11 @@ use tracing::{debug, info, warn};
 use crate::Violation;
 use crate::lane::unconfirmed::ConfirmError;
 use crate::link::namesake;
-use crate::link_io::LinkReader;
+use crate::link_io::{LinkReader, inquiries};
 use crate::wire::control::{
     ANSWER_BYTES_MAX, Control, ControlError, KIND_BYTES, QUESTION_OVERHEAD_BYTES,
 };
+use crate::wire::inquiry::Inquiry;
 
 /// Why a message on the control stream breaks the protocol.
 #[derive(Debug, thiserror::Error)]
@@ -81,9 +82,12 @@ impl LinkReader {
             }
             Control::Ask { number, body } => {
                 let answering = link.questions.accept_question(number)?;
-                match namesake::parse(&body) {
-                    Some(copy) => self.links.refusals.log_namesake(copy, peer.name()),
-                    None => receiver.question(peer, incarnation, body, answering),
+                if let Some(copy) = namesake::parse(&body) {
+                    self.links.refusals.log_namesake(copy, peer.name());
+                } else if let Some(inquiry) = Inquiry::decode(&body) {
+                    inquiries::answer(&self.links, &self.link, inquiry, answering);
+                } else {
+                    receiver.question(peer, incarnation, body, answering);
                 }
             }
             Control::Answer { number, body } => link.questions.accept_answer(number, body)?,
@@ -138,19 +142,17 @@ impl LinkReader {
     }
 
     /// Hands gossip to membership. While the peer's queue is full, this blocks its control stream.
-    /// Drops the message if the link ends, or if the peer claims the address of another one.
+    /// Drops the message if the link ends.
     async fn deliver_gossip(&self, message: Bytes) {
         let (links, run) = (&self.links, &self.link.run);
         let (counters, bytes) = (&links.counters, message.len() as u64);
         counters.gossip_received.fetch_add(1, Relaxed);
         counters.gossip_bytes_received.fetch_add(bytes, Relaxed);
-        // If the address belongs to another peer, that peer would get the answers to this gossip.
-        let is_taken = !links.decide(|mesh| mesh.belongs_to_another(run.addr, &run.node))
-            && tokio::select! {
-                biased;
-                is_taken = links.gossip_inbox.push(run.clone(), message) => is_taken,
-                _ = self.link.connection.closed() => false,
-            };
+        let is_taken = tokio::select! {
+            biased;
+            is_taken = links.gossip_inbox.push(run.clone(), message) => is_taken,
+            _ = self.link.connection.closed() => false,
+        };
         if !is_taken {
             counters.gossip_dropped.fetch_add(1, Relaxed);
         }

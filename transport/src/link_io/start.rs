@@ -1,14 +1,14 @@
 use std::sync::Arc;
 
 use quinn::{RecvStream, SendStream};
-use tracing::info;
+use tracing::{info, warn};
 
-use crate::CloseCode;
 use crate::link::Link;
 use crate::link::links::{ConnectionGuard, Links};
 use crate::link::tasks::Tasks;
 use crate::link_io::LinkReader;
 use crate::link_io::writer::{open_lane, write_control};
+use crate::{CloseCode, LinkPath};
 
 /// Starts the tasks of a link that is up. There are two for the control stream, one for each lane
 /// and direction, one that accepts lanes, and one that waits for the end of the link.
@@ -56,7 +56,13 @@ async fn accept_lanes(reader: LinkReader) {
 /// Holds the guard for as long as its connection lasts.
 async fn supervise(link: Arc<Link>, guard: ConnectionGuard) {
     let (peer, incarnation, addr) = (&link.run.node, link.run.incarnation, link.run.addr);
-    info!(%peer, %incarnation, %addr, "link up");
+    info!(%peer, %incarnation, %addr, path = %link.path, "link up");
+    if link.path == LinkPath::Tcp && link.connection.side().is_client() {
+        warn!(
+            %peer, addr = %link.remote,
+            "UDP gets no answer, so the link runs over TCP, which is slower; `tidings doctor` tells more"
+        );
+    }
     let reason = link.connection.closed().await;
     info!(%peer, %incarnation, %addr, %reason, "link down");
     if CloseCode::from_error(&reason) == Some(CloseCode::Violation) {

@@ -10,7 +10,7 @@ pub(super) struct Dial {
     /// most useful one, so a full queue drops the oldest. A failed attempt drops all. The dropped
     /// ones are counted.
     waiting: VecDeque<Bytes>,
-    failures: u32,
+    pub(super) failures: u32,
     /// The next attempt must wait for the backoff.
     backoff: bool,
     /// The next attempt is made because an earlier one failed or a link was lost.

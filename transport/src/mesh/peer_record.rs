@@ -21,7 +21,7 @@ pub(super) struct PeerRecord<C> {
 pub(super) struct DesiredPeer {
     pub(super) incarnation: Incarnation,
     pub(super) addr: SocketAddr,
-    /// Another node has answered at the address. So the node waits until the peer dials.
+    /// The address leads to another node, perhaps to this one. So it is not dialled.
     pub(super) is_elsewhere: bool,
 }
 

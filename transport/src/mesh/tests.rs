@@ -154,12 +154,7 @@ fn address_claimed_by_two_peers_belongs_to_the_one_that_answers() {
         mesh.ended(&liar.node, connection - 2);
         link(&mut mesh, &liar, connection);
         assert_eq!(mesh.link_to(addr), Some(8));
-        assert!(mesh.belongs_to_another(addr, &liar.node));
-        assert!(!mesh.belongs_to_another(addr, &honest.node));
     }
-    // The address may belong to the other peer once the first one is gone.
-    mesh.ended(&honest.node, 8);
-    assert!(!mesh.belongs_to_another(addr, &liar.node));
 }
 
 #[test]

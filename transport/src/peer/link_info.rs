@@ -1,3 +1,4 @@
+use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -74,10 +75,34 @@ pub struct LinkUp {
     pub incarnation: Incarnation,
     /// The address that the peer advertises.
     pub advertised: SocketAddr,
-    /// The address from which the peer's packets come.
+    /// The path of the link's packets.
+    pub path: LinkPath,
+    /// The address from which the peer's packets come. It may be the address of a relay or a proxy.
     pub remote: SocketAddr,
     /// Whether this node dialled.
     pub dialled: bool,
     /// The estimated round-trip time.
     pub round_trip: Duration,
+}
+
+/// The path of a link's packets. Its text form is `direct`, `via n1` or `TCP`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LinkPath {
+    /// They go straight to the peer, over UDP.
+    Direct,
+    /// This node forwards them, without being able to read them.
+    Relay(NodeId),
+    /// They go through a TCP connection to the peer, because UDP got no answer.
+    Tcp,
+}
+
+impl fmt::Display for LinkPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Direct => f.write_str("direct"),
+            Self::Relay(relay) => write!(f, "via {relay}"),
+            Self::Tcp => f.write_str("TCP"),
+        }
+    }
 }

@@ -115,6 +115,11 @@ impl Path {
         self.history.lock().losses
     }
 
+    /// Returns whether the peer has acknowledged nothing for `slowness` times the usual wait.
+    pub(crate) fn is_stalled(&self, slowness: u32) -> bool {
+        self.history.lock().unanswered > slowness * STALLED_AFTER + 2 * self.round_trip()
+    }
+
     pub(crate) fn record_down(&self) {
         self.is_down.store(true, Relaxed);
     }
@@ -272,8 +277,8 @@ const STALLED_AFTER: Duration = Duration::from_millis(500);
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
 /// Longer than a handshake takes at a round trip of a second.
 const MISSING_AFTER: Duration = Duration::from_secs(5);
-const NO_ANSWER: &str = "its address does not answer; probably a firewall blocks UDP between the \
-                         two nodes, or both are behind NAT";
+const NO_ANSWER: &str = "its address does not answer, and no other node relays to it; \
+                         `tidings doctor` on both nodes tells what to change";
 
 #[cfg(test)]
 mod tests {
@@ -350,7 +355,12 @@ mod tests {
         wait(19);
         assert_eq!(path.missing_link(), None);
         wait(1);
-        assert!(path.missing_link().unwrap().cause.contains("UDP"));
+        assert!(
+            path.missing_link()
+                .unwrap()
+                .cause
+                .contains("does not answer")
+        );
         path.record_dial_failure(Some("the certificate is revoked".into()));
         assert!(path.missing_link().unwrap().cause.contains("revoked"));
         path.record_down();

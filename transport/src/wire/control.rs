@@ -236,7 +236,9 @@ fn take_question(mut body: Bytes, bytes_max: usize) -> Result<(u64, Bytes), Cont
 }
 
 /// The newest protocol version that this node speaks.
-pub(crate) const VERSION: u16 = 9;
+pub(crate) const VERSION: u16 = 10;
+/// The first protocol version in which a node understands relayed packets and questions about paths.
+pub(crate) const RELAY_VERSION: u16 = 10;
 /// The first protocol version in which a node understands probes among its gossip.
 pub(crate) const PROBE_VERSION: u16 = 9;
 /// The first protocol version in which a node understands frames about jobs.

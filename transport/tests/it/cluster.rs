@@ -1,5 +1,6 @@
 //! Nodes for the tests, with real certificates on loopback.
 
+pub(crate) mod firewall;
 pub(crate) mod log;
 pub(crate) mod raw;
 
@@ -75,13 +76,22 @@ impl Cluster {
 
 impl Node {
     pub(crate) fn start(identity: Identity, config: Config, local: Local) -> Self {
+        Self::start_on(Arc::new(SystemNet), identity, config, local)
+    }
+
+    pub(crate) fn start_on(
+        net: Arc<dyn Net>,
+        identity: Identity,
+        config: Config,
+        local: Local,
+    ) -> Self {
         let received = Arc::new(Received::default());
         let (tasks, token) = (TaskTracker::new(), CancellationToken::new());
         let (transport, gossip) = Transport::start(
             config,
             local,
             identity,
-            Arc::new(SystemNet),
+            net,
             received.clone(),
             tasks.clone(),
             token.clone(),

@@ -12,6 +12,7 @@ mod gaps;
 mod gossip;
 mod lanes;
 mod links;
+mod paths;
 mod questions;
 mod refusals;
 mod suspensions;

@@ -1,3 +1,4 @@
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::http::drops;
 use crate::http::state::HttpState;
 use crate::log::LostLines;
 use tidings::jobs::{JobState, JobStats};
-use tidings::monitoring::{Distribution, GossipFault, Published};
+use tidings::monitoring::{Distribution, GossipFault, LinkInfo, LinkPath, Published};
 
 /// Returns the metrics of a node in this format. Each name gets the prefix `tidings_`, and a
 /// counter the suffix `_total`. Labels are few and fixed, unless the settings ask for topics or
@@ -67,6 +68,7 @@ impl Collector for HttpState {
         to.gauge("alone", help, i64::from(self.node.alone().is_some()))?;
         to.gauge("links", "Links to peers that are up", transport.links)?;
         let links = self.node.links();
+        to.link_paths(&links)?;
         let missing = links.iter().filter(|link| link.missing.is_some());
         let help = "Live peers that have had no working link for five seconds or more";
         to.gauge("links_missing", help, missing.count())?;
@@ -180,6 +182,13 @@ impl Collector for HttpState {
             ("in", transport.frame_bytes_received),
         ];
         to.counters("link_bytes", "Bytes of these frames", "direction", &bytes)?;
+        let relayed = [
+            ("forwarded", transport.relay_bytes_forwarded),
+            ("dropped", transport.relay_bytes_dropped),
+        ];
+        let help =
+            "Bytes that peers sent to each other through this node; they repeat dropped ones";
+        to.counters("relay_bytes", help, "outcome", &relayed)?;
 
         let messages = [
             ("out", membership.messages_out),
@@ -250,6 +259,18 @@ impl Writer<'_> {
         let mut metric = self.0.encode_descriptor(name, help, unit, kind)?;
         let count = values.buckets.iter().map(|(_, count)| count).sum();
         metric.encode_histogram::<NoLabelSet>(values.sum, count, &values.buckets, None)
+    }
+
+    fn link_paths(&mut self, links: &[LinkInfo]) -> fmt::Result {
+        let mut counts = BTreeMap::from([(LinkPath::Direct.to_string(), 0_i64)]);
+        for up in links.iter().filter_map(|link| link.up.as_ref()) {
+            *counts.entry(up.path.to_string()).or_default() += 1;
+        }
+        let (help, kind) = ("Links that are up, by path", MetricType::Gauge);
+        let mut family = self.0.encode_descriptor("link_paths", help, None, kind)?;
+        counts.into_iter().try_for_each(|(path, count)| {
+            ConstGauge::new(count).encode(family.encode_family(&[("path", path)])?)
+        })
     }
 
     fn jobs(&mut self, stats: &JobStats) -> fmt::Result {

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-use tidings::monitoring::{LinkInfo, Published, Stats, UsageMeter};
+use tidings::monitoring::{LinkInfo, LinkPath, Published, Stats, UsageMeter};
 use tidings::{Node, NodeId, Scope, Topic};
 use tokio::time::Instant;
 
@@ -96,7 +96,9 @@ impl Sample {
     fn links_since(&self, old: &Self, from: &NodeId) -> Vec<LinkOverview> {
         let overview = |link: &LinkInfo| {
             let before = old.links.get(&link.peer).unwrap_or(link).carried.sent;
+            let detour = link.up.as_ref().filter(|up| up.path != LinkPath::Direct);
             LinkOverview {
+                detour: detour.map(|up| up.path.to_string()),
                 from: from.clone(),
                 to: link.peer.clone(),
                 round_trip_us: link.up.as_ref().map(|up| up.round_trip.as_micros() as u64),
@@ -142,7 +144,7 @@ fn rate(before: u64, now: u64, time: Duration) -> f64 {
 const WINDOW: Duration = Duration::from_millis(5_500);
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 // With these bounds, a report has under 56 KiB, which nodes of version 0.2 can receive.
-const LINKS_MAX: usize = 96;
+const LINKS_MAX: usize = 90;
 const TOPICS_BYTES_MAX: usize = 20 << 10;
 
 #[cfg(test)]
@@ -185,6 +187,7 @@ mod tests {
         let name: NodeId = "n".repeat(63).parse().unwrap();
         let link = LinkOverview {
             from: name.clone(),
+            detour: Some(format!("via {name}")),
             to: name,
             round_trip_us: Some(u64::MAX),
             // A link that is missing has no round trip.

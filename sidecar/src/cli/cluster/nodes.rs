@@ -8,7 +8,7 @@ use crate::cli::output::{or_dash, table};
 #[derive(Debug, Args)]
 pub(crate) struct NodesArgs {
     /// Show also where their clients connect, and the links
-    /// to them: round trip, waiting and lost messages
+    /// to them: round trip, waiting and lost messages, and path
     #[arg(long)]
     long: bool,
     #[command(flatten)]
@@ -88,6 +88,7 @@ pub(crate) fn link_cells(link: Option<&LinkAnswer>) -> Vec<String> {
         link.dropped_frames.to_string(),
         link.lost_frames.to_string(),
         link.unknown_gaps.to_string(),
+        or_dash(link.path.as_ref()),
     ]
 }
 
@@ -96,6 +97,13 @@ pub(crate) fn format_round_trip(us: u64) -> String {
 }
 
 /// The headings of the columns that [`link_cells`] returns.
-pub(crate) const LINK_HEADINGS: [&str; 6] =
-    ["LINK", "ROUND TRIP", "WAITING", "DROPPED", "LOST", "GAPS"];
+pub(crate) const LINK_HEADINGS: [&str; 7] = [
+    "LINK",
+    "ROUND TRIP",
+    "WAITING",
+    "DROPPED",
+    "LOST",
+    "GAPS",
+    "PATH",
+];
 const HEADINGS: [&str; 4] = ["NODE", "ADDRESS", "INCARNATION", "STATE"];

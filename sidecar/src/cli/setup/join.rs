@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use anyhow::{Context, ensure};
 use clap::Args;
 use tidings::Identity;
-use tidings::config::{Net, PORT, SystemNet};
+use tidings::config::{Net, PORT, Proxy, SystemNet};
 use tidings_servers::address::{Address, AddressRules};
 use tidings_servers::join::{self, NodeKey, Request, Token};
 use tidings_servers::tls::files::{self, CA, NODE, PUBLIC, REVOKED};
@@ -26,6 +26,15 @@ pub(crate) struct JoinArgs {
     /// The token, which is required
     #[arg(long, value_name = "TOKEN", env = TOKEN_VARIABLE, hide_env_values = true)]
     token: Option<String>,
+    /// An HTTP proxy for a network that allows no other connections to the outside, as in
+    /// `http://user:password@proxy.example:3128`; the node keeps it as the setting `links.proxy`
+    #[arg(
+        long,
+        value_name = "URL",
+        env = "TIDINGS_LINKS_PROXY",
+        hide_env_values = true
+    )]
+    proxy: Option<String>,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -52,7 +61,7 @@ pub(crate) async fn join(args: &JoinArgs) -> anyhow::Result<()> {
     let (identity, state) = match present {
         Some(present) if is_complete(&present) => (present, "was set up before"),
         present => {
-            let joined = enrol(&args.node, &issuer, &token, &place, present.as_ref()).await;
+            let joined = enrol(args, &issuer, &token, &place, present.as_ref()).await;
             let joined = joined.with_context(|| format!("cannot join {issuer}"))?;
             (joined, "is set up")
         }
@@ -66,7 +75,9 @@ pub(crate) async fn join(args: &JoinArgs) -> anyhow::Result<()> {
 
 /// Gets a certificate and writes the files. The certificate comes last: it marks the node as set up.
 async fn enrol(
-    args: &NodeArgs,
+    JoinArgs {
+        node: args, proxy, ..
+    }: &JoinArgs,
     issuer: &Address,
     token: &Token,
     place: &Place,
@@ -77,11 +88,26 @@ async fn enrol(
         None => (args.name()?, args.node.is_some()),
     };
     let (_, mut settings) = args.settings(place, false)?;
+    let parsed = proxy
+        .as_deref()
+        .map(str::parse::<Proxy>)
+        .transpose()
+        .context("--proxy")?;
+    if let Some(proxy) = proxy {
+        let links = toml::Table::from_iter([("proxy".into(), proxy.as_str().into())]);
+        settings.insert("links".into(), links.into());
+    }
     place.prepare()?;
     let key = NodeKey::read_or_create(&place.tls)?;
     place.hand_over()?;
     let request = Request::new(token, key, name, is_chosen);
-    let (welcome, reached) = join::request(issuer, token, &request).await?;
+    let (welcome, reached) =
+        join::request_through(parsed.as_ref(), issuer, token, &request).await?;
+    if !join::answers_over_udp(reached).await {
+        output::write_stderr(format_args!(
+            "{issuer} does not answer over UDP, so the node falls back to TCP, which is slower."
+        ));
+    }
 
     // The node announces its address on the route to the first seed that is an IP address.
     let addrs = [&[reached], &welcome.seeds[..]].concat();

@@ -8,7 +8,7 @@ use anyhow::{Context, bail, ensure};
 use rustix::process::geteuid;
 use tidings::Identity;
 use tidings_servers::join::Issuer;
-use tidings_servers::tls::files::{self, CA_KEY, NODE, NODE_KEY, PUBLIC};
+use tidings_servers::tls::files::{self, CA_KEY, NODE, NODE_KEY, PRIVATE, PUBLIC};
 
 use crate::cli::output;
 use crate::cli::run::background::Background;
@@ -113,9 +113,23 @@ impl Place {
         let dir = self.settings.parent().unwrap_or(&self.dir);
         // The service reads the settings, whatever the umask of root.
         create_dir(dir, 0o755).with_context(|| format!("cannot create {}", dir.display()))?;
-        files::write(dir, &[(SETTINGS, text.as_bytes(), PUBLIC)], false)?;
-        let mode = Permissions::from_mode(PUBLIC);
-        Ok(fs::set_permissions(&self.settings, mode)?)
+        let proxy = values
+            .get("links")
+            .and_then(|links| links.get("proxy")?.as_str());
+        let has_password = proxy.is_some_and(|proxy| proxy.contains('@'));
+        let mode = if has_password { PRIVATE } else { PUBLIC };
+        files::write(dir, &[(SETTINGS, text.as_bytes(), mode)], false)?;
+        if let Some((_, group)) = self.service.filter(|_| has_password) {
+            lchown(&self.settings, None, Some(group))?;
+            return Ok(fs::set_permissions(
+                &self.settings,
+                Permissions::from_mode(0o640),
+            )?);
+        }
+        Ok(fs::set_permissions(
+            &self.settings,
+            Permissions::from_mode(mode),
+        )?)
     }
 
     /// Gives the directories and keys to the service. Other files get their directory's owner.

@@ -18,6 +18,15 @@ pub fn healing_bound(config: &Config, nodes: usize) -> Duration {
         + rounds * config.gossip.interval.get()
 }
 
+/// Returns the time that links may take to find their best paths, once the views are right.
+///
+/// Both ends of a relayed link try the direct path at least every 8 s, and more rarely in a large
+/// cluster. Through two NATs the second attempt succeeds.
+pub fn path_bound(config: &Config, nodes: usize) -> Duration {
+    let pause = Duration::from_secs(8) * (nodes as u32 / 8).max(1);
+    3 * (pause + config.links.handshake_timeout.get())
+}
+
 /// Returns the time that a dead node may stay in the views of the others, in a quiet network.
 ///
 /// The failure detector takes eight to ten gossip intervals, and at least

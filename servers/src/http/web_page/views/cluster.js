@@ -132,5 +132,5 @@ function linkState(link, history) {
   if (link.missing_s != null) return { text: `✕ no link for ${duration(link.missing_s * 1000)}`, className: "bad" };
   if (link.round_trip_us === null) return { text: "✕ down", className: "bad" };
   if (history.isLosing(link.from, link.to)) return { text: "▲ losing messages", className: "bad" };
-  return { text: "✓ up", className: "good" };
+  return { text: `✓ ${link.detour ?? "direct"}`, className: "good" };
 }

@@ -67,6 +67,7 @@ function edgesOf(overview, history, selected) {
   const up = new Set(overview.nodes.filter(isUp).map(({ node }) => node));
   for (const link of overview.links.filter(({ to }) => up.has(to))) {
     const edge = edgeOf(link.from, link.to);
+    edge.detour ??= link.detour;
     edge.traffic += link.sent_per_s ?? 0;
     if (link.from === selected || edge.trip == null) edge.trip = link.round_trip_us;
     if (link.round_trip_us === null) edge.state = "down";
@@ -78,9 +79,9 @@ function edgesOf(overview, history, selected) {
   return [...edges.values()].sort((a, b) => a.isSelected - b.isSelected);
 }
 
-function line({ a, b, state, traffic, trip, isSelected }, spots, busiest) {
+function line({ a, b, state, traffic, trip, detour, isSelected }, spots, busiest) {
   const [from, to] = [spots.get(a), spots.get(b)];
-  const facts = state === "down" ? "down" : `${roundTrip(trip)}, ${rate(traffic)} messages/s`;
+  const facts = state === "down" ? "down" : `${roundTrip(trip)}, ${rate(traffic)} messages/s, ${detour ?? "direct"}`;
   const attributes = {
     class: `edge ${state}${isSelected ? " selected" : ""}`,
     d: `M${from.x} ${from.y}L${to.x} ${to.y}`,

@@ -61,7 +61,7 @@ async fn node_without_its_seeds_becomes_ready_and_says_that_it_is_alone() {
     assert!(metrics.contains("\ntidings_alone 1\n"), "{metrics}");
 
     let reason = format!(
-        "{seed}: no answer; check that the node runs, and that no firewall blocks its UDP port"
+        "{seed}: no answer; check that the node runs, and that no firewall blocks its port"
     );
     assert!(node.running.says("this node is alone").contains(&reason));
     let nodes = printed(&["nodes", "--http", &node.http]);

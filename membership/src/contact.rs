@@ -1,0 +1,35 @@
+use std::net::SocketAddr;
+
+use tidings_identity::{NodeId, NodeRun};
+
+/// The recipient of a gossip message.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Contact {
+    /// A known peer. It is addressed by name, because nodes behind different NATs may advertise the
+    /// same address.
+    Peer(NodeRun),
+    /// Whichever node answers at an address, such as a seed.
+    Address(SocketAddr),
+}
+
+impl Contact {
+    /// Returns the name of a known peer.
+    pub(crate) fn name(&self) -> Option<&NodeId> {
+        match self {
+            Self::Peer(run) => Some(&run.node),
+            Self::Address(_) => None,
+        }
+    }
+}
+
+impl From<NodeRun> for Contact {
+    fn from(run: NodeRun) -> Self {
+        Self::Peer(run)
+    }
+}
+
+impl From<SocketAddr> for Contact {
+    fn from(addr: SocketAddr) -> Self {
+        Self::Address(addr)
+    }
+}

@@ -1,0 +1,91 @@
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use tidings::config::{Net, SystemNet};
+use tidings::monitoring::{Checkup, OpenPorts, PeerCheckup};
+use tidings::{Node, NodeId};
+
+use super::nodes::NodeAnswer;
+
+/// The results of testing a node against its peers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CheckupAnswer {
+    /// All nodes that the tested node knows, and its links to them.
+    pub nodes: Vec<NodeAnswer>,
+    /// Its certificate, or `None` if it runs alone.
+    pub certificate: Option<CertificateAnswer>,
+    /// Its wall clock, in seconds since the Unix epoch.
+    pub now_unix: u64,
+    /// Whether it listens for peers on TCP.
+    pub listens_on_tcp: bool,
+    /// The size of a UDP socket's receive buffer that its system grants, if that is known.
+    pub socket_buffer_bytes: Option<usize>,
+    /// One entry for each link.
+    pub peers: Vec<PeerCheckupAnswer>,
+}
+
+/// The state of a node's certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CertificateAnswer {
+    /// The beginning of its validity, in seconds since the Unix epoch.
+    pub not_before_unix: u64,
+    /// The end of its validity.
+    pub not_after_unix: u64,
+    /// Whether the node knows that it is revoked.
+    pub revoked: bool,
+}
+
+/// The results for one peer. The fields are those of [`PeerCheckup`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PeerCheckupAnswer {
+    /// The peer's name.
+    pub node: NodeId,
+    /// The largest UDP payload that is known to reach the peer.
+    pub packet_bytes_max: u16,
+    /// The address from which the peer gets the tested node's packets.
+    pub seen_as: Option<SocketAddr>,
+    /// How many milliseconds the peer's clock is at least ahead.
+    pub clock_ahead_ms: Option<i64>,
+    /// Whether the peer reaches the tested node's advertised address.
+    pub open_ports: Option<OpenPorts>,
+}
+
+impl CheckupAnswer {
+    /// Tests this node.
+    pub async fn of(node: &Node) -> Self {
+        let checkup = node.check_up().await;
+        let certificate = node.certificate().zip(node.revocations());
+        let peers = |checkup: &Checkup| checkup.peers.iter().map(Into::into).collect();
+        Self {
+            nodes: NodeAnswer::all(node),
+            certificate: certificate.map(|(validity, revocations)| CertificateAnswer {
+                not_before_unix: validity.not_before().as_secs(),
+                not_after_unix: validity.not_after().as_secs(),
+                revoked: revocations.is_revoked(node.name(), validity.not_before()),
+            }),
+            now_unix: SystemNet.unix_time().as_secs(),
+            listens_on_tcp: checkup
+                .as_ref()
+                .is_some_and(|checkup| checkup.listens_on_tcp),
+            socket_buffer_bytes: checkup
+                .as_ref()
+                .and_then(|checkup| checkup.socket_buffer_bytes),
+            peers: checkup.as_ref().map(peers).unwrap_or_default(),
+        }
+    }
+}
+
+impl From<&PeerCheckup> for PeerCheckupAnswer {
+    fn from(peer: &PeerCheckup) -> Self {
+        Self {
+            node: peer.peer.clone(),
+            packet_bytes_max: peer.packet_bytes_max,
+            seen_as: peer.seen_as,
+            clock_ahead_ms: peer.clock_ahead_ms,
+            open_ports: peer.open_ports,
+        }
+    }
+}

@@ -1,0 +1,14 @@
+use axum::Json;
+use axum::extract::State;
+
+use crate::api::CheckupAnswer;
+use crate::http::caller::ClusterObserver;
+use crate::http::state::HttpState;
+
+/// Tests the node against its peers.
+pub(super) async fn check(
+    _: ClusterObserver,
+    State(state): State<HttpState>,
+) -> Json<CheckupAnswer> {
+    Json(CheckupAnswer::of(&state.node).await)
+}

@@ -1,0 +1,345 @@
+//! Judges the results of a node's checkup.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::net::SocketAddr;
+
+use tidings::monitoring::{LinkPath, OpenPorts, SOCKET_BUFFER_BYTES};
+use tidings_servers::api::{CertificateAnswer, CheckupAnswer, NodeAnswer};
+
+#[derive(Debug)]
+pub(super) struct Finding {
+    pub(super) severity: Severity,
+    pub(super) subject: &'static str,
+    pub(super) fact: String,
+    pub(super) remedy: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Severity {
+    Fine,
+    /// The cluster works, but could work better.
+    Advice,
+    Problem,
+}
+
+pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
+    let this = checkup.nodes.iter().find(|node| node.is_self);
+    let (Some(addr), Some(certificate)) = (this.and_then(|node| node.addr), checkup.certificate)
+    else {
+        let remedy = "To form a cluster, run `tidings init` here and `tidings join` elsewhere.";
+        return vec![fine("certificate", "The node has none, so it runs alone.").advise(remedy)];
+    };
+    let mut findings = ports(checkup, addr);
+    findings.extend(paths(&checkup.nodes));
+    findings.extend(mtu(checkup));
+    findings.extend(checkup.socket_buffer_bytes.map(buffers));
+    findings.extend(clock(checkup));
+    findings.push(validity(certificate, checkup.now_unix));
+    findings
+}
+
+fn ports(checkup: &CheckupAnswer, addr: SocketAddr) -> Vec<Finding> {
+    let seen = checkup.peers.iter().filter_map(|peer| peer.seen_as);
+    let seen = seen.map(|seen| SocketAddr::new(seen.ip().to_canonical(), seen.port()));
+    let translated: BTreeSet<_> = seen.filter(|seen| *seen != addr).collect();
+    let mut findings = Vec::new();
+    if !translated.is_empty() {
+        let fact = format!(
+            "The node advertises {addr}, and peers see it as {}.",
+            list(&translated)
+        );
+        findings.push(fine("address", fact));
+    }
+    let port = addr.port();
+    let tested = |protocol, is_open: fn(OpenPorts) -> bool| {
+        let tested = checkup
+            .peers
+            .iter()
+            .filter_map(|peer| Some((&peer.node, peer.open_ports?)));
+        let (open, closed): (Vec<_>, Vec<_>) = tested.partition(|(_, ports)| is_open(*ports));
+        let names = |peers: &[(_, _)]| list(peers.iter().map(|(name, _)| name));
+        let remedy = match translated.is_empty() {
+            true => format!(
+                "If others should dial this node, let {protocol} port {port} through the firewall."
+            ),
+            false => format!(
+                "If others should dial this node, forward {protocol} port {port} to it, and set \
+                 `advertise` to the public address."
+            ),
+        };
+        match (open.is_empty(), closed.is_empty()) {
+            (true, true) => None,
+            (false, true) => Some(fine(
+                "ports",
+                format!("{protocol} {addr} answers {}.", names(&open)),
+            )),
+            _ => {
+                let fact = format!("{protocol} {addr} does not answer {}.", names(&closed));
+                Some(fine("ports", fact).advise(remedy))
+            }
+        }
+    };
+    findings.extend(tested("UDP", |ports| ports.udp));
+    if checkup.listens_on_tcp {
+        findings.extend(tested("TCP", |ports| ports.tcp));
+    } else {
+        let remedy =
+            format!("For peers without UDP, free TCP port {port} and leave `links.tcp` on.");
+        findings.push(fine("ports", "The node does not listen on TCP.").advise(remedy));
+    }
+    findings
+}
+
+fn paths(nodes: &[NodeAnswer]) -> Vec<Finding> {
+    let (mut findings, mut by_path) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+    for node in nodes {
+        if let Some(reason) = &node.alone {
+            let remedy = "Check `seeds`. If this network needs a proxy, set `links.proxy`.";
+            findings.push(fine("paths", format!("The node is alone: {reason}")).fail(remedy));
+        }
+        let Some(link) = &node.link else { continue };
+        if let Some(missing) = &link.missing {
+            let fact = format!(
+                "No link to {} for {} s: {}",
+                node.node, missing.seconds, missing.cause
+            );
+            let remedy = "Both nodes need a link to a third one whose \
+                          `links.relay_bytes_per_second_max` is above 0, or one needs an open port.";
+            findings.push(fine("paths", fact).fail(remedy));
+        } else if let Some(path) = &link.path {
+            by_path.entry(path).or_default().push(&node.node);
+        }
+    }
+    for (path, peers) in by_path {
+        let finding = fine("paths", format!("{path}: {}.", list(peers)));
+        findings.push(if *path == LinkPath::Direct.to_string() {
+            finding
+        } else if *path == LinkPath::Tcp.to_string() {
+            finding.advise("UDP is blocked, and TCP is slower. Let UDP through on both sides.")
+        } else {
+            finding.advise("For a direct link, open the UDP port of one of the two nodes.")
+        });
+    }
+    findings
+}
+
+fn mtu(checkup: &CheckupAnswer) -> Option<Finding> {
+    let smallest = checkup
+        .peers
+        .iter()
+        .min_by_key(|peer| peer.packet_bytes_max)?;
+    let (bytes, peer) = (smallest.packet_bytes_max, &smallest.node);
+    let finding = fine(
+        "MTU",
+        format!("Packets carry at least {bytes} bytes; the path to {peer} is the narrowest."),
+    );
+    Some(match bytes < PACKET_BYTES_MIN {
+        true => finding.advise(
+            "Small packets cost speed. Check the MTU of the VPNs and tunnels on that path.",
+        ),
+        false => finding,
+    })
+}
+
+fn buffers(bytes: usize) -> Finding {
+    let finding = fine(
+        "buffers",
+        format!("The system grants {} KiB for a socket.", bytes >> 10),
+    );
+    match bytes < SOCKET_BUFFER_BYTES {
+        true => finding.advise(format!(
+            "Bursts lose packets. On Linux: sysctl -w net.core.rmem_max={SOCKET_BUFFER_BYTES} \
+             net.core.wmem_max={SOCKET_BUFFER_BYTES}, and restart the node."
+        )),
+        false => finding,
+    }
+}
+
+fn clock(checkup: &CheckupAnswer) -> Option<Finding> {
+    let offsets = checkup
+        .peers
+        .iter()
+        .filter_map(|peer| Some((peer.clock_ahead_ms?, &peer.node)));
+    let (ahead, peer) = offsets.max_by_key(|(ahead, _)| ahead.unsigned_abs())?;
+    let ms = ahead.unsigned_abs();
+    if ms <= CLOCK_OFF_MS {
+        return Some(fine("clock", "It agrees with the clocks of all peers."));
+    }
+    let direction = if ahead > 0 { "behind" } else { "ahead of" };
+    let finding = fine(
+        "clock",
+        format!("It is {} s {direction} the clock of {peer}.", ms / 1_000),
+    );
+    let remedy = "Certificates and deadlines depend on it. Run NTP on both machines.";
+    Some(match ms <= CLOCK_FAR_OFF_MS {
+        true => finding.advise(remedy),
+        false => finding.fail(remedy),
+    })
+}
+
+fn validity(certificate: CertificateAnswer, now: u64) -> Finding {
+    const RENEW: &str = "Get a new one with `tidings join` or `tidings tls cert create`.";
+    let (start, end) = (certificate.not_before_unix, certificate.not_after_unix);
+    let left = end.saturating_sub(now);
+    let finding = |fact: &str| fine("certificate", fact);
+    let lasting = match left / DAY_SECONDS {
+        0 | 1 => format!("It is valid for another {} minutes.", left / 60),
+        days => format!("It is valid for another {days} days."),
+    };
+    if certificate.revoked {
+        finding("It is revoked.").fail(RENEW)
+    } else if now < start {
+        finding("It is not valid yet.").fail("Set the clock of this machine.")
+    } else if left == 0 {
+        finding("It has expired.").fail(RENEW)
+    } else if left < (end.saturating_sub(start) / 4).min(30 * DAY_SECONDS) {
+        let remedy =
+            format!("If it should renew itself, check the link to the issuing node. {RENEW}");
+        finding(&lasting).advise(remedy)
+    } else {
+        finding(&lasting)
+    }
+}
+
+fn fine(subject: &'static str, fact: impl Into<String>) -> Finding {
+    Finding {
+        severity: Severity::Fine,
+        subject,
+        fact: fact.into(),
+        remedy: None,
+    }
+}
+
+impl Finding {
+    fn advise(self, remedy: impl Into<String>) -> Self {
+        Self {
+            severity: Severity::Advice,
+            remedy: Some(remedy.into()),
+            ..self
+        }
+    }
+
+    fn fail(self, remedy: impl Into<String>) -> Self {
+        Self {
+            severity: Severity::Problem,
+            ..self.advise(remedy)
+        }
+    }
+}
+
+/// Names the first few items, and counts the others.
+fn list(items: impl IntoIterator<Item: Display>) -> String {
+    let mut items = items.into_iter();
+    let first: Vec<_> = items
+        .by_ref()
+        .take(NAMED_MAX)
+        .map(|item| item.to_string())
+        .collect();
+    match items.count() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
+}
+
+const NAMED_MAX: usize = 8;
+/// Ethernet carries 1,472 bytes, and usual VPNs more than this.
+const PACKET_BYTES_MIN: u16 = 1_300;
+const CLOCK_OFF_MS: u64 = 2_000;
+const CLOCK_FAR_OFF_MS: u64 = 60_000;
+const DAY_SECONDS: u64 = 86_400;
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// Returns the findings that are not fine, after one value of a healthy checkup has changed.
+    fn complaints(pointer: &str, value: Value) -> Vec<(Severity, String)> {
+        let link = json!({
+            "up": true, "path": "direct", "missing": null, "queued_frames": 0, "queued_bytes": 0,
+            "dropped_frames": 0, "lost_frames": 0, "dropped_frames_there": 0, "lost_frames_there": 0,
+            "unknown_gaps": 0,
+        });
+        let node = |name, is_self, link| json!({ "node": name, "incarnation": 1, "addr": "10.0.0.1:7946", "live": true, "self": is_self, "link": link });
+        let mut checkup = json!({
+            "nodes": [node("n1", true, Value::Null), node("n2", false, link)],
+            "certificate": { "not_before_unix": 1_000, "not_after_unix": 9_000, "revoked": false },
+            "now_unix": 2_000, "listens_on_tcp": true, "socket_buffer_bytes": SOCKET_BUFFER_BYTES,
+            "peers": [{
+                "node": "n2", "packet_bytes_max": 1_452, "seen_as": "10.0.0.1:7946", "clock_ahead_ms": 0,
+                "open_ports": { "udp": true, "tcp": true },
+            }],
+        });
+        *checkup.pointer_mut(pointer).unwrap() = value;
+        let findings = findings(&serde_json::from_value(checkup).unwrap()).into_iter();
+        let complaints = findings.filter(|finding| finding.severity != Severity::Fine);
+        complaints
+            .map(|finding| (finding.severity, finding.fact))
+            .collect()
+    }
+
+    #[test]
+    fn each_fault_gives_one_finding() {
+        use Severity::{Advice, Problem};
+        assert_eq!(complaints("/now_unix", json!(3_000)), []);
+        let missing = json!({ "seconds": 9, "cause": "silence" });
+        for (pointer, value, severity, fact) in [
+            (
+                "/peers/0/open_ports/udp",
+                json!(false),
+                Advice,
+                "UDP 10.0.0.1:7946 does not answer n2",
+            ),
+            (
+                "/peers/0/open_ports/tcp",
+                json!(false),
+                Advice,
+                "TCP 10.0.0.1:7946 does not answer n2",
+            ),
+            (
+                "/listens_on_tcp",
+                json!(false),
+                Advice,
+                "does not listen on TCP",
+            ),
+            ("/nodes/1/link/path", json!("via n3"), Advice, "via n3: n2"),
+            (
+                "/nodes/1/link/missing",
+                missing,
+                Problem,
+                "No link to n2 for 9 s",
+            ),
+            (
+                "/peers/0/packet_bytes_max",
+                json!(1_200),
+                Advice,
+                "1200 bytes",
+            ),
+            ("/socket_buffer_bytes", json!(212_992), Advice, "208 KiB"),
+            (
+                "/peers/0/clock_ahead_ms",
+                json!(-5_000),
+                Advice,
+                "5 s ahead of the clock of n2",
+            ),
+            (
+                "/peers/0/clock_ahead_ms",
+                json!(90_000),
+                Problem,
+                "90 s behind",
+            ),
+            ("/now_unix", json!(500), Problem, "not valid yet"),
+            ("/now_unix", json!(8_400), Advice, "another 10 minutes"),
+            ("/now_unix", json!(9_000), Problem, "expired"),
+            ("/certificate/revoked", json!(true), Problem, "revoked"),
+            ("/certificate", Value::Null, Advice, "runs alone"),
+        ] {
+            let found = complaints(pointer, value);
+            let is_expected =
+                matches!(&found[..], [(of, text)] if *of == severity && text.contains(fact));
+            assert!(is_expected, "{pointer}: {found:?}");
+        }
+    }
+}

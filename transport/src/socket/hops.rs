@@ -1,0 +1,123 @@
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use tidings_identity::NodeId;
+use tokio::time::Instant;
+
+use super::allowance::Allowance;
+use crate::wire::relay::Token;
+
+/// The links that can carry relayed packets, and the limits on relaying.
+///
+/// Only the links themselves add addresses here. So a relay serves only nodes that have proven their
+/// membership, and sends only to them.
+#[derive(Debug)]
+pub(crate) struct Hops {
+    /// A peer keeps its number, so a relayed path survives when one of its two links is replaced.
+    /// The certificate authority bounds the number of names.
+    numbers: BTreeMap<NodeId, u32>,
+    peers: Vec<Neighbour>,
+    tokens: BTreeMap<Token, u32>,
+    budget: Allowance,
+}
+
+/// A link that is not relayed itself, and so can be one half of a relayed path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Hop {
+    pub(crate) token: Token,
+    /// The address of the peer or of its tunnel.
+    pub(crate) remote: SocketAddr,
+    /// The address at which the peer's packets arrive, if the node has several.
+    pub(crate) local_ip: Option<IpAddr>,
+}
+
+#[derive(Debug)]
+struct Neighbour {
+    name: NodeId,
+    hop: Option<Hop>,
+    /// A further limit on packets for this peer, and its end.
+    share: Option<(Allowance, Instant)>,
+}
+
+impl Hops {
+    pub(super) fn new(rate: u64, now: Instant) -> Self {
+        Self {
+            numbers: BTreeMap::new(),
+            peers: Vec::new(),
+            tokens: BTreeMap::new(),
+            budget: Allowance::new(rate, now),
+        }
+    }
+
+    /// Adds the link to a peer, in place of an earlier one.
+    pub(crate) fn add(&mut self, name: &NodeId, hop: Hop) {
+        let number = *self.numbers.entry(name.clone()).or_insert_with(|| {
+            self.peers.push(Neighbour {
+                name: name.clone(),
+                hop: None,
+                share: None,
+            });
+            self.peers.len() as u32 - 1
+        });
+        if let Some(earlier) = self.peers[number as usize].hop.replace(hop) {
+            self.tokens.remove(&earlier.token);
+        }
+        self.tokens.insert(hop.token, number);
+    }
+
+    pub(crate) fn remove(&mut self, hop: &Hop) {
+        if let Some(number) = self.tokens.remove(&hop.token) {
+            self.peers[number as usize].hop = None;
+        }
+    }
+
+    pub(crate) fn number(&self, name: &NodeId) -> Option<u32> {
+        self.numbers.get(name).copied()
+    }
+
+    /// Gives way to this node's own frames, which wait for a peer that takes `rate` bytes a second of
+    /// them. For a while, relayed packets for that peer get only a fraction of that rate.
+    pub(crate) fn give_way(&mut self, name: &NodeId, rate: u64, now: Instant) {
+        let Some(number) = self.number(name) else {
+            return;
+        };
+        let rate = (rate / OWN_PER_RELAYED).max(SHARE_MIN);
+        let share = &mut self.peers[number as usize].share;
+        let (allowance, until) = share.get_or_insert((Allowance::new(rate, now), now));
+        allowance.rate = rate;
+        *until = now + SHARE_DURATION;
+    }
+
+    pub(super) fn hop(&self, number: u32) -> Option<Hop> {
+        self.peers.get(number as usize)?.hop
+    }
+
+    pub(super) fn by_number(&self, number: u32) -> Option<(NodeId, Option<Hop>)> {
+        let peer = self.peers.get(number as usize)?;
+        Some((peer.name.clone(), peer.hop))
+    }
+
+    /// Returns the number of the peer whose link has this token and address.
+    pub(super) fn authenticate(&self, token: Token, from: SocketAddr) -> Option<u32> {
+        let number = *self.tokens.get(&token)?;
+        (self.hop(number)?.remote == from).then_some(number)
+    }
+
+    /// Returns the link to a peer, if the limits allow these bytes to be relayed to it.
+    pub(super) fn admit(&mut self, number: u32, bytes: usize, now: Instant) -> Option<Hop> {
+        let peer = self.peers.get_mut(number as usize)?;
+        let hop = peer.hop.filter(|_| self.budget.rate > 0)?;
+        peer.share.take_if(|(_, until)| *until <= now);
+        let fits_share = peer
+            .share
+            .as_mut()
+            .is_none_or(|(share, _)| share.take(bytes, now));
+        (fits_share && self.budget.take(bytes, now)).then_some(hop)
+    }
+}
+
+const OWN_PER_RELAYED: u64 = 4;
+/// Bytes a second that keep relayed links alive, however slow the peer is.
+const SHARE_MIN: u64 = 32_000;
+const SHARE_DURATION: Duration = Duration::from_secs(1);
