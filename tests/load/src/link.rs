@@ -1,4 +1,4 @@
-//! Two hosts, joined by an emulated link. Each host is a network namespace with a TUN device, and a
+//! Hosts that are joined by emulated links. Each host is a network namespace with a TUN device, and a
 //! thread carries IP packets between the devices. So TCP and QUIC meet the same delay, loss and
 //! queue. The link never looks into a packet, and never changes the network of the machine.
 

@@ -10,6 +10,7 @@ use crate::contender::Contender::{
 };
 use crate::library::job::{Load, Mode};
 use crate::link::model::Conditions;
+use crate::link::network::Layout;
 use crate::link::scenario::Scenario;
 use crate::outcome::Outcome;
 use crate::sockets::exchange::Exchange;
@@ -266,6 +267,7 @@ fn traffic_rows() -> Vec<Row> {
 
 fn link_rows() -> Vec<Row> {
     let near = Scenario {
+        layout: Layout::Pair,
         conditions: Conditions {
             round_trip: Duration::from_millis(30),
             megabits_per_second: 1000,
@@ -288,6 +290,11 @@ fn link_rows() -> Vec<Row> {
     slow.conditions.queue = Duration::from_millis(250);
     let mut interrupted = slow;
     interrupted.outage = Duration::from_secs(3);
+    let mut routed = near;
+    routed.layout = Layout::Router;
+    routed.conditions.round_trip = near.conditions.round_trip / 2;
+    let mut relayed = routed;
+    relayed.layout = Layout::Hub;
 
     let row = |name: &str, link, publishers, backlog_mib, goal| Row {
         name: name.to_owned(),
@@ -308,6 +315,8 @@ fn link_rows() -> Vec<Row> {
             OUTAGE_BACKLOG_MIB,
             Goal::NoLoss,
         ),
+        row("link-routed", routed, 1, mib, Goal::RatioAtLeast(0.9)),
+        row("link-relayed", relayed, 1, mib, Goal::RatioAtLeast(1.0)),
     ]
 }
 

@@ -88,8 +88,9 @@ impl Runner<'_> {
         match &row.work {
             Work::Flood(workload) => {
                 // The contenders of a round get the same sequence of losses.
-                let create =
-                    |link: Scenario| Network::create(link.conditions, link.tcp, round.into());
+                let create = |link: Scenario| {
+                    Network::create(link.layout, link.conditions, link.tcp, round.into())
+                };
                 let network = workload.link.map(create).transpose()?;
                 flood::run(workload, &servers(workload.nodes, network)?, duration)
             }

@@ -7,11 +7,13 @@ use std::time::Duration;
 use anyhow::Result;
 
 use crate::link::model::Conditions;
-use crate::link::network::Network;
+use crate::link::network::{Layout, Network};
 
 /// The link of a row.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Scenario {
+    pub(crate) layout: Layout,
+    /// The conditions of each link.
     pub(crate) conditions: Conditions,
     /// The kernel's name of the congestion controller for TCP.
     pub(crate) tcp: &'static str,

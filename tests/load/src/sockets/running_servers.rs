@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::addresses::Addresses;
 use crate::certificates::node_name;
 use crate::contender::Contender;
-use crate::link::network::{IPS, Network};
+use crate::link::network::{Layout, Network};
 use crate::outcome::Counters;
 use crate::processes::{Process, Processes};
 use crate::sockets::client::Client;
@@ -42,13 +42,18 @@ impl RunningServers {
         let mut servers = Self {
             contender: program.contender,
             nodes: Vec::new(),
-            addresses: match network {
-                Some(_) => IPS.map(Addresses::on_own_host).into(),
+            addresses: match &network {
+                Some(network) => network
+                    .node_ips()
+                    .iter()
+                    .copied()
+                    .map(Addresses::on_own_host)
+                    .collect(),
                 None => Addresses::free(nodes)?,
             },
             network,
         };
-        for number in 0..nodes {
+        for number in 0..servers.addresses.len() {
             servers.start_node(number, program, processes, dir)?;
         }
         Ok(servers)
@@ -62,7 +67,11 @@ impl RunningServers {
         processes: &Processes,
         dir: &Path,
     ) -> Result<()> {
-        let command = program.command(number, &self.addresses, dir)?;
+        let has_hub = self
+            .network
+            .as_ref()
+            .is_some_and(|network| network.layout == Layout::Hub);
+        let command = program.command(number, &self.addresses, has_hub, dir)?;
         let log = dir.join(node_name(number)).with_extension("log");
         let node = self.on_host(number, |addresses| {
             let node = processes.start(command, &log)?;

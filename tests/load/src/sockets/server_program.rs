@@ -11,6 +11,7 @@ use anyhow::{Result, bail};
 use crate::addresses::Addresses;
 use crate::certificates::node_name;
 use crate::contender::Contender;
+use crate::link::network::HUB;
 
 /// The tag of the two nats-servers that store the stream of jobs.
 pub(crate) const STREAM_TAG: &str = "stream";
@@ -29,11 +30,13 @@ pub(crate) struct ServerProgram {
 impl ServerProgram {
     /// Returns the command that runs one of the nodes with these addresses.
     ///
-    /// `dir` contains the certificates. The node's configuration is written there.
+    /// `dir` contains the certificates. The node's configuration is written there. If the cluster
+    /// `has_hub`, the other nats-servers are leaf nodes of it.
     pub(crate) fn command(
         &self,
         number: usize,
         addresses: &[Addresses],
+        has_hub: bool,
         dir: &Path,
     ) -> Result<Command> {
         let mine = addresses[number];
@@ -75,7 +78,16 @@ impl ServerProgram {
                         writeln!(settings, "server_tags: [{STREAM_TAG}]")?;
                     }
                 }
-                if addresses.len() > 1 {
+                if has_hub {
+                    // Unlike routes, leaf nodes compress by default, and the payloads are mostly zeros.
+                    let (hub, tls) = (addresses[HUB].peer, self.tls_settings(number, dir));
+                    let common = format!("compression: off\n{tls}");
+                    let role = match number {
+                        HUB => format!("listen: \"{hub}\"\n{common}"),
+                        _ => format!("remotes: [{{\nurl: \"nats://{hub}\"\n{common}}}]\n"),
+                    };
+                    writeln!(settings, "leafnodes {{\n{role}}}")?;
+                } else if addresses.len() > 1 {
                     // Only one side dials. Routes that cross on a long link are closed as
                     // duplicates, and the servers may then take long to connect. But
                     // JetStream does not start on a server that has no routes.
@@ -150,7 +162,8 @@ mod tests {
             data: None,
         };
         let addresses = Addresses::free(nodes).unwrap();
-        nats.command(nodes - 1, &addresses, dir.path()).unwrap();
+        nats.command(nodes - 1, &addresses, false, dir.path())
+            .unwrap();
         fs::read_to_string(dir.path().join(format!("nats-n{nodes}.conf"))).unwrap()
     }
 
