@@ -73,6 +73,17 @@ offer_packages() { # NODE...
     done
 }
 
+# Gives a machine a private address, from which its packets are translated. Only answers get in.
+hide_behind_nat() { # NODE ADDRESS
+    need nft
+    ip -n "$(ns "$1")" -batch - <<<"addr add $2/32 dev lo
+        route replace $net.0/24 dev eth0 src $2"
+    nsenter --net="/run/netns/$(ns "$1")" nft "table ip router {
+        chain out { type nat hook postrouting priority 100; oifname eth0 snat to $(ip_of "$1"); }
+        chain unasked { type filter hook input priority 0; iifname eth0 ct state new drop; }
+    }"
+}
+
 test_tutorial() {
     local deb node line block='' file='' pasted='' typed=() followed=0
     # shellcheck disable=SC2016 # these are the backticks of Markdown
@@ -83,6 +94,7 @@ test_tutorial() {
         cp "$deb" "$dir/$node/root/root"
     done
     offer_packages n1 n2 n3
+    hide_behind_nat n3 192.168.1.3
 
     while IFS= read -r -u 3 line; do
         if ((${#typed[@]})) && [[ $line == '```' || $line =~ $prompt ]]; then
@@ -105,4 +117,7 @@ test_tutorial() {
     done 3<"$TUTORIAL"
     ((followed > 0 && followed == $(grep -c '^n[0-9]*[#$] ' "$TUTORIAL"))) || die "some commands of the page did not run"
     ! grep fog "$dir/n3.terminal" || die "a message has crossed the partition"
+    nsenter --net="/run/netns/$(ns n3)" nft delete table ip router
+    ip -n "$(ns n3)" addr del 192.168.1.3/32 dev lo
+    ip -n "$(ns n3)" route replace "$net.0/24" dev eth0
 }
