@@ -40,7 +40,7 @@ pub(crate) struct Row {
 #[derive(Debug, Clone)]
 pub(crate) enum Work {
     /// Clients publish over sockets as fast as the server reads.
-    Flood(Workload),
+    Flood(Box<Workload>),
     /// A client publishes over a socket, one message at a time.
     Latency { subscribers: usize },
     /// A client sends over a socket and waits, as a caller does.
@@ -215,7 +215,7 @@ fn socket_rows() -> Vec<Row> {
             name: workload.name.clone(),
             rivals: vec![(NatsServer, goal.map(Goal::RatioAtLeast))],
             floor: goal.map(|_| if workload.nodes == 1 { Relay } else { Quinn }),
-            work: Work::Flood(workload),
+            work: Work::Flood(workload.into()),
         }
     });
     let latencies = SUBSCRIBERS.map(|subscribers| Row {
@@ -247,7 +247,11 @@ fn traffic_rows() -> Vec<Row> {
         ] {
             let name = format!("{prefix}{name}");
             let workload = Workload::scattered(name.clone(), nodes, pairs, content);
-            add(name, Work::Flood(workload), Goal::RatioAtLeast(ratio));
+            add(
+                name,
+                Work::Flood(workload.into()),
+                Goal::RatioAtLeast(ratio),
+            );
         }
         for (name, is_answered, receivers) in [
             ("one-way", false, 1),
@@ -298,7 +302,7 @@ fn link_rows() -> Vec<Row> {
 
     let row = |name: &str, link, publishers, backlog_mib, goal| Row {
         name: name.to_owned(),
-        work: Work::Flood(Workload::across(name, link, publishers, backlog_mib)),
+        work: Work::Flood(Workload::across(name, link, publishers, backlog_mib).into()),
         rivals: vec![(NatsServer, Some(goal))],
         floor: None,
     };
