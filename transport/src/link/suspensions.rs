@@ -63,6 +63,12 @@ impl Suspensions {
         Some(Suspension { duration, log })
     }
 
+    /// Returns whether a peer has broken the protocol lately, even if its suspension is over.
+    pub(crate) fn remembers(&self, peer: &NodeId, now: Instant) -> bool {
+        let record = self.0.get(peer);
+        record.is_some_and(|record| now < record.last + MEMORY)
+    }
+
     /// Returns how much longer a peer is suspended, if it is.
     pub(crate) fn suspended_for(&self, peer: &NodeId, now: Instant) -> Option<Duration> {
         let record = self.0.get(peer)?;

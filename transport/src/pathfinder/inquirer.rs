@@ -95,8 +95,7 @@ async fn inquire(links: Arc<Links>, mut requests: mpsc::Receiver<Request>) {
 
 /// Returns the links to ask: those that were helpful last time, and others at random.
 fn choose(links: &Links, helpful: &BTreeSet<NodeId>) -> Vec<Arc<Link>> {
-    let mut hops = links.links_up();
-    hops.retain(|link| link.is_working_hop());
+    let mut hops = links.helpers();
     hops.shuffle(&mut rand::rng());
     hops.sort_by_key(|link| !helpful.contains(&link.run.node));
     hops.truncate(ASKED_MAX);
