@@ -53,7 +53,8 @@ impl ByzantineHost {
     /// When its transport does not start.
     pub fn start(env: &Environment, seed: u64, number: usize) -> anyhow::Result<Self> {
         let nodes = env.plan.nodes;
-        let (host, tasks) = (nodes + number, TaskGroup::default());
+        let host = nodes + number;
+        let tasks = TaskGroup::new(host);
         let net = SimNet::new(env.network.clone(), host, env.began, 0, tasks.clone());
         let incarnation = net.unix_time().as_millis() as u64;
         let name = name::of_liar(number);

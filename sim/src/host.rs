@@ -176,7 +176,7 @@ impl Host {
             sleep_until(started + RESTART_MIN).await;
         }
         self.started = Some(Instant::now());
-        let tasks = TaskGroup::default();
+        let tasks = TaskGroup::new(self.number);
         let clock_off = env
             .plan
             .clocks_off_s

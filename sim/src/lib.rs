@@ -10,6 +10,7 @@ pub mod byzantine;
 pub mod clients;
 pub mod host;
 pub mod journal;
+pub mod log;
 pub mod name;
 pub mod network;
 pub mod oracle;

@@ -41,7 +41,7 @@ use crate::oracle::cluster::views::{Expected, compare_topic_records};
 use crate::plan::Plan;
 use crate::plan::event::PlanEvent;
 use crate::task_group::TaskGroup;
-use crate::{name, oracle, seed};
+use crate::{log, name, oracle, seed};
 
 /// The interval at which the counters of all nodes are read.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -126,7 +126,8 @@ impl Simulation {
         TaskTracker::new().spawn(driving);
         let journal = Journal::new(oracle::all(&plan), &plan, keep_lines);
         let began = Instant::now();
-        let clock = SimNet::new(network.clone(), 0, began, 0, TaskGroup::default());
+        log::count_from(began);
+        let clock = SimNet::new(network.clone(), 0, began, 0, TaskGroup::new(0));
         // This is longer than the error of any clock.
         let validity = Validity::starting(clock.unix_time(), Duration::from_secs(10 * 86_400))?;
         let authority = Authority::create(&"sim".parse()?, validity)?;
@@ -249,6 +250,7 @@ impl Simulation {
             return;
         }
         self.begin_phase(Phase::Quiet);
+        self.check_links();
         self.send_requests_everywhere();
         self.follow_everywhere();
         let until = Instant::now() + Duration::from_secs_f64(self.env.plan.quiet_s);

@@ -8,9 +8,12 @@ use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tracing::{Instrument, Span};
+
+use crate::log;
 
 /// The tasks of one incarnation of a host: those of its node, of quinn and of its agents.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct TaskGroup {
     /// Pauses the tasks while the host is frozen.
     pub gate: Gate,
@@ -20,11 +23,24 @@ pub struct TaskGroup {
     pub tracker: TaskTracker,
     /// Aborts the tasks, because checking the token at each poll would cost more than most polls.
     running: Arc<Mutex<Vec<AbortHandle>>>,
+    span: Span,
 }
 
 impl TaskGroup {
+    /// Returns a group without tasks for this host.
+    pub fn new(host: usize) -> Self {
+        Self {
+            gate: Gate::default(),
+            token: CancellationToken::new(),
+            tracker: TaskTracker::new(),
+            running: Arc::default(),
+            span: log::span_of(host),
+        }
+    }
+
     /// Spawns a task that pauses and ends with the host.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let task = task.instrument(self.span.clone());
         let task = self.tracker.spawn(self.gate.guard(task));
         let mut running = self.running.lock();
         if running.len() == running.capacity() {

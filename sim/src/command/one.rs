@@ -3,10 +3,10 @@ use std::io::{Read, Write};
 use tidings_sim::batch::runner::{self, RunRequest, Runner};
 use tidings_sim::journal::reported_violations::ViolationLayer;
 use tidings_sim::plan::{Plan, draw};
+use tracing_subscriber::Layer;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Layer};
 
 /// Execute one run: read the order from standard input, write the result to standard output.
 #[derive(Debug, clap::Args)]
@@ -18,11 +18,7 @@ pub(crate) struct One {
 
 impl One {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
-        let log = self.log.then(|| {
-            let log = tracing_subscriber::fmt::layer().without_time();
-            let log = log.with_writer(std::io::stderr);
-            log.with_filter(EnvFilter::from_default_env())
-        });
+        let log = self.log.then(tidings_sim::log::layer);
         let violations = ViolationLayer.with_filter(LevelFilter::WARN);
         tracing_subscriber::registry()
             .with(log)
