@@ -1,4 +1,4 @@
-use tidings::monitoring::{Carried, LinkInfo, LinkNumber};
+use tidings::monitoring::{Carried, LinkInfo, LinkNumber, LinkPath};
 use tidings::view::Incarnation;
 
 use crate::name;
@@ -14,6 +14,8 @@ pub struct LinkEnd {
     pub incarnation: Incarnation,
     /// The number of the link, which no other link of the pair has.
     pub number: LinkNumber,
+    /// Whether a Byzantine member relays the link.
+    pub is_via_liar: bool,
 }
 
 /// The traffic on the links of a pair, as the node at one end counts it.
@@ -56,6 +58,7 @@ impl LinkEnd {
                 to: name::host(&link.peer)?,
                 incarnation: up.incarnation,
                 number: up.number,
+                is_via_liar: matches!(&up.path, LinkPath::Relay(relay) if name::is_liar(relay.as_str())),
             })
         };
         links.iter().filter_map(end).collect()
