@@ -55,6 +55,7 @@ fn render(explained: &ExplainAnswer) -> String {
     let headings = ["NODE", "STATE", "MEMBERS", "VERSION", "AGE", "HEARD"];
     let headings = [&headings[..], &LINK_HEADINGS].concat();
     text += &format!("\n{}", table(&headings, nodes, node_cells));
+    text += &nodes::render_paths(nodes.iter().map(|node| (&node.node, node.link.as_ref())));
     if !others.is_empty() {
         let rows: Vec<_> = others.iter().flat_map(other_rows).collect();
         text += &format!("\n{}", table(&["ASKED", "SEES"], &rows, Vec::clone));

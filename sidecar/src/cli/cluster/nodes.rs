@@ -1,4 +1,7 @@
+use std::collections::BTreeMap;
+
 use clap::Args;
+use tidings::NodeId;
 use tidings_servers::api::{LinkAnswer, MissingLinkAnswer, NodeAnswer};
 
 use crate::cli::client::http::HttpArgs;
@@ -44,12 +47,33 @@ fn render_table(nodes: &[NodeAnswer], long: bool) -> String {
         return table(&HEADINGS, nodes, cells);
     }
     let headings = [&HEADINGS[..], &["CLIENTS"], &LINK_HEADINGS].concat();
-    table(&headings, nodes, |node| {
+    let paths = render_paths(nodes.iter().map(|node| (&node.node, node.link.as_ref())));
+    let rows = table(&headings, nodes, |node| {
         let clients: Vec<_> = node.clients.iter().map(ToString::to_string).collect();
         let clients = Some(clients.join(" ")).filter(|clients| !clients.is_empty());
         let link = link_cells(node.link.as_ref());
         [cells(node), vec![or_dash(clients)], link].concat()
-    })
+    });
+    rows + &paths
+}
+
+/// Returns a paragraph that groups the nodes by the path of their link, or nothing if no link is up.
+pub(crate) fn render_paths<'a>(
+    links: impl Iterator<Item = (&'a NodeId, Option<&'a LinkAnswer>)>,
+) -> String {
+    let mut by_path = BTreeMap::<_, Vec<_>>::new();
+    for (node, link) in links {
+        if let Some(path) = link.and_then(|link| link.path.as_ref()) {
+            let nodes = by_path.entry(path.to_string()).or_default();
+            nodes.push(node.as_str());
+        }
+    }
+    let row = |(path, nodes): (String, Vec<_>)| vec![path, nodes.join(" ")];
+    let rows: Vec<_> = by_path.into_iter().map(row).collect();
+    match rows.is_empty() {
+        true => String::new(),
+        false => format!("\n{}", table(&["PATH", "NODES"], &rows, Vec::clone)),
+    }
 }
 
 /// Returns the columns under [`HEADINGS`].
@@ -88,7 +112,6 @@ pub(crate) fn link_cells(link: Option<&LinkAnswer>) -> Vec<String> {
         link.dropped_frames.to_string(),
         link.lost_frames.to_string(),
         link.unknown_gaps.to_string(),
-        or_dash(link.path.as_ref()),
     ]
 }
 
@@ -97,13 +120,6 @@ pub(crate) fn format_round_trip(us: u64) -> String {
 }
 
 /// The headings of the columns that [`link_cells`] returns.
-pub(crate) const LINK_HEADINGS: [&str; 7] = [
-    "LINK",
-    "ROUND TRIP",
-    "WAITING",
-    "DROPPED",
-    "LOST",
-    "GAPS",
-    "PATH",
-];
+pub(crate) const LINK_HEADINGS: [&str; 6] =
+    ["LINK", "ROUND TRIP", "WAITING", "DROPPED", "LOST", "GAPS"];
 const HEADINGS: [&str; 4] = ["NODE", "ADDRESS", "INCARNATION", "STATE"];

@@ -122,9 +122,11 @@ fn the_links_to_the_peers_are_shown() {
         assert!(Instant::now() < deadline, "never up: {nodes:?}");
     }
     let table = printed(&["nodes", "--long", "--http", &first.http]);
-    let [headings, own, peer] = table.lines().collect::<Vec<_>>()[..] else {
+    let (rows, paths) = table.split_once("\n\n").unwrap();
+    let [headings, own, peer] = rows.lines().collect::<Vec<_>>()[..] else {
         panic!("{table}");
     };
+    assert!(paths.starts_with("PATH    NODES\ndirect  "), "{table}");
     assert!(headings.contains("ROUND TRIP"), "{table}");
     let is_shown = |line: &str, node: &Node| line.contains(&format!(" {} ", node.client));
     assert!(
