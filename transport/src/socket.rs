@@ -95,7 +95,7 @@ impl Socket {
             match header {
                 None => self.arrivals.lock().push(*meta, alike.to_vec()),
                 Some(header) if header.leg == Leg::ToRelay => self.forward(meta, header, alike),
-                Some(header) => self.unwrap(meta, header, alike),
+                Some(header) => self.accept_relayed(meta, header, alike),
             }
         }
     }
@@ -146,7 +146,7 @@ impl Socket {
     }
 
     /// Queues packets that a relay has forwarded to this node, without their headers.
-    fn unwrap(&self, meta: &RecvMeta, header: RelayHeader, packets: &[u8]) {
+    fn accept_relayed(&self, meta: &RecvMeta, header: RelayHeader, packets: &[u8]) {
         let relay = self.hops.lock().authenticate(header.token, meta.addr);
         let Some(route) = relay.and_then(|relay| Route::relayed(relay, header.far_end)) else {
             return;
