@@ -79,6 +79,9 @@ fn tend_link(links: &Links, link: &Link, findings: Findings, keep_alive: Duratio
         }
         _ => {}
     }
+    if let (LinkPath::Relay(relay), Some(_)) = (&link.path, findings.awaited) {
+        check_relay(links, link, relay);
+    }
     link.confirmations.flush();
     if !findings.is_idle && link.peer.has_backlog() {
         let (peer, rate) = (link.peer.name(), link.rate());
@@ -87,6 +90,23 @@ fn tend_link(links: &Links, link: &Link, findings: Findings, keep_alive: Duratio
             .hops
             .lock()
             .give_way(peer, rate, Instant::now());
+    }
+}
+
+/// Finds out whether a relayed link is silent because of its relay. That is not held against the peer,
+/// or the death of a relay would take the nodes behind it out of the view before their links have moved.
+fn check_relay(links: &Links, link: &Link, relay: &NodeId) {
+    let now = Instant::now();
+    let Some(hop) = links.link(relay) else {
+        return link.peer.path().excuse_silence(now);
+    };
+    match hop.peer.path().silent_from(Some(hop.measure())) {
+        Some(since) if since < now => link.peer.path().excuse_silence(now),
+        Some(_) => {}
+        None => {
+            links.await_answer(&hop);
+            hop.peer.ping();
+        }
     }
 }
 

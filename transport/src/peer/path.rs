@@ -183,6 +183,13 @@ impl Path {
         history.begin_wait(Some(counts), now);
     }
 
+    /// Counts the silence of a peer that owes a sign of life only from now on.
+    pub(crate) fn excuse_silence(&self, now: Instant) {
+        if let Some(awaited) = &mut self.history.lock().awaited {
+            awaited.since = now;
+        }
+    }
+
     /// Returns the time from which on a peer that owes a sign of life counts as silent.
     pub(crate) fn silent_from(&self, counts: Option<PacketCounts>) -> Option<Instant> {
         let mut history = self.history.lock();
