@@ -327,6 +327,7 @@ impl Gossip {
         let (peers, revoked, heard) = (&self.peers, self.revoked.as_ref(), self.shared.heard());
         let observe = |c: &mut Chitchat| observe_nodes(c, peers, revoked, &heard);
         let mut nodes = self.handle.with_chitchat(observe).await;
+        self.gossip_with(self.rounds.forgotten(heard, &nodes));
         self.round().await.detect(&mut nodes);
         let truncated = self.shared.truncated.lock().take();
         let unfinished = std::mem::take(&mut *self.shared.unfinished.lock());

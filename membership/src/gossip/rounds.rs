@@ -91,6 +91,19 @@ impl Rounds {
         met.into_iter().map(|(run, _)| run).collect()
     }
 
+    /// Returns the peers that have sent a message since the last pull, but are not among the `nodes` in
+    /// gossip. They need a digest, because chitchat takes a forgotten node back only with a new heartbeat.
+    pub(super) fn forgotten(
+        &self,
+        heard: BTreeMap<NodeId, (NodeRun, Instant)>,
+        nodes: &[ObservedNode],
+    ) -> Vec<NodeRun> {
+        let position = |run: &NodeRun| nodes.binary_search_by(|node| node.run.node.cmp(&run.node));
+        let recent = heard.into_values().filter(|(_, at)| *at > self.pulled_at);
+        let senders = recent.map(|(run, _)| run);
+        senders.filter(|run| position(run).is_err()).collect()
+    }
+
     fn per_node(&self, time: Duration) -> Duration {
         time.saturating_mul(u32::try_from(self.nodes).unwrap_or(u32::MAX))
     }
