@@ -12,7 +12,8 @@ use crate::plan::event::Reach;
 /// check that messages to shown members arrive, or that their loss is reported.)
 ///
 /// A node is excused if it has declared the member's node dead since the barrier began. A
-/// session that does not read may have been disconnected, which it learns only when it reads on.
+/// session that does not read, or whose host is frozen, may have been disconnected. It learns that only
+/// when it reads on.
 #[derive(Debug, Default)]
 pub struct Barrier {
     /// The members that an incarnation of a host must show.
@@ -86,10 +87,16 @@ impl Oracle for Barrier {
         Ok(())
     }
 
-    fn check_counters(&mut self, host: usize, _: &Stats, _: &GroundTruth) -> Result<(), String> {
+    fn check_counters(
+        &mut self,
+        host: usize,
+        _: &Stats,
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
         let suspicions = self.suspicions.iter_mut();
-        let paused = &self.paused;
-        for suspicion in suspicions.filter(|one| one.on == host && !paused.contains(&one.session)) {
+        let reads =
+            |one: &Suspicion| !self.paused.contains(&one.session) && !truth.hosts[one.host].frozen;
+        for suspicion in suspicions.filter(|one| one.on == host && reads(one)) {
             if suspicion.is_old {
                 return Err(suspicion.text.clone());
             }
@@ -260,7 +267,11 @@ mod tests {
             look().and(look()).is_ok()
         };
         assert!(looks(&mut scene));
+        let frozen = |frozen| TraceEvent::Frozen { host: 1, frozen };
+        scene.record(frozen(true));
         scene.record(reading(true));
+        assert!(looks(&mut scene));
+        scene.record(frozen(false));
         assert!(!looks(&mut scene));
         scene.record(TraceEvent::Ended {
             session: 1,
