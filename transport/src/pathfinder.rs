@@ -183,10 +183,12 @@ impl Pathfinder {
     }
 }
 
-/// Returns the routes through relays, the nearest first. Equally near ones share the load.
+/// Returns the routes through relays, the nearest first. Equally near ones share the load. A distrusted
+/// relay comes last, because its next suspension would break every link that it carries.
 fn relays(mut leads: Vec<Lead>) -> impl Iterator<Item = Route> {
     leads.shuffle(&mut rand::rng());
-    leads.sort_by_key(|lead| lead.round_trip.div_duration_f64(EQUALLY_NEAR) as u64);
+    let distance = |lead: &Lead| lead.round_trip.div_duration_f64(EQUALLY_NEAR) as u64;
+    leads.sort_by_key(|lead| (lead.is_distrusted, distance(lead)));
     leads.into_iter().filter_map(|lead| lead.route)
 }
 
@@ -201,3 +203,21 @@ fn canonical(addr: SocketAddr) -> SocketAddr {
 const UPGRADES_MAX: usize = 8;
 const QUESTIONS_WAIT_MAX: Duration = Duration::from_secs(1);
 const EQUALLY_NEAR: Duration = Duration::from_millis(10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn relays_are_tried_by_distance_and_a_distrusted_one_last() {
+        let lead = |relay, millis, is_distrusted| Lead {
+            seen_at: None,
+            route: Route::relayed(relay, 0),
+            round_trip: Duration::from_millis(millis),
+            is_distrusted,
+        };
+        let leads = vec![lead(2, 1, true), lead(1, 90, false), lead(0, 40, false)];
+        let expected = (0..3).filter_map(|relay| Route::relayed(relay, 0));
+        assert!(relays(leads).eq(expected));
+    }
+}

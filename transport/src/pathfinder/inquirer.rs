@@ -32,6 +32,8 @@ pub(super) struct Lead {
     pub(super) route: Option<Route>,
     /// The round trip to that peer.
     pub(super) round_trip: Duration,
+    /// Whether that peer broke the protocol lately.
+    pub(super) is_distrusted: bool,
 }
 
 impl Inquirer {
@@ -110,6 +112,7 @@ fn lead(links: &Links, link: &Link, sighting: &Sighting) -> Lead {
             .zip(sighting.number)
             .and_then(|(relay, far_end)| Route::relayed(relay, far_end)),
         round_trip: link.connection.rtt(),
+        is_distrusted: links.distrusts(&link.run.node),
     }
 }
 

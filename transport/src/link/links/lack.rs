@@ -63,14 +63,17 @@ impl Links {
         })
     }
 
-    /// Returns the links to the peers that may help to find a path. A peer that broke the protocol
-    /// lately is left out, because its next suspension would break every link that it relays.
+    /// Returns the links to the peers that may help to find a path.
     pub(crate) fn helpers(&self) -> Vec<Arc<Link>> {
         let state = self.state.lock();
-        let now = Instant::now();
-        let is_trusted = |link: &&Arc<Link>| !state.suspensions.remembers(&link.run.node, now);
         let hops = state.links.values().filter(|link| link.is_working_hop());
-        hops.filter(is_trusted).cloned().collect()
+        hops.cloned().collect()
+    }
+
+    /// Returns whether a peer broke the protocol lately.
+    pub(crate) fn distrusts(&self, peer: &NodeId) -> bool {
+        let state = self.state.lock();
+        state.suspensions.remembers(peer, Instant::now())
     }
 
     /// Returns the factor by which searches for paths are slower than in a small cluster.
