@@ -7,6 +7,7 @@
 
 mod allowance;
 mod arrivals;
+mod batches;
 mod hops;
 pub(crate) mod route;
 pub(crate) mod tunnels;
@@ -214,6 +215,7 @@ impl AsyncUdpSocket for Socket {
         let read = self.udp.poll_recv(cx, buffers, metas)?;
         let mut has_queued = self.arrivals.lock().has_packets(cx);
         if let Poll::Ready(count) = read {
+            batches::join(buffers, &mut metas[..count]);
             for (meta, buffer) in metas.iter_mut().zip(buffers.iter_mut()).take(count) {
                 let packets = &mut buffer[..meta.len];
                 let mut each = packets.chunks(meta.stride.max(1));
