@@ -165,7 +165,7 @@ impl Adaptive {
 
 impl Controller for Adaptive {
     fn on_sent(&mut self, _: Instant, bytes: u64, _: u64) {
-        self.spare.record_sent(bytes);
+        self.spare.record_sent(bytes, self.window);
     }
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, _: bool, _: &RttEstimator) {
@@ -173,7 +173,7 @@ impl Controller for Adaptive {
     }
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, _: bool, _: Option<u64>) {
-        self.spare.record_in_flight(in_flight);
+        self.spare.record_acknowledgement(in_flight);
         if self.round.is_over {
             self.end_round(now);
         }
