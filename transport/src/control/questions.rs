@@ -162,7 +162,13 @@ impl Questions {
 
     /// Takes in the other end's answer to a question of this end.
     pub(crate) fn accept_answer(&self, number: u64, body: Bytes) -> Result<(), ControlError> {
-        let open = self.state.lock().open.remove(&number);
+        let mut state = self.state.lock();
+        // QUIC still hands out what had arrived when the link ended.
+        if state.is_closed {
+            return Ok(());
+        }
+        let open = state.open.remove(&number);
+        drop(state);
         let (answer, _room) = open.ok_or(ControlError::Unasked(number))?;
         // The caller may have stopped waiting.
         let _ = answer.send(body);
@@ -297,6 +303,7 @@ mod tests {
         let lost = Err(AskError::NoLink);
         assert_eq!(poll(asked.as_mut()), Poll::Ready(lost.clone()));
         assert_eq!(poll(pin!(ours.ask(ASKED))), Poll::Ready(lost));
+        assert!(ours.accept_answer(1, ANSWERED).is_ok(), "it was on its way");
         owed.answer(ANSWERED);
         assert_eq!(ours.pop(), None);
     }
