@@ -51,7 +51,7 @@ pub mod config {
     pub use tidings_bounds::{Count, CountError, Time, TimeError};
     pub use tidings_membership::Config as GossipConfig;
     pub use tidings_transport::{
-        Config as LinksConfig, CongestionControl, Connecting, Net, Proxy, SystemNet,
+        Config as LinksConfig, CongestionControl, Connecting, Net, Proxy, SystemNet, TcpOrigin,
     };
 
     pub use crate::core::limits::Limits;

@@ -9,7 +9,7 @@ use quinn::udp::UdpSocketState;
 use quinn::{AsyncUdpSocket, EndpointConfig, Runtime, TimeSource, TokioRuntime};
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use crate::Proxy;
 
@@ -34,10 +34,9 @@ pub trait Net: Debug + Send + Sync + 'static {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Opens a TCP connection, through the proxy if there is one. By default TCP is
-    /// [unsupported](io::ErrorKind::Unsupported).
-    fn connect_tcp<'a>(&'a self, target: SocketAddr, proxy: Option<&'a Proxy>) -> Connecting<'a> {
-        let _ = (target, proxy);
+    /// Opens a TCP connection. By default TCP is [unsupported](io::ErrorKind::Unsupported).
+    fn connect_tcp<'a>(&'a self, target: SocketAddr, origin: TcpOrigin<'a>) -> Connecting<'a> {
+        let _ = (target, origin);
         Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
     }
 
@@ -83,6 +82,17 @@ pub trait Net: Debug + Send + Sync + 'static {
     }
 }
 
+/// Where a TCP connection comes from.
+#[derive(Debug, Clone, Copy)]
+pub enum TcpOrigin<'a> {
+    /// The address of this machine that its routes select.
+    Any,
+    /// This address of the machine.
+    Address(IpAddr),
+    /// This proxy.
+    Proxy(&'a Proxy),
+}
+
 /// A task that a [`Net`] runs.
 pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -105,10 +115,11 @@ impl Net for SystemNet {
         TcpListener::from_std(listener)
     }
 
-    fn connect_tcp<'a>(&'a self, target: SocketAddr, proxy: Option<&'a Proxy>) -> Connecting<'a> {
-        match proxy {
-            Some(proxy) => Box::pin(proxy.connect(target)),
-            None => Box::pin(TcpStream::connect(target)),
+    fn connect_tcp<'a>(&'a self, target: SocketAddr, origin: TcpOrigin<'a>) -> Connecting<'a> {
+        match origin {
+            TcpOrigin::Proxy(proxy) => Box::pin(proxy.connect(target)),
+            TcpOrigin::Address(ip) => Box::pin(connect_from(ip, target)),
+            TcpOrigin::Any => Box::pin(TcpStream::connect(target)),
         }
     }
 
@@ -153,6 +164,15 @@ impl Net for SystemNet {
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap_or_default()
     }
+}
+
+async fn connect_from(ip: IpAddr, target: SocketAddr) -> io::Result<TcpStream> {
+    let socket = match ip {
+        IpAddr::V4(_) => TcpSocket::new_v4()?,
+        IpAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.bind((ip, 0).into())?;
+    socket.connect(target).await
 }
 
 fn bind_udp(listen: SocketAddr) -> io::Result<(UdpSocket, UdpSocketState)> {

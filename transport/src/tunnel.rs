@@ -18,17 +18,24 @@ use tokio::time::sleep;
 use tokio_rustls::{TlsConnector, TlsStream};
 use tracing::debug;
 
-use crate::CloseCode;
 use crate::auth::tls;
 use crate::link::links::Links;
 use crate::socket::Socket;
 use crate::socket::route::Route;
 use crate::socket::tunnels::Tunnel;
+use crate::{CloseCode, TcpOrigin};
 
-/// Opens a TCP connection, through the proxy if the settings name one.
+/// Opens a TCP connection, through the proxy if the settings name one. Otherwise it comes from the same
+/// address as the node's UDP packets if it can, so that the same routes and firewall rules apply.
 pub(crate) async fn connect(links: &Links, addr: SocketAddr) -> io::Result<TcpStream> {
-    let proxy = links.config.proxy.as_ref();
-    links.tasks.net().connect_tcp(addr, proxy).await
+    let ip = links.local.listen.ip();
+    let can_reach = ip.is_ipv4() == addr.is_ipv4() && ip.is_loopback() == addr.ip().is_loopback();
+    let origin = match &links.config.proxy {
+        Some(proxy) => TcpOrigin::Proxy(proxy),
+        None if can_reach && !ip.is_unspecified() => TcpOrigin::Address(ip),
+        None => TcpOrigin::Any,
+    };
+    links.tasks.net().connect_tcp(addr, origin).await
 }
 
 /// Performs the TLS handshake as the dialler. Any node of the cluster may answer.

@@ -2,7 +2,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use tidings::config::{Net, Proxy, SystemNet};
+use tidings::config::{Net, Proxy, SystemNet, TcpOrigin};
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
@@ -117,12 +117,13 @@ pub async fn answers_over_udp(addr: SocketAddr) -> bool {
 
 /// Tries each address of the host. Tries again for a while, because the issuer may just be starting.
 async fn connect(proxy: Option<&Proxy>, issuer: &Address) -> io::Result<(TcpStream, SocketAddr)> {
+    let origin = proxy.map_or(TcpOrigin::Any, TcpOrigin::Proxy);
     let addrs: Vec<_> = lookup_host((&*issuer.host, issuer.port)).await?.collect();
     let deadline = Instant::now() + CONNECT_MAX;
     loop {
         let mut error = ErrorKind::TimedOut.into();
         for &addr in &addrs {
-            match timeout(CONNECT_MAX, SystemNet.connect_tcp(addr, proxy)).await {
+            match timeout(CONNECT_MAX, SystemNet.connect_tcp(addr, origin)).await {
                 Ok(Ok(stream)) => return Ok((stream, addr)),
                 Ok(Err(failed)) => error = failed,
                 Err(_) => {}

@@ -195,6 +195,24 @@ async fn node_without_udp_links_over_tcp_is_relayed_and_returns_to_udp() {
 }
 
 #[tokio::test]
+async fn tunnel_comes_from_the_address_on_which_the_node_listens() {
+    let cluster = Cluster::new("c");
+    let listen = SocketAddr::from(([127, 0, 0, 2], 0));
+    let (seed, firewall) = (cluster.start("seed"), Firewall::default());
+    let port = seed.transport.local_addr().port();
+    firewall.blocked.lock().insert(port);
+    let (identity, local) = (cluster.identity("a"), Local { listen, ..local() });
+    let a = Node::start_on(Arc::new(firewall), identity, Config::default(), local);
+    a.keep(&seed);
+    linked(&a, &seed).await;
+    let link = &seed.links_up()[0];
+    assert_eq!(
+        (&link.path, link.remote.ip()),
+        (&LinkPath::Tcp, listen.ip())
+    );
+}
+
+#[tokio::test]
 async fn stranger_gets_no_tunnel() {
     let seed = Cluster::new("c").start("seed");
     let stranger = Guarded::start(&Cluster::new("c"), "stranger", Config::default());

@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Runtime, UdpPoller};
-use tidings_transport::{Connecting, Net, Proxy, SystemNet};
+use tidings_transport::{Connecting, Net, SystemNet, TcpOrigin};
 use tokio::net::TcpListener;
 
 #[derive(Debug, Clone, Default)]
@@ -33,10 +33,10 @@ impl Net for Firewall {
         SystemNet.listen_tcp(listen)
     }
 
-    fn connect_tcp<'a>(&'a self, target: SocketAddr, proxy: Option<&'a Proxy>) -> Connecting<'a> {
-        match self.needs_proxy && proxy.is_none() {
+    fn connect_tcp<'a>(&'a self, target: SocketAddr, origin: TcpOrigin<'a>) -> Connecting<'a> {
+        match self.needs_proxy && !matches!(origin, TcpOrigin::Proxy(_)) {
             true => Box::pin(std::future::pending()),
-            false => SystemNet.connect_tcp(target, proxy),
+            false => SystemNet.connect_tcp(target, origin),
         }
     }
 
