@@ -35,7 +35,7 @@ pub struct Config {
 
     /// A link on which nothing arrives for this long, although the peer owes an answer, is lost: 100
     /// ms to 5 min, default 5 s. A shorter time notices a dead peer earlier, but gives up sooner in a
-    /// short disturbance.
+    /// short disturbance. A node with 32 peers or more waits up to four times as long.
     pub idle_timeout: Time<100, 300_000>,
 
     /// The interval of the packets that keep an otherwise silent link alive: 10 ms to 150 s and at
@@ -47,7 +47,8 @@ pub struct Config {
     /// The time for each of the two steps of a handshake, TLS and the nodes' introductions: 50 ms
     /// to 1 min, default 3 s. A step takes one or two round trips. A shorter time dials again sooner,
     /// but never reaches a peer that is further away. A stranger's failed handshake keeps its slot,
-    /// one of 256 for incoming handshakes, until this time is over.
+    /// one of 256 for incoming handshakes, until this time is over. The second step may take up to
+    /// four times as long if the first was slow, or the node has 32 peers or more.
     pub handshake_timeout: Time<50, 60_000>,
 
     /// The wait after the first failed dial: 1 ms to 1 h, default 50 ms. It doubles with each

@@ -22,7 +22,7 @@ use tracing::debug;
 
 use crate::auth::tls;
 use crate::handshake::dial_pacer::DialPacer;
-use crate::link::links::{ConnectionGuard, Links};
+use crate::link::links::{ConnectionGuard, LENIENCY_MAX, Links};
 use crate::link::refusal::Refusal;
 use crate::link::suspensions::SUSPENSION_MAX;
 use crate::link::{Link, namesake};
@@ -79,6 +79,14 @@ impl Handshake {
     /// detours would add to its load.
     pub(crate) fn head_start(&self) -> Duration {
         HEAD_START_MIN.max(2 * self.dial_pacer.slowest()) * self.links.slowness()
+    }
+
+    /// Returns how long the next step may take with a peer that has answered, after the time that the
+    /// handshake has `taken`. An overloaded cluster would otherwise give up handshakes that are nearly
+    /// done, and repeat them.
+    pub(crate) fn step_max(&self, taken: Duration) -> Duration {
+        let usual = self.links.config.handshake_timeout.get();
+        (usual * self.links.leniency()).max(usual.min(taken) * LENIENCY_MAX)
     }
 
     /// Performs the handshake on a connection that this node dialled. On success the link is up.

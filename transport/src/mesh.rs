@@ -466,7 +466,7 @@ impl<C: Copy + Eq> Mesh<C> {
     }
 
     /// Returns the node to dial at `addr`, or `None` if nothing needs the address now.
-    fn target(&self, addr: SocketAddr) -> Option<Target> {
+    pub(crate) fn target(&self, addr: SocketAddr) -> Option<Target> {
         let at_addr = |(_, record): &(&NodeId, &PeerRecord<C>)| {
             let desired = record.desired.filter(|desired| desired.addr == addr);
             desired.is_some_and(|desired| !desired.is_elsewhere)

@@ -9,6 +9,7 @@
 mod inquirer;
 mod schedule;
 
+use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -146,7 +147,7 @@ impl Pathfinder {
             let _permit = self.upgrades.acquire().await;
             return self.race(peer, direct, true).await;
         }
-        let turn = pacer.turn(false).await;
+        let turn = pacer.turn(false, pending()).await;
         let relayed = relays(leads).map(|route| links.socket.address(route));
         let relayed = relayed.zip((1..).map(|rank| rank * self.handshake.head_start()));
         turn.run(self.race(peer, direct.chain(relayed), false))

@@ -47,8 +47,8 @@ pub(crate) async fn accept_connections(handshake: Arc<Handshake>) {
 
 /// Performs one handshake, which holds its slot until it is over.
 async fn accept(handshake: Arc<Handshake>, incoming: Incoming, _slot: SlotGuard) {
-    let step_max = handshake.links.config.handshake_timeout.get();
-    let deadline = Instant::now() + step_max;
+    let began = Instant::now();
+    let deadline = began + handshake.links.config.handshake_timeout.get();
     let remote = incoming.remote_address();
     let mut server = handshake.links.credentials.server();
     server.transport_config(handshake.limits_for(remote));
@@ -62,6 +62,7 @@ async fn accept(handshake: Arc<Handshake>, incoming: Incoming, _slot: SlotGuard)
         }
         Err(_) => return debug!(%remote, "an incoming handshake took too long"),
     };
+    let step_max = handshake.step_max(began.elapsed());
     match timeout(step_max, handshake.respond(&connection)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {

@@ -44,14 +44,26 @@ impl DialPacer {
         *slowest = duration.max(*slowest * 7 / 8);
     }
 
-    /// Waits for a turn. An attempt `is_doubtful` if the last one failed, or the peer is down.
-    pub(crate) async fn turn(&self, is_doubtful: bool) -> Turn<'_> {
+    /// Waits for a turn. An attempt `is_doubtful` if the last one failed, or the peer is down. Once it
+    /// has `become_urgent`, it passes all that wait.
+    pub(crate) async fn turn(
+        &self,
+        is_doubtful: bool,
+        become_urgent: impl Future<Output = ()>,
+    ) -> Turn<'_> {
         // The semaphores are never closed.
-        let doubtful = match is_doubtful {
-            true => self.doubtful.acquire().await.ok(),
-            false => None,
+        let queue = async {
+            let doubtful = match is_doubtful {
+                true => self.doubtful.acquire().await.ok(),
+                false => None,
+            };
+            (doubtful, self.next.acquire().await.ok())
         };
-        let _next = self.next.acquire().await;
+        let (doubtful, _next) = tokio::select! {
+            biased;
+            permits = queue => permits,
+            () = become_urgent => (None, None),
+        };
         let slowness = self.slowest().div_duration_f64(BRISK_MAX).ceil() as u32;
         let starting = self.starting.acquire_many(slowness.clamp(1, STARTING_MAX));
         Turn {
@@ -95,6 +107,7 @@ const TURN_MIN: Duration = Duration::from_millis(50);
 
 #[cfg(test)]
 mod tests {
+    use std::future::pending;
     use std::sync::Arc;
 
     use tokio::task::JoinSet;
@@ -108,7 +121,7 @@ mod tests {
             let pacer = Arc::clone(pacer);
             async move {
                 let attempt = async { sleep(Duration::from_secs(seconds)).await };
-                pacer.turn(is_doubtful).await.run(attempt).await
+                pacer.turn(is_doubtful, pending()).await.run(attempt).await
             }
         });
         attempts.collect()
@@ -130,5 +143,16 @@ mod tests {
         let began = Instant::now();
         dial(&pacer, 1, false, 0).join_all().await;
         assert!(began.elapsed() < Duration::from_secs(1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn dial_that_becomes_urgent_passes_all_that_wait() {
+        let pacer = Arc::<DialPacer>::default();
+        pacer.record(Duration::from_secs(2));
+        let _others = [true, false].map(|is_doubtful| dial(&pacer, 100, is_doubtful, 2));
+        sleep(Duration::from_secs(1)).await;
+        let began = Instant::now();
+        pacer.turn(true, sleep(Duration::from_secs(4))).await;
+        assert_eq!(began.elapsed().as_secs(), 7);
     }
 }

@@ -87,7 +87,8 @@ async fn dial(handshake: Arc<Handshake>, addr: SocketAddr, wake: Arc<Notify>) {
                     let is_down = |peer| links.peer(peer).path().is_down();
                     let is_doubtful =
                         has_failed || matches!(&target, Target::Peer(peer) if is_down(peer));
-                    next_turn = Some(handshake.dial_pacer.turn(is_doubtful).await);
+                    let urgent = live_peer_missing(links, addr, &wake);
+                    next_turn = Some(handshake.dial_pacer.turn(is_doubtful, urgent).await);
                     // The peer may have dialled this node meanwhile.
                     continue;
                 };
@@ -107,6 +108,16 @@ async fn dial(handshake: Arc<Handshake>, addr: SocketAddr, wake: Arc<Notify>) {
     }
 }
 
+/// Waits until a live peer at this address has no link. Behind hundreds of other dials, that peer
+/// would be called down before its turn came.
+async fn live_peer_missing(links: &Links, addr: SocketAddr, wake: &Notify) {
+    let is_live =
+        |target| matches!(target, Target::Peer(peer) if !links.peer(&peer).path().is_down());
+    while !links.decide(|mesh| mesh.target(addr)).is_some_and(is_live) {
+        wake.notified().await;
+    }
+}
+
 /// Makes one attempt. Sets `avoided` if there can be no link with the node that answered.
 async fn attempt(
     handshake: &Handshake,
@@ -117,7 +128,6 @@ async fn attempt(
 ) -> DialOutcome {
     let links = &handshake.links;
     let began = Instant::now();
-    let step_max = links.config.handshake_timeout.get();
     let cluster = &links.credentials.cluster;
     let server_name = match &target {
         Target::Peer(peer) => cluster.node(peer),
@@ -177,6 +187,7 @@ async fn attempt(
         }
         Err(ConnectError::Silent(_)) => return failed(&NO_ANSWER),
     };
+    let step_max = handshake.step_max(began.elapsed());
     let code = match timeout(step_max, handshake.initiate(&connection, Some(addr))).await {
         // A link over TCP has waited for head starts, which say nothing about the load.
         Ok(Ok(())) if Route::of(connection.remote_address()).is_some() => return DialOutcome::Up,

@@ -30,7 +30,7 @@ use crate::stats::Counters;
 use crate::wire::control::KIND_BYTES;
 use crate::{CloseCode, Config, Gossiped, Local, Peer};
 
-pub(crate) use self::lack::Lack;
+pub(crate) use self::lack::{LENIENCY_MAX, Lack};
 
 /// The peers and links of a node, and the state that their tasks share. Performs the effects of
 /// the [`Mesh`].
@@ -39,6 +39,7 @@ pub(crate) use self::lack::Lack;
 /// the inputs. Nothing under the lock waits.
 pub(crate) struct Links {
     pub(crate) run: NodeRun,
+    pub(crate) started_at: Instant,
     pub(crate) config: Config,
     /// `listen` is the address to which the socket is bound.
     pub(crate) local: Local,
@@ -112,6 +113,7 @@ impl Links {
         };
         let links = Self {
             run,
+            started_at: Instant::now(),
             config,
             local,
             endpoint,

@@ -24,7 +24,7 @@ pub(crate) async fn monitor_paths(links: Arc<Links>) {
     let mut warned_at = BTreeMap::new();
     let mut keep_alive = links.config.keep_alive.get();
     let mut next_of_all = 0;
-    let mut ticks = every(Path::INSPECTION_PERIOD);
+    let mut ticks = every(&links, Path::INSPECTION_PERIOD);
     for inspection in 1.. {
         ticks.tick().await;
         let peers = if inspection < next_of_all {
@@ -69,7 +69,9 @@ fn tend_link(links: &Links, link: &Link, findings: Findings, keep_alive: Duratio
     let idle_timeout = links.config.idle_timeout.get();
     let answer_max = idle_timeout - links.config.keep_alive.get();
     match findings.awaited {
-        Some(waited) if waited >= answer_max && findings.silent >= idle_timeout => {
+        Some(waited)
+            if findings.silent >= idle_timeout && waited >= answer_max * links.leniency() =>
+        {
             CloseCode::Silent.close(&link.connection);
         }
         // The last packet may have come a whole period before an inspection found it.
@@ -131,7 +133,7 @@ pub(crate) async fn monitor_certificates(links: Arc<Links>) {
     let mut revocations = credentials.revocations.watch();
     // The number of links that had been opened at the last check, and the first expiry among them.
     let (mut checked, mut expiry) = (0, Duration::MAX);
-    let mut ticks = every(CERTIFICATE_CHECK_INTERVAL);
+    let mut ticks = every(&links, CERTIFICATE_CHECK_INTERVAL);
     let opened = || links.counters.links_opened.load(Relaxed);
     loop {
         let is_renewed = tokio::select! {
@@ -170,8 +172,8 @@ pub(crate) async fn monitor_certificates(links: Arc<Links>) {
 }
 
 /// Returns a timer that keeps its phase, so that both monitors share their wake-ups.
-fn every(period: Duration) -> Interval {
-    let mut ticks = interval_at(Instant::now() + period, period);
+fn every(links: &Links, period: Duration) -> Interval {
+    let mut ticks = interval_at(links.started_at + period, period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     ticks
 }

@@ -1,5 +1,6 @@
 //! Tests of which nodes and clients get no link, and of what the log says about them.
 
+use std::net::UdpSocket;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,6 +8,7 @@ use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, PKCS_ED
 use tidings_bounds::Time;
 use tidings_identity::{Authority, Identity, NodeCertificate, NodeRun, Validity};
 use tidings_transport::{CloseCode, Config, Gossiped, Local, Net, SystemNet};
+use tokio::time::Instant;
 
 use crate::clock::SteadyClock;
 use crate::cluster::log::Log;
@@ -238,6 +240,28 @@ async fn silent_client_is_disconnected_in_time() {
     let code = raw.send(&a, &[0, 0]).await;
     assert_eq!(code, Some(CloseCode::HandshakeTimeout));
     assert!(a.links_up().is_empty());
+}
+
+#[tokio::test]
+async fn node_with_many_peers_waits_longer_for_a_hello() {
+    let _clock = SteadyClock::start();
+    let cluster = Cluster::new("c");
+    let config = Config {
+        handshake_timeout: Time::of_ms::<200>(),
+        tcp: false,
+        ..Config::default()
+    };
+    let a = cluster.start_with("a", config);
+    let silent = [(); 48].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+    for (number, socket) in silent.iter().enumerate() {
+        let (peer, addr) = (name(&format!("n{number}")), socket.local_addr().unwrap());
+        a.transport.keep(&NodeRun::new(peer, INCARNATION, addr));
+    }
+    let raw = Raw::new(&cluster, Some(&cluster.certificate("b")), "tidings/1");
+    let began = Instant::now();
+    let code = raw.send(&a, &[0, 0]).await;
+    assert_eq!(code, Some(CloseCode::HandshakeTimeout));
+    assert!(began.elapsed() >= Duration::from_millis(3 * 200));
 }
 
 #[test]

@@ -80,6 +80,11 @@ impl Links {
     pub(crate) fn slowness(&self) -> u32 {
         self.state.lock().slowness()
     }
+
+    /// Returns the factor by which a connection waits longer for an answer than in a small cluster.
+    pub(crate) fn leniency(&self) -> u32 {
+        self.slowness().min(LENIENCY_MAX)
+    }
 }
 
 impl State {
@@ -90,3 +95,4 @@ impl State {
 
 /// Searches slow down by one more step for each such number of peers.
 const BRISK_PEERS: usize = 16;
+pub(crate) const LENIENCY_MAX: u32 = 4;
