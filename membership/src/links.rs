@@ -50,6 +50,12 @@ pub trait Links: Debug + Send + Sync {
         false
     }
 
+    /// Returns the time from which on the timers of the links count their periods. Gossip then counts
+    /// from there too, because waking up is most of what an idle node costs.
+    fn timer_origin(&self) -> Option<Instant> {
+        None
+    }
+
     /// Learns that a peer is down and held, before the view drops it.
     fn held(&self, run: &NodeRun);
 

@@ -75,8 +75,11 @@ pub(crate) fn limits_for_unlikely(config: &Config, peer: SocketAddr) -> Transpor
 /// overloaded peer, and the early repetitions of hundreds of nodes would keep it overloaded.
 pub(crate) fn repeat_later(limits: &mut TransportConfig, round_trip: Duration) {
     limits.initial_rtt(round_trip.clamp(INITIAL_ROUND_TRIP, INITIAL_ROUND_TRIP_MAX));
-    // By default, QUIC acknowledges every second packet, and allows 25 ms for a single one.
-    limits.ack_frequency_config(None);
+    // This keeps QUIC's usual allowance of 25 ms. Most packets are keep-alives here, and a delayed
+    // acknowledgement would wake the peer a second time for each.
+    let mut acknowledgements = AckFrequencyConfig::default();
+    acknowledgements.ack_eliciting_threshold(VarInt::from_u32(0));
+    limits.ack_frequency_config(Some(acknowledgements));
 }
 
 /// Returns the limits of a link, in both directions.

@@ -164,6 +164,11 @@ impl Transport {
         &self.links.run.node
     }
 
+    /// Returns when the transport started. Its timers fire every 250 ms from then on.
+    pub fn started_at(&self) -> Instant {
+        self.links.started_at
+    }
+
     /// Sends a gossip message to the node that is reached at `to`. It goes over the link to that
     /// node, or over one that is dialled for it. Never waits.
     ///

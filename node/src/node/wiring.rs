@@ -113,6 +113,10 @@ impl Links for PeerLinks {
         self.transport.is_linked(run)
     }
 
+    fn timer_origin(&self) -> Option<Instant> {
+        Some(self.transport.started_at())
+    }
+
     fn held(&self, run: &NodeRun) {
         let (node, incarnation) = (&run.node, run.incarnation);
         info!(%node, %incarnation, hold = ?self.hold, "node is down");
