@@ -17,6 +17,7 @@ pub(crate) mod message_builder;
 pub(crate) mod publish_schedule;
 pub(crate) mod record_signer;
 pub(crate) mod rounds;
+mod seed_pauses;
 pub(crate) mod shared;
 pub(crate) mod sink_feed;
 pub(crate) mod socket;
@@ -48,7 +49,7 @@ use crate::gossip::record_signer::RecordSigner;
 use crate::gossip::rounds::{Contacts, Round, Rounds};
 use crate::gossip::shared::GossipShared;
 use crate::gossip::sink_feed::SinkFeed;
-use crate::gossip::waits::{at, changed_in, every};
+use crate::gossip::waits::{align, at, changed_in, every};
 use crate::gossip::write_barrier::WriteBarrier;
 use crate::gossip::written_state::WrittenState;
 use crate::links::Links;
@@ -152,6 +153,7 @@ impl Gossip {
         requested.mark_changed();
         self.peers.book.set_seeds(&seeds.borrow_and_update());
         self.write_texts(peers_max).await;
+        let mut is_aligned = false;
         loop {
             tokio::select! {
                 () = self.shared.news.notified() => self.rounds.request_pull(self.peers.tolerance()),
@@ -163,8 +165,13 @@ impl Gossip {
                 () = changed_in(&mut revoked) => self.pull().await,
                 () = self.shared.renewed.notified() => self.rewrite_all(peers_max).await,
                 _ = round.tick() => {
+                    let links = self.shared.links.get();
+                    if !is_aligned && let Some(origin) = links.and_then(|links| links.timer_origin()) {
+                        align(&mut round, origin);
+                        align(&mut rejoin, origin);
+                        is_aligned = true;
+                    }
                     if !self.rounds.is_probing {
-                        let links = self.shared.links.get();
                         self.peers.record_packets(links.map(|links| links.heard()).unwrap_or_default());
                         // Detects silent peers when no other event triggers a pull.
                         self.pull().await;
@@ -363,9 +370,10 @@ impl Gossip {
         // Replaces only the remote part, because local joins may have happened meanwhile.
         self.views.set_peers(remote, gone);
         self.views.adopt(&newer);
+        let met = self.rounds.to_greet(observed.met);
         // Only after progress; otherwise two nodes without news would ask each other forever.
-        self.gossip_with(truncated);
-        self.greet(self.rounds.to_greet(observed.met)).await;
+        self.gossip_with(truncated.map(|sender| self.rounds.source_of_rest(sender, &met)));
+        self.greet(met).await;
         if observed.has_returned {
             let down = self.round().await.search();
             self.knock(down);
@@ -434,8 +442,9 @@ impl Gossip {
     /// Starts a gossip round with each of these peers. Ignores errors:
     /// `run` notices when gossip ends.
     fn gossip_with(&self, peers: impl IntoIterator<Item: Into<Contact>>) {
-        for peer in peers {
-            let _ = self.handle.gossip(self.shared.address(peer.into()));
+        let peers = peers.into_iter().map(Into::into);
+        for peer in peers.filter(|peer| !self.shared.is_pausing(peer)) {
+            let _ = self.handle.gossip(self.shared.address(peer));
         }
     }
 }

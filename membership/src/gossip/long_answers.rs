@@ -14,7 +14,7 @@ use crate::wire::gossip_message::{DigestEntry, TRUNCATED_BYTES_MIN};
 pub(super) struct LongAnswers {
     /// The Syn that chitchat is answering.
     open: Option<(NodeId, Knowledge)>,
-    /// The Syns that got a long answer within [`REPEAT_AFTER`], at most one for each peer.
+    /// The Syns that got a long answer lately, at most one for each peer.
     answered: BTreeMap<NodeId, (Knowledge, Instant)>,
 }
 
@@ -26,7 +26,13 @@ impl LongAnswers {
     pub(super) fn admit(&mut self, from: &NodeId, digest: &[DigestEntry], now: Instant) -> bool {
         let versions = digest.iter().map(|entry| u128::from(entry.version));
         let knowledge = (digest.len(), versions.sum());
-        self.answered.retain(|_, (_, at)| now < *at + REPEAT_AFTER);
+        // Peers take turns, so a busy seed reads an old repetition long after its answer.
+        let is_busy = self
+            .answered
+            .values()
+            .any(|(_, at)| now < *at + REPEAT_AFTER);
+        self.answered
+            .retain(|_, (_, at)| is_busy && now < *at + BUSY_REPEAT_AFTER);
         let is_new = self
             .answered
             .get(from)
@@ -46,6 +52,8 @@ impl LongAnswers {
 
 /// The first answer may have been lost with a link.
 const REPEAT_AFTER: Duration = Duration::from_secs(2);
+/// The same while the node keeps building long answers for other peers.
+const BUSY_REPEAT_AFTER: Duration = Duration::from_secs(20);
 
 #[cfg(test)]
 mod tests {
@@ -67,5 +75,21 @@ mod tests {
             "it has learnt something"
         );
         assert!(answers.admit(peer, &digest(5), now + REPEAT_AFTER));
+    }
+
+    #[test]
+    fn busy_seed_repeats_an_answer_only_much_later() {
+        let (mut answers, start) = (LongAnswers::default(), Instant::now());
+        let mut answer = |peer, seconds: u64| {
+            let (peer, now) = (run(peer, 1).node, start + Duration::from_secs(seconds));
+            let is_admitted = answers.admit(&peer, &[], now);
+            answers.record(Some(&peer), TRUNCATED_BYTES_MIN, now);
+            is_admitted
+        };
+        for second in 0..20 {
+            assert!(answer(second + 1, second.into()));
+            assert!(!answer(1, second.into()));
+        }
+        assert!(answer(1, 20));
     }
 }

@@ -91,6 +91,15 @@ impl Rounds {
         met.into_iter().map(|(run, _)| run).collect()
     }
 
+    /// Returns the peer to ask for the rest of a truncated answer. A node that joins a large cluster
+    /// asks the first peer that it will greet, because hundreds of others may be waiting for its seed.
+    pub(super) fn source_of_rest(&self, sender: NodeRun, met: &[NodeRun]) -> NodeRun {
+        let is_joining = self.is_probing && met.len() > self.heartbeat_nodes_max;
+        met.first()
+            .filter(|_| is_joining)
+            .map_or(sender, NodeRun::clone)
+    }
+
     /// Returns the peers that have sent a message since the last pull, but are not among the `nodes` in
     /// gossip. They need a digest, because chitchat takes a forgotten node back only with a new heartbeat.
     pub(super) fn forgotten(

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use crate::contact::Contact;
 use crate::gossip::aliases::Aliases;
 use crate::gossip::leave_tracker::LeaveTracker;
+use crate::gossip::seed_pauses::SeedPauses;
 use crate::links::Links;
 use crate::peers::detector::Detector;
 use crate::pipe::{Handover, Outbound};
@@ -48,6 +49,7 @@ pub(crate) struct GossipShared {
     /// The peers that have sent a part of a state and have more of it.
     pub(crate) unfinished: Mutex<BTreeSet<NodeRun>>,
     aliases: Mutex<Aliases>,
+    seed_pauses: Mutex<SeedPauses>,
 }
 
 impl GossipShared {
@@ -128,8 +130,18 @@ impl GossipShared {
         }
     }
 
+    /// Returns whether this contact is a seed that should get no Syn now.
+    pub(crate) fn is_pausing(&self, contact: &Contact) -> bool {
+        let pauses = self.seed_pauses.lock();
+        matches!(contact, Contact::Address(seed) if pauses.is_pausing(*seed, Instant::now()))
+    }
+
     /// Records a message that chitchat built, and the outcome of sending it.
     pub(crate) fn record(&self, to: &Contact, is_syn: bool, bytes: usize, handover: Handover) {
+        if is_syn && let Contact::Address(seed) = to {
+            let mut pauses = self.seed_pauses.lock();
+            pauses.record(*seed, handover, Instant::now());
+        }
         if let Some(tracker) = self.leave_tracker.lock().as_mut() {
             tracker.record(to.name(), is_syn, bytes, handover);
             if tracker.is_complete() {
