@@ -3,7 +3,6 @@
 //! Buckets that two views share are skipped, so the cost depends only on the changes. Nothing is
 //! queued for watchers: a slow one gets the difference between views that are further apart.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidings_identity::NodeId;
@@ -37,9 +36,17 @@ pub(crate) fn difference(old: &View, new: &View, watched: &WatchFilter) -> Vec<E
 }
 
 fn peer_differences(old: &View, new: &View, watched: &WatchFilter, events: &mut Vec<Event>) {
-    let nodes: BTreeSet<_> = old.remote.keys().chain(new.remote.keys()).collect();
-    for node in nodes {
-        let (before, after) = (old.remote.get(node), new.remote.get(node));
+    let (mut old_nodes, mut new_nodes) =
+        (old.remote.iter().peekable(), new.remote.iter().peekable());
+    while let Some(&(node, _)) = (old_nodes.peek().into_iter())
+        .chain(new_nodes.peek())
+        .min_by_key(|(node, _)| *node)
+    {
+        let [before, after] = [&mut old_nodes, &mut new_nodes].map(|nodes| {
+            nodes
+                .next_if(|(next, _)| *next == node)
+                .map(|(_, view)| view)
+        });
         let mut gone = new.gone.iter();
         let left = after.is_none() && gone.any(|gone| gone.left && gone.run.node == *node);
         node_difference(before, after, left, watched, events);
@@ -178,7 +185,7 @@ fn differing<'a>(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, BTreeSet};
 
     use proptest::prelude::*;
     use tidings_identity::{Incarnation, NodeRun};
