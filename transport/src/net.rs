@@ -166,6 +166,14 @@ impl Net for SystemNet {
     }
 }
 
+/// An IPv6 socket reports IPv4 addresses in their IPv6 form.
+pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
+    match addr.ip().to_canonical() {
+        ip if ip.is_ipv4() => SocketAddr::new(ip, addr.port()),
+        _ => addr,
+    }
+}
+
 async fn connect_from(ip: IpAddr, target: SocketAddr) -> io::Result<TcpStream> {
     let socket = match ip {
         IpAddr::V4(_) => TcpSocket::new_v4()?,

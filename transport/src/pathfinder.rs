@@ -25,6 +25,7 @@ use crate::handshake::Handshake;
 use crate::link::connector::connect_to_peer;
 use crate::link::links::Lack;
 use crate::link::searches::{Need, SearchRequest};
+use crate::net::canonical;
 use crate::socket::route::Route;
 use crate::{CloseCode, LinkPath, quic};
 use inquirer::{Inquirer, Lead};
@@ -191,14 +192,6 @@ fn relays(mut leads: Vec<Lead>) -> impl Iterator<Item = Route> {
     let distance = |lead: &Lead| lead.round_trip.div_duration_f64(EQUALLY_NEAR) as u64;
     leads.sort_by_key(|lead| (lead.is_distrusted, distance(lead)));
     leads.into_iter().filter_map(|lead| lead.route)
-}
-
-/// A peer with an IPv6 socket reports IPv4 addresses in their IPv6 form.
-fn canonical(addr: SocketAddr) -> SocketAddr {
-    match addr.ip().to_canonical() {
-        ip if ip.is_ipv4() => SocketAddr::new(ip, addr.port()),
-        _ => addr,
-    }
 }
 
 const UPGRADES_MAX: usize = 8;

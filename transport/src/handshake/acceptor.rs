@@ -50,6 +50,7 @@ async fn accept(handshake: Arc<Handshake>, incoming: Incoming, _slot: SlotGuard)
     let began = Instant::now();
     let deadline = began + handshake.links.config.handshake_timeout.get();
     let remote = incoming.remote_address();
+    let _answering = handshake.dial_pacer.answering(remote);
     let mut server = handshake.links.credentials.server();
     server.transport_config(handshake.limits_for(remote));
     let connecting = async { incoming.accept_with(Arc::new(server))?.await };

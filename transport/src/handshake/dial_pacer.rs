@@ -3,12 +3,16 @@
 //! When hundreds of nodes start or meet again, each has hundreds of peers to dial. All at once, the
 //! handshakes would take longer than their timeout, and be repeated without end.
 
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::timeout;
+
+use crate::net::canonical;
 
 /// Gives dials their turns, in the order in which they ask. The mesh bounds how many wait.
 #[derive(Debug)]
@@ -22,6 +26,8 @@ pub(crate) struct DialPacer {
     doubtful: Semaphore,
     /// The duration of the slowest recent handshake.
     slowest: Mutex<Duration>,
+    /// The addresses whose dials this node is answering. The slots for handshakes bound them.
+    callers: watch::Sender<BTreeSet<SocketAddr>>,
 }
 
 /// The permission for one attempt.
@@ -30,6 +36,13 @@ pub(crate) struct Turn<'a> {
     pacer: &'a DialPacer,
     starting: Option<SemaphorePermit<'a>>,
     _doubtful: Option<SemaphorePermit<'a>>,
+}
+
+/// A handshake that another node has begun.
+#[derive(Debug)]
+pub(crate) struct Answering<'a> {
+    pacer: &'a DialPacer,
+    from: SocketAddr,
 }
 
 impl DialPacer {
@@ -72,19 +85,45 @@ impl DialPacer {
             _doubtful: doubtful,
         }
     }
+
+    /// Records that this address has begun a handshake, until the result is dropped.
+    pub(crate) fn answering(&self, from: SocketAddr) -> Answering<'_> {
+        let from = canonical(from);
+        self.callers.send_if_modified(|all| all.insert(from));
+        Answering { pacer: self, from }
+    }
+
+    /// Waits for a handshake that comes from this address, because it probably makes a dial needless.
+    /// Its sender may be forged, so the wait is short.
+    pub(crate) async fn give_way_to(&self, addr: SocketAddr) {
+        let mut callers = self.callers.subscribe();
+        let ended = callers.wait_for(|all| !all.contains(&canonical(addr)));
+        let _ = timeout(self.plausible(), ended).await;
+    }
+
+    /// Returns how long a handshake that succeeds may take.
+    fn plausible(&self) -> Duration {
+        TURN_MIN.max(2 * self.slowest())
+    }
 }
 
 impl Turn<'_> {
     pub(crate) async fn run<T>(mut self, attempt: impl Future<Output = T>) -> T {
         let mut attempt = pin!(attempt);
-        let plausible = self.pacer.slowest() * 2;
-        match timeout(plausible.max(TURN_MIN), &mut attempt).await {
+        match timeout(self.pacer.plausible(), &mut attempt).await {
             Ok(outcome) => outcome,
             Err(_) => {
                 self.starting = None;
                 attempt.await
             }
         }
+    }
+}
+
+impl Drop for Answering<'_> {
+    fn drop(&mut self) {
+        let callers = &self.pacer.callers;
+        callers.send_if_modified(|all| all.remove(&self.from));
     }
 }
 
@@ -95,13 +134,14 @@ impl Default for DialPacer {
             starting: Semaphore::new(STARTING_MAX as usize),
             doubtful: Semaphore::new(DOUBTFUL_MAX),
             slowest: Mutex::new(TURN_MIN),
+            callers: watch::Sender::default(),
         }
     }
 }
 
 const STARTING_MAX: u32 = 4;
 /// A handshake that takes longer suggests an overloaded machine.
-const BRISK_MAX: Duration = Duration::from_millis(350);
+const BRISK_MAX: Duration = Duration::from_millis(700);
 const DOUBTFUL_MAX: usize = 8;
 const TURN_MIN: Duration = Duration::from_millis(50);
 
@@ -154,5 +194,27 @@ mod tests {
         let began = Instant::now();
         pacer.turn(true, sleep(Duration::from_secs(4))).await;
         assert_eq!(began.elapsed().as_secs(), 7);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn dial_waits_for_a_handshake_from_its_address_but_not_for_long() {
+        let pacer = DialPacer::default();
+        pacer.record(Duration::from_secs(2));
+        let waited = async |from: &str, seconds| {
+            let began = Instant::now();
+            let answering = pacer.answering(from.parse().unwrap());
+            let answer = async {
+                sleep(Duration::from_secs(seconds)).await;
+                drop(answering);
+            };
+            let dial = async {
+                pacer.give_way_to(([192, 0, 2, 1], 7946).into()).await;
+                began.elapsed().as_secs()
+            };
+            tokio::join!(answer, dial).1
+        };
+        assert_eq!(waited("192.0.2.1:7946", 3).await, 3);
+        assert_eq!(waited("[::ffff:192.0.2.1]:7946", 60).await, 4);
+        assert_eq!(waited("192.0.2.1:7947", 3).await, 0);
     }
 }

@@ -89,6 +89,7 @@ async fn dial(handshake: Arc<Handshake>, addr: SocketAddr, wake: Arc<Notify>) {
                         has_failed || matches!(&target, Target::Peer(peer) if is_down(peer));
                     let urgent = live_peer_missing(links, addr, &wake);
                     next_turn = Some(handshake.dial_pacer.turn(is_doubtful, urgent).await);
+                    handshake.dial_pacer.give_way_to(addr).await;
                     // The peer may have dialled this node meanwhile.
                     continue;
                 };
