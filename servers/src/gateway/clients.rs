@@ -6,7 +6,7 @@
 pub(super) mod connection_record;
 mod lame_duck;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -217,18 +217,13 @@ fn connect_urls(
     cluster: &[(NodeId, Arc<ClientListeners>)],
     is_draining: bool,
 ) -> Vec<ClientAddr> {
-    let mut urls: Vec<ClientAddr> = Vec::new();
-    for (node, listeners) in cluster {
-        if listeners.is_draining() || (node == this_node && is_draining) {
-            continue;
-        }
-        for addr in listeners.addrs() {
-            if !urls.contains(addr) && urls.len() < CONNECT_URLS_MAX {
-                urls.push(addr.clone());
-            }
-        }
-    }
-    urls
+    let open = cluster.iter().filter(|(node, listeners)| {
+        !(listeners.is_draining() || (node == this_node && is_draining))
+    });
+    let mut seen = BTreeSet::new();
+    let addrs = open.flat_map(|(_, listeners)| listeners.addrs());
+    let distinct = addrs.filter(|addr| seen.insert(*addr));
+    distinct.take(CONNECT_URLS_MAX).cloned().collect()
 }
 
 /// The number of disconnected clients that are remembered.
