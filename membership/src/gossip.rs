@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chitchat::{Chitchat, ChitchatHandle};
-use tidings_identity::{NodeRun, Revocations, SignError};
+use tidings_identity::{NodeRun, Revocations};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::error;
@@ -45,7 +45,7 @@ use crate::config::Config;
 use crate::contact::Contact;
 use crate::gossip::chitchat_starter::ChitchatStarter;
 use crate::gossip::publish_schedule::PublishSchedule;
-use crate::gossip::record_signer::RecordSigner;
+use crate::gossip::record_signer::{RecordSigner, log_unsigned};
 use crate::gossip::rounds::{Contacts, Round, Rounds};
 use crate::gossip::shared::GossipShared;
 use crate::gossip::sink_feed::SinkFeed;
@@ -453,17 +453,6 @@ impl Drop for Gossip {
     /// Ends chitchat, however the gossip task ends.
     fn drop(&mut self) {
         self.handle.abort();
-    }
-}
-
-/// Logs a change that could not be signed. Peers do not receive it.
-fn log_unsigned(signed: Result<(), SignError>) {
-    if let Err(error) = signed {
-        let error: &dyn std::error::Error = &error;
-        error!(
-            error,
-            "cannot sign a change of this node, so its peers do not receive it"
-        );
     }
 }
 

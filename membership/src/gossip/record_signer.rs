@@ -6,6 +6,7 @@ use chitchat::{Chitchat, ChitchatHandle, ChitchatId, NodeState};
 use parking_lot::Mutex;
 use tidings_identity::{ClusterName, SignError, Signer};
 use tokio::task::yield_now;
+use tracing::error;
 
 use crate::credentials::{Credentials, Keyring};
 use crate::wire::delegation::Delegation;
@@ -262,6 +263,17 @@ fn write_at(state: &mut NodeState, version: u64, records: &[(String, String)]) -
         }
     }
     is_next
+}
+
+/// Logs a change that could not be signed. Peers do not receive it.
+pub(super) fn log_unsigned(signed: Result<(), SignError>) {
+    if let Err(error) = signed {
+        let error: &dyn std::error::Error = &error;
+        error!(
+            error,
+            "cannot sign a change of this node, so its peers do not receive it"
+        );
+    }
 }
 
 #[cfg(test)]
