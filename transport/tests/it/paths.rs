@@ -195,6 +195,7 @@ async fn node_without_udp_links_over_tcp_is_relayed_and_returns_to_udp() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "it needs the address 127.0.0.2")]
 async fn tunnel_comes_from_the_address_on_which_the_node_listens() {
     let cluster = Cluster::new("c");
     let listen = SocketAddr::from(([127, 0, 0, 2], 0));
