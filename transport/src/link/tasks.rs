@@ -75,4 +75,9 @@ impl Tasks {
     pub(crate) fn end(&self) {
         self.token.cancel();
     }
+
+    /// Returns whether the transport has ended. Each task may still run until its next wait.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.token.is_cancelled()
+    }
 }

@@ -56,6 +56,11 @@ async fn send_control(
             stream.write_chunk(report.encode()).await?;
         } else if let Some(message) = questions.pop() {
             // Questions and answers go last, because they may be long.
+            if links.tasks.has_ended() {
+                // A stopping node drops its open questions, which would tell the peer that nobody
+                // answers them. The peer must learn that the link has ended instead.
+                return Ok(());
+            }
             links.busy.add(&link.peer);
             stream.write_chunk(message.encode()).await?;
         } else if draining.is_cancelled() {

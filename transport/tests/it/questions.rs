@@ -111,6 +111,20 @@ async fn question_without_a_server_is_reported_unanswered() {
     assert_eq!(asked, Err(AskError::Unanswered));
 }
 
+/// This runtime runs a task right after the one that wakes it, so a written answer would be sent before
+/// the link closes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn question_that_a_stopping_peer_drops_ends_with_the_link() {
+    let (a, b) = two().await;
+    let (received, token) = (b.received.clone(), b.token.clone());
+    b.tasks.spawn(async move {
+        eventually("it is asked", || received.unanswered() == 1).await;
+        received.forget_all();
+        token.cancel();
+    });
+    assert_eq!(ask(&a, &b, HOLD).await, Err(AskError::NoLink));
+}
+
 #[tokio::test]
 async fn excess_questions_and_unasked_answers_close_the_link() {
     let ask = [&[0, 0, 0, 13, 7, 0, 0, 0, 0, 0, 0, 0, 1][..], HOLD].concat();
