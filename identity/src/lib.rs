@@ -14,6 +14,7 @@ mod certificate_facts;
 mod documents;
 mod former_names;
 mod identity;
+mod issuer_signatures;
 mod names;
 mod pem_file;
 mod policies;
@@ -32,6 +33,7 @@ pub use authority::{Authority, AuthorityError, NodeCertificate, RevokeError, Sig
 pub use authority_key::AuthorityKey;
 pub use documents::{Document, DocumentWatch, Documents, LearnOutcome};
 pub use identity::{DamagedFile, Identity, IdentityError};
+pub use issuer_signatures::crypto_provider;
 pub use names::{
     CLUSTER_NAME_BYTES_MAX, ClusterName, Incarnation, LABEL_BYTES_MAX, NameError, NodeId, NodeRun,
 };

@@ -7,7 +7,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{RootCertStore, SignatureScheme};
 
-use crate::{ClusterName, Signature, Subject, SubjectError, Validity};
+use crate::{ClusterName, Signature, Subject, SubjectError, Validity, crypto_provider};
 
 /// Checks certificates against the authorities of a cluster. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -53,7 +53,7 @@ impl Trust {
         cluster: ClusterName,
         roots: Arc<RootCertStore>,
     ) -> Result<Self, AuthoritiesError> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider)
             .build()
             .map_err(AuthoritiesError)?;

@@ -57,7 +57,7 @@ pub(crate) fn configs(
     revocations: &Revocations,
     time: Arc<dyn TimeProvider>,
 ) -> Result<Tls, TlsError> {
-    let mut provider = ring::default_provider();
+    let mut provider = tidings_identity::crypto_provider();
     // AES-128 is faster than AES-256, and as strong as the key exchange.
     let suites = &mut provider.cipher_suites;
     suites.sort_by_key(|suite| *suite != ring::cipher_suite::TLS13_AES_128_GCM_SHA256);
