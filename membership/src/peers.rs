@@ -309,8 +309,8 @@ impl Peers {
             observed.met.push((peer.run.clone(), peer.fell_silent));
         }
         self.book.record(&peer.run, peer.state);
-        if has_come_up && self.slowness() > 1 {
-            self.health.record_arrival();
+        if has_come_up && self.peers.len() >= CROWD_MIN {
+            self.health.record_arrival(self.slowness());
         } else if has_changed && self.slowness() > 1 {
             self.health.record_change();
         }
@@ -348,6 +348,9 @@ impl Peers {
 
 /// The largest cluster that probes and judges at the configured pace.
 const BRISK_NODES_MAX: usize = 64;
+/// With this many peers, arrivals make a node patient. That is fewer than a large cluster has, because
+/// one that is still forming may be overloaded before this node knows all of it.
+const CROWD_MIN: usize = 32;
 
 #[cfg(test)]
 mod tests {

@@ -35,31 +35,37 @@ impl OwnHealth {
             self.patience = self.patience.saturating_sub(elapsed);
             return Duration::ZERO;
         }
-        self.patience = (self.patience + 2 * late).min(PATIENCE_MAX);
+        self.raise(self.patience + 2 * late, PATIENCE_MAX);
         late
     }
 
     /// Records that a peer has answered this late. Others may share its machine or its network.
     pub(super) fn record_late_answer(&mut self, late: Duration) {
-        self.patience = self.patience.max(3 * late).min(PATIENCE_MAX);
+        self.raise(3 * late, PATIENCE_MAX);
     }
 
     /// Records that a peer has come up in a large cluster. When many do, all nodes are busy with
-    /// handshakes, and some answer late.
-    pub(super) fn record_arrival(&mut self) {
-        self.patience = (self.patience + PATIENCE_PER_ARRIVAL).min(PATIENCE_MAX);
+    /// handshakes, and some answer late. The longest delay grows with the `slowness` of the cluster.
+    pub(super) fn record_arrival(&mut self, slowness: u32) {
+        let patience_max = PATIENCE_MAX * slowness;
+        self.raise(self.patience + PATIENCE_PER_ARRIVAL, patience_max);
     }
 
     /// Records that a peer in a large cluster has changed its state. Each change makes work for all
     /// nodes, so after many in a row some answer late, even if this node is still punctual.
     pub(super) fn record_change(&mut self) {
-        let raised = (self.patience + PATIENCE_PER_CHANGE).min(PATIENCE_FOR_CHANGES_MAX);
-        self.patience = self.patience.max(raised);
+        let raised = self.patience + PATIENCE_PER_CHANGE;
+        self.raise(raised, PATIENCE_FOR_CHANGES_MAX);
     }
 
     /// Returns how much longer than usual a peer must be silent before it can count as down.
     pub(super) fn patience(&self) -> Duration {
         self.patience
+    }
+
+    /// Never lowers the patience, which another cause may have raised beyond this bound.
+    fn raise(&mut self, to: Duration, bound: Duration) {
+        self.patience = self.patience.max(to.min(bound));
     }
 }
 
@@ -92,6 +98,16 @@ mod tests {
         assert_eq!(run(2, 3 * INTERVAL), 8 * INTERVAL);
         assert_eq!(run(100, 3 * INTERVAL), PATIENCE_MAX);
         assert_eq!(run(32, INTERVAL), Duration::ZERO);
+    }
+
+    #[test]
+    fn many_arrivals_make_a_node_of_a_large_cluster_more_patient_than_late_answers_do() {
+        let mut health = OwnHealth::new(INTERVAL);
+        health.record_late_answer(PATIENCE_MAX);
+        assert_eq!(health.patience(), PATIENCE_MAX);
+        (0..100).for_each(|_| health.record_arrival(2));
+        health.record_late_answer(INTERVAL);
+        assert_eq!(health.patience(), 2 * PATIENCE_MAX);
     }
 
     #[test]
