@@ -16,6 +16,7 @@ mod long_answers;
 pub(crate) mod message_builder;
 pub(crate) mod publish_schedule;
 pub(crate) mod record_signer;
+mod repair_schedule;
 pub(crate) mod rounds;
 mod seed_pauses;
 pub(crate) mod shared;
@@ -350,7 +351,7 @@ impl Gossip {
         if !observed.changed {
             return;
         }
-        self.rounds.summary = self.peers.summary();
+        self.rounds.set_summary(self.peers.summary());
         let (remote, gone) = (Arc::new(self.peers.live()), Arc::new(self.peers.gone()));
         let before = self.views.snapshot();
         let newer: Vec<_> = remote

@@ -15,6 +15,7 @@ use tidings_identity::{NodeId, NodeRun};
 use tokio::time::Instant;
 
 use crate::config::Config;
+use crate::gossip::repair_schedule::RepairSchedule;
 use crate::gossip::shared::GossipShared;
 use crate::links::Links;
 use crate::peers::Peers;
@@ -33,7 +34,7 @@ pub(crate) struct Rounds {
     pub(super) is_probing: bool,
     prober: Prober,
     /// The summary of the peers in the view.
-    pub(super) summary: Summary,
+    summary: Summary,
     /// The number of nodes in gossip that have not left.
     nodes: usize,
     count: u32,
@@ -42,8 +43,8 @@ pub(crate) struct Rounds {
     pulled_at: Instant,
     /// When to read the gossip state next, if that cannot wait for a round.
     pub(super) pull_at: Option<Instant>,
-    /// The times from which on the node may repair its state, and look for peers that are down.
-    next_repair: Instant,
+    repairs: RepairSchedule,
+    /// The time from which on the node may look for peers that are down.
     next_search: Instant,
 }
 
@@ -60,9 +61,17 @@ impl Rounds {
             updated_at: now,
             pulled_at: now,
             pull_at: None,
-            next_repair: now,
+            repairs: RepairSchedule::new(now),
             next_search: now,
         }
+    }
+
+    /// Takes in the summary of the peers in a new view.
+    pub(super) fn set_summary(&mut self, summary: Summary) {
+        if summary.nodes != self.summary.nodes {
+            self.repairs.unsettle(Instant::now());
+        }
+        self.summary = summary;
     }
 
     /// Asks for the gossip state to be read. That takes time in proportion to the cluster, so in a
@@ -182,13 +191,17 @@ impl<'a> Round<'a> {
         let (now, rounds) = (Instant::now(), &self.rounds);
         let unanswered = self.unanswered(links);
         let tolerance = self.peers.tolerance();
+        let down = || self.peers.in_state(PeerState::Down);
+        let linked = down().filter(|peer| links.is_linked(&peer.run)).count();
         let is_due = rounds.prober.has_work(&unanswered, tolerance, now)
             || now >= rounds.pulled_at + PULL_PAUSE_MAX
             || !links.all_take_probes()
-            || self.peers.in_state(PeerState::Down).any(|peer| {
-                peer.held_until.is_some_and(|until| until <= now) || links.is_linked(&peer.run)
-            });
-        if is_due {
+            || linked > 0
+            || down().any(|peer| peer.held_until.is_some_and(|until| until <= now));
+        if linked > 0 && 2 * linked >= down().count() {
+            // Few others can still come up, so waiting for more news would save little.
+            self.rounds.pull_at = Some(now);
+        } else if is_due {
             self.rounds.request_pull(tolerance);
         }
         // The silences must be on record before a pause of this node is taken out of them.
@@ -224,6 +237,7 @@ impl<'a> Round<'a> {
         };
         let rounds = &mut *self.rounds;
         rounds.nodes = 1 + nodes.len() - nodes.iter().filter(has_left).count();
+        rounds.repairs.pause = rounds.per_node(rounds.interval / REPAIRING_NODES);
         let is_large = rounds.nodes > rounds.heartbeat_nodes_max;
         let is_probing = is_large && links.is_some_and(Links::all_take_probes);
         let was_probing = std::mem::replace(&mut rounds.is_probing, is_probing);
@@ -264,7 +278,10 @@ impl<'a> Round<'a> {
         let prober = &mut self.rounds.prober;
         let review = prober.review(&unanswered, is_live, peers.tolerance(), now);
         self.peers.record_late_answer(review.lateness);
-        self.rounds.pull_at = review.next_verdict;
+        self.rounds.pull_at = review.next;
+        if self.rounds.prober.has_overdue_peers() {
+            self.rounds.repairs.unsettle(now);
+        }
         if !review.suspects.is_empty() {
             let live = self.peers.in_state(PeerState::Live).map(|peer| &peer.run);
             let others: Vec<_> = live
@@ -305,12 +322,10 @@ impl<'a> Round<'a> {
     }
 
     fn compare(&mut self, from: &NodeRun, theirs: Summary, contacts: &mut Contacts) {
-        let (ours, now) = (self.summary(), Instant::now());
-        if ours == theirs || now < self.rounds.next_repair {
+        let ours = self.summary();
+        if !self.rounds.repairs.compare(ours == theirs, Instant::now()) {
             return;
         }
-        self.rounds.next_repair =
-            now + self.rounds.per_node(self.rounds.interval / REPAIRING_NODES);
         // Only neighbours compare their views. With a random peer, news also spreads beyond them.
         let mut partners = self.peers.book.sample_live(1, &mut rand::rng());
         partners.retain(|run| run.node != from.node);

@@ -53,8 +53,14 @@ pub(crate) struct Review {
     pub(crate) confirmations: BTreeMap<NodeId, Vec<NodeId>>,
     /// The longest time that an overdue peer has taken to answer after all.
     pub(crate) lateness: Duration,
-    /// When the next overdue peer will be down, unless it answers.
-    pub(crate) next_verdict: Option<Instant>,
+    /// When the next overdue peer will be reported or down, unless it answers.
+    pub(crate) next: Option<Instant>,
+}
+
+impl Review {
+    fn repeat_by(&mut self, at: Instant) {
+        self.next = Some(self.next.map_or(at, |next| next.min(at)));
+    }
 }
 
 impl Tolerance {
@@ -73,7 +79,12 @@ impl Prober {
         now: Instant,
     ) -> bool {
         let is_overdue = |since: &Instant| *since + tolerance.overdue() <= now;
-        !self.overdue.is_empty() || unanswered.values().any(is_overdue)
+        self.has_overdue_peers() || unanswered.values().any(is_overdue)
+    }
+
+    /// Returns whether the last review has found an overdue peer.
+    pub(crate) fn has_overdue_peers(&self) -> bool {
+        !self.overdue.is_empty()
     }
 
     /// Takes in the live peers that owe an answer, each with the beginning of its silence.
@@ -119,13 +130,18 @@ impl Prober {
                     confirmed.or_default().push(peer.clone());
                 }
             } else {
-                review.next_verdict = review.next_verdict.into_iter().chain([verdict]).min();
+                review.repeat_by(verdict);
             }
             let is_known = is_reported || accuser.is_some();
             let has_room = review.suspects.len() < Probe::SUSPECTS_MAX;
-            if now >= since + report_after && has_room && !is_known {
+            if is_known || !has_room {
+                continue;
+            }
+            if now >= since + report_after {
                 self.reported.insert(peer.clone(), now);
                 review.suspects.push(peer.clone());
+            } else {
+                review.repeat_by(since + report_after);
             }
         }
         review
@@ -236,6 +252,16 @@ mod tests {
             reports(&mut Prober::default(), Instant::now(), 30, OVERLOADED),
             [15]
         );
+    }
+
+    #[test]
+    fn review_is_repeated_in_time_for_the_report_and_then_for_the_verdict() {
+        let (mut prober, since) = (Prober::default(), Instant::now());
+        let unanswered = BTreeMap::from([(peer(), since)]);
+        let mut next_after = |now| prober.review(&unanswered, |_| true, OVERLOADED, now).next;
+        let report = since + OVERLOADED.present / 2;
+        assert_eq!(next_after(since + OVERLOADED.usual), Some(report));
+        assert_eq!(next_after(report), Some(since + Duration::from_secs(5)));
     }
 
     #[test]
