@@ -106,7 +106,9 @@ impl Oracle for Barrier {
     }
 
     fn finish(&mut self, _: &GroundTruth) -> Result<(), String> {
-        match self.suspicions.first() {
+        // If its host has crashed, a session that did not read never learns whether it was disconnected.
+        let has_read = |one: &&Suspicion| !self.paused.contains(&one.session);
+        match self.suspicions.iter().find(has_read) {
             Some(suspicion) => Err(suspicion.text.clone()),
             None => Ok(()),
         }
