@@ -45,7 +45,8 @@ impl OwnHealth {
     }
 
     /// Records that a peer has come up in a large cluster. When many do, all nodes are busy with
-    /// handshakes, and some answer late. The longest delay grows with the `slowness` of the cluster.
+    /// handshakes, and some answer late. A larger cluster is delayed longer, so the bound grows with
+    /// its `slowness`.
     pub(super) fn record_arrival(&mut self, slowness: u32) {
         let patience_max = PATIENCE_MAX * slowness;
         self.raise(self.patience + PATIENCE_PER_ARRIVAL, patience_max);

@@ -111,8 +111,8 @@ async fn question_without_a_server_is_reported_unanswered() {
     assert_eq!(asked, Err(AskError::Unanswered));
 }
 
-/// This runtime runs a task right after the one that wakes it, so a written answer would be sent before
-/// the link closes.
+/// The multi-thread runtime runs a woken task next. So if the stopping peer wrote an answer, QUIC would
+/// send it before the link closes. With one worker, nothing runs between the drop and the stop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn question_that_a_stopping_peer_drops_ends_with_the_link() {
     let (a, b) = two().await;
