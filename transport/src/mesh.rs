@@ -175,12 +175,13 @@ impl<C: Copy + Eq> Mesh<C> {
         self.close_link(peer, incarnation, CloseCode::Silent);
     }
 
-    /// Closes the link to a peer, unless it leads to a later incarnation than this one.
+    /// Closes the link to a peer, unless it leads to a later incarnation than this one. A handshake
+    /// goes on: it ends by itself if the peer is dead, and otherwise brings the peer back.
     fn close_link(&mut self, peer: &NodeId, incarnation: Incarnation, code: CloseCode) {
         if let Some(record) = self.peers.get_mut(peer)
             && let Some(slot) = record.pair.slot()
-            // An unanswered dial may lead to a later incarnation.
-            && slot.incarnation.is_some_and(|held| held <= incarnation)
+            && slot.up
+            && slot.incarnation <= Some(incarnation)
         {
             self.effects.extend(record.evict(code));
         }

@@ -120,6 +120,20 @@ fn crash_is_a_gap_even_if_the_next_run_links_first() {
     assert!(mesh.effects().contains(&Effect::CheckEnd { peer, left }));
 }
 
+#[test]
+fn handshake_outlives_a_verdict_and_the_end_of_the_hold() {
+    let mut mesh = mesh();
+    let peer = run("a", 1, 2);
+    mesh.keep(&peer);
+    mesh.answer(&peer.node, &hello(&peer, number(1)), 7)
+        .unwrap();
+    mesh.hold(&peer.node, peer.incarnation);
+    mesh.forget(&peer.node, peer.incarnation);
+    mesh.effects();
+    assert!(mesh.up(&peer.node, 7, peer.addr, None));
+    assert_eq!(mesh.effects(), [Effect::ReviveLanes(peer.node)]);
+}
+
 /// Brings up a link that `run` has dialled.
 fn link(mesh: &mut Mesh<u32>, run: &NodeRun, connection: u32) {
     let hello = hello(run, number(connection));
