@@ -22,35 +22,72 @@ use crate::session::Sessions;
 pub(crate) async fn offer(sessions: Arc<Sessions>) {
     let (features, membership) = (&sessions.features, &sessions.membership);
     let values = &features.last_values;
-    let (view, mut watch) = membership.watch_only(WatchFilter::Nodes);
-    let mut peers: Vec<_> = live_peers(&view);
+    let (_, mut watch) = membership.watch_only(WatchFilter::Nodes);
     let (mut open, mut turn) = (NodeQuestions::default(), 0);
     let mut ticks = interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut is_urgent = true;
-    drop(view);
+    let mut recipients = Recipients::All;
     loop {
+        let is_urgent = !matches!(recipients, Recipients::InTurn(_));
         let offer = |kind| Offer::of(kind, &values.map(kind).read(), is_urgent);
         let offers = MapKind::ALL.map(offer);
         let offers: Vec<_> = offers.into_iter().flatten().collect();
         if let Some(transport) = sessions.transport.as_ref().filter(|_| !offers.is_empty()) {
-            for run in peers {
+            for run in recipients.among(&membership.view()) {
                 if is_urgent || !open.has(&run) {
                     open.add(run.clone(), send(transport.clone(), run, offers.clone()));
                 }
             }
         }
-        (peers, is_urgent) = tokio::select! {
-            biased;
-            Some(_) = open.next() => (Vec::new(), false),
-            Some(events) = watch.next() => (affected(events, &membership.view()), true),
-            _ = ticks.tick() => {
-                features.kept.tidy();
-                let peers = live_peers(&membership.view());
-                turn = (turn + 1) % peers.len().max(1);
-                (Vec::from_iter(peers.get(turn).cloned()), false)
+        recipients = loop {
+            tokio::select! {
+                biased;
+                Some(_) = open.next() => {}
+                Some(events) = watch.next() => break Recipients::affected_by(events),
+                _ = ticks.tick() => {
+                    features.kept.tidy();
+                    turn += 1;
+                    break Recipients::InTurn(turn);
+                }
             }
         };
+    }
+}
+
+/// The peers that get the next offer. They are looked up only if there is something to offer, because
+/// that takes time in proportion to the cluster.
+enum Recipients {
+    All,
+    Named(BTreeSet<NodeId>),
+    /// The one peer whose turn it is.
+    InTurn(usize),
+}
+
+impl Recipients {
+    /// Returns the peers that may have missed values because of these events.
+    fn affected_by(events: Vec<Event>) -> Self {
+        let mut names = BTreeSet::new();
+        for event in events {
+            match event {
+                Event::NodeUp { run } => names.insert(run.node),
+                Event::Gap { to, .. } => names.insert(to),
+                // Its last values may have reached only some nodes.
+                Event::NodeDown { .. } => return Self::All,
+                _ => false,
+            };
+        }
+        Self::Named(names)
+    }
+
+    fn among(self, view: &View) -> Vec<NodeRun> {
+        let mut peers = live_peers(view);
+        match self {
+            Self::All => {}
+            Self::Named(names) => peers.retain(|run| names.contains(&run.node)),
+            Self::InTurn(_) if peers.is_empty() => {}
+            Self::InTurn(turn) => peers = vec![peers.swap_remove(turn % peers.len())],
+        }
+        peers
     }
 }
 
@@ -62,23 +99,6 @@ pub(crate) fn live_peers(view: &View) -> Vec<NodeRun> {
     nodes.rotate_left(this_node.unwrap_or(0));
     let peers = nodes.into_iter().filter(|node| node.live && !node.is_self);
     peers.map(|node| node.run).collect()
-}
-
-/// Returns the peers that may have missed values because of these events.
-fn affected(events: Vec<Event>, view: &View) -> Vec<NodeRun> {
-    let mut names = BTreeSet::new();
-    for event in events {
-        match event {
-            Event::NodeUp { run } => names.insert(run.node),
-            Event::Gap { to, .. } => names.insert(to),
-            // Its last values may have reached only some nodes.
-            Event::NodeDown { .. } => return live_peers(view),
-            _ => false,
-        };
-    }
-    let mut peers = live_peers(view);
-    peers.retain(|run| names.contains(&run.node));
-    peers
 }
 
 async fn send(transport: Transport, run: NodeRun, offers: Vec<Offer>) {
