@@ -110,10 +110,13 @@ impl AddressBook {
 
     /// Returns a random seed or peer that is not live. Peers that left are excluded.
     pub(crate) fn rejoin_candidate(&self, rng: &mut impl Rng) -> Option<Contact> {
-        let live: BTreeSet<_> = self.live().map(|run| run.addr).collect();
-        let seeds = self.seeds.iter().filter(|seed| !live.contains(seed));
+        let mut seeds = BTreeSet::from_iter(&self.seeds);
+        for run in self.live() {
+            seeds.remove(&run.addr);
+        }
+        let seeds = seeds.into_iter().copied().map(Contact::Address);
         let down = self.with_state(PeerState::Down).cloned().map(Contact::Peer);
-        seeds.copied().map(Contact::Address).chain(down).choose(rng)
+        seeds.chain(down).choose(rng)
     }
 
     fn with_state(&self, state: PeerState) -> impl Iterator<Item = &NodeRun> {
