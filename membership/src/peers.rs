@@ -568,6 +568,18 @@ mod tests {
         assert_eq!(topics(&peers), []);
     }
 
+    #[test]
+    fn arrivals_make_a_node_patient_only_in_a_crowd() {
+        let is_patient = |arrivals: usize| {
+            let mut peers = peers();
+            let nodes = (1..=arrivals).map(|n| observed_node(&format!("n{n}"), 1, 2));
+            peers.observe(nodes.collect(), Instant::now());
+            peers.tolerance().present > peers.tolerance().usual
+        };
+        assert!(!is_patient(31));
+        assert!(is_patient(32));
+    }
+
     /// Returns peers with a hold of 10 s, of which `n1` has just gone down, and the time.
     fn with_held_peer() -> (Peers, Instant) {
         let (mut peers, mut now) = (peers(), Instant::now());
