@@ -194,8 +194,9 @@ async fn node_without_udp_links_over_tcp_is_relayed_and_returns_to_udp() {
     send_until(&a.node, &seed, sent, |path| path == LinkPath::Direct).await;
 }
 
+// Other systems lack the address 127.0.0.2.
+#[cfg(target_os = "linux")]
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "it needs the address 127.0.0.2")]
 async fn tunnel_comes_from_the_address_on_which_the_node_listens() {
     let cluster = Cluster::new("c");
     let listen = SocketAddr::from(([127, 0, 0, 2], 0));
