@@ -147,7 +147,8 @@ impl Link {
     pub(crate) fn measure(&self) -> PacketCounts {
         let stats = self.connection.stats();
         let (received, sent) = (stats.frame_rx, stats.frame_tx);
-        self.peer.path().record_round_trip(stats.path.rtt);
+        let path = self.peer.path();
+        path.record_round_trips(stats.path.rtt, stats.path.min_rtt);
         // Frames are counted after decryption, so nobody else can forge a sign of life.
         PacketCounts {
             link: self.number,

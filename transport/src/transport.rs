@@ -28,7 +28,6 @@ use crate::link::links::Links;
 use crate::link::monitor::{monitor_certificates, monitor_paths};
 use crate::link::tasks::Tasks;
 use crate::pathfinder::search_requested;
-use crate::peer::path::ANSWER_ROUND_TRIPS;
 use crate::socket::Socket;
 use crate::wire::control::KIND_BYTES;
 use crate::{
@@ -217,7 +216,7 @@ impl Transport {
         let links = self.links.links_up().into_iter();
         let heard = links.filter_map(|link| {
             let path = link.peer.path();
-            let silent_from = path.heard_at()? + ANSWER_ROUND_TRIPS * path.round_trip();
+            let silent_from = path.heard_at()? + 2 * path.round_trip();
             Some((link.run.clone(), silent_from.min(now)))
         });
         heard.collect()

@@ -18,6 +18,8 @@ pub struct Path {
     /// The [`PathState`] that the last inspection found.
     state: AtomicU8,
     round_trip_us: AtomicU32,
+    /// The shortest round trip of the link, which has no queues in it.
+    round_trip_min_us: AtomicU32,
     history: Mutex<History>,
 }
 
@@ -133,13 +135,14 @@ impl Path {
     }
 
     pub(crate) fn record_link_up(&self, round_trip: Duration) {
-        self.record_round_trip(round_trip);
+        self.record_round_trips(round_trip, round_trip);
         self.start_anew();
     }
 
-    pub(crate) fn record_round_trip(&self, round_trip: Duration) {
-        let micros = u32::try_from(round_trip.as_micros()).unwrap_or(u32::MAX);
-        self.round_trip_us.store(micros, Relaxed);
+    pub(crate) fn record_round_trips(&self, mean: Duration, shortest: Duration) {
+        let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
+        self.round_trip_us.store(micros(mean), Relaxed);
+        self.round_trip_min_us.store(micros(shortest), Relaxed);
     }
 
     /// Records a failed dial, with the reason if anybody answered it.
@@ -191,14 +194,18 @@ impl Path {
     }
 
     /// Returns the time from which on a peer that owes a sign of life counts as silent.
+    ///
+    /// The peer gets one round trip to answer, and a second one in case a packet is lost. Only the first
+    /// includes queues, because an idle link keeps the high estimate of a past overload for minutes.
     pub(crate) fn silent_from(&self, counts: Option<PacketCounts>) -> Option<Instant> {
         let mut history = self.history.lock();
         history.end_wait_if_heard(counts);
-        let round_trips = match counts {
-            Some(_) => ANSWER_ROUND_TRIPS,
-            None => NEW_LINK_ROUND_TRIPS,
+        let shortest = Duration::from_micros(self.round_trip_min_us.load(Relaxed).into());
+        let allowance = match counts {
+            Some(_) => self.round_trip() + shortest,
+            None => NEW_LINK_ROUND_TRIPS * self.round_trip(),
         };
-        Some(history.awaited?.since + round_trips * self.round_trip())
+        Some(history.awaited?.since + allowance)
     }
 
     /// Returns the time of the last inspection that found a new packet of the peer.
@@ -274,8 +281,6 @@ impl History {
     }
 }
 
-/// A peer whose congestion window is full sends nothing until an acknowledgement comes.
-pub(crate) const ANSWER_ROUND_TRIPS: u32 = 2;
 const NEW_LINK_ROUND_TRIPS: u32 = 6;
 /// The smallest size that QUIC allows. The gossip of an idle link is mostly smaller.
 const FULL_PACKET_BYTES: u64 = 1_200;
@@ -345,6 +350,22 @@ mod tests {
         assert_eq!(path.silent_from(None), Some(now), "the link has ended");
         counts.received += 1;
         assert_eq!(path.silent_from(Some(counts)), None);
+    }
+
+    #[test]
+    fn answer_may_take_two_round_trips_but_queues_count_only_once() {
+        let allowance_ms = |mean, shortest| {
+            let (path, counts, now) = (Path::default(), PacketCounts::default(), Instant::now());
+            path.record_round_trips(Duration::from_millis(mean), Duration::from_millis(shortest));
+            path.await_answer(counts, now);
+            (path.silent_from(Some(counts)).unwrap() - now).as_millis()
+        };
+        assert_eq!(allowance_ms(600, 600), 1_200, "a long path");
+        assert_eq!(
+            allowance_ms(1_500, 1),
+            1_501,
+            "a short one after an overload"
+        );
     }
 
     #[test]
