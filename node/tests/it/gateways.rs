@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use tidings::config::Count;
 use tidings::gateway::{Call, CallError};
 use tidings::{GATEWAY_QUESTION_BYTES_MAX, LocalCluster, Node};
+use tokio::task::coop::{consume_budget, has_budget_remaining};
 use tokio::time::timeout;
 
 use crate::DEADLINE;
@@ -83,13 +84,31 @@ async fn long_calls_in_both_directions_do_not_block_each_other() {
     let nodes = cluster.nodes();
     nodes.iter().for_each(serve);
     // Many more than the 32 questions that a link allows.
+    let longest = &text(40_200);
     let calls = (0..200).map(|n| async move {
         let (from, to) = (&nodes[n % 2], &nodes[1 - n % 2]);
-        let text = text(40_000 + n);
-        let answer = call(from, to, Repeat(text.clone(), 2), Duration::ZERO).await;
-        assert!(answer == Ok(text.repeat(2)), "call {n}");
+        let text = &longest[..40_000 + n];
+        let answer = call(from, to, Repeat(text.into(), 2), Duration::ZERO).await;
+        assert!(answer.unwrap() == text.repeat(2), "call {n}");
     });
     join_all(calls).await;
+    cluster.leave().await;
+}
+
+#[tokio::test]
+async fn long_call_of_a_busy_task_arrives_whole() {
+    let cluster = LocalCluster::start(2).await.unwrap();
+    cluster.joined(DEADLINE).await.unwrap();
+    let [here, there] = cluster.nodes() else {
+        panic!("there are two");
+    };
+    serve(there);
+    // The runtime now interrupts each part of the call, and may resume them in any order.
+    while has_budget_remaining() {
+        consume_budget().await;
+    }
+    let answer = call(here, there, Repeat(text(100_000), 1), Duration::ZERO).await;
+    assert!(answer.unwrap() == text(100_000));
     cluster.leave().await;
 }
 

@@ -7,7 +7,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tidings_identity::{Incarnation, NodeId};
 use tidings_transport::{AskError, BudgetShare, Transport};
 
-use super::wire::{Answer, CALL_BYTES_MAX, LongAnswer, LongCall, PullPart, PushPart, Query};
+use super::wire::{
+    Answer, CALL_BYTES_MAX, LongAnswer, LongCall, PARTS_UNDER_WAY, PullPart, PushPart, Query,
+};
 use crate::core::questions::long_polls::{LongPolls, POLLERS_MAX};
 use crate::core::questions::{Body, NotYet, Yes};
 
@@ -120,7 +122,6 @@ impl Calling<'_> {
                 }
             }
         };
-        // Questions arrive in the order in which they are asked.
         let offsets = stream::iter((0..body.len()).step_by(CALL_BYTES_MAX));
         let pushed = offsets.map(push_part).buffered(PARTS_UNDER_WAY);
         pushed.try_collect::<()>().await.map(|()| id)
@@ -191,6 +192,3 @@ impl Calling<'_> {
         CallError::NotUnderstood { node }
     }
 }
-
-/// Together these parts are as long as one reply, so they delay gossip on a slow link no longer.
-const PARTS_UNDER_WAY: usize = 4;

@@ -14,7 +14,7 @@ use tidings_transport::{Budget, BudgetShare};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
-use super::wire::{ANSWER_BYTES_MAX, PullPart, PushPart};
+use super::wire::{ANSWER_BYTES_MAX, CALL_BYTES_MAX, PARTS_UNDER_WAY, PullPart, PushPart};
 
 /// The bodies that are under way from or to each peer. Those of one peer share one part of the
 /// node's memory budget, and a body without room is refused.
@@ -36,6 +36,8 @@ struct PeerBodies {
 #[derive(Debug)]
 struct LongBody {
     bytes: Vec<u8>,
+    /// How many bytes of a call have arrived. Fewer than its length means that it has a gap.
+    received: usize,
     last_part: Instant,
     /// Tells the gateway that its answer has left this node, by being dropped.
     _sending: Option<oneshot::Sender<()>>,
@@ -50,21 +52,28 @@ impl Parts {
         }
     }
 
-    /// Adds a part to a call. Returns false, and forgets the call, if there is no room or an earlier
-    /// part is missing.
+    /// Adds a part to a call. The parts that are under way together may arrive in any order. Returns
+    /// false, and forgets the call, if there is no room or a part before those is missing.
     pub(crate) fn push(&self, peer: NodeId, part: &PushPart) -> bool {
         self.of_peer(peer, |bodies| {
-            let mut bytes = bodies.take(part.id).map_or(Vec::new(), |body| body.bytes);
-            let is_next = bytes.len() == part.offset;
-            bytes.extend_from_slice(&part.bytes);
-            is_next && bodies.put(part.id, bytes, None)
+            let known = bodies.take(part.id);
+            let mut body = known.unwrap_or_else(|| LongBody::new(Vec::new(), None));
+            if part.offset >= body.received + PARTS_UNDER_WAY * CALL_BYTES_MAX {
+                return false;
+            }
+            let end = part.offset + part.bytes.len();
+            body.bytes.resize(end.max(body.bytes.len()), 0);
+            body.bytes[part.offset..end].copy_from_slice(&part.bytes);
+            body.received = body.bytes.len().min(body.received + part.bytes.len());
+            body.last_part = Instant::now();
+            bodies.put(part.id, body)
         })
     }
 
     /// Returns the body of a call, if all of its bytes have arrived.
     pub(super) fn take_call(&self, peer: &NodeId, id: u64, bytes: usize) -> Option<Bytes> {
         let body = self.of_peer(peer.clone(), |bodies| bodies.take(id))?;
-        (body.bytes.len() == bytes).then(|| body.bytes.into())
+        (body.received == bytes && body.bytes.len() == bytes).then(|| body.bytes.into())
     }
 
     /// Holds an answer until the peer has pulled it. Returns its id, or none if there is no room.
@@ -75,7 +84,8 @@ impl Parts {
         sending: oneshot::Sender<()>,
     ) -> Option<u64> {
         let id = rand::random();
-        let is_held = self.of_peer(peer, |bodies| bodies.put(id, answer.into(), Some(sending)));
+        let body = LongBody::new(answer.into(), Some(sending));
+        let is_held = self.of_peer(peer, |bodies| bodies.put(id, body));
         is_held.then_some(id)
     }
 
@@ -122,12 +132,7 @@ impl Parts {
 }
 
 impl PeerBodies {
-    fn put(&mut self, id: u64, bytes: Vec<u8>, sending: Option<oneshot::Sender<()>>) -> bool {
-        let body = LongBody {
-            bytes,
-            last_part: Instant::now(),
-            _sending: sending,
-        };
+    fn put(&mut self, id: u64, body: LongBody) -> bool {
         let held = self.held.bytes() + body.cost();
         if held > self.held.share() {
             return false;
@@ -145,6 +150,15 @@ impl PeerBodies {
 }
 
 impl LongBody {
+    fn new(bytes: Vec<u8>, sending: Option<oneshot::Sender<()>>) -> Self {
+        Self {
+            bytes,
+            received: 0,
+            last_part: Instant::now(),
+            _sending: sending,
+        }
+    }
+
     /// Returns the bytes that it counts for in the budget. The fixed part bounds the number of bodies.
     fn cost(&self) -> usize {
         self.bytes.capacity() + 1024
@@ -168,11 +182,26 @@ mod tests {
         let parts = Parts::new(&Arc::new(Budget::new(1 << 20)));
         let [peer, other] = ["n1", "n2"].map(|name| NodeId::parse(name).unwrap());
         assert!(parts.push(peer.clone(), &part(1, 0, 10)));
-        assert!(!parts.push(peer.clone(), &part(1, 20, 10)));
-        assert_eq!(parts.take_call(&peer, 1, 20), None);
+        assert!(parts.push(peer.clone(), &part(1, 20, 10)));
+        assert_eq!(parts.take_call(&peer, 1, 30), None);
+        assert!(
+            !parts.push(peer.clone(), &part(1, 60 << 10, 10)),
+            "too far ahead"
+        );
         assert!(parts.push(peer.clone(), &part(2, 0, 10)));
         assert_eq!(parts.take_call(&other, 2, 10), None);
         assert_eq!(parts.take_call(&peer, 2, 20), None);
+    }
+
+    #[tokio::test]
+    async fn parts_are_put_in_order() {
+        let parts = Parts::new(&Arc::new(Budget::new(1 << 20)));
+        let peer = NodeId::parse("n1").unwrap();
+        for (offset, text) in [(4, "e"), (0, "ab"), (2, "cd")] {
+            let (id, bytes) = (1, text.into());
+            assert!(parts.push(peer.clone(), &PushPart { id, offset, bytes }));
+        }
+        assert_eq!(parts.take_call(&peer, 1, 5).unwrap(), "abcde");
     }
 
     #[tokio::test(start_paused = true)]

@@ -75,3 +75,6 @@ impl Body for LongAnswer {
 pub(crate) const CALL_BYTES_MAX: usize = 15 << 10;
 /// The most bytes of an answer in one reply. A link carries replies of up to 64 KiB.
 pub(crate) const ANSWER_BYTES_MAX: usize = 56 << 10;
+/// How many consecutive parts of a call may be unanswered. Together they are as long as one reply, so
+/// they delay gossip on a slow link no longer.
+pub(super) const PARTS_UNDER_WAY: usize = 4;
