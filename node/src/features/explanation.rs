@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 use tidings_identity::{Incarnation, NodeId, NodeRun};
 use tidings_membership::{Member, Membership, NodeSummary, Pattern, Scope, TopicFingerprint, View};
 use tidings_transport::{AskError, LinkInfo, Transport};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::core::questions::Body;
-use crate::core::questions::node_questions::NodeQuestions;
+use crate::core::questions::node_questions::{ASK_AGAIN, NodeQuestions};
 
 /// All that a node knows of a topic, and how the views of the other nodes compare.
 #[derive(Debug, Clone)]
@@ -143,6 +143,22 @@ pub(crate) async fn explain(
     }
 }
 
+/// Asks one node. A question that is lost with its link is repeated for a moment, because a link on a
+/// better path may be about to take its place.
+async fn ask_one(transport: Transport, run: NodeRun, question: Bytes) -> Result<Bytes, AskError> {
+    const REPEATS_MAX: u32 = 25;
+    let had_link = transport.is_linked(&run);
+    let mut repeats = 0;
+    loop {
+        let answer = transport.ask(&run.node, run.incarnation, question.clone());
+        match answer.await {
+            Err(AskError::NoLink) if had_link && repeats < REPEATS_MAX => sleep(ASK_AGAIN).await,
+            answer => return answer,
+        }
+        repeats += 1;
+    }
+}
+
 /// Asks each live node for its view, and compares that with the view here.
 async fn ask(
     membership: &Membership,
@@ -162,11 +178,8 @@ async fn ask(
     .encode();
     let mut questions = NodeQuestions::default();
     for run in answers.keys() {
-        let (transport, question) = (transport.clone(), question.clone());
-        let of = run.clone();
-        questions.add(run.clone(), async move {
-            transport.ask(&of.node, of.incarnation, question).await
-        });
+        let asking = ask_one(transport.clone(), run.clone(), question.clone());
+        questions.add(run.clone(), asking);
     }
     let before = by_node(view.sights(scope, pattern));
     while let Ok(Some((run, answer))) = timeout_at(until, questions.next()).await {
