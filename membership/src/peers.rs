@@ -310,7 +310,7 @@ impl Peers {
         }
         self.book.record(&peer.run, peer.state);
         if has_come_up && self.peers.len() >= CROWD_MIN {
-            self.health.record_arrival(self.slowness());
+            self.health.record_arrival(self.slowness(), now);
         } else if has_changed && self.slowness() > 1 {
             self.health.record_change();
         }

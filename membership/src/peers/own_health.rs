@@ -16,6 +16,8 @@ pub(super) struct OwnHealth {
     observed_at: Option<Instant>,
     /// How much longer than `silence_min` a peer may be silent.
     patience: Duration,
+    /// Until then, a peer that comes up is a straggler of a crowd.
+    crowded_until: Option<Instant>,
 }
 
 impl OwnHealth {
@@ -24,6 +26,7 @@ impl OwnHealth {
             interval,
             observed_at: None,
             patience: Duration::ZERO,
+            crowded_until: None,
         }
     }
 
@@ -46,10 +49,15 @@ impl OwnHealth {
 
     /// Records that a peer has come up in a large cluster. When many do, all nodes are busy with
     /// handshakes, and some answer late. A larger cluster is delayed longer, so the bound grows with
-    /// its `slowness`.
-    pub(super) fn record_arrival(&mut self, slowness: u32) {
+    /// its `slowness`. The stragglers of such a crowd are the busiest of all, and get the same patience.
+    pub(super) fn record_arrival(&mut self, slowness: u32, now: Instant) {
         let patience_max = PATIENCE_MAX * slowness;
         self.raise(self.patience + PATIENCE_PER_ARRIVAL, patience_max);
+        if self.patience >= patience_max {
+            self.crowded_until = Some(now + CROWDED_FOR);
+        } else if self.crowded_until.is_some_and(|until| now < until) {
+            self.patience = patience_max;
+        }
     }
 
     /// Records that a peer in a large cluster has changed its state. Each change makes work for all
@@ -73,6 +81,7 @@ impl OwnHealth {
 /// Timers of a healthy node on a busy machine are less late than this.
 const LATENESS_MIN: Duration = Duration::from_millis(200);
 const PATIENCE_PER_ARRIVAL: Duration = Duration::from_secs(1);
+const CROWDED_FOR: Duration = Duration::from_secs(60);
 const PATIENCE_PER_CHANGE: Duration = Duration::from_millis(300);
 const PATIENCE_FOR_CHANGES_MAX: Duration = Duration::from_secs(4);
 /// A node that stays starved must still notice that a peer has died.
@@ -106,9 +115,27 @@ mod tests {
         let mut health = OwnHealth::new(INTERVAL);
         health.record_late_answer(PATIENCE_MAX);
         assert_eq!(health.patience(), PATIENCE_MAX);
-        (0..100).for_each(|_| health.record_arrival(2));
+        (0..100).for_each(|_| health.record_arrival(2, Instant::now()));
         health.record_late_answer(INTERVAL);
         assert_eq!(health.patience(), 2 * PATIENCE_MAX);
+    }
+
+    #[test]
+    fn straggler_gets_the_patience_of_its_crowd_and_a_later_peer_does_not() {
+        let (mut health, mut now) = (OwnHealth::new(INTERVAL), Instant::now());
+        (0..100).for_each(|_| health.record_arrival(2, now));
+        let mut arrive_after = |pause: Duration| {
+            let end = now + pause;
+            while now < end {
+                now += INTERVAL;
+                health.observe(now);
+            }
+            assert_eq!(health.patience(), Duration::ZERO);
+            health.record_arrival(2, now);
+            health.patience()
+        };
+        assert_eq!(arrive_after(CROWDED_FOR / 2), 2 * PATIENCE_MAX);
+        assert_eq!(arrive_after(CROWDED_FOR / 2), PATIENCE_PER_ARRIVAL);
     }
 
     #[test]
