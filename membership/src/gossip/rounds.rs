@@ -305,6 +305,10 @@ impl<'a> Round<'a> {
     pub(super) fn take_probes(mut self) -> Contacts {
         let mut contacts = Contacts::default();
         for (from, probe) in self.shared.take_probes() {
+            if !probe.suspects.is_empty() && self.peers.shown(&from.node).is_none() {
+                // Its report has probably waited in a link throughout a split.
+                continue;
+            }
             let (now, tolerance) = (Instant::now(), self.peers.tolerance());
             let suspects = probe
                 .suspects
