@@ -40,6 +40,7 @@ pub struct PeerCheckup {
 
 pub(crate) async fn check(links: &Links, listens_on_tcp: bool) -> Checkup {
     let mut all = links.links_up();
+    all.retain(|link| !link.is_dormant());
     all.sort_by(|a, b| a.run.node.cmp(&b.run.node));
     // Prefers peers that are not behind NAT.
     let mut diallers: Vec<_> = all.iter().filter(|link| link.is_working_hop()).collect();

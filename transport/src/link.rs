@@ -124,6 +124,16 @@ impl Link {
         self.hop.is_some() && self.peer.path().state() == PathState::Moving
     }
 
+    /// Returns whether the peer has yet to confirm frames that this link has taken.
+    pub(crate) fn has_frames(&self) -> bool {
+        self.unconfirmed_bytes.load(Relaxed) > 0
+    }
+
+    /// Returns whether the link is only left open in case its peer, which is down, answers again.
+    pub(crate) fn is_dormant(&self) -> bool {
+        self.peer.path().is_dormant()
+    }
+
     /// Asks the peer's transport. Returns `None` if no valid answer comes in time.
     pub(crate) async fn inquire<T: DeserializeOwned>(
         &self,

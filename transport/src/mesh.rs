@@ -206,7 +206,7 @@ impl<C: Copy + Eq> Mesh<C> {
     }
 
     /// Stops keeping this incarnation of a peer and earlier ones, and drops their frames.
-    fn release(&mut self, peer: &NodeId, incarnation: Incarnation, has_left: bool) {
+    pub(crate) fn release(&mut self, peer: &NodeId, incarnation: Incarnation, has_left: bool) {
         let record = self.peers.get_mut(peer);
         let run = record.as_ref().and_then(|record| record.incarnation);
         let is_over = |desired: &mut DesiredPeer| desired.incarnation <= incarnation;

@@ -364,7 +364,7 @@ impl Peer {
     /// Returns whether there is a link to the peer, so that a frame need not wait for one. The link
     /// may be broken without this node knowing it yet.
     pub fn is_linked(&self) -> bool {
-        self.links.load(Relaxed) > 0
+        self.links.load(Relaxed) > 0 && !self.path.is_dormant()
     }
 
     /// Returns whether membership called the peer gone, and it is not [known](Self::know) again

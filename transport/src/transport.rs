@@ -199,13 +199,15 @@ impl Transport {
         self.links.busy.add(&peer);
     }
 
-    /// Holds the frames for a kept peer that membership calls down, and replaces its link. They go
-    /// out as soon as this incarnation has a link again. The hold ends when the peer is
-    /// [kept](Self::keep) or [forgotten](Self::forget).
+    /// Holds the frames for a kept peer that membership calls down. They go out as soon as this
+    /// incarnation has a link again. The hold ends when the peer is [kept](Self::keep) or
+    /// [forgotten](Self::forget).
+    ///
+    /// The present link counts as missing. Among more than eight links, an idle one may lie dormant
+    /// for up to five minutes, and carries on if the peer answers. Any other one is replaced.
     pub fn hold(&self, run: &NodeRun) {
         self.peer(&run.node).path().record_down();
-        self.links
-            .decide(|mesh| mesh.hold(&run.node, run.incarnation));
+        self.links.hold(run);
     }
 
     /// Returns the peers that have a link, each with the time from which on it counts as silent: two
@@ -264,10 +266,10 @@ impl Transport {
     }
 
     /// Like [`forget`](Self::forget), if membership calls this incarnation of a peer dead. The link
-    /// to a later one stays: a node may be back before its death is known.
+    /// to a later one stays: a node may be back before its death is known. A [dormant](Self::hold)
+    /// link stays too.
     pub fn forget_run(&self, run: &NodeRun) {
-        self.links
-            .decide(|mesh| mesh.forget(&run.node, run.incarnation));
+        self.links.forget(run);
     }
 
     /// Stops sending to a peer that has announced that it leaves. Works like
@@ -334,7 +336,10 @@ impl Transport {
     /// Returns the state of each peer that is kept or has a link, by name.
     pub fn links(&self) -> Vec<LinkInfo> {
         let peers = self.links.peers().into_iter();
-        let infos = peers.map(|(peer, link)| peer.info(link.map(|link| link.info())));
+        let infos = peers.filter_map(|(peer, link)| match link {
+            Some(link) if link.is_dormant() => (!peer.is_forgotten()).then(|| peer.info(None)),
+            link => Some(peer.info(link.map(|link| link.info()))),
+        });
         infos.collect()
     }
 
@@ -408,7 +413,9 @@ impl Transport {
 
     /// Returns the counters of the transport.
     pub fn stats(&self) -> Stats {
-        self.links.counters.snapshot()
+        let mut stats = self.links.counters.snapshot();
+        stats.links = stats.links.saturating_sub(self.links.dormant() as u64);
+        stats
     }
 
     /// Shuts down gracefully. The node stops dialling and accepting, sends what is queued, waits

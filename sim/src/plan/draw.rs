@@ -71,6 +71,10 @@ pub fn plan(number: u64, nodes: usize) -> Plan {
     if seed::stream(number, "nat", &[]).random_bool(0.3) {
         plan = with_topology(plan);
     }
+    if seed::stream(number, "quiet", &[]).random_bool(0.2) {
+        // Only idle links lie dormant.
+        plan.rate = 0.02;
+    }
     let mut hold = seed::stream(number, "hold", &[]);
     plan.hold_s = match hold.random_range(0..5) {
         0 => 0.0,

@@ -131,13 +131,15 @@ impl Questions {
         }
     }
 
-    /// Waits until neither end has an unanswered question.
+    /// Returns whether neither end has an unanswered question.
+    pub(crate) fn is_idle(&self) -> bool {
+        let state = self.state.lock();
+        state.open.is_empty() && state.unanswered == 0
+    }
+
+    /// Waits until the questions [are idle](Self::is_idle).
     pub(crate) async fn idle(&self) {
-        let is_busy = || {
-            let state = self.state.lock();
-            !state.open.is_empty() || state.unanswered > 0
-        };
-        while is_busy() {
+        while !self.is_idle() {
             tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
         }
     }

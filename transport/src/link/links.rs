@@ -1,3 +1,4 @@
+mod dormancy;
 mod lack;
 
 use std::collections::BTreeMap;
@@ -30,6 +31,7 @@ use crate::stats::Counters;
 use crate::wire::control::KIND_BYTES;
 use crate::{CloseCode, Config, Gossiped, Local, Peer};
 
+use self::dormancy::Retries;
 pub(crate) use self::lack::{LENIENCY_MAX, Lack};
 
 /// The peers and links of a node, and the state that their tasks share. Performs the effects of
@@ -62,6 +64,7 @@ pub(crate) struct Links {
     pub(crate) dial_failure: Mutex<Option<String>>,
     /// A later incarnation of this node, if a peer has reported one.
     pub(crate) outdated_by: watch::Sender<Option<Incarnation>>,
+    retries: Retries,
     dials: mpsc::Sender<DialRequest>,
     state: Mutex<State>,
 }
@@ -130,6 +133,7 @@ impl Links {
             without_probes: AtomicUsize::new(0),
             dial_failure: Mutex::default(),
             outdated_by: watch::Sender::new(None),
+            retries: Retries::default(),
             dials,
             state: Mutex::new(state),
         };
@@ -147,6 +151,7 @@ impl Links {
             return Gossiped::Dropped;
         }
         self.update(|state| {
+            state.vacate(addr, peer);
             let at_addr = state.mesh.link_to(addr);
             if let Some(connection) = peer.map_or(at_addr, |run| state.mesh.link(&run.node)) {
                 return match self.push_gossip(state, connection, message) {
@@ -170,7 +175,7 @@ impl Links {
 
     /// Queues a message on a link. Returns false if there is no room, or no link.
     fn push_gossip(&self, state: &State, id: ConnectionId, message: Bytes) -> bool {
-        state.links.get(&id).is_some_and(|link| {
+        state.awake_link(id).is_some_and(|link| {
             self.await_answer(link);
             link.gossip.push(message)
         })
@@ -183,10 +188,10 @@ impl Links {
         self.busy.add(&link.peer);
     }
 
-    /// Returns the link to a peer, whatever its incarnation.
+    /// Returns the link to a peer, whatever its incarnation, unless it lies dormant.
     pub(crate) fn link(&self, peer: &NodeId) -> Option<Arc<Link>> {
         let state = self.state.lock();
-        state.links.get(&state.mesh.link(peer)?).cloned()
+        state.awake_link(state.mesh.link(peer)?).cloned()
     }
 
     /// Returns the link to this incarnation of a peer.
@@ -255,6 +260,7 @@ impl Links {
                 link.peer.record_link_up(link.lanes);
                 link.peer.path().record_link_up(link.connection.rtt());
                 self.counters.links_opened.fetch_add(1, Relaxed);
+                self.retries.request();
                 self.busy.add(&link.peer);
                 let is_old = !link.takes_probes;
                 self.without_probes.fetch_add(is_old.into(), Relaxed);

@@ -50,6 +50,7 @@ pub(crate) async fn monitor_paths(links: Arc<Links>) {
                 links.searches.start(peer.name());
             }
             match link {
+                Some(link) if link.is_dormant() => close_if_needed(&link),
                 Some(link) => tend_link(&links, &link, findings, keep_alive),
                 None => warn_if_missing(&peer, &mut warned_at),
             }
@@ -92,6 +93,13 @@ fn tend_link(links: &Links, link: &Link, findings: Findings, keep_alive: Duratio
             .hops
             .lock()
             .give_way(peer, rate, Instant::now());
+    }
+}
+
+/// Closes a dormant link once frames wait for its peer, which needs a new link for them.
+fn close_if_needed(dormant: &Link) {
+    if dormant.has_frames() {
+        CloseCode::Silent.close(&dormant.connection);
     }
 }
 

@@ -15,6 +15,7 @@ use crate::{LinkNumber, MissingLink};
 #[derive(Debug, Default)]
 pub struct Path {
     is_down: AtomicBool,
+    is_dormant: AtomicBool,
     /// The [`PathState`] that the last inspection found.
     state: AtomicU8,
     round_trip_us: AtomicU32,
@@ -126,6 +127,15 @@ impl Path {
         self.is_down.store(true, Relaxed);
     }
 
+    /// Lets the link count as missing until the measurements [start anew](Self::start_anew).
+    pub(crate) fn record_dormant(&self) {
+        self.is_dormant.store(true, Relaxed);
+    }
+
+    pub(crate) fn is_dormant(&self) -> bool {
+        self.is_dormant.load(Relaxed)
+    }
+
     /// Records that membership calls the peer live. If it was down, its link gets time to come up.
     pub(crate) fn record_live(&self) {
         if self.is_down() {
@@ -160,6 +170,11 @@ impl Path {
     ) -> Findings {
         let mut history = self.history.lock();
         let is_unchanged = history.last == counts;
+        if self.is_dormant() {
+            // Such a link is inspected rarely, but owes an answer all the time.
+            let skipped = inspection.saturating_sub(history.inspection + 1);
+            history.unanswered += Self::INSPECTION_PERIOD * u32::try_from(skipped).unwrap_or(0);
+        }
         history.add(counts, inspection, now);
         history.update_wait(counts, now);
         let round_trip = self.round_trip();
@@ -172,10 +187,11 @@ impl Path {
         };
         self.state.store(state as u8, Relaxed);
         let owes_nothing = history.unanswered.is_zero() && history.awaited.is_none();
+        let is_given_up = (counts.is_none() || self.is_dormant()) && self.is_down();
         Findings {
             silent: history.silent,
             awaited: history.awaited.map(|awaited| awaited.waited),
-            is_idle: is_unchanged && (owes_nothing || counts.is_none() && self.is_down()),
+            is_idle: is_unchanged && (owes_nothing || is_given_up),
         }
     }
 
@@ -223,9 +239,11 @@ impl Path {
         })
     }
 
-    fn start_anew(&self) {
+    /// Forgets all silence, because the peer or its link has come up.
+    pub(crate) fn start_anew(&self) {
         let mut history = self.history.lock();
         *history = History::default();
+        self.is_dormant.store(false, Relaxed);
         self.state.store(PathState::Moving as u8, Relaxed);
     }
 }

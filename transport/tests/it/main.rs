@@ -8,6 +8,7 @@ mod certificates;
 #[path = "../../../node/tests/it/clock.rs"]
 mod clock;
 mod cluster;
+mod dormancy;
 mod gaps;
 mod gossip;
 mod lanes;
