@@ -11,6 +11,7 @@ pub(crate) mod links;
 pub(crate) mod monitor;
 pub(crate) mod namesake;
 pub(crate) mod refusal;
+pub(crate) mod retries;
 pub(crate) mod searches;
 pub(crate) mod suspensions;
 pub(crate) mod tasks;

@@ -21,6 +21,7 @@ use crate::control::gossip_inbox::GossipInbox;
 use crate::link::Link;
 use crate::link::busy_peers::BusyPeers;
 use crate::link::refusal::RefusalLog;
+use crate::link::retries::Retries;
 use crate::link::searches::{SearchRequest, Searches};
 use crate::link::suspensions::Suspensions;
 use crate::link::tasks::Tasks;
@@ -31,7 +32,6 @@ use crate::stats::Counters;
 use crate::wire::control::KIND_BYTES;
 use crate::{CloseCode, Config, Gossiped, Local, Peer};
 
-use self::dormancy::Retries;
 pub(crate) use self::lack::{LENIENCY_MAX, Lack};
 
 /// The peers and links of a node, and the state that their tasks share. Performs the effects of

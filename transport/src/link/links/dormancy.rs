@@ -11,20 +11,13 @@ use std::time::Duration;
 
 use rand::RngExt;
 use tidings_identity::NodeRun;
-use tokio::sync::{Semaphore, watch};
-use tokio::time::{sleep, timeout};
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::{ConnectionId, Links, State};
 use crate::link::Link;
 use crate::wire::inquiry::Inquiry;
 use crate::{AskError, CloseCode, LinkPath};
-
-/// Tries dormant links when the network may be back, because QUIC repeats its packets ever more rarely.
-/// The links take turns: answers to all at once would come so late that QUIC repeats each several times.
-pub(super) struct Retries {
-    requests: watch::Sender<()>,
-    turn: Semaphore,
-}
 
 impl Links {
     /// Closes the link to a peer that is down, or lets it lie dormant.
@@ -36,7 +29,7 @@ impl Links {
                 Some(link) if may_lie_dormant(link) && is_spared() => {
                     link.peer.path().record_dormant();
                     self.await_answer(link);
-                    let requests = self.retries.requests.subscribe();
+                    let requests = self.retries.subscribe();
                     let task = self.clone().wake_on_answer(link.clone(), requests);
                     self.tasks.spawn(task);
                 }
@@ -82,36 +75,6 @@ impl Links {
     }
 }
 
-impl Retries {
-    /// Makes the node try its dormant links, because another link has come up or woken.
-    pub(super) fn request(&self) {
-        self.requests.send_replace(());
-    }
-
-    /// Sends a packet on a link after each request. A turn ends early if the link wakes.
-    async fn run(&self, mut requests: watch::Receiver<()>, link: &Link) {
-        while requests.changed().await.is_ok() {
-            // Not all nodes should begin with the same peer.
-            let offset = TURN_MAX.mul_f64(rand::rng().random());
-            sleep(offset).await;
-            let turn = self.turn.acquire().await;
-            link.peer.ping();
-            sleep(TURN_MAX).await;
-            drop(turn);
-            sleep(RETRY_PAUSE).await;
-        }
-    }
-}
-
-impl Default for Retries {
-    fn default() -> Self {
-        Self {
-            requests: watch::Sender::default(),
-            turn: Semaphore::new(1),
-        }
-    }
-}
-
 impl State {
     fn link_of(&self, run: &NodeRun) -> Option<&Arc<Link>> {
         let link = self.links.get(&self.mesh.link(&run.node)?);
@@ -143,6 +106,4 @@ fn may_lie_dormant(link: &Link) -> bool {
 
 /// The mean number of links that a node closes if all its peers are down.
 const CLOSED: usize = 8;
-const TURN_MAX: Duration = Duration::from_millis(100);
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const DORMANCY_MAX: Duration = Duration::from_secs(300);
