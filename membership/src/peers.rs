@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use tidings_identity::{Incarnation, NodeId, NodeRun};
 use tokio::time::Instant;
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::config::Config;
 use crate::peers::address_book::{AddressBook, PeerState};
@@ -143,6 +143,9 @@ impl Peers {
     /// Notices whether this node has stood still. Call it, or `observe`, at least once per interval.
     pub(crate) fn keep_time(&mut self, now: Instant) {
         let late = self.health.observe(now);
+        if late >= self.silence_min / 2 {
+            info!(?late, "this node was paused or had no processor time");
+        }
         if !late.is_zero() {
             let peers = self.peers.values_mut();
             peers.for_each(|peer| peer.liveness.excuse(late, now));

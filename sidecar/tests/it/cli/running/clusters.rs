@@ -178,6 +178,15 @@ fn explain_shows_members_and_unresponsive_nodes() {
 }
 
 #[test]
+fn a_node_that_was_called_down_during_a_pause_logs_the_pause() {
+    let pair = Pair::start("gossip.silence_min = '3s'");
+    pair.second.running.signal(Signal::STOP);
+    pair.first.running.says("node is down");
+    pair.second.running.signal(Signal::CONT);
+    pair.second.running.says("this node was paused");
+}
+
+#[test]
 fn a_second_signal_ends_a_node_at_once() {
     // The second node does not answer, so the first one would take long to leave.
     let Pair {
