@@ -75,8 +75,8 @@ impl Pace {
     }
 }
 
-/// How long the thread polls after a message.
-const WINDOW: Duration = Duration::from_micros(200);
+/// How long the thread polls after a message. It covers a request to another node on a slow machine.
+const WINDOW: Duration = Duration::from_micros(400);
 /// Polling begins after this many quick messages. So at most one in this many causes polling in vain.
 const STREAK: u32 = 32;
 
@@ -99,9 +99,9 @@ mod tests {
 
     #[test]
     fn only_a_rapid_exchange_of_single_messages_keeps_a_thread_polling() {
-        assert!(polling_percent(1, 100) > 95);
-        assert!(polling_percent(1, 300) < 3, "each poll is in vain");
-        assert_eq!(polling_percent(1, 500), 0);
+        assert!(polling_percent(1, 300) > 90);
+        assert!(polling_percent(1, 600) < 3, "each poll is in vain");
+        assert_eq!(polling_percent(1, 1_000), 0);
         assert_eq!(polling_percent(100, 100), 0, "a flood needs the processor");
     }
 }
