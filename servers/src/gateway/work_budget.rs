@@ -16,10 +16,10 @@ pub(super) struct WorkBudget {
 impl WorkBudget {
     /// Counts an operation, and the recipients of its message.
     pub(super) fn count_operation(&mut self, op: &Op<'_>, recipients: usize) {
-        let work = if op.changes_membership() {
-            MEMBERSHIP_WORK
-        } else {
-            OPERATION_WORK
+        let work = match op {
+            _ if op.changes_membership() => MEMBERSHIP_WORK,
+            Op::Publish(message) => OPERATION_WORK + message.headers.map_or(0, <[u8]>::len),
+            _ => OPERATION_WORK,
         };
         self.work = self.work.saturating_add(work).saturating_add(recipients);
     }
@@ -47,7 +47,7 @@ impl WorkBudget {
     }
 }
 
-/// The total work. Each recipient of a message counts 1.
+/// The total work. Each recipient of a message counts 1, and so does each byte of its headers.
 const WORK_MAX: usize = 32_768;
 /// A turn ends after a thousand single messages. With longer turns, publishers outrun their
 /// subscribers, and the messages leave the processor's cache before they are delivered.
@@ -96,6 +96,13 @@ mod tests {
             payload: b"{}",
         });
         assert_eq!(operations(&update, 0), 256);
+        let event = Op::Publish(Publication {
+            subject: "events",
+            reply: None,
+            headers: Some(b"NATS/1.0\r\nEvent-Type: result\r\n\r\n"),
+            payload: b"{}",
+        });
+        assert_eq!(operations(&event, 0), 512, "headers are work");
         let mut turn = WorkBudget::default();
         turn.count_output(DELIVERED_BYTES_MAX);
         assert!(turn.is_spent());
