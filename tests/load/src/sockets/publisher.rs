@@ -122,6 +122,8 @@ impl Publisher {
                 "not all subscribers received a message after {waited:.0?}"
             );
             self.client.send(&self.probes)?;
+            // Probes that piled up in the socket would delay the messages that are measured.
+            self.client.flush()?;
             sleep(PROBE_INTERVAL);
         }
         Ok(())
