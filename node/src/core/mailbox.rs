@@ -298,11 +298,11 @@ impl Mailbox {
     }
 
     /// Takes the next deliveries, with at most `max` messages. Takes fewer if they are long, and
-    /// none if the queue is empty. `into` is empty.
-    pub(crate) fn take(&self, into: &mut Deliveries, max: usize) -> Result<(), RecvError> {
+    /// none if the queue is empty. `into` is empty. Returns whether more deliveries wait.
+    pub(crate) fn take(&self, into: &mut Deliveries, max: usize) -> Result<bool, RecvError> {
         let mut state = self.state.lock();
         if !state.queue.has_next() {
-            return state.end().map_or(Ok(()), Err);
+            return state.end().map_or(Ok(false), Err);
         }
         // A message counts as read when it is taken. Small batches keep that accurate while
         // publishers wait for it.
@@ -322,7 +322,7 @@ impl Mailbox {
         if state.backpressure.took(fill, Instant::now) {
             self.room.notify_waiters();
         }
-        Ok(())
+        Ok(state.queue.has_next())
     }
 
     /// Ready when there is something to take, or nothing more will come. Wakes only the

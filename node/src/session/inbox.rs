@@ -101,8 +101,8 @@ impl Inbox {
 
     fn take_batch(&mut self) -> Result<(), RecvError> {
         self.batch.messages.shrink();
-        self.mailbox.take(&mut self.batch, BATCH)?;
-        self.keeps_pace = SMALL_BATCHES.contains(&self.batch.messages.items().len());
+        let is_behind = self.mailbox.take(&mut self.batch, BATCH)?;
+        self.keeps_pace = !is_behind && SMALL_BATCHES.contains(&self.batch.messages.items().len());
         Ok(())
     }
 

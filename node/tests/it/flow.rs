@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::join_all;
 use tidings::config::{Count, MailboxConfig, Overflow};
 use tidings::view::{Event, Watch};
@@ -328,5 +329,17 @@ async fn a_quiet_publisher_does_not_wait_for_the_backlog_of_a_loud_one() {
             before += BYTES;
         }
         assert!(before <= turns * TURN_BYTES + BYTES, "{before} bytes");
+    }
+}
+
+#[tokio::test]
+async fn a_subscriber_with_a_backlog_of_large_messages_never_waits_for_more() {
+    let node = Node::start(Config::default(), None).await.unwrap();
+    let (session, mut inbox) = subscriber(&node, "t", 65_536);
+    for published in 0..100 {
+        session.broadcast(message("t", published, 4_096)).unwrap();
+    }
+    for published in 0..100 {
+        assert_eq!(number(&mut inbox).now_or_never(), Some(published));
     }
 }
