@@ -133,6 +133,14 @@ impl Pathfinder {
         if leads.is_empty() && lack.need != Need::Detour {
             return None;
         }
+        if lack
+            .link
+            .as_ref()
+            .is_some_and(|(_, link)| link.is_dormant())
+        {
+            // The link will probably wake, which ends this attempt and costs less than a handshake.
+            links.retry_dormant().await;
+        }
         let seen = leads.iter().filter_map(|lead| lead.seen_at);
         let dialled = tunnel.filter(|(_, link)| link.connection.side().is_client());
         let known = dialled

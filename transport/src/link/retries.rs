@@ -14,7 +14,7 @@ pub(crate) struct Retries {
 }
 
 impl Retries {
-    /// Makes the node try its dormant links, because another link has come up or woken.
+    /// Makes the node try its dormant links, because the network may be back.
     pub(crate) fn request(&self) {
         self.requests.send_replace(());
     }
@@ -48,5 +48,5 @@ impl Default for Retries {
     }
 }
 
-const TURN_MAX: Duration = Duration::from_millis(100);
+pub(crate) const TURN_MAX: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);

@@ -12,10 +12,11 @@ use std::time::Duration;
 use rand::RngExt;
 use tidings_identity::NodeRun;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{ConnectionId, Links, State};
 use crate::link::Link;
+use crate::link::retries::TURN_MAX;
 use crate::wire::inquiry::Inquiry;
 use crate::{AskError, CloseCode, LinkPath};
 
@@ -65,6 +66,12 @@ impl Links {
                 self.retries.request();
             }
         }
+    }
+
+    /// Tries the dormant links, and waits until each may have had its turn.
+    pub(crate) async fn retry_dormant(&self) {
+        self.retries.request();
+        sleep(TURN_MAX * self.dormant() as u32).await;
     }
 
     /// Returns the number of links that lie dormant.
