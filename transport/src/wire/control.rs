@@ -236,7 +236,9 @@ fn take_question(mut body: Bytes, bytes_max: usize) -> Result<(u64, Bytes), Cont
 }
 
 /// The newest protocol version that this node speaks.
-pub(crate) const VERSION: u16 = 10;
+pub(crate) const VERSION: u16 = 11;
+/// The first protocol version in which lanes carry subscriptions and the chunks of streams.
+pub const PUSH_VERSION: u16 = 11;
 /// The first protocol version in which a node understands relayed packets and questions about paths.
 pub(crate) const RELAY_VERSION: u16 = 10;
 /// The first protocol version in which a node understands probes among its gossip.
