@@ -219,7 +219,7 @@ impl Gossip {
     }
 
     /// Completes the write barrier once its buckets are written. Starts the next one, if there is
-    /// one, and hurries its buckets.
+    /// one. Hurries the buckets if a caller has asked for that.
     async fn serve(&mut self) {
         loop {
             if self.pending_barrier.is_none() {
@@ -228,10 +228,12 @@ impl Gossip {
                 };
                 let view = self.views.snapshot();
                 self.note_changes(&view.local);
-                self.schedule.hurry(Instant::now());
                 let unwritten = self.written.unwritten(&view.local).map(bucket_key);
                 let unwritten = unwritten.collect();
                 self.pending_barrier = Some(PendingBarrier { ticket, unwritten });
+            }
+            if self.write_barrier.is_urgent() {
+                self.schedule.hurry(Instant::now());
             }
             let Some(barrier) = self
                 .pending_barrier
@@ -248,6 +250,12 @@ impl Gossip {
     /// Writes the buckets and records that are due, and sends them to live peers.
     async fn write(&mut self, peers_max: usize) {
         let view = self.views.snapshot();
+        for index in self.written.skip_reverted(&view.local) {
+            self.schedule.cancel(index);
+            if let Some(barrier) = &mut self.pending_barrier {
+                barrier.unwritten.remove(&bucket_key(index));
+            }
+        }
         let buckets = view.local.buckets();
         let peers = self.peers.book.live().count().clamp(1, peers_max);
         let bytes = |index: usize| match index < buckets.len() {

@@ -369,6 +369,13 @@ impl Membership {
     /// publication. Returns the version of that state. A peer shows the memberships once its view
     /// [has](View::has) this incarnation at that version. Returns `None` once membership has ended.
     pub fn written(&self) -> impl Future<Output = Option<u64>> + Send + use<> {
+        let written = self.written_on_schedule();
+        self.shared.write_barrier.hurry();
+        written
+    }
+
+    /// Like [`written`](Self::written), but lets the node go on gathering its changes.
+    pub fn written_on_schedule(&self) -> impl Future<Output = Option<u64>> + Send + use<> {
         let written = self.shared.write_barrier.wait();
         self.shared.token.clone().run_until_cancelled_owned(written)
     }

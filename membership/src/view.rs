@@ -114,6 +114,13 @@ impl View {
         shown.is_some_and(|shown| shown.run.incarnation == incarnation && shown.version >= version)
     }
 
+    /// Whether the view shows this member of exactly this topic or pattern on a peer.
+    #[doc(hidden)]
+    pub fn shows(&self, node: &NodeId, scope: &Scope, pattern: &Pattern, member: MemberId) -> bool {
+        let shown = self.remote.get(node);
+        shown.is_some_and(|shown| shown.member(scope, pattern.as_str(), member).is_some())
+    }
+
     /// Returns how much of a peer the view shows. `None` if the peer is not live, or if
     /// its state is not complete yet.
     pub fn known(&self, node: &NodeId) -> Option<ShownVersion> {

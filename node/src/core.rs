@@ -5,6 +5,7 @@
 //! and tested without them.
 
 pub(crate) mod access;
+pub(crate) mod announcements;
 pub(crate) mod atomic_file;
 pub(crate) mod broker;
 pub(crate) mod clock;

@@ -11,6 +11,7 @@ pub(crate) mod calls;
 pub(crate) mod changes;
 pub(crate) mod everywhere;
 pub(crate) mod explanation;
+pub(crate) mod gossip_takeover;
 pub(crate) mod jobs;
 pub(crate) mod kept;
 pub(crate) mod last_values;
@@ -29,6 +30,7 @@ use tokio::sync::Semaphore;
 use self::agents::listing::LISTINGS_MAX;
 use self::assured::exchange::AssuredMessages;
 use self::changes::Changes;
+use self::everywhere::rounds::Rounds;
 use self::jobs::router::Router;
 use self::kept::KeptMessages;
 use self::last_values::LastValues;
@@ -44,6 +46,7 @@ pub(crate) struct Features {
     /// A permit for each page of agents that is being filled.
     pub(crate) agent_listings: Semaphore,
     pub(crate) assured: AssuredMessages,
+    pub(crate) barriers: Arc<Rounds>,
     pub(crate) changes: Arc<Changes>,
     pub(crate) jobs: Arc<Router>,
     pub(crate) kept: KeptMessages,
@@ -68,6 +71,7 @@ impl Features {
         Self {
             agent_listings: Semaphore::new(LISTINGS_MAX),
             assured: AssuredMessages::new(broker, budget),
+            barriers: Arc::default(),
             changes: Arc::new(changes),
             jobs,
             kept: KeptMessages::new(broker, &last_values),

@@ -319,7 +319,7 @@ impl NodeInstance {
             let (tasks, journal) = (&self.tasks, &env.journal);
             let scope = plan.scope(agent).clone();
             let opened = Agent::open(&self.node, (host, agent), scope, mailbox, tasks, journal);
-            let opened = opened.ok()?;
+            let (opened, _) = opened.ok()?;
             self.agents.insert(agent, opened);
         }
         self.agents.get_mut(&agent)

@@ -17,6 +17,7 @@ pub mod barrier;
 pub mod cluster;
 /// Published messages arrive.
 pub mod delivery;
+mod earlier_subscriptions;
 pub mod features;
 /// Lost messages are reported.
 pub mod gaps;

@@ -1,4 +1,4 @@
-"""An A2A client at n1 sends a message to an A2A agent at n2, over the NATS transport of AGNTCY's app SDK."""
+"""An A2A client at n1 sends messages and broadcasts to A2A agents at n2, over the NATS transport of AGNTCY's app SDK."""
 
 import asyncio
 
@@ -24,12 +24,14 @@ class Shouter(AgentExecutor):
 
 async def main() -> None:
     factory = AgntcyFactory()
-    interface = AgentInterface(protocol_binding=InterfaceTransport.NATS_PATTERNS, url=f"{n2.nats_url}/shouter")
-    card = AgentCard(name="Shouter", version="1", capabilities=AgentCapabilities(), supported_interfaces=[interface])
-    handler = DefaultRequestHandler(agent_executor=Shouter(), task_store=InMemoryTaskStore(), agent_card=card)
-    session = factory.create_app_session()
-    await session.add_a2a_card(card, handler).start()
-    await n1.wait_for_member("shouter")
+    names = ["shouter", "crier"]
+    sessions = [factory.create_app_session() for _ in names]
+    for name, session in zip(names, sessions, strict=True):
+        interface = AgentInterface(protocol_binding=InterfaceTransport.NATS_PATTERNS, url=f"{n2.nats_url}/{name}")
+        card = AgentCard(name=name, version="1", capabilities=AgentCapabilities(), supported_interfaces=[interface])
+        handler = DefaultRequestHandler(agent_executor=Shouter(), task_store=InMemoryTaskStore(), agent_card=card)
+        await session.add_a2a_card(card, handler).start()
+        await n1.wait_for_member(name)
 
     config = ClientConfig(nats_config=NatsTransportConfig(endpoint=n1.nats_url))
     client = await factory.a2a(config).create(card)
@@ -37,8 +39,14 @@ async def main() -> None:
     answers = [get_stream_response_text(event) async for event in client.send_message(request)]
     assert answers == ["GOOD NEWS"], answers
 
+    # For each broadcast, the client and the agents subscribe to new topics and use them at once.
+    for _ in range(50):
+        responses = await client.broadcast_message(request, recipients=names, timeout=30)
+        assert [response.message.parts[0].text for response in responses] == ["GOOD NEWS"] * 2, responses
+
     await client.close()
-    await session.stop_all_sessions()
+    for session in sessions:
+        await session.stop_all_sessions()
 
 
 asyncio.run(main())

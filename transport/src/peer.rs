@@ -58,6 +58,7 @@ pub struct Peer {
     lost_there_in_run: AtomicU64,
     /// How often an unknown number of frames from the peer may have been missing.
     unknown_gaps: AtomicU64,
+    resets: AtomicU64,
     /// The number of lanes that the peer opens, from its last Hello. 0 before the first one.
     lanes: AtomicU8,
     version: AtomicU16,
@@ -108,6 +109,7 @@ impl Peer {
             lost_there: AtomicU64::new(0),
             lost_there_in_run: AtomicU64::new(0),
             unknown_gaps: AtomicU64::new(0),
+            resets: AtomicU64::new(0),
             lanes: AtomicU8::new(0),
             version: AtomicU16::new(0),
             links: AtomicUsize::new(0),
@@ -127,6 +129,12 @@ impl Peer {
     /// present incarnation.
     pub fn version(&self) -> u16 {
         self.version.load(SeqCst)
+    }
+
+    /// Returns a number that grows when the peer restarts, or its lanes discard accepted frames. While
+    /// it stays the same, a frame arrives only after all that were accepted from its publisher before.
+    pub fn resets(&self) -> u64 {
+        self.resets.load(SeqCst)
     }
 
     /// Returns whether frames get to the peer, and how long that takes.
@@ -377,6 +385,7 @@ impl Peer {
     pub(crate) fn drop_frames(&self) {
         let lanes = self.send_lanes.iter();
         let dropped = lanes.map(|lane| lane.queue.lock().shut()).sum();
+        self.resets.fetch_add(1, SeqCst);
         self.count_dropped(&self.counters.dropped_peer_forgotten, dropped);
     }
 
@@ -384,6 +393,7 @@ impl Peer {
     pub(crate) fn give_up_unconfirmed(&self) {
         let lanes = self.send_lanes.iter();
         lanes.for_each(|lane| lane.queue.lock().give_up_unconfirmed());
+        self.resets.fetch_add(1, SeqCst);
     }
 
     /// Lets the lanes continue on the next link, although earlier links had greater numbers.
@@ -435,6 +445,7 @@ impl Peer {
         self.is_absent.store(false, SeqCst);
         let lanes = self.send_lanes.iter();
         let dropped = lanes.map(|lane| lane.queue.lock().restart()).sum();
+        self.resets.fetch_add(1, SeqCst);
         self.count_dropped(&self.counters.dropped_peer_restarted, dropped);
     }
 

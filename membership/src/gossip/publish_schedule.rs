@@ -16,8 +16,12 @@ use crate::view::topic_records::RECORDS_MAX;
 /// because an update has the current content of the bucket. Waiting changes take one entry for each
 /// bucket, so there is no queue that could fill.
 ///
+/// A topic for each request changes a different quiet bucket each time. During such *churn*, all
+/// buckets wait for one update, for a quarter of the time that the churn has lasted and up to
+/// `interval`. So a short burst of subscriptions still spreads almost at once.
+///
 /// The indices after the buckets stand for the topic records, and the last
-/// one for the client listeners.
+/// one for the client listeners. Churn does not delay them.
 #[derive(Debug)]
 pub(crate) struct PublishSchedule {
     coalesce: Duration,
@@ -32,6 +36,36 @@ pub(crate) struct PublishSchedule {
     refilled: Instant,
     /// The earliest time for the next update of quiet buckets.
     gathers_until: Instant,
+    churn: Churn,
+}
+
+/// The latest series of changes to quiet buckets.
+#[derive(Debug)]
+struct Churn {
+    began: Instant,
+    last_change: Instant,
+    /// The earliest time for the next update of any bucket.
+    gathers_until: Instant,
+}
+
+impl Churn {
+    fn begin(now: Instant) -> Self {
+        Self {
+            began: now,
+            last_change: now,
+            gathers_until: now,
+        }
+    }
+
+    /// Records the change of a bucket, and returns the earliest time to send it.
+    fn record(&mut self, is_quiet: bool, now: Instant) -> Instant {
+        if now >= self.last_change + CHURN_PAUSE {
+            *self = Self::begin(now);
+        } else if is_quiet {
+            self.last_change = now;
+        }
+        self.gathers_until
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -55,11 +89,13 @@ impl PublishSchedule {
             budget: bytes_per_second.cast_signed(),
             refilled: now,
             gathers_until: now,
+            churn: Churn::begin(now),
         }
     }
 
     /// Schedules the bucket at this index, which has changed.
     pub(crate) fn changed(&mut self, index: usize, now: Instant) {
+        let has_members = index + RECORDS_MAX + 1 < self.buckets.len();
         let bucket = &mut self.buckets[index];
         if bucket.due.is_some() {
             return;
@@ -71,12 +107,20 @@ impl PublishSchedule {
             let longer = (bucket.wait * 2).max(WAIT_MIN);
             longer.min(self.interval).max(self.coalesce)
         };
-        let due = match is_quiet {
+        let mut due = match is_quiet {
             true => now.max(self.gathers_until),
             false => now + bucket.wait,
         };
+        if has_members {
+            due = due.max(self.churn.record(is_quiet, now));
+        }
         bucket.due = Some(due);
         self.first_due = Some(self.first_due.map_or(due, |first| first.min(due)));
+    }
+
+    /// Leaves a bucket out of the next [`take`](Self::take), because its changes have cancelled out.
+    pub(crate) fn cancel(&mut self, index: usize) {
+        self.buckets[index].due = None;
     }
 
     /// Schedules all current changes as early as those of quiet buckets,
@@ -108,6 +152,8 @@ impl PublishSchedule {
     pub(crate) fn take(&mut self, now: Instant, bytes: impl Fn(usize) -> usize) -> Vec<usize> {
         self.refill(now);
         self.gathers_until = now + self.coalesce;
+        let lasted = self.churn.last_change - self.churn.began;
+        self.churn.gathers_until = now + self.interval.min(lasted / 4);
         let is_due = |index: &usize| self.buckets[*index].due.is_some_and(|due| due <= now);
         let mut due: Vec<usize> = (0..self.buckets.len()).filter(is_due).collect();
         due.sort_by_key(|&index| self.buckets[index].sent);
@@ -160,6 +206,8 @@ impl PublishSchedule {
 
 /// A bucket that was not sent for this long counts as quiet.
 const QUIET: Duration = Duration::from_secs(1);
+/// A pause of this length ends churn. Rarer changes would gain little from sharing an update.
+const CHURN_PAUSE: Duration = Duration::from_millis(100);
 /// The first delay to be doubled if `coalesce` is zero.
 const WAIT_MIN: Duration = Duration::from_millis(1);
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
@@ -218,6 +266,25 @@ mod tests {
         let later = later + QUIET;
         schedule.changed(3, later);
         assert_eq!(schedule.next(), Some(later));
+    }
+
+    #[test]
+    fn churn_is_sent_once_an_interval_and_a_change_after_it_at_once() {
+        let (mut schedule, start) = schedule(100_000);
+        let at = |ms: usize| start + Duration::from_millis(ms as u64);
+        let mut updates = Vec::new();
+        for ms in (0..5_000).step_by(10) {
+            schedule.changed(ms / 10, at(ms));
+            if schedule.next().is_some_and(|next| next <= at(ms)) {
+                schedule.take(at(ms), |_| 1);
+                updates.push(ms);
+            }
+        }
+        assert_eq!(updates[..3], [0, 10, 20]);
+        assert_eq!(updates.iter().filter(|ms| **ms >= 2_000).count(), 12);
+        schedule.take(at(5_250), |_| 1);
+        schedule.changed(1_000, at(5_260));
+        assert_eq!(schedule.next(), Some(at(5_260)));
     }
 
     #[test]

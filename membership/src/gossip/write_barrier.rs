@@ -1,3 +1,6 @@
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
+
 use tokio::sync::watch;
 
 /// A write barrier: lets callers wait until the gossip state contains this node's memberships.
@@ -7,6 +10,8 @@ use tokio::sync::watch;
 #[derive(Debug, Default)]
 pub(crate) struct WriteBarrier {
     taken: watch::Sender<u64>,
+    /// The last ticket that should be served as soon as possible.
+    urgent: AtomicU64,
     served: watch::Sender<Served>,
 }
 
@@ -38,7 +43,17 @@ impl WriteBarrier {
         }
     }
 
-    /// Changes whenever a ticket is taken.
+    /// Asks that all tickets so far are served as soon as possible.
+    pub(crate) fn hurry(&self) {
+        self.taken
+            .send_modify(|taken| self.urgent.store(*taken, SeqCst));
+    }
+
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.urgent.load(SeqCst) > self.served.borrow().ticket
+    }
+
+    /// Changes whenever a ticket is taken or hurried.
     pub(crate) fn watch(&self) -> watch::Receiver<u64> {
         self.taken.subscribe()
     }

@@ -42,6 +42,17 @@ impl WrittenState {
         unwritten.map(|(index, _)| index)
     }
 
+    /// Marks the changed buckets that have their written members again as written, and returns them.
+    /// So a membership that comes and goes between two updates costs the peers nothing.
+    pub(crate) fn skip_reverted(&mut self, local: &NodeView) -> Vec<usize> {
+        let is_reverted = |index: &usize| *local.buckets().get(*index) == self.buckets[*index];
+        let reverted: Vec<_> = self.unwritten(local).filter(is_reverted).collect();
+        for &index in &reverted {
+            self.buckets[index] = Arc::clone(local.buckets().get(index));
+        }
+        reverted
+    }
+
     /// Returns the records that differ from their written version.
     pub(crate) fn unwritten_records<'a>(
         &'a self,

@@ -57,6 +57,26 @@ async fn churn(node: &Node, topics: &[String], seconds: u64) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
+async fn short_lived_topics_cost_the_peers_few_updates() {
+    let board = Switchboard::default();
+    let nodes = cluster(&board, 3).await;
+    let before = nodes[0].membership.stats();
+    for number in 0..1_000 {
+        let topic = format!("request.{number}");
+        let member = nodes[0].join(&topic);
+        sleep(Duration::from_millis(2)).await;
+        nodes[0].leave(&topic, member);
+        sleep(Duration::from_millis(8)).await;
+    }
+    let updates = nodes[0].membership.stats().eager_rounds - before.eager_rounds;
+    assert!(updates < 100, "{updates} updates for 2,000 changes");
+    let signed_values = nodes[0].membership.written().await.unwrap();
+    assert!(signed_values < 200, "{signed_values}");
+    let is_empty = || nodes.iter().all(|node| node.view().topics().is_empty());
+    until("the topics are gone", Duration::from_secs(30), is_empty).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn churn_in_a_full_bucket_costs_by_time_and_delays_nobody_for_long() {
     let board = Switchboard::default();
     let mut setups: Vec<_> = (0..3).map(setup).collect();

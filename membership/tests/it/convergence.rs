@@ -33,13 +33,13 @@ async fn a_change_is_one_message_to_each_peer() {
     let before = sent();
     for n in 0..20 {
         nodes[4].join(&format!("topic.{n}"));
-        sleep(Duration::from_millis(20)).await;
+        sleep(Duration::from_millis(101)).await;
     }
     let all = || nodes.iter().all(|n| contents(&n.view()).len() == 20);
     until("the joins are everywhere", SOON, all).await;
     // Includes the messages of the regular rounds.
     let messages = sent() - before;
-    assert!((180..260).contains(&messages), "{messages}");
+    assert!((180..300).contains(&messages), "{messages}");
 }
 
 #[tokio::test(start_paused = true)]

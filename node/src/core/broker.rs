@@ -18,6 +18,7 @@ pub(crate) mod receipt;
 use std::slice;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tidings_identity::NodeId;
 use tidings_membership::{MemberId, Scope};
 use tidings_transport::Peer;
@@ -29,6 +30,8 @@ use self::mailboxes::{Arrival, Mailboxes, SessionTask, ignore};
 use self::outgoing::Outgoing;
 use self::publisher::Publisher;
 use self::receipt::{Dispatch, Receipt};
+use crate::core::announcements::announcer::{Announcer, Progress};
+use crate::core::announcements::early_routes::EarlyRoutes;
 use crate::core::flow::congestion::Congestion;
 use crate::core::flow::credit_gate::CreditGate;
 use crate::core::message::Message;
@@ -52,6 +55,10 @@ pub(crate) struct Broker {
     pub(crate) counters: Arc<Counters>,
     pub(crate) credit_gate: Arc<CreditGate>,
     pub(crate) mailboxes: Mailboxes,
+    pub(crate) announcer: Arc<Announcer>,
+    pub(crate) early_routes: EarlyRoutes,
+    /// The announcements ahead of the messages that this node passes on.
+    passing_on: Mutex<Progress>,
     /// The nodes on which the reply inboxes of other nodes live.
     inbox_locations: InboxLocations,
     /// The peers that have sent a request, so that an answer reaches them before the view shows
@@ -75,12 +82,17 @@ impl Broker {
     pub(crate) fn new(
         node: NodeId,
         credit_gate: CreditGate,
+        window_bytes: usize,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<SessionTask>) {
         let counters = Arc::<Counters>::default();
         let (mailboxes, session_tasks) = Mailboxes::new(Arc::clone(&counters));
+        let scopes = Arc::<Scopes>::default();
         let broker = Self {
             node,
-            scopes: Arc::default(),
+            announcer: Arc::new(Announcer::new(Arc::clone(&counters))),
+            early_routes: EarlyRoutes::new(Arc::clone(&scopes), window_bytes),
+            passing_on: Mutex::default(),
+            scopes,
             remotes: papaya::HashMap::new(),
             counters,
             credit_gate: Arc::new(credit_gate),
@@ -107,6 +119,7 @@ impl Broker {
     }
 
     pub(crate) fn forget_publisher(&self, session: SessionId) {
+        self.announcer.forget(session);
         for remote in self.remotes.pin().values() {
             remote.forget_publisher(session);
         }
@@ -188,13 +201,14 @@ impl Broker {
 
     /// Prepares a batch for peers.
     pub(crate) fn outgoing<'a>(
-        &self,
+        &'a self,
         routes: &'a Routes,
         publisher: Publisher,
         recipients: Recipients,
         batch: &'a Batch<'a>,
     ) -> Outgoing<'a> {
         Outgoing {
+            announcer: &self.announcer,
             publisher,
             recipients,
             scope: &routes.scope,

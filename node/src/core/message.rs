@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidings_identity::NodeId;
 use tidings_membership::Topic;
 
 use self::acknowledger::AckTicket;
@@ -53,6 +54,8 @@ struct Extras {
     frame_headers: Option<Headers>,
     /// When a traced message arrived on this node, since the Unix epoch.
     traced_at: Option<Duration>,
+    /// The node to which a message for a queue group goes back if no member here takes it.
+    returns_to: Option<NodeId>,
 }
 
 impl Message {
@@ -92,6 +95,14 @@ impl Message {
 
     pub(crate) fn set_frame_headers(&mut self, headers: Headers) {
         self.extras_mut().frame_headers = Some(headers);
+    }
+
+    pub(crate) fn returns_to(&self) -> Option<&NodeId> {
+        self.extras.0.as_ref()?.returns_to.as_ref()
+    }
+
+    pub(crate) fn set_returns_to(&mut self, node: NodeId) {
+        self.extras_mut().returns_to = Some(node);
     }
 
     pub(crate) fn traced_at(&self) -> Option<Duration> {

@@ -108,6 +108,10 @@ stats! {
     spans_dropped,
     /// Frames from peers that were not valid messages.
     dropped_malformed,
+    /// Frames that told a peer of new subscriptions ahead of a message. They do not count as messages.
+    announcements_sent,
+    /// Frames in which peers told this node of new subscriptions.
+    announcements_received,
 }
 
 impl Counters {

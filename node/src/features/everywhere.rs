@@ -6,20 +6,19 @@
 //! travels by gossip. A question that is lost with its link is repeated. The view decides which
 //! nodes have to confirm: all that are live in it, in their present incarnations.
 
-use std::collections::BTreeSet;
+pub(crate) mod rounds;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tidings_identity::NodeRun;
 use tidings_membership::View;
 use tidings_transport::Transport;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::core::questions::node_questions::{NodeQuestions, ask_until_answered};
-use crate::core::questions::{Body, Yes};
+use self::rounds::{Rounds, Status, live_peers};
 
 /// Some live nodes have not confirmed that their routes have all subscriptions. They may have them
 /// already, and get them in any case if they can be reached.
@@ -71,123 +70,42 @@ fn listed(lacking: &[UnconfirmedNode]) -> String {
     nodes.collect::<Vec<_>>().join(", ")
 }
 
-/// Waits until all live nodes have the written state, but no longer than `limit`.
-pub(crate) async fn everywhere(
-    written: impl Future<Output = Option<u64>>,
+/// Waits until all live nodes have the present subscriptions, but no longer than `limit`.
+pub(crate) fn everywhere(
+    rounds: &Rounds,
     views: watch::Receiver<Arc<View>>,
     transport: Option<Transport>,
     limit: Duration,
-) -> Result<Vec<NodeRun>, NotEverywhere> {
-    let Some(transport) = transport else {
-        return Ok(Vec::new());
-    };
-    let mut barrier = Barrier {
-        transport,
-        views,
-        version: None,
-        open: NodeQuestions::default(),
-        reached: BTreeSet::new(),
-    };
-    match timeout(limit, barrier.all(written)).await {
-        Ok(true) => Ok(barrier.reached.into_iter().collect()),
-        _ => Err(barrier.give_up()),
-    }
-}
-
-/// One wait for all live nodes.
-struct Barrier {
-    transport: Transport,
-    views: watch::Receiver<Arc<View>>,
-    /// The first version of this node's gossip state that includes the subscriptions.
-    version: Option<u64>,
-    open: NodeQuestions<()>,
-    reached: BTreeSet<NodeRun>,
-}
-
-impl Barrier {
-    /// Returns true once all live nodes have confirmed, and false if they no longer can.
-    async fn all(&mut self, written: impl Future<Output = Option<u64>>) -> bool {
-        self.version = written.await;
-        let Some(version) = self.version else {
-            return false;
+) -> impl Future<Output = Result<Vec<NodeRun>, NotEverywhere>> + use<> {
+    let (ticket, mut status) = rounds.take_ticket();
+    async move {
+        let Some(transport) = transport else {
+            return Ok(Vec::new());
         };
-        loop {
-            self.follow_view(version);
-            tokio::select! {
-                answer = self.open.next() => match answer {
-                    Some((run, ())) => {
-                        self.reached.insert(run);
-                    }
-                    None => return true,
-                },
-                changed = self.views.changed() => if changed.is_err() {
-                    return false;
-                },
-            }
+        let is_over = |status: &Status| status.complete() >= ticket || status.has_stopped;
+        if let Ok(Ok(status)) = timeout(limit, status.wait_for(is_over)).await
+            && status.complete() >= ticket
+        {
+            return Ok(status.confirmed.keys().cloned().collect());
         }
-    }
-
-    /// Asks the nodes that are new in the view, and forgets those that are gone. A node that comes
-    /// back has to confirm again.
-    fn follow_view(&mut self, version: u64) {
-        let live = self.live();
-        self.open.retain(|run| live.contains(run));
-        self.reached.retain(|run| live.contains(run));
-        for run in live {
-            if !self.reached.contains(&run) && !self.open.has(&run) {
-                let confirmation = confirm(self.transport.clone(), run.clone(), version);
-                self.open.add(run, confirmation);
-            }
-        }
-    }
-
-    fn live(&mut self) -> BTreeSet<NodeRun> {
-        let view = self.views.borrow_and_update();
-        let nodes = view.nodes().into_iter();
-        let live = nodes.filter(|node| node.live && !node.is_self);
-        live.map(|node| node.run).collect()
-    }
-
-    fn give_up(mut self) -> NotEverywhere {
-        let links = self.transport.links();
-        let is_linked = |run: &NodeRun| {
-            let up = links.iter().filter(|link| link.peer == run.node);
-            up.filter_map(|link| link.up.as_ref())
-                .any(|up| up.incarnation == run.incarnation)
-        };
-        let is_told = self.version.is_some();
-        let live = self.live();
-        let lacking = live.iter().filter(|run| !self.reached.contains(run));
-        let lacking = lacking.map(|run| UnconfirmedNode {
-            run: run.clone(),
-            why: match is_linked(run) {
-                _ if !is_told => UnconfirmedReason::Untold,
+        let live = live_peers(&views.borrow());
+        let status = status.borrow();
+        let has_confirmed = |run: &NodeRun| status.confirmed.get(run) >= Some(&ticket);
+        let (reached, lacking): (Vec<_>, Vec<_>) = live.into_iter().partition(has_confirmed);
+        let lacking = lacking.into_iter().map(|run| {
+            // The next round waits for an answer to the present one.
+            let owes_answer = status
+                .confirmed
+                .get(&run)
+                .is_some_and(|last| *last < status.written);
+            let why = match transport.is_linked(&run) {
+                _ if status.written < ticket && !owes_answer => UnconfirmedReason::Untold,
                 false => UnconfirmedReason::NoLink,
                 true => UnconfirmedReason::NoAnswer,
-            },
+            };
+            UnconfirmedNode { run, why }
         });
         let lacking = lacking.collect();
-        let reached = self.reached.into_iter();
-        NotEverywhere {
-            reached: reached.filter(|run| live.contains(run)).collect(),
-            lacking,
-        }
+        Err(NotEverywhere { reached, lacking })
     }
-}
-
-/// Asks a node to reply `Yes` once its routes have the asker's gossip state up to this version. After
-/// a while it replies `NotYet`.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct RoutesQuery {
-    pub(crate) version: u64,
-}
-
-impl Body for RoutesQuery {
-    const KIND: u8 = 0;
-}
-
-/// Asks a node until it confirms that its routes have this node's state up to `version`.
-pub(crate) async fn confirm(transport: Transport, run: NodeRun, version: u64) {
-    let is_yes = |reply: &[u8]| Yes::decode(reply).is_some();
-    ask_until_answered(&transport, &run, &RoutesQuery { version }, is_yes).await;
 }

@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::View;
 use tidings_transport::Answering;
@@ -15,8 +18,9 @@ use crate::core::questions::{Body, NotUnderstood, NotYet, Yes};
 use crate::features::agents::wire::{AgentsQuery, AgentsReply};
 use crate::features::calls::wire::{Answer, LongCall, PullPart, PushPart, Query};
 use crate::features::changes::recall::ChangesQuery;
-use crate::features::everywhere::RoutesQuery;
+use crate::features::everywhere::rounds::RoutesQuery;
 use crate::features::explanation::TopicQuery;
+use crate::features::gossip_takeover::VersionQuery;
 use crate::features::last_values::repair::{HandOver, Offer, PeerOffer, Pull};
 use crate::features::streams::chunk_log::StreamQuery;
 use crate::features::streams::local_streams::StreamQuestion;
@@ -50,6 +54,8 @@ enum Search {
 /// allows only a few open questions.
 struct OpenQuestions {
     routes: Vec<RoutesQuestion>,
+    /// Each answers its question once the gossip state is written.
+    versions: FuturesUnordered<BoxFuture<'static, ()>>,
     searches: VecDeque<(Search, Answering)>,
     /// Questions about streams, which another task answers.
     streams: mpsc::UnboundedSender<StreamQuestion>,
@@ -64,6 +70,7 @@ pub(super) async fn answer(
     let mut views = sessions.membership.views();
     let mut open = OpenQuestions {
         routes: Vec::new(),
+        versions: FuturesUnordered::new(),
         searches: VecDeque::new(),
         streams,
     };
@@ -76,6 +83,7 @@ pub(super) async fn answer(
                 Some(question) => open.accept(question, &sessions),
                 None => return,
             },
+            Some(()) = open.versions.next() => {}
             Ok(()) = views.changed(), if !open.routes.is_empty() => {}
             () = sleep_until(until.unwrap_or(rest_until)), if until.is_some() => {}
             () = sleep_until(rest_until), if has_searches => {
@@ -128,6 +136,10 @@ impl OpenQuestions {
                 until: Instant::now() + PATIENCE,
                 answering,
             });
+        } else if let Some(VersionQuery) = Body::decode(&question) {
+            let reply = VersionQuery::reply(&sessions.membership);
+            let answer = async { answering.answer(reply.await.unwrap_or_default()) };
+            return self.versions.push(Box::pin(answer));
         } else if let Some(query) = TopicQuery::decode(&question) {
             return self.searches.push_back((Search::Topic(query), answering));
         } else if let Some(query) = AgentsQuery::decode(&question) {

@@ -11,6 +11,7 @@ use tidings_transport::{Answering, Credit, Peer, Receive, Violation};
 use tokio::sync::mpsc;
 
 use super::answering::PeerQuestion;
+use crate::core::announcements::wire::is_announcement;
 use crate::core::broker::Broker;
 use crate::core::broker::envelope::Recipients;
 use crate::core::broker::parcels::Burst;
@@ -121,6 +122,11 @@ impl Receive for Receiver {
         while deliveries < BATCH_DELIVERIES_MAX
             && let Some(frame) = frames.next()
         {
+            if is_announcement(frame) {
+                let routes = self.broker.take_announcement(from, incarnation, frame)?;
+                deliveries += routes * ROUTE_DELIVERIES;
+                continue;
+            }
             if Router::wants(frame) {
                 self.features.jobs.receive(from, incarnation, frame)?;
                 deliveries += JOB_FRAME_DELIVERIES;
@@ -166,5 +172,7 @@ impl Receive for Receiver {
     }
 }
 
+/// Adding a route takes about as long as this many deliveries.
+const ROUTE_DELIVERIES: usize = 32;
 /// A frame about jobs takes about as long as this many deliveries.
 const JOB_FRAME_DELIVERIES: usize = 1_024;

@@ -84,12 +84,12 @@ impl Node {
         // The core and the features.
         let budget = Arc::new(Budget::new(limits.waiting_bytes_max.get()));
         let (credit_gate, withheld_credit) = CreditGate::new(limits.publish_wait_max.get());
-        let (broker, session_tasks) = Broker::new(name.clone(), credit_gate);
+        let window_bytes = limits.publish_window_bytes.get();
+        let (broker, session_tasks) = Broker::new(name.clone(), credit_gate, window_bytes);
         let has_run_before = stored.run.follows_another || config.incarnation_min > 0;
         let changes = Changes::new(name.clone(), incarnation, has_run_before);
         let hold = config.links.hold.get();
-        let (jobs, job_inputs) =
-            Service::new(&name, disk, &config.jobs, hold, &clock, &broker.counters);
+        let (jobs, job_inputs) = Service::new(&broker, disk, &config.jobs, hold, &clock);
         let router = Arc::clone(&jobs.router);
         let features = Arc::new(Features::new(
             &broker,
@@ -204,13 +204,8 @@ impl Network<'_> {
             Some(identity) => {
                 let (transport, credentials, pipe) = self.start_links(identity)?;
                 features.jobs.renew(credentials.clone());
-                let window_bytes = config.limits.publish_window_bytes.get();
-                let events = wiring::events(
-                    Arc::clone(broker),
-                    Arc::clone(assured),
-                    transport.clone(),
-                    window_bytes,
-                );
+                let events =
+                    wiring::events(Arc::clone(broker), Arc::clone(assured), transport.clone());
                 (Some(transport), Some(credentials), pipe, events)
             }
             None => (None, None, wiring::closed_pipe(), Box::new(|_| {})),
@@ -239,6 +234,7 @@ impl Network<'_> {
             self.token.clone(),
         )
         .await?;
+        broker.early_routes.views.get_or_init(|| membership.views());
         if let Some(transport) = &transport {
             membership.attach_links(wiring::PeerLinks {
                 transport: transport.clone(),

@@ -14,6 +14,7 @@ use crate::core::broker::mailboxes::SessionTask;
 use crate::core::flow::credit_gate::Withholding;
 use crate::core::questions::long_polls;
 use crate::core::questions::long_polls::LongPoll;
+use crate::features::gossip_takeover::GossipTakeover;
 use crate::features::jobs::peer_watch::follow_peers;
 use crate::features::jobs::router::Inputs;
 use crate::features::streams::local_streams;
@@ -87,6 +88,18 @@ impl Node {
             transport.clone(),
             membership.clone(),
         ));
+        self.spawn(Arc::clone(&features.barriers).run(
+            Arc::clone(&sessions.broker.announcer),
+            membership.clone(),
+            transport.clone(),
+        ));
+        let takeover = GossipTakeover {
+            broker: Arc::clone(&sessions.broker),
+            membership: membership.clone(),
+            transport: transport.clone(),
+            interval: self.config().gossip.interval.get(),
+        };
+        self.spawn(takeover.run());
         self.spawn(wiring::watch_draining(Arc::clone(sessions)));
         self.spawn(wiring::report_gaps(transport.clone(), membership.clone()));
     }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidings_identity::{NodeId, NodeRun, Signer, Trust};
 use tidings_membership::{
-    Credentials, Event, EventSink, Handover, Inbound, Links, Membership, Pattern, Pipe, Receiving,
-    Scope, WatchFilter,
+    Credentials, Event, EventSink, Handover, Inbound, Links, MemberId, Membership, Pattern, Pipe,
+    Receiving, Scope, WatchFilter,
 };
 use tidings_transport::{Direction, GossipReceiver, Gossiped, Net, Transport};
 use tokio::sync::mpsc;
@@ -18,7 +18,6 @@ use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use crate::core::broker::Broker;
-use crate::core::routing::peer_handle::PeerHandle;
 use crate::core::routing::route::RouteChange;
 use crate::features::assured::tracker::AssuredTracker;
 use crate::session::Sessions;
@@ -135,7 +134,6 @@ pub(crate) fn events(
     broker: Arc<Broker>,
     assured: Arc<AssuredTracker>,
     transport: Transport,
-    window_bytes: usize,
 ) -> EventSink {
     Box::new(move |events| {
         let mut pending = PendingRouteChanges::default();
@@ -148,16 +146,15 @@ pub(crate) fn events(
                     let peer = transport.peer(node);
                     // Removes the members of an earlier run of the peer first.
                     pending.apply(&broker);
-                    let remote = PeerHandle::new(peer, run.incarnation, window_bytes);
-                    broker.remotes.pin().insert(run.node, Arc::new(remote));
+                    let remote = broker.early_routes.node_up(&peer, run.incarnation);
+                    broker.remotes.pin().insert(run.node, remote);
                 }
                 Event::NodeDown { run, left } => {
                     let (node, incarnation) = (&run.node, run.incarnation);
                     pending.apply(&broker);
                     let was_held = broker.remote(node).is_none();
-                    if let Some(remote) = broker.remotes.pin().remove(node) {
-                        remote.record_gone();
-                    }
+                    broker.early_routes.node_down(node, incarnation);
+                    broker.remotes.pin().remove(node);
                     assured.node_lost(node, incarnation);
                     if left {
                         info!(%node, %incarnation, "node has left");
@@ -174,20 +171,26 @@ pub(crate) fn events(
                     scope,
                     pattern,
                     node,
+                    member,
                     queue,
                     ..
                 } => {
                     if let Some(remote) = broker.routed_peer(&node) {
                         pending.add(scope, pattern, RouteChange::AddRemote(remote, queue));
+                        pending.members.push((node, member));
                     }
                 }
                 Event::Left {
                     scope,
                     pattern,
                     node,
+                    member,
                     queue,
                     ..
-                } => pending.add(scope, pattern, RouteChange::RemoveRemote(node, queue)),
+                } => {
+                    pending.members.push((node.clone(), member));
+                    pending.add(scope, pattern, RouteChange::RemoveRemote(node, queue));
+                }
                 // Other events concern neither links nor routes.
                 _ => {}
             }
@@ -244,16 +247,26 @@ pub(crate) async fn watch_draining(sessions: Arc<Sessions>) {
 /// Changes of the peers' members that the routes do not have yet, by scope, so that
 /// each scope changes in one step.
 #[derive(Default)]
-struct PendingRouteChanges(BTreeMap<Scope, Vec<(Pattern, RouteChange)>>);
+struct PendingRouteChanges {
+    by_scope: BTreeMap<Scope, Vec<(Pattern, RouteChange)>>,
+    /// The members that have joined or left, and so need no early routes afterwards.
+    members: Vec<(NodeId, MemberId)>,
+}
 
 impl PendingRouteChanges {
     fn add(&mut self, scope: Scope, pattern: Pattern, change: RouteChange) {
-        self.0.entry(scope).or_default().push((pattern, change));
+        self.by_scope
+            .entry(scope)
+            .or_default()
+            .push((pattern, change));
     }
 
     fn apply(&mut self, broker: &Broker) {
-        for (scope, changes) in std::mem::take(&mut self.0) {
+        for (scope, changes) in std::mem::take(&mut self.by_scope) {
             broker.routes(&scope).change_all(changes);
+        }
+        for (node, member) in self.members.drain(..) {
+            broker.early_routes.supersede(&node, member);
         }
     }
 }

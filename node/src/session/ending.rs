@@ -134,6 +134,10 @@ impl SessionState {
             return;
         }
         self.withdraw_routes(&Self::distinct(&memberships));
+        self.node
+            .broker
+            .announcer
+            .remove(self.id, memberships.keys().copied());
         self.hand_over(&undelivered);
         self.node.membership.leave_many(self.named(memberships));
         self.node.open.remove(self.id);
@@ -165,6 +169,10 @@ impl SessionState {
             self.withdraw_routes(some);
             yield_now().await;
         }
+        self.node
+            .broker
+            .announcer
+            .remove(self.id, memberships.keys().copied());
         self.hand_over_all(undelivered).await;
         let memberships = self.named(memberships);
         self.node.membership.leave_all(memberships).await;

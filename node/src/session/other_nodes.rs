@@ -26,7 +26,8 @@ impl Session {
     /// until this node considers it dead. It does not ask nodes that this one does not
     /// know yet; they have all subscriptions before they show this node as live.
     ///
-    /// The session may continue, or end, while this waits.
+    /// The session may continue, or end, while this waits. Calls at the same time share their work.
+    /// Answers to the session's own messages need no such wait: see [`subscribe`](Self::subscribe).
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -57,8 +58,13 @@ impl Session {
         limit: Duration,
     ) -> impl Future<Output = Result<Vec<NodeRun>, NotEverywhere>> + Send + use<> {
         let node = &self.state.node;
-        let (written, views) = (node.membership.written(), node.membership.views());
-        everywhere(written, views, node.transport.clone(), limit)
+        let views = node.membership.views();
+        everywhere(
+            &node.features.barriers,
+            views,
+            node.transport.clone(),
+            limit,
+        )
     }
 
     /// Asks all live nodes which changes of an MCP server were published there after this position.

@@ -12,6 +12,7 @@ use super::errors::{PresenceError, SubscribeError, UnsubscribeError};
 use super::{
     ENDED_AT_ONCE_MAX, Session, SessionState, SubscribeOptions, Subscription, Subscriptions,
 };
+use crate::core::announcements::wire::Announced;
 use crate::core::mailbox::Subscriber;
 use crate::core::routing::inbox_locations::is_private;
 use crate::core::routing::route::RouteChange;
@@ -21,6 +22,9 @@ impl Session {
     /// membership. Subscribing n times makes n memberships, and each of them receives every
     /// message. This node shows the membership at once, connected nodes within milliseconds. The
     /// [kept](crate::Message::kept) messages of the matching topics come first.
+    ///
+    /// A node that delivers a later message or job of this session already routes to the membership.
+    /// So a session can subscribe to a new topic and at once ask for answers on it.
     ///
     /// A topic or pattern that begins with `_INBOX.` is a reply *inbox*. It makes no member,
     /// and nobody else sees it. A message on it reaches the session from any node, at once, as
@@ -200,6 +204,17 @@ impl SessionState {
         }
         let membership = &self.node.membership;
         let joined = membership.join_all_within(share, scope, &shown, &profile);
+        for ((pattern, member), joined) in shown.iter().zip(&joined) {
+            if joined.is_ok() && self.node.transport.is_some() {
+                let announced = Announced {
+                    member: *member,
+                    scope: scope.clone(),
+                    pattern: pattern.clone(),
+                    queue: queue.cloned(),
+                };
+                self.node.broker.announcer.add(self.id, announced);
+            }
+        }
         let private = private.into_iter().map(|admitted| (admitted, Ok(())));
         let (mut refused, mut errors) = (Vec::new(), BTreeMap::new());
         for ((pattern, member), joined) in private.chain(shown.into_iter().zip(joined)) {
@@ -295,6 +310,7 @@ impl SessionState {
         let profile = self.profile(&subscriptions, member)?;
         let subscribed = subscriptions.made.remove(&member)?;
         subscriptions.metadata.remove(&member);
+        self.node.broker.announcer.remove(self.id, [member]);
         let (scope, share) = (&self.routes.scope, &mut subscriptions.share);
         share.give_back(scope, &subscribed.pattern, &profile);
         Some(subscribed)

@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use futures::FutureExt;
 use tidings::config::{GossipConfig, Net, Seed, SystemNet, Time};
 use tidings::identity::{Authority, Validity};
 use tidings::view::UnconfirmedReason;
@@ -43,6 +44,19 @@ async fn messages_published_after_the_barrier_returned_are_received() {
     }
     others.clear();
     cluster.leave().await;
+}
+
+#[tokio::test]
+async fn barriers_at_the_same_time_share_one_round() {
+    let _clock = SteadyClock::start();
+    let cluster = cluster(2).await;
+    let (session, _inbox) = open_session(&cluster.nodes()[0]);
+    session.subscribe(&"answers".parse().unwrap()).unwrap();
+    let [first, others @ ..] = [(); 10].map(|()| session.everywhere(DEADLINE));
+    let reached = first.await.unwrap();
+    for other in others {
+        assert_eq!(other.now_or_never(), Some(Ok(reached.clone())));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,6 +4,7 @@
 
 mod access;
 mod agents;
+mod announcements;
 mod assured;
 mod batches;
 mod bursts;

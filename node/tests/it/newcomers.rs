@@ -7,14 +7,16 @@ use parking_lot::Mutex;
 use tidings::config::Seed;
 use tidings::identity::Authority;
 use tidings::requests::RequestError;
-use tidings::{Config, Message, Node, Topic};
+use tidings::{Config, Message, Node, Receipt, Topic};
 use tidings_identity::{Incarnation, NodeRun};
 use tidings_transport::{Credit, Frame, Peer, Receive, Violation};
 use tokio::time::timeout;
 
 use crate::DEADLINE;
 use crate::clock::SteadyClock;
-use crate::support::{hour, identity, loopback, open_session, start_transport, until};
+use crate::support::{
+    authority, hour, identity, loopback, open_session, start_node, start_transport, until,
+};
 
 /// Collects the frames that arrive at a node without membership.
 #[derive(Default)]
@@ -79,6 +81,39 @@ async fn an_answer_goes_back_over_the_link_if_the_view_does_not_show_the_asking_
     until("the link is gone", || links().links == 0).await;
     assert_eq!(service.answer(&asked, "one").unwrap().dropped, 1);
     assert_eq!(links().dropped_peer_forgotten, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn subscription_of_a_node_that_the_view_does_not_show_lasts_as_long_as_its_link() {
+    let authority = authority();
+    let node = start_node(&authority, "a", None, Config::default()).await;
+    let (service, mut questions) = open_session(&node);
+    service.subscribe(&"time".parse().unwrap()).unwrap();
+
+    let frames = Arc::<Frames>::default();
+    let (newcomer, gossip) = start_transport(identity(&authority, "b"), frames.clone());
+    newcomer.keep(&NodeRun::new(
+        node.name().clone(),
+        node.incarnation(),
+        node.addr().unwrap(),
+    ));
+    let header = [&[0, 2][..], &[0; 17], b"\x01a\x01a\0\0"].concat();
+    let subscription = [&[16; 17][..], b"\x07default\x05ticks\0"].concat();
+    for frame in [Frame::new(&header, subscription.into()), question()] {
+        newcomer.peer(node.name()).send(7, &frame).unwrap();
+    }
+    timeout(DEADLINE, questions.recv()).await.unwrap().unwrap();
+    let tick = || {
+        service
+            .broadcast(Message::new("ticks".parse().unwrap(), "tock"))
+            .unwrap()
+    };
+    assert_eq!(tick().nodes, 1);
+    let has_arrived = || frames.0.lock().iter().any(|frame| frame.ends_with(b"tock"));
+    until("the message arrives", has_arrived).await;
+
+    drop((newcomer, gossip));
+    until("the route has ended", || tick() == Receipt::default()).await;
 }
 
 #[tokio::test]

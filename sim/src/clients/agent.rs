@@ -11,7 +11,7 @@ use tidings::{
     Audience, BroadcastOptions, Congestion, Delivery, Inbox, MemberId, Message, Metadata, Node,
     Pattern, Receipt, Scope, Session, SessionOptions, Topic,
 };
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::clients::session;
@@ -39,7 +39,8 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Opens a session on this node. Its reader runs until the host's incarnation ends.
+    /// Opens a session on this node. Its reader runs until the host's incarnation ends, and reports
+    /// the topic of each ordinary message.
     pub fn open(
         node: &Node,
         (host, agent): (usize, usize),
@@ -47,7 +48,7 @@ impl Agent {
         mailbox: MailboxConfig,
         tasks: &TaskGroup,
         journal: &Journal,
-    ) -> Result<Self, OpenError> {
+    ) -> Result<(Self, mpsc::UnboundedReceiver<Topic>), OpenError> {
         // Every third agent drops messages under congestion. The others wait for room.
         let congestion = match agent % 3 {
             2 => Congestion::Drop,
@@ -62,10 +63,18 @@ impl Agent {
         let (number, session, inbox) = session::open(node, (host, agent), options, journal)?;
         let (reading, is_reading) = watch::channel(Some(Duration::ZERO));
         let acknowledges = agent % 2 == 0;
-        let reader = read(inbox, number, acknowledges, is_reading, journal.clone());
+        let (topics, received) = mpsc::unbounded_channel();
+        let reader = read(
+            inbox,
+            number,
+            acknowledges,
+            is_reading,
+            topics,
+            journal.clone(),
+        );
         tasks.spawn(reader);
         let (members, journal) = (Vec::new(), journal.clone());
-        Ok(Self {
+        let agent = Self {
             number,
             host,
             node: node.clone(),
@@ -76,7 +85,8 @@ impl Agent {
             published: 0,
             assured: 0,
             journal,
-        })
+        };
+        Ok((agent, received))
     }
 
     /// Returns the number of its session.
@@ -378,6 +388,7 @@ async fn read(
     session: SessionNumber,
     acknowledges: bool,
     mut reading: watch::Receiver<Option<Duration>>,
+    topics: mpsc::UnboundedSender<Topic>,
     journal: Journal,
 ) {
     loop {
@@ -432,6 +443,8 @@ async fn read(
                     }
                     continue;
                 }
+                // Most agents do not react to messages.
+                let _ = topics.send(topic.clone());
                 journal.record(TraceEvent::Delivered {
                     session,
                     member,

@@ -52,10 +52,10 @@ impl Oracle for Accounting {
             ));
         }
         let taken = frames_taken(stats);
-        if taken > stats.sent_remote {
+        if taken > frames_handed_over(stats) {
             return Err(format!(
                 "accounting: host {host} handed over {} frames, but {taken} were sent or dropped",
-                stats.sent_remote
+                frames_handed_over(stats)
             ));
         }
         Ok(())
@@ -104,7 +104,8 @@ impl Oracle for Accounting {
             return Ok(());
         }
         let sum = |count: fn(&Stats) -> u64| self.counted.values().map(count).sum::<u64>();
-        let (sent, received) = (sum(|s| s.sent_remote), sum(|s| s.received));
+        let sent = sum(frames_handed_over);
+        let received = sum(|stats| stats.received + stats.announcements_received);
         let dropped = sum(dropped_between);
         if sent != received + dropped {
             return Err(format!(
@@ -146,6 +147,10 @@ fn dropped_local(stats: &Stats) -> u64 {
         + stats.dropped_slow_subscriber
         + stats.dropped_session_ended
         + stats.handed_over
+}
+
+fn frames_handed_over(stats: &Stats) -> u64 {
+    stats.sent_remote + stats.announcements_sent
 }
 
 /// Returns the frames that no longer wait.

@@ -6,11 +6,13 @@ use tidings::{MemberId, Topic};
 
 use crate::journal::{GroundTruth, Oracle, Phase, SessionNumber, SessionState, TraceEvent};
 use crate::oracle::arrival_log::{Arrival, ArrivalLog};
+use crate::oracle::earlier_subscriptions::EarlierSubscriptions;
 use crate::plan::event::Reach;
 
 /// Every message reaches each member that the publisher's node showed when it was published,
 /// whatever happens to their links. It also reaches the members that the publisher's node showed
-/// last of a node for which it holds messages, and every member on the publisher's own node.
+/// last of a node for which it holds messages, every member on the publisher's own node, and every
+/// member whose session has since sent a message that the publisher's node has delivered.
 /// (`order` checks that it arrives only once.)
 ///
 /// A message that never arrived has no time of delivery. But frames of one publisher arrive in
@@ -32,6 +34,7 @@ use crate::plan::event::Reach;
 pub struct Delivery {
     /// The session of each membership.
     owners: BTreeMap<MemberId, SessionNumber>,
+    earlier: EarlierSubscriptions,
     /// The messages that have not reached all members yet, by publisher and number.
     messages: BTreeMap<(SessionNumber, u64), Message>,
     /// The messages that a host has received from a publisher.
@@ -65,6 +68,8 @@ enum Route {
     Sent,
     /// The member is on a node that is down, and the hold has not run out.
     Held,
+    /// The member is not shown yet, but a later message of its session has arrived.
+    Announced,
     /// The publisher's node dropped the message for the member's node.
     Refused,
 }
@@ -82,6 +87,7 @@ struct MissingDelivery {
 impl Oracle for Delivery {
     fn check_event(&mut self, event: &TraceEvent, truth: &GroundTruth) -> Result<(), String> {
         let step = truth.step + 1;
+        self.earlier.record(event, truth);
         match event {
             TraceEvent::Subscribed {
                 session, member, ..
@@ -198,6 +204,11 @@ impl Delivery {
                 && !matches!(reach, Reach::Direct(_))
             {
                 waiting.insert((session, member), Route::Held);
+            } else if self
+                .earlier
+                .is_owed(publisher.run(), session, member, truth)
+            {
+                waiting.insert((session, member), Route::Announced);
             }
         }
         for member in shown {
@@ -290,7 +301,7 @@ impl Delivery {
         match route {
             Route::Local => return Some(message.step),
             Route::Refused => return None,
-            Route::Sent | Route::Held => {}
+            Route::Sent | Route::Held | Route::Announced => {}
         }
         let (on, peer) = (truth.sessions[from].run(), truth.sessions[session].run());
         let run_out = truth

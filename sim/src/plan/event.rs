@@ -245,6 +245,18 @@ pub enum PlanEvent {
         #[serde(default = "request")]
         asking: RequestKind,
     },
+    /// Starts a caller, which subscribes to a new topic before each of its requests, and a tool, which
+    /// publishes tokens on that topic at once.
+    Converse {
+        /// The caller's host.
+        host: usize,
+        /// The tool's host.
+        tool: usize,
+        /// The number of requests.
+        times: usize,
+        /// The time between two requests, in milliseconds.
+        pause_ms: u64,
+    },
     /// Makes a host a replica of an MCP server, with a client that listens for all resources.
     Listen {
         /// The host.
@@ -621,6 +633,7 @@ impl PlanEvent {
         match self {
             Self::Heal | Self::ExpectReplies { .. } | Self::ExpectAttempts { .. } => Vec::new(),
             Self::Split { groups } => groups.concat(),
+            Self::Converse { host, tool, .. } => vec![*host, *tool],
             Self::OneWay { from, to } => vec![*from, *to],
             Self::ExpectGap { on, from, to, .. } => [on.as_slice(), &[*from, *to]].concat(),
             Self::Path { from, to, .. } => from.iter().chain(to).copied().collect(),

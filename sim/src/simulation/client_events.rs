@@ -8,6 +8,7 @@ use tidings::{Node, SessionOptions, Topic};
 
 use tokio::time::Instant;
 
+use crate::clients::conversation::Party;
 use crate::clients::request::Request;
 use crate::clients::server::Server;
 use crate::clients::stream::{Follower, Writer};
@@ -123,6 +124,29 @@ impl Simulation {
                 });
                 if let Some(begun) = begun {
                     self.follow(*host, begun, (*from, *pause_ms));
+                }
+            }
+            PlanEvent::Converse {
+                host,
+                tool,
+                times,
+                pause_ms,
+            } => {
+                let open = |host: usize| {
+                    let NodeInstance { node, tasks, .. } = self.hosts[host].active()?;
+                    Some((Party::open(node, host, tasks, &self.env.journal)?, tasks))
+                };
+                let Some((tool, tasks)) = open(*tool) else {
+                    return;
+                };
+                let series = tool.series();
+                tasks.spawn(tool.serve());
+                if let Some((caller, tasks)) = open(*host) {
+                    tasks.spawn(caller.call(
+                        series,
+                        *times,
+                        Duration::from_millis(*pause_ms.max(&1)),
+                    ));
                 }
             }
             PlanEvent::Listen { host } => {

@@ -108,7 +108,7 @@ impl Origin {
 }
 
 /// Marks the number of a publisher whose message was passed on. No session has a number this large.
-const PASSED_ON: u64 = 1 << 63;
+pub(super) const PASSED_ON: u64 = 1 << 63;
 
 /// The content of a frame.
 #[derive(Debug, PartialEq, Eq)]

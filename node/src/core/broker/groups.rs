@@ -4,9 +4,11 @@ use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use tidings_identity::NodeId;
 use tidings_membership::{QueueGroup, Scope};
+use tidings_transport::Frame;
 
-use super::envelope::{Origin, Recipients};
+use super::envelope::{Origin, PASSED_ON, Recipients};
 use super::mailboxes::{Arrival, ignore};
 use super::publisher::Publisher;
 use super::receipt::Dispatch;
@@ -177,7 +179,7 @@ impl Broker {
         if mailboxes.push_to_one(&arrival, here, &mut dispatch) {
             return true;
         }
-        let Some(remote) = group.peer(0, |_| true) else {
+        let Some(remote) = self.next_peer(group, message, &self.node) else {
             return false;
         };
         let inbox_location = self.inbox_location(routes, message);
@@ -186,7 +188,22 @@ impl Broker {
             times: 1,
         };
         let (scope, from) = (&routes.scope, from.number());
-        self.pass_on(remote, from, &passed, scope, &inbox_location, message)
+        self.pass_on(&remote, from, &passed, scope, &inbox_location, message)
+    }
+
+    /// Chooses the peer for a message that came `from` a node, and that no member here takes.
+    ///
+    /// While gossip lags behind the publisher's node, the message goes back there to be passed on,
+    /// because no other node may announce the publisher's subscriptions.
+    pub(super) fn next_peer(
+        &self,
+        group: &GroupMatch<'_>,
+        message: &Message,
+        from: &NodeId,
+    ) -> Option<Arc<PeerHandle>> {
+        let origin = message.returns_to().and_then(|node| self.remote(node));
+        let origin = origin.filter(|origin| origin.peer.is_linked() && !group.is_local());
+        origin.or_else(|| group.peer(0, |remote| remote.node != *from).cloned())
     }
 
     /// Passes a message for a queue group on to a peer. Returns whether its lane had room.
@@ -202,6 +219,11 @@ impl Broker {
         let origin = Origin::passing_on(publisher);
         let frame = envelope::encode(origin, None, recipients, scope, inbox_location, message);
         self.counters.traffic().sent_remote.add(1);
-        remote.peer.send(origin.publisher, &frame).is_ok()
+        let send = |frame: &Frame| remote.peer.send(PASSED_ON, frame).map(drop);
+        let mut progress = self.passing_on.lock();
+        let announced = self
+            .announcer
+            .announce_all(&remote.peer, &mut progress, send);
+        announced.and_then(|()| send(&frame)).is_ok()
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use tidings_identity::Incarnation;
 use tidings_membership::{QueueGroup, Scope};
 use tidings_transport::{Credit, Peer, Violation};
 
@@ -14,10 +15,10 @@ use super::envelope::{Envelope, Origin, Recipients};
 use super::mailboxes::{Arrival, ignore};
 use super::receipt::{Dispatch, Receipt};
 use super::{Broker, envelope};
+use crate::core::announcements::wire;
 use crate::core::mailbox::publisher_id::PublisherId;
 use crate::core::message::batch::Batch;
 use crate::core::registry::SessionId;
-use crate::core::routing::peer_handle::PeerHandle;
 use crate::core::routing::routes::Matching;
 
 /// The message in a frame of a peer.
@@ -91,12 +92,30 @@ impl Broker {
         })
     }
 
+    /// Adds routes to the subscriptions that a peer announces, and returns their number.
+    #[cold]
+    pub(crate) fn take_announcement(
+        &self,
+        from: &Arc<Peer>,
+        incarnation: Incarnation,
+        frame: &[u8],
+    ) -> Result<usize, Violation> {
+        self.counters.announcements_received.fetch_add(1, Relaxed);
+        let announced = wire::decode(frame).map_err(|error| {
+            self.counters.dropped_malformed.fetch_add(1, Relaxed);
+            Violation::new(error)
+        })?;
+        let count = announced.len();
+        self.early_routes.add(from, incarnation, announced);
+        Ok(count)
+    }
+
     /// Puts a peer's message, and more with these payloads, into the mailboxes of their recipients.
     pub(crate) fn receive(
         &self,
         Incoming {
             from,
-            envelope,
+            mut envelope,
             may_gather,
             ..
         }: Incoming<'_>,
@@ -106,6 +125,11 @@ impl Broker {
     ) {
         self.counters.traffic().received.add(more.len() as u64);
         let publisher = envelope.origin.publisher;
+        if matches!(envelope.recipients, Recipients::Queues(_))
+            && self.early_routes.has_any(from.name())
+        {
+            envelope.message.set_returns_to(from.name().clone());
+        }
         let message = Arc::new(envelope.message);
         let batch = Batch::new(&message, more);
         let mut arrival = Arrival::remote(PublisherId::remote(from, publisher), batch.messages());
@@ -148,15 +172,14 @@ impl Broker {
                 times: times.saturating_add(1),
             };
             for message in left {
-                let others = |remote: &PeerHandle| remote.node != *from.name();
-                let peer = group.and_then(|group| group.peer(0, others));
+                let peer = group.and_then(|group| self.next_peer(group, &message, from.name()));
                 let Some(remote) = peer.filter(|_| times < PASSED_MAX) else {
                     self.counters.dropped_queue_empty.fetch_add(1, Relaxed);
                     continue;
                 };
                 // The transport counts the message if its lane has no room.
                 let (scope, inbox_location) = (envelope.scope, &envelope.inbox_location);
-                self.pass_on(remote, publisher, &passed, scope, inbox_location, &message);
+                self.pass_on(&remote, publisher, &passed, scope, inbox_location, &message);
                 self.counters.passed_on.fetch_add(1, Relaxed);
             }
         }

@@ -5,12 +5,14 @@ use super::envelope;
 use super::envelope::{HeaderBytes, Origin, QUEUES_BYTES_MAX, Recipients};
 use super::publisher::Publisher;
 use super::receipt::Dispatch;
+use crate::core::announcements::announcer::Announcer;
 use crate::core::message::batch::Batch;
 use crate::core::routing::inbox_locations::{InboxLocation, is_inbox};
 use crate::core::routing::peer_handle::PeerHandle;
 
 /// A batch on its way to peers, with the encoded header that most of them share.
 pub(crate) struct Outgoing<'a> {
+    pub(super) announcer: &'a Announcer,
     pub(super) publisher: Publisher,
     pub(super) recipients: Recipients,
     pub(super) scope: &'a Scope,
@@ -97,13 +99,19 @@ impl Outgoing<'_> {
         sent.is_kept
     }
 
-    /// Puts a frame for each message into the publisher's lane.
+    /// Puts a frame for each message into the publisher's lane, behind the publisher's new subscriptions.
     fn queue(
         &mut self,
         peer: &Peer,
         other: Option<&Recipients>,
         credit_request: Option<u64>,
     ) -> Result<Headroom, SendError> {
+        if let Err(error) = self.announcer.announce(peer, self.publisher.session) {
+            for _ in self.batch.more {
+                peer.withhold(self.publisher.session.number());
+            }
+            return Err(error);
+        }
         let origin = Origin {
             publisher: self.publisher.session.number(),
             credit_request,

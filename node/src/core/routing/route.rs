@@ -116,7 +116,13 @@ impl RouteTargets {
     fn add_remote(&mut self, remote: &Arc<PeerHandle>) {
         let mut peers = self.remote.iter_mut();
         match peers.find(|(peer, _)| peer.node == remote.node) {
-            Some((_, members)) => *members += 1,
+            Some((peer, members)) => {
+                *members += 1;
+                // A restarted peer may announce members while its earlier run is still in the routes.
+                if peer.incarnation < remote.incarnation {
+                    *peer = Arc::clone(remote);
+                }
+            }
             None => self.remote.push((Arc::clone(remote), 1)),
         }
     }

@@ -47,7 +47,7 @@ impl AssuredMessages {
     pub(crate) fn new(broker: &Arc<Broker>, budget: &Arc<Budget>) -> Self {
         let counters = &broker.counters;
         let ended_members = Arc::<EndedMembers>::default();
-        let tracker = Arc::new(AssuredTracker::new(budget, Arc::clone(counters)));
+        let tracker = Arc::new(AssuredTracker::new(budget, Arc::clone(broker)));
         let weak_tracker = Arc::downgrade(&tracker);
         let node = broker.node.clone();
         let report = move |report: &AssuredControl| {

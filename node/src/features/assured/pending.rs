@@ -9,12 +9,12 @@ use tokio::time::Instant;
 use super::node_delivery::NodeDelivery;
 use super::outcome::{Outcomes, WaitFor};
 use super::outcome_tracker::OutcomeTracker;
+use crate::core::broker::Broker;
 use crate::core::broker::envelope::{AssuredHeader, Origin, Recipients, encode};
 use crate::core::broker::publisher::Publisher;
 use crate::core::message::Message;
 use crate::core::routing::inbox_locations::InboxLocation;
 use crate::core::routing::peer_handle::PeerHandle;
-use crate::core::stats::Counters;
 
 /// An assured message whose outcome is not yet known for every member.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ impl PendingAssured {
         remote: &PeerHandle,
         previous: Option<&Predecessor>,
         now: Instant,
-        counters: &Counters,
+        broker: &Broker,
     ) -> Predecessor {
         let number = delivery.number;
         let put_off = previous.and_then(|previous| previous.put_off);
@@ -87,9 +87,13 @@ impl PendingAssured {
                 &assured.message,
             );
             let link = remote.peer.carrier(publisher);
-            delivery.sent(remote.peer.send(publisher, &frame).is_ok(), link, now);
-            counters.traffic().sent_remote.add(1);
-            counters.assured_repeated.fetch_add(1, Relaxed);
+            let announced = broker
+                .announcer
+                .announce(&remote.peer, assured.publisher.session);
+            let sent = announced.and_then(|()| remote.peer.send(publisher, &frame));
+            delivery.sent(sent.is_ok(), link, now);
+            broker.counters.traffic().sent_remote.add(1);
+            broker.counters.assured_repeated.fetch_add(1, Relaxed);
         }
         Predecessor {
             number,

@@ -26,11 +26,11 @@ use super::outcome::{AssuredOptions, MemberOutcome, Outcome, Outcomes};
 use super::outcome_tracker::OutcomeTracker;
 use super::pending::{AssuredMessage, PendingAssured, Predecessor};
 use super::receiver::{MEMBERS_MAX, PeerReceiver, RECORDS_MAX};
+use crate::core::broker::Broker;
 use crate::core::broker::envelope::{AssuredHeader, MemberIdBytes, Recipients};
 use crate::core::mailbox::publisher_id::PublisherId;
 use crate::core::registry::SessionId;
 use crate::core::routing::peer_handle::PeerHandle;
-use crate::core::stats::Counters;
 use crate::features::broadcast_error::BroadcastError;
 
 /// The open messages of a node: up to [`OPEN_PER_SESSION_MAX`] of a session, [`RECORDS_MAX`] in all
@@ -38,7 +38,7 @@ use crate::features::broadcast_error::BroadcastError;
 #[derive(Debug)]
 pub(crate) struct AssuredTracker {
     state: Mutex<State>,
-    counters: Arc<Counters>,
+    broker: Arc<Broker>,
     /// Wakes the task that asks for outcomes and sends messages again.
     added: Notify,
 }
@@ -76,7 +76,7 @@ pub(crate) struct Accepted {
 }
 
 impl AssuredTracker {
-    pub(crate) fn new(budget: &Arc<Budget>, counters: Arc<Counters>) -> Self {
+    pub(crate) fn new(budget: &Arc<Budget>, broker: Arc<Broker>) -> Self {
         Self {
             state: Mutex::new(State {
                 last: 0,
@@ -84,7 +84,7 @@ impl AssuredTracker {
                 sequences: HashMap::new(),
                 held: budget.part(),
             }),
-            counters,
+            broker,
             added: Notify::new(),
         }
     }
@@ -143,7 +143,7 @@ impl AssuredTracker {
                     let after = before.map(|(number, _)| number);
                     let recipients = open.recipients(node, open.header(number, after, now));
                     delivery.sent(send(&remote, recipients), over, now);
-                    self.counters.traffic().sent_remote.add(1);
+                    self.broker.counters.traffic().sent_remote.add(1);
                 }
             }
             open.deliveries.push(Some(delivery));
@@ -231,7 +231,7 @@ impl AssuredTracker {
             if self.state.lock().open.is_empty() {
                 self.added.notified().await;
             }
-            let questions = self.state.lock().retry(Instant::now(), &self.counters);
+            let questions = self.state.lock().retry(Instant::now(), &self.broker);
             for (from, number, members) in questions {
                 from.answer(Incarnation::default(), number, members);
             }
@@ -348,7 +348,7 @@ impl State {
     fn retry(
         &mut self,
         now: Instant,
-        counters: &Counters,
+        broker: &Broker,
     ) -> Vec<(Arc<PeerReceiver>, u64, Vec<MemberIdBytes>)> {
         let over = self.open.iter().filter(|(_, open)| open.deadline <= now);
         let over: Vec<u64> = over.map(|(id, _)| *id).collect();
@@ -366,8 +366,7 @@ impl State {
                 {
                     let publisher = open.assured.publisher.session.number();
                     let source = PublisherId::remote(&remote.peer, publisher);
-                    let next =
-                        open.send_again(delivery, &remote, before.get(&source), now, counters);
+                    let next = open.send_again(delivery, &remote, before.get(&source), now, broker);
                     before.insert(source, next);
                 }
                 let carrier = delivery.to.carrier(open.assured.publisher.session.number());

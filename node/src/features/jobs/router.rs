@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::{Credentials, NodeSummary};
-use tidings_transport::{Frame, Headroom, Peer, Violation};
+use tidings_transport::{Frame, Headroom, Peer, SendError, Violation};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SetOnce, mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::warn;
@@ -20,7 +20,8 @@ use super::protocol::{Answer, JobMessage, Order, Query};
 use super::scheduler::Input;
 use super::seal::Sealer;
 use super::stats::JobStats;
-use crate::core::stats::Counters;
+use crate::core::announcements::announcer::Progress;
+use crate::core::broker::Broker;
 
 /// The entry to the jobs of a node.
 #[derive(Debug)]
@@ -28,7 +29,7 @@ pub(crate) struct Router {
     pub(super) node: NodeId,
     state: Mutex<State>,
     /// Frames about jobs count as messages, because the transport counts them among its losses.
-    counters: Arc<Counters>,
+    broker: Arc<Broker>,
     pub(super) sealer: Sealer,
     pub(super) stats: Mutex<JobStats>,
     /// The bytes of submissions that may wait for their receipts. One more is refused.
@@ -64,6 +65,8 @@ struct End {
     /// The number of the channel's last start; none while the peer cannot be reached.
     start: Option<u64>,
     channel: Channel,
+    /// A job must not overtake the subscriptions of its submitter, which may be any session.
+    announced: Progress,
     /// Whether the lane has as much of the channel as it should.
     is_lane_full: bool,
     /// The bytes of the peer's messages that may wait for the scheduler. Beyond them, the channel
@@ -79,6 +82,7 @@ impl Default for End {
             peer: None,
             start: None,
             channel: Channel::default(),
+            announced: Progress::default(),
             is_lane_full: false,
             room: Arc::new(Semaphore::new(RECEIVED_BYTES_MAX)),
             queries: BTreeMap::new(),
@@ -87,7 +91,8 @@ impl Default for End {
 }
 
 impl Router {
-    pub(crate) fn new(node: NodeId, counters: Arc<Counters>) -> (Arc<Self>, Inputs) {
+    pub(crate) fn new(broker: Arc<Broker>) -> (Arc<Self>, Inputs) {
+        let node = broker.node.clone();
         let (inputs, receiver) = mpsc::unbounded_channel();
         let mut state = State {
             ends: BTreeMap::from([(node.clone(), End::default())]),
@@ -100,7 +105,7 @@ impl Router {
         let router = Self {
             node,
             state: Mutex::new(state),
-            counters,
+            broker,
             sealer: Sealer::default(),
             stats: Mutex::default(),
             submission_room: Arc::new(Semaphore::new(SUBMITTED_BYTES_MAX)),
@@ -137,7 +142,7 @@ impl Router {
         frame: &[u8],
     ) -> Result<(), Violation> {
         self.begin_use();
-        self.counters.traffic().received.add(1);
+        self.broker.counters.traffic().received.add(1);
         let node = from.name();
         self.change(|state| {
             let end = state.ends.entry(node.clone()).or_default();
@@ -296,7 +301,7 @@ impl Router {
         let State { unsent, ends, .. } = &mut *state;
         unsent.retain(|node| {
             ends.get_mut(node)
-                .is_some_and(|end| !end.flush(&self.counters))
+                .is_some_and(|end| !end.flush(&self.broker))
         });
         match unsent.len().cmp(&congested) {
             Ordering::Less => self.has_room.notify_one(),
@@ -416,23 +421,35 @@ impl State {
 
 impl End {
     /// Passes frames to the lane while it has room for them. Returns whether everything is sent.
-    fn flush(&mut self, counters: &Counters) -> bool {
+    fn flush(&mut self, broker: &Broker) -> bool {
         let Some((peer, _)) = self.peer.as_ref().filter(|_| self.start.is_some()) else {
             return true;
         };
-        self.channel.flush(|header, part| {
+        let mut send = |frame: &Frame| {
             let has_frames = peer.progress(PUBLISHER).has_frames;
             self.is_lane_full &= has_frames;
             // The smallest lane that the settings allow has room for one frame, but not for two.
             let needed = FRAME_BYTES + if has_frames { FRAME_BYTES } else { 64 };
             if self.is_lane_full || peer.free_bytes(PUBLISHER) < needed {
-                return false;
+                return None;
             }
-            let sent = peer.send(PUBLISHER, &Frame::new(header, Bytes::copy_from_slice(part)));
-            counters.traffic().sent_remote.add(1);
+            let sent = peer.send(PUBLISHER, frame);
             self.is_lane_full = sent != Ok(Headroom::Plenty);
-            sent.is_ok()
-        })
+            if sent.is_err() {
+                broker.counters.traffic().sent_remote.add(1);
+            }
+            sent.ok().map(drop)
+        };
+        let announce = |frame: &Frame| send(frame).ok_or(SendError::Full);
+        let announced = broker
+            .announcer
+            .announce_all(peer, &mut self.announced, announce);
+        announced.is_ok()
+            && self.channel.flush(|header, part| {
+                let is_sent = send(&Frame::new(header, Bytes::copy_from_slice(part))).is_some();
+                broker.counters.traffic().sent_remote.add(is_sent.into());
+                is_sent
+            })
     }
 }
 

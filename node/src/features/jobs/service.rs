@@ -15,8 +15,8 @@ use super::router::{Inputs, Queued, Router};
 use super::scheduler::{Effects, Input, Moment};
 use super::store::FILE;
 use super::store::disk::Disk;
+use crate::core::broker::Broker;
 use crate::core::clock::Clock;
-use crate::core::stats::Counters;
 
 /// Runs the scheduler of a node.
 #[derive(Debug)]
@@ -45,14 +45,13 @@ impl Drop for EndsWorkers<'_> {
 impl Service {
     /// A peer counts as gone once it has been absent for `hold`.
     pub(crate) fn new(
-        node: &NodeId,
+        broker: &Arc<Broker>,
         disk: Option<Arc<dyn Disk>>,
         config: &JobsConfig,
         hold: Duration,
         clock: &Clock,
-        counters: &Arc<Counters>,
     ) -> (Arc<Self>, Inputs) {
-        let (router, inputs) = Router::new(node.clone(), Arc::clone(counters));
+        let (router, inputs) = Router::new(Arc::clone(broker));
         let service = Self {
             router,
             disk,

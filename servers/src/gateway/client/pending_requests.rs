@@ -216,6 +216,7 @@ impl PendingRequests {
     fn admit(&self, kind: Kind) -> anyhow::Result<()> {
         let max = match kind {
             Kind::Watch | Kind::Stream => WATCHES_MAX,
+            Kind::Barrier => BARRIERS_MAX,
             _ => PENDING_MAX,
         };
         let of_kind = self.pending.iter().filter(|pending| pending.kind == kind);
@@ -313,6 +314,8 @@ const BARRIER_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// The maximum number of unanswered requests of one kind.
 const PENDING_MAX: usize = 4;
+/// Barriers share their work, so a client may have one for each conversation that it begins.
+const BARRIERS_MAX: usize = 1_024;
 /// The maximum number of watches, and of requests that wait for streams.
 const WATCHES_MAX: usize = 16;
 /// The longest silence of a watch.
@@ -351,11 +354,11 @@ mod tests {
             let refused = refused.unwrap_err().to_string();
             assert!(refused.contains(why), "{refused}");
         }
-        for number in 0..=PENDING_MAX {
+        for number in 0..=BARRIERS_MAX {
             let taken = take(Some(&reply), b" 2s ");
-            assert_eq!(taken.is_ok(), number < PENDING_MAX);
+            assert_eq!(taken.is_ok(), number < BARRIERS_MAX);
         }
-        for _ in 0..PENDING_MAX {
+        for _ in 0..BARRIERS_MAX {
             let (target, answers) = requests.next().await;
             assert_eq!(target, AnswerTarget::Subject(reply.clone()));
             assert_eq!(answers, [r#"{"everywhere":true,"nodes":[]}"#]);

@@ -37,6 +37,24 @@ pub(super) fn with_barriers(mut plan: Plan) -> Plan {
     plan
 }
 
+/// Adds callers that subscribe to a new topic for each request. They are drawn from the plan's seed.
+pub(super) fn with_conversations(mut plan: Plan) -> Plan {
+    let random = &mut seed::stream(plan.seed, "conversations", &[]);
+    for _ in 0..random.random_range(1..6) {
+        let at = random.random_range(0.0..plan.chaos_s);
+        let pause_ms = [5, 30, 80, 300][random.random_range(0..4)];
+        let times_max = ((plan.chaos_s - at) * 1_000.0) as u64 / pause_ms;
+        let event = PlanEvent::Converse {
+            host: random.random_range(0..plan.nodes),
+            tool: random.random_range(0..plan.nodes),
+            times: random.random_range(10..90).min(times_max as usize),
+            pause_ms,
+        };
+        plan.add(at, event);
+    }
+    plan
+}
+
 /// Adds changes of the metadata of members and of the descriptions of topics.
 /// They are drawn from the plan's seed.
 pub(super) fn with_updates(mut plan: Plan) -> Plan {
