@@ -11,7 +11,6 @@
 //! [`Session`]: tidings::Session
 
 mod admission;
-mod busy_polling;
 mod client;
 mod clients;
 mod config;
@@ -38,7 +37,6 @@ use crate::listeners::acceptor::{self, Acceptor, Listener};
 use crate::listeners::descriptors;
 use crate::log::with_cause;
 use admission::AcceptedClient;
-use busy_polling::BusyPolling;
 pub use clients::Clients;
 pub(crate) use clients::connection_record::{
     ConnectionRecord, ConnectionSnapshot, Subscription, subscriptions,
@@ -114,10 +112,6 @@ impl Gateway {
     ) -> Result<Self, TlsError> {
         let tls = Tls::load(&config.tls)?;
         let slots = descriptors::client_slots(node.config().limits.sessions_max.get());
-        let polling = config.busy_polling.then(Arc::<BusyPolling>::default);
-        if let Some(polling) = &polling {
-            node.spawn(Arc::clone(polling).run());
-        }
         let clients = Clients::new(node, config, listens);
         node.spawn(clients.clone().follow());
         Ok(Self(Arc::new(GatewayContext {
@@ -125,7 +119,6 @@ impl Gateway {
             config: Arc::clone(&clients.inner.config),
             builder: LongAnswerPool::new(),
             clients,
-            polling,
             tls: tls.map(Arc::new),
             slots: acceptor::slots(slots),
         })))

@@ -49,8 +49,7 @@ pub struct GatewayConfig {
     /// The time over which the gateway then closes the remaining clients, one after the other.
     /// Default 30 s, at most 1 h. A shorter time sends more clients to the other nodes at once.
     pub lame_duck_duration: Time<0, 3_600_000>,
-    /// Whether one thread stays awake while single messages come at most 400 µs apart. Default true.
-    /// That halves their latency, but takes up to a core, so turn it off where processor time is scarce.
+    /// Has no effect. The node accepts it so that the settings of release 0.3 still load.
     pub busy_polling: bool,
     /// TLS for clients that connect over the network. Default none.
     pub tls: TlsConfig,

@@ -212,16 +212,7 @@ impl Connection {
         self.held.set(input_bytes + self.client.out.capacity());
         let now = Instant::now();
         let (subscriptions, out_bytes) = (self.client.subscriptions.len(), self.client.out.len());
-        let messages = self.registration.update(subscriptions, out_bytes, now);
-        if let Some(polling) = self
-            .client
-            .context
-            .polling
-            .as_ref()
-            .filter(|_| messages > 0)
-        {
-            polling.record(messages, now);
-        }
+        self.registration.update(subscriptions, out_bytes, now);
         let is_paused = self.may_take_operations() && !self.framed.input.is_empty();
         self.paused_since = is_paused.then(|| self.paused_since.unwrap_or(now));
         let overdue =

@@ -3,7 +3,6 @@ use std::sync::Arc;
 use tidings::Node;
 use tokio::sync::Semaphore;
 
-use super::busy_polling::BusyPolling;
 use super::clients::Clients;
 use super::config::GatewayConfig;
 use super::transport::tls::Tls;
@@ -17,8 +16,6 @@ pub(super) struct GatewayContext {
     /// Builds long answers for all clients.
     pub(super) builder: LongAnswerPool,
     pub(super) clients: Clients,
-    /// `None` if it is turned off.
-    pub(super) polling: Option<Arc<BusyPolling>>,
     /// `None` if the gateway does not serve TLS.
     pub(super) tls: Option<Arc<Tls>>,
     /// One permit for each connection, over all listeners.

@@ -174,8 +174,8 @@ impl ClientRegistration {
         payloads.for_each(|payload| self.record.count_in(payload.len()));
     }
 
-    /// Records the current state of the connection. Returns the number of messages since the last call.
-    pub(crate) fn update(&mut self, subscriptions: usize, out_bytes: usize, now: Instant) -> u64 {
+    /// Records the current state of the connection.
+    pub(crate) fn update(&mut self, subscriptions: usize, out_bytes: usize, now: Instant) {
         self.record.update(subscriptions, out_bytes);
         let counts = self.record.counts();
         let last_activity = (counts.in_msgs + counts.out_msgs, subscriptions);
@@ -183,7 +183,6 @@ impl ClientRegistration {
         if last_activity != before {
             self.record.touch(now);
         }
-        last_activity.0 - before.0
     }
 }
 
