@@ -29,14 +29,13 @@ pub trait Links: Debug + Send + Sync {
         None
     }
 
-    /// Returns whether all linked peers understand probes. Otherwise the node gossips heartbeats,
+    /// Returns whether these links carry probes. Otherwise the node gossips heartbeats,
     /// however large its cluster is, and the next three methods may do nothing.
     fn all_take_probes(&self) -> bool {
         false
     }
 
-    /// Asks a linked peer for a sign of life. It receives the message as gossip, if it understands
-    /// probes.
+    /// Asks a linked peer for a sign of life. It receives the message as gossip.
     fn probe(&self, _run: &NodeRun, _message: Bytes) {}
 
     /// Returns the peers that owe a sign of life, each with the time from which on it counts as

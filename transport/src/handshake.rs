@@ -168,7 +168,9 @@ impl Handshake {
         }
         let code = match error {
             HandshakeError::Refused(code) => *code,
-            HandshakeError::Control(ControlError::Version(_)) => CloseCode::Version,
+            HandshakeError::Control(ControlError::TooOld(_) | ControlError::TooNew(_)) => {
+                CloseCode::Version
+            }
             HandshakeError::Suspended(_) => CloseCode::Violation,
             HandshakeError::Namesake(..) => CloseCode::NameTaken,
             // A node that stops drops its streams before its connection. That is no violation.
@@ -279,7 +281,7 @@ impl Handshake {
         // This must follow `up`, which resets the version if the peer has restarted.
         link.peer.record_version(hello.version);
         let Links { config, local, .. } = &*self.links;
-        connection.set_send_window(quic::send_window(config, local, link.is_confirming));
+        connection.set_send_window(quic::send_window(config, local));
         let reader = LinkReader {
             link,
             links: self.links.clone(),
@@ -338,10 +340,6 @@ mod tests {
             parsed("bad gossip: 7 is impossibly high for a counter".into()),
             None
         );
-        assert_eq!(
-            parsed(format!("{SUSPENDED}1.5s")),
-            None,
-            "as an earlier version says"
-        );
+        assert_eq!(parsed(format!("{SUSPENDED}1.5s")), None);
     }
 }

@@ -61,7 +61,7 @@ pub use stats::Stats;
 pub use transport::{StartError, Transport};
 pub use wire::LinkNumber;
 pub use wire::close_code::CloseCode;
-pub use wire::control::{Credit, JOBS_VERSION, PUSH_VERSION};
+pub use wire::control::{Credit, PUSH_VERSION};
 pub use wire::frame::{Frame, Frames};
 pub use wire::inquiry::OpenPorts;
 

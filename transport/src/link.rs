@@ -31,7 +31,7 @@ use crate::control::gossip_queue::GossipQueue;
 use crate::control::questions::Questions;
 use crate::peer::path::PacketCounts;
 use crate::socket::Hop;
-use crate::wire::control::{CONFIRM_VERSION, Hello, PROBE_VERSION, RELAY_VERSION};
+use crate::wire::control::Hello;
 use crate::wire::inquiry::{self, Inquiry};
 use crate::wire::relay::Token;
 use crate::{LinkNumber, LinkPath, LinkUp, PathState, Peer};
@@ -53,10 +53,6 @@ pub(crate) struct Link {
     pub(crate) hop: Option<Hop>,
     /// Gossip that waits to be sent.
     pub(crate) gossip: GossipQueue,
-    /// Whether both ends speak a version in which they confirm what they read on lanes.
-    pub(crate) is_confirming: bool,
-    /// Whether the peer speaks a version in which membership sends probes.
-    pub(crate) takes_probes: bool,
     /// The confirmations that wait to be sent.
     pub(crate) confirmations: Confirmations,
     /// The bytes that this node has written on all lanes and the peer has not confirmed.
@@ -81,7 +77,7 @@ impl Link {
         connection: Connection,
         (path, remote): (LinkPath, SocketAddr),
     ) -> Self {
-        let is_hop = hello.version >= RELAY_VERSION && !matches!(path, LinkPath::Relay(_));
+        let is_hop = !matches!(path, LinkPath::Relay(_));
         Self {
             hop: is_hop.then(|| hop(&connection)).flatten(),
             path,
@@ -92,8 +88,6 @@ impl Link {
             validity,
             connection,
             gossip: GossipQueue::default(),
-            is_confirming: hello.version >= CONFIRM_VERSION,
-            takes_probes: hello.version >= PROBE_VERSION,
             confirmations: Confirmations::default(),
             unconfirmed_bytes: AtomicUsize::new(0),
             questions: Arc::default(),
@@ -141,9 +135,6 @@ impl Link {
         inquiry: &Inquiry,
         patience: Duration,
     ) -> Option<T> {
-        if self.peer.version() < RELAY_VERSION {
-            return None;
-        }
         let answer = timeout(patience, self.questions.ask(inquiry.encode())).await;
         inquiry::decode(&answer.ok()?.ok()?)
     }

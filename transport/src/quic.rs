@@ -115,14 +115,10 @@ fn limits(config: &Config, mtu_step_min: u16) -> TransportConfig {
 
 /// Returns the bytes that QUIC may hold unacknowledged for one link.
 ///
-/// Lanes that are confirmed bound themselves, though each may exceed its window by its last frame.
-/// QUIC's window is larger than all that, so the control stream never waits for lanes. Without
-/// confirmations it is the only bound, and a broken link loses that much.
-pub(crate) fn send_window(config: &Config, local: &Local, is_confirming: bool) -> u64 {
+/// Lanes bound themselves, though each may exceed its window by its last frame.
+/// QUIC's window is larger than all that, so the control stream never waits for lanes.
+pub(crate) fn send_window(config: &Config, local: &Local) -> u64 {
     let for_lanes = config.unconfirmed_bytes_max() as u64;
-    if !is_confirming {
-        return for_lanes.min(UNCONFIRMED_LINK_BYTES_MAX);
-    }
     let excess = (local.frame_bytes_max + LANE_EXCESS_BYTES) as u64;
     for_lanes + u64::from(config.lanes) * excess + CONTROL_ROOM_BYTES as u64
 }
@@ -135,8 +131,6 @@ fn window(bytes: usize) -> VarInt {
 const CONTROL_ROOM_BYTES: usize = 1 << 20;
 /// More than a lane takes at once, besides its last frame.
 const LANE_EXCESS_BYTES: usize = 512 << 10;
-/// The send window of a link to a peer that confirms nothing.
-const UNCONFIRMED_LINK_BYTES_MAX: u64 = 2 << 20;
 /// The largest UDP payload. quinn sends up to ten packets with one system call, and Linux takes
 /// less than 64 KiB in one.
 const PACKET_BYTES_MAX: u16 = 6_500;

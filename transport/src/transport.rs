@@ -2,7 +2,6 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -225,21 +224,16 @@ impl Transport {
     }
 
     /// Asks this incarnation of a peer for a sign of life, if there is a link to it. The message
-    /// arrives as gossip, unless the peer is too old to understand probes.
+    /// arrives as gossip.
     pub fn probe(&self, run: &NodeRun, message: Bytes) {
         let Some(link) = self.links.link_to(&run.node, run.incarnation) else {
             return;
         };
         self.links.await_answer(&link);
         let fits = message.len() + KIND_BYTES <= self.links.config.control_bytes_max.get();
-        if !(link.takes_probes && fits && link.gossip.push(message)) {
+        if !(fits && link.gossip.push(message)) {
             link.peer.ping();
         }
-    }
-
-    /// Returns whether all peers that have a link understand [probes](Self::probe).
-    pub fn all_take_probes(&self) -> bool {
-        self.links.without_probes.load(Relaxed) == 0
     }
 
     /// Returns the peers that have sent nothing since this node last asked them for a sign of life, and

@@ -11,9 +11,7 @@ use tracing::error;
 use crate::credentials::{Credentials, Keyring};
 use crate::wire::delegation::Delegation;
 use crate::wire::heartbeat::HeartbeatSource;
-use crate::wire::keys::{
-    BUCKETS_KEY, CERTIFICATE_BYTES_MAX, CERTIFICATE_KEY, DELEGATES_KEY, PULSE_KEY,
-};
+use crate::wire::keys::{BUCKETS_KEY, CERTIFICATE_BYTES_MAX, CERTIFICATE_KEY, PULSE_KEY};
 use crate::wire::signed_record::{SignedContent, StateChecksum, text, write_chain};
 
 /// Writes and signs the gossip records of this node's incarnation. A node without credentials
@@ -66,8 +64,6 @@ impl RecordSigner {
         let key = self.key.lock().clone();
         if let Some(key) = key {
             self.write(state, CERTIFICATE_KEY, &key.certificate)?;
-            // A node of version 0.2 stops delegating when it sees buckets without this key.
-            self.write(state, DELEGATES_KEY, "1")?;
         }
         self.write(state, BUCKETS_KEY, &buckets.to_string())?;
         self.renew_heartbeat_anchors(state)
@@ -327,15 +323,15 @@ mod tests {
         let (mut slow, mut peer) = (start_slow(2).await, TestNode::start(1, 1).await);
         assert!(!slow.record_signer.is_slow());
         slow.set("b/0", "x").await;
-        assert_eq!(fetch(&mut slow, &mut peer).await, Some(5));
+        assert_eq!(fetch(&mut slow, &mut peer).await, Some(4));
 
         let keyring = &slow.record_signer.keyring;
         keyring.renew(credentials_of(&issue_slow(2)));
         slow.record_signer.rewrite_all(&slow.handle).await.unwrap();
         assert!(!slow.record_signer.is_slow());
-        assert_eq!(fetch(&mut slow, &mut peer).await, Some(10));
+        assert_eq!(fetch(&mut slow, &mut peer).await, Some(8));
         slow.set("b/0", "y").await;
-        assert_eq!(fetch(&mut slow, &mut peer).await, Some(11));
+        assert_eq!(fetch(&mut slow, &mut peer).await, Some(9));
     }
 
     #[tokio::test(start_paused = true)]
@@ -344,9 +340,9 @@ mod tests {
         let keyring = &renewed.record_signer.keyring;
         keyring.renew(credentials_of(&issue(2)));
         renewed.set("b/0", "x").await;
-        assert_eq!(fetch(&mut renewed, &mut peer).await, Some(5));
+        assert_eq!(fetch(&mut renewed, &mut peer).await, Some(4));
         let signer = &renewed.record_signer;
         signer.rewrite_all(&renewed.handle).await.unwrap();
-        assert_eq!(fetch(&mut renewed, &mut peer).await, Some(10));
+        assert_eq!(fetch(&mut renewed, &mut peer).await, Some(8));
     }
 }

@@ -195,7 +195,6 @@ impl<'a> Round<'a> {
         let linked = down().filter(|peer| links.is_linked(&peer.run)).count();
         let is_due = rounds.prober.has_work(&unanswered, tolerance, now)
             || now >= rounds.pulled_at + PULL_PAUSE_MAX
-            || !links.all_take_probes()
             || linked > 0
             || down().any(|peer| peer.held_until.is_some_and(|until| until <= now));
         if linked > 0 && 2 * linked >= down().count() {

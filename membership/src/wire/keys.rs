@@ -1,7 +1,7 @@
 //! The keys of a node's gossip state.
 //!
-//! `cert` is the node's certificate, `delegates` says that the node accepts delegated keys, `pulse`
-//! has the anchors of its heartbeats and `buckets` the number of its buckets. `b/<index>` is the
+//! `cert` is the node's certificate, `pulse` has the anchors of its heartbeats and `buckets`
+//! the number of its buckets. `b/<index>` is the
 //! text of a bucket, `a/<index>` a page of agent names, and `t/<number>` the description of a topic;
 //! the numbers are hexadecimal. `clients` lists the client listeners, and `left` marks a node that
 //! has left. No key is ever deleted, because a deleted key can come back after a long partition.
@@ -33,7 +33,7 @@ pub(crate) enum KeyKind {
     Clients,
     /// Any other key of this version.
     Plain,
-    /// A key that a newer version may write.
+    /// A key that another version may write.
     Other,
 }
 
@@ -43,7 +43,7 @@ impl KeyKind {
         match key {
             CERTIFICATE_KEY => return Some(Self::Certificate),
             CLIENTS_KEY => return Some(Self::Clients),
-            BUCKETS_KEY | DELEGATES_KEY | LEFT_KEY | PULSE_KEY => return Some(Self::Plain),
+            BUCKETS_KEY | LEFT_KEY | PULSE_KEY => return Some(Self::Plain),
             _ => {}
         }
         if let Some(index) = key.strip_prefix(BUCKET_PREFIX) {
@@ -97,8 +97,6 @@ pub(crate) fn record_key(number: usize) -> String {
 
 /// The key of the certificate.
 pub(crate) const CERTIFICATE_KEY: &str = "cert";
-/// The key that a node sets to `1` because it accepts records signed with a delegated key.
-pub(crate) const DELEGATES_KEY: &str = "delegates";
 /// The key of the heartbeat anchors.
 pub(crate) const PULSE_KEY: &str = "pulse";
 /// The key of the number of buckets.
@@ -138,7 +136,7 @@ mod tests {
         assert_eq!(KeyKind::parse("buckets"), Some(KeyKind::Plain));
         assert_eq!(KeyKind::parse("left"), Some(KeyKind::Plain));
         assert_eq!(KeyKind::parse("pulse"), Some(KeyKind::Plain));
-        assert_eq!(KeyKind::parse("delegates"), Some(KeyKind::Plain));
+        assert_eq!(KeyKind::parse("delegates"), Some(KeyKind::Other));
         assert_eq!(KeyKind::parse("cert"), Some(KeyKind::Certificate));
         assert_eq!(KeyKind::parse("clients"), Some(KeyKind::Clients));
         assert_eq!(KeyKind::parse("schema"), Some(KeyKind::Other));

@@ -97,7 +97,7 @@ impl Links for PeerLinks {
     }
 
     fn all_take_probes(&self) -> bool {
-        self.transport.all_take_probes()
+        true
     }
 
     fn probe(&self, run: &NodeRun, message: Bytes) {

@@ -13,7 +13,6 @@ pub(crate) mod inbox_handle;
 pub(crate) mod inbox_server;
 pub(crate) mod inboxes;
 pub(crate) mod last_message;
-mod old_peers;
 pub(crate) mod reader;
 pub(crate) mod remote_inbox;
 pub(crate) mod taken_jobs;

@@ -81,12 +81,11 @@ impl ByzantineLink {
             }
         });
         let lanes = connection.clone();
+        let control = frames.clone();
         tasks.spawn(async move {
             let mut open = JoinSet::new();
-            while let Ok(mut lane) = lanes.accept_uni().await {
-                open.spawn(async move {
-                    while let Ok(Some(_)) = lane.read_chunk(usize::MAX, false).await {}
-                });
+            while let Ok(lane) = lanes.accept_uni().await {
+                open.spawn(discard_lane(lane, control.clone()));
             }
         });
         Ok(Self {
@@ -141,6 +140,19 @@ impl Closed {
     }
 }
 
+/// Reads a lane and confirms its bytes, so that the node can continue to send.
+async fn discard_lane(mut lane: RecvStream, control: mpsc::Sender<Vec<u8>>) -> Result<()> {
+    let mut header = [0; LANE_HEADER_BYTES];
+    lane.read_exact(&mut header).await?;
+    let mut bytes = 0;
+    while let Some(chunk) = lane.read_chunk(usize::MAX, true).await? {
+        bytes += chunk.bytes.len() as u64;
+        let body = [&header[..1], &bytes.to_be_bytes()].concat();
+        control.send(frame(CONFIRM, &body)).await?;
+    }
+    Ok(())
+}
+
 fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(1 + body.len()).unwrap_or(u32::MAX);
     [&length.to_be_bytes(), &[kind][..], body].concat()
@@ -173,10 +185,12 @@ fn hello(run: &Run, number: u64) -> Result<Vec<u8>> {
     .concat())
 }
 
-const PROTOCOL: u16 = 6;
+const PROTOCOL: u16 = 10;
 const HELLO: u8 = 1;
 const READY: u8 = 2;
 const GOSSIP: u8 = 3;
+const CONFIRM: u8 = 10;
+const LANE_HEADER_BYTES: usize = 25;
 const VIOLATION: u64 = 6;
 /// The number of messages that may wait in each direction.
 const QUEUE: usize = 64;

@@ -50,7 +50,6 @@ impl SignedState {
         };
         let chain: Vec<_> = chain.iter().map(text).collect();
         state.set("cert", &BASE64.encode(chain.concat()))?;
-        state.set("delegates", "1")?;
         state.set("buckets", &buckets.to_string())?;
         state.set("pulse", &pulse)?;
         Ok(state)

@@ -17,13 +17,13 @@ async fn agents_and_members_of_the_previous_version_are_listed() -> Result<()> {
     cluster.wait_members(&[1, 2], "kb.old", 1).await?;
 
     let list = ask(&new, &["agents"])?;
-    ensure!(list["unanswered"] == json!(["n2"]), "{list}");
+    ensure!(list["unanswered"] == json!([]), "{list}");
     let brief = |index: usize| {
         let agent = &list["agents"][index];
         json!([agent["identity"], agent["topics"][0]["topic"]])
     };
     ensure!(brief(0) == json!(["unverified", "kb.new"]), "{list}");
-    ensure!(brief(1) == json!([null, "kb.old"]), "{list}");
+    ensure!(brief(1) == json!(["unverified", "kb.old"]), "{list}");
 
     let members = ask(&old, &["members", "kb.>"])?;
     ensure!(members[1]["topic"] == "kb.old", "{members}");

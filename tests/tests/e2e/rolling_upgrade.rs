@@ -90,16 +90,15 @@ async fn use_remote_inboxes(here: &Node, there: &Node) -> Result<()> {
     let message = json!({ "topic": topic, "payload": payload, "inbox": sender });
     call_tool(here, "publish", message).await?;
 
+    let receive = json!({ "inbox": receiver, "wait_seconds": 30 });
+    let mut received = String::new();
+    while received.len() < payload.len() {
+        let result = call_tool(here, "receive", receive.clone()).await?;
+        let part = result["messages"][0]["payload"].as_str();
+        received += part.context("a part is missing")?;
+    }
+    ensure!(received == payload, "the payload has changed");
     let receive = json!({ "inbox": receiver, "wait_seconds": 0 });
-    let result = call_tool(here, "receive", receive.clone()).await?;
-    ensure!(
-        result["messages"].as_array().map(Vec::len) == Some(1),
-        "not one message"
-    );
-    ensure!(
-        result["messages"][0]["payload"] == payload,
-        "the payload has changed"
-    );
     let again = call_tool(there, "receive", receive).await?;
     ensure!(again["messages"] == json!([]), "the message came twice");
     Ok(())
@@ -297,7 +296,7 @@ impl Upgrade {
             self.check_node(number).await?;
             let log = self.cluster.log(&format!("n{number}"))?;
             ensure!(
-                !log.contains("peer speaks protocol version"),
+                !log.contains("unknown protocol version"),
                 "n{number} and a peer had no protocol version in common"
             );
         }

@@ -45,8 +45,6 @@ pub(crate) struct LaneQueue {
     /// frame.
     pub(crate) taken: u64,
     unconfirmed: Unconfirmed,
-    /// Whether the peer confirms frames. Otherwise they are forgotten when they are taken.
-    is_confirming: bool,
     /// See [`LaneProgress::bytes_done`].
     bytes_done: u64,
     /// Whether the waiting frames have to be announced as a backlog.
@@ -94,7 +92,7 @@ pub enum SendError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LaneProgress {
     /// The bytes of all publishers that the peer has confirmed. While the number changes, the lane
-    /// moves. For a peer of protocol version 6 it counts the bytes handed to QUIC.
+    /// moves.
     pub bytes_done: u64,
     /// Whether frames of the publisher are queued or unconfirmed.
     pub has_frames: bool,
@@ -136,7 +134,6 @@ impl LaneQueue {
             ready: VecDeque::new(),
             taken: 0,
             unconfirmed: Unconfirmed::new(),
-            is_confirming: false,
             bytes_done: 0,
             is_backlog: false,
             withheld: Withheld::default(),
@@ -216,18 +213,13 @@ impl LaneQueue {
     }
 
     /// Makes `writer` the only link that may take frames. Returns how the lane begins on it.
-    /// `window_bytes_max` is `None` if the peer speaks a version without confirmations.
     pub(crate) fn attach(
         &mut self,
         writer: LinkNumber,
         lane: u8,
-        window_bytes_max: Option<usize>,
+        window_bytes_max: usize,
     ) -> LaneHeader {
-        self.is_confirming = window_bytes_max.is_some();
-        match window_bytes_max {
-            Some(bytes_max) => self.unconfirmed.rewind(bytes_max),
-            None => self.give_up_unconfirmed(),
-        }
+        self.unconfirmed.rewind(window_bytes_max);
         self.writer = Some(writer);
         self.reported = self.withheld;
         self.is_backlog = self.frames + self.unconfirmed.frames > 0;
@@ -355,10 +347,7 @@ impl LaneQueue {
                 bytes += chunk.bytes();
                 frames += chunk.frames;
                 chunk.append_to(batch);
-                match self.is_confirming {
-                    true => self.unconfirmed.push(publisher, chunk),
-                    false => self.bytes_done += chunk.bytes() as u64,
-                }
+                self.unconfirmed.push(publisher, chunk);
             }
             if queue.bytes > 0 {
                 self.ready.push_back(publisher);
@@ -377,10 +366,7 @@ impl LaneQueue {
     /// Returns the bytes that a publisher may send in one turn. On a slow path turns are short,
     /// because a quiet publisher waits for a turn of each other one.
     fn turn_bytes(&self) -> usize {
-        match self.is_confirming {
-            true => (self.unconfirmed.window.bytes() / TURNS_IN_WINDOW).min(TURN_BYTES_MAX),
-            false => TURN_BYTES_MAX,
-        }
+        (self.unconfirmed.window.bytes() / TURNS_IN_WINDOW).min(TURN_BYTES_MAX)
     }
 
     /// Adds the notices that are due to a batch.
@@ -396,16 +382,14 @@ impl LaneQueue {
             notices.extend(Notice::Withheld(part).encode());
             frames -= u64::from(part);
         }
-        if self.is_backlog && self.is_confirming {
+        if self.is_backlog {
             let waiting = self.frames + self.unconfirmed.frames_to_repeat();
             self.is_backlog = waiting == 0;
             let frames = u32::try_from(waiting).map_or(BACKLOG_MAX, |all| all.min(BACKLOG_MAX));
             notices.extend(Notice::Backlog(frames).encode());
         }
         if !notices.is_empty() {
-            if self.is_confirming {
-                self.unconfirmed.record_notice(notices.len());
-            }
+            self.unconfirmed.record_notice(notices.len());
             batch.push(notices.into());
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -58,8 +58,6 @@ pub(crate) struct Links {
     pub(crate) searches: Searches,
     /// Limits how many peers this node dials at a time to test their ports. Others get no answer.
     pub(crate) dial_backs: Arc<Semaphore>,
-    /// The number of links to peers that do not understand probes.
-    pub(crate) without_probes: AtomicUsize,
     /// The address of the last dial that failed, and the reason.
     pub(crate) dial_failure: Mutex<Option<String>>,
     /// A later incarnation of this node, if a peer has reported one.
@@ -130,7 +128,6 @@ impl Links {
             gossip_inbox: Arc::default(),
             refusals: RefusalLog::default(),
             busy: BusyPeers::default(),
-            without_probes: AtomicUsize::new(0),
             dial_failure: Mutex::default(),
             outdated_by: watch::Sender::new(None),
             retries: Retries::default(),
@@ -262,8 +259,6 @@ impl Links {
                 self.counters.links_opened.fetch_add(1, Relaxed);
                 self.retries.request();
                 self.busy.add(&link.peer);
-                let is_old = !link.takes_probes;
-                self.without_probes.fetch_add(is_old.into(), Relaxed);
             }
             up
         })
@@ -279,8 +274,6 @@ impl Links {
                 link.hop.inspect(|hop| self.socket.hops.lock().remove(hop));
                 link.peer.record_link_down();
                 self.busy.add(&link.peer);
-                let is_old = !link.takes_probes;
-                self.without_probes.fetch_sub(is_old.into(), Relaxed);
                 self.count_lost_gossip(link.gossip.clear());
                 link.questions.close();
             }

@@ -125,9 +125,7 @@ impl LinkReader {
                 }
             }
             self.links.busy.add(&self.link.peer);
-            if self.link.is_confirming {
-                self.link.confirmations.record(lane, bytes);
-            }
+            self.link.confirmations.record(lane, bytes);
             // A peer that sends without a pause must not keep other tasks from running.
             if count == CHUNKS_MAX {
                 yield_now().await;

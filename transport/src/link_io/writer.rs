@@ -105,10 +105,9 @@ async fn begin_lane(link: &Link, links: &Links, number: u8) -> Result<Unfinished
     let lane = &link.peer.send_lanes[usize::from(number)];
     let mut stream = Unfinished(link.connection.open_uni().await?);
     let bytes_max = links.config.unconfirmed_bytes_max();
-    let window = link.is_confirming.then_some(bytes_max);
     let (header, repeated) = {
         let mut queue = lane.queue.lock();
-        let header = queue.attach(link.number, number, window);
+        let header = queue.attach(link.number, number, bytes_max);
         (header, queue.taken - header.first)
     };
     links.counters.frames_resent.fetch_add(repeated, Relaxed);
@@ -128,7 +127,7 @@ async fn send_lane(
     let mut batch: Vec<Bytes> = Vec::new();
     loop {
         // If the peer is leaving too, it may have ended its control stream.
-        let limit = if !link.is_confirming || draining.is_cancelled() {
+        let limit = if draining.is_cancelled() {
             Limit::None
         } else if link.unconfirmed_bytes.load(Relaxed) >= bytes_max {
             Limit::LinkFull

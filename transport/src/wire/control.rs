@@ -83,11 +83,16 @@ pub(crate) enum ControlError {
     Length { bytes: u32, bytes_max: usize },
     #[error("control message of unknown kind {0}")]
     Kind(u8),
+    /// Both nodes log this text, so it does not say "this node".
     #[error(
-        "peer speaks protocol version {0}; this node speaks {VERSION}, and none before {OLDEST}: \
-         upgrade one version at a time"
+        "a node of protocol version {0} cannot link with one of version {VERSION}: \
+         upgrade nodes of release 0.2 or older through release 0.3"
     )]
-    Version(u16),
+    TooOld(u16),
+    #[error(
+        "peer speaks protocol version {0}, and this node {VERSION}: upgrade one release at a time"
+    )]
+    TooNew(u16),
     #[error("malformed hello: {0}")]
     Hello(&'static str),
     #[error("malformed credit")]
@@ -192,12 +197,12 @@ impl Hello {
             .try_get_u16()
             .map_err(|_| ControlError::Hello("no version"))?;
         if version < OLDEST {
-            return Err(ControlError::Version(version));
+            return Err(ControlError::TooOld(version));
         }
         let is_newer = version > VERSION;
         let (hello, rest) = match postcard::take_from_bytes::<Self>(&body) {
             Ok(decoded) => decoded,
-            Err(_) if is_newer => return Err(ControlError::Version(version)),
+            Err(_) if is_newer => return Err(ControlError::TooNew(version)),
             Err(_) => return Err(ControlError::Hello("cannot be decoded")),
         };
         if !rest.is_empty() && !is_newer {
@@ -239,16 +244,8 @@ fn take_question(mut body: Bytes, bytes_max: usize) -> Result<(u64, Bytes), Cont
 pub(crate) const VERSION: u16 = 11;
 /// The first protocol version in which lanes carry subscriptions and the chunks of streams.
 pub const PUSH_VERSION: u16 = 11;
-/// The first protocol version in which a node understands relayed packets and questions about paths.
-pub(crate) const RELAY_VERSION: u16 = 10;
-/// The first protocol version in which a node understands probes among its gossip.
-pub(crate) const PROBE_VERSION: u16 = 9;
-/// The first protocol version in which a node understands frames about jobs.
-pub const JOBS_VERSION: u16 = 8;
-/// The first protocol version in which lanes are confirmed and sent again.
-pub(crate) const CONFIRM_VERSION: u16 = 7;
-/// The oldest protocol version that this node still speaks.
-const OLDEST: u16 = 6;
+/// The oldest protocol version that this node still speaks: that of release 0.3.
+const OLDEST: u16 = 10;
 /// The bytes that encoding adds to gossip or a revocation list, without the length.
 pub(crate) const KIND_BYTES: usize = 1;
 /// The bytes that encoding adds to a question or an answer, without the length.
@@ -343,9 +340,10 @@ mod tests {
             bytes.put_u16(unreadable);
             bytes.put_slice(&[0xff; 2]);
             let decoded = Control::decode(bytes.into());
-            assert!(
-                matches!(decoded, Err(ControlError::Version(version)) if version == unreadable)
-            );
+            let Err(ControlError::TooOld(version) | ControlError::TooNew(version)) = decoded else {
+                panic!("{decoded:?}");
+            };
+            assert_eq!(version, unreadable);
         }
     }
 

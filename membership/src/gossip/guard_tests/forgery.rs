@@ -70,7 +70,7 @@ async fn node_ignores_what_peers_claim_about_it() {
     );
     tested.set("b/0", "a").await;
     let (version, _) = tested.state_of(&node(1, 1)).await.unwrap();
-    assert_eq!(version, 5);
+    assert_eq!(version, 4);
     prove_sound(&mut tested).await;
 }
 
@@ -376,5 +376,5 @@ async fn tell_all(from: &mut TestNode, to: &mut TestNode) {
     }
     assert_eq!(to.faults().total(), 0, "{:?}", to.faults());
     let (version, values) = to.state_of(&node(2, 1)).await.unwrap();
-    assert_eq!((version, values.len()), (1_028, 1_028));
+    assert_eq!((version, values.len()), (1_027, 1_027));
 }

@@ -35,7 +35,7 @@ pub struct AgentPage {
     /// Where the next page begins; none if this is the last. A page may be short, or even empty,
     /// although more follow.
     pub next: Option<AgentId>,
-    /// The live nodes of this page that did not answer in time, or run an older version. Their
+    /// The live nodes of this page that did not answer in time. Their
     /// agents come from the view, and are not [reported](Agent::is_reported).
     pub unanswered: Vec<NodeId>,
 }

@@ -25,7 +25,7 @@ pub enum CallError {
         node: NodeId,
     },
     /// Nothing on the node answers calls of this name, or one of the two nodes does not understand
-    /// what the other has sent. Nodes of version 0.2 understand no calls of more than 15 KiB.
+    /// what the other has sent.
     #[error("{node} does not answer: it may run an older version")]
     NotUnderstood {
         /// The node.

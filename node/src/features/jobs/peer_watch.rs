@@ -1,10 +1,10 @@
-//! The task that keeps a channel to every live peer that has a link and knows jobs.
+//! The task that keeps a channel to every live peer that has a link.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_membership::{Event, Membership, WatchFilter};
-use tidings_transport::{JOBS_VERSION, Transport};
+use tidings_transport::Transport;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::router::Router;
@@ -29,10 +29,9 @@ pub(crate) async fn follow_peers(
         let live =
             live.filter_map(|node| Some((&node.run, transport.as_ref()?.peer(&node.run.node))));
         let (linked, unlinked): (Vec<_>, Vec<_>) = live.partition(|(_, peer)| peer.is_linked());
-        let capable = linked
+        let reachable = linked
             .into_iter()
-            .filter(|(_, peer)| peer.version() >= JOBS_VERSION);
-        let reachable = capable.map(|(run, peer)| (run.node.clone(), (peer, run.incarnation)));
+            .map(|(run, peer)| (run.node.clone(), (peer, run.incarnation)));
         router.follow_peers(reachable.collect(), &nodes);
         if unlinked.is_empty() || began.elapsed() >= LINKS_WAIT {
             let _ = router.is_ready.set(());

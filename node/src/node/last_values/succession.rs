@@ -74,7 +74,6 @@ async fn hand_over_to(sessions: &Sessions, transport: &Transport, peer: &NodeRun
         while let Some(offer) = offer() {
             let question = HandOver(offer).encode();
             let reply = transport.ask(&peer.node, peer.incarnation, question).await;
-            // A peer of version 0.2 does not understand the question. It pulls after ordinary offers.
             if NotYet::decode(&reply.ok()?).is_none() {
                 break;
             }

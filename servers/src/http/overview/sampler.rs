@@ -143,7 +143,7 @@ fn rate(before: u64, now: u64, time: Duration) -> f64 {
 /// The time over which rates are averaged, with room for a late question.
 const WINDOW: Duration = Duration::from_millis(5_500);
 const PAUSE_MIN: Duration = Duration::from_millis(500);
-// With these bounds, a report has under 56 KiB, which nodes of version 0.2 can receive.
+// With these bounds, a report has under 56 KiB, so fetching it takes one round trip.
 const LINKS_MAX: usize = 90;
 const TOPICS_BYTES_MAX: usize = 20 << 10;
 
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn longest_report_fits_into_an_answer_to_an_old_node() {
+    async fn longest_report_fits_into_one_answer() {
         let mut report = sampler().await.report(QUESTION);
         let name: NodeId = "n".repeat(63).parse().unwrap();
         let link = LinkOverview {

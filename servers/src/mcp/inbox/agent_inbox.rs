@@ -13,7 +13,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::attachment::Attachment;
 use super::cursor::Cursor;
 use super::hand_over::HandOver;
-use super::old_peers::Uploads;
 use super::reader::{Reader, Wanted};
 use super::taken_jobs::{Claim, TakenJobs};
 use crate::mcp::format::arguments::{Encoding, PublishArguments};
@@ -30,7 +29,6 @@ pub(crate) struct AgentInbox {
     pub(crate) identity: Option<String>,
     /// The messages on their way to an agent at another node.
     pub(crate) hand_over: HandOver,
-    pub(crate) uploads: Mutex<Uploads>,
     pub(crate) jobs: TakenJobs,
     /// Set if the inbox belongs to a connection.
     pub(crate) attachment: OnceLock<Attachment>,
@@ -49,7 +47,6 @@ impl AgentInbox {
             next: Cursor::default(),
         };
         Self {
-            uploads: Mutex::new(Uploads::new(session.hold())),
             session,
             identity,
             hand_over: HandOver::default(),

@@ -35,20 +35,19 @@ pub(crate) enum InboxAction {
     /// Take messages out of the inbox.
     Receive {
         messages_max: usize,
-        /// The offset of a page. It is 0 unless one of the nodes is [old](super::old_peers).
+        /// Always 0. Nodes of release 0.3 require the field.
+        #[serde(default)]
         from: usize,
         /// The agent's cursor. A result for it needs no confirmation.
         #[serde(default)]
         cursor: Option<String>,
-        /// Whether the caller takes parts of messages, and answers of any length.
+        /// Always true. Without it, a node of release 0.3 would answer in pages.
         #[serde(default)]
         takes_parts: bool,
     },
     /// The node has the whole result of `Receive`.
     Confirm,
-    /// The data is the next part of the arguments of `Publish`, from or for an old node.
-    Part,
-    /// Publish a message. The data is the arguments, or their last part.
+    /// Publish a message. The data is the arguments.
     Publish,
     /// End the inbox.
     End,
@@ -63,8 +62,12 @@ pub(crate) enum InboxAction {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum InboxAnswer {
-    /// The data is the result, or a page of it that `rest` bytes follow.
-    Result { rest: usize },
+    /// The data is the result.
+    Result {
+        /// Always 0. Nodes of release 0.3 require the field.
+        #[serde(default)]
+        rest: usize,
+    },
     /// The data is the sentence for the agent.
     Failed,
     /// This identity has no such inbox.

@@ -10,7 +10,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::agent_inbox::AgentInbox;
 use super::inbox_call::{InboxAction, InboxCall, InboxReply, WithData};
 use super::inboxes::Inboxes;
-use super::old_peers;
 use super::reader::Wanted;
 use super::taken_jobs::CLAIM_WAIT;
 use crate::mcp::format::results::to_json;
@@ -31,32 +30,23 @@ pub(crate) fn start(node: &Node, inboxes: Arc<Inboxes>, bytes_max: usize) {
             let reply = match asked.action {
                 InboxAction::Receive {
                     messages_max,
-                    from,
                     cursor,
-                    takes_parts,
+                    ..
                 } => {
                     let wanted = Wanted {
                         messages_max: messages_max.max(1),
                         cursor: cursor.and_then(|cursor| cursor.parse().ok()),
-                        takes_parts,
                     };
-                    spawner.spawn(receive(inbox, asked.call, wanted, from, caller));
+                    spawner.spawn(receive(inbox, asked.call, wanted, caller));
                     continue;
                 }
                 InboxAction::Confirm if inbox.hand_over.confirm(asked.call) => InboxReply::DONE,
                 InboxAction::Confirm => InboxReply::RETURNED,
-                InboxAction::Part if inbox.uploads.lock().add(asked.call, &data, bytes_max) => {
-                    InboxReply::DONE
-                }
                 InboxAction::Publish if data.len() <= bytes_max => {
-                    let mut arguments = inbox.uploads.lock().take(asked.call);
-                    arguments.extend_from_slice(&data);
-                    spawner.spawn(publish(inbox, arguments, caller));
+                    spawner.spawn(publish(inbox, data, caller));
                     continue;
                 }
-                InboxAction::Part | InboxAction::Publish => {
-                    InboxReply::new(Err(ToolError::no_room()))
-                }
+                InboxAction::Publish => InboxReply::new(Err(ToolError::no_room())),
                 InboxAction::End => {
                     inboxes.end(&asked.secret);
                     InboxReply::DONE
@@ -77,32 +67,22 @@ pub(crate) fn start(node: &Node, inboxes: Arc<Inboxes>, bytes_max: usize) {
     });
 }
 
-async fn receive(
-    inbox: Arc<AgentInbox>,
-    call: u64,
-    wanted: Wanted,
-    from: usize,
-    caller: Caller<InboxCall>,
-) {
+async fn receive(inbox: Arc<AgentInbox>, call: u64, wanted: Wanted, caller: Caller<InboxCall>) {
     let until = Instant::now() + caller.wait.min(WAIT_MAX);
-    let reply = |result: Result<Bytes, ToolError>| match result {
-        Ok(json) if !wanted.takes_parts => old_peers::page(&json, from),
-        result => InboxReply::new(result),
-    };
     if let Some(json) = inbox.hand_over.result(call) {
-        inbox.hand_over.sent(call, caller.answer(&reply(Ok(json))));
-    } else if from > 0 {
-        caller.answer(&InboxReply::RETURNED);
+        inbox
+            .hand_over
+            .sent(call, caller.answer(&InboxReply::new(Ok(json))));
     } else if wanted.cursor.is_some() {
         let result = inbox.receive(until, wanted).await;
-        caller.answer(&reply(result.map(|result| to_json(&result))));
+        caller.answer(&InboxReply::new(result.map(|result| to_json(&result))));
     } else {
-        let send = |result| caller.answer(&reply(result));
+        let send = |result| caller.answer(&InboxReply::new(result));
         inbox.receive_for_peer(call, until, wanted, send).await;
     }
 }
 
-async fn publish(inbox: Arc<AgentInbox>, arguments: Vec<u8>, caller: Caller<InboxCall>) {
+async fn publish(inbox: Arc<AgentInbox>, arguments: Bytes, caller: Caller<InboxCall>) {
     let published = match serde_json::from_slice(&arguments) {
         Ok(arguments) => inbox.publish(arguments, caller.wait.min(WAIT_MAX)).await,
         // A later version may have more arguments.

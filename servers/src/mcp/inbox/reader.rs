@@ -20,9 +20,6 @@ pub(crate) struct Wanted {
     pub(crate) messages_max: usize,
     /// The place to read from. Without it, reading continues after the last result.
     pub(crate) cursor: Option<Cursor>,
-    /// False for a node of version 0.2, which would pass a part on as a whole message, and which
-    /// needs a long result in pages.
-    pub(crate) takes_parts: bool,
 }
 
 impl Reader {
@@ -56,7 +53,6 @@ impl Reader {
                             result.more = true;
                             break;
                         }
-                        None if !wanted.takes_parts => (MessageResult::new(&message), room),
                         None => {
                             let (part, within) = MessageResult::part(&message, at.within);
                             if within.is_some() {

@@ -8,7 +8,6 @@ use tokio::time::{Instant, sleep};
 
 use super::inbox_call::{InboxAction, InboxAnswer, InboxQuestion, InboxReply, WithData};
 use super::inbox_handle::InboxHandle;
-use super::old_peers::{self, Page};
 use super::reader::Wanted;
 use super::taken_jobs::Claim;
 use crate::mcp::format::arguments::PublishArguments;
@@ -50,23 +49,17 @@ impl RemoteInbox<'_> {
         wait: Duration,
     ) -> Result<ReceiveResult, ToolError> {
         let call = rand::random();
-        let fetch = |from, wait| {
-            let action = InboxAction::Receive {
-                messages_max: wanted.messages_max,
-                from,
-                cursor: wanted.cursor.map(|cursor| cursor.to_string()),
-                takes_parts: wanted.takes_parts,
-            };
-            self.ask_until_answered(call, action, wait)
+        let action = InboxAction::Receive {
+            messages_max: wanted.messages_max,
+            from: 0,
+            cursor: wanted.cursor.map(|cursor| cursor.to_string()),
+            takes_parts: true,
         };
-        let first = fetch(0, wait).await?;
-        let bytes_max = self.node.config().limits.payload_bytes_max.get();
-        let joined = old_peers::join_pages(first, bytes_max, |from| fetch(from, Duration::ZERO));
-        let Some(json) = joined.await? else {
+        let Some(json) = self.ask_until_answered(call, action, wait).await? else {
             return Ok(ReceiveResult::default());
         };
         let result: ReceiveResult = self.parse(&json)?;
-        if result.is_empty() || (wanted.cursor.is_some() && result.cursor.is_some()) {
+        if result.is_empty() || wanted.cursor.is_some() {
             return Ok(result);
         }
         // Until the inbox's node knows that the messages have arrived, another call may get them.
@@ -81,26 +74,15 @@ impl RemoteInbox<'_> {
         given: &PublishArguments,
         wait: Duration,
     ) -> Result<PublishResult, ToolError> {
-        let call = rand::random();
-        let publish = |data| self.ask(call, InboxAction::Publish, data, wait);
-        let arguments = to_json(given);
-        let mut published = publish(arguments.clone()).await;
-        // An old node refuses a long call before it publishes anything.
-        if let Err(CallError::NotUnderstood { .. }) = published
-            && let Some((parts, last)) = old_peers::split(&arguments)
-        {
-            for part in parts {
-                let added = self.ask(call, InboxAction::Part, part, Duration::ZERO);
-                self.result(added.await.map_err(ToolError::nothing_published)?)?;
-            }
-            published = publish(last).await;
-        }
+        let published = self
+            .ask(0, InboxAction::Publish, to_json(given), wait)
+            .await;
         let published = published.map_err(|error| match error {
             CallError::Unreachable { node } => ToolError::unknown_outcome(&node),
             CallError::NoRoom { .. } => ToolError::no_room(),
             error => ToolError::nothing_published(error),
         })?;
-        self.parse(&self.result(published)?.unwrap_or_default().0)
+        self.parse(&self.result(published)?.unwrap_or_default())
     }
 
     /// Waits until the inbox has a job that matches the pattern. The inbox's node may wait for less
@@ -118,7 +100,7 @@ impl RemoteInbox<'_> {
     pub(crate) async fn claim_job(&self, pattern: &Pattern) -> Result<Claim, ToolError> {
         let action = InboxAction::ClaimJob(pattern.clone());
         let claim = self.ask_until_answered(0, action, Duration::ZERO).await?;
-        self.parse(&claim.unwrap_or_default().0)
+        self.parse(&claim.unwrap_or_default())
     }
 
     /// Passes on a report about a job.
@@ -139,7 +121,7 @@ impl RemoteInbox<'_> {
         call: u64,
         action: InboxAction,
         wait: Duration,
-    ) -> Result<Option<Page>, ToolError> {
+    ) -> Result<Option<Bytes>, ToolError> {
         let mut tries = TRIES_MAX;
         loop {
             match self.ask(call, action.clone(), Bytes::new(), wait).await {
@@ -173,9 +155,9 @@ impl RemoteInbox<'_> {
     }
 
     /// Returns the data of an answer, or `None` if the messages have returned to the inbox.
-    fn result(&self, WithData(answer, data): InboxReply) -> Result<Option<Page>, ToolError> {
+    fn result(&self, WithData(answer, data): InboxReply) -> Result<Option<Bytes>, ToolError> {
         match answer {
-            InboxAnswer::Result { rest } => Ok(Some((data, rest))),
+            InboxAnswer::Result { .. } => Ok(Some(data)),
             InboxAnswer::Returned => Ok(None),
             InboxAnswer::Unknown => Err(self.unknown.clone()),
             InboxAnswer::Failed => Err(ToolError(String::from_utf8_lossy(&data).into_owned())),

@@ -168,7 +168,6 @@ impl Call<'_> {
         let wanted = Wanted {
             messages_max: given.messages_max,
             cursor: parse_optional("cursor", cursor)?,
-            takes_parts: true,
         };
         let receive = async |until| match &inbox {
             FoundInbox::Here(_, inbox) => inbox.receive(until, wanted).await,

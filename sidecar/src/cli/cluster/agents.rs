@@ -35,7 +35,7 @@ pub(crate) async fn agents(args: &AgentsArgs) -> anyhow::Result<()> {
     list.unanswered.dedup();
     for node in &list.unanswered {
         output::write_stderr(format_args!(
-            "warning: {node} has not answered or runs an older version, \
+            "warning: {node} has not answered, \
              so only its subscribers are listed, without identities"
         ));
     }

@@ -1,6 +1,6 @@
 use clap::Args;
 use tidings::{Pattern, Scope};
-use tidings_servers::api::{ListedMember, MemberAnswer, WatchAnswer};
+use tidings_servers::api::{ListedMember, MemberAnswer};
 
 use crate::cli::client::http::HttpArgs;
 use crate::cli::output::{self, or_dash, table};
@@ -29,11 +29,7 @@ pub(crate) async fn members(args: &MembersArgs) -> anyhow::Result<()> {
         return answer.print(|members| render(members));
     }
     let query = [scope, ("matching", "true"), ("limit", "10000")];
-    let mut members: Vec<ListedMember> = args.http.list(&path, &query).await?.value;
-    // An older node ignores `matching`, and may then list nobody at all.
-    if members.iter().all(|listed| listed.topic.is_none()) {
-        members = watched_members(args).await?;
-    }
+    let members: Vec<ListedMember> = args.http.list(&path, &query).await?.value;
     let heading = [&["TOPIC"][..], &HEADING].concat();
     output::write_stdout(match args.http.json {
         true => serde_json::to_string(&members)? + "\n",
@@ -41,26 +37,6 @@ pub(crate) async fn members(args: &MembersArgs) -> anyhow::Result<()> {
             [vec![or_dash(listed.topic.as_ref())], cells(&listed.member)].concat()
         }),
     })
-}
-
-/// Takes the members that overlap the pattern from the snapshot with which a watch begins.
-async fn watched_members(args: &MembersArgs) -> anyhow::Result<Vec<ListedMember>> {
-    let query = [("scope", args.scope.as_str()), ("topic", &args.topic)];
-    let mut events = args.http.follow(&["v1", "watch"], &query).await?;
-    let mut found = Vec::new();
-    while let WatchAnswer::Snapshot { members, more, .. } =
-        serde_json::from_str(&events.next().await?)?
-    {
-        found.extend(members.into_iter().map(|membership| ListedMember {
-            member: membership.member,
-            topic: Some(membership.topic),
-        }));
-        if !more {
-            break;
-        }
-    }
-    found.sort_by_key(|listed| (listed.member.node.clone(), listed.member.member));
-    Ok(found)
 }
 
 pub(crate) fn render(members: &[MemberAnswer]) -> String {

@@ -18,6 +18,10 @@ fn number(counter: u64) -> LinkNumber {
     LinkNumber::new(1.into(), counter)
 }
 
+fn attach(queue: &mut LaneQueue, link: u64) -> LaneHeader {
+    queue.attach(number(link), 0, usize::MAX)
+}
+
 fn drain(queue: &mut LaneQueue, writer: LinkNumber) -> (u64, Vec<Bytes>) {
     let (mut frames, mut batch) = (0, Vec::new());
     while let Taken::Frames { frames: n, .. } = queue.take(writer, Limit::None, &mut batch) {
@@ -49,7 +53,7 @@ proptest! {
         takes in prop::collection::vec(any::<bool>(), 40),
     ) {
         let mut queue = queue(usize::MAX);
-        queue.attach(number(1), 0, None);
+        attach(&mut queue, 1);
         let mut batch = Vec::new();
         for (index, ((publisher, size), take)) in sizes.iter().zip(takes).enumerate() {
             let head = [*publisher as u8, index as u8];
@@ -60,7 +64,7 @@ proptest! {
         }
         let (_, rest) = drain(&mut queue, number(1));
         batch.extend(rest);
-        prop_assert_eq!(queue.attach(number(2), 0, None).first, sizes.len() as u64);
+        prop_assert_eq!(queue.taken, sizes.len() as u64);
         prop_assert_eq!((queue.frames, queue.bytes), (0, 0));
         let received = decoded(batch);
         for publisher in 0..4 {
@@ -79,7 +83,7 @@ proptest! {
         backlogs in prop::collection::vec((1usize..60, 1usize..200_000), 1..5),
     ) {
         let mut queue = queue(usize::MAX);
-        queue.attach(number(1), 0, None);
+        attach(&mut queue, 1);
         for (publisher, (count, size)) in backlogs.iter().enumerate() {
             for _ in 0..*count {
                 queue.push(publisher as u64, &frame(*size)).unwrap();
@@ -103,7 +107,7 @@ proptest! {
         sizes in prop::collection::vec(1usize..300_000, 2..5),
     ) {
         let mut queue = queue(usize::MAX);
-        queue.attach(number(1), 0, None);
+        attach(&mut queue, 1);
         let mut sent = vec![0; sizes.len()];
         for _ in 0..60 {
             for (publisher, size) in sizes.iter().enumerate() {
@@ -133,19 +137,19 @@ fn a_full_queue_refuses_the_new_frame_and_keeps_the_old() {
     assert_eq!(queue.push(2, &frame(6)), Ok(Headroom::Scarce));
     assert_eq!(queue.push(3, &frame(0)), Err(SendError::Full));
     assert_eq!((queue.frames, queue.bytes), (3, 30));
-    queue.attach(number(1), 0, None);
+    attach(&mut queue, 1);
     assert_eq!(drain(&mut queue, number(1)).0, 3);
     assert_eq!(queue.push(1, &frame(6)), Ok(Headroom::Plenty));
 }
 
 #[test]
 fn a_publisher_makes_up_for_a_long_frame_while_it_is_quiet() {
-    let turn = TURN_BYTES_MAX;
-    for (pause, expected) in [(0, 8..=10), (5, 0..=1)] {
+    for (pause, expected) in [(0, 38..=40), (5, 0..=1)] {
         let mut queue = queue(usize::MAX);
-        queue.attach(number(1), 0, None);
-        queue.push(1, &frame(10 * turn)).unwrap();
-        for _ in 0..100 {
+        attach(&mut queue, 1);
+        let turn = queue.turn_bytes();
+        queue.push(1, &frame(40 * turn)).unwrap();
+        for _ in 0..400 {
             queue.push(2, &frame(turn)).unwrap();
         }
         for _ in 0..=pause {
@@ -193,8 +197,10 @@ fn lanes_take_no_more_than_the_rest_of_the_budget() {
     );
     let (_, full_at) = fill(&mut other);
     assert!((200_000..250_000).contains(&full_at), "{full_at}");
-    one.attach(number(1), 0, None);
-    drain(&mut one, number(1));
+    attach(&mut one, 1);
+    let sent = drain(&mut one, number(1)).1.concat().len() as u64;
+    one.confirm(number(1), sent, Duration::ZERO, Instant::now())
+        .unwrap();
     other.shut();
     assert_eq!(budget.held(), 0);
     assert!(fill(&mut third).1 >= 400_000);
@@ -203,7 +209,7 @@ fn lanes_take_no_more_than_the_rest_of_the_budget() {
 #[test]
 fn short_pieces_of_many_publishers_are_written_together() {
     let mut queue = queue(1 << 20);
-    queue.attach(number(1), 0, None);
+    attach(&mut queue, 1);
     for publisher in 0..1_000 {
         queue.push(publisher, &frame(100)).unwrap();
     }
@@ -216,7 +222,7 @@ fn short_pieces_of_many_publishers_are_written_together() {
 #[test]
 fn a_large_payload_is_not_copied() {
     let mut queue = queue(1 << 20);
-    queue.attach(number(1), 0, None);
+    attach(&mut queue, 1);
     let large = frame(SHARED_BYTES_MIN);
     queue.push(1, &large).unwrap();
     let (_, batch) = drain(&mut queue, number(1));
@@ -226,8 +232,8 @@ fn a_large_payload_is_not_copied() {
 #[test]
 fn only_the_latest_link_takes_frames() {
     let mut queue = queue(100);
-    queue.attach(number(1), 0, None);
-    queue.attach(number(2), 0, None);
+    attach(&mut queue, 1);
+    attach(&mut queue, 2);
     queue.push(1, &frame(1)).unwrap();
     let mut batch = Vec::new();
     assert_eq!(
@@ -259,7 +265,7 @@ fn a_forgotten_peer_gets_nothing_until_it_is_kept_again() {
 #[test]
 fn drops_are_reported_before_the_next_frame_and_on_the_next_link() {
     let mut queue = queue(30);
-    queue.attach(number(1), 0, None);
+    attach(&mut queue, 1);
     let reported = |queue: &mut LaneQueue| {
         let (mut batch, mut pieces) = (Vec::new(), Vec::new());
         let mut decoder = FrameDecoder::new(1 << 20);
@@ -301,7 +307,7 @@ fn drops_are_reported_before_the_next_frame_and_on_the_next_link() {
         [LaneItem::Notice(Notice::Withheld(0))]
     );
     queue.withhold(1);
-    let header = queue.attach(number(1), 3, None);
+    let header = queue.attach(number(1), 3, usize::MAX);
     let withheld = Withheld {
         frames: 6,
         absences: 1,
@@ -316,13 +322,13 @@ fn drops_are_reported_before_the_next_frame_and_on_the_next_link() {
 #[test]
 fn a_restarted_peer_is_numbered_anew() {
     let mut queue = queue(100);
-    queue.attach(number(1), 0, None);
+    attach(&mut queue, 1);
     queue.push(1, &frame(1)).unwrap();
     drain(&mut queue, number(1));
     queue.push(1, &frame(1)).unwrap();
     assert_eq!(queue.restart(), 1);
     assert_eq!(
-        queue.attach(number(2), 0, None),
+        attach(&mut queue, 2),
         LaneHeader {
             lane: 0,
             first: 0,
@@ -334,7 +340,7 @@ fn a_restarted_peer_is_numbered_anew() {
 #[test]
 fn frames_with_one_header_are_queued_or_withheld_together() {
     let mut queue = queue(30);
-    queue.attach(number(1), 0, None);
+    attach(&mut queue, 1);
     let frames = Frames {
         header: b"h",
         payload: &Bytes::from_static(b"a"),

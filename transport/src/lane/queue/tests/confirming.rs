@@ -1,10 +1,6 @@
-//! Lanes to a peer that confirms frames.
+//! Confirmations, and the frames that a new link sends again.
 
 use super::*;
-
-fn attach_confirming(queue: &mut LaneQueue, link: u64) -> LaneHeader {
-    queue.attach(number(link), 0, Some(usize::MAX))
-}
 
 fn confirm(queue: &mut LaneQueue, link: u64, bytes: usize) -> Result<usize, ConfirmError> {
     queue.confirm(number(link), bytes as u64, Duration::ZERO, Instant::now())
@@ -22,7 +18,7 @@ proptest! {
         let mut queue = queue(usize::MAX);
         let (mut sent, mut received) = (Vec::new(), Vec::new());
         let mut carry = |queue: &mut LaneQueue, link: u64, arrives: f64, confirms: f64| {
-            let mut next = attach_confirming(queue, link).first as usize;
+            let mut next = attach(queue, link).first as usize;
             assert!(next <= received.len(), "frames were lost");
             let mut batch = Vec::new();
             while let Taken::Frames { .. } = queue.take(number(link), Limit::Window, &mut batch) {}
@@ -60,7 +56,7 @@ proptest! {
 #[test]
 fn full_window_keeps_frames_queued_until_the_peer_confirms() {
     let mut queue = queue(usize::MAX);
-    attach_confirming(&mut queue, 1);
+    attach(&mut queue, 1);
     for _ in 0..1_000 {
         queue.push(1, &frame(1_000)).unwrap();
     }
@@ -78,7 +74,7 @@ fn full_window_keeps_frames_queued_until_the_peer_confirms() {
 fn quiet_lane_with_unconfirmed_frames_may_use_the_reserve_of_the_budget() {
     let budget = Arc::new(Budget::new(8 << 20));
     let mut queue = LaneQueue::new(usize::MAX, &budget);
-    attach_confirming(&mut queue, 1);
+    attach(&mut queue, 1);
     budget.take(7 << 20);
     for _ in 0..10 {
         queue.push(1, &frame(100)).unwrap();
@@ -89,14 +85,14 @@ fn quiet_lane_with_unconfirmed_frames_may_use_the_reserve_of_the_budget() {
 #[test]
 fn frames_that_were_given_up_leave_a_jump_in_the_numbers() {
     let mut queue = queue(100);
-    attach_confirming(&mut queue, 1);
+    attach(&mut queue, 1);
     queue.push(1, &frame(1)).unwrap();
     drain(&mut queue, number(1));
     queue.push(1, &frame(1)).unwrap();
-    assert_eq!(attach_confirming(&mut queue, 2).first, 0);
+    assert_eq!(attach(&mut queue, 2).first, 0);
     assert_eq!(queue.shut(), 1, "the peer counts the one that was sent");
     assert_eq!(queue.unconfirmed.bytes, 0);
     let taken = queue.take(number(2), Limit::Window, &mut Vec::new());
     assert_eq!(taken, Taken::Detached);
-    assert_eq!(attach_confirming(&mut queue, 3).first, 1);
+    assert_eq!(attach(&mut queue, 3).first, 1);
 }
