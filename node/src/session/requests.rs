@@ -136,6 +136,22 @@ impl Session {
         message: Message,
         limit: Duration,
     ) -> Result<Arc<Message>, RequestError> {
+        let publish = |request| async { Ok(self.broadcast(request)? != Receipt::default()) };
+        self.request_through(message, limit, publish).await
+    }
+
+    /// Like [`request`](Self::request), but lets `publish` send the request, for example with
+    /// [options](Self::broadcast_with) or from another session of the same scope. `publish` gets the
+    /// message with its reply topic, and returns whether the topic has a subscriber.
+    ///
+    /// # Errors
+    /// The error of `publish`, or a [`RequestError`].
+    pub async fn request_through<E: From<RequestError>, F: Future<Output = Result<bool, E>>>(
+        &self,
+        message: Message,
+        limit: Duration,
+        publish: impl FnOnce(Message) -> F,
+    ) -> Result<Arc<Message>, E> {
         let until = Instant::now() + limit;
         let topic = message.topic.clone();
         if let Some(known) = self.seek_subscriber(&topic) {
@@ -143,18 +159,20 @@ impl Session {
             let _ = timeout_at(until, known).await;
         }
         let mut reply_inbox = self.open_reply_inbox(Count::of::<1>());
-        let receipt = self.broadcast(Message {
+        let request = Message {
             reply_to: Some(reply_inbox.topic.clone()),
             ..message
-        })?;
-        if receipt == Receipt::default() {
-            return Err(RequestError::NoResponders { topic });
-        }
-        match timeout_at(until, reply_inbox.answer()).await {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(_)) => Err(BroadcastError::Ended.into()),
-            Err(_) => Err(RequestError::TimedOut { topic, limit }),
-        }
+        };
+        let error = match timeout_at(until, publish(request)).await {
+            Ok(Err(error)) => return Err(error),
+            Ok(Ok(false)) => RequestError::NoResponders { topic },
+            Ok(Ok(true)) | Err(_) => match timeout_at(until, reply_inbox.answer()).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(_)) => BroadcastError::Ended.into(),
+                Err(_) => RequestError::TimedOut { topic, limit },
+            },
+        };
+        Err(error.into())
     }
 
     /// Asks all members of a topic and waits until each has answered, left or died, for

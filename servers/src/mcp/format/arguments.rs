@@ -128,6 +128,9 @@ pub(crate) struct RequestArguments {
     #[serde(default = "timeout_seconds")]
     #[schemars(range(min = 1, max = 240))]
     pub(crate) timeout_seconds: u64,
+    /// Your inbox in the same scope. You then ask as the agent of that inbox, and the inbox itself
+    /// does not get the request.
+    pub(crate) inbox: Option<String>,
     /// The scope of the topic, if it is not your own.
     pub(crate) scope: Option<String>,
 }

@@ -45,12 +45,16 @@ pub(crate) struct ReceiveResult {
     pub(crate) messages: Vec<MessageResult>,
     /// How many messages were lost since the last `receive`, because the inbox was full.
     pub(crate) missed: u64,
+    /// Set if messages may have been lost on their way to you since the last `receive`. Their number
+    /// is unknown, so `missed` does not count them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) interrupted: bool,
     /// Whether more messages may be waiting.
     pub(crate) more: bool,
     /// The place after these messages. Pass it to the next `receive`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cursor: Option<String>,
-    /// Advice on the next call, if there are no messages.
+    /// Advice on the next call, if there are no messages or some may be lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) hint: Option<String>,
 }
@@ -194,7 +198,7 @@ impl From<Receipt> for PublishResult {
 
 impl ReceiveResult {
     pub(crate) fn is_empty(&self) -> bool {
-        self.messages.is_empty() && self.missed == 0
+        self.messages.is_empty() && self.missed == 0 && !self.interrupted
     }
 }
 

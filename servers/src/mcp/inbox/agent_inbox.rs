@@ -1,13 +1,14 @@
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tidings::gateway::{InboxItem, ResumableInbox};
 use tidings::{BroadcastOptions, Inbox, Message, Pattern, Receipt, Session};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::attachment::Attachment;
@@ -33,6 +34,8 @@ pub(crate) struct AgentInbox {
     /// Set if the inbox belongs to a connection.
     pub(crate) attachment: OnceLock<Attachment>,
     reader: Mutex<Reader>,
+    /// Wakes the waiting call when there is a gap.
+    gap_found: Notify,
     /// Lets one call wait at a time. Otherwise messages could arrive out of order.
     turn: Semaphore,
     used: Mutex<Instant>,
@@ -45,6 +48,7 @@ impl AgentInbox {
         let reader = Reader {
             inbox: ResumableInbox::new(&session, inbox),
             next: Cursor::default(),
+            has_gap: false,
         };
         Self {
             session,
@@ -53,6 +57,7 @@ impl AgentInbox {
             jobs: TakenJobs::default(),
             attachment: OnceLock::new(),
             reader: Mutex::new(reader),
+            gap_found: Notify::new(),
             turn: Semaphore::new(1),
             used: Mutex::new(Instant::now()),
             is_for_answer: AtomicBool::new(false),
@@ -70,6 +75,14 @@ impl AgentInbox {
     /// Whether the inbox only holds an answer, and the agent has read all of it.
     pub(crate) fn is_used_up(&self) -> bool {
         self.is_for_answer.load(Relaxed) && self.reader.lock().next.position > 0
+    }
+
+    /// Tells the agent that messages from another node may have been lost.
+    pub(crate) fn report_gap(&self) {
+        if !self.is_for_answer.load(Relaxed) {
+            self.reader.lock().has_gap = true;
+            self.gap_found.notify_waiters();
+        }
     }
 
     /// Waits for a message until `until`. Returns it with the messages that wait behind it. The
@@ -186,12 +199,19 @@ impl AgentInbox {
     ) -> Result<(Cursor, ReceiveResult), ToolError> {
         self.touch();
         let from = |reader: &Reader| wanted.cursor.unwrap_or(reader.next);
+        let gap_found = self.gap_found.notified();
         let ready = poll_fn(|cx| {
             let mut reader = self.reader.lock();
+            if reader.has_gap {
+                return Poll::Ready(Ok(()));
+            }
             let from = from(&reader);
             reader.inbox.poll_at(from.position, cx).map_ok(drop)
         });
-        timeout_at(until, ready).await.ok().transpose()?;
+        tokio::select! {
+            ready = timeout_at(until, ready) => ready.unwrap_or(Ok(()))?,
+            () = gap_found => {}
+        }
         self.touch();
         let mut reader = self.reader.lock();
         let from = from(&reader);

@@ -44,6 +44,9 @@ pub(crate) enum InboxAction {
         /// Always true. Without it, a node of release 0.3 would answer in pages.
         #[serde(default)]
         takes_parts: bool,
+        /// See [`Wanted::knows_gaps`](super::reader::Wanted::knows_gaps).
+        #[serde(default)]
+        knows_gaps: bool,
     },
     /// The node has the whole result of `Receive`.
     Confirm,

@@ -31,11 +31,13 @@ pub(crate) fn start(node: &Node, inboxes: Arc<Inboxes>, bytes_max: usize) {
                 InboxAction::Receive {
                     messages_max,
                     cursor,
+                    knows_gaps,
                     ..
                 } => {
                     let wanted = Wanted {
                         messages_max: messages_max.max(1),
                         cursor: cursor.and_then(|cursor| cursor.parse().ok()),
+                        knows_gaps,
                     };
                     spawner.spawn(receive(inbox, asked.call, wanted, caller));
                     continue;

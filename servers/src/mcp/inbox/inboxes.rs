@@ -3,6 +3,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidings::access::Access;
+use tidings::view::{Event, Watch, WatchFilter};
 use tidings::{AgentName, Inbox, Node, Scope, Session, SessionOptions, Topic};
 use tokio::time::{Instant, interval};
 
@@ -45,6 +46,8 @@ impl Inboxes {
             open: Mutex::default(),
         });
         node.spawn(Arc::clone(&inboxes).expire());
+        let (_, watch) = node.watch_only(WatchFilter::Nodes);
+        node.spawn(Arc::clone(&inboxes).report_gaps(watch));
         inboxes
     }
 
@@ -136,6 +139,18 @@ impl Inboxes {
         let (session, inbox) = self.node.session(SessionOptions { access, ..options })?;
         session.show_senders();
         Ok((session, inbox))
+    }
+
+    /// Reports each gap towards this node to all agents, because a gap does not name its topics.
+    async fn report_gaps(self: Arc<Self>, mut watch: Watch) {
+        let is_inbound = |event| matches!(event, Event::Gap { to, .. } if to == *self.node.name());
+        while let Some(events) = watch.next().await {
+            if events.into_iter().any(is_inbound) {
+                for inbox in self.open.lock().agents.values() {
+                    inbox.report_gap();
+                }
+            }
+        }
     }
 
     /// Ends unused inboxes until the node stops.

@@ -12,6 +12,8 @@ use crate::mcp::format::results::ReceiveResult;
 pub(crate) struct Reader {
     pub(crate) inbox: ResumableInbox,
     pub(crate) next: Cursor,
+    /// Whether this node has had a gap that no result has reported yet.
+    pub(crate) has_gap: bool,
 }
 
 /// The options of one `receive` call.
@@ -20,6 +22,9 @@ pub(crate) struct Wanted {
     pub(crate) messages_max: usize,
     /// The place to read from. Without it, reading continues after the last result.
     pub(crate) cursor: Option<Cursor>,
+    /// False for a call through a node of release 0.3, which drops the field `interrupted`. A gap
+    /// then counts as one missed message.
+    pub(crate) knows_gaps: bool,
 }
 
 impl Reader {
@@ -34,7 +39,7 @@ impl Reader {
         };
         let mut room = ITEMS_BYTES_MAX;
         while !result.more
-            && let Some(item) = self.inbox.try_at(at.position)
+            && let Some(item) = self.item_at(at.position, &result)
         {
             if result.is_empty() {
                 // Only new reading pushes older results out, so that waiting forgets nothing.
@@ -43,6 +48,11 @@ impl Reader {
             }
             let mut next = Cursor::before(at.position + 1);
             match item {
+                InboxItem::Missed(UNKNOWN) => {
+                    result.interrupted = true;
+                    result.missed += u64::from(!wanted.knows_gaps);
+                    result.hint = Some(GAP_HINT.to_owned());
+                }
                 InboxItem::Missed(count) => result.missed += count,
                 InboxItem::Message(message) => {
                     let whole =
@@ -72,8 +82,22 @@ impl Reader {
         result.cursor = Some(at.to_string());
         result
     }
+
+    /// Returns the next item for a result. A gap becomes an item, so that a cursor can read it again.
+    /// Each result adds at most one, which bounds the items if an agent never advances its cursor.
+    fn item_at(&mut self, position: u64, result: &ReceiveResult) -> Option<InboxItem> {
+        if self.has_gap && !result.interrupted && position == self.inbox.end() {
+            self.has_gap = false;
+            return Some(self.inbox.push(InboxItem::Missed(UNKNOWN)));
+        }
+        self.inbox.try_at(position)
+    }
 }
 
+/// The number of missed messages that stands for a gap. A mailbox never reports it.
+const UNKNOWN: u64 = 0;
+const GAP_HINT: &str = "Messages from another node may have been lost, including some for you. \
+    Ask again for anything that you were expecting. No mail or job is lost.";
 /// The bytes of earlier results that an inbox retains. It always retains its last result.
 const RETAINED_BYTES_MAX: usize = 256 << 10;
 /// A small memory budget is divided among this many inboxes, so each retains less.

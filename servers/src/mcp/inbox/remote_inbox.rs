@@ -54,6 +54,7 @@ impl RemoteInbox<'_> {
             from: 0,
             cursor: wanted.cursor.map(|cursor| cursor.to_string()),
             takes_parts: true,
+            knows_gaps: wanted.knows_gaps,
         };
         let Some(json) = self.ask_until_answered(call, action, wait).await? else {
             return Ok(ReceiveResult::default());

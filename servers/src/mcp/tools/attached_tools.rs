@@ -25,8 +25,7 @@ pub(crate) fn instructions(name: &McpAgentName) -> String {
 pub(super) fn without_handles(mut tool: Tool, subscribe: &Tool) -> Tool {
     let input = Arc::make_mut(&mut tool.input_schema);
     hide(input, &HIDDEN);
-    let mut output = tool.output_schema.as_mut().map(Arc::make_mut);
-    if let Some(output) = &mut output {
+    if let Some(output) = tool.output_schema.as_mut().map(Arc::make_mut) {
         hide(output, &HIDDEN);
     }
     let description = match &*tool.name {
@@ -47,12 +46,6 @@ pub(super) fn without_handles(mut tool: Tool, subscribe: &Tool) -> Tool {
             "Ends your subscriptions to these topics or patterns."
         }
         "receive" => {
-            if let Some(output) = output {
-                output["properties"]["interrupted"] = json!({
-                    "type": "boolean",
-                    "description": "Set if the connection to your node was lost since the last `receive`, so that you may have missed messages.",
-                });
-            }
             "Returns the next messages of your own topic and your subscriptions, and waits for one if there is none. \
              A long message or answer comes in parts. An answer without messages is not an error: none has arrived yet."
         }

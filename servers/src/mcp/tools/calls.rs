@@ -13,28 +13,24 @@ use serde::Serialize;
 use serde_json::Value;
 use tidings::agents::AgentFilter;
 use tidings::monitoring::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
-use tidings::{
-    AgentName, Message, Metadata, Pattern, QueueGroup, Scope, Session, SubscribeOptions,
-};
+use tidings::{AgentName, Metadata, Pattern, QueueGroup, Scope, Session, SubscribeOptions};
 use tokio::time::{Instant, interval_at};
 
 use crate::common::caller::Caller;
 use crate::common::pager::MemberList;
 use crate::mcp::format::agents::{AgentsArguments, AgentsResult};
 use crate::mcp::format::arguments::{
-    Header, MembersArguments, NodesArguments, PublishArguments, ReceiveArguments, RequestArguments,
+    Header, MembersArguments, NodesArguments, PublishArguments, ReceiveArguments,
     SubscribeArguments, TopicsArguments, UnsubscribeArguments,
 };
 use crate::mcp::format::json_size::is_too_long;
-use crate::mcp::format::message_result::MessageResult;
 use crate::mcp::format::parsing::{
-    build_message, build_published, check_range, parse_argument, parse_arguments,
-    parse_member_cursor, parse_optional,
+    build_published, check_range, parse_argument, parse_arguments, parse_member_cursor,
+    parse_optional,
 };
-use crate::mcp::format::result_size::ITEMS_BYTES_MAX;
 use crate::mcp::format::results::{
-    MembersResult, NodesResult, PublishResult, ReceiveResult, RequestResult, SubscribeResult,
-    TopicsResult, UnsubscribeResult,
+    MembersResult, NodesResult, PublishResult, ReceiveResult, SubscribeResult, TopicsResult,
+    UnsubscribeResult,
 };
 use crate::mcp::format::tool_error::{InboxError, ToolError};
 use crate::mcp::inbox::agent_inbox::{self, AgentInbox};
@@ -168,6 +164,7 @@ impl Call<'_> {
         let wanted = Wanted {
             messages_max: given.messages_max,
             cursor: parse_optional("cursor", cursor)?,
+            knows_gaps: true,
         };
         let receive = async |until| match &inbox {
             FoundInbox::Here(_, inbox) => inbox.receive(until, wanted).await,
@@ -200,52 +197,6 @@ impl Call<'_> {
             FoundInbox::Elsewhere(inbox) => inbox.end().await?,
         }
         Ok(UnsubscribeResult { ended: true })
-    }
-
-    async fn request(&self, mut given: RequestArguments) -> Result<RequestResult, ToolError> {
-        self.continue_trace(&mut given.headers);
-        let seconds = given.timeout_seconds;
-        check_range("timeout_seconds", seconds, 1..=WAIT_SECONDS_MAX)?;
-        let message = build_message(&given.topic, given.payload, given.encoding, &given.headers)?;
-        let scope = self.publish_scope(given.scope)?;
-        let mut opened = None;
-        let asker = match self.attached_session(&scope) {
-            Some(session) => session,
-            None => {
-                let session = self.caller.open_session(scope.clone()).map_err(|error| {
-                    ToolError(format!(
-                        "The request was not sent: {error}. Try again later."
-                    ))
-                })?;
-                &opened.insert(session).0
-            }
-        };
-        asker.show_senders();
-        let _place = self.shared.long_requests.acquire()?;
-        let limit = Duration::from_secs(seconds);
-        let answer = self.with_progress(asker.request(message, limit)).await??;
-        drop(opened);
-        self.present(answer, scope)
-    }
-
-    /// Returns an answer, or its first part and an inbox with the others.
-    fn present(&self, message: Arc<Message>, scope: Scope) -> Result<RequestResult, ToolError> {
-        let (answer, within) = match MessageResult::whole(&message, ITEMS_BYTES_MAX) {
-            Some((whole, _)) => (whole, None),
-            None => MessageResult::part(&message, None),
-        };
-        let mut result = RequestResult {
-            answer,
-            inbox: None,
-        };
-        if within.is_some() {
-            let (handle, inbox) = self.shared.inboxes.open(self.caller, scope, None).map_err(|error| {
-                ToolError(format!("The answer has arrived, but it is too long to return without an inbox: {error}."))
-            })?;
-            inbox.hold_answer(message, within);
-            result.inbox = Some(handle.to_string());
-        }
-        Ok(result)
     }
 
     async fn agents(&self, given: AgentsArguments) -> Result<AgentsResult, ToolError> {
@@ -317,7 +268,7 @@ impl Call<'_> {
         Ok(self.caller.readable_scope(named)?)
     }
 
-    fn inbox(&self, handle: &str) -> Result<FoundInbox<'_>, ToolError> {
+    pub(super) fn inbox(&self, handle: &str) -> Result<FoundInbox<'_>, ToolError> {
         self.inbox_or(handle, ToolError::unknown_inbox)
     }
 

@@ -119,6 +119,26 @@ async fn hosts_of_old_and_new_revisions_share_a_node_and_see_no_handles() {
 }
 
 #[tokio::test]
+async fn agent_does_not_receive_its_own_request() {
+    let node = Node::start_with(&[]);
+    let serve = |name| tidings(&["mcp", "serve", "--name", name, "--http", &node.http]);
+    let alice = Host::start(serve("alice"), newest()).await;
+    let bob = Host::start(serve("bob"), newest()).await;
+    for host in [&alice, &bob] {
+        host.call("subscribe", json!({ "topics": ["team"] })).await;
+    }
+    let asking = alice.call("request", json!({ "topic": "team", "payload": "?" }));
+    let answering = async {
+        let reply_to = bob.receive().await["messages"][0]["reply_to"].take();
+        let answer = json!({ "topic": reply_to, "payload": "!" });
+        bob.call("publish", answer).await
+    };
+    assert_eq!(tokio::join!(asking, answering).0["answer"]["payload"], "!");
+    let received = alice.call("receive", json!({ "wait_seconds": 0 })).await;
+    assert_eq!(received["messages"], json!([]));
+}
+
+#[tokio::test]
 async fn agent_and_its_job_last_exactly_as_long_as_the_server() {
     let node = Node::start_with(&[("TIDINGS_MCP__INBOX_EXPIRY", "100ms")]);
     let serve = || tidings(&["mcp", "serve", "--name", "bob", "--http", &node.http]);

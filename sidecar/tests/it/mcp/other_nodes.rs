@@ -172,3 +172,66 @@ async fn cursor_reads_a_lost_result_again_at_every_node() {
         cursor = lost["cursor"].clone();
     }
 }
+
+#[tokio::test]
+async fn agent_learns_of_messages_that_were_lost_between_nodes() {
+    let cluster = Cluster::start(|_| ()).await;
+    let [home, other] = cluster.agents(None);
+    let inbox = home.subscribe("news").await;
+    let idle = home.subscribe("news").await;
+    let at_publisher = other.subscribe("quiet").await;
+    let open = |node: usize| {
+        cluster.servers[node]
+            .node()
+            .session(SessionOptions::default())
+    };
+    let (subscriber, _bulk) = open(0).unwrap();
+    subscriber.subscribe(&"bulk".parse().unwrap()).unwrap();
+    subscriber.everywhere(DEADLINE).await.unwrap();
+
+    let (publisher, _unused) = open(1).unwrap();
+    let is_lost = |topic: &str| {
+        let message = Message::new(topic.parse().unwrap(), vec![0; 500_000]);
+        publisher.broadcast(message).unwrap().dropped > 0
+    };
+    let losing = async {
+        sleep(QUIET).await;
+        // The nodes share this thread, so the lane overflows before it can send anything.
+        assert!((0..1_000).any(|_| is_lost("bulk")) && is_lost("news"));
+    };
+    let (told, ()) = tokio::join!(home.receive(&inbox, 240), losing);
+    let told = told.unwrap();
+    assert_eq!(told["interrupted"], true, "{told}");
+    assert_eq!(told["missed"], 0, "the inbox was not full");
+    let again = json!({ "inbox": inbox, "cursor": "0" });
+    assert_eq!(other.tool("receive", again).await.unwrap(), told);
+    assert_eq!(other.receive(&idle, 240).await.unwrap(), told);
+
+    for unaffected in [&inbox, &at_publisher, &home.subscribe("news").await] {
+        let received = home.receive(unaffected, 0).await.unwrap();
+        assert_eq!(received["interrupted"], Value::Null);
+    }
+}
+
+#[tokio::test]
+async fn inbox_does_not_get_the_requests_of_its_agent_at_any_node() {
+    let cluster = Cluster::start(|_| ()).await;
+    let [home, other] = cluster.agents(None);
+    let own = home.subscribe("team").await;
+    let question = json!({ "topic": "team", "payload": "?", "inbox": own });
+    for asker in [&home, &other] {
+        let alone = asker.tool("request", question.clone()).await.unwrap_err();
+        assert!(alone.contains("nobody"), "{alone}");
+    }
+    let colleague = home.subscribe("team").await;
+    for asker in [&home, &other] {
+        let answering = async {
+            let received = home.receive(&colleague, 30).await.unwrap();
+            let reply_to = received["messages"][0]["reply_to"].as_str().unwrap();
+            home.publish(reply_to, "!").await;
+        };
+        let (answer, ()) = tokio::join!(asker.tool("request", question.clone()), answering);
+        assert_eq!(answer.unwrap()["answer"]["payload"], "!");
+    }
+    assert!(payloads(&home.receive(&own, 0).await.unwrap()).is_empty());
+}
