@@ -30,6 +30,9 @@ pub(crate) struct Arguments {
     /// Choose from the workloads with the traffic of agents instead: many topics, headers, requests
     #[arg(long, conflicts_with_all = ["links", "jobs"])]
     pub(crate) traffic: bool,
+    /// Choose from the workloads that stream tokens instead: on new topics, and in streams
+    #[arg(long, conflicts_with_all = ["links", "jobs", "traffic"])]
+    pub(crate) tokens: bool,
     /// How many jobs the workload jobs-waiting submits
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..2_000_000))]
     pub(crate) waiting_jobs: u64,
@@ -66,7 +69,7 @@ pub(crate) struct Arguments {
     #[arg(long)]
     pub(crate) json: bool,
     /// Rewrite the generated part of this Markdown page, and write plots and JSON into a directory
-    /// that has the page's name. The workloads of --traffic, --links and --jobs have parts of their own
+    /// that has the page's name. --traffic, --tokens, --links and --jobs have parts of their own
     #[arg(long, value_name = "PATH")]
     pub(crate) page: Option<PathBuf>,
     #[command(subcommand)]

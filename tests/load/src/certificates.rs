@@ -11,7 +11,7 @@ use tidings::config::{Net, SystemNet};
 use tidings::identity::{Authority, Validity};
 
 /// The number of nodes in the largest cluster.
-pub(crate) const NODES_MAX: usize = 3;
+const NODES_MAX: usize = 20;
 const LIFE: Duration = Duration::from_secs(90 * 86_400);
 
 /// Creates certificates for all nodes, each in a directory of `dir` that has the node's name.

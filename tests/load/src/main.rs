@@ -51,6 +51,7 @@ fn main() -> Result<()> {
     }
     let rows = match part(&arguments) {
         Part::Traffic => rows::select_traffic(&arguments.workload)?,
+        Part::Tokens => rows::select_tokens(&arguments.workload)?,
         Part::Links => rows::select_links(&arguments.workload)?,
         Part::Jobs => rows::select_jobs(&arguments.workload)?,
         Part::Loopback => rows::select(&arguments.workload, arguments.goals)?,
@@ -85,6 +86,8 @@ fn main() -> Result<()> {
 fn part(arguments: &Arguments) -> Part {
     if arguments.traffic {
         Part::Traffic
+    } else if arguments.tokens {
+        Part::Tokens
     } else if arguments.links {
         Part::Links
     } else if arguments.jobs {
@@ -125,6 +128,7 @@ fn run_all(arguments: &Arguments, rows: &[Row], processes: &Processes, dir: &Pat
     match (arguments.json, part) {
         (true, _) => println!("{}", serde_json::to_string_pretty(&results)?),
         (false, Part::Traffic | Part::Loopback) => print!("\n{}", markdown::verdicts(&results)),
+        (false, Part::Tokens) => print!("\n{}", markdown::tokens(&results)),
         (false, Part::Links) => print!("\n{}", markdown::links(&results)),
         (false, Part::Jobs) => print!("\n{}", markdown::jobs(&results)),
     }

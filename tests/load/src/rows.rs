@@ -15,6 +15,7 @@ use crate::link::scenario::Scenario;
 use crate::outcome::Outcome;
 use crate::sockets::exchange::Exchange;
 use crate::sockets::jobs::{JobLoad, WINDOW_MAX};
+use crate::sockets::tokens::{TOKEN_BYTES, TokenLoad};
 use crate::sockets::workload::Workload;
 use crate::sockets::{job_queue, latency};
 
@@ -47,8 +48,10 @@ pub(crate) enum Work {
     Exchange(Exchange),
     /// Programs that embed the contender.
     Library(Load),
-    /// Clients submit and finish jobs over sockets. The goals belong to [`Row::job_figures`].
+    /// Clients submit and finish jobs over sockets. The goals belong to [`Row::figures`].
     Jobs(JobLoad),
+    /// A tool streams tokens to its caller. The goals belong to [`Row::figures`], too.
+    Tokens(TokenLoad),
 }
 
 /// The figure that a row compares.
@@ -61,8 +64,8 @@ pub(crate) enum Measure {
     Cpu,
 }
 
-/// One of the figures of a row about jobs: its name with the unit, its value in a round, and its goal.
-pub(crate) type JobFigure = (&'static str, fn(&Outcome) -> Option<f64>, Option<Goal>);
+/// One of the figures of a row about jobs or tokens: its name with the unit, its value in a round, and its goal.
+pub(crate) type Figure = (&'static str, fn(&Outcome) -> Option<f64>, Option<Goal>);
 
 /// The result that Tidings aims at. A ratio is its figure divided by the rival's.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
@@ -94,7 +97,7 @@ impl Row {
         match &self.work {
             Work::Flood(workload) if workload.idle > 0 => Measure::IdleMemory,
             Work::Flood(_) => Measure::Deliveries,
-            Work::Latency { .. } | Work::Exchange(_) => Measure::Latency,
+            Work::Latency { .. } | Work::Exchange(_) | Work::Tokens(_) => Measure::Latency,
             Work::Library(load) if load.mode.is_flood() => Measure::Deliveries,
             Work::Library(_) => Measure::Latency,
             Work::Jobs(JobLoad::Flood { .. } | JobLoad::Waiting) => Measure::Deliveries,
@@ -102,9 +105,9 @@ impl Row {
         }
     }
 
-    /// Returns the figures of a row about jobs, and none for other rows.
-    pub(crate) fn job_figures(&self) -> Vec<JobFigure> {
-        let latencies = |goal| -> Vec<JobFigure> {
+    /// Returns the figures of a row about jobs or tokens, and none for other rows.
+    pub(crate) fn figures(&self) -> Vec<Figure> {
+        let latencies = |goal| -> Vec<Figure> {
             vec![
                 ("p50 ms", |round| Some(round.latency?.p50_ms), Some(goal)),
                 ("p99 ms", |round| Some(round.latency?.p99_ms), Some(goal)),
@@ -140,6 +143,19 @@ impl Row {
                     Some(Goal::AtMost(5.0)),
                 ),
             ],
+            Work::Tokens(TokenLoad::NewTopics { .. }) => vec![
+                (
+                    "first token, p50 ms",
+                    |round| Some(round.latency?.p50_ms),
+                    Some(Goal::RatioAtMost(1.2)),
+                ),
+                (
+                    "CPU ms/request",
+                    |round| Some(round.cpu_seconds * 1e3 / round.published as f64),
+                    Some(Goal::RatioAtMost(1.2)),
+                ),
+            ],
+            Work::Tokens(TokenLoad::Streams(_)) => latencies(Goal::NoLoss),
             _ => Vec::new(),
         }
     }
@@ -150,6 +166,7 @@ impl Row {
             Work::Latency { .. } | Work::Exchange(_) => latency::PAYLOAD_BYTES,
             Work::Library(load) => load.payload_bytes,
             Work::Jobs(_) => job_queue::PAYLOAD_BYTES,
+            Work::Tokens(_) => TOKEN_BYTES,
         }
     }
 }
@@ -178,6 +195,11 @@ pub(crate) fn select_traffic(names: &[String]) -> Result<Vec<Row>> {
 /// Returns the rows about jobs with these names, or all of them without names.
 pub(crate) fn select_jobs(names: &[String]) -> Result<Vec<Row>> {
     named(job_rows(), names)
+}
+
+/// Returns the rows about tokens with these names, or all of them without names.
+pub(crate) fn select_tokens(names: &[String]) -> Result<Vec<Row>> {
+    named(token_rows(), names)
 }
 
 /// Returns for each name the row that has it, or else the rows whose names begin with it.
@@ -267,6 +289,22 @@ fn traffic_rows() -> Vec<Row> {
         }
     }
     rows
+}
+
+fn token_rows() -> Vec<Row> {
+    let topics = [(3, 200), (3, 1_000), (20, 100)].map(|(nodes, per_second)| Row {
+        name: format!("topics-{per_second}-on-{nodes}"),
+        work: Work::Tokens(TokenLoad::NewTopics { nodes, per_second }),
+        rivals: vec![(NatsServer, None)],
+        floor: None,
+    });
+    let streams = [1, 1_000].map(|count| Row {
+        name: format!("streams-{count}"),
+        work: Work::Tokens(TokenLoad::Streams(count)),
+        rivals: Vec::new(),
+        floor: None,
+    });
+    topics.into_iter().chain(streams).collect()
 }
 
 fn link_rows() -> Vec<Row> {

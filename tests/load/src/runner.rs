@@ -98,6 +98,7 @@ impl Runner<'_> {
                 latency::run(*subscribers, &servers(1, None)?, duration)
             }
             Work::Exchange(work) => exchange::run(*work, &servers(work.nodes, None)?, duration),
+            Work::Tokens(load) => load.run(&servers(load.nodes(), None)?, duration),
             Work::Library(load) => peers.run(*load, duration),
             Work::Jobs(load) => {
                 let run = JobRun {

@@ -18,4 +18,5 @@ mod series;
 pub(crate) mod server_program;
 mod stamp;
 mod subscriber;
+pub(crate) mod tokens;
 pub(crate) mod workload;

@@ -18,6 +18,8 @@ const ROWS: [&str; 8] = [
 
 const TRAFFIC_ROWS: [&str; 3] = ["events", "one-way", "remote-request-queue-group"];
 
+const TOKEN_ROWS: [&str; 2] = ["topics-1000-on-3", "streams-1"];
+
 const JOB_ROWS: [&str; 4] = [
     "jobs-flood",
     "jobs-latency",
@@ -60,6 +62,7 @@ fn every_kind_of_job_row_runs_and_loses_no_job() {
 fn every_kind_of_benchmark_row_runs_and_loses_nothing() {
     let mut rows = run(&ROWS, &["--only=relay", "--only=quinn", "--only=channels"]);
     rows.extend(run(&TRAFFIC_ROWS, &["--traffic"]));
+    rows.extend(run(&TOKEN_ROWS, &["--tokens"]));
     for row in &rows {
         let floor = row
             .get("relay")

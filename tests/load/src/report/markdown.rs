@@ -11,6 +11,9 @@ use crate::rows::Goal;
 
 /// The columns that a page leaves out.
 const GOAL_COLUMNS: &[&str] = &["Goal", "Verdict"];
+/// The titles of the tables with several figures for each row, and the names of their rivals.
+const JOBS: (&str, &str) = ("Jobs on three nodes", "JetStream");
+const TOKENS: (&str, &str) = ("Tokens across nodes", "nats-server");
 
 /// Returns the tables of the loopback rows for a terminal.
 pub(crate) fn verdicts(results: &[RowResult]) -> String {
@@ -24,7 +27,12 @@ pub(crate) fn links(results: &[RowResult]) -> String {
 
 /// Returns the table of the rows about jobs for a terminal.
 pub(crate) fn jobs(results: &[RowResult]) -> String {
-    job_comparisons(results, &[])
+    figure_comparisons(results, JOBS, &[])
+}
+
+/// Returns the table of the rows about tokens for a terminal.
+pub(crate) fn tokens(results: &[RowResult]) -> String {
+    figure_comparisons(results, TOKENS, &[])
 }
 
 /// Returns the tables of the loopback rows for a page.
@@ -39,7 +47,12 @@ pub(crate) fn links_for_page(results: &[RowResult]) -> String {
 
 /// Returns the table of the rows about jobs for a page.
 pub(crate) fn jobs_for_page(results: &[RowResult]) -> String {
-    job_comparisons(results, GOAL_COLUMNS)
+    figure_comparisons(results, JOBS, GOAL_COLUMNS)
+}
+
+/// Returns the table of the rows about tokens for a page.
+pub(crate) fn tokens_for_page(results: &[RowResult]) -> String {
+    figure_comparisons(results, TOKENS, GOAL_COLUMNS)
 }
 
 /// Returns the sections on rivals, floors and scaling, without the `hidden` columns.
@@ -133,20 +146,24 @@ fn link_comparisons(results: &[RowResult], hidden: &[&str]) -> String {
     section(title, &heads, hidden, lines)
 }
 
-/// Returns the section on the rows about jobs, without the `hidden` columns.
-fn job_comparisons(results: &[RowResult], hidden: &[&str]) -> String {
+/// Returns the section on the rows about jobs or tokens, without the `hidden` columns.
+fn figure_comparisons(
+    results: &[RowResult],
+    (title, rival): (&str, &str),
+    hidden: &[&str],
+) -> String {
     let mut lines = Vec::new();
     for result in results {
         let contenders = result.row.contenders().into_iter();
         let faults = contenders.filter_map(|contender| result.faults(contender));
         let faults: Vec<_> = faults.map(|count| short(count as f64)).collect();
-        for comparison in result.job_comparisons() {
+        for comparison in result.figure_comparisons() {
             let ratio = comparison.ratio.map(|ratio| format!("{ratio:.2}"));
             lines.push(vec![
                 format!("`{}`", result.row.name),
                 comparison.figure.to_owned(),
                 short(comparison.tidings),
-                comparison.jetstream.map(short).unwrap_or_default(),
+                comparison.nats.map(short).unwrap_or_default(),
                 ratio.unwrap_or_default(),
                 faults.join(" / "),
                 comparison.goal.map(goal).unwrap_or_default(),
@@ -155,16 +172,9 @@ fn job_comparisons(results: &[RowResult], hidden: &[&str]) -> String {
         }
     }
     let heads = [
-        "Workload",
-        "Figure",
-        "Tidings",
-        "JetStream",
-        "Ratio",
-        "Faults",
-        "Goal",
-        "Verdict",
+        "Workload", "Figure", "Tidings", rival, "Ratio", "Faults", "Goal", "Verdict",
     ];
-    section("Jobs on three nodes", &heads, hidden, lines)
+    section(title, &heads, hidden, lines)
 }
 
 fn bystander_across_link(summary: &Summary) -> String {

@@ -28,6 +28,7 @@ const PLOTS: [(&str, Measure, &str); 2] = [
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Part {
     Traffic,
+    Tokens,
     Loopback,
     Links,
     Jobs,
@@ -38,6 +39,7 @@ impl Part {
     fn markers(self) -> [String; 2] {
         let command = match self {
             Self::Traffic => "scripts/bench traffic",
+            Self::Tokens => "scripts/bench tokens",
             Self::Loopback => "scripts/bench",
             Self::Links => "scripts/bench links",
             Self::Jobs => "scripts/bench jobs",
@@ -86,6 +88,7 @@ pub(crate) fn write(page: &Path, part: Part, setup: &str, results: &[RowResult])
             ("results.json", write_plots(&dir, results)? + &tables)
         }
         Part::Traffic => ("traffic.json", markdown::loopback_for_page(results)),
+        Part::Tokens => ("tokens.json", markdown::tokens_for_page(results)),
         Part::Links => ("links.json", markdown::links_for_page(results)),
         Part::Jobs => ("jobs.json", markdown::jobs_for_page(results)),
     };

@@ -9,7 +9,7 @@ use crate::contender::Contender;
 use crate::outcome::Outcome;
 use crate::report::summary::{Ratios, Summary, median};
 use crate::report::table;
-use crate::rows::{Goal, JobFigure, Measure, Row, Work};
+use crate::rows::{Figure, Goal, Measure, Row, Work};
 
 /// All rounds of a row.
 #[derive(Debug)]
@@ -33,15 +33,15 @@ pub(crate) struct Comparison {
     pub(crate) met: Option<bool>,
 }
 
-/// The median of one figure of a row about jobs.
+/// The median of one figure of a row about jobs or tokens.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct JobComparison {
+pub(crate) struct FigureComparison {
     pub(crate) figure: &'static str,
     pub(crate) tidings: f64,
-    pub(crate) jetstream: Option<f64>,
+    pub(crate) nats: Option<f64>,
     pub(crate) ratio: Option<f64>,
     pub(crate) goal: Option<Goal>,
-    /// Whether Tidings reached the goal, and confirmed and finished every job once.
+    /// Whether Tidings reached the goal, without any [fault](RowResult::faults).
     pub(crate) met: Option<bool>,
 }
 
@@ -81,23 +81,23 @@ impl RowResult {
         self.row.rivals.iter().filter_map(compare).collect()
     }
 
-    /// Returns the figures of a row about jobs, beside those of JetStream if it has run.
-    pub(crate) fn job_comparisons(&self) -> Vec<JobComparison> {
-        let compare = |(figure, value, goal): JobFigure| {
+    /// Returns the figures of a row about jobs or tokens, beside those of nats-server if it has run.
+    pub(crate) fn figure_comparisons(&self) -> Vec<FigureComparison> {
+        let compare = |(figure, value, goal): Figure| {
             let of = |contender| median(self.rounds.get(&contender)?.iter().filter_map(value));
             let tidings = of(Contender::Tidings)?;
-            let jetstream = of(Contender::NatsServer);
-            let ratio = jetstream.map(|jetstream| tidings / jetstream);
-            Some(JobComparison {
+            let nats = of(Contender::NatsServer);
+            let ratio = nats.map(|nats| tidings / nats);
+            Some(FigureComparison {
                 figure,
                 tidings,
-                jetstream,
+                nats,
                 ratio,
                 goal,
                 met: goal.and_then(|goal| self.meets(goal, tidings, ratio)),
             })
         };
-        let figures = self.row.job_figures().into_iter();
+        let figures = self.row.figures().into_iter();
         figures.filter_map(compare).collect()
     }
 
@@ -185,8 +185,8 @@ impl Serialize for RowResult {
         for (contender, rounds) in &self.rounds {
             value[contender.name()] = json!({"summary": Summary::of(rounds), "rounds": rounds});
         }
-        if let Work::Jobs(_) = self.row.work {
-            value["comparisons"] = json!(self.job_comparisons());
+        if let Work::Jobs(_) | Work::Tokens(_) = self.row.work {
+            value["comparisons"] = json!(self.figure_comparisons());
         }
         if let Some(ratios) = self.ratios() {
             value["ratios"] = json!(ratios);
@@ -276,7 +276,7 @@ mod tests {
             for (rival, _) in result.row.rivals.clone() {
                 result.add(rival, outcome(2.0, 3.0));
             }
-            let comparisons = result.job_comparisons().into_iter();
+            let comparisons = result.figure_comparisons().into_iter();
             comparisons
                 .filter_map(|figure| figure.met)
                 .collect::<Vec<_>>()

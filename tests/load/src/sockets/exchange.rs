@@ -124,7 +124,7 @@ impl Clients {
     }
 }
 
-fn publication(subjects: &str, payload: &[u8]) -> Vec<u8> {
+pub(super) fn publication(subjects: &str, payload: &[u8]) -> Vec<u8> {
     let line = format!("PUB {subjects} {}\r\n", payload.len());
     [line.as_bytes(), payload, b"\r\n"].concat()
 }

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::time::Instant;
 
-use crate::certificates::{NODES_MAX, node_name};
+use crate::certificates::node_name;
 use crate::contender::Contender;
 use crate::outcome::{Latency, Outcome, WaitingJobs};
 use crate::processes::{Processes, output};
@@ -24,6 +24,7 @@ use crate::sockets::stamp::Stamp;
 
 /// The most unconfirmed submissions of a submitter that does not wait for each receipt.
 pub(crate) const WINDOW_MAX: u64 = 1_000;
+const NODES: usize = 3;
 const WORKER_NODES: [usize; 2] = [1, 2];
 /// The slots of each worker. Together they stay below JetStream's default limit of 1,000.
 const SLOTS: u64 = 256;
@@ -75,7 +76,7 @@ impl JobRun<'_> {
             data: Some(data.path().to_owned()),
             ..self.server.clone()
         };
-        let servers = RunningServers::start(&server, self.processes, NODES_MAX, None, self.dir)?;
+        let servers = RunningServers::start(&server, self.processes, NODES, None, self.dir)?;
         match load {
             JobLoad::Flood { window } => self.work(&servers, |clients| {
                 clients.fill_window(window, u64::MAX)?;
