@@ -320,7 +320,7 @@ impl Membership {
 
     /// Watches the descriptions of topics.
     pub fn watch_topics(&self) -> TopicWatch {
-        TopicWatch::new(self.shared.views.subscribe())
+        TopicWatch::new(self.shared.views.subscribe_to_outline())
     }
 
     /// Announces the client listeners of this node. The [`view`](Self::view) shows them when this
@@ -331,7 +331,7 @@ impl Membership {
 
     /// Watches the client listeners of all live nodes.
     pub fn watch_doors(&self) -> ListenerWatch {
-        ListenerWatch::new(self.shared.views.subscribe())
+        ListenerWatch::new(self.shared.views.subscribe_to_outline())
     }
 
     /// Reports lost messages between pairs of nodes to all watches. Each entry has the sending
@@ -359,10 +359,26 @@ impl Membership {
         (watch.view(), watch)
     }
 
+    /// Like [`watch_only`](Self::watch_only) with [`WatchFilter::Nodes`], but cheaper: its views lack
+    /// the members of this node, whose changes therefore do not wake it.
+    pub fn watch_peers(&self) -> (Arc<View>, Watch) {
+        let watch = Watch::new(
+            self.peer_views(),
+            WatchFilter::Nodes,
+            self.shared.token.clone(),
+        );
+        (watch.view(), watch)
+    }
+
     /// Returns a receiver of every new view, including those without a
     /// change that a [`Watch`] reports.
     pub fn views(&self) -> watch::Receiver<Arc<View>> {
         self.shared.views.subscribe()
+    }
+
+    /// Like [`views`](Self::views), but without the members of this node and their changes.
+    pub fn peer_views(&self) -> watch::Receiver<Arc<View>> {
+        self.shared.views.subscribe_to_outline()
     }
 
     /// Waits until this node's gossip state contains all its current memberships, and hurries their

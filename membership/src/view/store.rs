@@ -28,6 +28,9 @@ use crate::{MemberId, Metadata, Pattern, Profile, Scope, Topic};
 #[derive(Debug)]
 pub(crate) struct ViewStore {
     newest: watch::Sender<Arc<View>>,
+    /// The newest view without the members of this node. Tasks that do not need those members watch
+    /// it, so that a subscription does not wake them all.
+    outline: watch::Sender<Arc<View>>,
     bytes_max: usize,
 }
 
@@ -36,6 +39,7 @@ impl ViewStore {
     pub(crate) fn new(config: &Config, local_run: NodeRun) -> Self {
         let view = View::new(NodeView::new(local_run, config.buckets.get()));
         Self {
+            outline: watch::Sender::new(Arc::new(view.clone())),
             newest: watch::Sender::new(Arc::new(view)),
             bytes_max: config.memberships_bytes_max.get(),
         }
@@ -49,7 +53,27 @@ impl ViewStore {
         self.newest.subscribe()
     }
 
-    /// Changes this node's part of the view. `change` returns whether anything has changed.
+    pub(crate) fn subscribe_to_outline(&self) -> watch::Receiver<Arc<View>> {
+        self.outline.subscribe()
+    }
+
+    /// Changes anything but the members of this node. `change` returns whether anything has changed.
+    fn change_outline(&self, change: impl FnOnce(&mut Arc<View>) -> bool) {
+        self.outline.send_if_modified(|outline| {
+            if !self.newest.send_if_modified(change) {
+                return false;
+            }
+            let view = View::clone(&self.snapshot());
+            let mut local = NodeView::clone(&outline.local);
+            local.records = Arc::clone(&view.local.records);
+            local.door = Arc::clone(&view.local.door);
+            let local = Arc::new(local);
+            *outline = Arc::new(View { local, ..view });
+            true
+        });
+    }
+
+    /// Changes the members of this node. `change` returns whether anything has changed.
     fn change_local(&self, change: impl FnOnce(&mut NodeView) -> bool) -> bool {
         self.newest.send_if_modified(|view| {
             let local = Arc::make_mut(&mut Arc::make_mut(view).local);
@@ -172,7 +196,7 @@ impl ViewStore {
     ) -> Result<(), DescribeError> {
         info.check()?;
         let mut result = Ok(());
-        self.newest.send_if_modified(|view| {
+        self.change_outline(|view| {
             let known = view.topic_record(scope, topic);
             if known.map_or(info.is_empty(), |known| known.info == info) {
                 return false;
@@ -214,7 +238,7 @@ impl ViewStore {
             let is_possible = record.stamp.unix_ms <= ADOPTED_UNIX_MS_MAX;
             is_possible && known.is_some_and(|known| known.stamp < record.stamp)
         };
-        self.newest.send_if_modified(|view| {
+        self.change_outline(|view| {
             if !records().any(|record| is_newer(record, &view.local.records)) {
                 return false;
             }
@@ -231,15 +255,17 @@ impl ViewStore {
 
     pub(crate) fn remember(&self, records: Vec<Arc<TopicRecord>>) {
         let records = Arc::new(TopicRecords::of(records));
-        self.newest
-            .send_modify(|view| Arc::make_mut(view).remembered = records);
+        self.change_outline(|view| {
+            Arc::make_mut(view).remembered = records;
+            true
+        });
     }
 
     pub(crate) fn set_door(&self, door: ClientListeners) {
-        self.change_local(|local| {
-            let is_new = *local.door != door;
+        self.change_outline(|view| {
+            let is_new = *view.local.door != door;
             if is_new {
-                local.door = Arc::new(door);
+                Arc::make_mut(&mut Arc::make_mut(view).local).door = Arc::new(door);
             }
             is_new
         });
@@ -250,19 +276,21 @@ impl ViewStore {
         remote: Arc<BTreeMap<NodeId, Arc<NodeView>>>,
         gone: Arc<Vec<NodeSummary>>,
     ) {
-        self.newest.send_modify(|view| {
+        self.change_outline(|view| {
             let view = Arc::make_mut(view);
             (view.remote, view.gone) = (remote, gone);
+            true
         });
     }
 
     /// Adds lost messages between pairs of nodes.
     pub(crate) fn add_gaps(&self, gaps: impl IntoIterator<Item = ((NodeId, NodeId), Option<u64>)>) {
-        self.newest.send_modify(|view| {
+        self.change_outline(|view| {
             let all = Arc::make_mut(&mut Arc::make_mut(view).gaps);
             for (between, messages) in gaps {
                 all.add(between, messages);
             }
+            true
         });
     }
 }

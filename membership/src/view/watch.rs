@@ -1,4 +1,3 @@
-use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
 use std::mem::replace;
 use std::pin::Pin;
@@ -202,8 +201,6 @@ impl TopicWatch {
 #[derive(Debug)]
 pub struct ListenerWatch {
     views: ViewReceiver,
-    /// The remote nodes in the view that was checked last.
-    remote: Arc<BTreeMap<NodeId, Arc<NodeView>>>,
     /// The last result: this node, then the others, sorted by name.
     reported: Vec<(NodeId, Arc<ClientListeners>)>,
 }
@@ -212,7 +209,6 @@ impl ListenerWatch {
     pub(crate) fn new(views: ViewReceiver) -> Self {
         Self {
             views,
-            remote: Arc::default(),
             reported: Vec::new(),
         }
     }
@@ -223,14 +219,6 @@ impl ListenerWatch {
     /// Cancel-safe.
     pub async fn next(&mut self) -> Vec<(NodeId, Arc<ClientListeners>)> {
         let differs = |view: &Arc<View>| {
-            // A cheap check first: most changes concern local members only.
-            let local = self.reported.first();
-            let local_stays =
-                local.is_some_and(|(_, listeners)| Arc::ptr_eq(listeners, &view.local.door));
-            if local_stays && Arc::ptr_eq(&self.remote, &view.remote) {
-                return false;
-            }
-            self.remote = Arc::clone(&view.remote);
             let door = |node: &Arc<NodeView>| (node.run.node.clone(), Arc::clone(&node.door));
             let before = replace(&mut self.reported, view.all().map(door).collect());
             before != self.reported

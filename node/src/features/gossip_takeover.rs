@@ -99,7 +99,7 @@ impl GossipTakeover {
             return;
         };
         let is_shown = |view: &View| view.has(node, run, version);
-        let mut views = self.membership.views();
+        let mut views = self.membership.peer_views();
         let view = views.wait_for(|view| is_shown(view) || view.run(node) != Some((run, true)));
         if view.await.is_ok_and(|view| is_shown(&view)) {
             self.broker.early_routes.settle(routes);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tidings_identity::NodeId;
-use tidings_membership::{Membership, WatchFilter};
+use tidings_membership::Membership;
 use tokio::time::sleep;
 
 use super::data_dir;
@@ -33,7 +33,7 @@ pub(super) async fn store(
     mut stored: Vec<(NodeId, SocketAddr)>,
     membership: Membership,
 ) {
-    let (_, mut changes) = membership.watch_only(WatchFilter::Nodes);
+    let (_, mut changes) = membership.watch_peers();
     loop {
         let live = live_peers(&membership.view());
         let mut peers: Vec<_> = live.into_iter().map(|run| (run.node, run.addr)).collect();

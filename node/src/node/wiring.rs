@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tidings_identity::{NodeId, NodeRun, Signer, Trust};
 use tidings_membership::{
     Credentials, Event, EventSink, Handover, Inbound, Links, MemberId, Membership, Pattern, Pipe,
-    Receiving, Scope, WatchFilter,
+    Receiving, Scope,
 };
 use tidings_transport::{Direction, GossipReceiver, Gossiped, Net, Transport};
 use tokio::sync::mpsc;
@@ -220,7 +220,7 @@ pub(crate) async fn report_gaps(transport: Transport, membership: Membership) {
 /// Tells the transport when the view shows a peer again. Routes are complete before the
 /// view shows them, so every message that is published from then on is sent to that peer.
 pub(crate) async fn watch_live_peers(transport: Transport, membership: Membership) {
-    let (view, mut watch) = membership.watch_only(WatchFilter::Nodes);
+    let (view, mut watch) = membership.watch_peers();
     for peer in view.nodes().into_iter().filter(|node| node.live) {
         transport.peer(&peer.run.node).know();
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use futures_util::future::OptionFuture;
 use serde::{Deserialize, Serialize};
 use tidings_identity::NodeRun;
-use tidings_membership::{Membership, View, WatchFilter};
+use tidings_membership::{Membership, View};
 use tidings_transport::Transport;
 use tokio::sync::watch;
 
@@ -115,7 +115,7 @@ impl Rounds {
         transport: &Transport,
     ) -> Option<()> {
         let mut tickets = self.taken.subscribe();
-        let (_, mut nodes) = membership.watch_only(WatchFilter::Nodes);
+        let (_, mut nodes) = membership.watch_peers();
         let mut open = NodeQuestions::default();
         let mut round = Round::default();
         let mut writing = None;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_membership::{Event, Membership, WatchFilter};
+use tidings_membership::{Event, Membership};
 use tidings_transport::Transport;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -20,7 +20,7 @@ pub(crate) async fn follow_peers(
 ) {
     router.is_used.wait().await;
     joined.await;
-    let (_, mut watch) = membership.watch_only(WatchFilter::Nodes);
+    let (_, mut watch) = membership.watch_peers();
     let began = Instant::now();
     let mut next_tick = began;
     loop {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_identity::{Incarnation, NodeId, NodeRun};
-use tidings_membership::{Event, View, WatchFilter};
+use tidings_membership::{Event, View};
 use tidings_transport::Transport;
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -22,7 +22,7 @@ use crate::session::Sessions;
 pub(crate) async fn offer(sessions: Arc<Sessions>) {
     let (features, membership) = (&sessions.features, &sessions.membership);
     let values = &features.last_values;
-    let (_, mut watch) = membership.watch_only(WatchFilter::Nodes);
+    let (_, mut watch) = membership.watch_peers();
     let (mut open, mut turn) = (NodeQuestions::default(), 0);
     let mut ticks = interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
