@@ -37,6 +37,7 @@ use self::last_values::LastValues;
 use self::rates::Rates;
 use self::schemas::Schemas;
 use self::spans::Tracer;
+use self::streams::inbound_feeds::InboundFeeds;
 use crate::core::broker::Broker;
 use crate::core::clock::Clock;
 
@@ -48,6 +49,7 @@ pub(crate) struct Features {
     pub(crate) assured: AssuredMessages,
     pub(crate) barriers: Arc<Rounds>,
     pub(crate) changes: Arc<Changes>,
+    pub(crate) feeds: Arc<InboundFeeds>,
     pub(crate) jobs: Arc<Router>,
     pub(crate) kept: KeptMessages,
     pub(crate) last_values: Arc<LastValues>,
@@ -63,6 +65,7 @@ impl Features {
     pub(crate) fn new(
         broker: &Arc<Broker>,
         changes: Changes,
+        feeds: Arc<InboundFeeds>,
         jobs: Arc<Router>,
         budget: &Arc<Budget>,
         clock: Clock,
@@ -73,6 +76,7 @@ impl Features {
             assured: AssuredMessages::new(broker, budget),
             barriers: Arc::default(),
             changes: Arc::new(changes),
+            feeds,
             jobs,
             kept: KeptMessages::new(broker, &last_values),
             last_values,

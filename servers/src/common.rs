@@ -14,5 +14,6 @@ pub(crate) mod long_requests;
 pub(crate) mod mailbox_bounds;
 pub(crate) mod pager;
 pub(crate) mod publishers;
+pub(crate) mod stream_options;
 pub(crate) mod watch_feed;
 pub(crate) mod web_origin;

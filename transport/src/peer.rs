@@ -193,6 +193,11 @@ impl Peer {
         self.lane(publisher).queue.lock().free_bytes()
     }
 
+    /// Returns the bytes that wait in a publisher's lane, of all its publishers together.
+    pub fn queued_bytes(&self, publisher: u64) -> usize {
+        self.lane(publisher).queue.lock().bytes
+    }
+
     /// Drops a frame of a publisher that would have to wait for room. The frame is counted, and the
     /// peer learns that it is missing.
     pub fn withhold(&self, publisher: u64) {

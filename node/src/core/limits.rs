@@ -46,8 +46,9 @@ pub struct Limits {
     /// Each holder may have at most as much as is left free, so the largest holders are the first
     /// that may not grow. Publishers are slowed at half of that.
     pub waiting_bytes_max: Count<{ 1 << 20 }, { 1 << 40 }>,
-    /// The bytes to keep of one stream. Each chunk counts 64 bytes more. Default 1 MiB, 64 KiB to
+    /// The bytes to keep of one stream. Each chunk counts 6 bytes more. Default 8 MiB, 64 KiB to
     /// 1 GiB. A longer stream drops its oldest chunks, and informs readers that have not read them.
+    /// A writer that waits for its reader gets at most half of this ahead.
     pub stream_bytes_max: Count<{ 64 << 10 }, { 1 << 30 }>,
     /// The bytes to keep of all streams on the node. Default 64 MiB, 1 MiB to 1 TiB. Beyond
     /// that, the node forgets the stream that ended first. If none has ended, the largest drops
@@ -83,7 +84,7 @@ impl Default for Limits {
             publish_wait_max: Time::of_ms::<5_000>(),
             publish_window_bytes: Count::of::<{ 32 << 20 }>(),
             waiting_bytes_max: Count::of::<{ 256 << 20 }>(),
-            stream_bytes_max: Count::of::<{ 1 << 20 }>(),
+            stream_bytes_max: Count::of::<{ 8 << 20 }>(),
             streams_bytes_max: Count::of::<{ 64 << 20 }>(),
             streams_max: Count::of::<4_096>(),
             stream_kept: Time::of_ms::<300_000>(),

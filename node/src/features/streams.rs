@@ -1,17 +1,26 @@
 //! Streams: output that a tool writes bit by bit, stored so that others can read it from any point.
 //!
-//! A stream is an object on its writer's node, not a series of messages. A reader's node
-//! asks the writer's node for what follows the first so many chunks, and the answer waits
-//! there until there is something. So a reader gets every stored chunk once and in order.
-//! A writer never waits for readers, and a node never pushes data that nobody asked for.
+//! A stream is an object on its writer's node, not a series of messages. A reader on another node
+//! opens a *feed*, over which the writer's node pushes the chunks as far as the reader gives credit.
+//! If anything is lost, the reader opens another feed from its offset. So a reader gets every stored
+//! chunk once and in order. A writer waits for its reader only if it has asked to.
 
 pub(crate) mod chunk_log;
+#[cfg(test)]
+mod feed_tests;
 pub(crate) mod following;
+mod inbound_feed;
+pub(crate) mod inbound_feeds;
 pub(crate) mod local_streams;
+mod outbound_feeds;
+pub(crate) mod polling;
+pub(crate) mod remote_stream;
+pub(crate) mod serving;
 mod store;
 pub(crate) mod stream_error;
 pub(crate) mod stream_id;
 pub(crate) mod stream_writer;
+pub(crate) mod wire;
 
 use std::fmt::Debug;
 

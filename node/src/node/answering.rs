@@ -22,8 +22,9 @@ use crate::features::everywhere::rounds::RoutesQuery;
 use crate::features::explanation::TopicQuery;
 use crate::features::gossip_takeover::VersionQuery;
 use crate::features::last_values::repair::{HandOver, Offer, PeerOffer, Pull};
-use crate::features::streams::chunk_log::StreamQuery;
-use crate::features::streams::local_streams::StreamQuestion;
+use crate::features::streams::polling::StreamQuery;
+use crate::features::streams::serving::StreamQuestion;
+use crate::features::streams::wire::FeedUpdates;
 use crate::session::Sessions;
 
 /// A question from another node.
@@ -146,7 +147,10 @@ impl OpenQuestions {
             return self.searches.push_back((Search::Agents(query), answering));
         } else if let Some(query) = StreamQuery::decode(&question) {
             // Fails only when the node has stopped.
-            return drop(self.streams.send((query, answering)));
+            return drop(self.streams.send(StreamQuestion::Poll(query, answering)));
+        } else if let Some(updates) = FeedUpdates::decode(&question) {
+            let question = StreamQuestion::Feeds((node, incarnation), updates, answering);
+            return drop(self.streams.send(question));
         } else if let Some(query) = Query::decode(&question) {
             return calls.receive(node, query, answering);
         } else if let Some(call) = LongCall::decode(&question) {
@@ -222,7 +226,8 @@ mod tests {
     use crate::features::calls::wire::LongAnswer;
     use crate::features::changes::log::ChangesSince;
     use crate::features::explanation::TopicReply;
-    use crate::features::streams::chunk_log::{NoStream, StreamEnd, StreamSlice};
+    use crate::features::streams::chunk_log::{StreamEnd, StreamSlice};
+    use crate::features::streams::polling::NoStream;
 
     /// Checks that the body has this encoding, and that decoding loses nothing.
     fn assert_encoding<B: Body>(body: B, parts: &[&[u8]]) {

@@ -20,6 +20,7 @@ use crate::core::message::batch::BATCH_DELIVERIES_MAX;
 use crate::core::routing::routes::Routes;
 use crate::features::jobs::router::Router;
 use crate::features::last_values::life::Life;
+use crate::features::streams::inbound_feeds::InboundFeeds;
 use crate::features::{Features, changes};
 
 /// Passes the frames, credit and questions of peers to the parts that handle them.
@@ -130,6 +131,11 @@ impl Receive for Receiver {
             if Router::wants(frame) {
                 self.features.jobs.receive(from, incarnation, frame)?;
                 deliveries += JOB_FRAME_DELIVERIES;
+                continue;
+            }
+            if InboundFeeds::wants(frame) {
+                self.features.feeds.receive(from, incarnation, frame)?;
+                deliveries += 1;
                 continue;
             }
             let receipt = self.receive(from, incarnation, frame, frames, &mut last_scope)?;

@@ -32,6 +32,7 @@ use crate::features::changes::Changes;
 use crate::features::jobs::service::Service;
 use crate::features::jobs::store::disk::{Directory, Disk};
 use crate::features::kept::file::KeptFile;
+use crate::features::streams::inbound_feeds::InboundFeeds;
 use crate::features::streams::local_streams::LocalStreams;
 use crate::session::joining::JOIN_MAX;
 use crate::session::{LoggedLoops, Sessions};
@@ -94,6 +95,7 @@ impl Node {
         let features = Arc::new(Features::new(
             &broker,
             changes,
+            InboundFeeds::new(incarnation, &broker.counters),
             router,
             &budget,
             clock.clone(),

@@ -17,7 +17,7 @@ use crate::core::questions::long_polls::LongPoll;
 use crate::features::gossip_takeover::GossipTakeover;
 use crate::features::jobs::peer_watch::follow_peers;
 use crate::features::jobs::router::Inputs;
-use crate::features::streams::local_streams;
+use crate::features::streams::serving;
 use crate::session::{Remains, SessionState};
 
 /// The receiving ends of the queues through which the parts of a node leave work to its tasks.
@@ -73,10 +73,13 @@ impl Node {
         };
         self.spawn_cluster_state(transport, stored);
         let (stream_questions, about_streams) = mpsc::unbounded_channel();
-        self.spawn(local_streams::serve(
+        self.spawn(serving::serve(
             about_streams,
             Arc::clone(&sessions.streams),
+            transport.clone(),
+            Arc::clone(&sessions.broker.counters),
         ));
+        self.spawn(Arc::clone(&features.feeds).run(transport.clone(), membership.views()));
         self.spawn(long_polls::send(queues.long_polls, transport.clone()));
         self.spawn(Arc::clone(&sessions.calls.parts).expire());
         self.spawn(answering::answer(

@@ -1,6 +1,7 @@
 //! The streams that a session writes and follows.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{Session, SessionState};
 use crate::core::access::grant::Grant;
@@ -9,13 +10,14 @@ use crate::core::message::Message;
 use crate::core::routing::routes::Routes;
 use crate::features::streams::following::Following;
 use crate::features::streams::local_streams::LocalStreams;
+use crate::features::streams::remote_stream::RemoteStream;
 use crate::features::streams::stream_error::{FollowError, StreamError};
 use crate::features::streams::stream_id::StreamId;
 use crate::features::streams::stream_writer::StreamWriter;
 use crate::features::streams::{StreamOptions, StreamSession};
 
 impl Session {
-    /// Begins a stream that this node stores. The node keeps the last MiB of it (`stream_bytes_max`
+    /// Begins a stream that this node stores. The node keeps the last 8 MiB of it (`stream_bytes_max`
     /// of [`Limits`](crate::config::Limits)) until five minutes after its end (`stream_kept`).
     ///
     /// ```
@@ -49,20 +51,34 @@ impl Session {
         StreamWriter::open(Arc::<SessionState>::clone(&self.state), options.live)
     }
 
+    /// Begins a stream whose writer waits for its reader, so that data of any size passes in bounded
+    /// memory. [`StreamWriter::write`] waits while half of `stream_bytes_max` is unread.
+    ///
+    /// The node drops no chunk before a reader has read it, so the reader may come late or start
+    /// again from its offset. Of several readers, the furthest counts. The stream fails if the writer
+    /// waits and no reader advances for `timeout`, or for a day if that is less.
+    ///
+    /// # Errors
+    /// As [`stream`](Self::stream).
+    pub fn stream_for_reader(
+        &self,
+        options: StreamOptions,
+        timeout: Duration,
+    ) -> Result<StreamWriter, StreamError> {
+        let session = Arc::<SessionState>::clone(&self.state);
+        StreamWriter::open_with(session, options.live, Some(timeout))
+    }
+
     /// Follows a stream of this scope on any node, from after its first `from` chunks.
     ///
     /// # Errors
     /// When the session has ended or may not subscribe to the [topic](StreamId::topic) of
-    /// the stream. Also when 2,048 readers on this node follow streams of other nodes.
+    /// the stream. Also when 4,096 readers on this node follow streams of other nodes.
     pub fn follow(&self, id: &StreamId, from: u64) -> Result<Following, FollowError> {
         let node = &self.state.node;
-        Following::open(
-            Arc::<SessionState>::clone(&self.state),
-            id,
-            from,
-            &node.polls,
-            node.membership.views(),
-        )
+        let remote =
+            || RemoteStream::new(&node.features.feeds, &node.polls, node.membership.views());
+        Following::open(Arc::<SessionState>::clone(&self.state), id, from, remote)
     }
 }
 

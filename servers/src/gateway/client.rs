@@ -12,6 +12,7 @@ mod node_requests;
 mod pages;
 mod pending_requests;
 mod refusals;
+mod stream_requests;
 mod streams;
 mod subscriptions;
 
@@ -38,7 +39,8 @@ use crate::common::audience;
 use acks::PendingAcks;
 use jobs::{ClientJobs, JOB_PREFIX};
 use pending_requests::PendingRequests;
-use streams::StreamWriters;
+use streams::ClientStreams;
+use streams::follows::CREDIT_PREFIX;
 use tidings::assured::Outcomes;
 use tidings::errors::{BroadcastError, TopicError};
 use tidings::{Audience, BroadcastOptions, Delivery, Headers, Message, Receipt, Session, Topic};
@@ -64,8 +66,8 @@ pub(super) struct Client {
     pub(super) requests: PendingRequests,
     /// The jobs that the client submits, works on and asks about.
     pub(super) jobs: ClientJobs,
-    /// The streams that the client writes.
-    stream_writers: StreamWriters,
+    /// The streams that the client writes and follows.
+    pub(super) streams: ClientStreams,
     /// Messages that the client has not acknowledged yet.
     acks: PendingAcks,
     /// The `sid` of the subscription to gap reports, if there is one.
@@ -101,7 +103,7 @@ impl Client {
             receipts: None,
             requests: PendingRequests::default(),
             jobs: ClientJobs::default(),
-            stream_writers: StreamWriters::default(),
+            streams: ClientStreams::default(),
             acks: PendingAcks::default(),
             gaps: None,
             refusals: None,
@@ -304,10 +306,11 @@ const REFUSALS: &str = "$TIDINGS.refusals";
 const PUBLISH_PREFIX: &str = "$TIDINGS.publish.";
 
 /// Whether a publisher that names this reply subject could make the subscriber acknowledge another
-/// publisher's message, or finish, submit or cancel a job.
+/// publisher's message or a stream's chunks, or finish, submit or cancel a job.
 fn acts_for_the_client(subject: &str) -> bool {
     subject.starts_with(SERVICE_PREFIX)
         && (acks::is_ack_subject(subject)
+            || subject.starts_with(CREDIT_PREFIX)
             || subject.starts_with(JOB_PREFIX)
             || subject.starts_with(PUBLISH_PREFIX))
 }

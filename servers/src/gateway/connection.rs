@@ -247,6 +247,7 @@ impl Connection {
             session,
             requests,
             jobs,
+            streams,
             assured,
             ..
         } = &mut self.client;
@@ -270,6 +271,10 @@ impl Connection {
             events = jobs.next(session), if may_take_deliveries => {
                 let record = &self.registration.record;
                 self.client.deliver_job_events(events, |bytes| record.count_out(bytes));
+            }
+            events = streams.next(), if may_take_deliveries => {
+                let record = &self.registration.record;
+                self.client.deliver_stream_events(events, |bytes| record.count_out(bytes));
             }
             ended = session.disallowed() => self.client.disallow(&ended),
             Some(Ok((reply_to, outcomes))) = assured.join_next() => self.client.send_outcomes(&reply_to, outcomes),

@@ -12,5 +12,6 @@ pub(crate) mod nats;
 mod protocol;
 pub(crate) mod retry;
 mod servers;
+pub(crate) mod stream_reader;
 pub(crate) mod subscriber;
 mod tls;

@@ -1,21 +1,25 @@
 //! The stored part of one stream: its latest chunks and its end.
+//!
+//! Each chunk is a *record*: two bytes of length, and the content. The records lie back to back, and
+//! feeds send them as they are. A *position* counts their bytes from the beginning of the stream.
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::ops::Range;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
-use tidings_membership::Scope;
-
-use crate::core::questions::Body;
 
 /// The stored chunks of a stream.
 #[derive(Debug, Default)]
 pub(crate) struct ChunkLog {
     /// The number of chunks that were dropped.
     dropped: u64,
-    chunks: VecDeque<Bytes>,
-    bytes: usize,
+    /// The position of the first stored record.
+    start: u64,
+    records: VecDeque<u8>,
+    /// The low bits of each record's position. They suffice, because a log is shorter than 4 GiB.
+    index: VecDeque<u32>,
     end: Option<StreamEnd>,
 }
 
@@ -31,16 +35,6 @@ pub enum StreamEnd {
     Aborted,
 }
 
-/// A request of a reader for what follows the first `from` chunks of a stream.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct StreamQuery {
-    pub(crate) scope: Scope,
-    pub(crate) number: u64,
-    pub(crate) from: u64,
-    /// How long the answer may wait until there is something.
-    pub(crate) wait_ms: u16,
-}
-
 /// Some consecutive chunks of a stream.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct StreamSlice {
@@ -52,28 +46,15 @@ pub(crate) struct StreamSlice {
     pub(crate) end: Option<StreamEnd>,
 }
 
-/// The reply of a node that does not have the stream.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct NoStream;
-
-impl Body for StreamQuery {
-    const KIND: u8 = 3;
-}
-
-impl Body for StreamSlice {
-    const KIND: u8 = 5;
-}
-
-impl Body for NoStream {
-    const KIND: u8 = 6;
-}
-
 impl ChunkLog {
-    /// Adds a chunk, unless the stream has ended.
-    pub(crate) fn push(&mut self, chunk: Bytes) {
+    /// Adds a chunk of at most [`CHUNK_BYTES_MAX`], unless the stream has ended.
+    pub(crate) fn push(&mut self, chunk: &[u8]) {
         if self.end.is_none() {
-            self.bytes += cost(&chunk);
-            self.chunks.push_back(chunk);
+            reserve(&mut self.index, 1);
+            reserve(&mut self.records, LENGTH_BYTES + chunk.len());
+            self.index.push_back(self.positions().end as u32);
+            self.records.extend((chunk.len() as u16).to_be_bytes());
+            self.records.extend(chunk);
         }
     }
 
@@ -82,44 +63,77 @@ impl ChunkLog {
         self.end.get_or_insert(end);
     }
 
-    pub(crate) fn has_ended(&self) -> bool {
-        self.end.is_some()
+    pub(crate) fn ending(&self) -> Option<&StreamEnd> {
+        self.end.as_ref()
+    }
+
+    pub(crate) fn dropped(&self) -> u64 {
+        self.dropped
     }
 
     pub(crate) fn written(&self) -> u64 {
-        self.dropped + self.chunks.len() as u64
+        self.dropped + self.index.len() as u64
     }
 
     /// The memory that the stored chunks count for.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes_from(0)
     }
 
-    /// Drops the oldest chunk, if there is one.
-    pub(crate) fn drop_oldest(&mut self) {
-        if let Some(oldest) = self.chunks.pop_front() {
+    /// The memory that the stored chunks from this offset on count for.
+    pub(crate) fn bytes_from(&self, offset: u64) -> usize {
+        let chunks = self.written().saturating_sub(offset.max(self.dropped));
+        let record_bytes = self.positions().end - self.position(offset);
+        record_bytes as usize + chunks as usize * (CHUNK_COST - LENGTH_BYTES)
+    }
+
+    /// Drops the oldest chunks until at most `bytes_max` are left, but none from `keep_from` on.
+    pub(crate) fn trim(&mut self, bytes_max: usize, keep_from: u64) {
+        while self.bytes() > bytes_max && self.dropped < keep_from {
+            let next = self.position(self.dropped + 1);
+            self.records.drain(..(next - self.start) as usize);
+            self.index.pop_front();
+            self.start = next;
             self.dropped += 1;
-            self.bytes -= cost(&oldest);
+        }
+        shrink(&mut self.records);
+        shrink(&mut self.index);
+    }
+
+    /// The positions of the stored bytes.
+    pub(crate) fn positions(&self) -> Range<u64> {
+        self.start..self.start + self.records.len() as u64
+    }
+
+    /// The position of the first stored chunk from this offset on, or else the end of the log.
+    pub(crate) fn position(&self, offset: u64) -> u64 {
+        let skipped = usize::try_from(offset.saturating_sub(self.dropped)).unwrap_or(usize::MAX);
+        match self.index.get(skipped) {
+            Some(low) => self.start + u64::from(low.wrapping_sub(self.start as u32)),
+            None => self.positions().end,
         }
     }
 
-    /// Returns what follows the first `from` chunks, as much as fits into one answer.
+    /// Copies some of the stored [positions](Self::positions).
+    pub(crate) fn records(&self, positions: Range<u64>) -> Bytes {
+        let (front, back) = self.records.as_slices();
+        let mut records = front.chain(back);
+        records.advance((positions.start - self.start) as usize);
+        records.copy_to_bytes((positions.end - positions.start) as usize)
+    }
+
+    /// Returns what follows the first `from` chunks, as much as fits into one slice.
     /// The slice is empty if there is nothing yet.
     pub(crate) fn read(&self, from: u64) -> StreamSlice {
         let at = from.max(self.dropped);
-        let skipped = usize::try_from(at - self.dropped).unwrap_or(usize::MAX);
-        let mut bytes = 0;
-        let fits = |chunk: &&Bytes| {
-            bytes += chunk.len() + FRAMING;
-            bytes <= SLICE_BYTES_MAX
-        };
-        let chunks = self.chunks.iter().skip(skipped).take_while(fits);
-        let chunks: Vec<Bytes> = chunks.cloned().collect();
-        let is_last = at + chunks.len() as u64 >= self.written();
+        let start = self.position(at);
+        let ends = (at..self.written()).map(|offset| self.position(offset + 1));
+        let fitting = ends.take_while(|end| end - start <= SLICE_BYTES_MAX as u64);
+        let end = fitting.last().unwrap_or(start);
         StreamSlice {
             at,
-            end: self.end.clone().filter(|_| is_last),
-            chunks,
+            chunks: split_records(self.records(start..end)),
+            end: self.end.clone().filter(|_| end == self.positions().end),
         }
     }
 }
@@ -164,22 +178,54 @@ impl fmt::Display for StreamEnd {
     }
 }
 
-/// The memory that a chunk counts for.
-fn cost(chunk: &Bytes) -> usize {
-    chunk.len() + CHUNK_COST
+/// Returns the size of the first complete records, as many as fit into one slice.
+pub(super) fn slice_bytes(records: &[u8]) -> usize {
+    let records = &records[..records.len().min(SLICE_BYTES_MAX)];
+    let mut bytes = 0;
+    while let Some(more) = record_bytes(&records[bytes..]) {
+        bytes += more;
+    }
+    bytes
+}
+
+/// Returns the chunks of the complete records.
+pub(super) fn split_records(mut records: Bytes) -> Vec<Bytes> {
+    let mut chunks = Vec::new();
+    while let Some(bytes) = record_bytes(&records) {
+        chunks.push(records.slice(LENGTH_BYTES..bytes));
+        records.advance(bytes);
+    }
+    chunks
+}
+
+/// Returns the size of the first record, if it is complete.
+fn record_bytes(records: &[u8]) -> Option<usize> {
+    let bytes = LENGTH_BYTES + usize::from(u16::from_be_bytes(*records.first_chunk()?));
+    (bytes <= records.len()).then_some(bytes)
+}
+
+/// Grows a ring by a quarter instead of doubling it, because it comes to touch all its memory.
+fn reserve<T>(ring: &mut VecDeque<T>, more: usize) {
+    if ring.len() + more > ring.capacity() {
+        ring.reserve_exact(more + ring.len() / 4);
+    }
+}
+
+fn shrink<T>(ring: &mut VecDeque<T>) {
+    if ring.len() < ring.capacity() / 2 {
+        ring.shrink_to_fit();
+    }
 }
 
 /// The longest reason of a failure, in bytes.
 pub(crate) const REASON_BYTES_MAX: usize = 1_024;
 /// Bytes that a chunk counts for in addition to its content.
-pub(crate) const CHUNK_COST: usize = 64;
+pub(crate) const CHUNK_COST: usize = LENGTH_BYTES + size_of::<u32>();
 /// The longest chunk. Longer writes are split.
 pub(crate) const CHUNK_BYTES_MAX: usize = 32 << 10;
-/// The most bytes that the chunks of an answer and their lengths may have. An answer
-/// has up to 64 KiB.
+/// The most bytes that the records of a slice may have. The reply to a poll has up to 64 KiB.
 const SLICE_BYTES_MAX: usize = 56 << 10;
-/// The most bytes that the length of a chunk takes in an answer.
-const FRAMING: usize = 3;
+const LENGTH_BYTES: usize = size_of::<u16>();
 
 #[cfg(test)]
 mod tests {
@@ -200,9 +246,10 @@ mod tests {
             dropped in 0_usize..10,
             from in 0_u64..40,
         ) {
-            let mut prefix = ChunkLog::default();
-            chunks.iter().cloned().for_each(|chunk| prefix.push(chunk));
-            (0..dropped).for_each(|_| prefix.drop_oldest());
+            // The index wraps around within these chunks.
+            let mut prefix = ChunkLog { start: u64::from(u32::MAX) - 50_000, ..ChunkLog::default() };
+            chunks.iter().for_each(|chunk| prefix.push(chunk));
+            prefix.trim(0, dropped as u64);
             let dropped = dropped.min(chunks.len());
             let (mut next, mut read) = (from, Vec::new());
             loop {
@@ -216,10 +263,10 @@ mod tests {
             }
             let first = dropped.max(usize::try_from(from).unwrap()).min(chunks.len());
             prop_assert_eq!(&read[..], &chunks[first..]);
-            let bytes: usize = chunks[dropped..].iter().map(cost).sum();
+            let bytes: usize = chunks[dropped..].iter().map(|chunk| chunk.len() + CHUNK_COST).sum();
             prop_assert_eq!(prefix.bytes(), bytes);
             prefix.end(StreamEnd::Complete);
-            prefix.push("late".into());
+            prefix.push(b"late");
             prop_assert_eq!(prefix.read(next).end, Some(StreamEnd::Complete));
             prop_assert_eq!(prefix.written(), chunks.len() as u64);
         }
@@ -227,7 +274,7 @@ mod tests {
         #[test]
         fn the_end_comes_after_all_chunks(chunks in proptest::collection::vec(arb_chunk(), 1..12)) {
             let mut prefix = ChunkLog::default();
-            chunks.iter().cloned().for_each(|chunk| prefix.push(chunk));
+            chunks.iter().for_each(|chunk| prefix.push(chunk));
             prefix.end(StreamEnd::Aborted);
             let mut next = 0;
             loop {

@@ -3,18 +3,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidings_membership::View;
-use tidings_transport::AskError;
-use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
-use tokio::time::{Instant, sleep, sleep_until};
 
 use super::StreamSession;
-use super::chunk_log::{NoStream, StreamEnd, StreamQuery, StreamSlice};
+use super::chunk_log::{StreamEnd, StreamSlice};
+use super::local_streams::Read;
+use super::remote_stream::RemoteStream;
 use super::stream_error::FollowError;
 use super::stream_id::StreamId;
-use crate::core::questions::Body;
-use crate::core::questions::long_polls::{LongPolls, POLLERS_MAX, PollReply};
-use crate::core::questions::node_questions::ASK_AGAIN;
 
 /// An item of a stream that [`Following::next`] returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,31 +32,20 @@ pub enum Followed {
     End(StreamEnd),
 }
 
-/// Reads a stream from the node that has it. The node sends nothing before the reader
-/// asks, so a slow reader costs nothing. At most 64 KiB are under way or wait here.
+/// Reads a stream from the node that has it. Another node pushes the chunks from the first read on,
+/// but at most 2 MiB ahead of the reader, so a slow reader delays no other.
 #[derive(Debug)]
 pub struct Following {
     session: Arc<dyn StreamSession>,
     id: StreamId,
     next: u64,
+    /// The number of chunks that the reader no longer needs.
+    confirmed: u64,
+    confirms_manually: bool,
     chunks: VecDeque<Bytes>,
     end: Option<StreamEnd>,
     /// None if the stream is on this node.
-    remote: Option<RemoteStream>,
-}
-
-#[derive(Debug)]
-struct RemoteStream {
-    polls: LongPolls,
-    views: watch::Receiver<Arc<View>>,
-    /// The reader's place among those that wait for other nodes.
-    place: Arc<OwnedSemaphorePermit>,
-    /// The open request to the stream's node.
-    open_request: Option<oneshot::Receiver<PollReply>>,
-    /// Since when requests have had no answer.
-    since: Option<Instant>,
-    /// Whether the stream's node has been live since the reader began.
-    was_live: bool,
+    remote: Option<Box<RemoteStream>>,
 }
 
 impl Following {
@@ -69,8 +53,7 @@ impl Following {
         session: Arc<dyn StreamSession>,
         id: &StreamId,
         from: u64,
-        polls: &LongPolls,
-        views: watch::Receiver<Arc<View>>,
+        remote: impl FnOnce() -> Result<RemoteStream, FollowError>,
     ) -> Result<Self, FollowError> {
         check_permission(&*session, id)?;
         let local = session.streams();
@@ -81,11 +64,13 @@ impl Following {
             session,
             id: id.clone(),
             next: from,
+            confirmed: from,
+            confirms_manually: false,
             chunks: VecDeque::new(),
             end: is_gone.then_some(StreamEnd::Aborted),
             remote: match is_here {
                 true => None,
-                false => Some(RemoteStream::new(polls, views)?),
+                false => Some(Box::new(remote()?)),
             },
         })
     }
@@ -101,13 +86,56 @@ impl Following {
         self.next
     }
 
-    /// Returns the next chunk, or the end, if it is on this node already. Asks no other node.
+    /// Makes chunks count as read only when they are [confirmed](Self::confirm), instead of when the
+    /// reader asks for later ones. Use it to pass chunks on to somebody who may need them again.
+    #[must_use]
+    pub fn confirming_manually(mut self) -> Self {
+        self.confirms_manually = true;
+        self
+    }
+
+    /// Tells a writer that [waits for its reader](crate::Session::stream_for_reader) that the chunks
+    /// before this offset are no longer needed. Only chunks that were returned can be confirmed.
+    pub fn confirm(&mut self, offset: u64) {
+        let offset = offset.min(self.next);
+        if offset <= self.confirmed {
+            return;
+        }
+        self.confirmed = offset;
+        let scope = &self.session.routes().scope;
+        match &self.remote {
+            Some(remote) => remote.confirm(offset),
+            None => self
+                .session
+                .streams()
+                .confirm(scope, self.id.number, offset),
+        }
+    }
+
+    /// Whether the writer waits for its reader. This is known once a chunk has been returned.
+    pub fn writer_waits(&self) -> bool {
+        match &self.remote {
+            Some(remote) => remote.writer_waits(),
+            None => self
+                .session
+                .streams()
+                .store
+                .lock()
+                .writer_waits(self.id.number),
+        }
+    }
+
+    /// Returns the next chunk, or the end, if it was read together with the previous one. At most
+    /// 56 KiB are read at a time. Asks no other node.
     pub fn at_hand(&mut self) -> Option<Followed> {
         if let Some(bytes) = self.chunks.pop_front() {
             let offset = self.next;
             // The stream's node may have sent any offset.
             self.next = self.next.saturating_add(1);
             return Some(Followed::Chunk { offset, bytes });
+        }
+        if !self.confirms_manually {
+            self.confirm(self.next);
         }
         self.end.clone().map(Followed::End)
     }
@@ -122,7 +150,7 @@ impl Following {
     /// See [`FollowError`]. The call can be repeated and continues at the same place.
     pub async fn next(&mut self) -> Result<Followed, FollowError> {
         loop {
-            if let Some(followed) = self.read(WAIT_MS).await? {
+            if let Some(followed) = self.read(WAIT).await? {
                 return Ok(followed);
             }
         }
@@ -130,17 +158,16 @@ impl Following {
 
     /// Returns the next chunk if it is written already, or the end if that was all;
     /// none if there is nothing more yet. It takes as long as the stream's node needs
-    /// to answer. If a call of [`next`](Self::next) was cancelled, its request is
-    /// answered first, which takes up to 1 s. Cancelling the call loses nothing.
+    /// to answer. Cancelling the call loses nothing.
     ///
     /// # Errors
     /// As [`next`](Self::next).
     pub async fn so_far(&mut self) -> Result<Option<Followed>, FollowError> {
-        self.read(0).await
+        self.read(Duration::ZERO).await
     }
 
-    /// Returns what follows, if there is something within about `wait_ms`.
-    async fn read(&mut self, wait_ms: u16) -> Result<Option<Followed>, FollowError> {
+    /// Returns what follows, if there is something within about `wait`.
+    async fn read(&mut self, wait: Duration) -> Result<Option<Followed>, FollowError> {
         if let Some(followed) = self.at_hand() {
             return Ok(Some(followed));
         }
@@ -148,17 +175,18 @@ impl Following {
             return Err(FollowError::Ended);
         }
         check_permission(&*self.session, &self.id)?;
-        let query = StreamQuery {
-            scope: self.session.routes().scope.clone(),
-            number: self.id.number,
+        let read = Read {
+            scope: &self.session.routes().scope,
+            id: &self.id,
             from: self.next,
-            wait_ms,
+            confirmed: self.confirmed,
+            wait,
         };
         let slice = match &mut self.remote {
-            Some(remote) => remote.ask(&self.id, &query).await?,
+            Some(remote) => remote.read(&read).await?,
             None => {
-                let slice = self.session.streams().read(&query).await;
-                slice.ok_or_else(|| no_such_stream(&self.id))?
+                let slice = self.session.streams().read(&read).await;
+                slice.ok_or_else(|| read.no_such_stream())?
             }
         };
         let StreamSlice { at, chunks, end } = slice;
@@ -172,85 +200,6 @@ impl Following {
     }
 }
 
-impl RemoteStream {
-    fn new(polls: &LongPolls, views: watch::Receiver<Arc<View>>) -> Result<Self, FollowError> {
-        let place = polls.place();
-        Ok(Self {
-            polls: polls.clone(),
-            views,
-            place: place.ok_or(FollowError::TooMany { max: POLLERS_MAX })?,
-            open_request: None,
-            since: None,
-            was_live: false,
-        })
-    }
-
-    /// Asks the stream's node for what follows. The slice is empty if there is nothing in the time
-    /// of the query.
-    async fn ask(
-        &mut self,
-        id: &StreamId,
-        query: &StreamQuery,
-    ) -> Result<StreamSlice, FollowError> {
-        let since = *self.since.get_or_insert_with(Instant::now);
-        loop {
-            let known = self.views.borrow_and_update().run(&id.node);
-            let is_live = known == Some((id.incarnation, true));
-            let is_over = known.is_some_and(|(run, _)| run >= id.incarnation);
-            if !is_live && (is_over || self.was_live) {
-                return Ok(StreamSlice {
-                    at: query.from,
-                    end: Some(StreamEnd::Aborted),
-                    ..StreamSlice::default()
-                });
-            }
-            self.was_live = is_live;
-            let (until, error) = if is_live {
-                let (node, silence) = (id.node.clone(), SILENCE_MAX);
-                (since + silence, FollowError::Unreachable { node, silence })
-            } else {
-                (since + UNKNOWN_MAX, no_such_stream(id))
-            };
-            let open_request = self.open_request.get_or_insert_with(|| {
-                let mut query = query.clone();
-                let question = move |wait_ms_max| {
-                    query.wait_ms = query.wait_ms.min(wait_ms_max);
-                    query.encode()
-                };
-                let run = (id.node.clone(), id.incarnation);
-                self.polls.ask(run, question, &self.place)
-            });
-            let reply = tokio::select! {
-                reply = open_request => reply,
-                changed = self.views.changed() => match changed {
-                    Ok(()) => continue,
-                    Err(_) => return Err(FollowError::Ended),
-                },
-                () = sleep_until(until) => {
-                    self.since = None;
-                    return Err(error);
-                }
-            };
-            self.open_request = None;
-            let reply = match reply.map_err(|_| FollowError::Ended)? {
-                Err(AskError::NoLink) => {
-                    sleep(ASK_AGAIN).await;
-                    continue;
-                }
-                reply => reply.unwrap_or_default(),
-            };
-            if NoStream::decode(&reply).is_some() {
-                return Err(no_such_stream(id));
-            }
-            let slice = StreamSlice::decode(&reply).filter(|slice| slice.at >= query.from);
-            let node = id.node.clone();
-            let slice = slice.ok_or(FollowError::NotUnderstood { node })?;
-            self.since = None;
-            return Ok(slice);
-        }
-    }
-}
-
 fn check_permission(session: &dyn StreamSession, id: &StreamId) -> Result<(), FollowError> {
     match session.grant() {
         Some(grant) => Ok(grant.subscribe(&id.pattern(), None)?),
@@ -258,14 +207,5 @@ fn check_permission(session: &dyn StreamSession, id: &StreamId) -> Result<(), Fo
     }
 }
 
-fn no_such_stream(id: &StreamId) -> FollowError {
-    FollowError::NoSuchStream { id: id.clone() }
-}
-
 /// How long a read waits before the reader's permissions are checked again.
-const WAIT_MS: u16 = 1_000;
-/// The longest silence of a live node before the reader gets an error: three times as
-/// long as a request may wait there.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// How long an unknown node is waited for. A node that has just started knows no other yet.
-const UNKNOWN_MAX: Duration = Duration::from_secs(2);
+const WAIT: Duration = Duration::from_secs(1);

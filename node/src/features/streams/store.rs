@@ -1,13 +1,13 @@
 //! The streams of a node and the bounds of their storage. It has no I/O and no clock:
 //! callers pass the time.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tidings_membership::Scope;
 use tokio::sync::Notify;
+use tokio::sync::futures::OwnedNotified;
 use tokio::time::Instant;
 
 use super::chunk_log::{ChunkLog, StreamEnd, StreamSlice};
@@ -24,6 +24,9 @@ pub(crate) struct Bounds {
 /// The streams of this run of a node, within the [bounds](Bounds) that `Limits` sets. A stream that
 /// is too long drops its oldest chunks. If all are too long, or too many, the stream that ended
 /// first is forgotten. If none has ended, the largest drops chunks, and one more stream is refused.
+///
+/// If a writer waits for its reader, the unread chunks are never dropped. They may take half of each
+/// bound. Beyond that a stream may have one unread chunk, so that it never waits for other streams.
 #[derive(Debug)]
 pub(crate) struct Store {
     bounds: Bounds,
@@ -31,15 +34,36 @@ pub(crate) struct Store {
     streams: BTreeMap<u64, StoredStream>,
     /// The ended streams, in the order in which they ended.
     ended: VecDeque<(Instant, u64)>,
+    /// The complete streams that join `ended` only when they are read, or at this deadline.
+    unread_until: BTreeMap<u64, Instant>,
     bytes: usize,
+    unread_bytes: usize,
+    /// The streams that have something new for their feeds.
+    changes: BTreeSet<u64>,
+    pub(super) has_changes: Arc<Notify>,
 }
 
 #[derive(Debug)]
 struct StoredStream {
     scope: Scope,
     log: ChunkLog,
-    /// Notified when there is more to read or the stream is removed.
+    /// How long the writer waits for a reader that does not advance; none if it never waits.
+    reader_timeout: Option<Duration>,
+    /// The offset of the first chunk that must not be dropped.
+    unread_from: u64,
+    reports_changes: bool,
+    /// Notified when there is more to read, the reader has advanced, or the stream is removed.
     changed: Arc<Notify>,
+}
+
+impl StoredStream {
+    fn unread_bytes(&self) -> usize {
+        self.log.bytes_from(self.unread_from)
+    }
+
+    fn trim(&mut self, bytes_max: usize) {
+        self.log.trim(bytes_max, self.unread_from);
+    }
 }
 
 impl Store {
@@ -49,7 +73,11 @@ impl Store {
             last: 0,
             streams: BTreeMap::new(),
             ended: VecDeque::new(),
+            unread_until: BTreeMap::new(),
             bytes: 0,
+            unread_bytes: 0,
+            changes: BTreeSet::new(),
+            has_changes: Arc::default(),
         }
     }
 
@@ -59,7 +87,12 @@ impl Store {
 
     /// Begins a stream and returns its number. Returns none if there are too many
     /// streams and none of them has ended.
-    pub(crate) fn open(&mut self, scope: Scope, now: Instant) -> Option<u64> {
+    pub(crate) fn open(
+        &mut self,
+        scope: Scope,
+        reader_timeout: Option<Duration>,
+        now: Instant,
+    ) -> Option<u64> {
         self.expire(now);
         if self.streams.len() >= self.bounds.streams_max && !self.forget_oldest() {
             return None;
@@ -68,6 +101,9 @@ impl Store {
         let stored = StoredStream {
             scope,
             log: ChunkLog::default(),
+            reader_timeout,
+            unread_from: reader_timeout.map_or(u64::MAX, |_| 0),
+            reports_changes: false,
             changed: Arc::default(),
         };
         self.streams.insert(self.last, stored);
@@ -75,39 +111,77 @@ impl Store {
     }
 
     /// Adds a chunk to a stream. Returns the number of chunks written so far.
-    pub(crate) fn push(&mut self, number: u64, chunk: Bytes) -> u64 {
+    pub(crate) fn push(&mut self, number: u64, chunk: &[u8]) -> u64 {
         let max = self.bounds.stream_bytes_max;
-        let Some(stored) = self.streams.get_mut(&number) else {
-            return 0;
-        };
-        let before = stored.log.bytes();
-        stored.log.push(chunk);
-        while stored.log.bytes() > max {
-            stored.log.drop_oldest();
-        }
-        self.bytes = self.bytes + stored.log.bytes() - before;
-        let (written, changed) = (stored.log.written(), Arc::clone(&stored.changed));
+        self.change(number, |stored| {
+            stored.log.push(chunk);
+            stored.trim(max);
+        });
         self.make_room();
-        changed.notify_waiters();
-        written
+        self.announce(number);
+        self.written(number)
     }
 
     pub(crate) fn written(&self, number: u64) -> u64 {
+        self.log(number).map_or(0, ChunkLog::written)
+    }
+
+    /// Whether the writer may add a chunk without waiting for its reader.
+    pub(crate) fn has_room(&self, number: u64) -> bool {
         let stored = self.streams.get(&number);
-        stored.map_or(0, |stored| stored.log.written())
+        let unread = stored.map_or(0, StoredStream::unread_bytes);
+        let is_within_bounds = unread < self.bounds.stream_bytes_max / 2
+            && self.unread_bytes < self.bounds.bytes_max / 2;
+        unread == 0 || is_within_bounds
+    }
+
+    pub(crate) fn writer_waits(&self, number: u64) -> bool {
+        let stored = self.streams.get(&number);
+        stored.is_some_and(|stored| stored.reader_timeout.is_some())
+    }
+
+    /// Records that a reader no longer needs the chunks before this offset.
+    pub(crate) fn confirm(&mut self, number: u64, offset: u64, now: Instant) {
+        let Some(stored) = self.streams.get(&number) else {
+            return;
+        };
+        let written = stored.log.written();
+        if offset <= stored.unread_from || offset > written {
+            return;
+        }
+        stored.changed.notify_waiters();
+        if let Some(deadline) = self.unread_until.get_mut(&number) {
+            if offset == written {
+                return self.retire(number, now);
+            }
+            *deadline = now + stored.reader_timeout.unwrap_or_default();
+        }
+        self.change(number, |stored| stored.unread_from = offset);
     }
 
     /// Ends a stream. Returns the number of its chunks.
     pub(crate) fn end(&mut self, number: u64, end: StreamEnd, now: Instant) -> u64 {
-        let Some(stored) = self.streams.get_mut(&number) else {
-            return 0;
-        };
-        if !stored.log.has_ended() {
+        if let Some(stored) = self.streams.get_mut(&number)
+            && stored.log.ending().is_none()
+        {
+            let awaits_reader = end == StreamEnd::Complete && stored.unread_bytes() > 0;
             stored.log.end(end);
-            self.ended.push_back((now, number));
+            if let Some(timeout) = stored.reader_timeout.filter(|_| awaits_reader) {
+                self.unread_until.insert(number, now + timeout);
+            } else {
+                self.retire(number, now);
+            }
+            self.announce(number);
         }
-        stored.changed.notify_waiters();
-        stored.log.written()
+        self.written(number)
+    }
+
+    pub(crate) fn has(&self, scope: &Scope, number: u64) -> bool {
+        self.stored(scope, number).is_some()
+    }
+
+    pub(crate) fn log(&self, number: u64) -> Option<&ChunkLog> {
+        Some(&self.streams.get(&number)?.log)
     }
 
     /// Returns what follows the first `from` chunks of a stream in this scope, or none
@@ -116,14 +190,30 @@ impl Store {
         Some(self.stored(scope, number)?.log.read(from))
     }
 
-    /// Returns the signal that there is more to read in a stream, or none if there is
-    /// no such stream.
-    pub(crate) fn changed(&self, scope: &Scope, number: u64) -> Option<Arc<Notify>> {
-        Some(Arc::clone(&self.stored(scope, number)?.changed))
+    /// Returns a future for the next change of a stream, or none if there is no such stream.
+    pub(crate) fn changed(&self, number: u64) -> Option<OwnedNotified> {
+        Some(Arc::clone(&self.streams.get(&number)?.changed).notified_owned())
     }
 
-    /// Removes the streams that ended long enough ago.
+    /// Includes a stream in [`take_changes`](Self::take_changes) from now on. Returns false if the
+    /// scope has no such stream.
+    pub(crate) fn report_changes(&mut self, scope: &Scope, number: u64) -> bool {
+        let exists = self.has(scope, number);
+        self.change(number, |stored| stored.reports_changes |= exists);
+        exists
+    }
+
+    /// Returns the streams that have grown or ended since the last call.
+    pub(crate) fn take_changes(&mut self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.changes)
+    }
+
+    /// Gives up on overdue readers, and removes the streams that ended long enough ago.
     pub(crate) fn expire(&mut self, now: Instant) {
+        let overdue = self.unread_until.extract_if(.., |_, until| *until <= now);
+        for (number, _) in overdue.collect::<Vec<_>>() {
+            self.retire(number, now);
+        }
         while let Some((at, _)) = self.ended.front()
             && now.duration_since(*at) >= self.bounds.kept
         {
@@ -134,6 +224,34 @@ impl Store {
     fn stored(&self, scope: &Scope, number: u64) -> Option<&StoredStream> {
         let stored = self.streams.get(&number);
         stored.filter(|stored| stored.scope == *scope)
+    }
+
+    /// Changes a stream, and the totals with it.
+    fn change(&mut self, number: u64, change: impl FnOnce(&mut StoredStream)) {
+        if let Some(stored) = self.streams.get_mut(&number) {
+            self.bytes -= stored.log.bytes();
+            self.unread_bytes -= stored.unread_bytes();
+            change(stored);
+            self.bytes += stored.log.bytes();
+            self.unread_bytes += stored.unread_bytes();
+        }
+    }
+
+    /// Wakes the readers and feeds of a stream.
+    fn announce(&mut self, number: u64) {
+        if let Some(stored) = self.streams.get(&number) {
+            stored.changed.notify_waiters();
+            if stored.reports_changes && self.changes.insert(number) {
+                self.has_changes.notify_one();
+            }
+        }
+    }
+
+    /// Allows the removal of a stream that has ended.
+    fn retire(&mut self, number: u64, now: Instant) {
+        self.unread_until.remove(&number);
+        self.change(number, |stored| stored.unread_from = u64::MAX);
+        self.ended.push_back((now, number));
     }
 
     /// Removes the stream that ended first. Returns false if none has ended.
@@ -151,23 +269,28 @@ impl Store {
     /// Removes ended streams, then drops the oldest chunks of the largest one, until
     /// the total is within its bound.
     fn make_room(&mut self) {
-        while self.bytes > self.bounds.bytes_max {
+        // Unread chunks beyond their half must not cost other streams their chunks.
+        let overdraft = self.unread_bytes.saturating_sub(self.bounds.bytes_max / 2);
+        let bytes_max = self.bounds.bytes_max + overdraft;
+        while self.bytes > bytes_max {
             if self.forget_oldest() {
                 continue;
             }
-            let sizes = self.streams.values_mut();
-            let Some(largest) = sizes.max_by_key(|stored| stored.log.bytes()) else {
+            let streams = self.streams.iter();
+            let largest =
+                streams.max_by_key(|(_, stored)| stored.log.bytes() - stored.unread_bytes());
+            let Some((&number, largest)) = largest else {
                 return;
             };
-            let before = largest.log.bytes();
-            largest.log.drop_oldest();
-            self.bytes = self.bytes + largest.log.bytes() - before;
+            let kept_bytes = largest.log.bytes().saturating_sub(self.bytes - bytes_max);
+            self.change(number, |stored| stored.trim(kept_bytes));
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use proptest::prelude::*;
 
     use super::*;
@@ -212,7 +335,7 @@ mod tests {
                 match deed {
                     Deed::Open => {
                         let open = written.values().filter(|(_, ended)| !ended).count();
-                        let number = store.open(scope(), now);
+                        let number = store.open(scope(), None, now);
                         prop_assert_eq!(number.is_none(), open == BOUNDS.streams_max);
                         written.extend(number.map(|number| (number, Default::default())));
                     }
@@ -220,7 +343,7 @@ mod tests {
                         if let Some((chunks, false)) = written.get_mut(&number) {
                             let chunk = Bytes::from(vec![u8::try_from(chunks.len()).unwrap()]);
                             chunks.push(chunk.clone());
-                            prop_assert_eq!(store.push(number, chunk), chunks.len() as u64);
+                            prop_assert_eq!(store.push(number, &chunk), chunks.len() as u64);
                         }
                     }
                     Deed::End(number) => {
@@ -254,8 +377,8 @@ mod tests {
     #[test]
     fn a_stream_can_be_read_in_its_scope_until_some_time_after_its_end() {
         let (mut store, now) = (Store::new(BOUNDS), Instant::now());
-        let number = store.open(scope(), now).unwrap();
-        store.push(number, "a".into());
+        let number = store.open(scope(), None, now).unwrap();
+        store.push(number, b"a");
         assert!(store.read(&"other".parse().unwrap(), number, 0).is_none());
         store.expire(now + 2 * BOUNDS.kept);
         assert!(store.read(&scope(), number, 0).is_some(), "it goes on");
@@ -270,18 +393,72 @@ mod tests {
     }
 
     #[test]
+    fn unread_chunks_are_never_dropped_and_leave_half_of_the_store_to_others() {
+        let now = Instant::now();
+        let mut store = Store::new(Bounds {
+            streams_max: 30,
+            ..BOUNDS
+        });
+        for _ in 0..20 {
+            let number = store.open(scope(), Some(BOUNDS.kept), now).unwrap();
+            while store.has_room(number) {
+                store.push(number, b"x");
+            }
+            assert_eq!(store.written(number), if number <= 2 { 3 } else { 1 });
+            store.end(number, StreamEnd::Complete, now);
+        }
+        for _ in 0..3 {
+            let number = store.open(scope(), None, now).unwrap();
+            for _ in 0..9 {
+                store.push(number, b"x");
+            }
+        }
+        assert!((1..=20).all(|number| store.log(number).unwrap().dropped() == 0));
+        assert_eq!(store.bytes - store.unread_bytes, BOUNDS.bytes_max / 2);
+    }
+
+    #[test]
+    fn a_complete_stream_stays_until_its_reader_is_done_or_overdue() {
+        let now = Instant::now();
+        let timeout = Duration::from_secs(60);
+        let mut store = Store::new(Bounds {
+            kept: Duration::ZERO,
+            ..BOUNDS
+        });
+        // The last reader names an offset that does not exist.
+        let numbers = [0, 1, 2, 3].map(|confirmed| {
+            let number = store.open(scope(), Some(timeout), now).unwrap();
+            store.push(number, b"a");
+            store.push(number, b"b");
+            store.end(number, StreamEnd::Complete, now);
+            store.confirm(number, confirmed, now + timeout / 2);
+            number
+        });
+        let mut kept_after = |time| {
+            store.expire(now + time);
+            numbers.map(|number| store.has(&scope(), number))
+        };
+        assert_eq!(kept_after(timeout / 2), [true, true, false, true]);
+        assert_eq!(kept_after(timeout), [false, true, false, false]);
+        assert_eq!(kept_after(timeout * 2), [false; 4]);
+        assert_eq!((store.bytes, store.unread_bytes), (0, 0));
+    }
+
+    #[test]
     fn the_largest_stream_loses_chunks_if_none_has_ended() {
         let (mut store, now) = (Store::new(BOUNDS), Instant::now());
-        let numbers: Vec<u64> = (0..3).map(|_| store.open(scope(), now).unwrap()).collect();
+        let numbers: Vec<u64> = (0..3)
+            .map(|_| store.open(scope(), None, now).unwrap())
+            .collect();
         for _ in 0..4 {
-            store.push(numbers[0], "x".into());
+            store.push(numbers[0], b"x");
         }
         for _ in 0..5 {
-            store.push(numbers[1], "x".into());
+            store.push(numbers[1], b"x");
         }
         let begins = |store: &Store, n: usize| store.read(&scope(), numbers[n], 0).unwrap().at;
         for _ in 0..4 {
-            store.push(numbers[2], "x".into());
+            store.push(numbers[2], b"x");
         }
         let dropped = [0, 1, 2].map(|n| begins(&store, n));
         assert_eq!(dropped, [0, 1, 0]);

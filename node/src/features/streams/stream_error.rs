@@ -23,6 +23,27 @@ pub enum StreamError {
     /// The session has ended, or the node is leaving. The stream has ended as aborted.
     #[error("the session has ended")]
     Ended,
+    /// The writer waits for its reader, who is too far behind. The chunk was not written.
+    #[error("the reader of the stream is too far behind: wait for each write before the next one")]
+    Full,
+    /// The writer has waited for its reader in vain.
+    #[error("nobody has read the stream for {timeout:?}")]
+    NoReader {
+        /// How long the writer has waited.
+        timeout: Duration,
+    },
+}
+
+impl StreamError {
+    /// Returns the kind of error as one word that programs can rely on, for gateways.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::TooMany { .. } | Self::Full => "full",
+            Self::Denied(_) => "denied",
+            Self::Ended => "ended",
+            Self::NoReader { .. } => "no_reader",
+        }
+    }
 }
 
 /// Why nothing can be read from a stream now. The reader can try again from the same place.

@@ -1,9 +1,10 @@
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::MutexGuard;
 use tidings_membership::Topic;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::StreamSession;
 use super::chunk_log::{CHUNK_BYTES_MAX, StreamEnd};
@@ -26,7 +27,10 @@ pub struct StreamWriter {
     id: StreamId,
     topic: Topic,
     is_live: bool,
+    reader_timeout: Option<Duration>,
     has_ended: bool,
+    /// The error that has ended the stream. Later writes get it too.
+    failure: Option<StreamError>,
 }
 
 impl StreamWriter {
@@ -34,22 +38,29 @@ impl StreamWriter {
         session: Arc<dyn StreamSession>,
         is_live: bool,
     ) -> Result<Self, StreamError> {
+        Self::open_with(session, is_live, None)
+    }
+
+    /// With a timeout, the writer waits for its reader.
+    pub(crate) fn open_with(
+        session: Arc<dyn StreamSession>,
+        is_live: bool,
+        reader_timeout: Option<Duration>,
+    ) -> Result<Self, StreamError> {
         if session.has_ended() {
             return Err(StreamError::Ended);
         }
         let streams = session.streams();
         let mut store = streams.store.lock();
-        let id = StreamId {
-            node: streams.node.clone(),
-            incarnation: streams.incarnation,
-            number: store.next_number(),
-        };
+        let id = streams.id(store.next_number());
         let topic = id.topic();
         // Checked first, because a new stream may push out one that has ended.
         if let Some(grant) = session.grant() {
             grant.publish(&topic)?;
         }
-        let opened = store.open(session.routes().scope.clone(), Instant::now());
+        let reader_timeout = reader_timeout.map(|timeout| timeout.min(READER_TIMEOUT_MAX));
+        let scope = session.routes().scope.clone();
+        let opened = store.open(scope, reader_timeout, Instant::now());
         let max = streams.streams_max;
         opened.ok_or(StreamError::TooMany { max })?;
         drop(store);
@@ -58,7 +69,9 @@ impl StreamWriter {
             topic,
             id,
             is_live,
+            reader_timeout,
             has_ended: false,
+            failure: None,
         })
     }
 
@@ -74,24 +87,78 @@ impl StreamWriter {
     ///
     /// # Errors
     /// When the session has ended, or may no longer publish on the
-    /// [topic](StreamId::topic) of the stream.
+    /// [topic](StreamId::topic) of the stream. Also when the stream
+    /// [waits for its reader](crate::Session::stream_for_reader) and has no room.
     pub fn push(&mut self, bytes: impl Into<Bytes>) -> Result<u64, StreamError> {
-        if self.session.has_ended() {
-            self.end(StreamEnd::Aborted);
-            return Err(StreamError::Ended);
-        }
-        if let Some(grant) = self.session.grant() {
-            grant.publish(&self.topic)?;
-        }
+        self.check()?;
         let mut rest: Bytes = bytes.into();
+        if !rest.is_empty() && !self.has_room() {
+            return Err(StreamError::Full);
+        }
+        while !rest.is_empty() {
+            self.push_chunk(&mut rest);
+        }
+        Ok(self.store().written(self.id.number))
+    }
+
+    /// Like [`push`](Self::push), but waits for room if the stream
+    /// [waits for its reader](crate::Session::stream_for_reader). A cancelled call with more than
+    /// 32 KiB may have written the first chunks.
+    ///
+    /// # Errors
+    /// When the session has ended or may no longer publish. Also when no reader has advanced in
+    /// time, which ends the stream as failed.
+    pub async fn write(&mut self, bytes: impl Into<Bytes>) -> Result<u64, StreamError> {
+        let mut rest = bytes.into();
         loop {
-            // Copied, so that a chunk keeps no more memory alive than it counts for.
-            let chunk = Bytes::copy_from_slice(&rest.split_to(first_chunk(&rest)));
-            if chunk.is_empty() {
-                return Ok(self.store().written(self.id.number));
+            let written = self.push_some(&mut rest)?;
+            if rest.is_empty() {
+                return Ok(written);
             }
-            let written = self.store().push(self.id.number, chunk.clone());
-            self.broadcast_live(written.saturating_sub(1), chunk, None);
+            if let Err(error) = self.room().await {
+                self.end(StreamEnd::failed(&error.to_string()));
+                self.failure = Some(error);
+            }
+        }
+    }
+
+    /// Takes as many chunks from the front of `bytes` as there is [room](Self::room) for, and returns
+    /// the number of chunks so far. With it, one task can write many streams.
+    ///
+    /// # Errors
+    /// When the session has ended or may no longer publish.
+    pub fn push_some(&mut self, bytes: &mut Bytes) -> Result<u64, StreamError> {
+        self.check()?;
+        while !bytes.is_empty() && self.has_room() {
+            self.push_chunk(bytes);
+        }
+        Ok(self.store().written(self.id.number))
+    }
+
+    /// Waits until there is room for a chunk, or the session has ended.
+    ///
+    /// # Errors
+    /// When no reader has advanced in time. The stream stays open.
+    pub fn room(&self) -> impl Future<Output = Result<(), StreamError>> + Send + use<> {
+        let session = Arc::clone(&self.session);
+        let number = self.id.number;
+        let timeout = self.reader_timeout.unwrap_or_default();
+        async move {
+            let store = &session.streams().store;
+            let mut deadline = Instant::now() + timeout;
+            loop {
+                let changed = store.lock().changed(number);
+                let must_wait = !store.lock().has_room(number) && !session.has_ended();
+                let Some(changed) = changed.filter(|_| must_wait) else {
+                    return Ok(());
+                };
+                let wake_at = deadline.min(Instant::now() + SESSION_CHECK_INTERVAL);
+                match timeout_at(wake_at, changed).await {
+                    Ok(()) => deadline = Instant::now() + timeout,
+                    Err(_) if wake_at == deadline => return Err(StreamError::NoReader { timeout }),
+                    Err(_) => {}
+                }
+            }
         }
     }
 
@@ -106,11 +173,33 @@ impl StreamWriter {
         self.end(StreamEnd::failed(reason))
     }
 
+    /// Checks that the stream may still be written.
+    fn check(&mut self) -> Result<(), StreamError> {
+        if self.session.has_ended() {
+            self.end(StreamEnd::Aborted);
+            return Err(StreamError::Ended);
+        }
+        if let Some(grant) = self.session.grant() {
+            grant.publish(&self.topic)?;
+        }
+        self.failure.clone().map_or(Ok(()), Err)
+    }
+
+    fn has_room(&self) -> bool {
+        self.reader_timeout.is_none() || self.store().has_room(self.id.number)
+    }
+
+    fn push_chunk(&self, bytes: &mut Bytes) {
+        let chunk = bytes.split_to(first_chunk(bytes));
+        let written = self.store().push(self.id.number, &chunk);
+        self.broadcast_live(written.saturating_sub(1), &chunk, None);
+    }
+
     fn end(&mut self, end: StreamEnd) -> u64 {
         let now = Instant::now();
         let written = self.store().end(self.id.number, end.clone(), now);
         if !std::mem::replace(&mut self.has_ended, true) {
-            self.broadcast_live(written, end.reason().to_owned().into(), Some(&end));
+            self.broadcast_live(written, end.reason().as_bytes(), Some(&end));
         }
         written
     }
@@ -120,7 +209,7 @@ impl StreamWriter {
     }
 
     /// Broadcasts a chunk or the end to the subscribers of the stream's topic.
-    fn broadcast_live(&self, offset: u64, payload: Bytes, end: Option<&StreamEnd>) {
+    fn broadcast_live(&self, offset: u64, payload: &[u8], end: Option<&StreamEnd>) {
         if !self.is_live || !self.session.routes().read().matching(&self.topic).has_any() {
             return;
         }
@@ -129,7 +218,7 @@ impl StreamWriter {
             Some(end) => headers.with(STREAM_END_HEADER, end.name()),
             None => Ok(headers),
         });
-        let message = Message::new(self.topic.clone(), payload);
+        let message = Message::new(self.topic.clone(), Bytes::copy_from_slice(payload));
         let message = message.with_headers(headers.unwrap_or_default());
         // These broadcasts may be lost. A reader that needs every chunk follows the stream.
         self.session.broadcast_chunk(message);
@@ -154,6 +243,10 @@ fn first_chunk(bytes: &[u8]) -> usize {
     let mut ends = (CHUNK_BYTES_MAX - 3..=CHUNK_BYTES_MAX).rev();
     ends.find(|at| !is_inside(at)).unwrap_or(CHUNK_BYTES_MAX)
 }
+
+/// How often a waiting writer checks whether its session has ended.
+const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const READER_TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
 
 #[cfg(test)]
 mod tests {

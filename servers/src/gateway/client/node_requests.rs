@@ -10,6 +10,7 @@ use tracing::debug;
 use super::acks::ACK;
 use super::jobs::JOB_PREFIX;
 use super::pending_requests::AnswerTarget;
+use super::streams::follows::CREDIT_PREFIX;
 use super::{Client, PUBLISH_PREFIX, not_published, refusals, reply_to};
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::Publication;
@@ -57,10 +58,22 @@ impl Client {
     /// Writes an answer straight to the client. Returns false if it has no subscription for it.
     pub(super) fn answer_directly(&mut self, answer: &Message) -> bool {
         let tag = self.inbox_for(&answer.topic).unwrap_or_default();
+        self.write_to_subscription(tag, answer)
+    }
+
+    /// Writes a message of the node straight to a subscription. Returns false if that has ended.
+    pub(super) fn write_to_subscription(&mut self, tag: u64, message: &Message) -> bool {
         let Some(inbox) = self.subscriptions.get_mut(&tag) else {
             return false;
         };
-        reply::message(&mut self.out, &inbox.sid, answer, "", self.options.headers);
+        let reply_to = message.reply_to.as_ref().map_or("", Topic::as_str);
+        reply::message(
+            &mut self.out,
+            &inbox.sid,
+            message,
+            reply_to,
+            self.options.headers,
+        );
         inbox.delivered += 1;
         if inbox.is_used_up() {
             self.end_subscription(tag);
@@ -115,6 +128,11 @@ impl Client {
             // The node itself gave the client this reply subject, so no permission is needed.
             return self.acknowledge(number, publication);
         }
+        if let Some(credit) = subject.strip_prefix(CREDIT_PREFIX) {
+            // It needs no permission, for the same reason.
+            self.streams.parts(&self.session).follows.credit(credit);
+            return Ok(0);
+        }
         if subject.starts_with(JOB_PREFIX) {
             return self.serve_job_request(publication).map(|()| 0);
         }
@@ -132,10 +150,9 @@ impl Client {
         let served = match request.split_once('.') {
             _ if let Err(error) = &asked => Err(anyhow!("{error}")),
             Some(("presence", pattern)) => set_presence(session, pattern, payload).map(Some),
-            Some(("stream", name))
-                if let Some(done) = self.stream_writers.serve(session, name, payload) =>
-            {
-                done.map(|answer| Some((answer, 0)))
+            Some(("stream", name)) => {
+                let served = self.serve_stream_request(name, payload, reply_to.as_ref());
+                served.map(|answer| answer.map(|answer| (answer.to_string(), 0)))
             }
             _ => {
                 let (context, reply_to) = (&self.context, reply_to.as_ref());

@@ -11,7 +11,7 @@ use tidings::view::{NodeRun, NotEverywhere, UnconfirmedNode, WatchFilter};
 use tidings::{MemberId, NodeId, Pattern, Session, Topic};
 use tokio::time::Instant;
 
-use super::{missed_changes, pages, streams};
+use super::{missed_changes, pages};
 use crate::api::{AgentPageAnswer, NodeAnswer, WatchAnswer};
 use crate::common::long_answers::LongAnswerPool;
 use crate::common::watch_feed::WatchFeed;
@@ -124,8 +124,6 @@ impl PendingRequests {
                 let nodes = json!({ "nodes": NodeAnswer::all(node) });
                 (Kind::Page, once(ready(nodes)))
             }
-            // Returns the next chunks of a stream.
-            ("stream", Some(id)) => (Kind::Stream, once(streams::read(session, id, payload)?)),
             // Reports the members of a topic and then every change of them, until nobody listens.
             ("watch", Some(topic)) => {
                 let watched = WatchFilter::Topic(scope.clone(), Pattern::parse(topic)?);
@@ -141,6 +139,21 @@ impl PendingRequests {
         self.admit(kind)?;
         let target = AnswerTarget::Subject(reply.clone());
         self.pending.push(PendingRequest { kind, target, next });
+        Ok(())
+    }
+
+    /// Adds a poll for the next chunks of a stream, unless there are too many.
+    pub(super) fn poll_stream(
+        &mut self,
+        reply: &Topic,
+        answer: impl Future<Output = Value> + Send + 'static,
+    ) -> anyhow::Result<()> {
+        self.admit(Kind::Stream)?;
+        self.pending.push(PendingRequest {
+            kind: Kind::Stream,
+            target: AnswerTarget::Subject(reply.clone()),
+            next: once(answer),
+        });
         Ok(())
     }
 

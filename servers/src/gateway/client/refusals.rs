@@ -10,6 +10,7 @@ use tidings::{Headers, Message, Topic};
 use tracing::debug;
 
 use super::pending_requests::TooManyRequests;
+use super::streams::follows::TooManyFollows;
 use super::{Client, REFUSALS};
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::Op;
@@ -28,9 +29,7 @@ impl Client {
                 _ => None,
             };
             let reply_to = reply_to.and_then(|subject| Topic::parse(subject).ok());
-            if !reply_to.is_some_and(|inbox| self.answer_directly(&message(inbox, &refusal))) {
-                self.report(&refusal.into());
-            }
+            self.send_refusal(refusal, reply_to);
             return Ok(());
         }
         if error.is_fatal() {
@@ -38,6 +37,13 @@ impl Client {
         }
         self.report(&error);
         Ok(())
+    }
+
+    /// Sends a refusal on the reply subject if the client listens there, and reports it otherwise.
+    pub(super) fn send_refusal(&mut self, refusal: Refusal, reply_to: Option<Topic>) {
+        if !reply_to.is_some_and(|inbox| self.answer_directly(&message(inbox, &refusal))) {
+            self.report(&refusal.into());
+        }
     }
 
     /// Reports an error that leaves the connection open, and that answers no request.
@@ -83,12 +89,10 @@ impl Client {
 /// Returns the refusal of a request to the node.
 pub(super) fn of_request(subject: &str, error: &anyhow::Error) -> Refusal {
     let code = match (error.downcast_ref(), error.downcast_ref()) {
-        (Some(StreamError::Denied(_)), _) => "denied",
-        (Some(StreamError::TooMany { .. }), _) => "full",
-        (Some(_), _) => "ended",
+        (Some::<&StreamError>(error), _) => error.code(),
         (_, Some::<&FollowError>(error)) => error.code(),
         _ if error.is::<Denied>() => "denied",
-        _ if error.is::<TooManyRequests>() => "busy",
+        _ if error.is::<TooManyRequests>() || error.is::<TooManyFollows>() => "busy",
         _ => "invalid",
     };
     Refusal::new(Operation::Publish, subject, code, error)

@@ -120,8 +120,9 @@ impl Client {
         let ended = self
             .subscriptions
             .extract_if(|_, one| ended.contains(&one.member));
-        for (_, Subscription { sid, pattern, .. }) in ended.collect::<Vec<_>>() {
+        for (tag, Subscription { sid, pattern, .. }) in ended.collect::<Vec<_>>() {
             self.tags.remove(&sid);
+            self.end_follows(tag);
             self.report(&ClientError::subscription_ended(pattern.as_str(), &sid));
         }
         self.review_gaps();
@@ -167,6 +168,7 @@ impl Client {
         if let Some(subscription) = self.subscriptions.remove(&tag) {
             self.tags.remove(&subscription.sid);
             self.requests.end_watches(&subscription.pattern);
+            self.end_follows(tag);
             // If the session was cut off, the subscription is already gone.
             let _ = self.session.unsubscribe(subscription.member);
         }

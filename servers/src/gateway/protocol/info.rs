@@ -31,6 +31,8 @@ pub(crate) struct Info<'a> {
     tidings_jobs: bool,
     /// The node reports refusals and receipts in messages, on which the SDKs rely.
     tidings_refusals: bool,
+    /// The node pushes streams, and lets their writers wait for readers.
+    tidings_stream_push: bool,
     proto: u8,
     /// The Go version of the NATS server. Some clients require this field.
     go: &'a str,
@@ -107,6 +109,7 @@ impl<'a> Info<'a> {
             tidings_senders: true,
             tidings_jobs: true,
             tidings_refusals: true,
+            tidings_stream_push: true,
             proto: 1,
             go: "none",
             host: local.ip().to_string(),

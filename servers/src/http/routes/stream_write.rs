@@ -9,17 +9,24 @@ use axum::http::header::{CONNECTION, CONTENT_TYPE, LOCATION};
 use axum::response::{IntoResponse, Response};
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
+use serde::Deserialize;
 use serde_json::json;
-use tidings::Node;
-use tidings::streams::{StreamError, StreamOptions, StreamWriter};
+use tidings::streams::{StreamError, StreamWriter};
+use tidings::{Node, Scope};
 use tokio::time::timeout;
 
-use super::topic::ScopeQuery;
 use crate::common::caller::Caller;
+use crate::common::stream_options;
 use crate::http::error::Error;
 use crate::http::extract::Query;
 use crate::http::server::LongLivedResponse;
 use crate::http::state::HttpState;
+
+#[derive(Debug, Deserialize)]
+pub(super) struct WriteQuery {
+    scope: Option<Scope>,
+    wait_for_reader: Option<String>,
+}
 
 /// Begins a stream and pushes the body of the request to it, as it arrives. The head of the answer
 /// names the stream at once. The rest of the answer comes after the end of the body. If the body
@@ -27,13 +34,18 @@ use crate::http::state::HttpState;
 pub(super) async fn write(
     State(state): State<HttpState>,
     caller: Caller,
-    Query(ScopeQuery { scope }): Query<ScopeQuery>,
+    Query(query): Query<WriteQuery>,
     body: Body,
 ) -> Result<Response, Error> {
-    let scope = caller.publish_scope(scope)?;
+    let scope = caller.publish_scope(query.scope)?;
+    let reader_timeout = query
+        .wait_for_reader
+        .as_deref()
+        .map_or(Ok(None), stream_options::reader_timeout);
+    let reader_timeout = reader_timeout.map_err(Error::bad_request)?;
     let place = state.watchers.acquire()?;
     let session = state.publishers.session(&caller, &scope)?;
-    let writer = session.stream(StreamOptions::default());
+    let writer = stream_options::open(&session, reader_timeout);
     let writer = writer.map_err(|error| match error {
         StreamError::Denied(_) => Error::new(StatusCode::FORBIDDEN, error),
         _ => Error::unavailable(error),
@@ -47,7 +59,11 @@ pub(super) async fn write(
         let answer = match upload(&state.node, writer, body.into_data_stream()).await {
             Ok(chunks) => json!({ "stream": stream, "chunks": chunks, "state": "complete" }),
             Err(error) => {
-                json!({ "stream": stream, "state": "aborted", "error": error.to_string() })
+                let state = match error.downcast_ref() {
+                    Some(StreamError::NoReader { .. }) => "failed",
+                    _ => "aborted",
+                };
+                json!({ "stream": stream, "state": state, "error": error.to_string() })
             }
         };
         Ok::<_, Infallible>(Bytes::from(format!("{answer}\n")))
@@ -76,12 +92,12 @@ async fn upload(
             format!("no data of the body arrived for {minutes} min")
         })?;
         let Some(part) = part else {
-            writer.push(rest.freeze())?;
+            writer.write(rest.freeze()).await?;
             return Ok(writer.finish());
         };
         rest.extend_from_slice(&part.map_err(|e| format!("the body is incomplete: {e}"))?);
         let chunk = rest.split_to(whole(&rest));
-        writer.push(chunk.freeze())?;
+        writer.write(chunk.freeze()).await?;
     }
 }
 

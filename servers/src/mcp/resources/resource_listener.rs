@@ -80,6 +80,8 @@ impl ResourceListener {
                     self.session = Some(session);
                 }
                 let following = self.session.as_ref()?.follow(id, *from).ok()?;
+                // A notification does not carry the chunks, so they must not count as read.
+                let following = following.confirming_manually();
                 let followed = FollowedResource::Stream(Some(following));
                 self.followed.push((uri, followed));
             }

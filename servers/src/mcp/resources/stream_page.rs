@@ -11,9 +11,11 @@ use crate::mcp::format::results::{StreamResult, json};
 /// Returns the text, or the bytes if they are not text,
 /// and a JSON object that says where the stream continues.
 pub(crate) async fn read(
-    mut following: Following,
+    following: Following,
     uri: &str,
 ) -> Result<Vec<ResourceContents>, FollowError> {
+    // The page may leave out chunks that were read, so only the next request confirms any.
+    let mut following = following.confirming_manually();
     let asked = following.offset();
     let (mut from, mut bytes) = (asked, Vec::new());
     // The length of each chunk.

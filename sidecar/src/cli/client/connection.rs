@@ -54,6 +54,7 @@ pub(super) struct Info {
     max_payload: usize,
     tidings_senders: bool,
     tidings_jobs: bool,
+    tidings_stream_push: bool,
     pub(super) tls_required: bool,
     pub(super) tls_available: bool,
     /// The addresses of all nodes that take clients.
@@ -203,6 +204,11 @@ impl Client {
             Some(max) => format!("UNSUB {sid} {max}\r\n"),
         })
         .await
+    }
+
+    /// Whether the node pushes streams, and lets their writers wait for readers.
+    pub(crate) fn has_stream_push(&self) -> bool {
+        self.info.tidings_stream_push
     }
 
     /// Fails unless the node serves jobs.

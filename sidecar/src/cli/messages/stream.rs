@@ -1,7 +1,6 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{BufMut, Bytes, BytesMut};
 use clap::Subcommand;
 use serde::Deserialize;
@@ -13,13 +12,21 @@ use tokio::io::{AsyncReadExt, stdin};
 
 use crate::cli::client::connection::Client;
 use crate::cli::client::nats::ClientArgs;
+use crate::cli::client::stream_reader::StreamReader;
 use crate::cli::output;
 
 /// A command on a stream.
 #[derive(Debug, Subcommand)]
 pub(crate) enum StreamCommand {
     /// Print the id of a new stream, and write standard input to it as it arrives
-    Write(ClientArgs),
+    Write {
+        /// Write only as fast as the stream is read, so that input of any size arrives whole; fail
+        /// if no reader advances for this time [default: 5m]
+        #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "5m", value_parser = humantime::parse_duration)]
+        wait_for_reader: Option<Duration>,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
     /// Print a stream while it grows; fail unless all of it was printed and it ended as complete
     Follow {
         /// The id of the stream, which may be on any node
@@ -37,6 +44,8 @@ pub(crate) enum StreamCommand {
 struct Requests {
     client: Client,
     inbox: Topic,
+    /// How long the node may delay an answer on purpose.
+    wait_max: Duration,
 }
 
 #[derive(Deserialize)]
@@ -46,37 +55,40 @@ struct Opened {
     finish: String,
 }
 
-#[derive(Deserialize)]
-struct Page {
-    from: u64,
-    next: u64,
-    chunks: Vec<Chunk>,
-    end: Option<String>,
-    reason: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum Chunk {
-    Text(String),
-    Binary { base64: String },
-}
-
 impl StreamCommand {
     pub(crate) async fn execute(self) -> anyhow::Result<()> {
-        let (Self::Write(client) | Self::Follow { client, .. }) = &self;
+        let (Self::Write { client, .. } | Self::Follow { client, .. }) = &self;
         let mut client = client.connect().await?;
         let inbox = client.open_inbox().await?;
-        let node = Requests { client, inbox };
+        let node = Requests {
+            client,
+            inbox,
+            wait_max: Duration::ZERO,
+        };
         match self {
-            Self::Write(_) => write(node).await,
+            Self::Write {
+                wait_for_reader, ..
+            } => write(node, wait_for_reader).await,
             Self::Follow { id, from, .. } => follow(node, &id, from).await,
         }
     }
 }
 
-async fn write(mut node: Requests) -> anyhow::Result<()> {
-    let opened: Opened = node.ask("$TIDINGS.stream.open", "").await?;
+async fn write(mut node: Requests, wait_for_reader: Option<Duration>) -> anyhow::Result<()> {
+    ensure!(
+        wait_for_reader.is_none() || node.client.has_stream_push(),
+        "this node cannot wait for a reader: connect to a Tidings node of this version"
+    );
+    let options = wait_for_reader.map(|time| {
+        json!({ "wait_for_reader": humantime::format_duration(time).to_string() }).to_string()
+    });
+    let opened: Opened = node
+        .ask("$TIDINGS.stream.open", options.unwrap_or_default())
+        .await?;
+    if wait_for_reader.is_some() {
+        // The node answers when the reader advances or is overdue. PINGs reveal a dead node.
+        node.wait_max = Duration::MAX;
+    }
     output::write_stdout(opened.stream + "\n")?;
     let (mut input, mut buffer) = (stdin(), BytesMut::new());
     loop {
@@ -108,20 +120,15 @@ async fn write(mut node: Requests) -> anyhow::Result<()> {
 }
 
 async fn follow(mut node: Requests, id: &StreamId, mut from: u64) -> anyhow::Result<()> {
-    let (subject, mut missed) = (format!("$TIDINGS.stream.{id}"), 0);
+    let mut reader = StreamReader::new(id, node.inbox)?;
+    let mut missed = 0;
     loop {
-        let query = json!({ "from": from, "wait": format!("{}s", WAIT.as_secs()) });
-        let page = node.ask(&subject, query.to_string()).await;
-        let page: Page =
-            page.with_context(|| format!("cannot follow the stream from chunk {from}"))?;
+        let page = reader.next(&mut node.client, from).await;
+        let page = page.with_context(|| format!("cannot follow the stream from chunk {from}"))?;
         missed += page.from.saturating_sub(from);
         from = page.next;
-        for chunk in page.chunks {
-            output::write_stdout(match chunk {
-                Chunk::Text(text) => text.into_bytes(),
-                Chunk::Binary { base64 } => BASE64_STANDARD.decode(base64)?,
-            })?;
-        }
+        output::write_stdout(&page.content)?;
+        page.confirm(&mut node.client).await?;
         match (page.end.as_deref(), page.reason) {
             (None, _) => {}
             (Some("complete"), _) => break,
@@ -133,7 +140,7 @@ async fn follow(mut node: Requests, id: &StreamId, mut from: u64) -> anyhow::Res
     }
     ensure!(
         missed == 0,
-        "{missed} chunks are missing: the node keeps only the end of a stream (limits.stream_bytes_max)"
+        "{missed} chunks are missing: the node keeps only the end of a stream (limits.stream_bytes_max), unless it is written with --wait-for-reader"
     );
     Ok(())
 }
@@ -145,11 +152,9 @@ impl Requests {
         payload: impl Into<Bytes>,
     ) -> anyhow::Result<T> {
         let request = Message::new(subject.parse()?, payload);
-        self.client.ask(request, &self.inbox, WAIT).await
+        self.client.ask(request, &self.inbox, self.wait_max).await
     }
 }
 
-/// How long the node may wait for more chunks before it answers.
-const WAIT: Duration = Duration::from_secs(5);
 /// The node would split a larger chunk.
 const CHUNK_BYTES_MAX: usize = 32 << 10;

@@ -1,0 +1,192 @@
+//! Reads a stream of another node. It replaces a feed that was interrupted, and decides when the
+//! stream's node counts as unreachable or gone.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidings_membership::View;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::chunk_log::{StreamEnd, StreamSlice};
+use super::inbound_feed::Stop;
+use super::inbound_feeds::{FeedHandle, InboundFeeds};
+use super::local_streams::Read;
+use super::polling::Poller;
+use super::stream_error::FollowError;
+use super::wire::READERS_MAX;
+use crate::core::questions::long_polls::LongPolls;
+
+#[derive(Debug)]
+pub(crate) struct RemoteStream {
+    feeds: Arc<InboundFeeds>,
+    /// None until the first read, and after a feed has stopped.
+    feed: Option<FeedHandle>,
+    polls: LongPolls,
+    /// Takes the place of feeds if the stream's node does not know them.
+    poller: Option<Poller>,
+    liveness: Liveness,
+    _place: OwnedSemaphorePermit,
+}
+
+/// What a reader knows about the stream's node.
+#[derive(Debug)]
+struct Liveness {
+    views: watch::Receiver<Arc<View>>,
+    /// Since when the reader has waited without news.
+    silent_since: Option<Instant>,
+    /// Whether the node has been live since the reader began.
+    was_live: bool,
+}
+
+impl RemoteStream {
+    pub(crate) fn new(
+        feeds: &Arc<InboundFeeds>,
+        polls: &LongPolls,
+        views: watch::Receiver<Arc<View>>,
+    ) -> Result<Self, FollowError> {
+        let place = Arc::clone(&feeds.places).try_acquire_owned();
+        Ok(Self {
+            feeds: Arc::clone(feeds),
+            feed: None,
+            polls: polls.clone(),
+            poller: None,
+            liveness: Liveness {
+                views,
+                silent_since: None,
+                was_live: false,
+            },
+            _place: place.map_err(|_| FollowError::TooMany { max: READERS_MAX })?,
+        })
+    }
+
+    pub(super) fn confirm(&self, offset: u64) {
+        if let Some(feed) = &self.feed {
+            feed.confirm(offset);
+        }
+    }
+
+    pub(super) fn writer_waits(&self) -> bool {
+        let feed = self.feed.as_ref();
+        feed.is_some_and(|feed| feed.inspect(|feed| feed.writer_waits))
+    }
+
+    /// Returns what follows, or an empty slice if there is nothing in time. A read that does not
+    /// wait for chunks is empty only once the stream's node has said that it has none.
+    pub(super) async fn read(&mut self, read: &Read<'_>) -> Result<StreamSlice, FollowError> {
+        let wait_until = (!read.wait.is_zero()).then(|| Instant::now() + read.wait);
+        let mut asked = None;
+        loop {
+            if let Some(poller) = &mut self.poller {
+                return self.liveness.poll(poller, read).await;
+            }
+            let open = || {
+                self.feeds
+                    .open(read.scope, read.id, read.from, read.confirmed)
+            };
+            let feed = self.feed.get_or_insert_with(open);
+            // Before taking, because chunks that arrive in between may be part of the status.
+            let (idle_at, heard_at) = feed.inspect(|feed| (feed.idle_at_update, feed.heard_at));
+            let slice = match feed.take(read.from) {
+                Ok(slice) => slice,
+                Err(stop) => {
+                    asked = None;
+                    self.recover(stop, read)?;
+                    continue;
+                }
+            };
+            let mut is_idle = || idle_at >= *asked.get_or_insert_with(|| feed.ask_for_status());
+            if !slice.is_empty(read.from) || (wait_until.is_none() && is_idle()) {
+                self.liveness.silent_since = None;
+                return Ok(slice);
+            }
+            let Some(deadline) = self.liveness.deadline(read, heard_at)? else {
+                return Ok(aborted(read));
+            };
+            if wait_until.is_some_and(|until| until <= Instant::now()) {
+                return Ok(slice);
+            }
+            let wake_at = deadline.min(wait_until.unwrap_or(deadline));
+            let _ = timeout_at(wake_at, feed.changed.notified()).await;
+        }
+    }
+
+    /// Prepares the next attempt after a feed has stopped, unless there is no point in one.
+    fn recover(&mut self, stop: Stop, read: &Read<'_>) -> Result<(), FollowError> {
+        self.feed = None;
+        if stop != Stop::Interrupted {
+            self.liveness.silent_since = None;
+        }
+        match stop {
+            Stop::Interrupted => {}
+            Stop::NotUnderstood => self.poller = Some(Poller::new(&self.polls)?),
+            Stop::NoStream => return Err(read.no_such_stream()),
+            Stop::TooMany => return Err(FollowError::TooMany { max: READERS_MAX }),
+        }
+        Ok(())
+    }
+}
+
+impl Liveness {
+    /// Returns until when the node may stay silent, none if its run is over, or the error for a
+    /// silence that has lasted too long.
+    fn deadline(
+        &mut self,
+        read: &Read<'_>,
+        heard_at: Option<Instant>,
+    ) -> Result<Option<Instant>, FollowError> {
+        let id = read.id;
+        let known = self.views.borrow_and_update().run(&id.node);
+        let is_live = known == Some((id.incarnation, true));
+        let is_over = known.is_some_and(|(run, _)| run >= id.incarnation);
+        if !is_live && (is_over || self.was_live) {
+            return Ok(None);
+        }
+        self.was_live = is_live;
+        let now = Instant::now();
+        let since = self.silent_since.get_or_insert(now);
+        *since = heard_at.map_or(*since, |heard_at| heard_at.max(*since));
+        let silence = if is_live { SILENCE_MAX } else { UNKNOWN_MAX };
+        if now < *since + silence {
+            return Ok(Some(*since + silence));
+        }
+        self.silent_since = None;
+        let node = id.node.clone();
+        Err(match is_live {
+            true => FollowError::Unreachable { node, silence },
+            false => read.no_such_stream(),
+        })
+    }
+
+    /// Waits for the reply to a poll for as long as the node may stay silent.
+    async fn poll(
+        &mut self,
+        poller: &mut Poller,
+        read: &Read<'_>,
+    ) -> Result<StreamSlice, FollowError> {
+        while let Some(deadline) = self.deadline(read, None)? {
+            tokio::select! {
+                slice = poller.read(read) => {
+                    self.silent_since = None;
+                    return slice;
+                }
+                changed = self.views.changed() => changed.map_err(|_| FollowError::Ended)?,
+                () = sleep_until(deadline) => {}
+            }
+        }
+        Ok(aborted(read))
+    }
+}
+
+fn aborted(read: &Read<'_>) -> StreamSlice {
+    StreamSlice {
+        at: read.from,
+        chunks: Vec::new(),
+        end: Some(StreamEnd::Aborted),
+    }
+}
+
+/// The longest silence of a live node before the reader gets an error: three renewals.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// How long an unknown node is waited for. A node that has just started knows no other yet.
+const UNKNOWN_MAX: Duration = Duration::from_secs(2);

@@ -1,0 +1,114 @@
+//! The task that serves this node's streams to other nodes, and removes expired streams.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tidings_transport::{Answering, Frame, PUSH_VERSION, Peer, Transport};
+use tokio::sync::mpsc;
+use tokio::task::{consume_budget, yield_now};
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::local_streams::LocalStreams;
+use super::outbound_feeds::{Lanes, OutboundFeeds};
+use super::polling::{self, StreamQuery};
+use super::wire::{FeedStatuses, FeedUpdates, Run};
+use crate::core::questions::Body;
+use crate::core::stats::Counters;
+
+/// A question of another node, and the handle to answer it.
+pub(crate) enum StreamQuestion {
+    Feeds(Run, FeedUpdates, Answering),
+    Poll(StreamQuery, Answering),
+}
+
+#[derive(Clone)]
+struct PeerLanes<'a> {
+    peer: Arc<Peer>,
+    /// The frames count as messages, because the transport counts them among its losses.
+    counters: &'a Counters,
+}
+
+pub(crate) async fn serve(
+    mut questions: mpsc::UnboundedReceiver<StreamQuestion>,
+    streams: Arc<LocalStreams>,
+    transport: Transport,
+    counters: Arc<Counters>,
+) {
+    let store = &streams.store;
+    let has_changes = Arc::clone(&store.lock().has_changes);
+    let mut feeds = OutboundFeeds::new();
+    let mut polls = FuturesUnordered::new();
+    let [mut expiry, mut retry] = [EXPIRY_PACE, RETRY_PACE].map(interval);
+    expiry.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    retry.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            question = questions.recv() => match question {
+                Some(StreamQuestion::Feeds(run, FeedUpdates(updates), answering)) => {
+                    let lanes = PeerLanes { peer: transport.peer(&run.0), counters: &counters };
+                    let now = Instant::now();
+                    let statuses = updates.iter().map(|update| {
+                        feeds.update((&run, lanes.clone()), update, &mut store.lock(), now)
+                    });
+                    answering.answer(FeedStatuses(statuses.collect()).encode());
+                }
+                Some(StreamQuestion::Poll(query, answering)) => {
+                    polls.push(polling::answer(&streams, query, answering, polls.len()));
+                }
+                None => return,
+            },
+            () = has_changes.notified() => {
+                let changed = store.lock().take_changes();
+                changed.into_iter().for_each(|stream| feeds.stream_changed(stream));
+            }
+            () = yield_now(), if feeds.has_due() => {}
+            _ = retry.tick(), if feeds.has_blocked() => feeds.retry_blocked(),
+            Some(()) = polls.next() => {}
+            _ = expiry.tick() => {
+                store.lock().expire(Instant::now());
+                feeds.expire(Instant::now());
+            }
+        }
+        for feed in feeds.take_due() {
+            feeds.take_turn(feed, &store.lock());
+            consume_budget().await;
+        }
+    }
+}
+
+impl Lanes for PeerLanes<'_> {
+    /// Chunks can wait in their stream, while a message that finds its lane full is lost. So a frame
+    /// leaves room in a busy lane. A large one leaves more, which lets tokens pass many files.
+    fn has_room(&self, feed: u64, bytes: usize) -> bool {
+        let peer = &self.peer;
+        let queued = peer.queued_bytes(publisher(feed));
+        let needed = size_of::<u32>() + bytes + queued.min(RESERVED_FRAMES * bytes);
+        peer.is_linked()
+            && !peer.is_forgotten()
+            && peer.version() >= PUSH_VERSION
+            && peer.free_bytes(publisher(feed)) >= needed
+    }
+
+    fn send(&self, feed: u64, header: &[u8], records: Bytes) {
+        self.counters.traffic().sent_remote.add(1);
+        // The reader notices a dropped frame, and opens another feed.
+        let _ = self
+            .peer
+            .send(publisher(feed), &Frame::new(header, records));
+    }
+}
+
+/// Each feed takes its own turns in a lane, under a number that no session has.
+fn publisher(feed: u64) -> u64 {
+    feed | (1 << 63)
+}
+
+/// A frame leaves room for this many of its size, or for as much as is queued if that is less.
+const RESERVED_FRAMES: usize = 1_024;
+/// How often to check whether a full lane has room again.
+const RETRY_PACE: Duration = Duration::from_millis(10);
+/// The interval between two searches for expired streams and feeds.
+const EXPIRY_PACE: Duration = Duration::from_secs(5);
