@@ -17,6 +17,7 @@ mod flow;
 mod gateways;
 mod jobs;
 mod kept;
+mod long_streams;
 mod many;
 mod membership_share;
 mod newcomers;

@@ -12,17 +12,17 @@ use tokio_util::task::TaskTracker;
 use crate::DEADLINE;
 use crate::support::cluster;
 
-fn session(node: &Node) -> Session {
+pub(crate) fn session(node: &Node) -> Session {
     node.session(SessionOptions::default()).unwrap().0
 }
 
-async fn next(following: &mut Following) -> Followed {
+pub(crate) async fn next(following: &mut Following) -> Followed {
     let next = timeout(DEADLINE, following.next()).await;
     next.expect("it says something").unwrap()
 }
 
 /// Returns all chunks up to the end, and the end. Fails if a chunk is out of order.
-async fn rest(following: &mut Following) -> (Vec<String>, StreamEnd) {
+pub(crate) async fn rest(following: &mut Following) -> (Vec<String>, StreamEnd) {
     let mut chunks = Vec::new();
     loop {
         let expected = following.offset();
@@ -196,7 +196,7 @@ async fn a_stream_that_is_too_long_loses_its_oldest_chunks_and_says_so() {
         writer.push(format!("{n:01000}")).unwrap();
     }
     let mut following = follows.follow(writer.id(), 7).unwrap();
-    let kept = (64 << 10) / 1_064;
+    let kept = (64 << 10) / 1_006;
     let to = 100 - kept;
     assert_eq!(next(&mut following).await, Followed::Missed { from: 7, to });
     for offset in to..100 {

@@ -9,6 +9,7 @@ mod protocol;
 mod refusals;
 mod services;
 mod stopping;
+mod streams;
 mod subscriptions;
 
 use std::time::Duration;

@@ -461,6 +461,29 @@ async fn browser_resumes_a_stream_of_events() {
 }
 
 #[tokio::test]
+async fn http_writer_that_waits_for_its_reader_fails_without_one() {
+    let server = HttpServer::start().await;
+    // The last bytes find no room, so the node reads the whole body before it answers.
+    let full = "x".repeat(4 << 20);
+    for (time, body, expected) in [
+        ("soon", "", "HTTP/1.1 400"),
+        ("1ms", &full, r#""state":"failed""#),
+    ] {
+        let mut caller = server.connect().await;
+        let head = format!(
+            "POST /v1/streams?wait_for_reader={time} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n",
+            body.len() + 1
+        );
+        // An incomplete character becomes a chunk of its own.
+        caller
+            .write_all(&[head.as_bytes(), body.as_bytes(), b"\xe2"].concat())
+            .await
+            .unwrap();
+        read_until(&mut caller, expected).await;
+    }
+}
+
+#[tokio::test]
 async fn http_body_is_streamed_and_an_incomplete_one_aborts() {
     let server = HttpServer::start().await;
     let (session, _inbox) = server.node.session(SessionOptions::default()).unwrap();

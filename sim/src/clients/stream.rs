@@ -25,6 +25,8 @@ pub struct Writer {
     pub pause: Duration,
     /// The way the stream ends.
     pub finish: Finish,
+    /// Whether all chunks are long, and the writer waits for its reader.
+    pub is_file: bool,
     /// The journal that records it.
     pub journal: Journal,
 }
@@ -56,7 +58,11 @@ impl Writer {
         let Ok((number, session, _inbox)) = server::open(&self.node, place, &self.journal) else {
             return;
         };
-        let Ok(mut writer) = session.stream(StreamOptions::default()) else {
+        let opened = match self.is_file {
+            true => session.stream_for_reader(StreamOptions::default(), Duration::MAX),
+            false => session.stream(StreamOptions::default()),
+        };
+        let Ok(mut writer) = opened else {
             return;
         };
         let begun = self.journal.truth(|truth| truth.streams.len());
@@ -69,7 +75,8 @@ impl Writer {
             // Record it first, because a follower may receive the chunk at once.
             self.journal
                 .record(TraceEvent::StreamPushed { stream: begun });
-            if writer.push(text(begun, chunk)).is_err() {
+            let is_long = self.is_file || chunk == LONG_CHUNK;
+            if writer.write(text(begun, chunk, is_long)).await.is_err() {
                 return;
             }
             if !self.pause.is_zero() {
@@ -114,7 +121,7 @@ impl Follower {
             match following.next().await {
                 Ok(Followed::Chunk { offset, bytes }) => tell(StreamItem::Chunk {
                     offset,
-                    is_as_written: bytes == text(self.stream, offset),
+                    is_as_written: bytes == text(self.stream, offset, bytes.len() > LONG_BYTES / 2),
                 }),
                 Ok(Followed::Missed { .. }) => tell(StreamItem::Missed),
                 Ok(Followed::End(end)) => {
@@ -145,10 +152,15 @@ impl Follower {
 }
 
 /// Returns the content of a chunk.
-fn text(stream: usize, offset: u64) -> String {
-    format!("{stream}/{offset}")
+fn text(stream: usize, offset: u64, is_long: bool) -> String {
+    let text = format!("{stream}/{offset}");
+    text.repeat(if is_long { LONG_BYTES / text.len() } else { 1 })
 }
 
+/// A long chunk takes several frames.
+const LONG_BYTES: usize = 25_000;
+/// The offset of the one long chunk in a stream that is not a file.
+const LONG_CHUNK: u64 = 50;
 /// The reason that failing writers give.
 const REASON: &str = "it was to fail";
 /// The agent number that all writers and followers share.

@@ -404,6 +404,9 @@ pub enum PlanEvent {
         pause_ms: u64,
         /// The way the stream ends.
         finish: Finish,
+        /// Whether all chunks are long, and the writer waits for its reader.
+        #[serde(default)]
+        file: bool,
     },
     /// Follows, from a host, the last stream that was started under this number.
     Follow {

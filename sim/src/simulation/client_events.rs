@@ -95,6 +95,7 @@ impl Simulation {
                 chunks,
                 pause_ms,
                 finish,
+                file,
             } => {
                 let Some(instance) = self.hosts[*host].active() else {
                     return;
@@ -106,6 +107,7 @@ impl Simulation {
                     chunks: *chunks,
                     pause: Duration::from_millis(*pause_ms),
                     finish: *finish,
+                    is_file: *file,
                     journal: self.env.journal.clone(),
                 };
                 instance.tasks.spawn(writer.write());

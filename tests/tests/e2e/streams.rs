@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
-use tidings_tests::{Cluster, Node, RawMcp, in_time};
+use tidings_tests::{Cluster, Node, RawMcp, in_time, previous_binary};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -141,5 +141,25 @@ async fn followers_are_told_that_the_node_of_a_stream_was_killed() -> Result<()>
         RawMcp::ask(&n1, json!("read"), "resources/read", json!({ "uri": uri })).await?;
     let response = reading.read_until("state").await?;
     ensure!(response.contains("aborted"), "{response}");
+    cluster.down()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn streams_pass_to_and_from_a_node_of_the_previous_version() -> Result<()> {
+    let cluster = Cluster::up(2)?;
+    cluster.stop("n2")?;
+    cluster.start_as("n2", &previous_binary()?)?;
+    cluster.wait_agreed(&[1, 2]).await?;
+    for (writes, reads) in [(1, 2), (2, 1)] {
+        let mut writer = StreamWriter::begin(&cluster.node(writes)?, "it is ").await?;
+        let mut reader = StreamReader::of(&cluster.node(reads)?, &writer.id).await?;
+        reader.until("data: it is \nid: 1").await?;
+        writer.push("sunny").await?;
+        reader.until("data: sunny\nid: 2").await?;
+        writer.finish().await?;
+        reader.until(r#""state":"complete""#).await?;
+    }
+    let violations = cluster.metric(&[1, 2], "tidings_link_violations_total");
+    ensure!(violations.await? == 0.0, "a node found violations");
     cluster.down()
 }

@@ -76,7 +76,7 @@ pub(super) fn with_streams(mut plan: Plan) -> Plan {
     for stream in 0..random.random_range(1..=5) {
         let at = random.random_range(0.0..plan.chaos_s * 0.8);
         let (chunks, pause_ms) = match random.random_range(0..3) {
-            // All chunks at once, often more than one answer holds.
+            // All chunks at once, often more than the first credit allows.
             0 => (random.random_range(0..8_000), 0),
             _ => (random.random_range(1..300), random.random_range(1..100)),
         };
@@ -88,6 +88,7 @@ pub(super) fn with_streams(mut plan: Plan) -> Plan {
                 stream,
                 chunks,
                 pause_ms,
+                file: false,
                 finish: match random.random_range(0..4) {
                     0 => Finish::Fail,
                     1 => Finish::Drop,
