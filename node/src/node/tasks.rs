@@ -66,6 +66,7 @@ impl Node {
             self.transport().cloned(),
             Arc::clone(sessions).joined(),
         ));
+        self.spawn(Arc::clone(&sessions.streams).expire());
         sessions.apply_policy();
 
         let Some(transport) = self.transport() else {

@@ -117,7 +117,7 @@ impl World {
                 for frame in frames.take(count) {
                     let (header, records) = FrameHeader::decode(&frame).unwrap();
                     if header.feed == self.feed {
-                        self.inbound.receive_frame(header, records, self.now);
+                        self.inbound.receive_frame(header, records);
                     }
                 }
             }
@@ -193,7 +193,7 @@ proptest! {
         let mut feed = InboundFeed::new(0, Scope::default(), STREAM, u64::MAX - 1);
         for frame in frames {
             if let Some((header, records)) = FrameHeader::decode(&[&MARK, &frame[..]].concat()) {
-                feed.receive_frame(header, records, Instant::now());
+                feed.receive_frame(header, records);
                 feed.take();
             }
         }

@@ -26,8 +26,8 @@ pub(super) struct InboundFeed {
     pub(super) updates: u64,
     /// The number of the last update whose reply showed that everything had arrived.
     pub(super) idle_at_update: u64,
-    /// When the last frame or such a reply arrived.
-    pub(super) heard_at: Option<Instant>,
+    /// When that reply arrived.
+    pub(super) idle_at: Option<Instant>,
     pub(super) stop: Option<Stop>,
 }
 
@@ -61,7 +61,7 @@ impl InboundFeed {
             writer_waits: false,
             updates: 0,
             idle_at_update: 0,
-            heard_at: None,
+            idle_at: None,
             stop: None,
         }
     }
@@ -84,7 +84,7 @@ impl InboundFeed {
         let stop = match status {
             FeedStatus::Idle { frames } if frames <= self.update.frames_received => {
                 self.idle_at_update = self.idle_at_update.max(update);
-                self.heard_at = Some(now);
+                self.idle_at = Some(now);
                 return;
             }
             FeedStatus::Idle { .. } | FeedStatus::Sending => return,
@@ -95,7 +95,7 @@ impl InboundFeed {
         self.stop.get_or_insert(stop);
     }
 
-    pub(super) fn receive_frame(&mut self, header: FrameHeader, records: &[u8], now: Instant) {
+    pub(super) fn receive_frame(&mut self, header: FrameHeader, records: &[u8]) {
         let bytes = self.bytes_taken + (self.records.len() + records.len()) as u64;
         if header.sequence != self.update.frames_received {
             self.stop.get_or_insert(Stop::Interrupted);
@@ -107,7 +107,6 @@ impl InboundFeed {
             self.records.extend_from_slice(records);
             self.end = header.end;
             self.writer_waits = header.writer_waits;
-            self.heard_at = Some(now);
         }
     }
 

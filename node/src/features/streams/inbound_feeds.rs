@@ -50,6 +50,7 @@ struct Source {
     /// The last updates of closed feeds. They go before any that open feeds, which bounds them.
     closed: Vec<FeedUpdate>,
     open_questions: usize,
+    last_frame_at: Option<Instant>,
     /// What the view last said about the peer.
     liveness: Option<(Incarnation, bool)>,
 }
@@ -143,7 +144,8 @@ impl InboundFeeds {
             && let Some(source) = state.sources.get_mut(&(from.name().clone(), incarnation))
             && let Some(entry) = source.entries.get_mut(&header.feed)
         {
-            entry.feed.receive_frame(header, records, Instant::now());
+            entry.feed.receive_frame(header, records);
+            source.last_frame_at = Some(Instant::now());
             entry.changed.notify_one();
         }
         Ok(())
@@ -279,6 +281,16 @@ impl FeedHandle {
             entry.awaited_update = entry.feed.updates + 1;
             (entry.awaited_update, true)
         })
+    }
+
+    /// Returns when the stream's node last sent a frame, or said that this feed lacks nothing. The
+    /// frames of other feeds count, because a feed may wait long for its turn on a busy link.
+    pub(super) fn heard_at(&self) -> Option<Instant> {
+        let state = self.feeds.state.lock();
+        let source = state.sources.get(&self.run)?;
+        source
+            .last_frame_at
+            .max(source.entries.get(&self.number)?.feed.idle_at)
     }
 
     pub(super) fn inspect<T>(&self, inspect: impl FnOnce(&InboundFeed) -> T) -> T {

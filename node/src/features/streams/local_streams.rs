@@ -1,9 +1,10 @@
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::Scope;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::chunk_log::StreamSlice;
 use super::store::{Bounds, Store};
@@ -54,6 +55,14 @@ impl LocalStreams {
         }
     }
 
+    /// Removes expired streams for as long as the node runs.
+    pub(crate) async fn expire(self: Arc<Self>) {
+        loop {
+            sleep(EXPIRY_PACE).await;
+            self.store.lock().expire(Instant::now());
+        }
+    }
+
     pub(super) fn id(&self, number: u64) -> StreamId {
         StreamId {
             node: self.node.clone(),
@@ -85,3 +94,6 @@ impl LocalStreams {
         }
     }
 }
+
+/// The interval between two searches for expired streams or feeds.
+pub(super) const EXPIRY_PACE: Duration = Duration::from_secs(5);

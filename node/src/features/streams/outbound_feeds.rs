@@ -121,9 +121,12 @@ impl<L: Lanes> OutboundFeeds<L> {
         self.due.append(&mut self.blocked);
     }
 
-    /// Returns the feeds that should each get a [turn](Self::take_turn) now.
-    pub(super) fn take_due(&mut self) -> BTreeSet<(u64, Reader)> {
-        std::mem::take(&mut self.due)
+    /// Returns the feeds that should each get a [turn](Self::take_turn) now. Those that have sent
+    /// least come first, because the lanes may not have room for all.
+    pub(super) fn take_due(&mut self) -> Vec<(u64, Reader)> {
+        let mut due = Vec::from_iter(std::mem::take(&mut self.due));
+        due.sort_by_cached_key(|(stream, reader)| Some(self.feed(*stream, reader)?.bytes_sent));
+        due
     }
 
     /// Sends a few frames of a feed. It is due again if there may be more.

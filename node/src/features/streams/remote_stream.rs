@@ -86,7 +86,7 @@ impl RemoteStream {
             };
             let feed = self.feed.get_or_insert_with(open);
             // Before taking, because chunks that arrive in between may be part of the status.
-            let (idle_at, heard_at) = feed.inspect(|feed| (feed.idle_at_update, feed.heard_at));
+            let idle_at = feed.inspect(|feed| feed.idle_at_update);
             let slice = match feed.take(read.from) {
                 Ok(slice) => slice,
                 Err(stop) => {
@@ -100,7 +100,7 @@ impl RemoteStream {
                 self.liveness.silent_since = None;
                 return Ok(slice);
             }
-            let Some(deadline) = self.liveness.deadline(read, heard_at)? else {
+            let Some(deadline) = self.liveness.deadline(read, feed.heard_at())? else {
                 return Ok(aborted(read));
             };
             if wait_until.is_some_and(|until| until <= Instant::now()) {

@@ -1,4 +1,4 @@
-//! The task that serves this node's streams to other nodes, and removes expired streams.
+//! The task that serves this node's streams to other nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::task::{consume_budget, yield_now};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::local_streams::LocalStreams;
+use super::local_streams::{EXPIRY_PACE, LocalStreams};
 use super::outbound_feeds::{Lanes, OutboundFeeds};
 use super::polling::{self, StreamQuery};
 use super::wire::{FeedStatuses, FeedUpdates, Run};
@@ -67,10 +67,7 @@ pub(crate) async fn serve(
             () = yield_now(), if feeds.has_due() => {}
             _ = retry.tick(), if feeds.has_blocked() => feeds.retry_blocked(),
             Some(()) = polls.next() => {}
-            _ = expiry.tick() => {
-                store.lock().expire(Instant::now());
-                feeds.expire(Instant::now());
-            }
+            _ = expiry.tick() => feeds.expire(Instant::now()),
         }
         for feed in feeds.take_due() {
             feeds.take_turn(feed, &store.lock());
@@ -110,5 +107,3 @@ fn publisher(feed: u64) -> u64 {
 const RESERVED_FRAMES: usize = 1_024;
 /// How often to check whether a full lane has room again.
 const RETRY_PACE: Duration = Duration::from_millis(10);
-/// The interval between two searches for expired streams and feeds.
-const EXPIRY_PACE: Duration = Duration::from_secs(5);

@@ -135,7 +135,9 @@ async fn follow(mut node: Requests, id: &StreamId, mut from: u64) -> anyhow::Res
             (Some("failed"), reason) => {
                 bail!("the stream has failed: {}", reason.unwrap_or_default())
             }
-            (Some(_), _) => bail!("the stream was aborted: its writer or its node is gone"),
+            (Some(_), _) => {
+                bail!("the stream was aborted after {from} chunks: its writer or its node is gone")
+            }
         }
     }
     ensure!(

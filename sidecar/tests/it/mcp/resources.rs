@@ -200,8 +200,8 @@ async fn stream_is_read_in_pages_from_any_node_and_offset() {
             long.push(format!("{number:01000}")).unwrap();
         }
         long.finish();
-        // The limit has room for this many chunks, because each takes 64 bytes besides its content.
-        let first = 200 - (128 << 10) / 1_064;
+        // The limit has room for this many chunks, because each takes 6 bytes besides its content.
+        let first = 200 - (128 << 10) / 1_006;
         let (page, how) = agent.page(&uri).await;
         assert_eq!(how, about(first, first + 66, "more"));
         assert_eq!(page.len(), 66_000, "64 KiB, and what they end in");
