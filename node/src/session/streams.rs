@@ -77,7 +77,7 @@ impl Session {
     pub fn follow(&self, id: &StreamId, from: u64) -> Result<Following, FollowError> {
         let node = &self.state.node;
         let remote =
-            || RemoteStream::new(&node.features.feeds, &node.polls, node.membership.views());
+            || RemoteStream::new(&node.features.feeds, &node.polls, node.membership.peer_views());
         Following::open(Arc::<SessionState>::clone(&self.state), id, from, remote)
     }
 }
