@@ -131,13 +131,14 @@ pub mod jobs {
     pub use crate::features::jobs::error::JobError;
     pub use crate::features::jobs::id::{JobId, JobIdError};
     pub use crate::features::jobs::info::{
-        JobCounts, JobFilter, JobInfo, JobPage, JobReceipt, JobState, JobTopic, JobTopics,
-        StopReason,
+        JobCounts, JobFilter, JobInfo, JobPage, JobReceipt, JobState, JobStream, JobTopic,
+        JobTopics, NextStream, StopReason,
     };
     pub use crate::features::jobs::options::JobOptions;
     pub use crate::features::jobs::stats::JobStats;
     pub use crate::features::jobs::store::disk::{Disk, DiskFile};
     pub use crate::features::jobs::worker::{Job, Worker};
+    pub use crate::session::job_output::{JobFollowing, JobOutput};
     pub use crate::session::jobs::Jobs;
 }
 

@@ -14,6 +14,7 @@ mod ending;
 pub(crate) mod errors;
 pub(crate) mod inbox;
 mod instructions;
+pub(crate) mod job_output;
 pub(crate) mod jobs;
 pub(crate) mod joining;
 mod loops;

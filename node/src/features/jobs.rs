@@ -5,7 +5,7 @@
 //! - The [scheduler] owns the [store]. It hands the jobs that this node *owns* to workers, and keeps
 //!   the copies on other nodes current. Nothing that it decides leaves the node before it is on disk.
 //! - The [local workers](local_workers) know which jobs run on this node, and how many slots are
-//!   free. They need no disk.
+//!   free. They also know the stream that each attempt writes, and need no disk.
 //! - The [router] connects both with each other, and with the same parts of every peer, through one
 //!   ordered [channel] for each node. When a channel restarts, both ends repeat what the other may
 //!   have missed. This is the only recovery mechanism, whether a link, a node or a disk has failed.
@@ -34,4 +34,5 @@ mod seal;
 pub(crate) mod service;
 pub(crate) mod stats;
 pub(crate) mod store;
+mod stream_search;
 pub(crate) mod worker;

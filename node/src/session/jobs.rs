@@ -12,12 +12,16 @@ use crate::core::message::Message;
 use crate::core::message::sender::Sender;
 use crate::features::jobs::error::JobError;
 use crate::features::jobs::id::JobId;
-use crate::features::jobs::info::{JobFilter, JobInfo, JobPage, JobReceipt, JobTopics};
+use crate::features::jobs::info::{
+    JobFilter, JobInfo, JobPage, JobReceipt, JobStream, JobTopics, NextStream,
+};
 use crate::features::jobs::options::JobOptions;
 use crate::features::jobs::protocol::{Query, WorkerProfile};
 use crate::features::jobs::queries::Sight;
 use crate::features::jobs::router::Router;
 use crate::features::jobs::worker::{Worker, WorkerSession};
+use crate::features::streams::stream_error::StreamError;
+use crate::features::streams::stream_writer::StreamWriter;
 
 /// Looks at the jobs in a session's scope, on whichever node they are, and cancels or retries them.
 /// It is cheap to clone, and does not keep the session open.
@@ -125,6 +129,21 @@ impl Jobs {
         self.while_open(self.0.router().wait(&*self.0, id)).await
     }
 
+    /// Waits until the latest attempt at a job has written to a stream other than `after`, or until the
+    /// job has ended without one. [`Session::follow_job`] does this for you, and reads the streams.
+    ///
+    /// # Errors
+    /// As [`wait`](Self::wait). Also when the job is done, but the node of its worker is unreachable or
+    /// no longer knows the attempt.
+    pub async fn next_stream(
+        &self,
+        id: JobId,
+        after: Option<&JobStream>,
+    ) -> Result<NextStream, JobError> {
+        self.while_open(self.0.router().next_stream(&*self.0, id, after))
+            .await
+    }
+
     /// Returns a page of jobs.
     ///
     /// # Errors
@@ -228,6 +247,11 @@ impl WorkerSession for SessionState {
 
     fn result_bytes_max(&self) -> usize {
         self.payload_bytes_max()
+    }
+
+    /// The stream is not live, because subscribers get nothing of a job.
+    fn open_stream(self: Arc<Self>) -> Result<StreamWriter, StreamError> {
+        StreamWriter::open(self, false)
     }
 
     fn trace_delivery(&self, mut message: Message) -> Message {

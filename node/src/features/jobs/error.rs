@@ -2,6 +2,7 @@ use super::id::JobId;
 use super::info::{JobState, StopReason};
 use crate::core::access::permissions::Denied;
 use crate::features::broadcast_error::BroadcastError;
+use crate::features::streams::stream_error::{FollowError, StreamError};
 
 /// Why a request about jobs was refused, or has no answer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -69,6 +70,17 @@ pub enum JobError {
     /// The session has ended, or the node has stopped.
     #[error("the session has ended")]
     Ended,
+    /// The stream of the attempt cannot be written.
+    #[error("cannot write the stream of the job: {0}")]
+    Write(#[from] StreamError),
+    /// The stream of the attempt cannot be read.
+    #[error("cannot follow the stream of the job: {0}")]
+    Follow(#[from] FollowError),
+    /// The reader cannot get all output of the job. This does not affect the job's result.
+    #[error(
+        "output of job {0} is missing: its worker's node does not store all of it, or is unreachable"
+    )]
+    OutputMissing(JobId),
 }
 
 impl JobError {
@@ -76,17 +88,19 @@ impl JobError {
     pub fn code(&self) -> &'static str {
         match self {
             Self::Refused(refusal) => refusal.code(),
-            Self::Denied(_) => "denied",
+            Self::Denied(_) | Self::Write(StreamError::Denied(_)) => "denied",
             Self::ResultTooLarge { .. } => "too_large",
-            Self::Ended => "ended",
+            Self::Ended | Self::Write(StreamError::Ended) => "ended",
             Self::Store(_) => "unavailable",
             Self::Invalid(_) => "invalid",
-            Self::Full { .. } | Self::DiskFull => "full",
+            Self::Full { .. } | Self::DiskFull | Self::Write(_) => "full",
             Self::Busy | Self::TooManyWorkers { .. } => "busy",
             Self::Unknown(_) => "unknown",
             Self::Unreachable(_) => "unreachable",
             Self::State { .. } => "state",
             Self::Stopped(_) => "stopped",
+            Self::Follow(error) => error.code(),
+            Self::OutputMissing(_) => "missing",
         }
     }
 }

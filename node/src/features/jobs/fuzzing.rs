@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::channel::Channel;
 use super::config::JobsConfig;
 use super::local_workers::LocalWorkers;
-use super::protocol::{JobMessage, WorkerProfile};
+use super::protocol::{JobMessage, Query, WorkerProfile};
 use super::scheduler::{Effects, Input, Moment, Scheduler};
 use super::seal::Sealer;
 use super::stats::JobStats;
@@ -39,6 +39,10 @@ pub fn job_frame(frame: &[u8]) {
     for message in &messages {
         if let JobMessage::Order(order) = message {
             workers.receive(&peer, order.clone(), start);
+        } else if let JobMessage::Query(number, Query::Stream(search)) = message {
+            workers
+                .outputs
+                .search(&peer, *number, search.clone(), start);
         }
     }
     let taken = std::iter::from_fn(|| workers.take(worker, start));

@@ -11,6 +11,7 @@ use tidings_membership::{AgentName, Pattern, Topic};
 use super::id::JobId;
 use crate::core::message::Message;
 use crate::core::message::sender::Sender;
+use crate::features::streams::stream_id::StreamId;
 
 /// The confirmation that a job is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -144,6 +145,25 @@ pub struct JobInfo {
     pub message: Option<Message>,
     /// Its result, if it is done. Lists leave it out.
     pub result: Option<Bytes>,
+}
+
+/// The stream that one attempt at a job [writes](crate::jobs::Job::write).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct JobStream {
+    /// The number of the attempt.
+    pub attempt: u32,
+    /// The stream, which is on the worker's node.
+    pub stream: StreamId,
+}
+
+/// The answer of [`Jobs::next_stream`](crate::jobs::Jobs::next_stream).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NextStream {
+    /// The latest attempt has written to this stream.
+    Stream(JobStream),
+    /// The job has ended, and has no further stream.
+    Ended(Box<JobInfo>),
 }
 
 /// Selects the jobs of a list.

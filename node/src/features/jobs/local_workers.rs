@@ -5,6 +5,7 @@
 //! stored it, so an attempt outlives restarts and takeovers of its job's owner.
 
 mod outcomes;
+mod outputs;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use tokio::sync::{Notify, SetOnce};
 use tokio::time::Instant;
 
 use self::outcomes::Outcomes;
+use self::outputs::Outputs;
 use super::error::JobError;
 use super::id::JobId;
 use super::info::StopReason;
@@ -35,6 +37,7 @@ pub(super) struct LocalWorkers {
     /// The attempts that have not been stopped.
     by_job: BTreeMap<JobId, Ticket>,
     pub(super) outcomes: Outcomes,
+    pub(super) outputs: Outputs,
     last_number: u64,
     /// The reports to send, each to one scheduler or to all.
     pub(super) reports: Vec<(Option<NodeId>, Report)>,
@@ -201,6 +204,7 @@ impl LocalWorkers {
                 message,
                 stop: Arc::clone(&attempt.stop),
             };
+            self.outputs.begin(taken.id, taken.attempt);
             self.invite(number);
             return Some(taken);
         }
@@ -212,6 +216,13 @@ impl LocalWorkers {
             attempt.last_sign = now;
             attempt.progress = Some(shorten(text)).filter(|text| !text.is_empty());
             attempt.has_unsent_progress = true;
+        }
+    }
+
+    /// Extends the deadline, and leaves the progress report as it is.
+    pub(super) fn extend_deadline(&mut self, ticket: Ticket, now: Instant) {
+        if let Some(attempt) = self.attempts.get_mut(&ticket) {
+            attempt.last_sign = now;
         }
     }
 
@@ -252,6 +263,7 @@ impl LocalWorkers {
         now: Instant,
     ) {
         self.by_job.remove(&id);
+        self.outputs.end(id, &outcome);
         for (node, number) in &schedulers {
             self.send(node, Report::Ended(id, *number, outcome.clone()));
         }
@@ -263,6 +275,7 @@ impl LocalWorkers {
     /// Enforces deadlines, and sends the progress reports since the last tick.
     pub(super) fn tick(&mut self, now: Instant) {
         self.outcomes.forget_old(now);
+        self.outputs.tick(now);
         let is_late = |attempt: &Attempt| {
             attempt
                 .deadline
@@ -296,6 +309,7 @@ impl LocalWorkers {
     }
 
     pub(super) fn disconnect(&mut self, node: &NodeId) {
+        self.outputs.disconnect(node);
         for worker in self.workers.values_mut() {
             worker.line.retain(|other| other != node);
             worker.invited.retain(|other| other != node);

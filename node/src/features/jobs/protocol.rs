@@ -2,6 +2,7 @@
 //! other. `docs/reference/protocol.md` describes their encoding. Add new variants only at the end.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,7 @@ use tidings_identity::NodeId;
 use tidings_membership::{AgentName, Pattern, Scope, Topic};
 
 use super::id::JobId;
-use super::info::{JobCounts, JobReceipt, JobState, StopReason};
+use super::info::{JobCounts, JobReceipt, JobState, JobStream, StopReason};
 use super::record::{Commit, Content, Record, Spec, Task};
 
 /// A message on a channel.
@@ -157,6 +158,21 @@ pub(crate) enum Query {
     Retry(JobId),
     List(Listing),
     Topics(Scope, Option<Pattern>),
+    /// Like `Wait`, but only while this attempt on this node is the latest. Since version 11.
+    Watch(JobId, u32, Option<NodeId>),
+    /// A query for the workers of a node, instead of its scheduler. Since version 11.
+    Stream(StreamSearch),
+}
+
+/// Asks for the stream of a job's latest attempt.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct StreamSearch {
+    pub(super) id: JobId,
+    /// The latest attempt that the asker knows of.
+    pub(super) attempt: u32,
+    pub(super) after: Option<JobStream>,
+    /// Whether the answer waits some seconds for a stream other than `after`.
+    pub(super) waits: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -181,6 +197,8 @@ pub(crate) enum Answer {
     Page(Vec<Found>, Option<Vec<u8>>),
     /// Topics, and the first one that is left out if the search is not complete.
     Topics(Vec<TopicRow>, Option<Topic>),
+    /// The stream of an attempt; none if the attempt has written nothing.
+    Stream(Option<JobStream>),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -219,6 +237,8 @@ impl From<Replication> for JobMessage {
     }
 }
 
+/// How long a query waits for a change. It is shorter than the time for which an asker waits for any answer.
+pub(super) const QUERY_WAIT: Duration = Duration::from_secs(5);
 /// The most jobs or topics in one answer.
 pub(super) const PAGE_MAX: usize = 1_000;
 /// The most workers of one node.

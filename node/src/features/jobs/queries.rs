@@ -127,24 +127,35 @@ impl Router {
     /// Waits until a job has ended. It follows the job to another node if necessary.
     pub(crate) async fn wait(&self, sight: &impl Sight, id: JobId) -> Result<JobInfo, JobError> {
         let mut was_found = false;
+        loop {
+            let (node, job) = self.find_patiently(sight, id, was_found).await?;
+            if job.state.has_ended() {
+                return Ok(job);
+            }
+            was_found = true;
+            while let Some(Answer::Job(found)) = self.ask_one(&node, Query::Wait(id)).await {
+                let status = &found.record.status;
+                if status.state.has_ended() {
+                    return visible(sight, *found, id);
+                } else if status.owner.node != node {
+                    break;
+                }
+                sleep(ASK_AGAIN).await;
+            }
+            sleep(ASK_AGAIN).await;
+        }
+    }
+
+    /// Like [`find`](Self::find), but tries again unless the job is unknown and was never found.
+    pub(super) async fn find_patiently(
+        &self,
+        sight: &impl Sight,
+        id: JobId,
+        was_found: bool,
+    ) -> Result<(NodeId, JobInfo), JobError> {
         let mut misses = 0;
         loop {
             match self.find(sight, id).await {
-                Ok((_, job)) if job.state.has_ended() => return Ok(job),
-                Ok((node, _)) => {
-                    (was_found, misses) = (true, 0);
-                    while let Some(Answer::Job(found)) = self.ask_one(&node, Query::Wait(id)).await
-                    {
-                        let status = &found.record.status;
-                        if status.state.has_ended() {
-                            return visible(sight, *found, id);
-                        } else if status.owner.node != node {
-                            break;
-                        }
-                        sleep(ASK_AGAIN).await;
-                    }
-                    sleep(ASK_AGAIN).await;
-                }
                 // Its holders may be restarting.
                 Err(error)
                     if misses < MISSES_MAX && (was_found || error != JobError::Unknown(id)) =>
@@ -152,7 +163,7 @@ impl Router {
                     misses += 1;
                     sleep(10 * ASK_AGAIN).await;
                 }
-                Err(error) => return Err(error),
+                found => return found,
             }
         }
     }
@@ -300,7 +311,7 @@ impl Router {
     }
 
     /// Asks a node, and asks again if its channel restarts, as it does when the node first uses jobs.
-    async fn ask_one(&self, node: &NodeId, query: Query) -> Option<Answer> {
+    pub(super) async fn ask_one(&self, node: &NodeId, query: Query) -> Option<Answer> {
         for _ in 0..TRIES_MAX {
             if let Ok(answer) = timeout(ANSWER_WAIT, self.ask(node, query.clone()))
                 .await
@@ -318,7 +329,7 @@ impl Router {
     }
 }
 
-fn visible(sight: &impl Sight, found: Found, id: JobId) -> Result<JobInfo, JobError> {
+pub(super) fn visible(sight: &impl Sight, found: Found, id: JobId) -> Result<JobInfo, JobError> {
     let is_in_scope = found.record.spec.scope == *sight.scope();
     let job = found.record.info(found.content, found.progress);
     let is_visible = is_in_scope && sight.sees(&job.topic, job.sender.as_ref());
@@ -338,6 +349,6 @@ fn from_hex(text: &str) -> Option<Vec<u8>> {
 const KEY_BYTES_MAX: usize = 1_024;
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
 const TRIES_MAX: usize = 3;
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+pub(crate) const ASK_AGAIN: Duration = Duration::from_millis(100);
 /// For how many seconds a wait goes on while no node describes the job.
 const MISSES_MAX: usize = 120;

@@ -209,6 +209,11 @@ impl Status {
         self.round == other.round && !other.state.has_ended() && progress(self) > progress(other)
     }
 
+    /// Whether the job has not ended, and this attempt on this node is its latest.
+    pub(super) fn is_at(&self, attempt: u32, node: Option<&NodeId>) -> bool {
+        !self.state.has_ended() && self.attempt == attempt && self.worker_node() == node
+    }
+
     pub(super) fn worker_node(&self) -> Option<&NodeId> {
         self.worker.as_ref().map(|worker| &worker.node)
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::{Credentials, NodeSummary};
-use tidings_transport::{Frame, Headroom, Peer, SendError, Violation};
+use tidings_transport::{Frame, Headroom, PUSH_VERSION, Peer, SendError, Violation};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SetOnce, mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::warn;
@@ -197,9 +197,7 @@ impl Router {
         let (sender, receiver) = oneshot::channel();
         self.change(|state| {
             let end = state.ends.get_mut(node);
-            if let Some(end) =
-                end.filter(|end| end.start.is_some() && end.queries.len() < QUERIES_MAX)
-            {
+            if let Some(end) = end.filter(|end| end.takes(&query)) {
                 state.last_number += 1;
                 end.queries.insert(state.last_number, sender);
                 state.send(node, vec![JobMessage::Query(state.last_number, query)]);
@@ -213,6 +211,13 @@ impl Router {
         let state = self.state.lock();
         let connected = state.ends.iter().filter(|(_, end)| end.start.is_some());
         connected.map(|(node, _)| node.clone()).collect()
+    }
+
+    /// Whether a node is of release 0.3, and so cannot decode the queries that find a job's stream.
+    pub(super) fn lacks_job_streams(&self, node: &NodeId) -> bool {
+        let state = self.state.lock();
+        let peer = state.ends.get(node).and_then(|end| end.peer.as_ref());
+        peer.is_some_and(|(peer, _)| (1..PUSH_VERSION).contains(&peer.version()))
     }
 
     /// Returns the nodes whose channels wait for room in their lanes.
@@ -354,6 +359,9 @@ impl State {
     }
 
     fn send_reports(&mut self) {
+        for (node, answer) in std::mem::take(&mut self.workers.outputs.answers) {
+            self.send(&node, vec![answer]);
+        }
         while !self.workers.reports.is_empty() {
             let mut by_node: BTreeMap<NodeId, Vec<JobMessage>> = BTreeMap::new();
             for (to, report) in std::mem::take(&mut self.workers.reports) {
@@ -395,6 +403,10 @@ impl State {
         for message in messages {
             match message {
                 JobMessage::Order(order) => self.workers.receive(from, order, Instant::now()),
+                JobMessage::Query(number, Query::Stream(search)) => {
+                    let outputs = &mut self.workers.outputs;
+                    outputs.search(from, number, search, Instant::now());
+                }
                 JobMessage::Answer(number, answer) => {
                     // The asker may have stopped waiting.
                     let _ = end.queries.remove(&number).map(|asker| asker.send(answer));
@@ -420,6 +432,12 @@ impl State {
 }
 
 impl End {
+    fn takes(&self, query: &Query) -> bool {
+        let is_new = matches!(query, Query::Watch(..) | Query::Stream(_));
+        let decodes = |(peer, _): &(Arc<Peer>, _)| !is_new || peer.version() >= PUSH_VERSION;
+        self.start.is_some() && self.queries.len() < QUERIES_MAX && self.peer.iter().all(decodes)
+    }
+
     /// Passes frames to the lane while it has room for them. Returns whether everything is sent.
     fn flush(&mut self, broker: &Broker) -> bool {
         let Some((peer, _)) = self.peer.as_ref().filter(|_| self.start.is_some()) else {

@@ -15,6 +15,8 @@ use super::record::shorten;
 use super::router::Router;
 use crate::core::access::grant::Grant;
 use crate::core::message::Message;
+use crate::features::streams::stream_error::StreamError;
+use crate::features::streams::stream_writer::StreamWriter;
 
 /// The session of a worker.
 pub(crate) trait WorkerSession: std::fmt::Debug + Send + Sync {
@@ -24,6 +26,8 @@ pub(crate) trait WorkerSession: std::fmt::Debug + Send + Sync {
     fn result_bytes_max(&self) -> usize;
     /// Records the span of a delivery, if the message is traced.
     fn trace_delivery(&self, message: Message) -> Message;
+    /// Opens a stream for the output of an attempt.
+    fn open_stream(self: Arc<Self>) -> Result<StreamWriter, StreamError>;
 }
 
 /// Takes the jobs of the topics that match a pattern, and never has more of them than its slots. See
@@ -46,6 +50,7 @@ pub struct Worker {
 #[derive(Debug)]
 pub struct Job {
     router: Arc<Router>,
+    session: Arc<dyn WorkerSession>,
     /// None once the attempt is answered.
     ticket: Option<Ticket>,
     id: JobId,
@@ -100,6 +105,7 @@ impl Worker {
             .workers(|workers, now| workers.take(self.number, now))?;
         Some(Job {
             router: Arc::clone(&self.router),
+            session: Arc::clone(&self.session),
             ticket: Some(taken.ticket),
             id: taken.id,
             attempt: taken.attempt,
@@ -154,6 +160,28 @@ impl Job {
             (None, None) => {}
         }
         Ok(())
+    }
+
+    /// Adds a chunk to the output of this attempt, which others can
+    /// [follow](crate::Session::follow_job). It extends the job's deadline, and never waits for readers.
+    ///
+    /// The first chunk opens a [stream](crate::Session::stream), which ends with the attempt.
+    ///
+    /// # Errors
+    /// When the attempt has been [stopped](Self::stopped), or the session cannot write a stream. All
+    /// later writes of this attempt then fail too, so its output never has a hole.
+    pub fn write(&self, chunk: impl Into<Bytes>) -> Result<(), JobError> {
+        let chunk = chunk.into();
+        let ticket = self.ticket.ok_or(JobError::Ended)?;
+        let open = || Arc::clone(&self.session).open_stream();
+        self.router.workers(|workers, now| {
+            // Checked under the lock, or the chunk could enter the stream of the next attempt.
+            if let Some(reason) = self.stop.get() {
+                return Err(JobError::Stopped(*reason));
+            }
+            workers.extend_deadline(ticket, now);
+            Ok(workers.outputs.write(self.id, chunk, open)?)
+        })
     }
 
     /// Returns a future that ends when the job is taken away from this worker, for example because it

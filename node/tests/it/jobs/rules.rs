@@ -9,7 +9,7 @@ use tidings::{Config, Headers, Message, Node, Pattern, Scope, Session, SessionOp
 
 use super::{get, in_time, session, submit, take, try_submit, work};
 
-fn rules<R: From<Pattern>>(allow: &[&str], deny: &[&str]) -> Rules<R> {
+pub(super) fn rules<R: From<Pattern>>(allow: &[&str], deny: &[&str]) -> Rules<R> {
     let parse = |texts: &[&str]| {
         texts
             .iter()
@@ -22,7 +22,7 @@ fn rules<R: From<Pattern>>(allow: &[&str], deny: &[&str]) -> Rules<R> {
     }
 }
 
-fn open(node: &Node, access: Access) -> Session {
+pub(super) fn open(node: &Node, access: Access) -> Session {
     let options = SessionOptions {
         access,
         ..SessionOptions::default()

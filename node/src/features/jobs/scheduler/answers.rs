@@ -1,13 +1,11 @@
 //! Answers queries about jobs, from the sessions of this node and of others.
 
-use std::time::Duration;
-
 use tidings_identity::NodeId;
 
 use super::Step;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::{JobState, StopReason};
-use crate::features::jobs::protocol::{Answer, Found, JobMessage, Order, Query};
+use crate::features::jobs::protocol::{Answer, Found, JobMessage, Order, QUERY_WAIT, Query};
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
 
@@ -15,17 +13,17 @@ impl Step<'_> {
     pub(super) fn answer(&mut self, node: &NodeId, number: u64, query: Query) -> Result<()> {
         let answer = match query {
             Query::Get(id) => self.describe(self.tables.row(id)?)?,
-            Query::Wait(id) => {
+            Query::Wait(id) | Query::Watch(id, ..) => {
                 let row = self.tables.row(id)?;
                 let waiters = &mut self.scheduler.waiters;
-                let is_open = |row: &Row| !row.record.status.state.has_ended();
+                let is_open = |row: &Row| keeps_waiting(&query, row);
                 if row.as_ref().is_some_and(is_open) && waiters.deadlines.len() < WAITERS_MAX {
                     waiters
                         .by_job
                         .entry(id)
                         .or_default()
-                        .push((node.clone(), number));
-                    waiters.deadlines.push_back((self.now + WAIT, id));
+                        .push((node.clone(), number, query));
+                    waiters.deadlines.push_back((self.now + QUERY_WAIT, id));
                     return Ok(());
                 }
                 self.describe(row)?
@@ -61,6 +59,8 @@ impl Step<'_> {
                 }
                 Answer::Topics(rows, left_out)
             }
+            // The router gives this query to the local workers.
+            Query::Stream(_) => Answer::Unknown,
         };
         self.send(node, JobMessage::Answer(number, answer));
         Ok(())
@@ -94,8 +94,17 @@ impl Step<'_> {
         let Some(waiters) = self.scheduler.waiters.by_job.remove(&row.record.id) else {
             return Ok(());
         };
-        let answer = self.describe(Some(row.clone()))?;
-        for (node, number) in waiters {
+        let waiters = waiters.into_iter();
+        let (waiting, due): (Vec<_>, Vec<_>) =
+            waiters.partition(|(.., query)| keeps_waiting(query, row));
+        if !waiting.is_empty() {
+            self.scheduler.waiters.by_job.insert(row.record.id, waiting);
+        }
+        let answer = match row.record.status.state.has_ended() {
+            true => self.describe(Some(row.clone()))?,
+            false => Answer::Job(Box::new(self.found(row.clone()))),
+        };
+        for (node, number, _) in due {
             self.send(&node, JobMessage::Answer(number, answer.clone()));
         }
         Ok(())
@@ -115,7 +124,7 @@ impl Step<'_> {
             };
             let found = self.tables.row(id)?.map(|row| self.found(row));
             let answer = found.map_or(Answer::Unknown, |found| Answer::Job(Box::new(found)));
-            for (node, number) in waiters {
+            for (node, number, _) in waiters {
                 self.send(&node, JobMessage::Answer(number, answer.clone()));
             }
         }
@@ -144,6 +153,12 @@ impl Step<'_> {
     }
 }
 
+fn keeps_waiting(query: &Query, row: &Row) -> bool {
+    let status = &row.record.status;
+    match query {
+        Query::Watch(_, attempt, node) => status.is_at(*attempt, node.as_ref()),
+        _ => !status.state.has_ended(),
+    }
+}
+
 const WAITERS_MAX: usize = 1_000_000;
-/// Shorter than the time for which an asker waits for any answer.
-const WAIT: Duration = Duration::from_secs(5);

@@ -57,9 +57,7 @@ impl Step<'_> {
         }
         if let Some(new) = new {
             self.follow(new);
-            if new.record.status.state.has_ended() {
-                self.answer_waiters(new)?;
-            }
+            self.answer_waiters(new)?;
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use tidings_identity::NodeId;
 use tokio::time::Instant;
 
 use crate::features::jobs::id::JobId;
-use crate::features::jobs::protocol::WorkerNumber;
+use crate::features::jobs::protocol::{Query, WorkerNumber};
 use crate::features::jobs::record::Holder;
 
 /// An attempt that is running.
@@ -25,10 +25,10 @@ pub(crate) struct Attempt {
     pub(crate) progress: Option<String>,
 }
 
-/// The queries that wait for the end of a job. Beyond a million, a query is answered at once.
+/// The queries that wait for a job's end or next attempt. Beyond a million, a query is answered at once.
 #[derive(Default)]
 pub(crate) struct Waiters {
-    pub(crate) by_job: BTreeMap<JobId, Vec<(NodeId, u64)>>,
+    pub(crate) by_job: BTreeMap<JobId, Vec<(NodeId, u64, Query)>>,
     /// When to answer the waiters of a job although it has not ended.
     pub(crate) deadlines: VecDeque<(Instant, JobId)>,
 }

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tidings::Pattern;
 use tidings::config::Time;
-use tidings::jobs::{JobError, JobFilter, JobId, JobInfo, JobState, Jobs};
+use tidings::jobs::{JobFilter, JobId, JobState, JobStream, Jobs, NextStream};
 use tokio::time::timeout;
 
 use super::answer::{Answer, Recipient, invalid, refusal};
@@ -28,6 +28,7 @@ pub(crate) struct Queries {
 enum Query {
     Get(JobId),
     Wait(JobId, Option<WaitLimit>),
+    Stream(JobId, StreamRequest),
     Cancel(JobId),
     Retry(JobId),
     List(JobFilter),
@@ -35,6 +36,14 @@ enum Query {
 }
 
 type WaitLimit = Time<0, { 30 * 86_400_000 }>;
+
+/// The payload of a request for the next stream of a job.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StreamRequest {
+    after: Option<JobStream>,
+    wait: Option<WaitLimit>,
+}
 
 /// The payload of a request for a page of jobs.
 #[derive(Default, Deserialize)]
@@ -68,11 +77,11 @@ impl Queries {
             Err(error) => return Some(recipient.refuse(invalid(format_args!("{error:#}")))),
         };
         let open = match query {
-            Query::Wait(..) if self.waits.len() >= WAITS_MAX => {
+            Query::Wait(..) | Query::Stream(..) if self.waits.len() >= WAITS_MAX => {
                 let problem = format!("this client already waits for {WAITS_MAX} jobs");
                 return Some(recipient.refuse(refusal("busy", problem)));
             }
-            Query::Wait(..) => &self.waits,
+            Query::Wait(..) | Query::Stream(..) => &self.waits,
             _ => &self.others,
         };
         open.push(query.run(jobs, recipient).boxed());
@@ -101,6 +110,7 @@ impl Query {
         let query = match (parts.next().unwrap_or_default(), parts.next()) {
             ("get", Some(id)) => Self::Get(id.parse()?),
             ("wait", Some(id)) => Self::Wait(id.parse()?, wait_limit(payload)?),
+            ("stream", Some(id)) => Self::Stream(id.parse()?, read(payload)?),
             ("cancel", Some(id)) => Self::Cancel(id.parse()?),
             ("retry", Some(id)) => Self::Retry(id.parse()?),
             ("list", None) => {
@@ -126,7 +136,19 @@ impl Query {
     async fn run(self, jobs: Jobs, recipient: Recipient) -> Answer {
         let job = match self {
             Self::Get(id) => jobs.get(id).await,
-            Self::Wait(id, limit) => wait(&jobs, id, limit).await,
+            Self::Wait(id, limit) => match within(limit, jobs.wait(id)).await {
+                Some(ended) => ended,
+                None => jobs.get(id).await,
+            },
+            Self::Stream(id, StreamRequest { after, wait }) => {
+                match within(wait, jobs.next_stream(id, after.as_ref())).await {
+                    Some(Ok(NextStream::Stream(stream))) => return recipient.answer(Ok(stream)),
+                    Some(Ok(NextStream::Ended(job))) => Ok(*job),
+                    Some(Err(error)) => Err(error),
+                    // A description could show a job that has just ended, and hide its stream.
+                    None => return recipient.answer(Ok(serde_json::Map::new())),
+                }
+            }
             Self::Cancel(id) => jobs.cancel(id).await,
             Self::Retry(id) => jobs.retry(id).await,
             Self::List(filter) => {
@@ -140,14 +162,11 @@ impl Query {
     }
 }
 
-/// Describes a job once it has ended, or as it is after the limit.
-async fn wait(jobs: &Jobs, id: JobId, limit: Option<WaitLimit>) -> Result<JobInfo, JobError> {
-    let Some(limit) = limit else {
-        return jobs.wait(id).await;
-    };
-    match timeout(limit.get(), jobs.wait(id)).await {
-        Ok(ended) => ended,
-        Err(_) => jobs.get(id).await,
+/// Returns none if the limit passes first.
+async fn within<T>(limit: Option<WaitLimit>, wait: impl Future<Output = T>) -> Option<T> {
+    match limit {
+        Some(limit) => timeout(limit.get(), wait).await.ok(),
+        None => Some(wait.await),
     }
 }
 

@@ -159,9 +159,12 @@ impl Workers {
                 let attempt = self.attempts.get(&number).ok_or_else(unknown)?;
                 attempt.job.progress(&text())
             }
+            Some("write") => {
+                let attempt = self.attempts.get(&number).ok_or_else(unknown)?;
+                attempt.job.write(Bytes::copy_from_slice(payload))
+            }
             Some(_) => {
-                let problem =
-                    "only .fail, .reject, .release or .progress may follow a job's reply subject";
+                let problem = "only .write, .fail, .reject, .release or .progress may follow a job's reply subject";
                 return Err(invalid(problem));
             }
         })
