@@ -1,5 +1,6 @@
 //! The commands for jobs. They are NATS clients of a running node, and store nothing themselves.
 
+mod follow;
 mod list;
 mod requests;
 mod show;

@@ -463,7 +463,7 @@ pub(super) fn is_line_too_long(error: &anyhow::Error) -> bool {
 }
 
 /// Whether the node has denied one message and keeps the connection.
-pub(super) fn is_denial(error: &anyhow::Error) -> bool {
+pub(crate) fn is_denial(error: &anyhow::Error) -> bool {
     let refusal = error.downcast_ref();
     refusal.is_some_and(|Refusal(reason)| reason.starts_with("Permissions Violation for Publish"))
 }

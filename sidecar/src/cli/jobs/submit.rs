@@ -1,16 +1,15 @@
 //! Submits a job, and waits for its result.
 
 use std::io::{self, IsTerminal};
-use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::{Args, value_parser};
 use tidings::config::Time;
 use tidings::jobs::{JobId, JobOptions, JobState};
 use tidings_servers::api::{JobAnswer, JobReceiptAnswer};
-use tokio::time::sleep;
 
-use super::requests::{Requests, is_unknown_job, request};
+use super::follow::follow;
+use super::requests::{Requests, request};
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::client::retry::RetryArgs;
 use crate::cli::messages::publish::MessageArgs;
@@ -28,6 +27,10 @@ pub(crate) struct SubmitArgs {
     /// Wait until the job has ended, as `tidings job wait` does, and print its result instead of its id
     #[arg(long)]
     wait: bool,
+    /// Like --wait, but print the worker's output as it comes, and the result only if there is no
+    /// output. Standard error announces each new attempt. See `tidings job work --stream`
+    #[arg(long, conflicts_with = "json")]
+    follow: bool,
     /// A text that makes a repeated submission harmless: while your job with this key is listed on
     /// the topic, its id is printed and nothing is stored [default: a random one]
     #[arg(long, value_name = "TEXT")]
@@ -64,6 +67,9 @@ pub(crate) struct SubmitArgs {
 pub(crate) struct WaitArgs {
     /// The id of the job, which may be on any node
     id: JobId,
+    /// Print the worker's output as it comes, as `tidings job submit --follow` does
+    #[arg(long, conflicts_with = "json")]
+    follow: bool,
     /// Print the job as JSON
     #[arg(long)]
     json: bool,
@@ -107,10 +113,11 @@ pub(super) async fn submit(args: SubmitArgs) -> anyhow::Result<()> {
             "warning: only one node stores the job, until another can take a copy",
         );
     }
-    match (args.wait, args.json) {
+    match (args.wait || args.follow, args.json) {
         (true, _) => {
             output::write_stderr(format_args!("waiting for job {}", receipt.id));
-            print_outcome(&ended(&mut requests, receipt.id).await?, args.json)
+            let job = ended(&mut requests, receipt.id, args.follow).await?;
+            print_outcome(&job, args.json)
         }
         (false, true) => output::write_stdout(serde_json::to_string(&receipt)? + "\n"),
         (false, false) => output::write_stdout(format!("{}\n", receipt.id)),
@@ -122,8 +129,8 @@ pub(super) async fn wait(args: WaitArgs) -> anyhow::Result<()> {
     // A mistyped id fails here, at once.
     let get = request(&format!("get.{}", args.id), "")?;
     let mut job: JobAnswer = requests.ask_any_node(&get).await?;
-    if !job.state.has_ended() {
-        job = ended(&mut requests, args.id).await?;
+    if args.follow || !job.state.has_ended() {
+        job = ended(&mut requests, args.id, args.follow).await?;
     }
     print_outcome(&job, args.json)
 }
@@ -132,24 +139,13 @@ fn option(header: &str, value: Option<impl ToString>) -> Option<(&str, String)> 
     value.map(|value| (header, value.to_string()))
 }
 
-/// Waits for the end of a job that exists. After a lost connection, the next node may not know the
-/// job until the nodes that store it are back.
-async fn ended(requests: &mut Requests, id: JobId) -> anyhow::Result<JobAnswer> {
-    const TRIES_MAX: usize = 120;
-    let wait = request(&format!("wait.{id}"), "")?;
-    let mut tries = 0;
-    loop {
-        tries += 1;
-        match requests.ask_any_node(&wait).await {
-            Err(error) if is_unknown_job(&error) && tries < TRIES_MAX => {
-                if tries == 1 {
-                    output::write_stderr(format_args!("{error}; asking again for two minutes"));
-                }
-                sleep(Duration::from_secs(1)).await;
-            }
-            outcome => return outcome,
-        }
+/// Waits for the end of a job that exists, and prints its output meanwhile if the caller `follows`.
+async fn ended(requests: &mut Requests, id: JobId, follows: bool) -> anyhow::Result<JobAnswer> {
+    if follows {
+        return follow(requests, id).await;
     }
+    let wait = request(&format!("wait.{id}"), "")?;
+    requests.ask_about_known_job(&wait).await
 }
 
 /// Prints the result of a job that has ended, and fails unless it is done.

@@ -12,7 +12,7 @@ use tidings::{Message, Pattern, Topic};
 use tokio_util::sync::CancellationToken;
 
 use self::attempts::{Attempts, Report};
-use crate::cli::client::connection::Client;
+use crate::cli::client::connection::{Client, is_denial};
 use crate::cli::client::failover::Failover;
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::client::retry::RetryArgs;
@@ -41,6 +41,9 @@ pub(crate) struct WorkArgs {
     /// TIDINGS_JOB_ATTEMPT and TIDINGS_SENDER_IDENTITY, _ROLE, _AGENT and _NODE in its environment
     #[arg(long, value_name = "COMMAND", conflicts_with = "json")]
     run: Option<String>,
+    /// Also write the program's output to the job's stream as it comes, for `tidings job submit --follow`
+    #[arg(long, requires = "run")]
+    stream: bool,
     /// How many programs may run at a time, up to 256
     #[arg(long, value_name = "N", default_value_t = 1, requires = "run", value_parser = value_parser!(u16).range(1..=256))]
     parallel: u16,
@@ -60,6 +63,7 @@ struct Worker {
     /// The subject of its subscription.
     subject: Pattern,
     command: Option<Arc<str>>,
+    streams_output: bool,
     as_json: bool,
     /// How many more attempts it makes, if that is limited.
     attempts_left: Option<u32>,
@@ -70,6 +74,7 @@ pub(super) async fn work(args: WorkArgs) -> anyhow::Result<ExitCode> {
     let mut worker = Worker {
         subject: Pattern::parse(&subject)?,
         command: args.run.map(Into::into),
+        streams_output: args.stream,
         as_json: args.json,
         attempts_left: args.count,
     };
@@ -108,7 +113,7 @@ impl Worker {
 
     /// Works until it has made all its attempts or is stopped. An error kills the programs.
     async fn serve(&mut self, client: &mut Client, stop: &CancellationToken) -> anyhow::Result<()> {
-        let mut attempts = Attempts::new(client.payload_bytes_max());
+        let mut attempts = Attempts::new(client.payload_bytes_max(), self.streams_output);
         let mut takes_jobs = true;
         while self.attempts_left != Some(0) && (takes_jobs || !attempts.is_empty()) {
             tokio::select! {
@@ -118,7 +123,14 @@ impl Worker {
                     unsubscribe(client, &mut attempts).await?;
                 }
                 message = client.next() => {
-                    let mut message = message?;
+                    let mut message = match message {
+                        // The job can still have its result, and readers learn that output is missing.
+                        Err(error) if self.streams_output && is_denial(&error) => {
+                            output::write_stderr(error);
+                            continue;
+                        }
+                        message => message?,
+                    };
                     match (message.reply_to.clone(), &self.command) {
                         (None, _) => attempts.stop(&message.payload),
                         (Some(reply_to), Some(command)) => {

@@ -76,19 +76,26 @@ pub(crate) async fn run(
     message: &Message,
     variables: &[(&str, &str)],
 ) -> ProgramResult {
-    finish(shell(command, message, variables), &message.payload, |_| {}).await
+    finish(
+        shell(command, message, variables),
+        &message.payload,
+        |_| {},
+        |_| {},
+    )
+    .await
 }
 
-/// Like [`run`], but passes the program's standard error to `on_stderr` as it arrives.
-pub(crate) async fn run_with_stderr(
+/// Like [`run`], but passes the program's output and its standard error on as they arrive.
+pub(crate) async fn run_observed(
     command: &str,
     message: &Message,
     variables: &[(&str, &str)],
+    on_stdout: impl FnMut(&[u8]),
     on_stderr: impl FnMut(&[u8]),
 ) -> ProgramResult {
     let mut program = shell(command, message, variables);
     program.stderr(Stdio::piped());
-    finish(program, &message.payload, on_stderr).await
+    finish(program, &message.payload, on_stdout, on_stderr).await
 }
 
 fn shell(command: &str, message: &Message, variables: &[(&str, &str)]) -> Command {
@@ -111,6 +118,7 @@ fn shell(command: &str, message: &Message, variables: &[(&str, &str)]) -> Comman
 async fn finish(
     mut command: Command,
     payload: &[u8],
+    on_stdout: impl FnMut(&[u8]),
     on_stderr: impl FnMut(&[u8]),
 ) -> ProgramResult {
     let program = command.spawn().map(Running);
@@ -125,8 +133,9 @@ async fn finish(
     };
     let mut bytes = Vec::new();
     let status = {
-        let mut serving =
-            pin!(async { tokio::join!(read(output, &mut bytes), writing, forwarding).0 });
+        let mut serving = pin!(async {
+            tokio::join!(read(output, &mut bytes, on_stdout), writing, forwarding).0
+        });
         let (status, read) = tokio::select! {
             read = &mut serving => (program.0.wait().await, read),
             status = program.0.wait() => {
@@ -144,9 +153,16 @@ async fn finish(
     }
 }
 
-async fn read(output: Option<ChildStdout>, bytes: &mut Vec<u8>) -> io::Result<()> {
+async fn read(
+    output: Option<ChildStdout>,
+    bytes: &mut Vec<u8>,
+    mut on_stdout: impl FnMut(&[u8]),
+) -> io::Result<()> {
     if let Some(output) = output {
-        output.take(OUTPUT_BYTES_MAX + 1).read_to_end(bytes).await?;
+        let mut output = output.take(OUTPUT_BYTES_MAX + 1);
+        while let count @ 1.. = output.read_buf(bytes).await? {
+            on_stdout(&bytes[bytes.len() - count..]);
+        }
     }
     Ok(())
 }

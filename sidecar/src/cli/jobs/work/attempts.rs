@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use serde::Deserialize;
 use tidings::jobs::StopReason;
 use tidings::{Message, Topic};
@@ -24,7 +24,17 @@ pub(super) struct Attempts {
     /// Up to [`PROGRESS_MAX`] reports of progress. One more is dropped.
     progress: mpsc::Receiver<(Topic, Bytes)>,
     progress_sender: mpsc::Sender<(Topic, Bytes)>,
+    /// By reply subject. The limit on a program's output bounds its chunks.
+    events: mpsc::UnboundedReceiver<(Topic, Event)>,
+    event_sender: mpsc::UnboundedSender<(Topic, Event)>,
     payload_bytes_max: usize,
+    streams_output: bool,
+}
+
+/// These share a queue, so that the end of a program cannot overtake its output.
+enum Event {
+    Chunk(Bytes),
+    Ended(Option<ProgramResult>),
 }
 
 struct Attempt {
@@ -48,14 +58,18 @@ struct StopNotice {
 }
 
 impl Attempts {
-    pub(super) fn new(payload_bytes_max: usize) -> Self {
+    pub(super) fn new(payload_bytes_max: usize, streams_output: bool) -> Self {
+        let (event_sender, events) = mpsc::unbounded_channel();
         let (progress_sender, progress) = mpsc::channel(PROGRESS_MAX);
         Self {
             running: HashMap::new(),
             programs: JoinSet::new(),
             progress,
             progress_sender,
+            events,
+            event_sender,
             payload_bytes_max,
+            streams_output,
         }
     }
 
@@ -74,13 +88,25 @@ impl Attempts {
         };
         self.running.insert(reply_to.clone(), attempt);
         let progress = self.progress_sender.clone();
+        let events = self.streams_output.then(|| self.event_sender.clone());
+        let bytes_max = self.payload_bytes_max;
         self.programs.spawn(async move {
             let mut variables = program::sender_variables(&job);
             variables.extend([("TIDINGS_JOB_ID", &*id), ("TIDINGS_JOB_ATTEMPT", &*number)]);
             let report = |line| drop(progress.try_send((reply_to.clone(), line)));
+            let mut unsent = BytesMut::new();
+            let mut write = |bytes: &[u8], is_last| {
+                let Some(events) = &events else { return };
+                unsent.extend_from_slice(bytes);
+                while let Some(chunk) = take_chunk(&mut unsent, bytes_max, is_last) {
+                    let _ = events.send((reply_to.clone(), Event::Chunk(chunk)));
+                }
+            };
+            let on_stdout = |bytes: &[u8]| write(bytes, false);
             let result = stop
-                .run_until_cancelled(run(&command, &job, &variables, report))
+                .run_until_cancelled(run(&command, &job, &variables, on_stdout, report))
                 .await;
+            write(&[], true);
             (reply_to, result)
         });
     }
@@ -103,14 +129,21 @@ impl Attempts {
         }
     }
 
-    /// Waits until a program reports progress or ends. Cancelling the call loses nothing.
+    /// Waits until a program writes, reports progress or ends. Cancelling the call loses nothing.
     pub(super) async fn next(&mut self) -> anyhow::Result<Report> {
         loop {
             tokio::select! {
                 Some(ended) = self.programs.join_next() => {
                     let (reply_to, result) = ended?;
-                    return self.finish(reply_to, result);
+                    let _ = self.event_sender.send((reply_to, Event::Ended(result)));
                 }
+                Some((reply_to, event)) = self.events.recv() => return match event {
+                    Event::Chunk(chunk) => Ok(Report {
+                        message: self.text_message(&reply_to, "write", chunk)?,
+                        ends_attempt: false,
+                    }),
+                    Event::Ended(result) => self.finish(reply_to, result),
+                },
                 Some((reply_to, line)) = self.progress.recv() => {
                     if self.running.contains_key(&reply_to) {
                         let message = self.text_message(&reply_to, "progress", line)?;
@@ -175,12 +208,24 @@ impl Report {
     }
 }
 
+/// Takes up to `bytes_max` of a program's output. Half a character waits for its rest, unless the
+/// program `has_ended`, because readers decode each chunk by itself.
+fn take_chunk(output: &mut BytesMut, bytes_max: usize, has_ended: bool) -> Option<Bytes> {
+    let length = output.len().min(bytes_max);
+    let length = match str::from_utf8(&output[..length]) {
+        Err(error) if error.error_len().is_none() && !has_ended => error.valid_up_to(),
+        _ => length,
+    };
+    (length > 0).then(|| output.split_to(length).freeze())
+}
+
 /// Runs the program for a job. Its standard error goes on to that of this process, and its newest
 /// line to `report`. An error includes the last lines.
 async fn run(
     command: &str,
     job: &Message,
     variables: &[(&str, &str)],
+    on_stdout: impl FnMut(&[u8]),
     report: impl Fn(Bytes),
 ) -> ProgramResult {
     // Progress bars end their lines with a carriage return.
@@ -197,7 +242,7 @@ async fn run(
             report(Bytes::copy_from_slice(line.unwrap_or_default()));
         }
     };
-    let result = program::run_with_stderr(command, job, variables, on_stderr).await;
+    let result = program::run_observed(command, job, variables, on_stdout, on_stderr).await;
     result.map_err(|problem| match String::from_utf8_lossy(&tail).trim() {
         "" => problem,
         last_lines => format!("{problem}: {last_lines}"),
@@ -207,3 +252,17 @@ async fn run(
 const PROGRESS_MAX: usize = 1_024;
 /// Together with the exit status, it fits into the 2 KiB of an error that a node keeps.
 const TAIL_BYTES: usize = 1_900;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chunk_ends_inside_a_character_only_if_the_output_does() {
+        let mut output = BytesMut::from(&"ab€€".as_bytes()[..7]);
+        assert_eq!(take_chunk(&mut output, 4, false).unwrap(), "ab");
+        assert_eq!(take_chunk(&mut output, 4, false).unwrap(), "€");
+        assert_eq!(take_chunk(&mut output, 4, false), None);
+        assert_eq!(take_chunk(&mut output, 4, true).unwrap().len(), 2);
+    }
+}

@@ -1,5 +1,6 @@
 //! The commands of `tidings job`.
 
+use std::io::BufRead;
 use std::process::Command;
 
 use rustix::process::Signal;
@@ -145,4 +146,30 @@ fn submitter_and_worker_outlast_a_crash_of_their_node() {
     let result = submitter.stdout();
     assert_eq!(submitter.end().0, Some(0));
     assert_eq!(lines(result), ["survived"]);
+}
+
+#[test]
+fn submitter_sees_the_output_of_each_attempt_while_the_program_runs() {
+    let node = Node::start(&[]);
+    let directory = tempfile::tempdir().unwrap();
+    let gate = path(&directory, "gate");
+    let program = r#"read -r gate; [ "$TIDINGS_JOB_ATTEMPT" = 1 ] || exec seq 150000
+        echo first; timeout 60 sh -c "until [ -e $gate ]; do sleep 0.05; done"; exit 1"#;
+    let submit = ["submit", "count", &gate, "--follow", "--backoff=0s"];
+    let mut submitter = Running::start(job(&node, &submit));
+    let _worker = Running::start(job(&node, &["work", "count", "--stream", "--run", program]));
+    let mut printed = submitter.stdout().lines().map(Result::unwrap);
+    assert_eq!(printed.next().unwrap(), "first");
+    std::fs::write(&gate, "").unwrap();
+    assert!(printed.eq((1..=150_000).map(|number| number.to_string())));
+    submitter.says("attempt 2 replaces");
+    assert_eq!(submitter.end().0, Some(0));
+}
+
+#[test]
+fn following_a_job_without_a_stream_prints_its_result() {
+    let node = Node::start(&[]);
+    let _worker = Running::start(job(&node, &["work", "echo", "--run", "cat"]));
+    let id = run(&node, &["submit", "echo", "hello"]);
+    assert_eq!(run(&node, &["wait", &id, "--follow"]), "hello");
 }
