@@ -1,6 +1,7 @@
 import asyncio
 import inspect
 import logging
+import os
 
 import pytest
 from nodes import PATIENCE, cluster
@@ -28,4 +29,11 @@ def no_background_failures(caplog):
 def servers(tmp_path_factory):
     """The client addresses of two linked nodes, which the tests share."""
     with cluster(tmp_path_factory.mktemp("shared"), 2) as nodes:
+        yield [node.client for node in nodes]
+
+
+@pytest.fixture(scope="session")
+def mixed_servers(tmp_path_factory):
+    """The same for a node of this release and one of the previous release."""
+    with cluster(tmp_path_factory.mktemp("mixed"), 2, last_program=os.environ["PREVIOUS_PROGRAM"]) as nodes:
         yield [node.client for node in nodes]

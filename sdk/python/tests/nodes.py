@@ -50,6 +50,7 @@ async def until(condition: Callable[[], object]) -> None:
 class Node:
     def __init__(self, directory: Path, name: str, settings: str) -> None:
         self.name = name
+        self.program = PROGRAM
         self.directory = directory / name
         self.directory.mkdir()
         self.client, self.http, self.listen = (f"127.0.0.1:{free_port()}" for _ in range(3))
@@ -61,7 +62,7 @@ class Node:
 
     def start(self) -> None:
         with (self.directory / "log").open("a") as log:
-            self.process = subprocess.Popen([PROGRAM, "run", *self.arguments], stdout=log, stderr=log)
+            self.process = subprocess.Popen([self.program, "run", *self.arguments], stdout=log, stderr=log)
 
     def wait_for_nodes(self, count: int) -> None:
         deadline = time.monotonic() + PATIENCE
@@ -88,8 +89,9 @@ class Node:
 
 
 @contextlib.contextmanager
-def cluster(directory: Path, count: int = 1, settings: str = "") -> Iterator[list[Node]]:
+def cluster(directory: Path, count: int = 1, settings: str = "", last_program: str = PROGRAM) -> Iterator[list[Node]]:
     nodes = [Node(directory, f"n{number + 1}", settings) for number in range(count)]
+    nodes[-1].program = last_program
     if count > 1:
         run("tls", "ca", "create", "--cluster=test", "--dir", directory / "ca")
         for node in nodes:

@@ -128,3 +128,11 @@ async def test_cancelled_calls_leave_nothing_behind(servers):
             await agent.flush()
         assert await agent.members("cancelled", include_self=True) == []
         await agent.stream()
+
+
+async def test_join_need_not_wait_for_all_nodes(servers):
+    async with tidings.connect(servers[0]) as agent, agent.join("hasty", wait_for_all=False) as hasty:
+        assert not hasty.everywhere
+        assert (await agent.publish("hasty")).local == 1
+        with pytest.raises(tidings.InvalidError):
+            await agent.join("hasty..", wait_for_all=False)

@@ -69,7 +69,7 @@ def test_first_examples_start_a_node_that_later_programs_share(tmp_path, monkeyp
     ("example", "expected"),
     [
         ("resource_updates", "resource:weather:sf: 18 °C (kept)\nresource:weather:nyc: 7 °C (new)\n"),
-        ("token_streaming", "has joined it. \nA late reader gets all 17 tokens.\n"),
+        ("token_streaming", 3 * "A group is a name, and a message to the name reaches everybody who has joined it. \n"),
         ("hundred_agents", "100 members, 10 with a GPU\n100 answers, 0 silent\nthe sum of the squares is 328350\n"),
     ],
 )

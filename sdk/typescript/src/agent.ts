@@ -32,7 +32,7 @@ import {
 } from "./jobs.js";
 import { Message } from "./message.js";
 import { parseReceipt, type Receipt } from "./receipts.js";
-import { type Chunk, type FollowOptions, StreamReaders, StreamWriter } from "./streams.js";
+import { type Chunk, type FollowOptions, type StreamOptions, StreamReaders, StreamWriter } from "./streams.js";
 import { type JoinOptions, Subscription } from "./subscription.js";
 import type { CallOptions } from "./waiting.js";
 import { Watch, type WatchOptions } from "./watch.js";
@@ -154,22 +154,25 @@ export class Agent implements AsyncDisposable {
   }
 
   /** Opens a stream for writing. */
-  stream(options: CallOptions = {}): Promise<StreamWriter> {
+  stream(options: StreamOptions = {}): Promise<StreamWriter> {
     return StreamWriter.open(this.#connection, options);
   }
 
-  /** Reads a stream until it is complete, also across reconnects. Raises `StreamFailedError` for any other end. */
+  /**
+   * Reads a stream until it is complete, also across reconnects. Raises `StreamFailedError` for any other end. Missing
+   * chunks raise `MissingChunksError`, unless this call or the agent has an `onGap`.
+   */
   follow(id: string, options: FollowOptions = {}): AsyncGenerator<Chunk, void, undefined> {
     return this.#streamReaders.follow(id, options);
   }
 
   /** Submits a job, and returns when it is stored. */
   submit(topic: string, payload?: unknown, options: SubmitOptions = {}): Promise<SubmittedJob> {
-    return submit(this.#connection.requests, topic, payload, options);
+    return submit(this.#streamReaders, topic, payload, options);
   }
 
   job(id: string): JobHandle {
-    return new JobHandle(this.#connection.requests, id);
+    return new JobHandle(this.#streamReaders, id);
   }
 
   /** Lists the jobs of all nodes. */

@@ -138,6 +138,10 @@ export class Connection implements Observer {
     this.#raiseUnreported();
   }
 
+  handlesGaps(handler: GapHandler | undefined): boolean {
+    return Boolean(handler ?? this.#onGap);
+  }
+
   reportGap(handler: GapHandler | undefined, gap: Omit<Gap, "kind">): void {
     reportGap(handler ?? this.#onGap, gap);
   }

@@ -37,6 +37,8 @@ export class TimeoutError extends TidingsError {}
 export class DisconnectedError extends TidingsError {}
 /** The job cannot be cancelled or retried in its present state. */
 export class JobStateError extends TidingsError {}
+/** Chunks of a stream or of a job's output are no longer stored, and the reader has no `onGap`. */
+export class MissingChunksError extends TidingsError {}
 
 /** A job has ended without a result. */
 export class JobFailedError extends TidingsError {
@@ -99,6 +101,7 @@ const ERRORS_BY_CODE = new Map<string, typeof TidingsError>([
   ["unreachable", UnavailableError],
   ["ended", UnavailableError],
   ["unknown", UnknownTargetError],
+  ["missing", MissingChunksError],
   ["state", JobStateError],
   ["too_few_members", TooFewMembersError],
 ]);

@@ -15,7 +15,7 @@ export interface Gap {
 export type GapHandler = (gap: Gap) => unknown;
 
 export interface GapOptions {
-  /** Learns of losses. The default is the `onGap` of `connect`, and otherwise a warning of the process. */
+  /** Learns of losses. The default is the `onGap` of `connect`. Without either, `follow` throws and others warn. */
   onGap?: GapHandler | undefined;
 }
 

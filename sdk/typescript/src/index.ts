@@ -8,6 +8,7 @@ export {
   JobFailedError,
   JobStateError,
   LimitReachedError,
+  MissingChunksError,
   NoRespondersError,
   RateExceededError,
   SchemaMismatchError,
@@ -27,10 +28,11 @@ export type { Answer, Answers, AskAllOptions, AssuredOptions, Outcome, Outcomes 
 export type { ConnectOptions } from "./dial.js";
 export type { AgentInfo, Listing, Member, MembersOptions, Metadata, Recipient } from "./directory.js";
 export type { Gap, GapHandler } from "./gaps.js";
+export type { JobChunk, JobFollowOptions } from "./job-output.js";
 export type { JobHandle, JobInfo, JobsOptions, JobState, SubmitOptions, SubmittedJob } from "./jobs.js";
 export type { Message, Payload, ReplyOptions, Sender } from "./message.js";
 export type { Receipt } from "./receipts.js";
-export type { Chunk, FollowOptions, StreamWriter } from "./streams.js";
+export type { Chunk, FollowOptions, StreamOptions, StreamWriter } from "./streams.js";
 export type { JoinOptions, Subscription } from "./subscription.js";
 export type { CallOptions } from "./waiting.js";
 export type { Watch, WatchEvent, WatchOptions } from "./watch.js";

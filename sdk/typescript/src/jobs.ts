@@ -2,8 +2,10 @@
 
 import { type Listing, listingOf, type Directory } from "./directory.js";
 import { JobFailedError } from "./errors.js";
+import { followJob, type JobChunk, type JobFollowOptions, WAIT_MS } from "./job-output.js";
 import { Payload, type Sender, verified } from "./message.js";
 import type { Requests } from "./requests.js";
+import type { StreamReaders } from "./streams.js";
 import type { CallOptions } from "./waiting.js";
 import { checked, decodeBytes, duration, encode, encodeHeaders, type Headers } from "./wire.js";
 
@@ -78,9 +80,6 @@ interface ReceiptAnswer {
   duplicate: boolean;
 }
 
-/** How long the node holds one request for a result. It cannot tell when the agent has stopped waiting. */
-const WAIT_MS = 10_000;
-
 class StoredPayload extends Payload {
   readonly data: Uint8Array;
 
@@ -94,11 +93,21 @@ class StoredPayload extends Payload {
 export class JobHandle {
   readonly id: string;
   readonly #requests: Requests;
+  readonly #readers: StreamReaders;
 
   /** @internal */
-  constructor(requests: Requests, id: string) {
+  constructor(readers: StreamReaders, id: string) {
     this.id = checked(id, "job id");
-    this.#requests = requests;
+    this.#requests = readers.connection.requests;
+    this.#readers = readers;
+  }
+
+  /**
+   * Reads what the worker writes, until the job has ended. If a chunk `restarts`, it begins the output of another
+   * attempt. Raises `JobFailedError` unless the job is done, and `MissingChunksError` as `Agent.follow` does.
+   */
+  follow(options: JobFollowOptions = {}): AsyncGenerator<JobChunk, void, undefined> {
+    return followJob(this.#readers, this.id, options);
   }
 
   /**
@@ -141,8 +150,8 @@ export class SubmittedJob extends JobHandle {
   readonly duplicate: boolean;
 
   /** @internal */
-  constructor(requests: Requests, receipt: ReceiptAnswer) {
-    super(requests, receipt.id);
+  constructor(readers: StreamReaders, receipt: ReceiptAnswer) {
+    super(readers, receipt.id);
     this.copies = receipt.copies;
     this.copiesOnDisk = receipt.copies_on_disk;
     this.memoryOnly = receipt.memory_only;
@@ -151,7 +160,7 @@ export class SubmittedJob extends JobHandle {
 }
 
 export async function submit(
-  requests: Requests,
+  readers: StreamReaders,
   topic: string,
   payload: unknown,
   options: SubmitOptions,
@@ -167,7 +176,8 @@ export async function submit(
   const subject = `$TIDINGS.job.submit.${checked(topic)}`;
   const request = { timeout: options.timeout, signal: options.signal, headers };
   const send = options.key === undefined ? "call" : "query";
-  return new SubmittedJob(requests, await requests[send]<ReceiptAnswer>(subject, encode(payload), request));
+  const { requests } = readers.connection;
+  return new SubmittedJob(readers, await requests[send]<ReceiptAnswer>(subject, encode(payload), request));
 }
 
 export async function listJobs(

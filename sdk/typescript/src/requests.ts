@@ -20,6 +20,8 @@ export interface RequestOptions extends CallOptions {
   isPoll?: boolean;
   /** The request belongs to the present connection, which must be up. It does not wait for a move. */
   isImmediate?: boolean;
+  /** Learns the reply subject, by which the node knows the request. */
+  onSent?: (reply: string) => void;
 }
 
 interface OpenRequest {
@@ -85,11 +87,17 @@ export class Requests implements Observer {
     return !this.#inboxRefusal;
   }
 
+  /** Whether the agent has just reconnected, so that its node may not know the other nodes yet. */
+  get isSettling(): boolean {
+    return performance.now() < this.#settledAt;
+  }
+
   /** Sends a request once. `take` gets each answer, until it returns the result. */
   send<T>(subject: string, data: Encoded, options: RequestOptions, take: (answer: Msg) => T | undefined): Promise<T> {
     const start = (number: number) => {
       this.checkInbox();
       this.#link.send(subject, data, { reply: this.inbox + number, headers: options.headers });
+      options.onSent?.(this.inbox + number);
     };
     return this.#begin(subject, options, start, take);
   }
@@ -145,7 +153,8 @@ export class Requests implements Observer {
         } catch (error) {
           signal.throwIfAborted();
           this.#link.checkOpen();
-          const isTooEarly = error instanceof errors.UnknownTargetError && performance.now() < this.#settledAt;
+          const isNotFound = error instanceof errors.UnknownTargetError || error instanceof errors.MissingChunksError;
+          const isTooEarly = isNotFound && this.isSettling;
           lastRefusal = isTooEarly || error instanceof errors.UnavailableError ? error : undefined;
           if (!(lastRefusal || error instanceof errors.DisconnectedError || error instanceof errors.TimeoutError))
             throw error;
@@ -169,6 +178,7 @@ export class Requests implements Observer {
   refuseInbox(refusal: errors.TidingsError): void {
     const problem = `this call needs an answer, but ${refusal.message}`;
     this.#inboxRefusal = errors.errorOf({ code: refusal.code, error: problem });
+    for (const request of this.#open.values()) if (request.isPoll) request.fail(this.#inboxRefusal);
   }
 
   /** Throws if the node cannot answer this agent. */

@@ -1,12 +1,14 @@
 /** Streams: output that others can read while it is still being written. */
 
+import { setTimeout as sleep } from "node:timers/promises";
 import type { Connection } from "./connection.js";
-import { describe, invalid, StreamFailedError } from "./errors.js";
+import { describe, invalid, MissingChunksError, StreamFailedError, TidingsError } from "./errors.js";
 import type { GapOptions } from "./gaps.js";
 import type { Observer } from "./link.js";
 import { Payload } from "./message.js";
+import { Pages, POLLS_MAX } from "./stream-pages.js";
 import { abortable, type CallOptions, Turns } from "./waiting.js";
-import { checked, decodeBytes, encode, type Encoded } from "./wire.js";
+import { checked, duration, encode, type Encoded } from "./wire.js";
 
 export interface FollowOptions extends GapOptions {
   /** The number of chunks to skip. */
@@ -14,19 +16,18 @@ export interface FollowOptions extends GapOptions {
   signal?: AbortSignal | undefined;
 }
 
-interface ChunksAnswer {
-  from: number;
-  next: number;
-  chunks: (string | { base64: string })[];
-  end?: "complete" | "failed" | "aborted";
-  reason?: string;
+export interface StreamOptions extends CallOptions {
+  /**
+   * Makes `write` wait instead of displacing unread chunks, so that the stream can have any size. The stream fails if
+   * no reader advances for five minutes, or for this many milliseconds.
+   */
+  waitForReader?: boolean | number | undefined;
 }
 
-/** The number of reads that a node keeps open for one client. */
-const POLLS_MAX = 16;
-/** How long the node waits for new chunks. The shorter time lets readers take turns. */
-const WAIT_MS = 2_000;
-const CROWDED_WAIT_MS = 500;
+const SETTLING_PAUSE_MS = 100;
+
+/** Stops the pushes for an iterator that was dropped without a call of `return`. */
+const abandoned = new FinalizationRegistry<Pages>((pages) => pages.close());
 
 export class Chunk extends Payload {
   readonly data: Uint8Array;
@@ -48,15 +49,21 @@ export class StreamWriter implements AsyncDisposable {
   readonly #connection: Connection;
   readonly #observer: Observer = { isBusy: () => true };
   readonly #epoch: number;
+  /** The writes that wait for a reader take turns, because the node holds back only a few of them. */
+  readonly #turns: Turns | undefined;
   #hasEnded = false;
 
   /** @internal */
-  static async open(connection: Connection, { timeout, signal }: CallOptions): Promise<StreamWriter> {
+  static async open(connection: Connection, { timeout, signal, waitForReader }: StreamOptions): Promise<StreamWriter> {
     signal?.throwIfAborted();
-    const opened = connection.requests.query<{ stream: string }>("$TIDINGS.stream.open", "", { timeout });
-    const writer = opened.then(({ stream }) => new StreamWriter(connection, stream));
+    const request = waitForReader ? { wait_for_reader: waitForReader === true || duration(waitForReader) } : "";
+    const writer = connection.requests
+      .query<{ stream: string; wait_for_reader?: true }>("$TIDINGS.stream.open", encode(request), { timeout })
+      .then((answer) => new StreamWriter(connection, answer.stream, answer.wait_for_reader ?? false));
     try {
-      return await (signal ? abortable(writer, signal) : writer);
+      const opened = await (signal ? abortable(writer, signal) : writer);
+      if (waitForReader && !opened.#turns) throw invalid("waitForReader needs a node of release 0.4 or later");
+      return opened;
     } catch (error) {
       // A stream that nobody ends would count towards the connection's limit for ever.
       writer.then((unwanted) => unwanted.fail(error)).catch(() => {});
@@ -64,8 +71,9 @@ export class StreamWriter implements AsyncDisposable {
     }
   }
 
-  private constructor(connection: Connection, id: string) {
+  private constructor(connection: Connection, id: string, waitsForReader: boolean) {
     this.id = id;
+    this.#turns = waitsForReader ? new Turns(1) : undefined;
     this.#connection = connection;
     this.#epoch = connection.link.epoch;
     this.#observer.disconnected = () => void connection.link.observers.delete(this.#observer);
@@ -74,7 +82,8 @@ export class StreamWriter implements AsyncDisposable {
 
   /** Adds a chunk, and returns when the node has it. */
   async write(chunk: unknown, options: CallOptions = {}): Promise<void> {
-    await this.#request("push", encode(chunk), options);
+    const data = encode(chunk);
+    await this.#inTurn(options, (options) => this.#request("push", data, options));
   }
 
   /** Writes every chunk of the source and finishes the stream. If the source throws, the stream fails. */
@@ -89,7 +98,7 @@ export class StreamWriter implements AsyncDisposable {
   }
 
   finish(options: CallOptions = {}): Promise<void> {
-    return this.#end("finish", "", options);
+    return this.#inTurn(options, (options) => this.#end("finish", "", options));
   }
 
   /** Ends the stream so that its readers get a `StreamFailedError` with this reason. */
@@ -100,6 +109,18 @@ export class StreamWriter implements AsyncDisposable {
   /** Fails the stream unless it has ended. JavaScript does not tell this method whether the block has thrown. */
   async [Symbol.asyncDispose](): Promise<void> {
     if (!this.#hasEnded) await this.fail("the writer has not finished the stream").catch(() => {});
+  }
+
+  async #inTurn(options: CallOptions, send: (options: CallOptions) => Promise<void>): Promise<void> {
+    if (!this.#turns) return send(options);
+    // The node limits the wait.
+    const { timeout = Infinity, signal = new AbortController().signal } = options;
+    try {
+      await this.#turns.run(signal, () => send({ timeout, signal }));
+    } catch (error) {
+      const hasNoReader = error instanceof TidingsError && error.code === "no_reader";
+      throw hasNoReader ? new StreamFailedError(this.id, "failed", error.message) : error;
+    }
   }
 
   async #end(verb: string, data: Encoded, options: CallOptions): Promise<void> {
@@ -120,42 +141,50 @@ export class StreamWriter implements AsyncDisposable {
 
 /** The streams that an agent reads. */
 export class StreamReaders {
-  readonly #connection: Connection;
-  readonly #turns = new Turns(POLLS_MAX);
+  readonly connection: Connection;
+  readonly #polls = new Turns(POLLS_MAX);
 
   constructor(connection: Connection) {
-    this.#connection = connection;
+    this.connection = connection;
   }
 
-  async *follow(id: string, { offset = 0, signal, onGap }: FollowOptions): AsyncGenerator<Chunk, void, undefined> {
+  follow(id: string, options: FollowOptions): AsyncGenerator<Chunk, void, undefined> {
+    const pages = new Pages(this.connection, this.#polls, id, options.signal);
+    const chunks = this.#read(pages, id, options);
+    abandoned.register(chunks, pages);
+    return chunks;
+  }
+
+  async *#read(pages: Pages, id: string, options: FollowOptions): AsyncGenerator<Chunk, void, undefined> {
     if (!/-\d+-\d+$/.test(checked(id, "stream id"))) throw invalid(`${id} is not a valid stream id`);
-    for (;;) {
-      const { from, next, chunks, end, reason } = await this.#poll(id, offset, signal);
-      if (from > offset)
-        this.#connection.reportGap(onGap, { topic: `stream.${id}`, reason: "overflow", count: from - offset });
-      for (const [index, chunk] of chunks.entries()) {
-        signal?.throwIfAborted();
-        yield new Chunk(decodeBytes(chunk), from + index);
+    let offset = options.offset ?? 0;
+    try {
+      for (;;) {
+        const { from, chunks, end, reason } = await pages.next(offset);
+        if (from > offset) this.#skip(id, from - offset, options);
+        offset = from;
+        for (const data of chunks) {
+          options.signal?.throwIfAborted();
+          yield new Chunk(data, offset++);
+        }
+        pages.confirm();
+        if (!end) continue;
+        if (end === "complete") return;
+        if (end === "failed" || !this.connection.requests.isSettling) throw new StreamFailedError(id, end, reason);
+        // The agent's new node may only believe that the writer's node is down.
+        pages.close();
+        await sleep(SETTLING_PAUSE_MS);
       }
-      offset = next;
-      if (end === "complete") return;
-      if (end) throw new StreamFailedError(id, end, reason);
+    } finally {
+      pages.close();
     }
   }
 
-  #poll(id: string, from: number, signal: AbortSignal | undefined): Promise<ChunksAnswer> {
-    const { requests } = this.#connection;
-    const subject = `$TIDINGS.stream.${id}`;
-    return requests.repeat(subject, { timeout: Infinity, signal }, (signal) =>
-      this.#turns.run(signal, () => {
-        const wait = this.#turns.areAllTaken ? CROWDED_WAIT_MS : WAIT_MS;
-        const payload = JSON.stringify({ from, wait: `${wait}ms` });
-        return requests.call<ChunksAnswer>(subject, payload, {
-          timeout: wait + requests.timeout,
-          signal,
-          isPoll: true,
-        });
-      }),
-    );
+  #skip(id: string, count: number, { onGap }: GapOptions): void {
+    if (!this.connection.handlesGaps(onGap)) {
+      const advice = "write it with waitForReader, or pass onGap to read the rest";
+      throw new MissingChunksError("missing", `the stream ${id} no longer has the next ${count} chunks: ${advice}`);
+    }
+    this.connection.reportGap(onGap, { topic: `stream.${id}`, reason: "overflow", count });
   }
 }

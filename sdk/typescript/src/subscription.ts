@@ -17,6 +17,11 @@ export interface JoinOptions extends CallOptions, GapOptions {
   metadata?: object | undefined;
   /** Of the members that name the same queue group, only one gets each message. */
   queue?: string | undefined;
+  /**
+   * With `false`, `join` waits only for the agent's own node. That suffices to receive the answers to the agent's later
+   * messages, requests and jobs, because those never overtake the subscription.
+   */
+  waitForAll?: boolean | undefined;
   /** The most unread messages, by default 500,000. Beyond that the oldest are dropped, so raise it for long bursts. */
   backlogMax?: number | undefined;
   /** The same for their size, by default 64 MiB. */
@@ -127,7 +132,7 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
     return `$TIDINGS.presence.${this.topic}`;
   }
 
-  async #announce(metadata: object | undefined, { timeout, signal }: CallOptions): Promise<void> {
+  async #announce(metadata: object | undefined, { timeout, signal, waitForAll = true }: JoinOptions): Promise<void> {
     const { requests, link } = this.#connection;
     const encoded = metadata === undefined ? "" : toJson(metadata);
     await requests.repeat(`the subscription to ${this.topic}`, { timeout, signal }, async (signal) => {
@@ -139,7 +144,7 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
         // Subscriptions to one topic share their metadata, so the newest value must be restored last.
         if (link.observers.delete(this.#observer)) link.observers.add(this.#observer);
       }
-      this.#everywhere = await this.#barrier.pass(signal);
+      if (waitForAll) this.#everywhere = await this.#barrier.pass(signal);
     });
   }
 

@@ -5,6 +5,7 @@ import type { Connection, Listener } from "./connection.js";
 import { describe, disconnected, invalid, TidingsError, warn } from "./errors.js";
 import type { Link, Observer } from "./link.js";
 import { Envelope } from "./message.js";
+import type { Requests } from "./requests.js";
 import { type CallOptions, Turns } from "./waiting.js";
 import { checked, encode, type Encoded } from "./wire.js";
 
@@ -30,16 +31,18 @@ export class Job extends Envelope {
   /** It is greater than 1 if a worker may have begun the job before. */
   readonly attempt: number;
   readonly #link: Link;
+  readonly #requests: Requests;
   readonly #epoch: number;
   readonly #stopped = new AbortController();
   #isAnswered = false;
 
   /** @internal */
-  constructor(received: Msg, link: Link) {
+  constructor(received: Msg, { link, requests }: Connection) {
     super(received);
     this.id = this.header("Tidings-Job") ?? "";
     this.attempt = Number(this.header("Tidings-Attempt"));
     this.#link = link;
+    this.#requests = requests;
     this.#epoch = link.epoch;
   }
 
@@ -51,6 +54,13 @@ export class Job extends Envelope {
   /** Reports that the work goes on. The job's deadline begins again. */
   progress(text = ""): void {
     this.#send(".progress", String(text).slice(0, TEXT_LENGTH_MAX));
+  }
+
+  /** Adds a chunk to the output of this attempt, which others can `follow`. The job's deadline begins again. */
+  async write(chunk: unknown, options: CallOptions = {}): Promise<void> {
+    this.signal.throwIfAborted();
+    if (this.#isAnswered) throw invalid(`the attempt at the job ${this.id} has already ended`);
+    await this.#requests.call(`${this.received.reply}.write`, encode(chunk), { ...options, isImmediate: true });
   }
 
   /** @internal */
@@ -201,7 +211,7 @@ export class Worker implements AsyncDisposable {
     this.#listener = {
       subject: `$TIDINGS.job.work.${slotCount}.${pattern}`,
       receive: (received) => {
-        const running = jobs.run(new Job(received, connection.link), slots, handler);
+        const running = jobs.run(new Job(received, connection), slots, handler);
         this.#running.add(running);
         void running.finally(() => this.#running.delete(running));
       },

@@ -1,17 +1,10 @@
-// Messages, members, streams and jobs, between agents on two nodes.
+// Messages, members and jobs, between agents on two nodes.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
-import {
-  JobFailedError,
-  NoRespondersError,
-  Reject,
-  StreamFailedError,
-  TimeoutError,
-  TooFewMembersError,
-} from "tidings";
-import { agentFor, devCluster, eventually, PATIENCE, readAll, respond, within } from "./support.mjs";
+import { JobFailedError, NoRespondersError, Reject, TimeoutError, TooFewMembersError } from "tidings";
+import { agentFor, devCluster, eventually, PATIENCE, respond, within } from "./support.mjs";
 
 const [n1, n2] = (await devCluster(2)).map((node) => node.client);
 const pair = (t) => Promise.all([agentFor(t, n1, { name: "alice" }), agentFor(t, n2, { name: "bob" })]);
@@ -155,29 +148,11 @@ test("a slow reader keeps the newest messages and learns how many it has lost", 
   assert.deepEqual(read, range(70).slice(lost));
 });
 
-test("forty readers follow a stream at once, and learn how it ends", async (t) => {
-  const [alice, bob] = await pair(t);
-  const writer = await alice.stream();
-  const readers = range(40).map(() => readAll(bob.follow(writer.id)));
-  await writer.writeAll(["it ", "is ", "sunny"]);
-  assert.deepEqual(new Set(await within(Promise.all(readers))), new Set(["it is sunny"]));
-  assert.equal(await readAll(bob.follow(writer.id, { offset: 2 })), "sunny");
-
-  const failing = await alice.stream();
-  await failing.fail(new Error("no model"));
-  await assert.rejects(
-    readAll(bob.follow(failing.id)),
-    (error) => error instanceof StreamFailedError && /no model/.test(error),
-  );
-});
-
-test("a late reader of a long stream learns how many chunks it has missed", async (t) => {
-  const gaps = [];
-  const alice = await agentFor(t, n1, { onGap: (gap) => gaps.push(gap.count) });
-  const writer = await alice.stream();
-  await writer.writeAll(range(40).map(() => "x".repeat(30_000)));
-  const { length } = await readAll(alice.follow(writer.id));
-  assert.deepEqual(gaps, [40 - length / 30_000]);
+test("join need not wait for all nodes", async (t) => {
+  const alice = await agentFor(t, n1);
+  assert.equal((await alice.join("hasty", { waitForAll: false })).everywhere, false);
+  assert.equal((await alice.publish("hasty")).local, 1);
+  await assert.rejects(alice.join("hasty..", { waitForAll: false }), { code: "invalid" });
 });
 
 test("a handler's return value, exception and rejection decide its job", async (t) => {

@@ -49,7 +49,7 @@ test("start: true runs the packaged program, whose node outlives the first examp
 const SENTENCE = "A topic is a name, and a message to it reaches all its members.";
 for (const [example, expected] of Object.entries({
   resource_updates: "resource:weather:sf: 18 °C (kept)\nresource:weather:sf: 21 °C (new)\n",
-  token_streaming: `${SENTENCE}\nthe latecomer has read: ${SENTENCE}\n`,
+  token_streaming: `${SENTENCE}\n`.repeat(3),
   hundred_agents: "100 agents have joined\n100 agents have 5050 documents\nall agents have left\n",
 })) {
   test(`the example ${example} works`, async () => assert.equal(await outputOf(`examples/${example}.ts`), expected));

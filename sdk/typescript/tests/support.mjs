@@ -63,8 +63,8 @@ export async function eventually(condition) {
 }
 
 /** Runs `tidings dev`, and returns its nodes with their addresses. */
-export async function devCluster(nodes) {
-  const child = start(PROGRAM, ["dev", "--json", `--nodes=${nodes}`, "--client-port=0", "--http-port=0"]);
+export async function devCluster(nodes, program = PROGRAM) {
+  const child = start(program, ["dev", "--json", `--nodes=${nodes}`, "--client-port=0", "--http-port=0"]);
   return JSON.parse(await firstLine(child));
 }
 

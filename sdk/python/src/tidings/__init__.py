@@ -3,6 +3,7 @@
 from ._agent import Agent, Receipt, connect
 from ._assured import Answer, Answers, Outcome, Outcomes
 from ._gaps import Gap
+from ._job_output import JobChunk, JobReader
 from ._jobs import JobHandle, JobInfo, JobState, SubmittedJob
 from ._members import AgentInfo, Listing, Member, Recipient, WorkerInfo
 from ._messages import Message, Payload, Sender
@@ -18,6 +19,7 @@ from .errors import (
     JobFailedError,
     JobStateError,
     LimitReachedError,
+    MissingChunksError,
     NoRespondersError,
     RateExceededError,
     Reject,
@@ -42,9 +44,11 @@ __all__ = [
     "Gap",
     "InvalidError",
     "Job",
+    "JobChunk",
     "JobFailedError",
     "JobHandle",
     "JobInfo",
+    "JobReader",
     "JobState",
     "JobStateError",
     "LimitReachedError",
@@ -52,6 +56,7 @@ __all__ = [
     "Member",
     "MemberEvent",
     "Message",
+    "MissingChunksError",
     "NoRespondersError",
     "NodeEvent",
     "Outcome",

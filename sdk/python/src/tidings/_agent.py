@@ -64,7 +64,7 @@ class Agent:
         self._on_gap = on_gap
         self._subscriptions = Subscriptions(connection)
         self._directory = Directory(connection)
-        self._streams = Streams(connection)
+        self._streams = Streams(connection, on_gap)
         self._workers = Workers(connection)
 
     @property
@@ -83,18 +83,22 @@ class Agent:
         *,
         metadata: Mapping[str, Any] | None = None,
         queue: str | None = None,
+        wait_for_all: bool = True,
         on_gap: GapHandler | None = None,
         backlog_max: int = 500_000,
         backlog_bytes_max: int = 64 << 20,
     ) -> OpeningIterator[Subscription, Message]:
         """Subscribes to a topic or pattern, and returns when every node knows the subscription and its metadata.
 
+        With `wait_for_all=False`, it returns when the agent's own node does. That suffices to receive the answers to
+        the agent's later messages, requests and jobs, because those never overtake the subscription.
+
         Subscriptions with the same `queue` share the messages. The backlog holds the messages that you have not read
         yet, so raise its limits if you expect longer bursts.
         """
         on_gap = on_gap or self._on_gap
         subscription = Subscription(self._subscriptions, topic, queue, on_gap, backlog_max, backlog_bytes_max)
-        return OpeningIterator(self._subscriptions.join(subscription, metadata))
+        return OpeningIterator(self._subscriptions.join(subscription, metadata, wait_for_all))
 
     async def members(self, topic: str, *, include_self: bool = False) -> list[Member]:
         """Lists the other agents' subscriptions that overlap a topic or pattern."""
@@ -197,12 +201,19 @@ class Agent:
             self._connection, checked_name(topic), encode(payload), headers, timeout, min_members
         )
 
-    def stream(self) -> Opening[StreamWriter]:
-        """Opens a stream. Give its `id` to the readers."""
-        return Opening(self._streams.open())
+    def stream(self, *, wait_for_reader: bool | float = False) -> Opening[StreamWriter]:
+        """Opens a stream. Give its `id` to the readers.
+
+        With `wait_for_reader`, `write` waits instead of displacing unread chunks, so the stream can have any size.
+        It fails the stream if no reader advances for five minutes, or for this many seconds.
+        """
+        return Opening(self._streams.open(wait_for_reader))
 
     def follow(self, id: str, offset: int = 0, *, on_gap: GapHandler | None = None) -> StreamReader:
-        """Reads a stream from any node, beginning after `offset` chunks."""
+        """Reads a stream from any node, beginning after `offset` chunks.
+
+        Missing chunks raise `MissingChunksError`, unless this call or the agent has an `on_gap`.
+        """
         return StreamReader(self._streams, id, offset, on_gap or self._on_gap)
 
     async def submit(
@@ -227,11 +238,11 @@ class Agent:
             **{f"Tidings-{name}": duration(time) for name, time in times.items() if time is not None},
         }
         block = header_block(headers, options)
-        return await _jobs.submit(self._connection, checked_name(topic), encode(payload), block, key is not None)
+        return await _jobs.submit(self._streams, checked_name(topic), encode(payload), block, key is not None)
 
     def job(self, id: str) -> JobHandle:
         """Refers to a job that was submitted earlier, or by somebody else."""
-        return JobHandle(self._connection, id)
+        return JobHandle(self._streams, id)
 
     async def jobs(
         self, pattern: str | None = None, *, state: JobState | None = None, limit: int | None = None
@@ -307,7 +318,8 @@ def connect(
     name: the agent's name in lists of members.
     start: starts a node in the background if none answers at a local address.
     timeout: how long a call waits for an answer, or for a reconnect, unless it has a timeout of its own.
-    on_gap: is called when a subscription or a stream reader may have missed messages. The default logs a warning.
+    on_gap: is called when a subscription or a stream reader may have missed messages. Without it, a subscription
+        logs a warning, and a stream reader raises an error.
     senders: turn this off to receive small messages faster, without their senders.
     answer_on: the prefixes of the reply topics on which `Message.reply` answers.
     options: further options of `nats.connect`.

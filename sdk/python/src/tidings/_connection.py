@@ -17,6 +17,8 @@ from ._dialer import Dialer
 from .errors import DeniedError, DisconnectedError, TidingsError, TooLargeError, UnavailableError, from_refusal
 
 T = TypeVar("T")
+AnswerReceiver = Callable[[bytes, bytes | None, bytes], None]
+"""Takes the payload, the block of headers and the reply topic of an answer."""
 
 UNSENT_BYTES_MAX = 1 << 20
 """While more than this waits for the socket, calls that send wait too."""
@@ -40,6 +42,9 @@ class Observer:
 
     async def _on_restored(self) -> None:
         """There is a new connection, with the same subscriptions. Another loss cancels this call."""
+
+    def _on_inbox_refused(self) -> None:
+        """New permissions forbid the subscription that gets all answers."""
 
     def _on_closed(self, error: TidingsError | None) -> None:
         """The agent has closed, or has given up reconnecting with this error."""
@@ -85,7 +90,7 @@ class Connection:
         self._tokens = _random_tokens()
         self._inbox_refusal: TidingsError | None = DisconnectedError("the agent is not connected yet")
         self._inbox_lock = asyncio.Lock()
-        self._requests: dict[bytes, Callable[[bytes, bytes | None], None]] = {}
+        self._requests: dict[bytes, AnswerReceiver] = {}
         self._waiting: set[asyncio.Future[Any]] = set()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._restoring: list[asyncio.Task[None]] = []
@@ -226,15 +231,10 @@ class Connection:
         take: Callable[[bytes, bytes | None], None],
     ) -> None:
         """Sends a request, and passes its answers to `take` until that resolves `finished`."""
-        if self._inbox_refusal:
-            await self._open_inbox()  # The role may have changed.
-            if self._inbox_refusal:
-                error = self._inbox_refusal
-                raise type(error)(f"this call needs an inbox for its answer, but {error}")
-        if not self.is_ready:
-            await self.ready(deadline)
+        if self._inbox_refusal or not self.is_ready:
+            await self.ready_for_request(deadline)
 
-        def receive(data: bytes, block: bytes | None) -> None:
+        def receive(data: bytes, block: bytes | None, _reply: bytes) -> None:
             if finished.done():
                 return
             if refusal := refusal_in(data, block, subject):
@@ -242,19 +242,34 @@ class Connection:
             else:
                 take(data, block)
 
-        # The last token is random, so that whoever receives one question cannot answer the others.
-        reply = f"{self._inbox}.{next(self._tokens)}"
-        key = reply.encode()
-        self.send(subject, payload, headers, reply)
-        self._requests[key] = receive
+        reply = self.begin_request(subject, payload, headers, receive)
         try:
             await self.wait(finished, deadline, subject)
         finally:
-            del self._requests[key]
+            self.end_request(reply)
 
-    def on_answer(self, subject: bytes, _reply: bytes, data: bytes, headers: bytes | None) -> None:
+    async def ready_for_request(self, deadline: float) -> None:
+        if self._inbox_refusal:
+            await self._open_inbox()  # The role may have changed.
+            if self._inbox_refusal:
+                error = self._inbox_refusal
+                raise type(error)(f"this call needs an inbox for its answer, but {error}")
+        await self.ready(deadline)
+
+    def begin_request(self, subject: str, payload: bytes, headers: bytes, receive: AnswerReceiver) -> str:
+        """Sends a request, and returns its reply topic. `receive` gets all answers until `end_request`."""
+        # The last token is random, so that whoever receives one question cannot answer the others.
+        reply = f"{self._inbox}.{next(self._tokens)}"
+        self.send(subject, payload, headers, reply)
+        self._requests[reply.encode()] = receive
+        return reply
+
+    def end_request(self, reply: str) -> None:
+        del self._requests[reply.encode()]
+
+    def on_answer(self, subject: bytes, reply: bytes, data: bytes, headers: bytes | None) -> None:
         if receive := self._requests.get(subject):
-            receive(data, headers)
+            receive(data, headers, reply)
 
     def new_inbox(self) -> str:
         """Returns a reply topic for a subscription of its own."""
@@ -319,6 +334,8 @@ class Connection:
     async def _open_inbox(self) -> None:
         def on_ended(error: TidingsError) -> None:
             self._inbox_refusal = error
+            for observer in self.observers:
+                observer._on_inbox_refused()
 
         async with self._inbox_lock:
             if self._inbox_refusal:

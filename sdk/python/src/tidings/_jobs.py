@@ -8,14 +8,13 @@ from datetime import UTC, datetime
 from typing import Any, Literal, Self
 
 from . import errors
-from ._connection import Connection
+from ._gaps import GapHandler
+from ._job_output import PASSING_ERRORS, WAIT_SECONDS, JobReader
 from ._messages import Payload, Sender
+from ._streams import Streams
 from ._wire import bytes_from_json, checked_name, duration
 
 JobState = Literal["waiting", "running", "done", "failed", "cancelled", "expired"]
-
-WAIT_SECONDS = 20
-"""The length of one wait on the node. A wait whose caller was cancelled lasts this long at most."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,9 +71,18 @@ class JobInfo:
 class JobHandle:
     """Refers to a job by its id. It works on any node, and across reconnects."""
 
-    def __init__(self, connection: Connection, id: str) -> None:
+    def __init__(self, streams: Streams, id: str) -> None:
         self.id = checked_name(id, "job id")
-        self._connection = connection
+        self._streams = streams
+        self._connection = streams.connection
+
+    def follow(self, *, on_gap: GapHandler | None = None) -> JobReader:
+        """Reads what the worker writes, until the job has ended. Raises `JobFailedError` unless the job is done.
+
+        If a chunk `restarts`, it begins the output of another attempt. Missing chunks raise `MissingChunksError`,
+        unless this call or the agent has an `on_gap`.
+        """
+        return JobReader(self._streams, self.id, on_gap or self._streams.on_gap)
 
     async def result(self, timeout: float | None = None) -> Payload:
         """Waits until the job has ended, by default without a time limit. Raises `JobFailedError` unless it is done."""
@@ -90,7 +98,7 @@ class JobHandle:
         while True:
             try:
                 job = JobInfo._of(await connection.looking_up(wait, min(end, connection.deadline())))
-            except (errors.DisconnectedError, errors.UnavailableError, errors.TimeoutError) as error:
+            except PASSING_ERRORS as error:
                 if connection.ended.done():
                     raise
                 status = str(error)
@@ -98,7 +106,7 @@ class JobHandle:
                 if job.state == "done":
                     return job.result or Payload(b"")
                 if job.state in ("failed", "cancelled", "expired"):
-                    raise _failure(job)
+                    raise errors.job_failure(job.id, job.state, job.last_error)
                 status = f"it is {job.state}"
             if connection.loop.time() >= end:
                 raise errors.TimeoutError(f"the job {self.id} has no result after {timeout} s: {status}")
@@ -128,8 +136,8 @@ class JobHandle:
 class SubmittedJob(JobHandle):
     """A job that is stored, with the receipt of its submission."""
 
-    def __init__(self, connection: Connection, receipt: Mapping[str, Any]) -> None:
-        super().__init__(connection, receipt["id"])
+    def __init__(self, streams: Streams, receipt: Mapping[str, Any]) -> None:
+        super().__init__(streams, receipt["id"])
         self.copies: int = receipt["copies"]
         self.copies_on_disk: int = receipt["copies_on_disk"]
         self.memory_only: bool = receipt["memory_only"]
@@ -137,24 +145,18 @@ class SubmittedJob(JobHandle):
         """Whether a job with this key existed already, so that nothing new was stored."""
 
 
-async def submit(connection: Connection, topic: str, data: bytes, headers: bytes, has_key: bool) -> SubmittedJob:
+async def submit(streams: Streams, topic: str, data: bytes, headers: bytes, has_key: bool) -> SubmittedJob:
+    connection = streams.connection
+
     async def attempt(deadline: float) -> dict[str, Any]:
         return await connection.call(f"$TIDINGS.job.submit.{topic}", data, headers, deadline)
 
     deadline = connection.deadline()
     if has_key:
-        return SubmittedJob(connection, await connection.repeating(attempt, deadline))
+        return SubmittedJob(streams, await connection.repeating(attempt, deadline))
     await connection.ready(deadline)
     try:
-        return SubmittedJob(connection, await attempt(deadline))
+        return SubmittedJob(streams, await attempt(deadline))
     except errors.DisconnectedError as error:
         advice = "the job may or may not be stored; with a key, the submission would have been repeated"
         raise errors.DisconnectedError(f"{error}: {advice}") from None
-
-
-def _failure(job: JobInfo) -> errors.JobFailedError:
-    cause = f": {job.last_error}" if job.last_error else ""
-    error = errors.JobFailedError(f"the job {job.id} has ended as {job.state}{cause}")
-    error.state = job.state
-    error.last_error = job.last_error
-    return error

@@ -2,21 +2,19 @@
 
 import asyncio
 import contextlib
+import math
+import weakref
 from collections import deque
 from types import TracebackType
-from typing import Any, Self
+from typing import Self
 
 from ._connection import Connection
 from ._gaps import Gap, GapHandler, report
 from ._messages import Payload
-from ._wire import bytes_from_json, checked_name, duration, encode
-from .errors import DisconnectedError, InvalidError, StreamFailedError, TidingsError
+from ._stream_pages import Page, Pages, Polls
+from ._wire import checked_name, duration, encode
+from .errors import DisconnectedError, InvalidError, MissingChunksError, StreamFailedError, TidingsError
 
-POLLS_MAX = 16
-"""A node lets one connection wait for this many streams at a time."""
-POLL_SECONDS = 1.0
-SHARED_POLL_SECONDS = 0.25
-"""How long a reader waits for chunks while other readers wait for their turn."""
 REASON_CHARACTERS_MAX = 512
 
 _WRITER_REQUESTS = ("open", "push", "finish", "fail")
@@ -73,25 +71,53 @@ class StreamWriter:
         if self._generation != connection.generation:
             raise DisconnectedError(f"the stream {self.id} was aborted, because its writer's connection has ended")
         self._has_ended = verb != "push"
-        await connection.send_confirmed(f"$TIDINGS.stream.{verb}.{self.id}", data, b"", deadline)
+        await self._transmit(f"$TIDINGS.stream.{verb}.{self.id}", data, deadline)
+
+    async def _transmit(self, subject: str, data: bytes, deadline: float) -> None:
+        await self._connection.send_confirmed(subject, data, b"", deadline)
+
+
+class _WaitingWriter(StreamWriter):
+    """Waits for its reader. Concurrent writes take turns, because the node holds back only a few of them."""
+
+    def __init__(self, connection: Connection, generation: int, id: str) -> None:
+        super().__init__(connection, generation, id)
+        self._turn = asyncio.Lock()
+
+    async def write(self, chunk: object) -> None:
+        async with self._turn:
+            await super().write(chunk)
+
+    async def finish(self) -> None:
+        async with self._turn:
+            await super().finish()
+
+    async def _transmit(self, subject: str, data: bytes, deadline: float) -> None:
+        await self._connection.ready(deadline)
+        await self._connection.call(subject, data, b"", math.inf)  # The node limits the wait.
 
 
 class Streams:
-    """Opens streams, and lets any number of readers share the polls that the node allows."""
+    """Opens the streams of an agent, and has the state that its readers share."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: Connection, on_gap: GapHandler | None) -> None:
         self.connection = connection
-        self._polls = asyncio.Semaphore(POLLS_MAX)
-        self._readers = 0
+        self.on_gap = on_gap
+        self.polls = Polls(connection)
 
-    async def open(self) -> StreamWriter:
+    async def open(self, wait_for_reader: bool | float) -> StreamWriter:
         connection = self.connection
+        request = b""
+        if wait_for_reader:
+            request = encode({"wait_for_reader": wait_for_reader is True or duration(wait_for_reader)})
 
         async def attempt(deadline: float) -> StreamWriter:
             await connection.ready(deadline)
+            if wait_for_reader and not connection.client.info.get("tidings_stream_push"):
+                raise InvalidError("wait_for_reader needs a node of release 0.4 or later")
             generation = connection.generation  # The connection may be lost right after the answer.
-            answer = await connection.call("$TIDINGS.stream.open", b"", b"", deadline)
-            return StreamWriter(connection, generation, answer["stream"])
+            answer = await connection.call("$TIDINGS.stream.open", request, b"", deadline)
+            return (_WaitingWriter if wait_for_reader else StreamWriter)(connection, generation, answer["stream"])
 
         async def discard() -> None:
             with contextlib.suppress(TidingsError):
@@ -104,20 +130,9 @@ class Streams:
             connection.spawn(discard())  # The stream would count towards the connection's limit for ever.
             raise
 
-    async def poll(self, id: str, offset: int) -> dict[str, Any]:
-        self._readers += 1
-        try:
-            async with self._polls:
-                wait = POLL_SECONDS if self._readers <= POLLS_MAX else SHARED_POLL_SECONDS
-                request = encode({"from": offset, "wait": duration(wait)})
-                deadline = self.connection.deadline() + wait
-                return await self.connection.call(f"$TIDINGS.stream.{id}", request, b"", deadline)
-        finally:
-            self._readers -= 1
-
 
 class StreamReader:
-    """An async iterator of the chunks of a stream."""
+    """An async iterator of the chunks of a stream. The node stops sending when you drop the iterator."""
 
     def __init__(self, streams: Streams, id: str, offset: int, on_gap: GapHandler | None) -> None:
         if checked_name(id, "stream id").partition(".")[0] in _WRITER_REQUESTS:
@@ -125,38 +140,56 @@ class StreamReader:
         self.id = id
         self.offset = offset
         """The offset of the next chunk. Pass it to `follow` to resume later."""
-        self._streams = streams
+        self._connection = streams.connection
         self._on_gap = on_gap
+        self._pages = Pages(streams.connection, streams.polls, id)
+        self._page = Page(offset, [], None, None)
         self._chunks: deque[bytes] = deque()
-        self._end: Exception | None = None
+        # A `break` does not tell an iterator that its loop has ended.
+        weakref.finalize(self, _close_soon, streams.connection.loop, self._pages)
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Chunk:
         while not self._chunks:
-            if self._end:
-                raise self._end
-            await self._fetch()
+            self._pages.confirm()
+            if self._page.end:
+                await self._end(self._page.end, self._page.reason)
+            page = await self._pages.next(self.offset)
+            if page.offset > self.offset:
+                self._skip(page.offset - self.offset)
+            self._page = page
+            self._chunks.extend(page.chunks)
         self.offset += 1
         return Chunk(self._chunks.popleft(), self.offset - 1)
 
-    async def _fetch(self) -> None:
-        connection = self._streams.connection
-        answer = await connection.looking_up(lambda _: self._streams.poll(self.id, self.offset), connection.deadline())
-        if answer["from"] > self.offset:
-            report(connection, Gap(f"stream.{self.id}", "overflow", answer["from"] - self.offset), self._on_gap)
-            self.offset = answer["from"]
-        self._chunks.extend(map(bytes_from_json, answer["chunks"]))
-        match answer.get("end"):
-            case None:
-                pass
-            case "aborted" if connection.is_settling:
-                await asyncio.sleep(0.1)  # The agent's new node may only believe that the writer's node is down.
-            case "complete":
-                self._end = StopAsyncIteration()
-            case state:
-                cause = answer.get("reason", "its writer is gone" if state == "aborted" else "no reason was given")
-                self._end = error = StreamFailedError(f"the stream {self.id} has ended as {state}: {cause}")
-                error.state = state
-                error.reason = answer.get("reason")
+    def _skip(self, count: int) -> None:
+        if self._on_gap is None:
+            self._pages.close()
+            raise MissingChunksError(
+                f"the stream {self.id} no longer has {count} chunks from offset {self.offset}: "
+                "write it with wait_for_reader, or pass on_gap to read the rest"
+            )
+        report(self._connection, Gap(f"stream.{self.id}", "overflow", count), self._on_gap)
+        self.offset += count
+
+    async def _end(self, state: str, reason: str | None) -> None:
+        """Raises the end of the stream, or returns if the reader should ask again."""
+        self._pages.close()
+        if state == "complete":
+            raise StopAsyncIteration
+        if state == "aborted" and self._connection.is_settling:
+            self._page.end = None  # The agent's new node may only believe that the writer's node is down.
+            return await asyncio.sleep(0.1)
+        cause = reason or ("its writer is gone" if state == "aborted" else "no reason was given")
+        error = StreamFailedError(f"the stream {self.id} has ended as {state}: {cause}")
+        error.state = state
+        error.reason = reason
+        raise error
+
+
+def _close_soon(loop: asyncio.AbstractEventLoop, pages: Pages) -> None:
+    """The garbage collector may call this on any thread, and after the loop has closed."""
+    with contextlib.suppress(RuntimeError):
+        loop.call_soon_threadsafe(pages.close)

@@ -138,7 +138,9 @@ class Subscriptions(Observer):
         with contextlib.suppress(DeniedError):
             await self.connection.listen("$TIDINGS.gaps", "", self._on_node_gap, lambda _: None)
 
-    async def join(self, subscription: Subscription, metadata: Mapping[str, Any] | None) -> Subscription:
+    async def join(
+        self, subscription: Subscription, metadata: Mapping[str, Any] | None, wait_for_all: bool
+    ) -> Subscription:
         topic = checked_name(subscription.topic)
         queue = "" if subscription.queue is None else checked_name(subscription.queue, "queue group")
         encoded = _encode_metadata(metadata)
@@ -147,7 +149,8 @@ class Subscriptions(Observer):
         try:
             if encoded := encoded or self.metadata.get(topic, b""):
                 await self.set_metadata(topic, encoded)
-            subscription.everywhere = await self.barrier()
+            if wait_for_all:
+                subscription.everywhere = await self.barrier()
         except BaseException:
             subscription._end(None)
             raise

@@ -37,6 +37,16 @@ class Job(Delivery):
         await self._connection.ready_or_lost(self._generation, self._connection.deadline())
         self._answer(".progress", _shortened(text))
 
+    async def write(self, chunk: object) -> None:
+        """Adds a chunk to the output of this attempt, which others can `follow`. It restarts the job's deadline."""
+        connection = self._connection
+        data = encode(chunk)
+        deadline = connection.deadline()
+        await connection.ready_or_lost(self._generation, deadline)
+        if not self._is_current:
+            raise DisconnectedError(f"the attempt at the job {self.id} has ended with its connection")
+        await connection.send_confirmed(f"{self._reply.decode()}.write", data, b"", deadline)
+
     def _answer(self, suffix: str, data: bytes) -> None:
         if self._is_current:
             self._connection.send(self._reply.decode() + suffix, data)

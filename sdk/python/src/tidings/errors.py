@@ -111,6 +111,12 @@ class StreamFailedError(TidingsError):
     reason: str | None = None
 
 
+class MissingChunksError(TidingsError):
+    """Chunks of a stream or of a job's output are no longer stored, and the reader has no `on_gap`."""
+
+    code = "missing"
+
+
 class Reject(Exception):
     """Raise this in a worker to fail the job without further attempts."""
 
@@ -118,7 +124,16 @@ class Reject(Exception):
 _CLASSES: dict[str, type[TidingsError]] = {
     **{error.code: error for error in TidingsError.__subclasses__()},
     **dict.fromkeys(["busy", "unreachable", "ended"], UnavailableError),
+    "no_reader": StreamFailedError,
 }
+
+
+def job_failure(id: str, state: str, last_error: str | None) -> JobFailedError:
+    cause = f": {last_error}" if last_error else ""
+    error = JobFailedError(f"the job {id} has ended as {state}{cause}")
+    error.state = state
+    error.last_error = last_error
+    return error
 
 
 def from_refusal(refusal: Mapping[str, Any]) -> TidingsError:

@@ -1,41 +1,8 @@
 import asyncio
 
 import pytest
-from nodes import until
 
 import tidings
-
-
-async def read(agent, id, offset=0, **options):
-    return [chunk.data async for chunk in agent.follow(id, offset, **options)]
-
-
-async def test_more_readers_than_the_node_allows_polls_all_get_their_chunks(servers):
-    async with tidings.connect(servers[0]) as writer, tidings.connect(servers[1]) as reader:
-        streams = [await writer.stream() for _ in range(20)]
-        readers = [asyncio.create_task(read(reader, stream.id)) for stream in streams]
-        for stream, reading in reversed([*zip(streams, readers, strict=True)]):
-            await stream.write("é")
-            await stream.write(b"\xff")
-            await stream.finish()
-            assert await reading == ["é".encode(), b"\xff"]
-        assert await read(reader, streams[0].id, 1) == [b"\xff"]
-
-
-async def test_reader_learns_of_missed_chunks_and_of_failure(servers):
-    gaps = []
-    async with tidings.connect(servers[0], on_gap=gaps.append) as agent:
-        with pytest.raises(RuntimeError):
-            async with agent.stream() as stream:
-                for _ in range(50):
-                    await stream.write("x" * 30_000)
-                raise RuntimeError("no model")
-        chunks = 0
-        with pytest.raises(tidings.StreamFailedError, match="no model"):
-            async for _ in agent.follow(stream.id):
-                chunks += 1
-        await until(lambda: gaps)
-        assert chunks + gaps[0].count == 50
 
 
 async def test_outcome_of_a_handler_decides_its_job(servers):

@@ -1,0 +1,121 @@
+"""Reads the output of a job, by following the stream of one attempt after the other."""
+
+import asyncio
+from typing import Any, Self
+
+from . import errors
+from ._gaps import Gap, GapHandler, report
+from ._streams import Chunk, StreamReader, Streams
+from ._wire import duration, encode
+
+WAIT_SECONDS = 20
+"""The length of one wait on the node. A wait whose caller was cancelled lasts this long at most."""
+RETRY_SECONDS = 0.1
+PASSING_ERRORS = (errors.DisconnectedError, errors.UnavailableError, errors.TimeoutError)
+
+
+class JobChunk(Chunk):
+    """A part of a job's output. `offset` counts the chunks of the same attempt before it."""
+
+    __slots__ = ("attempt", "restarts")
+
+    def __init__(self, data: bytes, offset: int, attempt: int, restarts: bool) -> None:
+        super().__init__(data, offset)
+        self.attempt = attempt
+        self.restarts = restarts
+        """Whether another attempt begins with this chunk, so that all earlier chunks are void."""
+
+
+class JobReader:
+    """An async iterator of the output of a job. Cancelling a call loses nothing."""
+
+    def __init__(self, streams: Streams, id: str, on_gap: GapHandler | None) -> None:
+        self.id = id
+        self._streams = streams
+        self._on_gap = on_gap
+        self._current: dict[str, Any] = {}
+        """The node's description of the stream that was begun last."""
+        self._reader: StreamReader | None = None
+        self._offset = 0
+        self._end: str | None = None
+        """Why the current stream has nothing more to read: it is `complete`, `failed` or `removed`."""
+        self._source: str | None = None
+        """The stream of the last chunk that was returned."""
+        self._has_ended = False
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> JobChunk:
+        while not self._has_ended:
+            if self._reader and (chunk := await self._read(self._reader)):
+                return chunk
+            try:
+                answer = await self._ask()
+                if "stream" in answer:
+                    await self._follow(answer)
+                elif "state" in answer and (chunk := self._finish(answer)):
+                    return chunk
+            except errors.MissingChunksError:
+                if self._on_gap is None:
+                    raise
+                report(self._streams.connection, Gap(f"job.{self.id}", "overflow"), self._on_gap)
+                self._has_ended = True
+        raise StopAsyncIteration
+
+    async def _read(self, reader: StreamReader) -> JobChunk | None:
+        """Returns None once the stream gives nothing more."""
+        try:
+            chunk = await anext(reader)
+        except StopAsyncIteration:
+            self._end = "complete"
+        except errors.StreamFailedError as error:
+            # An attempt may outlive an outage of its node, and a stream that seemed aborted then continues.
+            self._end = None if error.state == "aborted" else "failed"
+        except errors.UnknownTargetError:
+            self._end = "removed"
+        except PASSING_ERRORS:
+            pass
+        else:
+            restarts = self._source not in (None, reader.id)
+            self._source = reader.id
+            return JobChunk(chunk.data, chunk.offset, self._current["attempt"], restarts)
+        self._offset = reader.offset
+        self._reader = None
+        return None
+
+    async def _ask(self) -> dict[str, Any]:
+        """Returns the next stream, or the job if it has ended, or nothing after some time."""
+        connection = self._streams.connection
+        request = encode({"after": self._current if self._end else None, "wait": duration(WAIT_SECONDS)})
+
+        async def attempt(_: float) -> dict[str, Any]:
+            deadline = connection.deadline() + WAIT_SECONDS
+            return await connection.call(f"$TIDINGS.job.stream.{self.id}", request, b"", deadline)
+
+        try:
+            return await connection.looking_up(attempt, connection.deadline())
+        except (*PASSING_ERRORS, errors.MissingChunksError) as error:
+            # A node that has just started may not have met the worker's node yet.
+            if connection.ended.done() or not (isinstance(error, PASSING_ERRORS) or connection.is_settling):
+                raise
+        await asyncio.sleep(RETRY_SECONDS)
+        return {}
+
+    async def _follow(self, stream: dict[str, Any]) -> None:
+        if stream == self._current:
+            await asyncio.sleep(RETRY_SECONDS)
+        else:
+            self._current = stream
+            self._offset = 0
+            self._end = None
+        self._reader = StreamReader(self._streams, stream["stream"], self._offset, self._on_gap)
+
+    def _finish(self, job: dict[str, Any]) -> JobChunk | None:
+        """Returns an empty chunk if an attempt without output has replaced the one that was read."""
+        if job["state"] != "done":
+            raise errors.job_failure(self.id, job["state"], job.get("last_error"))
+        if self._end == "removed":
+            raise errors.MissingChunksError(f"the output of the job {self.id} is no longer stored")
+        self._has_ended = True
+        return JobChunk(b"", 0, job["attempt"], True) if self._source and self._end != "complete" else None

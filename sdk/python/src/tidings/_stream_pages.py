@@ -1,0 +1,145 @@
+"""Gets the chunks of a stream from the node, a page at a time. The node pushes them, unless it is of release 0.3."""
+
+import asyncio
+import itertools
+import json
+from dataclasses import dataclass
+
+from . import errors
+from ._backlog import Backlog
+from ._connection import Connection, Observer
+from ._wire import bytes_from_json, duration, encode
+from .errors import DisconnectedError, TidingsError, UnavailableError, from_refusal
+
+POLLS_MAX = 16
+"""A node lets one connection poll this many streams at a time."""
+POLL_SECONDS = 1.0
+SHARED_POLL_SECONDS = 0.25
+"""How long a poll waits for chunks while other readers wait for their turn."""
+
+
+@dataclass(slots=True)
+class Page:
+    offset: int
+    chunks: list[bytes]
+    end: str | None
+    reason: str | None
+
+
+class Polls:
+    """Lets any number of readers share the polls that the node allows."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._turns = asyncio.Semaphore(POLLS_MAX)
+        self._readers = 0
+
+    async def poll(self, subject: str, offset: int) -> Page:
+        self._readers += 1
+        try:
+            async with self._turns:
+                wait = POLL_SECONDS if self._readers <= POLLS_MAX else SHARED_POLL_SECONDS
+                request = encode({"from": offset, "wait": duration(wait)})
+                answer = await self._connection.call(subject, request, b"", self._connection.deadline() + wait)
+        finally:
+            self._readers -= 1
+        return Page(answer["from"], [*map(bytes_from_json, answer["chunks"])], answer.get("end"), answer.get("reason"))
+
+
+class _Push(Observer):
+    """One request to push a stream, on one connection. The node's window of credit bounds the backlog."""
+
+    def __init__(self, connection: Connection, subject: str, offset: int) -> None:
+        self._connection = connection
+        self._generation = connection.generation
+        self._subject = subject
+        self._backlog: Backlog[tuple[bytes, bytes]] = Backlog()
+        self._credit = b""
+        self._has_ended = False
+        self._reply = connection.begin_request(subject, encode({"push": True, "from": offset}), b"", self._receive)
+        connection.observers[self] = None
+
+    async def next(self) -> Page:
+        await self._backlog.wait()
+        data, self._credit = self._backlog.items.popleft()
+        line = data.partition(b"\n")[0]
+        head = json.loads(line.decode())
+        self._has_ended = "end" in head or "error" in head
+        if "error" in head:
+            raise from_refusal(head)
+        bounds = itertools.pairwise(itertools.accumulate(head["sizes"], initial=len(line) + 1))
+        return Page(head["from"], [data[start:end] for start, end in bounds], head.get("end"), head.get("reason"))
+
+    def confirm(self) -> None:
+        if self._credit and self._generation == self._connection.generation:
+            self._connection.send(self._credit.decode())
+        self._credit = b""
+
+    def close(self) -> None:
+        connection = self._connection
+        connection.end_request(self._reply)
+        del connection.observers[self]
+        self._backlog.end(None)
+        if not self._has_ended and self._generation == connection.generation:
+            connection.send(self._subject, encode({"cancel": True}), reply=self._reply)
+
+    def _receive(self, data: bytes, _headers: bytes | None, credit: bytes) -> None:
+        self._backlog.put((data, credit))
+
+    def _on_lost(self) -> None:
+        self._backlog.end(DisconnectedError("the node no longer pushes the stream"))
+
+    def _on_inbox_refused(self) -> None:
+        self._on_lost()
+
+    def _on_closed(self, error: TidingsError | None) -> None:
+        self._on_lost()
+
+
+class Pages:
+    """The pages of one stream, across reconnects."""
+
+    def __init__(self, connection: Connection, polls: Polls, id: str) -> None:
+        self._connection = connection
+        self._polls = polls
+        self._subject = f"$TIDINGS.stream.{id}"
+        self._push: _Push | None = None
+
+    async def next(self, offset: int) -> Page:
+        """Returns the page after the last one, which has ended at `offset`. Cancelling the call loses nothing."""
+        if self._push:
+            try:
+                return await self._push.next()
+            except TidingsError as error:
+                self.close()
+                if not isinstance(error, DisconnectedError | UnavailableError):
+                    raise
+        connection = self._connection
+        return await connection.looking_up(lambda deadline: self._request(offset, deadline), connection.deadline())
+
+    def confirm(self) -> None:
+        """Returns the credit for the last page, once the application has consumed it."""
+        if self._push:
+            self._push.confirm()
+
+    def close(self) -> None:
+        """Stops the pushes. A later call of `next` requests them again."""
+        if self._push:
+            self._push.close()
+            self._push = None
+
+    async def _request(self, offset: int, deadline: float) -> Page:
+        connection = self._connection
+        await connection.ready_for_request(deadline)
+        if not connection.client.info.get("tidings_stream_push"):
+            return await self._polls.poll(self._subject, offset)
+        self._push = _Push(connection, self._subject, offset)
+        try:
+            async with asyncio.timeout(connection.timeout):
+                return await self._push.next()
+        except TidingsError:
+            self.close()
+            raise
+        except TimeoutError:
+            self.close()
+            raise errors.TimeoutError(f"no answer from {self._subject} arrived in time") from None

@@ -1,0 +1,112 @@
+import asyncio
+import signal
+
+import pytest
+from nodes import cluster
+
+import tidings
+
+
+async def read(chunks):
+    return [(chunk.attempt, chunk.restarts, chunk.text()) async for chunk in chunks]
+
+
+@pytest.mark.parametrize("second_output", ["again", ""])
+async def test_reader_sees_that_another_attempt_replaces_the_output(servers, second_output):
+    was_read = asyncio.Event()
+    async with tidings.connect(servers[0]) as boss, tidings.connect(servers[1]) as agent:
+        job = await boss.submit("output.retried", backoff=0)
+        chunks = job.follow()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(anext(chunks), 0.05)
+
+        @agent.worker("output.retried")
+        async def work(job):
+            await job.write("first" if job.attempt == 1 else second_output)
+            await was_read.wait()
+            if job.attempt == 1:
+                raise OSError("no model")
+
+        assert (await anext(chunks)).text() == "first"
+        was_read.set()
+        assert await read(chunks) == [(2, True, second_output)]
+        assert await read(job.follow()) == ([(2, False, "again")] if second_output else [])
+
+
+async def test_reader_gets_the_output_and_then_the_failure(servers):
+    async with tidings.connect(servers[0]) as agent:
+
+        @agent.worker("output.rejected")
+        async def work(job):
+            await job.write({"step": 1})
+            raise tidings.Reject("bad input")
+
+        chunks = (await agent.submit("output.rejected")).follow()
+        assert (await anext(chunks)).json() == {"step": 1}
+        with pytest.raises(tidings.JobFailedError, match="bad input"):
+            await anext(chunks)
+        with pytest.raises(tidings.UnknownTargetError):
+            await anext(agent.job("0" * 32).follow())
+
+
+@pytest.mark.parametrize("fault", ["pause", "restart of the worker's node", "restart of the owner"])
+async def test_output_continues_or_restarts_after_a_fault(tmp_path, fault):
+    may_finish = asyncio.Event()
+    with cluster(tmp_path, 2, '[links]\nhold = "2min"\n') as (n1, n2):
+        async with tidings.connect(n1.client) as boss, tidings.connect(n2.client) as agent:
+
+            @agent.worker("work")
+            async def work(job):
+                await job.write("a")
+                await may_finish.wait()
+                await job.write("b")
+
+            chunks = (await boss.submit("work")).follow()
+            assert (await anext(chunks)).text() == "a"
+            rest = asyncio.create_task(read(chunks))
+            if fault == "pause":
+                async with boss.watch("nobody") as watch:
+                    n2.process.send_signal(signal.SIGSTOP)
+                    await anext(event async for event in watch if event.kind == "node-down")
+                n2.process.send_signal(signal.SIGCONT)
+            else:
+                node = n1 if "owner" in fault else n2
+                node.kill()
+                node.start()
+            may_finish.set()
+            assert await rest == ([(2, True, "a"), (2, False, "b")] if "worker" in fault else [(1, False, "b")])
+
+
+async def test_output_that_is_no_longer_stored_raises_unless_the_reader_handles_gaps(tmp_path):
+    gaps = asyncio.Queue()
+    with cluster(tmp_path, settings="[limits]\nstreams_max = 1\n") as (node,):
+        async with tidings.connect(node.client) as agent:
+            agent.worker("work")(lambda job: job.write("a"))
+            job = await agent.submit("work")
+            await job.result()
+            await agent.stream()
+            with pytest.raises(tidings.MissingChunksError):
+                await read(job.follow())
+            assert await read(job.follow(on_gap=gaps.put)) == []
+            assert (await gaps.get()).topic == f"job.{job.id}"
+
+
+async def test_jobs_are_followed_in_a_cluster_with_the_previous_release(mixed_servers):
+    was_read = asyncio.Event()
+    async with tidings.connect(mixed_servers[0]) as new, tidings.connect(mixed_servers[1]) as old:
+
+        @old.worker("old")
+        async def cannot_write(job):
+            with pytest.raises(tidings.InvalidError):
+                await job.write("a")
+
+        @new.worker("new")
+        async def write(job):
+            await job.write("a")
+            await was_read.wait()
+
+        assert await read((await new.submit("old", attempts=1)).follow()) == []
+        chunks = new.job((await old.submit("new")).id).follow()
+        assert (await anext(chunks)).text() == "a"
+        was_read.set()
+        assert await read(chunks) == []

@@ -1,0 +1,144 @@
+/** Gets the chunks of a stream from the node, a page at a time. The node pushes them, unless it is of release 0.3. */
+
+import type { Msg } from "@nats-io/transport-node";
+import type { Connection } from "./connection.js";
+import { DisconnectedError, errorOf, invalid, type Refusal, UnavailableError } from "./errors.js";
+import { Mailbox } from "./mailbox.js";
+import type { CallOptions, Turns } from "./waiting.js";
+import { decodeBytes } from "./wire.js";
+
+interface Head {
+  from: number;
+  end?: "complete" | "failed" | "aborted";
+  reason?: string;
+}
+
+export interface Page extends Head {
+  chunks: Uint8Array[];
+}
+
+/** The number of polls that a node keeps open for one client. */
+export const POLLS_MAX = 16;
+/** How long a poll waits for new chunks. The shorter time lets readers take turns. */
+const WAIT_MS = 2_000;
+const CROWDED_WAIT_MS = 500;
+
+/** One request to push a stream, on one connection. */
+class Push {
+  readonly #connection: Connection;
+  readonly #epoch: number;
+  /** The node's window of credit bounds it, so it drops nothing. */
+  readonly #pages = new Mailbox<{ page: Page; credit: string | undefined }>(() => {}, Infinity);
+  readonly #closed = new AbortController();
+  readonly #subject: string;
+  /** The reply subject of the request, until the node has ended it. */
+  #reply: string | undefined;
+  #credit: string | undefined;
+
+  /** The link must be ready. */
+  constructor(connection: Connection, subject: string, from: number) {
+    this.#connection = connection;
+    this.#epoch = connection.link.epoch;
+    this.#subject = subject;
+    const onSent = (reply: string) => void (this.#reply = reply);
+    const options = { timeout: Infinity, signal: this.#closed.signal, isPoll: true, onSent };
+    const take = (message: Msg) => {
+      const page = parsePage(message.data);
+      this.#pages.push({ page, credit: message.reply });
+      return page.end;
+    };
+    const end = (error?: Error) => {
+      this.#reply = undefined;
+      this.#pages.end(error);
+    };
+    connection.requests.send(subject, JSON.stringify({ push: true, from }), options, take).then(() => end(), end);
+  }
+
+  async next(options: CallOptions): Promise<Page> {
+    const { value } = await this.#pages.next(options);
+    if (!value) throw invalid("the stream has already ended");
+    this.#credit = value.credit;
+    return value.page;
+  }
+
+  confirm(): void {
+    if (this.#credit) this.#send(this.#credit, "");
+  }
+
+  close(): void {
+    if (!this.#reply) return;
+    this.#send(this.#subject, JSON.stringify({ cancel: true }), { reply: this.#reply });
+    this.#closed.abort();
+  }
+
+  #send(subject: string, data: string, options?: { reply: string }): void {
+    const { link } = this.#connection;
+    if (link.epoch === this.#epoch && !link.client.isClosed()) link.send(subject, data, options);
+  }
+}
+
+/** A pushed message has a line of JSON, and then the bytes of its chunks. */
+function parsePage(data: Uint8Array): Page {
+  const bytes = Buffer.from(data.buffer, data.byteOffset, data.byteLength);
+  let position = bytes.indexOf("\n") + 1 || bytes.length;
+  const head = JSON.parse(bytes.toString("utf8", 0, position)) as Refusal | (Head & { sizes: number[] });
+  if ("error" in head) throw errorOf(head);
+  // Copied, so that a chunk does not keep the socket's whole buffer alive.
+  return { ...head, chunks: head.sizes.map((size) => Buffer.from(bytes.subarray(position, (position += size)))) };
+}
+
+/** The pages of one stream, across reconnects. */
+export class Pages {
+  readonly #connection: Connection;
+  readonly #polls: Turns;
+  readonly #subject: string;
+  readonly #signal: AbortSignal | undefined;
+  #push: Push | undefined;
+
+  constructor(connection: Connection, polls: Turns, id: string, signal: AbortSignal | undefined) {
+    this.#connection = connection;
+    this.#polls = polls;
+    this.#subject = `$TIDINGS.stream.${id}`;
+    this.#signal = signal;
+  }
+
+  /** Returns the page after the last one, which has ended at `from`. */
+  async next(from: number): Promise<Page> {
+    try {
+      if (this.#push) return await this.#push.next({ signal: this.#signal });
+    } catch (error) {
+      if (!(error instanceof DisconnectedError || error instanceof UnavailableError)) throw error;
+    }
+    const { link, requests } = this.#connection;
+    return requests.repeat(this.#subject, { timeout: Infinity, signal: this.#signal }, async (signal) => {
+      this.close();
+      // The next node may be of another release.
+      while (!link.isReady) await requests.ping({ signal });
+      if (!("tidings_stream_push" in (link.client.info ?? {}))) return this.#poll(from, signal);
+      this.#push = new Push(this.#connection, this.#subject, from);
+      return this.#push.next({ timeout: requests.timeout, signal });
+    });
+  }
+
+  /** Returns the credit for the last page, once the application has consumed it. */
+  confirm(): void {
+    this.#push?.confirm();
+  }
+
+  /** Stops the pushes. A later call of `next` requests them again. */
+  close(): void {
+    this.#push?.close();
+    this.#push = undefined;
+  }
+
+  async #poll(from: number, signal: AbortSignal): Promise<Page> {
+    const { requests } = this.#connection;
+    const answer = await this.#polls.run(signal, () => {
+      const wait = this.#polls.areAllTaken ? CROWDED_WAIT_MS : WAIT_MS;
+      const payload = JSON.stringify({ from, wait: `${wait}ms` });
+      const options = { timeout: wait + requests.timeout, signal, isPoll: true };
+      return requests.call<Head & { chunks: (string | { base64: string })[] }>(this.#subject, payload, options);
+    });
+    return { ...answer, chunks: answer.chunks.map(decodeBytes) };
+  }
+}
