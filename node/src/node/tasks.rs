@@ -80,7 +80,7 @@ impl Node {
             transport.clone(),
             Arc::clone(&sessions.broker.counters),
         ));
-        self.spawn(Arc::clone(&features.feeds).run(transport.clone(), membership.views()));
+        self.spawn(Arc::clone(&features.feeds).run(transport.clone(), membership.peer_views()));
         self.spawn(long_polls::send(queues.long_polls, transport.clone()));
         self.spawn(Arc::clone(&sessions.calls.parts).expire());
         self.spawn(answering::answer(

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::Session;
+use super::jobs::Jobs;
 use crate::features::jobs::error::JobError;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::{JobInfo, JobState, JobStream, NextStream};
@@ -23,10 +23,10 @@ pub enum JobOutput {
     Ended(Box<JobInfo>),
 }
 
-/// Reads the output of a job. See [`Session::follow_job`].
+/// Reads the output of a job. See [`Jobs::follow`].
 #[derive(Debug)]
-pub struct JobFollowing<'a> {
-    session: &'a Session,
+pub struct JobFollowing {
+    jobs: Jobs,
     id: JobId,
     /// The stream that was begun last, and the offset of its next chunk.
     current: Option<JobStream>,
@@ -40,7 +40,7 @@ pub struct JobFollowing<'a> {
     is_removed: bool,
 }
 
-impl Session {
+impl Jobs {
     /// Follows what the workers of a job [write](crate::jobs::Job::write), from the start of its
     /// latest attempt until the job has ended. The job may still wait for a worker, or have ended.
     ///
@@ -59,7 +59,7 @@ impl Session {
     /// job.write("sunny")?;
     /// job.done("")?;
     ///
-    /// let mut output = session.follow_job(receipt.id);
+    /// let mut output = session.jobs().follow(receipt.id);
     /// let mut text = Vec::new();
     /// loop {
     ///     match output.next().await? {
@@ -72,9 +72,9 @@ impl Session {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn follow_job(&self, id: JobId) -> JobFollowing<'_> {
+    pub fn follow(&self, id: JobId) -> JobFollowing {
         JobFollowing {
-            session: self,
+            jobs: self.clone(),
             id,
             current: None,
             offset: 0,
@@ -86,11 +86,11 @@ impl Session {
     }
 }
 
-impl JobFollowing<'_> {
+impl JobFollowing {
     /// Waits for the next item. Cancelling the call loses nothing.
     ///
     /// # Errors
-    /// As [`Jobs::next_stream`](crate::jobs::Jobs::next_stream) and [`Session::follow`]. After
+    /// As [`Jobs::next_stream`] and [`Session::follow`](crate::Session::follow). After
     /// [`OutputMissing`](JobError::OutputMissing), the next call continues with the chunks that are
     /// still stored, or fails again if there are none.
     pub async fn next(&mut self) -> Result<JobOutput, JobError> {
@@ -98,18 +98,17 @@ impl JobFollowing<'_> {
             if let Some(chunk) = self.next_chunk().await? {
                 return Ok(JobOutput::Chunk(chunk));
             }
-            let jobs = self.session.jobs();
-            let next = match jobs.next_stream(self.id, self.after.as_ref()).await? {
+            let next = match self.jobs.next_stream(self.id, self.after.as_ref()).await? {
                 NextStream::Stream(next) => next,
                 NextStream::Ended(job) => return self.end(job),
             };
             if self.current.as_ref() == Some(&next) {
                 // A pause keeps this from spinning while the view and the channel disagree about the node.
                 sleep(ASK_AGAIN).await;
-                self.following = Some(self.session.follow(&next.stream, self.offset)?);
+                self.following = Some(self.jobs.0.follow(&next.stream, self.offset)?);
                 continue;
             }
-            self.following = Some(self.session.follow(&next.stream, 0)?);
+            self.following = Some(self.jobs.0.follow(&next.stream, 0)?);
             self.offset = 0;
             self.after = None;
             self.is_partial = true;

@@ -29,7 +29,7 @@ use crate::features::streams::stream_writer::StreamWriter;
 /// A session sees the jobs that its identity has submitted, and those of the topics that it may
 /// subscribe to. It may change the former, and the latter if it may also publish on their topic.
 #[derive(Debug, Clone)]
-pub struct Jobs(Arc<SessionState>);
+pub struct Jobs(pub(super) Arc<SessionState>);
 
 impl Session {
     /// Submits a job: a message that is stored until one [worker](Self::work) has finished it.
@@ -130,7 +130,7 @@ impl Jobs {
     }
 
     /// Waits until the latest attempt at a job has written to a stream other than `after`, or until the
-    /// job has ended without one. [`Session::follow_job`] does this for you, and reads the streams.
+    /// job has ended without one. [`follow`](Self::follow) does this for you, and reads the streams.
     ///
     /// # Errors
     /// As [`wait`](Self::wait). Also when the job is done, but the node of its worker is unreachable or

@@ -75,10 +75,25 @@ impl Session {
     /// When the session has ended or may not subscribe to the [topic](StreamId::topic) of
     /// the stream. Also when 4,096 readers on this node follow streams of other nodes.
     pub fn follow(&self, id: &StreamId, from: u64) -> Result<Following, FollowError> {
-        let node = &self.state.node;
-        let remote =
-            || RemoteStream::new(&node.features.feeds, &node.polls, node.membership.peer_views());
-        Following::open(Arc::<SessionState>::clone(&self.state), id, from, remote)
+        self.state.follow(id, from)
+    }
+}
+
+impl SessionState {
+    pub(super) fn follow(
+        self: &Arc<Self>,
+        id: &StreamId,
+        from: u64,
+    ) -> Result<Following, FollowError> {
+        let node = &self.node;
+        let remote = || {
+            RemoteStream::new(
+                &node.features.feeds,
+                &node.polls,
+                node.membership.peer_views(),
+            )
+        };
+        Following::open(Arc::<Self>::clone(self), id, from, remote)
     }
 }
 

@@ -88,17 +88,18 @@ impl JobError {
     pub fn code(&self) -> &'static str {
         match self {
             Self::Refused(refusal) => refusal.code(),
-            Self::Denied(_) | Self::Write(StreamError::Denied(_)) => "denied",
+            Self::Denied(_) => "denied",
             Self::ResultTooLarge { .. } => "too_large",
-            Self::Ended | Self::Write(StreamError::Ended) => "ended",
+            Self::Ended => "ended",
             Self::Store(_) => "unavailable",
             Self::Invalid(_) => "invalid",
-            Self::Full { .. } | Self::DiskFull | Self::Write(_) => "full",
+            Self::Full { .. } | Self::DiskFull => "full",
             Self::Busy | Self::TooManyWorkers { .. } => "busy",
             Self::Unknown(_) => "unknown",
             Self::Unreachable(_) => "unreachable",
             Self::State { .. } => "state",
             Self::Stopped(_) => "stopped",
+            Self::Write(error) => error.code(),
             Self::Follow(error) => error.code(),
             Self::OutputMissing(_) => "missing",
         }

@@ -163,7 +163,7 @@ impl Job {
     }
 
     /// Adds a chunk to the output of this attempt, which others can
-    /// [follow](crate::Session::follow_job). It extends the job's deadline, and never waits for readers.
+    /// [follow](crate::jobs::Jobs::follow). It extends the job's deadline, and never waits for readers.
     ///
     /// The first chunk opens a [stream](crate::Session::stream), which ends with the attempt.
     ///

@@ -13,7 +13,7 @@ use super::rules::{open, rules};
 use super::{ended, get, in_time, session, submit, take, try_submit, work};
 use crate::support::cluster;
 
-async fn expect(output: &mut JobFollowing<'_>, items: &[&str]) {
+async fn expect(output: &mut JobFollowing, items: &[&str]) {
     for expected in items {
         let item = match in_time(output.next()).await {
             Ok(JobOutput::Attempt(number)) => format!("attempt {number}"),
@@ -30,7 +30,7 @@ async fn reader_follows_a_job_from_worker_to_worker_and_a_late_one_gets_the_last
     let cluster = cluster(3).await;
     let [owner, first, reader] = [0, 1, 2].map(|index| session(&cluster.nodes()[index]));
     let id = submit(&owner, "llm", "").await;
-    let mut output = reader.follow_job(id);
+    let mut output = reader.jobs().follow(id);
     let (_, _job) = tokio::join!(expect(&mut output, &["attempt 1", "rain"]), async {
         let job = take(&mut work(&first, "llm", 1)).await;
         job.write("rain").unwrap();
@@ -45,7 +45,7 @@ async fn reader_follows_a_job_from_worker_to_worker_and_a_late_one_gets_the_last
     job.done("").unwrap();
     expect(&mut output, &["ny", "done"]).await;
     expect(
-        &mut reader.follow_job(id),
+        &mut reader.jobs().follow(id),
         &["attempt 2", "sun", "ny", "done"],
     )
     .await;
@@ -56,7 +56,7 @@ async fn waiting_reader_needs_no_timer_to_get_the_first_chunk() {
     const MOMENT: Duration = Duration::from_millis(10);
     let node = Node::start(Config::default(), None).await.unwrap();
     let agent = session(&node);
-    let mut output = agent.follow_job(submit(&agent, "llm", "").await);
+    let mut output = agent.jobs().follow(submit(&agent, "llm", "").await);
     let mut reading = pin!(expect(&mut output, &["attempt 1", "a"]));
     assert!(timeout(MOMENT, &mut reading).await.is_err());
     let job = take(&mut work(&agent, "llm", 1)).await;
@@ -83,7 +83,7 @@ async fn writing_extends_the_deadline_and_cancelling_ends_the_output_of_a_hung_w
     assert_eq!(get(&agent, id).await.progress.unwrap(), "thinking");
     agent.jobs().cancel(id).await.unwrap();
     expect(
-        &mut agent.follow_job(id),
+        &mut agent.jobs().follow(id),
         &["attempt 1", "a", "b", "c", "cancelled"],
     )
     .await;
@@ -104,7 +104,9 @@ async fn expired_output_is_an_error_and_no_output_is_not() {
         job.write(chunk).unwrap();
         job.done("").unwrap();
         sleep(Duration::from_secs(400)).await;
-        expect(&mut agent.follow_job(id), items).await;
+        // A new stream removes the expired ones at once.
+        agent.stream(Default::default()).unwrap();
+        expect(&mut agent.jobs().follow(id), items).await;
     }
 }
 
@@ -124,10 +126,10 @@ async fn output_needs_permissions_and_a_refused_chunk_does_not_go_unnoticed() {
     job.write("a").unwrap();
     for (pattern, error) in [("llm", "denied"), ("stream.>", "unknown")] {
         let guest = open(&node, Access::new("guest", only(pattern)));
-        expect(&mut guest.follow_job(id), &[error]).await;
+        expect(&mut guest.jobs().follow(id), &[error]).await;
     }
 
-    let mut output = admin.follow_job(id);
+    let mut output = admin.jobs().follow(id);
     expect(&mut output, &["attempt 1", "a"]).await;
     for pattern in ["llm", ">"] {
         access.change(only(pattern));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use serde::Deserialize;
 use serde_json::json;
 use tidings::Message;
@@ -11,6 +11,7 @@ use tidings_servers::api::JobAnswer;
 use tokio::time::sleep;
 
 use super::requests::{Requests, refusal_code, request};
+use crate::cli::client::stream_reader::Page;
 use crate::cli::output;
 
 #[derive(Deserialize)]
@@ -18,14 +19,6 @@ use crate::cli::output;
 enum Next {
     Stream(JobStream),
     Ended(Box<JobAnswer>),
-}
-
-/// The line of JSON before the chunks in a pushed message.
-#[derive(Deserialize)]
-struct Head {
-    from: u64,
-    sizes: Vec<usize>,
-    end: Option<String>,
 }
 
 /// How much of an attempt's stream has been printed.
@@ -87,24 +80,19 @@ impl Printed {
         requests
             .send(Message::new(subject, query.to_string()))
             .await?;
-        loop {
-            let message = requests.next_answer().await?;
-            let mut parts = message.payload.splitn(2, |byte| *byte == b'\n');
-            let head = serde_json::from_slice(parts.next().unwrap_or_default());
-            let head: Head = head.context("cannot parse the node's answer")?;
-            output::write_stdout(parts.next().unwrap_or_default())?;
-            self.has_gap |= head.from > self.offset;
-            self.offset = head.from.saturating_add(head.sizes.len() as u64);
-            if let Some(end) = head.end {
+        while let Some(page) = Page::parse(&requests.next_answer().await?)? {
+            output::write_stdout(&page.content)?;
+            self.has_gap |= page.from > self.offset;
+            self.offset = page.next;
+            page.confirm(&mut requests.client).await?;
+            if let Some(end) = page.end {
                 // An attempt may outlive an outage of its node, and its stream then continues.
                 self.has_ended = end != "aborted";
                 self.is_complete = end == "complete";
-                return Ok(());
-            }
-            if let Some(credit) = message.reply_to {
-                requests.publish(&Message::new(credit, "")).await?;
+                break;
             }
         }
+        Ok(())
     }
 }
 

@@ -19,7 +19,7 @@ use crate::cli::output;
 pub(super) struct Requests {
     failover: Failover,
     server: Address,
-    client: Client,
+    pub(super) client: Client,
     inbox: Topic,
 }
 
@@ -64,12 +64,7 @@ impl Requests {
     /// Sends a request. Read all its answers before sending the next.
     pub(super) async fn send(&mut self, mut request: Message) -> anyhow::Result<()> {
         request.reply_to = Some(self.inbox.clone());
-        self.publish(&request).await
-    }
-
-    /// Sends a message that has no answer.
-    pub(super) async fn publish(&mut self, message: &Message) -> anyhow::Result<()> {
-        self.client.publish(message).await?;
+        self.client.publish(&request).await?;
         self.client.send().await
     }
 
