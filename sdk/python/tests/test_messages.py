@@ -130,9 +130,14 @@ async def test_cancelled_calls_leave_nothing_behind(servers):
         await agent.stream()
 
 
-async def test_join_need_not_wait_for_all_nodes(servers):
-    async with tidings.connect(servers[0]) as agent, agent.join("hasty", wait_for_all=False) as hasty:
-        assert not hasty.everywhere
-        assert (await agent.publish("hasty")).local == 1
+async def test_join_need_not_wait_for_all_nodes_to_get_the_answers_to_a_request(servers):
+    async with tidings.connect(servers[0]) as agent, tidings.connect(servers[1]) as tool:
+        requests = await tool.join("hasty")
+        for number in range(100):
+            async with agent.join(f"hasty.{number}", wait_for_all=False) as answers:
+                assert not answers.everywhere
+                await agent.publish("hasty", answers.topic, confirm=False)
+                assert (await tool.publish((await anext(requests)).text(), number)).nodes == 1
+                assert (await anext(answers)).json() == number
         with pytest.raises(tidings.InvalidError):
             await agent.join("hasty..", wait_for_all=False)
