@@ -24,11 +24,11 @@ pub(crate) mod sink_feed;
 pub(crate) mod socket;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod test_node;
+mod update_size;
 mod waits;
 pub(crate) mod write_barrier;
 pub(crate) mod written_state;
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -50,8 +50,9 @@ use crate::gossip::record_signer::{RecordSigner, log_unsigned};
 use crate::gossip::rounds::{Contacts, Round, Rounds};
 use crate::gossip::shared::GossipShared;
 use crate::gossip::sink_feed::SinkFeed;
+use crate::gossip::update_size::{UPDATE_BYTES_MAX, texts_in_update};
 use crate::gossip::waits::{align, at, changed_in, every};
-use crate::gossip::write_barrier::WriteBarrier;
+use crate::gossip::write_barrier::{PendingBarrier, WriteBarrier};
 use crate::gossip::written_state::WrittenState;
 use crate::links::Links;
 use crate::peers::Peers;
@@ -89,13 +90,6 @@ pub(crate) struct Gossip {
     pub(crate) outbound: Arc<Outbound>,
     /// The version of this node's state that peers have been sent.
     pub(crate) sent_version: u64,
-}
-
-/// One write barrier: its last ticket and the keys that must still be written for it.
-#[derive(Debug)]
-pub(crate) struct PendingBarrier {
-    ticket: u64,
-    unwritten: BTreeSet<String>,
 }
 
 impl Gossip {
@@ -274,15 +268,12 @@ impl Gossip {
         self.write_texts(peers_max).await;
     }
 
-    /// Writes the waiting texts, and sends them to live peers. If signatures take long, it does so
-    /// in parts, and reads what peers have changed in between.
+    /// Writes the waiting texts, and sends them to live peers. If they take several updates, it
+    /// reads what peers have changed in between.
     async fn write_texts(&mut self, peers_max: usize) {
         while !self.unwritten.is_empty() {
-            let count_max = match self.record_signer.is_slow() {
-                true => SLOW_RECORDS,
-                false => usize::MAX,
-            };
-            let count = self.unwritten.len().min(count_max);
+            let is_slow = self.record_signer.is_slow();
+            let count = texts_in_update(&self.unwritten, is_slow);
             let texts = &self.unwritten[..count];
             let written = self.record_signer.write_all(&self.handle, texts).await;
             if let (Ok(()), Some(barrier)) = (&written, &mut self.pending_barrier) {
@@ -305,6 +296,7 @@ impl Gossip {
                 self.send_update(vec![delta], peers);
             }
             if !self.unwritten.is_empty() {
+                tokio::task::yield_now().await;
                 self.pull().await;
                 self.renew_heartbeat_anchors().await;
             }
@@ -474,11 +466,3 @@ const RECOVERY_PEERS: usize = 3;
 
 /// If gossip ends again within this time, a restart does not help.
 const RESTART_INTERVAL_MIN: Duration = Duration::from_secs(60);
-
-/// The number of records written at once if signatures take long. With an RSA key of 4,096 bits it
-/// takes 0.15 s.
-const SLOW_RECORDS: usize = 16;
-
-/// The longest update sent without a request, in bytes. Receivers take a
-/// longer message for a truncated one.
-const UPDATE_BYTES_MAX: usize = 16_000;

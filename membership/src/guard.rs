@@ -13,7 +13,7 @@
 //! ([`OriginVerifier`]), whichever peer forwards them. So a forgery stops at the first honest node.
 //! The guard never changes the gossip state, and never decides whether a peer is live.
 
-mod origin_verifier;
+pub(crate) mod origin_verifier;
 mod partial_states;
 mod state_budget;
 

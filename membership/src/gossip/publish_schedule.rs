@@ -3,6 +3,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::config::Config;
+use crate::guard::origin_verifier::{RECORD_INTERVAL, RECORDS_BURST};
+use crate::token_bucket::TokenBucket;
 use crate::view::topic_records::RECORDS_MAX;
 
 /// Schedules when changed buckets are sent to peers.
@@ -34,6 +36,8 @@ pub(crate) struct PublishSchedule {
     /// was longer than the rest of the budget.
     budget: isize,
     refilled: Instant,
+    /// Peers drop the values beyond their limit of signature checks, so the node stays below it.
+    signatures: TokenBucket,
     /// The earliest time for the next update of quiet buckets.
     gathers_until: Instant,
     churn: Churn,
@@ -88,6 +92,7 @@ impl PublishSchedule {
             first_due: None,
             budget: bytes_per_second.cast_signed(),
             refilled: now,
+            signatures: TokenBucket::new(RECORDS_BURST / 2, RECORD_INTERVAL * 9 / 8, now),
             gathers_until: now,
             churn: Churn::begin(now),
         }
@@ -140,8 +145,8 @@ impl PublishSchedule {
         let nanos = missing as u128 * NANOS_PER_SECOND / self.bytes_per_second as u128;
         let wait = Duration::from_nanos(nanos.try_into().unwrap_or(u64::MAX));
         // One more nanosecond, because the division rounds down.
-        let affordable = self.refilled + wait + Duration::from_nanos(1);
-        Some(if missing > 0 {
+        let affordable = self.refilled + wait.max(REFILL_MIN) + Duration::from_nanos(1);
+        Some(if missing > 0 || !self.signatures.has(1, self.refilled) {
             due.max(affordable)
         } else {
             due
@@ -159,7 +164,7 @@ impl PublishSchedule {
         due.sort_by_key(|&index| self.buckets[index].sent);
         let mut taken = Vec::new();
         for index in due {
-            if self.budget <= 0 {
+            if self.budget <= 0 || !self.signatures.take(1, now) {
                 break;
             }
             self.budget = self.budget.saturating_sub_unsigned(bytes(index));
@@ -208,6 +213,8 @@ impl PublishSchedule {
 const QUIET: Duration = Duration::from_secs(1);
 /// A pause of this length ends churn. Rarer changes would gain little from sharing an update.
 const CHURN_PAUSE: Duration = Duration::from_millis(100);
+/// The shortest wait once a limit is reached. Without it, each bucket would take an update of its own.
+const REFILL_MIN: Duration = Duration::from_millis(30);
 /// The first delay to be doubled if `coalesce` is zero.
 const WAIT_MIN: Duration = Duration::from_millis(1);
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
@@ -285,6 +292,20 @@ mod tests {
         schedule.take(at(5_250), |_| 1);
         schedule.changed(1_000, at(5_260));
         assert_eq!(schedule.next(), Some(at(5_260)));
+    }
+
+    #[test]
+    fn hurried_changes_stay_within_the_signatures_that_peers_check() {
+        let (mut schedule, start) = schedule(100_000);
+        let mut checks = TokenBucket::new(RECORDS_BURST, RECORD_INTERVAL, start);
+        for change in 0..30_000 {
+            let now = start + Duration::from_micros(change as u64 * 200);
+            schedule.changed(change % 1_024, now);
+            if change % 50 == 0 {
+                schedule.hurry(now);
+                assert!(checks.take(schedule.take(now, |_| 1).len(), now));
+            }
+        }
     }
 
     #[test]

@@ -1,3 +1,4 @@
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -13,6 +14,13 @@ pub(crate) struct WriteBarrier {
     /// The last ticket that should be served as soon as possible.
     urgent: AtomicU64,
     served: watch::Sender<Served>,
+}
+
+/// One write barrier: its last ticket and the keys that must still be written for it.
+#[derive(Debug)]
+pub(crate) struct PendingBarrier {
+    pub(super) ticket: u64,
+    pub(super) unwritten: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]

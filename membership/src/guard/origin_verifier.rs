@@ -398,11 +398,10 @@ fn is_newest(node: &ChitchatId, states: &BTreeMap<ChitchatId, NodeState>) -> boo
 /// The number of entries kept for incarnations that are not in the gossip state.
 const UNKNOWN_MAX: usize = 64;
 
-/// Signature checks of one incarnation: the burst, and the time until one more. This
-/// exceeds what an honest node needs: a node that writes all possible buckets, or
-/// changes 256 of them per interval.
-const RECORDS_BURST: u32 = 8_192;
-const RECORD_INTERVAL: Duration = Duration::from_micros(976);
+/// Signature checks of one incarnation: the burst, and the time until one more. An honest node
+/// paces its updates to stay below both.
+pub(crate) const RECORDS_BURST: u32 = 8_192;
+pub(crate) const RECORD_INTERVAL: Duration = Duration::from_micros(976);
 
 /// New incarnations of one name: the burst, and the time until one more.
 const INCARNATIONS_BURST: u32 = 64;

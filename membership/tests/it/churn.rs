@@ -77,6 +77,22 @@ async fn short_lived_topics_cost_the_peers_few_updates() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn peers_get_a_large_batch_of_changes_without_asking_for_it() {
+    let board = Switchboard::default();
+    let nodes = cluster(&board, 2).await;
+    sleep(Duration::from_secs(1)).await;
+    let updates = || nodes[0].membership.stats().eager_rounds;
+    let requests = || nodes[1].membership.stats().messages_out;
+    let (updates_before, requests_before) = (updates(), requests());
+    for number in 0..1_000 {
+        nodes[0].join(&format!("request.{number}"));
+    }
+    let has_all = || nodes[1].view().topics_count() == 1_000;
+    until("the peer has all topics", Duration::from_secs(30), has_all).await;
+    assert!(requests() - requests_before < updates() - updates_before);
+}
+
+#[tokio::test(start_paused = true)]
 async fn churn_in_a_full_bucket_costs_by_time_and_delays_nobody_for_long() {
     let board = Switchboard::default();
     let mut setups: Vec<_> = (0..3).map(setup).collect();
