@@ -4,7 +4,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use futures::FutureExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tidings::view::{NodeRun, NotEverywhere, UnconfirmedNode, WatchFilter};
@@ -26,6 +28,8 @@ use crate::gateway::context::GatewayContext;
 #[derive(Default)]
 pub(crate) struct PendingRequests {
     pending: Vec<PendingRequest>,
+    /// Up to [`BARRIERS_MAX`], which are too many to poll each of them every time.
+    barriers: FuturesUnordered<BoxFuture<'static, (Topic, String)>>,
 }
 
 /// The destination of answers.
@@ -49,7 +53,6 @@ struct PendingRequest {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    Barrier,
     Subscriber,
     Changed,
     Page,
@@ -81,12 +84,25 @@ impl PendingRequests {
         let GatewayContext { node, builder, .. } = context;
         let scope = session.scope();
         let sees = || session.sees(Some(scope));
+        let reply = || {
+            reply
+                .cloned()
+                .context("the request needs a reply subject for the answer")
+        };
         let mut parts = request.splitn(2, '.');
         let (kind, next) = match (parts.next().unwrap_or_default(), parts.next()) {
             // Waits until all nodes have the client's subscriptions.
             ("barrier", None) => {
-                let everywhere = session.everywhere(limit(payload)?);
-                (Kind::Barrier, once(everywhere.map(everywhere_answer)))
+                let limit = limit(payload)?;
+                let reply = reply()?;
+                ensure!(
+                    self.barriers.len() < BARRIERS_MAX,
+                    TooManyRequests(BARRIERS_MAX)
+                );
+                let answer = |outcome| (reply, text(&everywhere_answer(outcome)));
+                self.barriers
+                    .push(session.everywhere(limit).map(answer).boxed());
+                return Ok(());
             }
             // Returns the changes at an MCP server.
             ("mcp", Some("changed")) => {
@@ -135,9 +151,8 @@ impl PendingRequests {
             }
             _ => bail!("the node has no service of this name"),
         };
-        let reply = reply.context("the request needs a reply subject for the answer")?;
+        let target = AnswerTarget::Subject(reply()?);
         self.admit(kind)?;
-        let target = AnswerTarget::Subject(reply.clone());
         self.pending.push(PendingRequest { kind, target, next });
         Ok(())
     }
@@ -212,6 +227,9 @@ impl PendingRequests {
     }
 
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<(AnswerTarget, Vec<String>)> {
+        if let Poll::Ready(Some((reply, answer))) = self.barriers.poll_next_unpin(cx) {
+            return Poll::Ready((AnswerTarget::Subject(reply), vec![answer]));
+        }
         for at in 0..self.pending.len() {
             if let Poll::Ready(Step { answers, then }) = self.pending[at].next.as_mut().poll(cx) {
                 let PendingRequest { kind, target, .. } = self.pending.remove(at);
@@ -229,7 +247,6 @@ impl PendingRequests {
     fn admit(&self, kind: Kind) -> anyhow::Result<()> {
         let max = match kind {
             Kind::Watch | Kind::Stream => WATCHES_MAX,
-            Kind::Barrier => BARRIERS_MAX,
             _ => PENDING_MAX,
         };
         let of_kind = self.pending.iter().filter(|pending| pending.kind == kind);
@@ -328,7 +345,7 @@ const BARRIER_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of unanswered requests of one kind.
 const PENDING_MAX: usize = 4;
 /// Barriers share their work, so a client may have one for each conversation that it begins.
-const BARRIERS_MAX: usize = 1_024;
+const BARRIERS_MAX: usize = 4_096;
 /// The maximum number of watches, and of requests that wait for streams.
 const WATCHES_MAX: usize = 16;
 /// The longest silence of a watch.
