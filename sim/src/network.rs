@@ -249,6 +249,19 @@ impl Network {
         }
     }
 
+    /// Gives all paths their usual conditions again. A path that fragments long packets goes on doing
+    /// so: links may have come to rely on that, and dropping their packets would be a new fault.
+    pub(crate) fn restore(&self, usual: &Conditions) {
+        let mut state = self.state.lock();
+        state.usual = usual.clone();
+        for path in state.paths.values_mut() {
+            path.conditions = Conditions {
+                fragments: usual.fragments || path.conditions.fragments,
+                ..usual.clone()
+            };
+        }
+    }
+
     /// Splits the hosts into groups that cannot reach each other. Hosts in
     /// none of them form one more group. This replaces an earlier split.
     pub fn split(&self, groups: &[Vec<usize>]) {

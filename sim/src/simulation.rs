@@ -200,9 +200,7 @@ impl Simulation {
             .filter(|(_, liar)| !liar.persists)
             .for_each(|(host, _)| host.stop_gossip());
         self.env.network.heal();
-        self.env
-            .network
-            .set(None, None, &self.env.plan.network.clone());
+        self.env.network.restore(&self.env.plan.network);
         for host in 0..self.hosts.len() {
             self.apply_to_jobs(&PlanEvent::FreeDisk { host });
             let is_down = self.env.plan.down.contains(&host);
