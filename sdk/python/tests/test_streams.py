@@ -94,6 +94,11 @@ async def test_cancelled_call_loses_nothing_and_dropped_readers_free_their_place
         for _ in range(2100):
             async for _ in agent.follow(stream.id):
                 break
+        async with agent.stream(wait_for_reader=True) as ended:
+            await ended.write("[DONE]")
+        for _ in range(2100):
+            async for _ in agent.follow(ended.id):
+                break
 
 
 @pytest.mark.parametrize("denied", ["stream.>", "_INBOX.>"])

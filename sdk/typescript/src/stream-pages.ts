@@ -31,9 +31,11 @@ class Push {
   readonly #pages = new Mailbox<{ page: Page; credit: string | undefined }>(() => {}, Infinity);
   readonly #closed = new AbortController();
   readonly #subject: string;
-  /** The reply subject of the request, until the node has ended it. */
   #reply: string | undefined;
   #credit: string | undefined;
+  #hasEnded = false;
+  /** After the end of a stream, the node may still wait for credit. */
+  #creditsOwed = 0;
 
   /** The link must be ready. */
   constructor(connection: Connection, subject: string, from: number) {
@@ -45,10 +47,11 @@ class Push {
     const take = (message: Msg) => {
       const page = parsePage(message.data);
       this.#pages.push({ page, credit: message.reply });
+      if (message.reply) this.#creditsOwed++;
       return page.end;
     };
     const end = (error?: Error) => {
-      this.#reply = undefined;
+      this.#hasEnded = true;
       this.#pages.end(error);
     };
     connection.requests.send(subject, JSON.stringify({ push: true, from }), options, take).then(() => end(), end);
@@ -62,11 +65,14 @@ class Push {
   }
 
   confirm(): void {
-    if (this.#credit) this.#send(this.#credit, "");
+    if (!this.#credit) return;
+    this.#send(this.#credit, "");
+    this.#credit = undefined;
+    this.#creditsOwed--;
   }
 
   close(): void {
-    if (!this.#reply) return;
+    if (!this.#reply || (this.#hasEnded && this.#creditsOwed === 0)) return;
     this.#send(this.#subject, JSON.stringify({ cancel: true }), { reply: this.#reply });
     this.#closed.abort();
   }

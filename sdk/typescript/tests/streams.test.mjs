@@ -79,7 +79,9 @@ test("readers that stop early free their places", async (t) => {
   const writer = await alice.stream();
   await assert.rejects(readAll(alice.follow(writer.id, { signal: AbortSignal.timeout(50) })), { name: "TimeoutError" });
   await writer.write("a");
-  for (const chunks of range(2100).map(() => alice.follow(writer.id))) {
+  const ended = await alice.stream({ waitForReader: true });
+  await ended.writeAll(["a"]);
+  for (const chunks of range(2100).flatMap(() => [alice.follow(writer.id), alice.follow(ended.id)])) {
     assert.equal(await nextText(chunks), "a");
     await chunks.return();
   }

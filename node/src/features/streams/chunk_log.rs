@@ -128,8 +128,10 @@ impl ChunkLog {
         let at = from.max(self.dropped);
         let start = self.position(at);
         let ends = (at..self.written()).map(|offset| self.position(offset + 1));
-        let fitting = ends.take_while(|end| end - start <= SLICE_BYTES_MAX as u64);
-        let end = fitting.last().unwrap_or(start);
+        let fitting = ends
+            .zip(1..)
+            .take_while(|(end, chunks)| fits_slice((end - start) as usize, *chunks));
+        let end = fitting.last().map_or(start, |(end, _)| end);
         StreamSlice {
             at,
             chunks: split_records(self.records(start..end)),
@@ -180,12 +182,20 @@ impl fmt::Display for StreamEnd {
 
 /// Returns the size of the first complete records, as many as fit into one slice.
 pub(super) fn slice_bytes(records: &[u8]) -> usize {
-    let records = &records[..records.len().min(SLICE_BYTES_MAX)];
+    let mut chunks = 0;
     let mut bytes = 0;
-    while let Some(more) = record_bytes(&records[bytes..]) {
+    while let Some(more) = record_bytes(&records[bytes..])
+        && fits_slice(bytes + more, chunks + 1)
+    {
         bytes += more;
+        chunks += 1;
     }
     bytes
+}
+
+/// Counts one more byte for each chunk than its record has, because text takes that much in JSON.
+fn fits_slice(record_bytes: usize, chunks: usize) -> bool {
+    record_bytes + chunks <= SLICE_BYTES_MAX
 }
 
 /// Returns the chunks of the complete records.

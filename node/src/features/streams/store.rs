@@ -266,14 +266,26 @@ impl Store {
         true
     }
 
-    /// Removes ended streams, then drops the oldest chunks of the largest one, until
+    /// Drops the chunks of one transfer that its reader has confirmed. Returns false if there are none.
+    fn drop_confirmed(&mut self) -> bool {
+        let found = self.streams.iter().find(|(_, stored)| {
+            (stored.log.dropped() + 1..=stored.log.written()).contains(&stored.unread_from)
+        });
+        let Some((&number, _)) = found else {
+            return false;
+        };
+        self.change(number, |stored| stored.trim(0));
+        true
+    }
+
+    /// Drops confirmed chunks, then ended streams, then the oldest chunks of the largest stream, until
     /// the total is within its bound.
     fn make_room(&mut self) {
         // Unread chunks beyond their half must not cost other streams their chunks.
         let overdraft = self.unread_bytes.saturating_sub(self.bounds.bytes_max / 2);
         let bytes_max = self.bounds.bytes_max + overdraft;
         while self.bytes > bytes_max {
-            if self.forget_oldest() {
+            if self.drop_confirmed() || self.forget_oldest() {
                 continue;
             }
             let streams = self.streams.iter();
@@ -390,6 +402,20 @@ mod tests {
         assert!(store.read(&scope(), number, 0).is_some());
         store.expire(now + BOUNDS.kept);
         assert!(store.read(&scope(), number, 0).is_none());
+    }
+
+    #[test]
+    fn transfers_whose_readers_keep_up_displace_no_ended_stream() {
+        let now = Instant::now();
+        let mut store = Store::new(BOUNDS);
+        let ended = store.open(scope(), None, now).unwrap();
+        store.end(ended, StreamEnd::Complete, now);
+        let transfers = [(); 3].map(|()| store.open(scope(), Some(BOUNDS.kept), now).unwrap());
+        for transfer in transfers.repeat(20) {
+            let written = store.push(transfer, b"a");
+            store.confirm(transfer, written, now);
+        }
+        assert!(store.has(&scope(), ended));
     }
 
     #[test]

@@ -80,7 +80,8 @@ class _Push(Observer):
         connection.end_request(self._reply)
         del connection.observers[self]
         self._backlog.end(None)
-        if not self._has_ended and self._generation == connection.generation:
+        # After the end of a stream, the node may still wait for the last credit.
+        if (self._credit or not self._has_ended) and self._generation == connection.generation:
             connection.send(self._subject, encode({"cancel": True}), reply=self._reply)
 
     def _receive(self, data: bytes, _headers: bytes | None, credit: bytes) -> None:
