@@ -29,7 +29,7 @@ use crate::gateway::context::GatewayContext;
 pub(crate) struct PendingRequests {
     pending: Vec<PendingRequest>,
     /// Up to [`BARRIERS_MAX`], which are too many to poll each of them every time.
-    barriers: FuturesUnordered<BoxFuture<'static, (Topic, String)>>,
+    barriers: Option<Box<FuturesUnordered<Barrier>>>,
 }
 
 /// The destination of answers.
@@ -61,6 +61,8 @@ enum Kind {
     Gaps,
 }
 
+/// Gives the reply subject and the answer.
+type Barrier = BoxFuture<'static, (Topic, String)>;
 type Next = Pin<Box<dyn Future<Output = Step> + Send>>;
 
 /// Answers, one message each, and the future that produces the next ones.
@@ -95,13 +97,10 @@ impl PendingRequests {
             ("barrier", None) => {
                 let limit = limit(payload)?;
                 let reply = reply()?;
-                ensure!(
-                    self.barriers.len() < BARRIERS_MAX,
-                    TooManyRequests(BARRIERS_MAX)
-                );
+                let barriers = self.barriers.get_or_insert_default();
+                ensure!(barriers.len() < BARRIERS_MAX, TooManyRequests(BARRIERS_MAX));
                 let answer = |outcome| (reply, text(&everywhere_answer(outcome)));
-                self.barriers
-                    .push(session.everywhere(limit).map(answer).boxed());
+                barriers.push(session.everywhere(limit).map(answer).boxed());
                 return Ok(());
             }
             // Returns the changes at an MCP server.
@@ -227,7 +226,9 @@ impl PendingRequests {
     }
 
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<(AnswerTarget, Vec<String>)> {
-        if let Poll::Ready(Some((reply, answer))) = self.barriers.poll_next_unpin(cx) {
+        if let Some(barriers) = &mut self.barriers
+            && let Poll::Ready(Some((reply, answer))) = barriers.poll_next_unpin(cx)
+        {
             return Poll::Ready((AnswerTarget::Subject(reply), vec![answer]));
         }
         for at in 0..self.pending.len() {
