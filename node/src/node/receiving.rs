@@ -148,8 +148,8 @@ impl Receive for Receiver {
         Some(Box::pin(self.broker.credit_gate.room(from.name())?))
     }
 
-    fn credit(&self, from: &Arc<Peer>, _: Incarnation, credit: Credit) {
-        self.broker.take_credit(from, credit);
+    fn credit(&self, from: &Arc<Peer>, incarnation: Incarnation, credit: Credit) {
+        self.broker.take_credit(from, incarnation, credit);
     }
 
     fn question(

@@ -139,7 +139,9 @@ impl SessionState {
             .announcer
             .remove(self.id, memberships.keys().copied());
         self.hand_over(&undelivered);
+        let had_queue = memberships.values().any(|ended| ended.queue.is_some());
         self.node.membership.leave_many(self.named(memberships));
+        self.hurry_queue_groups(had_queue);
         self.node.open.remove(self.id);
     }
 
@@ -174,8 +176,10 @@ impl SessionState {
             .announcer
             .remove(self.id, memberships.keys().copied());
         self.hand_over_all(undelivered).await;
+        let had_queue = memberships.values().any(|ended| ended.queue.is_some());
         let memberships = self.named(memberships);
         self.node.membership.leave_all(memberships).await;
+        self.hurry_queue_groups(had_queue);
         self.node.open.remove(self.id);
     }
 

@@ -215,6 +215,7 @@ impl SessionState {
                 self.node.broker.announcer.add(self.id, announced);
             }
         }
+        self.hurry_queue_groups(queue.is_some());
         let private = private.into_iter().map(|admitted| (admitted, Ok(())));
         let (mut refused, mut errors) = (Vec::new(), BTreeMap::new());
         for ((pattern, member), joined) in private.chain(shown.into_iter().zip(joined)) {
@@ -334,6 +335,16 @@ impl SessionState {
         let memberships =
             memberships.map(|(subscription, member)| (scope.clone(), subscription.pattern, member));
         self.node.membership.leave_many(memberships);
+        self.hurry_queue_groups(ended.iter().any(|(ended, _)| ended.queue.is_some()));
+    }
+
+    /// Sends a change of a queue group to the peers without gathering more. When one member replaces
+    /// another, a peer that lags behind would find nobody to take a message.
+    pub(super) fn hurry_queue_groups(&self, have_changed: bool) {
+        if have_changed {
+            // The call hurries the update, whether or not anybody awaits it.
+            drop(self.node.membership.written());
+        }
     }
 
     fn profile(&self, subscriptions: &Subscriptions, member: MemberId) -> Option<Profile> {

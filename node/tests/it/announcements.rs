@@ -1,6 +1,7 @@
 //! A message never overtakes the subscriptions of its sender. The simulator covers faults.
 
 use bytes::Bytes;
+use tidings::assured::AssuredOptions;
 use tidings::config::Time;
 use tidings::jobs::JobOptions;
 use tidings::{Config, Inbox, Message, Node, Pattern, Session, SubscribeOptions};
@@ -61,6 +62,11 @@ async fn request_never_overtakes_a_topic_a_wildcard_or_a_queue_group() {
         caller.broadcast(message("ask")).unwrap();
         next(&mut requests).await;
         assert_token_arrives(&tool, &format!("{number}.token"), &mut tokens).await;
+        let assured = message(&format!("{number}.token"));
+        tool.broadcast_assured(assured, AssuredOptions::default())
+            .unwrap()
+            .await;
+        next(&mut tokens).await;
         caller.unsubscribe(member).unwrap();
     }
     // Gossip has never carried most of these subscriptions, so it does not report their end either.

@@ -88,6 +88,13 @@ impl EarlyRoutes {
         runs.any(|(_, peer)| !peer.routes.is_empty())
     }
 
+    /// Returns the handle of a peer, even if only its announcements have arrived so far.
+    pub(crate) fn handle(&self, node: &NodeId, run: Incarnation) -> Option<Arc<PeerHandle>> {
+        Some(Arc::clone(
+            &self.peers.lock().get(&(node.clone(), run))?.handle,
+        ))
+    }
+
     /// Returns the handle for a peer that has come up.
     pub(crate) fn node_up(&self, peer: &Arc<Peer>, run: Incarnation) -> Arc<PeerHandle> {
         self.with_peer(peer, run, |peer| {

@@ -203,8 +203,13 @@ impl Broker {
     }
 
     /// Adds a peer's credit to the window of a publisher on this node.
-    pub(crate) fn take_credit(&self, from: &Peer, credit: Credit) {
-        if let Some(remote) = self.routed_peer(from.name()) {
+    pub(crate) fn take_credit(&self, from: &Peer, run: Incarnation, credit: Credit) {
+        let routed = self.routed_peer(from.name());
+        let is_shown = routed
+            .as_ref()
+            .is_some_and(|remote| remote.incarnation == run);
+        let early = (!is_shown).then(|| self.early_routes.handle(from.name(), run));
+        if let Some(remote) = early.flatten().or(routed) {
             remote.credit(SessionId::new(credit.publisher), credit.position);
         }
     }

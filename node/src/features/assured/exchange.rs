@@ -84,6 +84,10 @@ impl AssuredMessages {
         let nodes: HashSet<NodeId> = members.iter().map(|member| member.node.clone()).collect();
         let chosen_ids: HashSet<MemberId> = chosen.iter().map(|(_, member)| *member).collect();
 
+        let shown_groups: HashSet<_> = members.iter().flat_map(|member| &member.queue).collect();
+        let mut new_groups = matching.groups();
+        new_groups.retain(|group| !shown_groups.contains(group.name));
+
         let mut dispatch = Dispatch::default();
         let batch = Batch::single(message);
         let mut outgoing = broker.outgoing(routes, publisher, Recipients::Topic, &batch);
@@ -100,11 +104,22 @@ impl AssuredMessages {
         };
         let tracker = &self.tracker;
         let accepted = tracker.begin(assured, options, members, destination, send)?;
-        // Peers with members that joined after the view was made get the message, too. Nobody
+        // Peers with members that the view does not show yet get the message, too. Nobody
         // waits for their outcomes.
         let is_new = |remote: &PeerHandle| !nodes.contains(&remote.node);
         let none = ChosenPeers::default();
         broker.send(&matching, is_new, none, &mut outgoing, &mut dispatch);
+        for group in new_groups {
+            if let Some(remote) = group.peer(0, |_| true) {
+                let queue = group.name.clone();
+                dispatch.peers += 1;
+                outgoing.send_as(
+                    remote,
+                    Some(&Recipients::Passed { queue, times: 0 }),
+                    &mut dispatch,
+                );
+            }
+        }
 
         let here = recipients(&matching, |member| chosen_ids.contains(member));
         let here = here.filter(|subscriber| !publisher.skips(subscriber.session));
