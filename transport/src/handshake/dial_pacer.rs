@@ -57,6 +57,13 @@ impl DialPacer {
         *slowest = duration.max(*slowest * 7 / 8);
     }
 
+    /// Records that an address has failed again. Without this, one slow handshake would keep the dials
+    /// in single file for as long as none succeeds, and dead addresses would hold up a reachable one.
+    pub(crate) fn record_repeated_failure(&self) {
+        let mut slowest = self.slowest.lock();
+        *slowest = TURN_MIN.max(*slowest / 2);
+    }
+
     /// Waits for a turn. An attempt `is_doubtful` if the last one failed, or the peer is down. Once it
     /// has `become_urgent`, it passes all that wait.
     pub(crate) async fn turn(

@@ -93,6 +93,9 @@ async fn dial(handshake: Arc<Handshake>, addr: SocketAddr, wake: Arc<Notify>) {
                     // The peer may have dialled this node meanwhile.
                     continue;
                 };
+                if has_failed && matches!(outcome, DialOutcome::Failed) {
+                    handshake.dial_pacer.record_repeated_failure();
+                }
                 has_failed = matches!(outcome, DialOutcome::Failed | DialOutcome::Elsewhere(_));
                 links.decide(|mesh| mesh.dial_ended(addr, outcome));
                 if has_failed {
