@@ -219,7 +219,10 @@ impl Path {
         let shortest = Duration::from_micros(self.round_trip_min_us.load(Relaxed).into());
         let allowance = match counts {
             Some(_) => self.round_trip() + shortest,
-            None => NEW_LINK_ROUND_TRIPS * self.round_trip(),
+            None => {
+                let plausible = self.round_trip().min(shortest + QUEUE_DELAY_MAX);
+                self.round_trip() + (NEW_LINK_ROUND_TRIPS - 1) * plausible
+            }
         };
         Some(history.awaited?.since + allowance)
     }
@@ -300,6 +303,8 @@ impl History {
 }
 
 const NEW_LINK_ROUND_TRIPS: u32 = 6;
+/// A round trip that exceeds the shortest by more than this has probably measured a pause of this node.
+const QUEUE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The smallest size that QUIC allows. The gossip of an idle link is mostly smaller.
 const FULL_PACKET_BYTES: u64 = 1_200;
 const STALLED_AFTER: Duration = Duration::from_millis(500);
@@ -416,5 +421,14 @@ mod tests {
             (path.missing_link(), path.state()),
             (None, PathState::Moving)
         );
+    }
+
+    #[test]
+    fn round_trip_that_spans_a_pause_counts_once_for_a_peer_without_a_link() {
+        let path = Path::default();
+        let now = Instant::now();
+        path.record_round_trips(Duration::from_secs(10), Duration::ZERO);
+        path.inspect(None, 1, now);
+        assert_eq!(path.silent_from(None), Some(now + Duration::from_secs(15)));
     }
 }
