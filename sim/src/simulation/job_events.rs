@@ -164,8 +164,8 @@ impl Simulation {
         }
     }
 
-    /// Waits until no frame is under way. Nodes copy jobs whenever a hold ends, and the final checks
-    /// compare the frames that were sent with those that have arrived.
+    /// Waits until no frame is under way. Nodes copy jobs whenever a hold ends, a stream may still be
+    /// written, and the final checks compare the frames that were sent with those that have arrived.
     pub(super) async fn wait_for_silence(&mut self) {
         let moved = |hosts: &[Host]| {
             let instances = hosts.iter().filter_map(Host::instance);
@@ -175,15 +175,16 @@ impl Simulation {
             };
             stats.map(frames).sum::<u64>()
         };
-        let deadline = Instant::now() + ENDING_MAX;
-        while self.env.plan.has_jobs() && !self.has_failed() {
+        let has_streams = self.env.journal.truth(|truth| !truth.streams.is_empty());
+        let deadline = Instant::now() + ENDING_MAX * (1 + u32::from(has_streams));
+        while (self.env.plan.has_jobs() || has_streams) && !self.has_failed() {
             let before = moved(&self.hosts);
             self.advance_until(Instant::now() + PAUSE).await;
             if moved(&self.hosts) == before {
                 return;
             }
             if Instant::now() >= deadline {
-                let text = "jobs: the nodes never stop sending each other frames";
+                let text = "accounting: the nodes never stop sending each other frames";
                 self.env.journal.record_violation(text.into());
             }
         }
