@@ -32,6 +32,8 @@ pub(super) struct Faults {
     absences: BTreeMap<(usize, usize), Option<Duration>>,
     /// The same for each host whose store is failing.
     failing: BTreeMap<usize, Option<Duration>>,
+    /// The same for stores that work again, while that news may be stuck on a slow path.
+    recovered: Vec<Duration>,
     full: BTreeSet<usize>,
     is_cut: bool,
     have_paths_changed: bool,
@@ -56,6 +58,7 @@ impl Faults {
             diskless: plan.diskless.clone(),
             absences: BTreeMap::new(),
             failing: BTreeMap::new(),
+            recovered: Vec::new(),
             full: BTreeSet::new(),
             is_cut: false,
             have_paths_changed: false,
@@ -76,6 +79,11 @@ impl Faults {
         for due in self.absences.values_mut().chain(self.failing.values_mut()) {
             self.outages.extend(due.take_if(|due| *due <= now));
         }
+        if self.calm_since.is_some_and(|since| since + SETTLE <= now) {
+            self.recovered.clear();
+        }
+        self.outages
+            .extend(self.recovered.extract_if(.., |due| *due <= now));
         let mut is_fault = true;
         match *event {
             TraceEvent::Started { host, .. } => {
@@ -142,8 +150,10 @@ impl Faults {
                 if is_failing {
                     let due = now + self.hold.max(GREETING_WAIT) - TOLERANCE;
                     self.failing.entry(host).or_insert(Some(due));
-                } else {
-                    self.failing.remove(&host);
+                } else if let Some(due) = self.failing.remove(&host)
+                    && self.have_paths_changed
+                {
+                    self.recovered.extend(due);
                 }
             }
             JobEvent::PathsChanged => {
