@@ -1,4 +1,4 @@
-"""An A2A client at n1 sends messages and broadcasts to A2A agents at n2, over the NATS transport of AGNTCY's app SDK."""
+"""An A2A client at n1 sends messages and broadcasts to A2A agents at n2, over AGNTCY's NATS transport."""
 
 import asyncio
 
