@@ -288,7 +288,8 @@ impl Peers {
             }
         };
         let was_unknown = peer.version == 0;
-        let has_changed = peer.version != seen.version;
+        // Once gossip has forgotten a state, another node can bring back an older version of it.
+        let has_changed = seen.version > peer.version;
         if has_changed {
             peer.version = seen.version;
             observed.changed = true;

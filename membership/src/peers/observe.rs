@@ -61,14 +61,12 @@ fn node_run(id: &ChitchatId, known: Option<&Peer>) -> Option<NodeRun> {
 
 /// Returns the keys and values that changed after the known version.
 fn changes(state: &NodeState, known: u64) -> Vec<(String, String)> {
-    if known == state.max_version() {
+    if known >= state.max_version() {
         return Vec::new();
     }
-    // A lower version means that the state was reset, so all of it is new.
-    let is_reset = known > state.max_version();
     let values = state.key_values_including_deleted();
     values
-        .filter(|(_, value)| (is_reset || value.version > known) && !value.is_deleted())
+        .filter(|(_, value)| value.version > known && !value.is_deleted())
         .map(|(key, value)| (key.into(), text(&value.value).into()))
         .collect()
 }
