@@ -62,7 +62,7 @@ impl EarlyRoutes {
         }
     }
 
-    /// Adds routes to those of a peer's subscriptions that have none yet.
+    /// Adds a route for each announced subscription that does not have one yet.
     pub(crate) fn add(&self, from: &Arc<Peer>, run: Incarnation, mut announced: Vec<Announced>) {
         if let Some(view) = self.views.get().map(|views| Arc::clone(&views.borrow())) {
             announced.retain(|new| !view.shows(from.name(), &new.scope, &new.pattern, new.member));

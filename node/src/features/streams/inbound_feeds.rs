@@ -51,7 +51,7 @@ struct Source {
     closed: Vec<FeedUpdate>,
     open_questions: usize,
     last_frame_at: Option<Instant>,
-    /// What the view last said about the peer.
+    /// The peer's incarnation in the last view, and whether the peer was live.
     liveness: Option<(Incarnation, bool)>,
 }
 
@@ -74,7 +74,7 @@ pub(super) struct FeedHandle {
     pub(super) changed: Arc<Notify>,
 }
 
-/// Updates, each with its number among those of its feed.
+/// Updates, each with a sequence number that counts within its feed.
 type Batch = Vec<(FeedUpdate, u64)>;
 
 impl InboundFeeds {

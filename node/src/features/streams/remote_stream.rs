@@ -29,7 +29,7 @@ pub(crate) struct RemoteStream {
     _place: OwnedSemaphorePermit,
 }
 
-/// What a reader knows about the stream's node.
+/// Tracks whether the stream's node is live, and how long it has been silent.
 #[derive(Debug)]
 struct Liveness {
     views: watch::Receiver<Arc<View>>,
