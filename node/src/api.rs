@@ -131,13 +131,15 @@ pub mod jobs {
     pub use crate::features::jobs::error::JobError;
     pub use crate::features::jobs::id::{JobId, JobIdError};
     pub use crate::features::jobs::info::{
-        JobCounts, JobFilter, JobInfo, JobPage, JobReceipt, JobState, JobStream, JobTopic,
-        JobTopics, NextStream, StopReason,
+        JobAction, JobChanges, JobCounts, JobFilter, JobInfo, JobPage, JobReceipt, JobState,
+        JobStream, JobTopic, JobTopics, NextStream, StopReason,
     };
-    pub use crate::features::jobs::options::JobOptions;
-    pub use crate::features::jobs::stats::JobStats;
+    pub use crate::features::jobs::options::{Due, JobOptions, SubmitOptions};
+    pub use crate::features::jobs::schedule::{Schedule, ScheduleError};
+    pub use crate::features::jobs::stats::{JobHandOver, JobStats};
     pub use crate::features::jobs::store::disk::{Disk, DiskFile};
-    pub use crate::features::jobs::worker::{Job, Worker};
+    pub use crate::features::jobs::store::repair::{StoreRepair, StoreRepairError, repair_store};
+    pub use crate::features::jobs::worker::{Job, Worker, WorkerControl};
     pub use crate::session::job_output::{JobFollowing, JobOutput};
     pub use crate::session::jobs::Jobs;
 }

@@ -45,13 +45,14 @@ use self::config::Config;
 use self::error::RenewError;
 use self::last_values::succession;
 use self::search::Search;
+use crate::core::message::sender::Sender;
 use crate::core::registry::OpenError;
 use crate::core::stats::Stats;
 use crate::features::agents::listing::{AgentFilter, AgentPage, Sources};
 use crate::features::agents::wire::AgentsQuery;
 use crate::features::explanation::Explanation;
 use crate::features::jobs::service::Service;
-use crate::features::jobs::stats::JobStats;
+use crate::features::jobs::stats::{JobHandOver, JobStats};
 use crate::features::kept::file::KeptFile;
 use crate::features::{explanation, schemas};
 use crate::session::inbox::Inbox;
@@ -100,6 +101,7 @@ struct Inner {
     draining: TaskTracker,
     /// Set once the node has left.
     left: OnceCell<()>,
+    jobs_closed: CancellationToken,
     token: CancellationToken,
 }
 
@@ -358,8 +360,8 @@ impl Node {
     ///
     /// The node sends what was published, delivers what waits for its agents, and announces that it
     /// leaves, so peers remove it from their views at once. It [hands over](Self::hand_over) its
-    /// kept messages. Then all tasks end, at the latest after the configured `drain` time. A second
-    /// call waits for the first one to finish.
+    /// kept messages and its [jobs](Self::hand_over_jobs). Then all tasks end, at the latest after the
+    /// configured `drain` time. A second call waits for the first one to finish.
     pub async fn leave(&self) {
         self.inner.left.get_or_init(|| self.inner.leave()).await;
     }
@@ -371,6 +373,41 @@ impl Node {
     /// to allow more time.
     pub async fn hand_over(&self, limit: Duration) {
         succession::hand_over(&self.inner.sessions, limit).await;
+    }
+
+    /// Moves this node's jobs and copies to nodes that stay, and waits for that for at most `limit`. The
+    /// node goes on handing over until it leaves, also the jobs that are submitted later.
+    ///
+    /// [`leave`](Self::leave) does the same within a quarter of its `drain` time. Call this before it to
+    /// allow more time, and to learn whether jobs [remain](JobHandOver::remaining).
+    pub async fn hand_over_jobs(&self, limit: Duration) -> JobHandOver {
+        self.inner.jobs.hand_over(limit).await
+    }
+
+    /// Asks `may_run` before each run of a schedule that this node owns, with the schedule's submitter,
+    /// scope and topic. The schedule fails if the answer is false. The function must not block.
+    pub fn guard_schedules(
+        &self,
+        may_run: impl Fn(&Sender, &Scope, &Topic) -> bool + Send + Sync + 'static,
+    ) {
+        self.inner.jobs.guard.lock().0 = Some(Arc::new(may_run));
+    }
+
+    /// Gives the workers on this node no more jobs, because it is about to leave. They can still answer
+    /// the jobs that they have, and an attempt that ends without an answer no longer counts as failed.
+    pub fn drain_workers(&self) {
+        self.inner.jobs.router.drain_workers();
+    }
+
+    /// Returns the number of jobs that the workers on this node have yet to answer.
+    pub fn running_attempts(&self) -> usize {
+        self.inner.jobs.router.running_attempts()
+    }
+
+    /// Resolves when a leaving node has closed its job store, so that its
+    /// [`job_stats`](Self::job_stats) are final. Its tasks still run then.
+    pub async fn jobs_closed(&self) {
+        self.inner.jobs_closed.cancelled().await;
     }
 
     /// Resolves when the node cannot go on because something in it has broken.
@@ -444,6 +481,7 @@ impl Inner {
             let left = || until.saturating_duration_since(Instant::now());
             // Peers stop listening to a node's messages about jobs once it has departed.
             self.jobs.leave(drain / 4).await;
+            self.jobs_closed.cancel();
             self.sessions.membership.depart(left() / 2).await;
             succession::hand_over(&self.sessions, left() / 2).await;
             // Peers know now that this node leaves. They keep their links until they

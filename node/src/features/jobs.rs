@@ -14,6 +14,7 @@
 //! [ranks](record::Status::outranks) of their records decide later. A node runs none of this until
 //! it or a peer first uses jobs.
 
+pub(crate) mod actions;
 mod channel;
 pub(crate) mod config;
 mod engine;
@@ -29,10 +30,12 @@ pub(crate) mod protocol;
 pub(crate) mod queries;
 mod record;
 pub(crate) mod router;
+pub(crate) mod schedule;
 mod scheduler;
 mod seal;
 pub(crate) mod service;
 pub(crate) mod stats;
 pub(crate) mod store;
 mod stream_search;
+pub(crate) mod submitting;
 pub(crate) mod worker;

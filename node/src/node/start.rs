@@ -163,6 +163,7 @@ impl Node {
                 tasks,
                 draining: TaskTracker::new(),
                 left: OnceCell::new(),
+                jobs_closed: CancellationToken::new(),
                 token,
             }),
         };

@@ -7,23 +7,24 @@ use tidings_membership::{Pattern, Scope, Topic};
 
 use super::{Session, SessionState};
 use crate::core::access::grant::Grant;
-use crate::core::access::permissions::Denied;
 use crate::core::message::Message;
 use crate::core::message::sender::Sender;
+use crate::features::jobs::actions::BulkChange;
 use crate::features::jobs::error::JobError;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::{
-    JobFilter, JobInfo, JobPage, JobReceipt, JobStream, JobTopics, NextStream,
+    JobAction, JobChanges, JobFilter, JobInfo, JobPage, JobReceipt, JobState, JobStream, JobTopics,
+    NextStream,
 };
-use crate::features::jobs::options::JobOptions;
-use crate::features::jobs::protocol::{Query, WorkerProfile};
+use crate::features::jobs::options::{JobOptions, SubmitOptions};
+use crate::features::jobs::protocol::WorkerProfile;
 use crate::features::jobs::queries::Sight;
 use crate::features::jobs::router::Router;
 use crate::features::jobs::worker::{Worker, WorkerSession};
 use crate::features::streams::stream_error::StreamError;
 use crate::features::streams::stream_writer::StreamWriter;
 
-/// Looks at the jobs in a session's scope, on whichever node they are, and cancels or retries them.
+/// Looks at the jobs in a session's scope, on whichever node they are, and changes them.
 /// It is cheap to clone, and does not keep the session open.
 ///
 /// A session sees the jobs that its identity has submitted, and those of the topics that it may
@@ -71,15 +72,43 @@ impl Session {
         message: Message,
         options: &JobOptions,
     ) -> impl Future<Output = Result<JobReceipt, JobError>> + Send + use<> {
-        let receipt = self.state.submit(message, options);
-        async move { receipt?.await.unwrap_or(Err(JobError::Ended)) }
+        self.submit_with(message, &options.clone().into())
+    }
+
+    /// Like [`submit`](Self::submit), but the job may be delayed or recurring.
+    ///
+    /// A schedule has a name in place of a key. If that name exists, the receipt says that it is a
+    /// duplicate, and the future must be awaited for the schedule to be replaced.
+    ///
+    /// ```
+    /// # async fn example(session: tidings::Session) -> Result<(), Box<dyn std::error::Error>> {
+    /// use tidings::Message;
+    /// use tidings::jobs::{Schedule, SubmitOptions};
+    ///
+    /// let mut options = SubmitOptions::default();
+    /// options.schedule = Some(Schedule::cron("daily", "0 9 * * MON-FRI", "Europe/Berlin")?);
+    /// session.submit_with(Message::new("report.sales".parse()?, "{}"), &options).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`submit`](Self::submit). Also when the job is due more than ten years ahead.
+    pub fn submit_with(
+        &self,
+        message: Message,
+        options: &SubmitOptions,
+    ) -> impl Future<Output = Result<JobReceipt, JobError>> + Send + use<> {
+        let submitted = self.state.submit(message, options);
+        let state = Arc::clone(&self.state);
+        async move { state.router().receipt(&*state, submitted?).await }
     }
 
     /// Starts a worker that takes the jobs of the matching topics, up to `slots` at a time.
     ///
     /// A job stays with the worker for as long as the session lives, and goes to another at once when
-    /// it ends. With one slot, the worker gets the jobs of each submitter in order, except that a job
-    /// in its backoff lets later ones pass.
+    /// it ends. Submitters take turns. With one slot, the worker gets the jobs of each submitter in order,
+    /// except that a job which is not due lets later ones pass.
     ///
     /// # Errors
     /// When the session has ended, may not subscribe to the pattern, or has 256 workers. Also when
@@ -167,7 +196,7 @@ impl Jobs {
     /// # Errors
     /// As [`get`](Self::get). Also when the job is done, or the session may not change it.
     pub async fn cancel(&self, id: JobId) -> Result<JobInfo, JobError> {
-        self.while_open(self.change(id, Query::Cancel(id))).await
+        self.change(id, JobAction::Cancel).await
     }
 
     /// Lets a job that has failed, expired or was cancelled wait for a worker again, with as many
@@ -176,20 +205,65 @@ impl Jobs {
     /// # Errors
     /// As [`get`](Self::get). Also when the job is in another state, or the session may not change it.
     pub async fn retry(&self, id: JobId) -> Result<JobInfo, JobError> {
-        self.while_open(self.change(id, Query::Retry(id))).await
+        self.change(id, JobAction::Retry).await
     }
 
-    async fn change(&self, id: JobId, query: Query) -> Result<JobInfo, JobError> {
-        let (state, router) = (&*self.0, self.0.router());
-        let (node, job) = router.find(state, id).await?;
-        let is_withdrawal =
-            matches!(query, Query::Cancel(_)) && state.is_submitter(job.sender.as_ref());
-        if let Some(grant) = state.grant.as_ref().filter(|_| !is_withdrawal) {
-            grant
-                .publish_all(&Pattern::from(&job.topic))
-                .map_err(|_| Denied::Publish)?;
-        }
-        router.change_job(state, &node, id, query).await
+    /// Removes a job with its result and its key, and describes it for the last time. A job that has not
+    /// ended is cancelled first.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get). Also when the session may not change the job, or a node of version 0.3
+    /// stores it.
+    pub async fn delete(&self, id: JobId) -> Result<JobInfo, JobError> {
+        self.change(id, JobAction::Delete).await
+    }
+
+    /// Changes all jobs of the matching topics that are in this state. Without a state, it cancels waiting
+    /// and running jobs, retries failed and expired ones, and deletes those that have ended.
+    ///
+    /// This is not a transaction. If the future is dropped, the remaining jobs stay unchanged.
+    ///
+    /// # Errors
+    /// When the session has ended, or the action is impossible in this state.
+    pub async fn change_all(
+        &self,
+        action: JobAction,
+        pattern: Pattern,
+        state: Option<JobState>,
+    ) -> Result<JobChanges, JobError> {
+        let bulk = BulkChange {
+            action,
+            pattern,
+            state,
+            is_dry_run: false,
+        };
+        self.while_open(self.0.router().change_all(&*self.0, bulk))
+            .await
+    }
+
+    /// Counts the jobs that [`change_all`](Self::change_all) would change.
+    ///
+    /// # Errors
+    /// As `change_all`.
+    pub async fn count_all(
+        &self,
+        action: JobAction,
+        pattern: Pattern,
+        state: Option<JobState>,
+    ) -> Result<JobChanges, JobError> {
+        let bulk = BulkChange {
+            action,
+            pattern,
+            state,
+            is_dry_run: true,
+        };
+        self.while_open(self.0.router().change_all(&*self.0, bulk))
+            .await
+    }
+
+    async fn change(&self, id: JobId, action: JobAction) -> Result<JobInfo, JobError> {
+        self.while_open(self.0.router().change_one(&*self.0, id, action))
+            .await
     }
 
     /// Runs a query, and discards its answer if the session has ended meanwhile.
@@ -225,6 +299,13 @@ impl Sight for SessionState {
     fn sees(&self, topic: &Topic, sender: Option<&Sender>) -> bool {
         let may_receive = |grant: &Arc<Grant>| grant.subscribes(&Pattern::from(topic), None);
         self.grant.as_ref().is_none_or(may_receive) || self.is_submitter(sender)
+    }
+
+    fn may(&self, action: JobAction, job: &JobInfo) -> bool {
+        let is_withdrawal = action != JobAction::Retry && self.is_submitter(job.sender.as_ref());
+        let may_publish =
+            |grant: &Arc<Grant>| grant.publish_all(&Pattern::from(&job.topic)).is_ok();
+        !self.has_ended() && (is_withdrawal || self.grant.as_ref().is_none_or(may_publish))
     }
 
     fn counts(&self, topic: &Topic) -> bool {

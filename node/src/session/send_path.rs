@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use tidings_identity::NodeId;
 use tidings_membership::{MemberId, Pattern};
-use tokio::sync::oneshot;
 
 use super::SessionState;
 use super::errors::BroadcastError;
@@ -25,8 +24,8 @@ use crate::features::assured::outcome::AssuredOptions;
 use crate::features::assured::quorum;
 use crate::features::changes::is_change;
 use crate::features::jobs::error::JobError;
-use crate::features::jobs::info::JobReceipt;
-use crate::features::jobs::options::JobOptions;
+use crate::features::jobs::options::SubmitOptions;
+use crate::features::jobs::submitting::Submitted;
 use crate::features::kept::request::Keep;
 use crate::features::spans::OpenSpan;
 
@@ -146,13 +145,13 @@ impl SessionState {
     pub(super) fn submit(
         &self,
         mut message: Message,
-        options: &JobOptions,
-    ) -> Result<oneshot::Receiver<Result<JobReceipt, JobError>>, JobError> {
+        options: &SubmitOptions,
+    ) -> Result<Submitted, JobError> {
         if is_inbox(&message.topic) {
             return Err(JobError::Invalid("a reply inbox takes no jobs"));
         }
         let jobs = &self.node.features.jobs;
-        let room = jobs.make_room(&message, options)?;
+        let room = jobs.make_room(&message, options, self.node.clock.unix())?;
         self.admit(&message, false)?;
         let _annotations = self.annotate(&mut message, false);
         message.headers.remove_claims();

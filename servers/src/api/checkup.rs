@@ -19,6 +19,9 @@ pub struct CheckupAnswer {
     pub now_unix: u64,
     /// Whether it listens for peers on TCP.
     pub listens_on_tcp: bool,
+    /// Whether its store of jobs is damaged.
+    #[serde(default)]
+    pub job_store_damaged: bool,
     /// The size of a UDP socket's receive buffer that its system grants, if that is known.
     pub socket_buffer_bytes: Option<usize>,
     /// One entry for each link.
@@ -67,6 +70,7 @@ impl CheckupAnswer {
                 revoked: revocations.is_revoked(node.name(), validity.not_before()),
             }),
             now_unix: SystemNet.unix_time().as_secs(),
+            job_store_damaged: node.job_stats().is_store_damaged,
             listens_on_tcp: checkup
                 .as_ref()
                 .is_some_and(|checkup| checkup.listens_on_tcp),

@@ -57,15 +57,27 @@ async fn live() -> Json<Value> {
     Json(json!({ "status": "live" }))
 }
 
-async fn ready(State(state): State<HttpState>) -> Result<Json<ReadyAnswer>, Error> {
+async fn ready(State(state): State<HttpState>) -> Result<Json<Value>, Error> {
     let searches = "the node is looking for its cluster, or fetching its kept messages";
     match departure(&state) {
         Some(problem) => Err(Error::unavailable(problem)),
         None if !state.node.is_ready() => Err(Error::unavailable(searches)),
         None if state.identities.lacks_policy() => Err(NotAuthenticated::NoPolicy.into()),
         None if state.node.lacks_rules() => Err(Error::unavailable(BroadcastError::RulesMissing)),
-        None => Ok(Json(ReadyAnswer::of(&state.node))),
+        None => Ok(Json(ready_answer(&state))),
     }
+}
+
+/// A failing store of jobs is only a warning, because the node still serves messages and workers.
+fn ready_answer(state: &HttpState) -> Value {
+    let mut answer = json!(ReadyAnswer::of(&state.node));
+    let jobs = state.node.job_stats();
+    if jobs.is_store_damaged {
+        answer["warning"] = "the store of jobs is damaged; run `tidings job repair`".into();
+    } else if jobs.is_store_failing {
+        answer["warning"] = "the disk is full, or the store of jobs cannot be opened".into();
+    }
+    answer
 }
 
 /// Why clients should use another node, if they should.

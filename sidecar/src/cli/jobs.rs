@@ -1,7 +1,8 @@
-//! The commands for jobs. They are NATS clients of a running node, and store nothing themselves.
+//! The commands for jobs. All except `repair` are NATS clients of a running node.
 
 mod follow;
 mod list;
+mod repair;
 mod requests;
 mod show;
 mod submit;
@@ -24,12 +25,14 @@ pub(crate) enum JobCommand {
     Cancel(show::JobArgs),
     /// Let a job that has failed, has expired or was cancelled wait for a worker again
     Retry(show::JobArgs),
+    Repair(repair::RepairArgs),
 }
 
 impl JobCommand {
     pub(crate) async fn execute(self) -> anyhow::Result<ExitCode> {
         match self {
             Self::Work(args) => return work::work(args).await,
+            Self::Repair(args) => repair::repair(&args)?,
             Self::Submit(args) => submit::submit(args).await?,
             Self::List(args) => list::list(args).await?,
             Self::Show(args) => show::show(args).await?,

@@ -247,6 +247,18 @@ impl DiskFile for OpenFile {
         Ok(())
     }
 
+    fn allocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        self.write(offset, &vec![0; bytes as usize])?;
+        self.file()?.sync();
+        Ok(())
+    }
+
+    fn discard(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        self.mount.count_operation()?;
+        self.file()?.discard(offset, bytes);
+        Ok(())
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.mount.count_operation()?;
         self.file()?.sync();

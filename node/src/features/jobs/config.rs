@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 use tidings_bounds::{Count, Time};
 
@@ -45,3 +47,5 @@ impl Default for JobsConfig {
 
 pub(super) const DAY_MS: u64 = 86_400_000;
 const YEAR_MS: u64 = 365 * DAY_MS;
+/// The longest delay of a job, and the longest interval of a schedule: ten years.
+pub(super) const DELAY_MAX: Duration = Duration::from_millis(3_653 * DAY_MS);

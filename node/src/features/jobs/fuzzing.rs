@@ -10,7 +10,7 @@ use super::channel::Channel;
 use super::config::JobsConfig;
 use super::local_workers::LocalWorkers;
 use super::protocol::{JobMessage, Query, WorkerProfile};
-use super::scheduler::{Effects, Input, Moment, Scheduler};
+use super::scheduler::{Effects, Input, Moment, Phase, Scheduler};
 use super::seal::Sealer;
 use super::stats::JobStats;
 use super::store::Store;
@@ -56,7 +56,11 @@ pub fn job_frame(frame: &[u8]) {
         has_left: false,
     };
     let arrival = vec![
-        Input::Connected(peer.clone()),
+        Input::Connected {
+            node: peer.clone(),
+            is_old: false,
+            start: 1,
+        },
         Input::Messages(peer, messages),
     ];
     for (years, inputs) in (0..).zip([arrival, vec![gone], vec![], vec![]]) {
@@ -65,19 +69,20 @@ pub fn job_frame(frame: &[u8]) {
             now: start + passed,
             unix: passed,
             congested: BTreeSet::new(),
+            phase: if years < 3 {
+                Phase::Staying
+            } else {
+                Phase::Closing
+            },
+            awaits_links: false,
+            guard: Default::default(),
         };
         let outputs = (
             &Sealer::default(),
             &mut JobStats::default(),
             &mut Effects::default(),
         );
-        let stepped = scheduler.step(
-            &mut store,
-            &mut inputs.into_iter(),
-            &moment,
-            outputs,
-            &|_, _| {},
-        );
+        let stepped = scheduler.step(&mut store, &mut inputs.into_iter(), &moment, outputs);
         stepped.expect("no message damages the store");
     }
 }

@@ -40,6 +40,37 @@ impl JobId {
     pub(super) fn of_key(scope: &Scope, topic: &Topic, identity: Option<&str>, key: &str) -> Self {
         Self(fingerprint(&encode(&(scope, topic, identity, key))))
     }
+
+    /// Returns the id of a schedule. It ends in zeros, which the ids of its runs replace with a time.
+    pub(super) fn of_schedule(
+        scope: &Scope,
+        topic: &Topic,
+        identity: Option<&str>,
+        name: &str,
+    ) -> Self {
+        Self(fingerprint(&encode(&(
+            scope, topic, identity, name, "schedule",
+        ))))
+        .schedule()
+    }
+
+    pub(super) fn is_schedule(self) -> bool {
+        self == self.schedule()
+    }
+
+    /// Returns the schedule that has created this run.
+    pub(super) fn schedule(self) -> Self {
+        Self(self.0 & !RUN_BITS)
+    }
+
+    /// Returns the id of this schedule's run at a time. Two owners in a partition derive the same one.
+    pub(super) fn run_at(self, unix_ms: u64) -> Self {
+        Self(self.0 | u128::from(unix_ms).clamp(1, RUN_BITS))
+    }
+
+    pub(super) fn run_ms(self) -> u64 {
+        (self.0 & RUN_BITS) as u64
+    }
 }
 
 /// Returns the first half of the SHA-256 hash.
@@ -87,3 +118,5 @@ impl<'de> Deserialize<'de> for JobId {
         }
     }
 }
+
+const RUN_BITS: u128 = (1 << 48) - 1;

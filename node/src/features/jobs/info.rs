@@ -9,6 +9,7 @@ use tidings_identity::NodeId;
 use tidings_membership::{AgentName, Pattern, Topic};
 
 use super::id::JobId;
+use super::schedule::Schedule;
 use crate::core::message::Message;
 use crate::core::message::sender::Sender;
 use crate::features::streams::stream_id::StreamId;
@@ -36,7 +37,7 @@ pub enum JobState {
     Running,
     /// It has used up its attempts, or a worker has rejected it.
     Failed,
-    /// It waits for a worker, or for the end of a backoff.
+    /// It waits for a worker, or until it is due.
     Waiting,
     /// No worker took it in time.
     Expired,
@@ -79,6 +80,41 @@ impl fmt::Display for JobState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.name())
     }
+}
+
+/// A change that a user makes to a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum JobAction {
+    /// See [`Jobs::cancel`](crate::jobs::Jobs::cancel).
+    Cancel,
+    /// See [`Jobs::retry`](crate::jobs::Jobs::retry).
+    Retry,
+    /// See [`Jobs::delete`](crate::jobs::Jobs::delete).
+    Delete,
+}
+
+impl JobAction {
+    pub(super) fn is_possible_in(self, state: JobState) -> bool {
+        match self {
+            Self::Cancel => state != JobState::Done,
+            Self::Retry => state != JobState::Done && state.has_ended(),
+            Self::Delete => true,
+        }
+    }
+}
+
+/// The result of [`Jobs::change_all`](crate::jobs::Jobs::change_all).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JobChanges {
+    /// The number of jobs that were changed, or that would be.
+    pub count: u64,
+    /// The number of jobs that the session may not change, that have changed meanwhile, or whose node
+    /// could not change them.
+    pub skipped: u64,
+    /// Live nodes that have not answered. Jobs that only they store are unchanged.
+    pub unanswered: Vec<NodeId>,
 }
 
 /// Why a worker no longer has a job.
@@ -135,8 +171,14 @@ pub struct JobInfo {
     pub changed: Duration,
     /// When it expires, if it is waiting.
     pub expires: Option<Duration>,
-    /// Whether it is waiting for the end of its backoff, so that no worker can get it yet.
+    /// Whether it is waiting for the end of a backoff or a delay, so that no worker can get it yet.
     pub is_in_backoff: bool,
+    /// When that wait ends. For a schedule, the time of its next run.
+    pub due: Option<Duration>,
+    /// Its name and times, if it is a schedule. [`attempt`](Self::attempt) then counts its runs.
+    pub schedule: Option<Schedule>,
+    /// The schedule that has created it. Lists leave this out, and a job that is done no longer has it.
+    pub run_of: Option<JobId>,
     /// The last progress report of the running attempt.
     pub progress: Option<String>,
     /// The error of the last attempt that failed.

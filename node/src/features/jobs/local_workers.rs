@@ -3,20 +3,32 @@
 //! Only this node knows for sure whether a slot is free and whether a worker lives, so schedulers
 //! offer, and this state machine accepts or declines. It keeps each outcome until a scheduler has
 //! stored it, so an attempt outlives restarts and takeovers of its job's owner.
+//!
+//! A job that may have crashed its workers runs *alone*: it is withheld until its worker has no other
+//! attempt and its session runs no other such job. The worker declines all offers until that job has
+//! ended, so that they go to other workers.
 
+mod attempt;
 mod outcomes;
 mod outputs;
+mod slots;
+#[cfg(test)]
+mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_identity::NodeId;
-use tokio::sync::{Notify, SetOnce};
+use tokio::sync::SetOnce;
 use tokio::time::Instant;
 
+use self::attempt::Attempt;
+pub(super) use self::attempt::Ticket;
 use self::outcomes::Outcomes;
 use self::outputs::Outputs;
+use self::slots::Worker;
+pub(super) use self::slots::WorkerSignal;
 use super::error::JobError;
 use super::id::JobId;
 use super::info::StopReason;
@@ -26,9 +38,6 @@ use crate::core::access::grant::Grant;
 use crate::core::access::permissions::Denied;
 use crate::core::message::Message;
 
-/// This node's number for an attempt.
-pub(super) type Ticket = u64;
-
 #[derive(Debug, Default)]
 pub(super) struct LocalWorkers {
     workers: BTreeMap<WorkerNumber, Worker>,
@@ -36,49 +45,14 @@ pub(super) struct LocalWorkers {
     attempts: BTreeMap<Ticket, Attempt>,
     /// The attempts that have not been stopped.
     by_job: BTreeMap<JobId, Ticket>,
+    /// By session, the attempt that runs alone. It may outlive its worker.
+    running_alone: BTreeMap<u64, Ticket>,
+    is_draining: bool,
     pub(super) outcomes: Outcomes,
     pub(super) outputs: Outputs,
     last_number: u64,
     /// The reports to send, each to one scheduler or to all.
     pub(super) reports: Vec<(Option<NodeId>, Report)>,
-}
-
-#[derive(Debug)]
-struct Worker {
-    profile: WorkerProfile,
-    session: u64,
-    grant: Option<Arc<Grant>>,
-    signal: Arc<WorkerSignal>,
-    busy: usize,
-    /// The attempts that the worker has not taken yet. It gets no more beyond [`UNTAKEN_BYTES_MAX`].
-    untaken: VecDeque<(Ticket, Message)>,
-    untaken_bytes: usize,
-    /// The schedulers that wait for a slot. They take turns.
-    line: VecDeque<NodeId>,
-    /// The schedulers for which a slot is reserved.
-    invited: Vec<NodeId>,
-}
-
-/// Tells a worker that it has a job to take, or has ended.
-#[derive(Debug, Default)]
-pub(super) struct WorkerSignal {
-    pub(super) changed: Notify,
-    pub(super) end: SetOnce<JobError>,
-}
-
-#[derive(Debug)]
-struct Attempt {
-    id: JobId,
-    worker: WorkerNumber,
-    session: u64,
-    /// The schedulers that wait for the outcome, each with its number for this attempt. There are
-    /// several only after a takeover.
-    schedulers: Vec<(NodeId, u32)>,
-    stop: Arc<SetOnce<StopReason>>,
-    deadline: Option<Duration>,
-    last_sign: Instant,
-    progress: Option<String>,
-    has_unsent_progress: bool,
 }
 
 /// An attempt that a worker has taken.
@@ -90,21 +64,14 @@ pub(super) struct Taken {
     pub(super) stop: Arc<SetOnce<StopReason>>,
 }
 
-impl Worker {
-    fn has_free_slot(&self) -> bool {
-        self.busy + self.invited.len() < self.profile.slots
-            && self.untaken_bytes < UNTAKEN_BYTES_MAX
-    }
-
-    fn end_invitation(&mut self, scheduler: &NodeId) -> bool {
-        let index = self.invited.iter().position(|invited| invited == scheduler);
-        index.map(|index| self.invited.swap_remove(index)).is_some()
-    }
-}
-
 impl LocalWorkers {
     pub(super) fn count(&self) -> usize {
         self.workers.len()
+    }
+
+    /// Returns the number of attempts whose outcome still counts.
+    pub(super) fn running(&self) -> usize {
+        self.by_job.len()
     }
 
     /// Returns the session and the profile of each worker, oldest first.
@@ -132,33 +99,49 @@ impl LocalWorkers {
             }
         }
         self.last_number += 1;
-        let signal = Arc::new(WorkerSignal::default());
         self.reports
             .push((None, Report::Joined(self.last_number, profile.clone())));
-        let worker = Worker {
-            profile,
-            session,
-            grant,
-            signal: Arc::clone(&signal),
-            busy: 0,
-            untaken: VecDeque::new(),
-            untaken_bytes: 0,
-            line: VecDeque::new(),
-            invited: Vec::new(),
-        };
+        let mut worker = Worker::new(profile, session, grant);
+        worker.is_paused = self.is_draining;
+        let signal = Arc::clone(&worker.signal);
         self.workers.insert(self.last_number, worker);
         Ok((self.last_number, signal))
     }
 
     /// Ends a worker. The jobs that it has taken stay with it, and the others go back.
     pub(super) fn remove(&mut self, number: WorkerNumber, reason: JobError, now: Instant) {
-        let Some(worker) = self.workers.remove(&number) else {
+        let Some(mut worker) = self.workers.remove(&number) else {
             return;
         };
         self.reports.push((None, Report::Left(number)));
         let _ = worker.signal.end.set(reason);
-        for (ticket, _) in worker.untaken {
+        self.decline(worker.pause(), now);
+    }
+
+    fn decline(&mut self, tickets: Vec<Ticket>, now: Instant) {
+        for ticket in tickets {
             let _ = self.finish(ticket, Outcome::Declined, now);
+        }
+    }
+
+    /// Stops new jobs for a worker. The jobs that it has not taken go back.
+    pub(super) fn pause(&mut self, number: WorkerNumber, now: Instant) {
+        let untaken = self.workers.get_mut(&number).map(Worker::pause);
+        self.decline(untaken.unwrap_or_default(), now);
+    }
+
+    pub(super) fn resume(&mut self, number: WorkerNumber) {
+        if let Some(worker) = self.workers.get_mut(&number) {
+            worker.is_paused = self.is_draining;
+            self.invite(number);
+        }
+    }
+
+    /// Pauses all present and future workers for good.
+    pub(super) fn drain(&mut self, now: Instant) {
+        self.is_draining = true;
+        for number in select(&self.workers, |_| true) {
+            self.pause(number, now);
         }
     }
 
@@ -173,6 +156,7 @@ impl LocalWorkers {
             self.stop(ticket, StopReason::Ended, outcome.clone(), now);
             self.attempts.remove(&ticket);
         }
+        self.running_alone.retain(|session, _| !has_ended(*session));
     }
 
     /// Ends the workers of a session that its changed permissions no longer allow.
@@ -189,14 +173,17 @@ impl LocalWorkers {
     pub(super) fn take(&mut self, number: WorkerNumber, now: Instant) -> Option<Taken> {
         loop {
             let worker = self.workers.get_mut(&number)?;
-            let (ticket, message) = worker.untaken.pop_front()?;
-            worker.untaken_bytes -= message.size_bytes();
+            let (ticket, message) =
+                worker.take(self.running_alone.contains_key(&worker.session))?;
             let attempt = self.attempts.get_mut(&ticket)?;
             if attempt.stop.initialized() {
                 let _ = self.finish(ticket, Outcome::Lost, now);
                 continue;
             }
             attempt.last_sign = now;
+            if std::mem::take(&mut attempt.is_withheld) {
+                self.running_alone.insert(attempt.session, ticket);
+            }
             let taken = Taken {
                 ticket,
                 id: attempt.id,
@@ -239,15 +226,27 @@ impl LocalWorkers {
             self.report(attempt.id, attempt.schedulers, outcome, now);
         }
         if let Some(worker) = self.workers.get_mut(&attempt.worker) {
-            worker.busy -= 1;
+            worker.free_slot(ticket);
             self.invite(attempt.worker);
+        }
+        if self.running_alone.get(&attempt.session) == Some(&ticket) {
+            self.running_alone.remove(&attempt.session);
+            let workers = self.workers.values();
+            let of_session = workers.filter(|worker| worker.session == attempt.session);
+            of_session.for_each(Worker::wake_if_withholding);
         }
         stopped.map_or(Ok(()), Err)
     }
 
-    /// Takes a job away from its worker. The slot stays taken, because the worker may still be busy.
+    /// Takes a job away from its worker. The slot stays taken if the worker may be busy with it.
     fn stop(&mut self, ticket: Ticket, reason: StopReason, outcome: Outcome, now: Instant) {
-        if let Some(attempt) = self.attempts.get_mut(&ticket)
+        if self
+            .attempts
+            .get(&ticket)
+            .is_some_and(|attempt| attempt.is_withheld)
+        {
+            let _ = self.finish(ticket, outcome, now);
+        } else if let Some(attempt) = self.attempts.get_mut(&ticket)
             && attempt.stop.set(reason).is_ok()
         {
             let (id, schedulers) = (attempt.id, std::mem::take(&mut attempt.schedulers));
@@ -262,6 +261,11 @@ impl LocalWorkers {
         outcome: Outcome,
         now: Instant,
     ) {
+        let outcome = match outcome {
+            // The node has sent the worker away, so the job is not at fault.
+            Outcome::Abandoned if self.is_draining => Outcome::Released,
+            outcome => outcome,
+        };
         self.by_job.remove(&id);
         self.outputs.end(id, &outcome);
         for (node, number) in &schedulers {
@@ -276,12 +280,7 @@ impl LocalWorkers {
     pub(super) fn tick(&mut self, now: Instant) {
         self.outcomes.forget_old(now);
         self.outputs.tick(now);
-        let is_late = |attempt: &Attempt| {
-            attempt
-                .deadline
-                .is_some_and(|time| now - attempt.last_sign >= time)
-        };
-        for ticket in select(&self.attempts, is_late) {
+        for ticket in select(&self.attempts, |attempt| attempt.is_late(now)) {
             let error = StopReason::Deadline.to_string();
             self.stop(ticket, StopReason::Deadline, Outcome::Failed(error), now);
         }
@@ -320,10 +319,11 @@ impl LocalWorkers {
     }
 
     pub(super) fn receive(&mut self, from: &NodeId, order: Order, now: Instant) {
+        let is_alone = matches!(order, Order::OfferAlone(_));
         match order {
-            Order::Offer(offer) => {
+            Order::Offer(offer) | Order::OfferAlone(offer) => {
                 let worker = offer.worker;
-                self.consider(from, *offer, now);
+                self.consider(from, *offer, is_alone, now);
                 self.invite(worker);
             }
             Order::Queue(number) => {
@@ -358,7 +358,7 @@ impl LocalWorkers {
         }
     }
 
-    fn consider(&mut self, from: &NodeId, offer: Offer, now: Instant) {
+    fn consider(&mut self, from: &NodeId, offer: Offer, is_alone: bool, now: Instant) {
         let (id, number) = (offer.id, offer.attempt);
         let worker = self.workers.get_mut(&offer.worker);
         let is_reserved =
@@ -371,25 +371,14 @@ impl LocalWorkers {
             return self.send(from, Report::Ended(id, number, done));
         }
         let worker = self.workers.get_mut(&offer.worker);
-        let Some(worker) = worker.filter(|worker| is_reserved || worker.has_free_slot()) else {
+        let Some(worker) = worker.filter(|worker| worker.has_slot(is_reserved)) else {
             return self.send(from, Report::Ended(id, number, Outcome::Declined));
         };
-        let (profile, topic) = (&worker.profile, &offer.spec.topic);
-        if profile.scope != offer.spec.scope
-            || !profile.pattern.matches(topic)
-            || worker
-                .grant
-                .as_ref()
-                .is_some_and(|grant| !grant.receives(topic, None))
-        {
+        if !worker.may_receive(&offer.spec) {
             return self.send(from, Report::Ended(id, number, Outcome::Forbidden));
         }
         self.last_number += 1;
-        let message = offer.task.message(&offer.spec);
-        worker.busy += 1;
-        worker.untaken_bytes += message.size_bytes();
-        worker.untaken.push_back((self.last_number, message));
-        worker.signal.changed.notify_one();
+        worker.accept(self.last_number, offer.task.message(&offer.spec), is_alone);
         let attempt = Attempt {
             id,
             worker: offer.worker,
@@ -400,6 +389,7 @@ impl LocalWorkers {
             last_sign: now,
             progress: None,
             has_unsent_progress: false,
+            is_withheld: is_alone,
         };
         self.attempts.insert(self.last_number, attempt);
         self.by_job.insert(id, self.last_number);
@@ -422,7 +412,7 @@ impl LocalWorkers {
         let Some(worker) = self.workers.get_mut(&number) else {
             return;
         };
-        while worker.has_free_slot()
+        while worker.has_slot(false)
             && let Some(node) = worker.line.pop_front()
         {
             worker.line.push_back(node.clone());
@@ -436,24 +426,9 @@ impl LocalWorkers {
     }
 }
 
-impl Attempt {
-    /// Returns the report that it is running, for each of its schedulers that is `wanted`.
-    fn running(
-        &self,
-        wanted: impl Fn(&NodeId) -> bool,
-    ) -> impl Iterator<Item = (Option<NodeId>, Report)> {
-        let schedulers = self.schedulers.iter().filter(move |(node, _)| wanted(node));
-        schedulers.map(|(node, number)| {
-            let report = Report::Running(self.id, *number, self.progress.clone());
-            (Some(node.clone()), report)
-        })
-    }
-}
-
 fn select<T>(numbered: &BTreeMap<u64, T>, is_wanted: impl Fn(&T) -> bool) -> Vec<u64> {
     let wanted = numbered.iter().filter(|(_, value)| is_wanted(value));
     wanted.map(|(number, _)| *number).collect()
 }
 
 const OF_SESSION_MAX: usize = 256;
-const UNTAKEN_BYTES_MAX: usize = 4 << 20;

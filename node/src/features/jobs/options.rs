@@ -1,7 +1,10 @@
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 use tidings_bounds::{Count, Time};
 
 use super::config::DAY_MS;
+use super::schedule::Schedule;
 
 /// How a job is stored and retried.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +40,40 @@ impl Default for JobOptions {
             backoff: Time::of_ms::<1_000>(),
             ttl: Time::of_ms::<DAY_MS>(),
             deadline: None,
+        }
+    }
+}
+
+/// All options of [`Session::submit_with`](crate::Session::submit_with).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SubmitOptions {
+    /// How the job, or each run of a schedule, is stored and retried.
+    pub job: JobOptions,
+    /// When a worker may get the job, or the first run of a schedule. The job's
+    /// [`ttl`](JobOptions::ttl) begins then. Default now, or the schedule's next time.
+    pub due: Option<Due>,
+    /// Makes the job recur. Default none.
+    pub schedule: Option<Schedule>,
+    /// Whether the caller has just made up the [key](JobOptions::key), so that the node need not look
+    /// for it on other nodes. Never set this when you repeat a submission. Default false.
+    pub is_key_new: bool,
+}
+
+/// The time from which a job may run, at most ten years ahead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Due {
+    /// This long after the submission.
+    After(Duration),
+    /// This long after the Unix epoch. A time in the past means now.
+    At(Duration),
+}
+
+impl From<JobOptions> for SubmitOptions {
+    fn from(job: JobOptions) -> Self {
+        Self {
+            job,
+            ..Self::default()
         }
     }
 }

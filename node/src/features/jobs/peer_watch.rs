@@ -1,6 +1,7 @@
 //! The task that keeps a channel to every live peer that has a link.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tidings_membership::{Event, Membership};
@@ -33,6 +34,7 @@ pub(crate) async fn follow_peers(
             .into_iter()
             .map(|(run, peer)| (run.node.clone(), (peer, run.incarnation)));
         router.follow_peers(reachable.collect(), &nodes);
+        router.awaits_links.store(!unlinked.is_empty(), Relaxed);
         if unlinked.is_empty() || began.elapsed() >= LINKS_WAIT {
             let _ = router.is_ready.set(());
         }

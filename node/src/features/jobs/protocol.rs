@@ -10,8 +10,9 @@ use tidings_identity::NodeId;
 use tidings_membership::{AgentName, Pattern, Scope, Topic};
 
 use super::id::JobId;
-use super::info::{JobCounts, JobReceipt, JobState, JobStream, StopReason};
-use super::record::{Commit, Content, Record, Spec, Task};
+use super::info::{JobAction, JobCounts, JobReceipt, JobState, JobStream, StopReason};
+use super::options::Due;
+use super::record::{Commit, Content, Record, Spec, Task, Tombstone};
 
 /// A message on a channel.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -44,6 +45,8 @@ pub(crate) enum Order {
     Stop(JobId, StopReason),
     /// The outcome of this attempt is stored, so the node may forget it.
     Settled(JobId, u32),
+    /// An offer of a job that has crashed workers, and must not run beside others. Since version 11.
+    OfferAlone(Box<Offer>),
 }
 
 /// A job for a worker.
@@ -96,6 +99,8 @@ pub(crate) enum Outcome {
     Declined,
     /// No worker has seen the job, because this one may not receive its topic.
     Forbidden,
+    /// Like `Released`, but the job waits this long. Since version 11.
+    Postponed(Duration),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -119,6 +124,12 @@ pub(crate) enum Replication {
     Sought(JobId, Option<JobReceipt>),
     /// The copy of a new job, which its owner stores only with its next commit.
     EarlyCopy(Box<JobCopy>),
+    /// The sender hands its jobs over, so nobody should rely on its copies. Since version 11.
+    Leaving,
+    /// The sender has forgotten a job that has ended. Since version 11.
+    Forget(Tombstone),
+    /// Answers `Forget`. Since version 11.
+    Forgotten(Tombstone),
 }
 
 /// A node's description of its store.
@@ -162,6 +173,18 @@ pub(crate) enum Query {
     Watch(JobId, u32, Option<NodeId>),
     /// A query for the workers of a node, instead of its scheduler. Since version 11.
     Stream(StreamSearch),
+    /// Changes a job if it is in this state, or in any. The answer has no content. Since version 11.
+    Change(JobId, JobAction, Option<JobState>),
+    /// Replaces a schedule. Since version 11.
+    Replace(JobId, Box<NewJob>),
+}
+
+/// A job as it was submitted.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct NewJob {
+    pub(super) spec: Arc<Spec>,
+    pub(super) task: Task,
+    pub(super) due: Option<Due>,
 }
 
 /// Asks for the stream of a job's latest attempt.
@@ -199,6 +222,8 @@ pub(crate) enum Answer {
     Topics(Vec<TopicRow>, Option<Topic>),
     /// The stream of an attempt; none if the attempt has written nothing.
     Stream(Option<JobStream>),
+    /// The store has no room for the new task of a schedule.
+    NoRoom,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -215,6 +240,35 @@ pub(crate) struct TopicRow {
     pub(super) owner: NodeId,
     pub(super) counts: JobCounts,
     pub(super) workers: usize,
+}
+
+impl JobMessage {
+    /// Returns the closest message that a node of release 0.3 can decode, if there is one.
+    pub(super) fn for_old_node(self) -> Option<Self> {
+        Some(match self {
+            Self::Order(Order::OfferAlone(offer)) => Order::Offer(offer).into(),
+            Self::Report(Report::Ended(id, attempt, Outcome::Postponed(_))) => {
+                let outcome = Outcome::Failed("the worker asked for a later retry".into());
+                Self::Report(Report::Ended(id, attempt, outcome))
+            }
+            Self::Query(number, query) => Self::Query(number, query.for_old_node()?),
+            Self::Replication(
+                Replication::Leaving | Replication::Forget(_) | Replication::Forgotten(_),
+            ) => return None,
+            message => message,
+        })
+    }
+}
+
+impl Query {
+    pub(super) fn for_old_node(self) -> Option<Self> {
+        match self {
+            Self::Change(id, JobAction::Cancel, _) => Some(Self::Cancel(id)),
+            Self::Change(id, JobAction::Retry, _) => Some(Self::Retry(id)),
+            Self::Watch(..) | Self::Stream(_) | Self::Change(..) | Self::Replace(..) => None,
+            query => Some(query),
+        }
+    }
 }
 
 impl Outcome {

@@ -1,28 +1,21 @@
-//! Submits jobs for sessions, and asks the schedulers of the cluster about jobs.
+//! Asks the schedulers of the cluster about jobs.
 //!
 //! No node knows where all jobs are. So a query goes to this node first, and then to all others.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
 use tidings_identity::NodeId;
 use tidings_membership::{Pattern, Scope, Topic};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::error::JobError;
 use super::id::JobId;
-use super::info::{JobFilter, JobInfo, JobPage, JobReceipt, JobTopic, JobTopics};
-use super::options::JobOptions;
+use super::info::{JobAction, JobFilter, JobInfo, JobPage, JobTopic, JobTopics};
 use super::protocol::{Answer, Found, Listing, PAGE_MAX, Query};
-use super::record::{Spec, Task};
-use super::router::{Router, SUBMITTED_BYTES_MAX};
-use super::scheduler::Input;
-use super::scheduler::state::intake::{Reply, Submission};
-use crate::core::message::Message;
+use super::router::Router;
 use crate::core::message::sender::Sender;
 
 /// The part of a scope's jobs that a session may see.
@@ -32,53 +25,11 @@ pub(crate) trait Sight: Sync {
     fn sees(&self, topic: &Topic, sender: Option<&Sender>) -> bool;
     /// Whether it may see how many jobs a topic has.
     fn counts(&self, topic: &Topic) -> bool;
+    /// Whether it may apply an action to a job that it sees.
+    fn may(&self, action: JobAction, job: &JobInfo) -> bool;
 }
 
 impl Router {
-    /// Takes room for a submission. This comes before the rules for messages, so that a job which has
-    /// to be submitted again counts only once towards a rate.
-    pub(crate) fn make_room(
-        &self,
-        message: &Message,
-        options: &JobOptions,
-    ) -> Result<OwnedSemaphorePermit, JobError> {
-        let key_bytes = options.key.as_ref().map(String::len);
-        if key_bytes.is_some_and(|bytes| !(1..=KEY_BYTES_MAX).contains(&bytes)) {
-            return Err(JobError::Invalid("the key of a job has 1 to 1,024 bytes"));
-        }
-        let bytes = message.size_bytes() + message.topic.as_str().len() + 512;
-        let room = Arc::clone(&self.submission_room);
-        let room = room.try_acquire_many_owned(bytes.min(SUBMITTED_BYTES_MAX) as u32);
-        room.map_err(|_| JobError::Busy)
-    }
-
-    /// Passes an admitted job to the scheduler. The receiver closes if the node stops.
-    pub(crate) fn submit(
-        &self,
-        (session, scope, sender): (u64, &Scope, &Sender),
-        message: Message,
-        options: &JobOptions,
-        room: OwnedSemaphorePermit,
-    ) -> oneshot::Receiver<Result<JobReceipt, JobError>> {
-        let (reply, receipt) = oneshot::channel();
-        let id_of = |key| JobId::of_key(scope, &message.topic, sender.identity.as_deref(), key);
-        self.tell_scheduler(Input::Submit(Box::new(Submission {
-            session,
-            keyed_id: options.key.as_deref().map(id_of),
-            spec: Spec::new(scope, &message.topic, sender, options),
-            task: Task {
-                headers: message.headers.as_block().clone(),
-                payload: message.payload,
-                seal: None,
-            },
-            reply: Reply {
-                sender: reply,
-                _room: room,
-            },
-        })));
-        receipt
-    }
-
     /// Returns the best description of a job, and the node that gave it.
     pub(crate) async fn find(
         &self,
@@ -168,22 +119,6 @@ impl Router {
         }
     }
 
-    /// Cancels or retries a job on a node that has it.
-    pub(crate) async fn change_job(
-        &self,
-        sight: &impl Sight,
-        node: &NodeId,
-        id: JobId,
-        query: Query,
-    ) -> Result<JobInfo, JobError> {
-        match self.ask_one(node, query).await {
-            Some(Answer::Job(found)) => visible(sight, *found, id),
-            Some(Answer::Unchanged(state)) => Err(JobError::State { id, state }),
-            Some(Answer::Unknown) => Err(JobError::Unknown(id)),
-            _ => Err(JobError::Unreachable(id)),
-        }
-    }
-
     pub(crate) async fn list(
         &self,
         sight: &impl Sight,
@@ -236,7 +171,11 @@ impl Router {
             .take_while(|(key, _)| next.as_ref().is_none_or(|last| key <= last));
         let jobs = page.filter_map(|(_, found)| {
             let id = found.record.id;
-            visible(sight, found, id).ok()
+            let job = visible(sight, found, id).ok()?;
+            Some(JobInfo {
+                message: None,
+                ..job
+            })
         });
         unanswered.sort();
         Ok(JobPage {
@@ -346,7 +285,6 @@ fn from_hex(text: &str) -> Option<Vec<u8>> {
         .filter(|_| is_short)
 }
 
-const KEY_BYTES_MAX: usize = 1_024;
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
 const TRIES_MAX: usize = 3;
 pub(crate) const ASK_AGAIN: Duration = Duration::from_millis(100);

@@ -9,9 +9,11 @@ use serde::{Deserialize, Serialize};
 use tidings_identity::NodeId;
 use tidings_membership::{AgentName, Scope, Topic};
 
+use super::config::DAY_MS;
 use super::id::JobId;
 use super::info::{JobInfo, JobState};
 use super::options::JobOptions;
+use super::schedule::Schedule;
 use crate::core::message::Message;
 use crate::core::message::headers::Headers;
 use crate::core::message::sender::Sender;
@@ -24,7 +26,7 @@ pub(crate) struct Record {
     pub(super) status: Status,
 }
 
-/// The part of a record that never changes.
+/// The part of a record that changes only when a schedule is replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Spec {
     pub(super) scope: Scope,
@@ -68,7 +70,7 @@ pub(super) struct Status {
     pub(super) losses: u32,
     pub(super) changed_ms: u64,
     pub(super) expires_ms: u64,
-    /// The backoff of a waiting job. The owner measures it with its monotonic clock.
+    /// The backoff or the delay of a waiting job, from `changed_ms` on.
     pub(super) delay_ms: u64,
     pub(super) worker: Option<WorkerName>,
     pub(super) error: Option<String>,
@@ -125,6 +127,32 @@ pub(super) struct Seal {
     pub(super) hashes: Bytes,
 }
 
+/// The notice that a job has ended and is forgotten, for a holder that could otherwise run it again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Tombstone {
+    pub(super) id: JobId,
+    order: u64,
+    round: u32,
+    /// Whether a user has deleted the job.
+    pub(super) is_deletion: bool,
+}
+
+impl Tombstone {
+    pub(super) fn of(record: &Record, is_deletion: bool) -> Self {
+        Self {
+            id: record.id,
+            order: record.status.order,
+            round: record.status.round,
+            is_deletion,
+        }
+    }
+
+    /// Whether a record with this id is neither a retry nor a later job with the same key.
+    pub(super) fn covers(&self, record: &Record) -> bool {
+        record.status.order == self.order && record.status.round <= self.round
+    }
+}
+
 impl Seal {
     /// Whether it is no larger than an honest one. The limits of a store do not count its bytes.
     pub(super) fn is_bounded(&self) -> bool {
@@ -152,6 +180,22 @@ impl Spec {
     pub(super) fn sender(&self) -> Option<Sender> {
         let Submitter { node, names } = self.submitter.as_ref()?;
         Some(Sender::new(node, names.each_ref().map(String::as_bytes)))
+    }
+
+    /// Returns a hash of the submitter's agent and identity. Stores have it in their keys, so it must
+    /// never change.
+    pub(super) fn submitter_hash(&self) -> u16 {
+        let names = self.submitter.iter().flat_map(|from| &from.names[..2]);
+        names
+            .flat_map(|name| name.bytes().chain([0]))
+            .fold(0, |hash: u16, byte| {
+                hash.wrapping_mul(131).wrapping_add(byte.into())
+            })
+    }
+
+    pub(super) fn is_bounded(&self) -> bool {
+        let mut names = self.submitter.iter().flat_map(|from| &from.names);
+        names.all(|name| name.len() <= TEXT_BYTES_MAX)
     }
 
     /// Whether the job was submitted on this node.
@@ -214,6 +258,12 @@ impl Status {
         !self.state.has_ended() && self.attempt == attempt && self.worker_node() == node
     }
 
+    /// Returns the end of the backoff or the delay, if the job waits for one.
+    pub(super) fn due_ms(&self) -> Option<u64> {
+        (self.state == JobState::Waiting && self.delay_ms > 0)
+            .then(|| self.changed_ms.saturating_add(self.delay_ms))
+    }
+
     pub(super) fn worker_node(&self) -> Option<&NodeId> {
         self.worker.as_ref().map(|worker| &worker.node)
     }
@@ -236,9 +286,19 @@ impl Status {
 impl Record {
     /// Whether the parts that a peer could inflate are within their bounds.
     pub(super) fn is_bounded(&self) -> bool {
-        let names = self.spec.submitter.iter().flat_map(|from| &from.names);
-        let mut texts = names.chain(&self.status.error);
-        self.status.holders.len() <= HOLDERS_MAX && texts.all(|text| text.len() <= TEXT_BYTES_MAX)
+        self.spec.is_bounded()
+            && self.status.holders.len() <= HOLDERS_MAX
+            && self
+                .status
+                .error
+                .iter()
+                .all(|error| error.len() <= TEXT_BYTES_MAX)
+    }
+
+    /// Whether a node of release 0.3 would wait until the job is due. It takes a delay for a backoff,
+    /// which it limits to 64 days.
+    pub(super) fn suits_old_nodes(&self) -> bool {
+        !self.id.is_schedule() && self.status.delay_ms <= 64 * DAY_MS
     }
 
     pub(super) fn info(self, content: Option<Content>, progress: Option<String>) -> JobInfo {
@@ -249,9 +309,23 @@ impl Record {
             None => (None, None),
         };
         let is_waiting = status.state == JobState::Waiting;
+        let sender = spec.sender();
+        let identity = sender
+            .as_ref()
+            .and_then(|sender| sender.identity.as_deref());
+        let schedule = message
+            .as_ref()
+            .and_then(|message| Schedule::read(&message.headers));
+        // A worker may have passed the headers of a run on to an ordinary job.
+        let run_of = schedule.as_ref().map(|schedule| {
+            JobId::of_schedule(&spec.scope, &spec.topic, identity, schedule.name())
+        });
         JobInfo {
             id,
-            sender: spec.sender(),
+            sender,
+            due: status.due_ms().map(Duration::from_millis),
+            schedule: schedule.filter(|_| id.is_schedule()),
+            run_of: run_of.filter(|of| *of == id.schedule() && *of != id),
             topic: spec.topic.clone(),
             state: status.state,
             attempt: status.attempt,
@@ -265,7 +339,8 @@ impl Record {
                 .collect(),
             submitted: Duration::from_micros(status.order),
             changed: Duration::from_millis(status.changed_ms),
-            expires: is_waiting.then(|| Duration::from_millis(status.expires_ms)),
+            expires: (is_waiting && !id.is_schedule())
+                .then(|| Duration::from_millis(status.expires_ms)),
             is_in_backoff: is_waiting && status.delay_ms > 0,
             progress,
             error: status.error,
@@ -276,6 +351,10 @@ impl Record {
 }
 
 impl Task {
+    pub(super) fn schedule(&self) -> Option<Schedule> {
+        Schedule::read(&Headers::from_block(self.headers.clone()))
+    }
+
     pub(super) fn message(self, spec: &Spec) -> Message {
         let mut message = Message::new(spec.topic.clone(), self.payload);
         message.headers = Headers::from_block(self.headers);
@@ -286,6 +365,13 @@ impl Task {
 }
 
 impl Content {
+    pub(super) fn task(&self) -> Option<&Task> {
+        match self {
+            Self::Task(task) => Some(task),
+            Self::Result(_) => None,
+        }
+    }
+
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Task(task) => task.headers.len() + task.payload.len(),

@@ -1,26 +1,28 @@
 //! Carries [messages](JobMessage) among the sessions, the local workers, the scheduler, and the
 //! channels to peers. Each of them calls it directly, under one short lock.
 
+mod end;
+
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::{Credentials, NodeSummary};
-use tidings_transport::{Frame, Headroom, PUSH_VERSION, Peer, SendError, Violation};
+use tidings_transport::{PUSH_VERSION, Peer, Violation};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SetOnce, mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::channel::{Channel, FRAME_BYTES, UNSENT_BYTES_MAX, is_job_frame};
+use self::end::End;
+use super::channel::{UNSENT_BYTES_MAX, is_job_frame};
 use super::local_workers::LocalWorkers;
 use super::protocol::{Answer, JobMessage, Order, Query};
-use super::scheduler::Input;
+use super::scheduler::{Input, Output};
 use super::seal::Sealer;
 use super::stats::JobStats;
-use crate::core::announcements::announcer::Progress;
 use crate::core::broker::Broker;
 
 /// The entry to the jobs of a node.
@@ -38,14 +40,16 @@ pub(crate) struct Router {
     pub(super) is_used: SetOnce<()>,
     /// Set once the channels to the peers that were known at the start exist.
     pub(super) is_ready: SetOnce<()>,
+    /// Whether a live peer has no link yet.
+    pub(super) awaits_links: AtomicBool,
     /// Asks the task that follows the peers to look at them now.
     pub(super) peers_changed: Notify,
-    /// Asks the scheduler for a step, because a channel has room again.
-    pub(super) has_room: Notify,
+    /// Asks the scheduler for a step, for example because a channel has room again.
+    pub(super) step_wanted: Notify,
 }
 
-/// An input of the scheduler, with the number of its channel's start, and with its room in the queue.
-pub(super) type Queued = (Input, u64, Option<OwnedSemaphorePermit>);
+/// An input of the scheduler, with its room in the queue.
+pub(super) type Queued = (Input, Option<OwnedSemaphorePermit>);
 
 #[derive(Debug)]
 struct State {
@@ -56,38 +60,6 @@ struct State {
     last_number: u64,
     /// The channels that have something to send.
     unsent: BTreeSet<NodeId>,
-}
-
-/// This node's end of a channel. That to the node itself has no peer, and encodes nothing.
-#[derive(Debug)]
-struct End {
-    peer: Option<(Arc<Peer>, Incarnation)>,
-    /// The number of the channel's last start; none while the peer cannot be reached.
-    start: Option<u64>,
-    channel: Channel,
-    /// A job must not overtake the subscriptions of its submitter, which may be any session.
-    announced: Progress,
-    /// Whether the lane has as much of the channel as it should.
-    is_lane_full: bool,
-    /// The bytes of the peer's messages that may wait for the scheduler. Beyond them, the channel
-    /// restarts, which drops the frames that are under way.
-    room: Arc<Semaphore>,
-    /// The open queries, up to [`QUERIES_MAX`]. One more has no answer.
-    queries: BTreeMap<u64, oneshot::Sender<Answer>>,
-}
-
-impl Default for End {
-    fn default() -> Self {
-        Self {
-            peer: None,
-            start: None,
-            channel: Channel::default(),
-            announced: Progress::default(),
-            is_lane_full: false,
-            room: Arc::new(Semaphore::new(RECEIVED_BYTES_MAX)),
-            queries: BTreeMap::new(),
-        }
-    }
 }
 
 impl Router {
@@ -111,8 +83,9 @@ impl Router {
             submission_room: Arc::new(Semaphore::new(SUBMITTED_BYTES_MAX)),
             is_used: SetOnce::new(),
             is_ready: SetOnce::new(),
+            awaits_links: AtomicBool::new(false),
             peers_changed: Notify::new(),
-            has_room: Notify::new(),
+            step_wanted: Notify::new(),
         };
         (Arc::new(router), Inputs(receiver))
     }
@@ -189,7 +162,7 @@ impl Router {
     pub(super) fn tell_scheduler(&self, input: Input) {
         self.begin_use();
         // Fails only when the node has stopped, which the dropped input tells its sender.
-        let _ = self.state.lock().inputs.send((input, 0, None));
+        let _ = self.state.lock().inputs.send((input, None));
     }
 
     /// Sends a query. The receiver closes without an answer if the channel ends.
@@ -213,11 +186,13 @@ impl Router {
         connected.map(|(node, _)| node.clone()).collect()
     }
 
-    /// Whether a node is of release 0.3, and so cannot decode the queries that find a job's stream.
-    pub(super) fn lacks_job_streams(&self, node: &NodeId) -> bool {
-        let state = self.state.lock();
-        let peer = state.ends.get(node).and_then(|end| end.peer.as_ref());
-        peer.is_some_and(|(peer, _)| (1..PUSH_VERSION).contains(&peer.version()))
+    /// Whether a node is of release 0.3.
+    pub(super) fn is_old(&self, node: &NodeId) -> bool {
+        self.state
+            .lock()
+            .ends
+            .get(node)
+            .is_some_and(|end| end.is_old)
     }
 
     /// Returns the nodes whose channels wait for room in their lanes.
@@ -225,11 +200,11 @@ impl Router {
         self.state.lock().unsent.clone()
     }
 
-    /// Sends the messages of the scheduler, unless their channel has restarted since the start that
-    /// the scheduler knows.
+    /// Passes on the output of the scheduler. It drops a message if its channel has restarted since the
+    /// start that the scheduler knows.
     pub(super) fn send(
         &self,
-        messages: impl IntoIterator<Item = (NodeId, Vec<JobMessage>)>,
+        Output { messages, receipts }: Output,
         starts: &BTreeMap<NodeId, u64>,
     ) {
         self.change(|state| {
@@ -240,6 +215,10 @@ impl Router {
                 }
             }
         });
+        for (reply, receipt) in receipts {
+            // The submitter may have stopped waiting.
+            let _ = reply.sender.send(receipt);
+        }
     }
 
     /// Makes the channels those to exactly these peers, and sends what has waited for room.
@@ -264,8 +243,12 @@ impl Router {
             }
             for (node, (peer, incarnation)) in reachable {
                 let end = state.ends.entry(node.clone()).or_default();
+                let was_old = std::mem::replace(&mut end.is_old, peer.version() < PUSH_VERSION);
                 let former = end.peer.replace((peer, incarnation));
-                if end.start.is_none() || former.is_none_or(|former| former.1 != incarnation) {
+                if end.start.is_none()
+                    || was_old != end.is_old
+                    || former.is_none_or(|former| former.1 != incarnation)
+                {
                     state.restart(&node);
                 }
             }
@@ -309,7 +292,7 @@ impl Router {
                 .is_some_and(|end| !end.flush(&self.broker))
         });
         match unsent.len().cmp(&congested) {
-            Ordering::Less => self.has_room.notify_one(),
+            Ordering::Less => self.step_wanted.notify_one(),
             Ordering::Greater => self.peers_changed.notify_one(),
             Ordering::Equal => {}
         }
@@ -338,9 +321,12 @@ impl State {
         end.start = Some(self.last_number);
         end.queries.clear();
         self.unsent.insert(node.clone());
-        let _ = self
-            .inputs
-            .send((Input::Connected(node.clone()), self.last_number, None));
+        let input = Input::Connected {
+            node: node.clone(),
+            is_old: end.is_old,
+            start: self.last_number,
+        };
+        let _ = self.inputs.send((input, None));
         self.workers.connect(node);
     }
 
@@ -353,7 +339,7 @@ impl State {
                 node: node.clone(),
                 has_left,
             };
-            let _ = self.inputs.send((input, 0, None));
+            let _ = self.inputs.send((input, None));
             self.workers.disconnect(node);
         }
     }
@@ -384,8 +370,16 @@ impl State {
         if end.peer.is_none() {
             return self.deliver(node, messages, 0);
         }
-        for message in &messages {
-            end.channel.push(message);
+        let is_old = end.is_old;
+        let adapt = |message: JobMessage| {
+            if is_old {
+                message.for_old_node()
+            } else {
+                Some(message)
+            }
+        };
+        for message in messages.into_iter().filter_map(adapt) {
+            end.channel.push(&message);
             if end.channel.unsent_bytes() > UNSENT_BYTES_MAX {
                 warn!(peer = %node, "a peer does not read the messages about jobs; restarting the channel");
                 return self.restart(node);
@@ -427,52 +421,8 @@ impl State {
         }
         let _ = self
             .inputs
-            .send((Input::Messages(from.clone(), for_scheduler), 0, room));
+            .send((Input::Messages(from.clone(), for_scheduler), room));
     }
 }
 
-impl End {
-    fn takes(&self, query: &Query) -> bool {
-        let is_new = matches!(query, Query::Watch(..) | Query::Stream(_));
-        let decodes = |(peer, _): &(Arc<Peer>, _)| !is_new || peer.version() >= PUSH_VERSION;
-        self.start.is_some() && self.queries.len() < QUERIES_MAX && self.peer.iter().all(decodes)
-    }
-
-    /// Passes frames to the lane while it has room for them. Returns whether everything is sent.
-    fn flush(&mut self, broker: &Broker) -> bool {
-        let Some((peer, _)) = self.peer.as_ref().filter(|_| self.start.is_some()) else {
-            return true;
-        };
-        let mut send = |frame: &Frame| {
-            let has_frames = peer.progress(PUBLISHER).has_frames;
-            self.is_lane_full &= has_frames;
-            // The smallest lane that the settings allow has room for one frame, but not for two.
-            let needed = FRAME_BYTES + if has_frames { FRAME_BYTES } else { 64 };
-            if self.is_lane_full || peer.free_bytes(PUBLISHER) < needed {
-                return None;
-            }
-            let sent = peer.send(PUBLISHER, frame);
-            self.is_lane_full = sent != Ok(Headroom::Plenty);
-            if sent.is_err() {
-                broker.counters.traffic().sent_remote.add(1);
-            }
-            sent.ok().map(drop)
-        };
-        let announce = |frame: &Frame| send(frame).ok_or(SendError::Full);
-        let announced = broker
-            .announcer
-            .announce_all(peer, &mut self.announced, announce);
-        announced.is_ok()
-            && self.channel.flush(|header, part| {
-                let is_sent = send(&Frame::new(header, Bytes::copy_from_slice(part))).is_some();
-                broker.counters.traffic().sent_remote.add(is_sent.into());
-                is_sent
-            })
-    }
-}
-
-/// The number by which lanes know the channel. No session has it.
-const PUBLISHER: u64 = 0;
-const QUERIES_MAX: usize = 65_536;
-const RECEIVED_BYTES_MAX: usize = 256 << 20;
 pub(super) const SUBMITTED_BYTES_MAX: usize = 64 << 20;

@@ -1,304 +1,267 @@
 //! The scheduler: decides what happens to the jobs that a node holds.
 //!
-//! It works in steps. A step applies the inputs that have gathered to the store's transaction,
-//! commits it, and only then returns its effects. So concurrent jobs share a sync, and nobody hears
-//! of a change that a crash could undo, except through [early copies](early_copies). The scheduler has no
-//! clock, and no I/O of its own besides the store. It can rebuild everything that it keeps in memory
-//! from the store and from restarted channels.
+//! It works in steps. A step applies the inputs that have gathered to the store's transaction, and
+//! returns [effects](Effects), which the engine performs around the commit. The scheduler has no clock,
+//! and no I/O besides the store. It can rebuild everything that it keeps in memory from the store and
+//! from restarted channels.
+//!
+//! Each part owns its state. Parts change jobs only through the [ledger], and this file shows each
+//! change to the parts that follow it.
 
 mod answers;
-mod attempts;
-mod catching_up;
-mod changes;
-mod copies;
-mod early_copies;
+mod clock;
+mod delays;
+mod dispatch;
+mod hand_over;
 mod holders;
 mod intake;
-mod late_results;
-mod limits;
-mod outbox;
-pub(super) mod state;
-mod timers;
+mod ledger;
+mod peers;
+mod replication;
+mod retention;
+mod schedules;
+mod step;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidings_identity::NodeId;
 use tokio::time::Instant;
 
-use self::state::catching_up::CatchingUp;
-use self::state::dispatcher::Dispatcher;
-use self::state::intake::{Intake, Reply, Submission};
-use self::state::pace::Pace;
-use self::state::peers::Peers;
-use self::state::{Attempt, Repair, Waiters};
+use self::answers::Answers;
+use self::clock::JobClock;
+use self::delays::Delays;
+use self::dispatch::Dispatch;
+use self::hand_over::HandOver;
+use self::holders::Repair;
+use self::intake::Intake;
+use self::ledger::Ledger;
+use self::peers::Peers;
+use self::replication::Replicator;
+use self::retention::Retention;
+use self::retention::limits::Limits;
+pub(super) use self::step::{
+    Effects, Input, Moment, Output, Phase, Reply, ScheduleGuard, Submission,
+};
 use super::config::JobsConfig;
-use super::error::JobError;
 use super::id::JobId;
-use super::info::JobReceipt;
 use super::protocol::JobMessage;
 use super::record::Holder;
 use super::seal::Sealer;
 use super::stats::JobStats;
 use super::store::Store;
 use super::store::error::Result;
-use super::store::tables::Tables;
 
 /// The state that the scheduler keeps in memory.
 pub(super) struct Scheduler {
-    node: NodeId,
     config: JobsConfig,
-    is_on_disk: bool,
+    clock: JobClock,
     peers: Peers,
-    dispatcher: Dispatcher,
-    intake: Intake,
-    pace: Pace,
-    waiters: Waiters,
-    repair: Repair,
-    catching_up: CatchingUp,
-    /// The running attempts of the jobs that this node owns, by the node of their worker.
-    running: BTreeMap<NodeId, BTreeMap<JobId, Attempt>>,
-    /// The running attempts whose claims are not answered yet. Their nodes get no jobs meanwhile,
-    /// because those would overtake an attempt that turns out to be lost.
-    claimed: BTreeSet<(NodeId, JobId)>,
-    /// The ends of backoffs. An entry may be outdated, so it names the version of the job.
-    backoffs: BTreeSet<(Instant, JobId, u64)>,
-    /// The results that wait for another commit, and the time until which they may.
-    late_results: Vec<(NodeId, JobMessage)>,
-    late_results_due: Option<Instant>,
-    /// While the disk is full, the bytes up to which the store can reuse the room that it has.
-    pub(super) full_disk_bytes: Option<u64>,
-    /// The jobs of a step whose commit has failed, after their early copies had left.
-    pub(super) refused: BTreeSet<JobId>,
-    /// When this node last had no room for a copy.
-    refused_copy: Option<Instant>,
+    pub(super) limits: Limits,
+    parts: Parts,
     is_loaded: bool,
-    is_leaving: bool,
-    /// When to commit changes that nobody waits for.
-    commit_by: Option<Instant>,
-    /// When to look for jobs that have become quiet.
-    settle_at: Instant,
 }
 
-/// Something that has happened since the last step.
-#[derive(Debug)]
-pub(super) enum Input {
-    /// The channel to this node has started or restarted. The node has a channel to itself too.
-    Connected(NodeId),
-    /// There is no channel to this node any more.
-    Disconnected {
-        node: NodeId,
-        has_left: bool,
-    },
-    Messages(NodeId, Vec<JobMessage>),
-    Submit(Box<Submission>),
-    /// This node has been suspended for so long that others may have taken over its jobs.
-    Resumed,
-    /// This node is leaving, so no more jobs go to workers.
-    Leaving,
-}
-
-/// The circumstances of a step.
-pub(super) struct Moment {
-    pub(super) now: Instant,
-    pub(super) unix: Duration,
-    /// The nodes whose channels have a backlog, so that they get no more jobs for now.
-    pub(super) congested: BTreeSet<NodeId>,
-}
-
-/// The results of a step.
-#[derive(Default)]
-pub(super) struct Effects {
-    pub(super) messages: BTreeMap<NodeId, Vec<JobMessage>>,
-    pub(super) receipts: Vec<(Reply, std::result::Result<JobReceipt, JobError>)>,
-    /// The new jobs of this step that have no key.
-    pub(super) admitted: BTreeSet<JobId>,
-    /// When the next step is due at the latest, if that is before the next tick.
-    pub(super) wake_at: Option<Instant>,
-    /// Whether all connected holders have confirmed all changes.
-    pub(super) is_replicated: bool,
-    /// Whether all channels must restart, because the store has become another holder.
-    pub(super) restarts_channels: bool,
-}
-
-/// Sends messages to a node without waiting for the end of the step.
-pub(super) type SendNow<'a> = &'a dyn Fn(&NodeId, Vec<JobMessage>);
-
-/// One step in progress. The modules of the scheduler each add their part to it.
-struct Step<'a> {
-    scheduler: &'a mut Scheduler,
-    tables: Tables<'a>,
-    /// This store.
-    me: Holder,
-    now: Instant,
-    unix_ms: u64,
-    sealer: &'a Sealer,
-    stats: &'a mut JobStats,
-    effects: &'a mut Effects,
-    send_now: SendNow<'a>,
-    /// Whether the copies of the changes that are being made may wait.
-    defers_copies: bool,
-    must_commit: bool,
+struct Parts {
+    intake: Intake,
+    delays: Delays,
+    dispatch: Dispatch,
+    replicator: Replicator,
+    repair: Repair,
+    /// None while the node stays.
+    hand_over: Option<HandOver>,
+    retention: Retention,
+    answers: Answers,
 }
 
 impl Scheduler {
     /// A peer counts as gone once it has been absent for `hold`.
     pub(super) fn new(store: &Store, config: JobsConfig, hold: Duration, now: Instant) -> Self {
         Self {
-            node: store.summary.node.clone(),
             config,
-            is_on_disk: store.is_on_disk,
-            peers: Peers::new(hold, now),
-            dispatcher: Dispatcher::default(),
-            intake: Intake::default(),
-            pace: Pace::default(),
-            waiters: Waiters::default(),
-            repair: Repair::default(),
-            catching_up: CatchingUp::new(now),
-            running: BTreeMap::new(),
-            claimed: BTreeSet::new(),
-            backoffs: BTreeSet::new(),
-            late_results: Vec::new(),
-            late_results_due: None,
-            full_disk_bytes: None,
-            refused: BTreeSet::new(),
-            refused_copy: None,
+            clock: JobClock::default(),
+            peers: Peers::new(store.summary.node.clone(), hold, now),
+            limits: Limits::default(),
+            parts: Parts {
+                intake: Intake::default(),
+                delays: Delays::default(),
+                dispatch: Dispatch::default(),
+                replicator: Replicator::new(now),
+                repair: Repair::default(),
+                hand_over: None,
+                retention: Retention::new(now),
+                answers: Answers::default(),
+            },
             is_loaded: false,
-            is_leaving: false,
-            commit_by: None,
-            settle_at: now,
         }
     }
 
-    /// Makes one step. After an error, the caller must drop the scheduler, the store and the
-    /// effects.
+    /// Names the jobs that an earlier scheduler has refused after their early copies had left.
+    pub(super) fn refuse_copies_of(&mut self, jobs: BTreeSet<JobId>) {
+        self.parts.replicator.refused = jobs;
+    }
+
+    /// Makes one step. After an error, the caller must drop the scheduler, the store and the messages.
     pub(super) fn step(
         &mut self,
         store: &mut Store,
         inputs: &mut dyn Iterator<Item = Input>,
         moment: &Moment,
         (sealer, stats, effects): (&Sealer, &mut JobStats, &mut Effects),
-        send_now: SendNow<'_>,
     ) -> Result<()> {
         let me = Holder {
-            node: self.node.clone(),
+            node: store.summary.node.clone(),
             store: store.summary.store,
-            is_on_disk: self.is_on_disk,
+            is_on_disk: store.is_on_disk,
         };
-        let step = Step {
-            scheduler: self,
+        let mut ledger = Ledger {
             tables: store.tables()?,
             me,
-            now: moment.now,
-            unix_ms: moment.unix.as_millis() as u64,
+            moment,
+            time: self.clock.read(moment.now, moment.unix),
+            config: &self.config,
+            peers: &mut self.peers,
             sealer,
             stats,
             effects,
-            send_now,
-            defers_copies: false,
-            must_commit: false,
+            changes: Vec::new(),
+            debts: Vec::new(),
         };
-        let must_commit = step.run(inputs, moment)?;
-        if must_commit || self.commit_by.is_some_and(|by| by <= moment.now) {
-            self.commit_by = None;
-            store.commit()?;
+        if !std::mem::replace(&mut self.is_loaded, true) {
+            self.parts.load(&mut ledger)?;
         }
-        let summary = &store.summary;
-        stats.owned = summary.owned;
-        stats.copies = summary.all.jobs - summary.owned.total();
-        stats.bytes = summary.all.bytes;
-        stats.is_store_failing = self.full_disk_bytes.is_some();
-        Ok(())
+        for input in inputs {
+            self.parts.apply(&mut ledger, &mut self.limits, input)?;
+        }
+        self.parts.advance(&mut ledger, &self.limits)?;
+        self.parts.count(&mut ledger, &self.limits);
+        ledger.tables.close()
     }
 
     /// Returns the submitters that still wait, for a scheduler that cannot go on.
     pub(super) fn into_replies(self) -> Vec<Reply> {
-        self.intake.into_replies()
+        self.parts.intake.into_replies()
     }
 }
 
-impl Step<'_> {
-    /// Returns whether the effects must wait for a commit.
-    fn run(mut self, inputs: &mut dyn Iterator<Item = Input>, moment: &Moment) -> Result<bool> {
-        if !std::mem::replace(&mut self.scheduler.is_loaded, true) {
-            self.load()?;
-            self.catch_up();
-        }
-        for input in inputs {
-            self.apply(input)?;
-        }
-        self.confirm_earlier_jobs()?;
-        self.take_due_results()?;
-        self.admit_submissions(moment.unix)?;
-        self.give_up_absent_workers()?;
-        self.repair_holders()?;
-        self.fire_timers()?;
-        self.dispatch(&moment.congested)?;
-        self.answer_submitters()?;
-        self.send_copies()?;
-        self.follow_catching_up();
-        self.greet_peers();
-        self.tables.close().map(|()| self.must_commit)
+impl Parts {
+    fn load(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
+        self.replicator.catch_up(ledger);
+        self.dispatch.load(ledger)?;
+        self.delays.load(ledger)
     }
 
-    fn apply(&mut self, input: Input) -> Result<()> {
-        if !matches!(input, Input::Messages(..)) {
-            self.take_results()?;
-        }
+    fn apply(&mut self, ledger: &mut Ledger<'_>, limits: &mut Limits, input: Input) -> Result<()> {
         match input {
-            Input::Connected(node) => {
-                self.effects.messages.remove(&node);
-                self.scheduler.dispatcher.remove_node(&node);
-                self.connect_peer(&node);
-                self.claim_attempts(&node);
-                self.seek_again(&node);
+            Input::Connected { node, is_old, .. } => {
+                ledger.effects.after_commit.messages.remove(&node);
+                self.replicator.connect(ledger, limits, &node, is_old);
+                self.dispatch.connect(ledger, &node);
+                self.intake.connect(ledger, &node);
             }
             Input::Disconnected { node, has_left } => {
-                self.scheduler.dispatcher.remove_node(&node);
-                self.scheduler.peers.disconnect(&node, self.now);
-                self.scheduler.intake.stop_waiting_for(&node);
-                if has_left {
-                    self.give_up_workers_on(&node)?;
-                }
+                self.replicator.disconnect(ledger, &node, has_left);
+                self.dispatch.disconnect(ledger, &node, has_left)?;
+                self.intake.disconnect(&node);
             }
             Input::Messages(node, messages) => {
                 for message in messages {
-                    if let Some(message) = self.keep_result(&node, message)? {
-                        self.receive(&node, message)?;
-                    }
+                    self.receive(ledger, limits, &node, message)?;
+                    self.spread(ledger)?;
                 }
             }
-            Input::Submit(submission) => self.scheduler.intake.add(*submission),
-            Input::Resumed => {
-                self.scheduler.catching_up.rejoin(self.now);
-                self.catch_up();
-            }
-            Input::Leaving => self.scheduler.is_leaving = true,
+            Input::Submit(submission) => self.intake.add(ledger, *submission)?,
+            Input::Resumed => self.replicator.resume(ledger),
         }
-        Ok(())
+        self.spread(ledger)
     }
 
-    fn receive(&mut self, node: &NodeId, message: JobMessage) -> Result<()> {
+    fn receive(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        limits: &mut Limits,
+        node: &NodeId,
+        message: JobMessage,
+    ) -> Result<()> {
         match message {
-            JobMessage::Report(report) => self.receive_report(node, report),
-            JobMessage::Replication(message) => self.replicate(node, message),
-            JobMessage::Query(number, query) => self.answer(node, number, query),
+            JobMessage::Report(report) => self.dispatch.receive(ledger, node, report),
+            JobMessage::Replication(message) => {
+                self.intake.receive(ledger, node, &message)?;
+                self.replicator.receive(ledger, limits, node, message)
+            }
+            JobMessage::Query(number, query) => self.answers.receive(
+                ledger,
+                limits,
+                &self.dispatch,
+                (node.clone(), number),
+                query,
+            ),
             // The router gives these to the local workers and to the askers.
             JobMessage::Order(_) | JobMessage::Answer(..) => Ok(()),
         }
     }
 
-    fn send(&mut self, to: &NodeId, message: impl Into<JobMessage>) {
-        let messages = self.effects.messages.entry(to.clone()).or_default();
-        messages.push(message.into());
+    /// Lets each part do what has become due.
+    fn advance(&mut self, ledger: &mut Ledger<'_>, limits: &Limits) -> Result<()> {
+        self.intake.confirm_committed(ledger)?;
+        let mut admitted = BTreeSet::new();
+        for session in self.intake.sessions() {
+            while self.intake.is_ready(session, ledger.moment.now) {
+                admitted.extend(self.intake.admit(ledger, limits, &self.dispatch, session)?);
+                self.spread(ledger)?;
+            }
+        }
+        self.spread(ledger)?;
+        self.dispatch.advance(ledger)?;
+        self.repair.advance(ledger)?;
+        // Until this node has caught up, another may have finished the jobs that seem to be due.
+        let is_current = !self.replicator.is_catching_up(ledger);
+        if is_current {
+            self.delays.advance(ledger, limits)?;
+        }
+        self.retention.advance(ledger, limits, is_current)?;
+        self.spread(ledger)?;
+        if ledger.moment.phase != Phase::Staying {
+            let hand_over = self.hand_over.get_or_insert_with(|| HandOver::new(ledger));
+            hand_over.advance(ledger, &mut self.replicator, &mut self.dispatch)?;
+            self.spread(ledger)?;
+        }
+        let mut offers = self.dispatch.begin_offers();
+        while is_current && self.dispatch.offer_next(ledger, &mut offers)? {
+            self.spread(ledger)?;
+        }
+        self.dispatch.end_offers(ledger);
+        self.intake.confirm(ledger)?;
+        self.spread(ledger)?;
+        self.answers.advance(ledger, &self.dispatch)?;
+        self.replicator.advance(ledger, limits, &admitted)
     }
 
-    /// Asks for another step at this time or before.
-    fn wake_at(&mut self, at: Instant) {
-        let wake_at = self.effects.wake_at.get_or_insert(at);
-        *wake_at = at.min(*wake_at);
+    /// Shows the parts what has changed in the ledger since the last call.
+    fn spread(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
+        for change in std::mem::take(&mut ledger.changes) {
+            self.dispatch.follow(ledger, &change)?;
+            self.repair.follow(&change);
+            self.answers.follow(ledger, &self.dispatch, &change)?;
+            if let Some(row) = &change.new {
+                self.delays.follow(ledger, row);
+            }
+        }
+        self.replicator.follow(ledger);
+        Ok(())
+    }
+
+    fn count(&self, ledger: &mut Ledger<'_>, limits: &Limits) {
+        let lacking = holders::count_single(ledger) + self.replicator.count_unsent(ledger);
+        let summary = &*ledger.tables.summary;
+        let stats = &mut *ledger.stats;
+        stats.owned = summary.owned;
+        stats.copies = summary.all.jobs - summary.owned.total();
+        stats.bytes = summary.all.bytes;
+        stats.lacking_copies = lacking.min(summary.open.jobs);
+        stats.is_store_failing = limits.full_disk_bytes.is_some();
+        if let Some(hand_over) = &self.hand_over {
+            hand_over.report(ledger, &self.replicator);
+        }
     }
 }
-
-/// The most jobs that one part of a step takes on of its own accord, so that a step stays short.
-const BATCH_MAX: usize = 512;

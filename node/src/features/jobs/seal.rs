@@ -60,7 +60,9 @@ impl Sealer {
     /// Removes the submitter from a task that a peer has sent, unless the peer is the submitter's
     /// node, or that node has signed the task.
     pub(super) fn verify(&self, from: &NodeId, id: JobId, spec: &mut Arc<Spec>, task: &Task) {
-        if !spec.is_from(from) && self.is_signed(id, spec, task) != Some(true) {
+        // A run has the seal of its schedule if another node than the submitter's has created it.
+        let is_signed = |id| self.is_signed(id, spec, task) == Some(true);
+        if !(spec.is_from(from) || is_signed(id) || is_signed(id.schedule())) {
             Arc::make_mut(spec).submitter = None;
         }
     }

@@ -1,18 +1,21 @@
 //! The task that runs the scheduler: it gathers inputs, makes a step on a thread that may block, and
 //! performs the effects.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tidings_identity::NodeId;
+use parking_lot::Mutex;
 use tokio::sync::{SetOnce, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
+use tracing::warn;
 
 use super::config::JobsConfig;
 use super::engine::Engine;
-use super::router::{Inputs, Queued, Router};
-use super::scheduler::{Effects, Input, Moment};
+use super::router::{Inputs, Router};
+use super::scheduler::{Input, Moment, Phase, ScheduleGuard};
+use super::stats::JobHandOver;
 use super::store::FILE;
 use super::store::disk::Disk;
 use crate::core::broker::Broker;
@@ -27,6 +30,9 @@ pub(crate) struct Service {
     config: JobsConfig,
     hold: Duration,
     clock: Clock,
+    pub(crate) guard: Mutex<ScheduleGuard>,
+    /// The callers that wait for the hand-over, and that no step has seen yet. None while the node stays.
+    hand_over: Mutex<Option<Vec<oneshot::Sender<()>>>>,
     /// The time by which the store is to be closed, once the node leaves.
     close_by: SetOnce<Instant>,
     closed: SetOnce<()>,
@@ -43,7 +49,8 @@ impl Drop for EndsWorkers<'_> {
 }
 
 impl Service {
-    /// A peer counts as gone once it has been absent for `hold`.
+    /// A peer counts as gone once it has been absent for `hold`. A hold of zero concerns only messages,
+    /// because it would turn every broken link into a takeover.
     pub(crate) fn new(
         broker: &Arc<Broker>,
         disk: Option<Arc<dyn Disk>>,
@@ -56,7 +63,13 @@ impl Service {
             router,
             disk,
             config: config.clone(),
-            hold,
+            hold: if hold.is_zero() {
+                HOLD_DEFAULT
+            } else {
+                hold.max(HOLD_MIN)
+            },
+            guard: Mutex::default(),
+            hand_over: Mutex::default(),
             clock: clock.clone(),
             close_by: SetOnce::new(),
             closed: SetOnce::new(),
@@ -66,47 +79,59 @@ impl Service {
 
     /// Does nothing until jobs are used, and then runs until the node leaves.
     pub(crate) async fn run(self: Arc<Self>, Inputs(mut inputs): Inputs) {
-        if self.disk.as_ref().is_some_and(|disk| disk.has(FILE)) {
+        if self.is_used() {
             self.router.begin_use();
         }
         let _workers = EndsWorkers(&self.router);
         self.router.is_ready.wait().await;
         let mut engine = Engine::new(&self.router, self.disk.clone(), &self.config, self.hold);
-        let mut batch: Vec<Queued> = Vec::new();
+        let mut batch = Vec::new();
+        let mut pending = VecDeque::new();
+        let mut room = Vec::new();
+        let mut waiters = Vec::new();
         let mut last_began = (Instant::now(), self.clock.unix());
         loop {
+            waiters.extend(self.hand_over.lock().iter_mut().flat_map(std::mem::take));
+            waiters.retain(|waiter| !waiter.is_closed());
             let moment = self.moment();
+            let is_closing = moment.phase == Phase::Closing;
             let asleep = (moment.now - last_began.0).max(moment.unix.saturating_sub(last_began.1));
             last_began = (moment.now, moment.unix);
-            let resumed = (asleep > self.hold.max(8 * TICK)).then_some(Input::Resumed);
-            let mut room = Vec::new();
-            let mut step_inputs = Vec::from_iter(resumed);
-            for (input, start, permit) in batch.drain(..) {
-                match &input {
-                    Input::Connected(node) => drop(engine.starts.insert(node.clone(), start)),
-                    Input::Disconnected { node, .. } => drop(engine.starts.remove(node)),
-                    _ => {}
-                }
-                step_inputs.push(input);
-                room.extend(permit);
+            if asleep > self.hold {
+                pending.push_front(Input::Resumed);
+            }
+            for (input, permit) in batch.drain(..) {
+                pending.push_back(input);
+                room.push(permit);
             }
             let step = move || {
-                let effects = engine.step(step_inputs, &moment);
-                (engine, effects)
+                let effects = engine.step(&mut pending, &moment);
+                (engine, pending, effects)
             };
-            let Some((stepped, effects)) = self.on_disk(step).await else {
+            let Some(stepped) = self.on_disk(step).await else {
                 return;
             };
-            drop(room);
-            engine = stepped;
-            let now = Instant::now();
-            let (wake_at, is_replicated) = (effects.wake_at, effects.is_replicated);
-            self.perform(effects, &engine.starts);
+            let effects;
+            (engine, pending, effects) = stepped;
+            self.router.send(effects.after_commit, &engine.starts);
+            if effects.restarts_channels {
+                self.router.restart_channels();
+            }
+            if !pending.is_empty() {
+                continue;
+            }
+            room.clear();
+            let is_handed_over = effects.is_handed_over && inputs.is_empty();
+            if is_handed_over {
+                waiters.clear();
+            }
 
+            let now = Instant::now();
+            let wake_at = effects.wake_at;
             let is_done =
-                || is_replicated && inputs.is_empty() && !self.router.has_unsettled_outcomes();
+                || is_handed_over && effects.is_replicated && !self.router.has_unsettled_outcomes();
             let tick = match self.close_by.get() {
-                Some(by) if *by <= now || is_done() => break,
+                Some(by) if is_closing && (*by <= now || is_done()) => break,
                 Some(_) => now + LEAVING_TICK,
                 None => now + TICK,
             };
@@ -118,7 +143,7 @@ impl Service {
             tokio::select! {
                 biased;
                 _ = inputs.recv_many(&mut batch, inputs_max) => {}
-                () = self.router.has_room.notified() => {}
+                () = self.router.step_wanted.notified() => {}
                 () = sleep_until(wake_at.map_or(tick, |at| at.min(tick))) => {}
             }
         }
@@ -127,22 +152,64 @@ impl Service {
         let _ = self.closed.set(());
     }
 
-    /// Gives the jobs of this node's workers back, lets peers store what they have not yet, and
-    /// closes the store. Waits for peers for at most `limit`.
+    /// Begins the hand-over, and waits for its end for at most `limit`.
+    pub(crate) async fn hand_over(&self, limit: Duration) -> JobHandOver {
+        let (waiter, dropped) = oneshot::channel();
+        self.hand_over.lock().get_or_insert_default().push(waiter);
+        if !self.is_used() {
+            return JobHandOver::default();
+        }
+        if !self.closed.initialized() {
+            self.router.step_wanted.notify_one();
+            let _ = timeout(limit, dropped).await;
+        }
+        self.hand_over_progress()
+    }
+
+    /// Gives the jobs of this node's workers back, hands over, and closes the store. Waits for peers for
+    /// at most `limit`.
     pub(crate) async fn leave(&self, limit: Duration) {
-        if !self.router.is_used.initialized() {
+        let _ = self.close_by.set(Instant::now() + limit);
+        if !self.is_used() {
             return;
         }
         drop(EndsWorkers(&self.router));
-        self.router.tell_scheduler(Input::Leaving);
-        let _ = self.close_by.set(Instant::now() + limit);
+        self.router.step_wanted.notify_one();
         let _ = timeout(2 * limit, self.closed.wait()).await;
+        let JobHandOver {
+            remaining,
+            is_on_disk,
+            ..
+        } = self.hand_over_progress();
+        if remaining > 0 {
+            warn!(
+                jobs = remaining,
+                is_on_disk, "no other node has taken some unfinished jobs"
+            );
+        }
+    }
+
+    fn is_used(&self) -> bool {
+        self.router.is_used.initialized() || self.disk.as_ref().is_some_and(|disk| disk.has(FILE))
+    }
+
+    fn hand_over_progress(&self) -> JobHandOver {
+        let mut stats = self.router.stats.lock();
+        let nothing = stats.nothing_handed_over(self.disk.is_some());
+        *stats.hand_over.get_or_insert(nothing)
     }
 
     fn moment(&self) -> Moment {
         Moment {
             now: Instant::now(),
             unix: self.clock.unix(),
+            phase: match (self.close_by.initialized(), self.hand_over.lock().is_some()) {
+                (true, _) => Phase::Closing,
+                (false, true) => Phase::HandingOver,
+                (false, false) => Phase::Staying,
+            },
+            awaits_links: self.router.awaits_links.load(Relaxed),
+            guard: self.guard.lock().clone(),
             congested: self.router.congested(),
         }
     }
@@ -159,20 +226,12 @@ impl Service {
         disk.run(Box::new(move || drop(sender.send(work())))).await;
         result.await.ok()
     }
-
-    fn perform(&self, effects: Effects, starts: &BTreeMap<NodeId, u64>) {
-        self.router.send(effects.messages, starts);
-        for (reply, receipt) in effects.receipts {
-            // The submitter may have stopped waiting.
-            let _ = reply.sender.send(receipt);
-        }
-        if effects.restarts_channels {
-            self.router.restart_channels();
-        }
-    }
 }
 
 /// The precision of deadlines, expiries and holds.
 pub(super) const TICK: Duration = Duration::from_millis(250);
 /// How often a leaving node looks whether its peers have stored everything.
 const LEAVING_TICK: Duration = Duration::from_millis(5);
+const HOLD_DEFAULT: Duration = Duration::from_secs(30);
+/// A node needs this time to appear and open its store.
+const HOLD_MIN: Duration = Duration::from_secs(5);

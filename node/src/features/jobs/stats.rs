@@ -1,7 +1,7 @@
-use super::info::JobCounts;
+use super::info::{JobCounts, JobState};
 
-/// The jobs of a node. The first five fields describe the present, and the others count since the
-/// node's start.
+/// The jobs of a node. The fields before `submitted` describe the present, and the others count
+/// since the node's start.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobStats {
@@ -15,6 +15,13 @@ pub struct JobStats {
     pub workers: usize,
     /// Whether the node refuses jobs because its disk is full, or its store cannot be opened.
     pub is_store_failing: bool,
+    /// Whether the store fails because its file is damaged. It then stays closed until the file is
+    /// [repaired](crate::jobs::repair_store) or moved away.
+    pub is_store_damaged: bool,
+    /// The unfinished jobs here that should have a second copy, and have none on a connected node.
+    pub lacking_copies: u64,
+    /// The progress of the [hand-over](crate::Node::hand_over_jobs), once it has begun.
+    pub hand_over: Option<JobHandOver>,
     /// Jobs that were submitted and stored here.
     pub submitted: u64,
     /// Submissions that were refused because of a limit of the store, or because it failed.
@@ -27,4 +34,28 @@ pub struct JobStats {
     pub taken_over: u64,
     /// Ended jobs that were forgotten before their time, to make room for new ones.
     pub evicted: u64,
+}
+
+/// The progress of a node that hands its jobs over.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JobHandOver {
+    /// The jobs that it has yet to copy, or to give to another owner.
+    pub pending: u64,
+    /// The unfinished jobs that no staying node is known to have. At least 1 if the store is not open.
+    pub remaining: u64,
+    /// Whether the remaining jobs are in the node's data directory. Otherwise they end with the node.
+    pub is_on_disk: bool,
+}
+
+impl JobStats {
+    /// Returns the progress of a node whose store is not open, by the last figures that it had.
+    pub(super) fn nothing_handed_over(&self, is_on_disk: bool) -> JobHandOver {
+        let unfinished = self.owned.of(JobState::Waiting) + self.owned.of(JobState::Running);
+        JobHandOver {
+            pending: 0,
+            remaining: unfinished.max(1),
+            is_on_disk,
+        }
+    }
 }

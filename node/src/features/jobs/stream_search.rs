@@ -75,7 +75,7 @@ impl Router {
 
     fn writing_node<'a>(&self, job: &'a JobInfo) -> Option<&'a NodeId> {
         let node = job.worker_node.as_ref();
-        node.filter(|node| !self.lacks_job_streams(node))
+        node.filter(|node| !self.is_old(node))
     }
 
     /// Returns the job and its best holder once it has another attempt or has ended, or after some seconds.
@@ -85,7 +85,7 @@ impl Router {
         holder: NodeId,
         job: &JobInfo,
     ) -> Result<(NodeId, JobInfo), JobError> {
-        let query = match self.lacks_job_streams(&holder) {
+        let query = match self.is_old(&holder) {
             true => Query::Wait(job.id),
             false => Query::Watch(job.id, job.attempt, job.worker_node.clone()),
         };

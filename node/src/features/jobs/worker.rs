@@ -1,11 +1,13 @@
 //! The handles through which an agent works on jobs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tidings_membership::Pattern;
 use tokio::sync::SetOnce;
 
+use super::config::DAY_MS;
 use super::error::JobError;
 use super::id::JobId;
 use super::info::StopReason;
@@ -41,6 +43,13 @@ pub struct Worker {
     session: Arc<dyn WorkerSession>,
     number: WorkerNumber,
     signal: Arc<WorkerSignal>,
+}
+
+/// Pauses and resumes a [`Worker`], also while a task waits for that worker's next job.
+#[derive(Debug, Clone)]
+pub struct WorkerControl {
+    router: Arc<Router>,
+    number: WorkerNumber,
 }
 
 /// One attempt at a job. It takes a slot of its worker until it is answered or dropped.
@@ -98,6 +107,14 @@ impl Worker {
         }
     }
 
+    /// Returns a handle that pauses and resumes this worker.
+    pub fn control(&self) -> WorkerControl {
+        WorkerControl {
+            router: Arc::clone(&self.router),
+            number: self.number,
+        }
+    }
+
     /// Returns the next job if it has arrived already.
     pub fn try_next(&mut self) -> Option<Job> {
         let taken = self
@@ -120,6 +137,20 @@ impl Drop for Worker {
     fn drop(&mut self) {
         self.router
             .workers(|workers, now| workers.remove(self.number, JobError::Ended, now));
+    }
+}
+
+impl WorkerControl {
+    /// Lets new jobs go to other workers. The worker keeps the [`Job`]s that it has returned.
+    pub fn pause(&self) {
+        self.router
+            .workers(|workers, now| workers.pause(self.number, now));
+    }
+
+    /// Lets the worker get jobs again.
+    pub fn resume(&self) {
+        self.router
+            .workers(|workers, _| workers.resume(self.number));
     }
 }
 
@@ -233,6 +264,17 @@ impl Job {
         self.answer(Outcome::Released)
     }
 
+    /// Gives the job back until this time has passed, for example because of a rate limit. This is not
+    /// a failure. More than 30 days count as 30.
+    ///
+    /// # Errors
+    /// When the attempt has been [stopped](Self::stopped).
+    pub fn retry_after(self, delay: Duration) -> Result<(), JobError> {
+        self.answer(Outcome::Postponed(
+            delay.min(Duration::from_millis(30 * DAY_MS)),
+        ))
+    }
+
     fn answer(mut self, outcome: Outcome) -> Result<(), JobError> {
         self.finish(outcome)
     }
@@ -263,6 +305,14 @@ impl Router {
                 .map(|(session, profile)| (session, profile.pattern.clone(), profile.slots))
                 .collect()
         })
+    }
+
+    pub(crate) fn drain_workers(&self) {
+        self.workers(|workers, now| workers.drain(now));
+    }
+
+    pub(crate) fn running_attempts(&self) -> usize {
+        self.workers(|workers, _| workers.running())
     }
 
     /// Ends the workers of a session, and gives their jobs to others.

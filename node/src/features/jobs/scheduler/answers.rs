@@ -1,163 +1,259 @@
 //! Answers queries about jobs, from the sessions of this node and of others.
 
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
 use tidings_identity::NodeId;
+use tokio::time::Instant;
 
-use super::Step;
+use super::dispatch::Dispatch;
+use super::ledger::{Change, Ledger};
+use super::retention::limits::Limits;
+use super::schedules;
+use crate::core::message::headers::Headers;
 use crate::features::jobs::id::JobId;
-use crate::features::jobs::info::{JobState, StopReason};
-use crate::features::jobs::protocol::{Answer, Found, JobMessage, Order, QUERY_WAIT, Query};
+use crate::features::jobs::info::{JobAction, JobState, StopReason};
+use crate::features::jobs::protocol::{
+    Answer, Found, JobMessage, NewJob, Order, QUERY_WAIT, Query,
+};
+use crate::features::jobs::record::{Content, Record, Task, Tombstone};
 use crate::features::jobs::store::error::Result;
-use crate::features::jobs::store::summary::Row;
 
-impl Step<'_> {
-    pub(super) fn answer(&mut self, node: &NodeId, number: u64, query: Query) -> Result<()> {
+/// A node, and its number for a query.
+type Asker = (NodeId, u64);
+
+/// The queries that wait for a job's end or next attempt. Beyond [`WAITERS_MAX`], a query is answered
+/// at once.
+#[derive(Default)]
+pub(super) struct Answers {
+    waiters: BTreeMap<JobId, Vec<(Asker, Query)>>,
+    /// When to answer the waiters of a job although it has not ended.
+    deadlines: VecDeque<(Instant, JobId)>,
+}
+
+impl Answers {
+    pub(super) fn receive(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        limits: &Limits,
+        dispatch: &Dispatch,
+        asker: Asker,
+        query: Query,
+    ) -> Result<()> {
         let answer = match query {
-            Query::Get(id) => self.describe(self.tables.row(id)?)?,
-            Query::Wait(id) | Query::Watch(id, ..) => {
-                let row = self.tables.row(id)?;
-                let waiters = &mut self.scheduler.waiters;
-                let is_open = |row: &Row| keeps_waiting(&query, row);
-                if row.as_ref().is_some_and(is_open) && waiters.deadlines.len() < WAITERS_MAX {
-                    waiters
-                        .by_job
-                        .entry(id)
-                        .or_default()
-                        .push((node.clone(), number, query));
-                    waiters.deadlines.push_back((self.now + QUERY_WAIT, id));
+            Query::Get(id) => with_content(ledger, describe(ledger, dispatch, id)?)?,
+            Query::Wait(id) | Query::Watch(id, ..) => match describe(ledger, dispatch, id)? {
+                Answer::Job(found)
+                    if keeps_waiting(&query, &found.record)
+                        && self.deadlines.len() < WAITERS_MAX =>
+                {
+                    self.waiters.entry(id).or_default().push((asker, query));
+                    self.deadlines
+                        .push_back((ledger.moment.now + QUERY_WAIT, id));
                     return Ok(());
                 }
-                self.describe(row)?
+                answer => with_content(ledger, answer)?,
+            },
+            Query::Cancel(id) => change(ledger, dispatch, id, JobAction::Cancel, None)
+                .and_then(|answer| with_content(ledger, answer))?,
+            Query::Retry(id) => change(ledger, dispatch, id, JobAction::Retry, None)
+                .and_then(|answer| with_content(ledger, answer))?,
+            Query::Change(id, action, state) => change(ledger, dispatch, id, action, state)?,
+            Query::Replace(id, mut job) => {
+                ledger.sealer.verify(&asker.0, id, &mut job.spec, &job.task);
+                replace(ledger, limits, dispatch, id, *job)?
             }
-            Query::Cancel(id) => self.change_state(id, |step, row| {
-                let status = &mut row.record.status;
-                let may_cancel = status.state != JobState::Done;
-                if may_cancel && status.state != JobState::Cancelled {
-                    step.enter(status, JobState::Cancelled);
-                }
-                may_cancel
-            })?,
-            Query::Retry(id) => self.change_state(id, |step, row| {
-                let status = &mut row.record.status;
-                let may_retry = status.state.has_ended() && status.state != JobState::Done;
-                if may_retry {
-                    status.round = status.round.saturating_add(1);
-                    status.failures = 0;
-                    status.losses = 0;
-                    step.requeue(row, 0);
-                }
-                may_retry
-            })?,
             Query::List(listing) => {
-                let (rows, last_key) = self.tables.list(&listing)?;
-                let found = rows.into_iter().map(|row| self.found(row));
-                Answer::Page(found.collect(), last_key)
+                let (rows, last_key) = ledger.tables.list(&listing)?;
+                let found = rows
+                    .into_iter()
+                    .map(|row| found(ledger, dispatch, row.record));
+                Answer::Page(found.collect::<Result<_>>()?, last_key)
             }
             Query::Topics(scope, pattern) => {
-                let (mut rows, left_out) = self.tables.topics(&scope, pattern.as_ref())?;
+                let (mut rows, left_out) = ledger.tables.topics(&scope, pattern.as_ref())?;
                 for row in &mut rows {
-                    row.workers = self.scheduler.dispatcher.workers_for(&scope, &row.topic);
+                    row.workers = dispatch.workers_for(&scope, &row.topic);
                 }
                 Answer::Topics(rows, left_out)
             }
             // The router gives this query to the local workers.
             Query::Stream(_) => Answer::Unknown,
         };
-        self.send(node, JobMessage::Answer(number, answer));
+        ledger.send(&asker.0, JobMessage::Answer(asker.1, answer));
         Ok(())
     }
 
-    /// Applies a change if it returns true. Cancellations and retries outrank the owner's other
-    /// changes, so any holder can make them while the owner is down.
-    fn change_state(
+    /// Answers the queries that have waited for this change.
+    pub(super) fn follow(
         &mut self,
-        id: JobId,
-        change: impl FnOnce(&Self, &mut Row) -> bool,
-    ) -> Result<Answer> {
-        let Some(old) = self.tables.row(id)? else {
-            return Ok(Answer::Unknown);
-        };
-        let mut new = old.clone();
-        if !change(self, &mut new) {
-            return Ok(Answer::Unchanged(old.record.status.state));
-        }
-        if new != old {
-            new = self.decide(Some(&old), new)?;
-            // The owner, which would stop the worker, may never come back.
-            if let Some(node) = old.record.status.running_on().filter(|_| !old.is_owned) {
-                self.send(node, Order::Stop(id, StopReason::Cancelled));
-            }
-        }
-        self.describe(Some(new))
-    }
-
-    pub(super) fn answer_waiters(&mut self, row: &Row) -> Result<()> {
-        let Some(waiters) = self.scheduler.waiters.by_job.remove(&row.record.id) else {
+        ledger: &mut Ledger<'_>,
+        dispatch: &Dispatch,
+        change: &Change,
+    ) -> Result<()> {
+        let Some(record) = change.new.as_ref().map(|row| &row.record) else {
             return Ok(());
         };
-        let waiters = waiters.into_iter();
-        let (waiting, due): (Vec<_>, Vec<_>) =
-            waiters.partition(|(.., query)| keeps_waiting(query, row));
-        if !waiting.is_empty() {
-            self.scheduler.waiters.by_job.insert(row.record.id, waiting);
-        }
-        let answer = match row.record.status.state.has_ended() {
-            true => self.describe(Some(row.clone()))?,
-            false => Answer::Job(Box::new(self.found(row.clone()))),
+        let Some(waiters) = self.waiters.get_mut(&record.id) else {
+            return Ok(());
         };
-        for (node, number, _) in due {
-            self.send(&node, JobMessage::Answer(number, answer.clone()));
+        for ((node, number), _) in
+            waiters.extract_if(.., |(_, query)| !keeps_waiting(query, record))
+        {
+            let progress = dispatch.progress(record);
+            let mut answer = Answer::Job(Box::new(Found {
+                record: record.clone(),
+                content: None,
+                progress,
+            }));
+            // A job that has been deleted was cancelled first.
+            if record.status.state.has_ended() && ledger.tables.row(record.id)?.is_some() {
+                answer = with_content(ledger, answer)?;
+            }
+            ledger.send(&node, JobMessage::Answer(number, answer));
+        }
+        if waiters.is_empty() {
+            self.waiters.remove(&record.id);
         }
         Ok(())
     }
 
-    /// Answers the waiters that have waited long enough. Those who still care ask again.
-    pub(super) fn answer_patient_waiters(&mut self) -> Result<()> {
-        let now = self.now;
+    /// Answers the queries that have waited long enough. An asker that still cares asks again.
+    pub(super) fn advance(&mut self, ledger: &mut Ledger<'_>, dispatch: &Dispatch) -> Result<()> {
         while let Some((_, id)) = self
-            .scheduler
-            .waiters
             .deadlines
-            .pop_front_if(|(at, _)| *at <= now)
+            .pop_front_if(|(at, _)| *at <= ledger.moment.now)
         {
-            let Some(waiters) = self.scheduler.waiters.by_job.remove(&id) else {
-                continue;
-            };
-            let found = self.tables.row(id)?.map(|row| self.found(row));
-            let answer = found.map_or(Answer::Unknown, |found| Answer::Job(Box::new(found)));
-            for (node, number, _) in waiters {
-                self.send(&node, JobMessage::Answer(number, answer.clone()));
+            for ((node, number), _) in self.waiters.remove(&id).into_iter().flatten() {
+                ledger.send(
+                    &node,
+                    JobMessage::Answer(number, describe(ledger, dispatch, id)?),
+                );
             }
         }
         Ok(())
-    }
-
-    fn describe(&self, row: Option<Row>) -> Result<Answer> {
-        let Some(row) = row else {
-            return Ok(Answer::Unknown);
-        };
-        Ok(Answer::Job(Box::new(Found {
-            content: Some(self.tables.content(row.record.id)?),
-            ..self.found(row)
-        })))
-    }
-
-    fn found(&self, row: Row) -> Found {
-        let node = row.record.status.running_on();
-        let running = node.and_then(|node| self.scheduler.running.get(node));
-        let attempt = running.and_then(|running| running.get(&row.record.id));
-        Found {
-            progress: attempt.and_then(|attempt| attempt.progress.clone()),
-            record: row.record,
-            content: None,
-        }
     }
 }
 
-fn keeps_waiting(query: &Query, row: &Row) -> bool {
-    let status = &row.record.status;
+/// Applies a user's action, if the job is in the `expected` state. Actions outrank the owner's other
+/// changes, so any holder can apply them while the owner is down.
+fn change(
+    ledger: &mut Ledger<'_>,
+    dispatch: &Dispatch,
+    id: JobId,
+    action: JobAction,
+    expected: Option<JobState>,
+) -> Result<Answer> {
+    let Some(old) = ledger.tables.row(id)? else {
+        return Ok(Answer::Unknown);
+    };
+    let state = old.record.status.state;
+    if !action.is_possible_in(state) || expected.is_some_and(|expected| expected != state) {
+        return Ok(Answer::Unchanged(state));
+    }
+    let mut new = old.clone();
+    match action {
+        JobAction::Retry => retry(ledger, &mut new.record)?,
+        JobAction::Delete if state.has_ended() => {}
+        JobAction::Cancel if state == JobState::Cancelled => {}
+        JobAction::Cancel | JobAction::Delete => ledger
+            .time
+            .enter(&mut new.record.status, JobState::Cancelled),
+    }
+    // The owner, which would stop the worker, may never come back.
+    if let Some(node) = old.record.status.running_on().filter(|_| !old.is_owned) {
+        ledger.send(node, Order::Stop(id, StopReason::Cancelled));
+    }
+    if new != old {
+        ledger.decide(Some(old), new)?;
+    }
+    let answer = describe(ledger, dispatch, id)?;
+    if action == JobAction::Delete {
+        let row = ledger.tables.indexed_row(id)?;
+        let tombstone = Tombstone::of(&row.record, true);
+        ledger.bury(row, tombstone)?;
+    }
+    Ok(answer)
+}
+
+fn retry(ledger: &Ledger<'_>, record: &mut Record) -> Result<()> {
+    let status = &mut record.status;
+    status.round = status.round.saturating_add(1);
+    status.failures = 0;
+    status.losses = 0;
+    match record.id.is_schedule() {
+        true => schedules::start(
+            ledger.time,
+            record,
+            schedules::read(ledger, record.id)?,
+            None,
+        ),
+        false => ledger.time.requeue(record, None),
+    }
+    Ok(())
+}
+
+fn replace(
+    ledger: &mut Ledger<'_>,
+    limits: &Limits,
+    dispatch: &Dispatch,
+    id: JobId,
+    job: NewJob,
+) -> Result<Answer> {
+    if !id.is_schedule() || !job.spec.is_bounded() || ledger.tables.row(id)?.is_none() {
+        return Ok(Answer::Unknown);
+    }
+    let bytes = job.task.headers.len() + job.task.payload.len();
+    let growth = bytes.saturating_sub(ledger.tables.content(id)?.bytes()) as u64;
+    if growth > 0 && limits.make_room(ledger, growth)?.is_some() {
+        return Ok(Answer::NoRoom);
+    }
+    // Making room may have evicted a schedule that had stopped.
+    if let Some(old) = ledger.tables.row(id)? {
+        schedules::replace(ledger, old, job)?;
+    }
+    describe(ledger, dispatch, id)
+}
+
+fn describe(ledger: &Ledger<'_>, dispatch: &Dispatch, id: JobId) -> Result<Answer> {
+    Ok(match ledger.tables.row(id)? {
+        Some(row) => Answer::Job(Box::new(found(ledger, dispatch, row.record)?)),
+        None => Answer::Unknown,
+    })
+}
+
+/// Describes a job without its content, except for the headers that describe a schedule.
+fn found(ledger: &Ledger<'_>, dispatch: &Dispatch, record: Record) -> Result<Found> {
+    let mut content = None;
+    if record.id.is_schedule()
+        && let Some(schedule) = schedules::read(ledger, record.id)?
+    {
+        let mut headers = Headers::default();
+        schedule.write(&mut headers);
+        content = Some(Content::Task(Task {
+            headers: headers.as_block().clone(),
+            payload: Bytes::new(),
+            seal: None,
+        }));
+    }
+    Ok(Found {
+        progress: dispatch.progress(&record),
+        record,
+        content,
+    })
+}
+
+fn with_content(ledger: &Ledger<'_>, mut answer: Answer) -> Result<Answer> {
+    if let Answer::Job(found) = &mut answer {
+        found.content = Some(ledger.tables.content(found.record.id)?);
+    }
+    Ok(answer)
+}
+
+fn keeps_waiting(query: &Query, record: &Record) -> bool {
     match query {
-        Query::Watch(_, attempt, node) => status.is_at(*attempt, node.as_ref()),
-        _ => !status.state.has_ended(),
+        Query::Watch(_, attempt, node) => record.status.is_at(*attempt, node.as_ref()),
+        _ => !record.status.state.has_ended(),
     }
 }
 

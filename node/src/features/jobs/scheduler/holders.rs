@@ -1,115 +1,163 @@
 //! Keeps enough copies of every job, and takes over the jobs whose owner is gone.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tracing::info;
 
-use super::{BATCH_MAX, Step};
+use super::ledger::{Change, Ledger};
+use super::step::BATCH_MAX;
 use crate::features::jobs::id::JobId;
-use crate::features::jobs::record::{HOLDERS_MAX, Holder, Status};
+use crate::features::jobs::record::{Holder, Record, Status};
 use crate::features::jobs::store::error::Result;
+use crate::features::jobs::store::search::Sweep;
 use crate::features::jobs::store::summary::Row;
 
-impl Step<'_> {
-    /// Reviews the next jobs, if a holder has gone or a missing copy has become possible.
-    pub(super) fn repair_holders(&mut self) -> Result<()> {
-        let holders = self.tables.summary.holders.keys();
+/// Reviews all jobs when a holder has gone, or a missing copy has become possible.
+#[derive(Default)]
+pub(super) struct Repair {
+    /// The holders that were gone at the last step.
+    gone: BTreeSet<Holder>,
+    /// The staying stores at the last step in which copies were missing.
+    staying: BTreeMap<u64, bool>,
+    is_due: bool,
+    sweep: Option<Sweep>,
+    /// The jobs that have changed their state in this step, and so could escape the sweep.
+    moved: Vec<JobId>,
+}
+
+impl Repair {
+    pub(super) fn follow(&mut self, change: &Change) {
+        if let (Some(_), Some(old), Some(new)) = (&self.sweep, &change.old, &change.new)
+            && old.record.status.state != new.record.status.state
+        {
+            self.moved.push(new.record.id);
+        }
+    }
+
+    pub(super) fn advance(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
+        let holders = ledger.tables.summary.holders.keys();
         let gone: BTreeSet<_> = holders
-            .filter(|holder| self.is_gone(holder))
+            .filter(|holder| ledger.is_gone(holder))
             .cloned()
             .collect();
-        let can_add_copies = self.tables.summary.lacks_copies
-            && self.scheduler.peers.choose(&[], self.now).is_some();
-        let repair = &mut self.scheduler.repair;
-        for holder in gone.difference(&repair.gone) {
+        for holder in gone.difference(&self.gone) {
             info!(node = %holder.node, "a holder of jobs is gone; taking over or copying its jobs");
-            repair.is_due = true;
+            self.is_due = true;
         }
-        repair.gone = gone;
-        if repair.reviewed.is_none() {
-            if !(std::mem::take(&mut repair.is_due) || can_add_copies) {
-                return Ok(());
+        self.gone = gone;
+        if ledger.tables.summary.lacks_copies {
+            let staying = ledger.peers.staying(ledger.moment.now);
+            self.is_due |= staying
+                .iter()
+                .any(|(store, takes)| *takes && self.staying.get(store) != Some(&true));
+            self.staying = staying;
+        } else if self.sweep.is_none() {
+            self.staying.clear();
+        }
+        if self.sweep.is_none() && std::mem::take(&mut self.is_due) {
+            ledger.tables.summary.lacks_copies = false;
+            self.sweep = Some(Sweep::all());
+        }
+        for id in std::mem::take(&mut self.moved) {
+            if let Some(row) = ledger.tables.row(id)? {
+                review(ledger, row)?;
             }
-            self.tables.summary.lacks_copies = false;
         }
-        let rows = self.tables.rows_after(repair.reviewed, BATCH_MAX)?;
-        repair.reviewed = rows.get(BATCH_MAX - 1).map(|row| row.record.id);
-        for row in &rows {
-            self.review(row)?;
-        }
-        self.wake_at(self.now);
-        Ok(())
-    }
-
-    /// Takes a job over if its owner is gone, and adds a holder if it has too few.
-    pub(super) fn review(&mut self, old: &Row) -> Result<()> {
-        let status = &old.record.status;
-        if !old.is_owned && !self.is_gone(&status.owner) {
-            return Ok(());
-        }
-        let mut new = old.clone();
-        new.is_owned = true;
-        let holders = &mut new.record.status.holders;
-        holders.retain(|holder| !self.is_replaced(holder));
-        self.add_missing_holder(&mut new);
-        if new != *old || status.owner != self.me {
-            self.stats.taken_over += u64::from(!old.is_owned && !status.state.has_ended());
-            self.decide(Some(old), new)?;
+        if let Some(sweep) = &mut self.sweep {
+            for row in sweep.next(&mut ledger.tables, BATCH_MAX)? {
+                review(ledger, row)?;
+            }
+            self.sweep.take_if(|sweep| sweep.is_complete());
+            ledger.wake();
         }
         Ok(())
     }
+}
 
-    /// Adds a holder to a job that this node owns, if it needs one.
-    pub(super) fn add_missing_holder(&mut self, row: &mut Row) {
-        let status = &mut row.record.status;
-        let is_other = |holder: &Holder| *holder != self.me && !self.is_gone(holder);
-        if row.record.spec.copies < 2 || status.holders.iter().any(is_other) {
-            return;
-        }
-        match self.scheduler.peers.choose(&status.holders, self.now) {
-            Some(holder) => self.add_holder(status, holder),
-            None => self.tables.summary.lacks_copies = true,
-        }
-    }
-
-    pub(super) fn add_holder(&self, status: &mut Status, holder: Holder) {
-        if status.holders.len() >= HOLDERS_MAX {
-            let mut holders = status.holders.iter();
-            let gone = holders.position(|holder| self.is_gone(holder));
-            let last_other = || status.holders.iter().rposition(|holder| *holder != self.me);
-            status.holders.remove(gone.or_else(last_other).unwrap_or(0));
-        }
-        status.holders.push(holder);
-    }
-
-    /// Finds another holder for a job that this one has no room for.
-    pub(super) fn replace_holder(&mut self, holder: &Holder, id: JobId) -> Result<()> {
-        if let Some(peer) = self.scheduler.peers.get_mut(&holder.node) {
-            peer.refuse_copies();
-        }
-        self.tables.set_owed(holder.store, id, None)?;
-        let Some(old) = self.tables.row(id)?.filter(|row| row.is_owned) else {
+/// Takes a job over if its owner is gone, and adds a holder if it has too few.
+pub(super) fn review(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
+    let status = &old.record.status;
+    if !old.is_owned {
+        if !is_orphan(ledger, status) {
             return Ok(());
-        };
-        let mut new = old.clone();
-        new.record.status.holders.retain(|other| other != holder);
-        self.add_missing_holder(&mut new);
-        self.decide(Some(&old), new).map(drop)
-    }
-
-    pub(super) fn is_gone(&self, holder: &Holder) -> bool {
-        match holder.node == self.me.node {
-            true => holder.store != self.me.store,
-            false => self.scheduler.peers.is_holder_gone(holder, self.now),
+        }
+        if let Some(successor) = successor(ledger, status) {
+            // The owner may have gone before the successor had its copy.
+            return ledger.owe(successor, old.record.id, false);
         }
     }
-
-    /// Whether the holder's node has another store now, so that this one never comes back.
-    pub(super) fn is_replaced(&self, holder: &Holder) -> bool {
-        let store = match holder.node == self.me.node {
-            true => Some(self.me.store),
-            false => self.scheduler.peers.store_of(&holder.node),
-        };
-        store.is_some_and(|store| store != holder.store)
+    let mut new = old.clone();
+    new.is_owned = true;
+    new.record
+        .status
+        .holders
+        .retain(|holder| !ledger.is_replaced(holder));
+    add_missing(ledger, &mut new.record);
+    if new != old || status.owner != ledger.me {
+        ledger.stats.taken_over += u64::from(!old.is_owned && !status.state.has_ended());
+        ledger.decide(Some(old), new)?;
     }
+    Ok(())
+}
+
+/// Whether the owner of a job is gone, or has lost the job and has no room to take it back.
+pub(super) fn is_orphan(ledger: &Ledger<'_>, status: &Status) -> bool {
+    ledger.is_gone(&status.owner) || !status.holders.contains(&status.owner)
+}
+
+/// Returns the holder that takes over, unless that is this store. All holders choose the greatest one,
+/// except that a node of release 0.3 comes first, because it takes over in any case.
+fn successor<'a>(ledger: &Ledger<'_>, status: &'a Status) -> Option<&'a Holder> {
+    let holders = status
+        .holders
+        .iter()
+        .filter(|holder| !ledger.is_gone(holder));
+    let (is_old, best) = holders
+        .map(|holder| (ledger.peers.is_old(&holder.node), holder))
+        .max()?;
+    (is_old || *best > ledger.me).then_some(best)
+}
+
+/// Adds a holder to a job that this node owns, if it needs one.
+pub(super) fn add_missing(ledger: &mut Ledger<'_>, record: &mut Record) {
+    let is_other = |holder: &Holder| *holder != ledger.me && !ledger.is_gone(holder);
+    if record.spec.copies < 2 || record.status.holders.iter().any(is_other) {
+        return;
+    }
+    match ledger.peers.choose(record, ledger.moment.now) {
+        Some(holder) => ledger.add_holder(&mut record.status, holder),
+        None => ledger.tables.summary.lacks_copies = true,
+    }
+}
+
+/// Drops a holder that has no room for a job, and finds another.
+pub(super) fn replace(ledger: &mut Ledger<'_>, holder: &Holder, id: JobId) -> Result<()> {
+    ledger.peers.set_full(&holder.node);
+    ledger.tables.set_owed(holder.store, id, None)?;
+    let Some(old) = ledger.tables.row(id)? else {
+        return Ok(());
+    };
+    let mut new = old.clone();
+    new.record.status.holders.retain(|other| other != holder);
+    if new.is_owned {
+        add_missing(ledger, &mut new.record);
+        return ledger.decide(Some(old), new);
+    }
+    ledger.save(Some(old), new)?;
+    review(ledger, ledger.tables.indexed_row(id)?)
+}
+
+/// Counts the unfinished jobs that should have two copies, and have no holder among the connected peers.
+pub(super) fn count_single(ledger: &Ledger<'_>) -> u64 {
+    let summary = &ledger.tables.summary;
+    let present = summary
+        .holders
+        .keys()
+        .filter(|holder| ledger.peers.is_present(holder));
+    let present: Vec<_> = present.map(|holder| holder.store).collect();
+    summary.count_placed(|placed| {
+        placed.is_open
+            && placed.copies > 1
+            && !placed.holders.iter().any(|store| present.contains(store))
+    })
 }

@@ -4,9 +4,12 @@ use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
+#[cfg(target_os = "linux")]
+use rustix::fs::{FallocateFlags, fallocate};
 use tidings_transport::Task;
 use tokio::task::spawn_blocking;
 
@@ -40,11 +43,29 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     /// Returns once all changes would survive a loss of power.
     fn sync(&self) -> io::Result<()>;
+    /// Extends the file, which ends at this offset, by bytes that take up space. Their values do not
+    /// matter. By default it writes and syncs them.
+    fn allocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        write_filler(self, offset, bytes)
+    }
+    /// Frees the space of these bytes, which then read as zeros. The size of the file stays. Both
+    /// numbers are multiples of 4,096. By default it fails with `Unsupported`.
+    fn discard(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        let _ = (offset, bytes);
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 /// A directory of this machine.
 #[derive(Debug)]
 pub(crate) struct Directory(pub(crate) PathBuf);
+
+impl Directory {
+    /// Some file systems cannot flush directories, so errors are ignored.
+    pub(super) fn sync(&self) {
+        let _ = File::open(&self.0).and_then(|directory| directory.sync_all());
+    }
+}
 
 impl Disk for Directory {
     fn has(&self, name: &str) -> bool {
@@ -60,9 +81,13 @@ impl Disk for Directory {
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
         let file = options.open(self.0.join(name))?;
         file.try_lock()?;
-        // The file may be new. Some file systems cannot flush directories, so errors are ignored.
-        let _ = File::open(&self.0).and_then(|directory| directory.sync_all());
-        Ok(Box::new(SystemFile(FileBackend::new(file))))
+        // The file may be new.
+        self.sync();
+        Ok(Box::new(SystemFile {
+            #[cfg(target_os = "linux")]
+            file: file.try_clone()?,
+            backend: FileBackend::new(file),
+        }))
     }
 
     fn run(&self, work: Box<dyn FnOnce() + Send>) -> Task {
@@ -71,29 +96,47 @@ impl Disk for Directory {
     }
 }
 
-/// redb's own backend reads and writes at an offset on every platform.
 #[derive(Debug)]
-struct SystemFile(FileBackend);
+struct SystemFile {
+    #[cfg(target_os = "linux")]
+    file: File,
+    /// redb's own backend reads and writes at an offset on every platform.
+    backend: FileBackend,
+}
 
 impl DiskFile for SystemFile {
     fn size(&self) -> io::Result<u64> {
-        self.0.len().map_err(io_error)
+        self.backend.len().map_err(io_error)
     }
 
     fn resize(&self, bytes: u64) -> io::Result<()> {
-        self.0.set_len(bytes).map_err(io_error)
+        self.backend.set_len(bytes).map_err(io_error)
     }
 
     fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
-        self.0.read(offset, bytes).map_err(io_error)
+        self.backend.read(offset, bytes).map_err(io_error)
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.0.write(offset, bytes).map_err(io_error)
+        self.backend.write(offset, bytes).map_err(io_error)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.0.sync_data().map_err(io_error)
+        self.backend.sync_data().map_err(io_error)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn allocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        match fallocate(&self.file, FallocateFlags::empty(), offset, bytes) {
+            Err(error) if !is_full(&error.into()) => write_filler(self, offset, bytes),
+            result => Ok(result?),
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn discard(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        Ok(fallocate(&self.file, flags, offset, bytes)?)
     }
 }
 
@@ -104,78 +147,71 @@ fn io_error(error: BackendError) -> io::Error {
     }
 }
 
-/// A [`DiskFile`] in the form that redb needs.
-#[derive(Debug)]
-pub(super) struct Backend(Box<dyn DiskFile>);
+pub(super) fn is_full(error: &io::Error) -> bool {
+    [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded].contains(&error.kind())
+}
 
-impl Backend {
-    /// Opens the file of a database, and empties it if a crash or a full disk has interrupted its
-    /// creation. redb writes its magic number last, and refuses a file that lacks it.
-    pub(super) fn open(disk: &dyn Disk, name: &str) -> io::Result<Self> {
-        let file = disk.open(name)?;
-        let size = file.size()?;
-        if (HEADER_BYTES as u64..=NEW_FILE_BYTES_MAX).contains(&size) {
-            let mut bytes = vec![0; size as usize];
-            file.read(0, &mut bytes[..MAGIC_BYTES])?;
-            if bytes[..MAGIC_BYTES] == [0; MAGIC_BYTES] {
-                file.read(0, &mut bytes)?;
-                if bytes[HEADER_BYTES..].iter().all(|byte| *byte == 0) {
-                    file.resize(0)?;
-                }
+fn write_filler(file: &(impl DiskFile + ?Sized), offset: u64, bytes: u64) -> io::Result<()> {
+    // Zeros would take no space on a file system that compresses.
+    let mut filler = vec![0; bytes.min(FILLER_BYTES) as usize];
+    rand::fill(&mut filler[..]);
+    for done in (0..bytes).step_by(FILLER_BYTES as usize) {
+        file.write(
+            offset + done,
+            &filler[..(bytes - done).min(FILLER_BYTES) as usize],
+        )?;
+    }
+    file.sync()
+}
+
+/// Opens a file. An earlier run of the node in this process may need a moment to close it.
+pub(super) fn open_when_free(disk: &dyn Disk, name: &str) -> io::Result<Box<dyn DiskFile>> {
+    for _ in 0..100 {
+        match disk.open(name) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                std::thread::sleep(Duration::from_millis(20));
+            }
+            opened => return opened,
+        }
+    }
+    disk.open(name)
+}
+
+/// Opens the file of a database, and empties it if a crash or a full disk has interrupted its
+/// creation. redb writes its magic number last, and refuses a file that lacks it.
+pub(super) fn open_database(disk: &dyn Disk, name: &str) -> io::Result<Box<dyn DiskFile>> {
+    let file = open_when_free(disk, name)?;
+    let size = file.size()?;
+    if (HEADER_BYTES as u64..=NEW_FILE_BYTES_MAX).contains(&size) {
+        let mut bytes = vec![0; size as usize];
+        file.read(0, &mut bytes[..MAGIC_BYTES])?;
+        if bytes[..MAGIC_BYTES] == [0; MAGIC_BYTES] {
+            file.read(0, &mut bytes)?;
+            if bytes[HEADER_BYTES..].iter().all(|byte| *byte == 0) {
+                file.resize(0)?;
             }
         }
-        // redb is about to check all pages in the order of its trees. If they are not in the system's
-        // cache, reading them in the order of the file first is several times faster.
-        let mut bytes = vec![0; size.min(READ_AHEAD_BYTES) as usize];
-        for offset in (0..file.size()?).step_by(READ_AHEAD_BYTES as usize) {
-            let count = (size - offset).min(READ_AHEAD_BYTES);
-            file.read(offset, &mut bytes[..count as usize])?;
-        }
-        Ok(Self(file))
     }
+    // redb is about to check all pages in the order of its trees. If they are not in the system's
+    // cache, reading them in the order of the file first is several times faster.
+    let mut bytes = vec![0; size.min(READ_AHEAD_BYTES) as usize];
+    for offset in (0..file.size()?).step_by(READ_AHEAD_BYTES as usize) {
+        let count = (size - offset).min(READ_AHEAD_BYTES);
+        file.read(offset, &mut bytes[..count as usize])?;
+    }
+    Ok(file)
 }
 
-impl StorageBackend for Backend {
-    fn len(&self) -> Result<u64, BackendError> {
-        Ok(self.0.size()?)
+/// Returns the size and the header of a database, which change when somebody replaces the file.
+pub(crate) fn stamp(disk: &dyn Disk, name: &str) -> io::Result<(u64, Vec<u8>)> {
+    if !disk.has(name) {
+        return Ok((0, Vec::new()));
     }
-
-    fn set_len(&self, bytes: u64) -> Result<(), BackendError> {
-        Ok(self.0.resize(bytes)?)
-    }
-
-    fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), BackendError> {
-        Ok(self.0.read(offset, bytes)?)
-    }
-
-    fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), BackendError> {
-        Ok(self.0.write(offset, bytes)?)
-    }
-
-    fn sync_data(&self) -> Result<(), BackendError> {
-        Ok(self.0.sync()?)
-    }
-}
-
-/// Sets aside room on the disk, if at least as much again stays free.
-///
-/// Even the end of a job has to be written. When the disk is full, the node [frees](free_reserve)
-/// this room, so that workers can go on and finish jobs.
-pub(crate) fn make_reserve(disk: &dyn Disk) -> io::Result<()> {
-    let file = disk.open(RESERVE_FILE)?;
-    if file.size()? == RESERVE_BYTES as u64 {
-        return Ok(());
-    }
-    // Zeros would take no room on a file system that compresses.
-    let mut filler = vec![0; 2 * RESERVE_BYTES];
-    rand::fill(&mut filler[..]);
-    let written = file.write(0, &filler).and_then(|()| file.sync());
-    file.resize(written.as_ref().map_or(0, |()| RESERVE_BYTES as u64))?;
-    written
-}
-
-pub(crate) fn free_reserve(disk: &dyn Disk) -> io::Result<()> {
-    disk.open(RESERVE_FILE)?.resize(0)
+    let file = disk.open(name)?;
+    let size = file.size()?;
+    let mut header = vec![0; size.min(HEADER_BYTES as u64) as usize];
+    file.read(0, &mut header)?;
+    Ok((size, header))
 }
 
 const MAGIC_BYTES: usize = 9;
@@ -184,5 +220,4 @@ const READ_AHEAD_BYTES: u64 = 1 << 20;
 const HEADER_BYTES: usize = 4_096;
 /// redb creates a file of about 1 MiB.
 const NEW_FILE_BYTES_MAX: u64 = 4 << 20;
-const RESERVE_FILE: &str = "jobs.reserve";
-const RESERVE_BYTES: usize = 1 << 20;
+const FILLER_BYTES: u64 = 256 << 10;

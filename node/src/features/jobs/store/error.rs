@@ -1,5 +1,6 @@
 use std::io::ErrorKind;
 
+use super::disk::is_full;
 use crate::features::jobs::error::JobError;
 
 /// Why the store cannot go on.
@@ -8,9 +9,11 @@ pub(crate) enum StoreError {
     #[error(transparent)]
     Database(Box<redb::Error>),
     #[error(
-        "it is damaged; move it away, and other nodes take over the jobs that they have copies of"
+        "it is damaged; run `tidings job repair` with that directory to save the jobs that can be read"
     )]
     Damaged,
+    #[error("the node has panicked while using it")]
+    Panicked,
     #[error("a later version has written it in format {0}; upgrade this node")]
     Format(u8),
 }
@@ -18,20 +21,11 @@ pub(crate) enum StoreError {
 pub(crate) type Result<T> = std::result::Result<T, StoreError>;
 
 impl StoreError {
-    pub(crate) fn is_disk_full(&self) -> bool {
-        self.is_io(&[ErrorKind::StorageFull, ErrorKind::QuotaExceeded])
-    }
-
-    /// Whether an earlier run of the node still has the file open.
-    pub(crate) fn is_locked(&self) -> bool {
-        self.is_io(&[ErrorKind::WouldBlock])
-    }
-
-    fn is_io(&self, kinds: &[ErrorKind]) -> bool {
+    fn is_disk_full(&self) -> bool {
         let Self::Database(error) = self else {
             return false;
         };
-        matches!(&**error, redb::Error::Io(error) if kinds.contains(&error.kind()))
+        matches!(&**error, redb::Error::Io(error) if is_full(error))
     }
 
     pub(crate) fn for_users(&self) -> JobError {
@@ -45,8 +39,16 @@ impl StoreError {
 impl<E: Into<redb::Error>> From<E> for StoreError {
     fn from(error: E) -> Self {
         match error.into() {
-            redb::Error::Corrupted(_) => Self::Damaged,
-            redb::Error::Io(error) if error.kind() == ErrorKind::InvalidData => Self::Damaged,
+            // No release has written a file that redb would have to upgrade.
+            redb::Error::Corrupted(_) | redb::Error::UpgradeRequired(_) => Self::Damaged,
+            redb::Error::Io(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::InvalidData | ErrorKind::UnexpectedEof
+                ) =>
+            {
+                Self::Damaged
+            }
             error => Self::Database(Box::new(error)),
         }
     }

@@ -56,14 +56,8 @@ impl Tables<'_> {
         let mut jobs = BTreeMap::new();
         for row in self.journal.iter()? {
             let (key, entries) = row?;
-            let (key, mut entries) = (key.value(), entries.value());
-            while !entries.is_empty() {
-                let job: RecentJob = take(&mut entries)?;
-                match job.row.as_ref().map(|row| row.record.id) {
-                    Some(id) => jobs.insert(id, RecentJob { key, ..job }),
-                    None => jobs.remove(&take::<JobId>(&mut entries)?),
-                };
-            }
+            let key = key.value();
+            replay(key, entries.value(), &mut jobs)?;
             self.recent.next_key = key.checked_add(1).ok_or(StoreError::Damaged)?;
         }
         for (id, job) in jobs {
@@ -73,13 +67,29 @@ impl Tables<'_> {
     }
 }
 
+/// Applies the entries of the row with this key.
+pub(super) fn replay(
+    key: u128,
+    mut entries: &[u8],
+    jobs: &mut BTreeMap<JobId, RecentJob>,
+) -> Result<()> {
+    while !entries.is_empty() {
+        let job: RecentJob = take(&mut entries)?;
+        match job.row.as_ref().map(|row| row.record.id) {
+            Some(id) => jobs.insert(id, RecentJob { key, ..job }),
+            None => jobs.remove(&take::<JobId>(&mut entries)?),
+        };
+    }
+    Ok(())
+}
+
 fn take<T: serde::de::DeserializeOwned>(bytes: &mut &[u8]) -> Result<T> {
     let (value, rest) = postcard::take_from_bytes(bytes).map_err(|_| StoreError::Damaged)?;
     *bytes = rest;
     Ok(value)
 }
 
-/// A row of this size fits into one page. On a full disk, the store may have only single pages to reuse.
+/// A row of this size fits into one page.
 const ROW_BYTES: usize = 4_000;
 
 #[cfg(test)]

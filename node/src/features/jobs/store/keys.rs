@@ -1,12 +1,14 @@
 //! The keys of the indexes. They sort as bytes, so numbers are big-endian. A zero byte ends each
 //! name, because no scope or topic contains one.
 
+use std::ops::RangeInclusive;
+
 use tidings_membership::{Pattern, Scope, Topic};
 
 use super::summary::Row;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
-use crate::features::jobs::record::Record;
+use crate::features::jobs::record::{Record, Spec};
 
 /// The place of a job in the order of submissions.
 pub(crate) type Place = (u64, JobId);
@@ -14,13 +16,62 @@ pub(crate) type Place = (u64, JobId);
 /// Why the scheduler has to look at a job again. Each job has exactly one timer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Timer {
-    /// The scheduler follows the job in memory, and loads it at a start: it is running, or in its
-    /// backoff.
+    /// The scheduler follows the job in memory, and loads it at a start: it is running.
     Start,
     /// The job expires. For a copy, it is time to ask whether the owner still knows the job.
     Expiry,
     /// The job has ended, and is forgotten.
     Purge,
+    /// The job's backoff or delay ends.
+    Due,
+}
+
+/// The queued jobs of one submitter on one topic.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Queue {
+    pub(crate) scope: Scope,
+    pub(crate) topic: Topic,
+    pub(crate) submitter: u16,
+}
+
+impl Queue {
+    pub(crate) fn of(spec: &Spec) -> Self {
+        Self {
+            scope: spec.scope.clone(),
+            topic: spec.topic.clone(),
+            submitter: spec.submitter_hash(),
+        }
+    }
+
+    pub(crate) fn all_of(scope: &Scope, topic: &Topic) -> RangeInclusive<Self> {
+        let queue = |submitter| Self {
+            scope: scope.clone(),
+            topic: topic.clone(),
+            submitter,
+        };
+        queue(0)..=queue(u16::MAX)
+    }
+
+    /// Returns a key before all keys of this queue, and one after them.
+    pub(super) fn bounds(&self) -> (Vec<u8>, Vec<u8>) {
+        let mut start = topic(&self.scope, &self.topic);
+        start.extend(self.submitter.to_be_bytes());
+        let end = [&start[..], &[u8::MAX; size_of::<Place>() + 1]].concat();
+        (start, end)
+    }
+
+    pub(super) fn parse(key: &[u8]) -> Option<(Self, Place)> {
+        let (scope, topic, rest) = parse(key)?;
+        let submitter = u16::from_be_bytes(*rest.first_chunk()?);
+        Some((
+            Self {
+                scope,
+                topic,
+                submitter,
+            },
+            place(rest)?,
+        ))
+    }
 }
 
 impl Row {
@@ -33,6 +84,8 @@ impl Row {
     pub(crate) fn timer(&self) -> Timer {
         if self.record.status.state.has_ended() {
             Timer::Purge
+        } else if self.is_owned && self.record.status.due_ms().is_some() {
+            Timer::Due
         } else if self.is_owned && !self.is_queued() {
             Timer::Start
         } else {
@@ -48,13 +101,18 @@ impl Record {
 
     /// The key in the list of all jobs: state, scope, topic and place. It is the same on all nodes.
     pub(crate) fn list_key(&self) -> Vec<u8> {
-        [&[self.status.state as u8], &queue(self)[..]].concat()
+        [&[self.status.state as u8], &with_place(self, &[])[..]].concat()
     }
 }
 
-/// The key in the queue: scope, topic and place.
+/// The key in the queue: scope, topic, submitter and place.
 pub(super) fn queue(record: &Record) -> Vec<u8> {
+    with_place(record, &record.spec.submitter_hash().to_be_bytes())
+}
+
+fn with_place(record: &Record, before_place: &[u8]) -> Vec<u8> {
     let mut key = topic(&record.spec.scope, &record.spec.topic);
+    key.extend(before_place);
     key.extend(record.status.order.to_be_bytes());
     key.extend(record.id.0.to_be_bytes());
     key
@@ -73,7 +131,12 @@ pub(super) fn counts(record: &Record) -> Vec<u8> {
 }
 
 pub(super) fn timer(row: &Row) -> (u8, u64, u128) {
-    (row.timer() as u8, row.due_ms, row.record.id.0)
+    let due_ms = row.record.status.due_ms().filter(|_| row.is_owned);
+    (
+        row.timer() as u8,
+        due_ms.unwrap_or(row.due_ms),
+        row.record.id.0,
+    )
 }
 
 /// The beginning of all keys of a topic.

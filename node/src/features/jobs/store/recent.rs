@@ -36,6 +36,9 @@ pub(super) struct RecentJob {
     pub(super) content: Option<Content>,
     /// The job's entries of the outbox.
     pub(super) owed: BTreeMap<u64, bool>,
+    /// Whether the table of contents still has the content that `content` replaces.
+    #[serde(skip)]
+    pub(super) has_old_content: bool,
     /// Whether it has not changed since the last look for quiet jobs.
     #[serde(skip)]
     pub(super) is_quiet: bool,

@@ -13,6 +13,54 @@ use super::tables::{Tables, read};
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::protocol::{Listing, PAGE_MAX, TopicRow};
 
+/// A pass over the jobs of a store, in portions. Unfinished jobs come first, each topic in its order.
+pub(crate) struct Sweep {
+    /// The states that are left, and the last key that was read in the first of them.
+    states: &'static [JobState],
+    after: Option<Vec<u8>>,
+}
+
+impl Sweep {
+    pub(crate) fn all() -> Self {
+        use JobState::{Cancelled, Done, Expired, Failed, Running, Waiting};
+        Self {
+            states: &[Running, Waiting, Failed, Expired, Cancelled, Done],
+            after: None,
+        }
+    }
+
+    /// Leaves out the jobs that have ended.
+    pub(crate) fn open() -> Self {
+        Self {
+            states: &[JobState::Running, JobState::Waiting],
+            after: None,
+        }
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.states.is_empty()
+    }
+
+    pub(crate) fn next(&mut self, tables: &mut Tables<'_>, count: usize) -> Result<Vec<Row>> {
+        tables.settle_all_but(0)?;
+        let mut rows = Vec::new();
+        while rows.len() < count
+            && let [state, later @ ..] = self.states
+        {
+            let prefix = [*state as u8];
+            let key = tables.list_key_after(self.after.as_deref().unwrap_or(&prefix))?;
+            self.after = key.filter(|key| key.starts_with(&prefix));
+            match &self.after {
+                Some(key) => {
+                    rows.push(tables.indexed_row(keys::place(key).ok_or(StoreError::Damaged)?.1)?)
+                }
+                None => self.states = later,
+            }
+        }
+        Ok(rows)
+    }
+}
+
 impl Tables<'_> {
     /// Returns a page of jobs, and the last key that it has looked at unless there are no more.
     pub(crate) fn list(&mut self, listing: &Listing) -> Result<(Vec<Row>, Option<Vec<u8>>)> {

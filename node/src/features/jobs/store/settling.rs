@@ -6,10 +6,10 @@ use redb::{CursorError, Key, Table, Value};
 use serde::Serialize;
 
 use super::error::Result;
-use super::keys;
 use super::recent::{RECENT_MAX, RecentJob};
 use super::summary::Row;
 use super::tables::Tables;
+use super::{contents, keys};
 use crate::core::questions::encode_into;
 use crate::features::jobs::id::JobId;
 
@@ -62,7 +62,15 @@ impl Tables<'_> {
             };
             let Some(row) = &job.row else { continue };
             rows.push((id.0, encoded(row)));
-            contents.extend(job.content.as_ref().map(|content| (id.0, encoded(content))));
+            // redb merges pages after a removal, but not after a value has become smaller.
+            if job.has_old_content {
+                self.contents.remove(id.0)?;
+            }
+            contents.extend(
+                job.content
+                    .as_ref()
+                    .map(|content| (id.0, contents::encode(content))),
+            );
             for (store, lacks_content) in &job.owed {
                 self.outbox.insert((*store, id.0), lacks_content)?;
             }

@@ -41,6 +41,29 @@ pub(crate) struct Summary {
     pub(crate) holders: BTreeMap<Holder, Shared>,
     /// The number of tasks whose seals have each chain of certificates.
     pub(super) chains: BTreeMap<u128, u64>,
+    /// The number of jobs with each placement.
+    placements: BTreeMap<Placement, u64>,
+}
+
+/// The stores that have a job. Most jobs share a few placements, so a node can count those that lack a
+/// copy without reading them.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Placement {
+    pub(crate) is_open: bool,
+    pub(crate) copies: u8,
+    pub(crate) owner: u64,
+    pub(crate) holders: Vec<u64>,
+}
+
+impl Placement {
+    pub(crate) fn of(Record { spec, status, .. }: &Record) -> Self {
+        Self {
+            is_open: !status.state.has_ended(),
+            copies: spec.copies,
+            owner: status.owner.store,
+            holders: status.holders.iter().map(|holder| holder.store).collect(),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -90,6 +113,7 @@ impl Summary {
             open: Load::default(),
             holders: BTreeMap::new(),
             chains: BTreeMap::new(),
+            placements: BTreeMap::new(),
         }
     }
 
@@ -124,10 +148,36 @@ impl Summary {
         commit.number <= self.commits && first.is_none_or(|first| first.opening == commit.opening)
     }
 
+    pub(crate) fn count_placed(&self, is_wanted: impl Fn(&Placement) -> bool) -> u64 {
+        let wanted = self
+            .placements
+            .iter()
+            .filter(|(placed, _)| is_wanted(placed));
+        wanted.map(|(_, jobs)| jobs).sum()
+    }
+
+    /// Whether the summary stays within its bounds with a peer's record. Every commit writes the summary.
+    pub(crate) fn has_room_for(&self, record: &Record) -> bool {
+        let mut holders = record.status.holders.iter();
+        (self.holders.len() < KNOWN_HOLDERS_MAX
+            || holders.all(|holder| self.holders.contains_key(holder)))
+            && (self.placements.len() < PLACEMENTS_MAX
+                || self.placements.contains_key(&Placement::of(record)))
+    }
+
+    pub(super) fn count_placement(&mut self, record: &Record, sign: i64) {
+        let jobs = self.placements.entry(Placement::of(record)).or_default();
+        add(jobs, sign);
+        if *jobs == 0 {
+            self.placements.remove(&Placement::of(record));
+        }
+    }
+
     /// Adds a row to the totals if `sign` is 1, and subtracts it if it is -1.
     pub(super) fn count(&mut self, row: &Row, sign: i64) {
         let status = &row.record.status;
         let is_open = !status.state.has_ended();
+        self.count_placement(&row.record, sign);
         self.all.count(row, sign);
         if is_open {
             self.open.count(row, sign);
@@ -163,3 +213,5 @@ fn add(total: &mut u64, change: i64) {
 }
 
 const OPENINGS_MAX: usize = 16;
+const KNOWN_HOLDERS_MAX: usize = 4_096;
+const PLACEMENTS_MAX: usize = 16_384;

@@ -1,18 +1,18 @@
 //! Reads and writes the rows of the store, within its open transaction.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
 use bytes::Bytes;
 use redb::{ReadableTable, Table, TableDefinition, WriteTransaction};
 use serde::de::DeserializeOwned;
-use tidings_membership::{Scope, Topic};
 
 use super::error::{Result, StoreError};
-use super::keys;
-pub(crate) use super::keys::{Place, Timer};
+pub(crate) use super::keys::{Place, Queue, Timer};
+use super::pages::BLOCK_BYTES;
 use super::recent::{CONTENT_BYTES_MAX, Recent};
 use super::summary::{Row, Summary};
+use super::tombstones::Tombstones;
+use super::{contents, keys};
 use crate::core::questions::{decode, encode};
 use crate::features::jobs::id::{JobId, fingerprint};
 use crate::features::jobs::info::{JobCounts, JobState};
@@ -42,6 +42,7 @@ pub(crate) struct Tables<'a> {
     pub(super) counts: Table<'a, Blob, Blob>,
     /// The changes of `counts` that are not written yet.
     count_changes: BTreeMap<(Vec<u8>, JobState), i64>,
+    pub(crate) tombstones: Tombstones<'a>,
     pub(crate) summary: &'a mut Summary,
 }
 
@@ -63,6 +64,7 @@ impl<'a> Tables<'a> {
             outbox: transaction.open_table(TableDefinition::new("outbox"))?,
             counts: transaction.open_table(TableDefinition::new("counts"))?,
             count_changes: BTreeMap::new(),
+            tombstones: Tombstones::open(transaction)?,
             summary,
         })
     }
@@ -92,12 +94,15 @@ impl<'a> Tables<'a> {
         self.row(id)?.ok_or(StoreError::Damaged)
     }
 
-    /// Returns up to `count` rows with greater ids than `after`.
-    pub(crate) fn rows_after(&mut self, after: Option<JobId>, count: usize) -> Result<Vec<Row>> {
+    /// Returns the latest run of a schedule that this store has.
+    pub(crate) fn last_run(&mut self, schedule: JobId) -> Result<Option<Row>> {
         self.settle_all_but(0)?;
-        let start = after.map_or(Bound::Unbounded, |id| Bound::Excluded(id.0));
-        let rows = self.rows.range((start, Bound::Unbounded))?.take(count);
-        rows.map(|entry| read(entry?.1.value())).collect()
+        let mut runs = self
+            .rows
+            .range(schedule.run_at(0).0..=schedule.run_at(u64::MAX).0)?;
+        runs.next_back()
+            .map(|entry| read(entry?.1.value()))
+            .transpose()
     }
 
     pub(crate) fn content(&self, id: JobId) -> Result<Content> {
@@ -108,7 +113,7 @@ impl<'a> Tables<'a> {
             .and_then(|job| job.content.clone())
         {
             Some(content) => content,
-            None => read(self.contents.get(id.0)?.ok_or(StoreError::Damaged)?.value())?,
+            None => contents::decode(self.contents.get(id.0)?.ok_or(StoreError::Damaged)?.value())?,
         };
         if let Content::Task(task) = &mut content
             && let Some(seal) = &mut task.seal
@@ -138,11 +143,19 @@ impl<'a> Tables<'a> {
             }
         }
         let id = row.record.id;
-        if content.bytes() <= CONTENT_BYTES_MAX {
-            self.change(id)?.content = Some(content);
-        } else {
-            self.change(id)?.content = None;
-            self.contents.insert(id.0, &*encode(&content))?;
+        let job = self.change(id)?;
+        if content.bytes() > CONTENT_BYTES_MAX {
+            job.content = None;
+            job.has_old_content = false;
+            self.contents.insert(id.0, &*contents::encode(&content))?;
+        } else if job.content.replace(content).is_none()
+            && let Some(old) = &job.row
+        {
+            // The limits no longer count the old content, so only a small one may stay for a while.
+            job.has_old_content = old.bytes <= BLOCK_BYTES;
+            if !job.has_old_content {
+                self.contents.remove(id.0)?;
+            }
         }
         Ok(())
     }
@@ -195,9 +208,9 @@ impl<'a> Tables<'a> {
         Ok(())
     }
 
-    /// Returns the place of the first queued job of a topic.
-    pub(crate) fn first_queued(&self, scope: &Scope, topic: &Topic) -> Result<Option<Place>> {
-        let (start, end) = (keys::topic(scope, topic), keys::after_topic(scope, topic));
+    /// Returns the place of the first job in a queue.
+    pub(crate) fn first_queued(&self, queue: &Queue) -> Result<Option<Place>> {
+        let (start, end) = queue.bounds();
         let first = self.queue.range(&*start..&*end)?.next().transpose()?;
         let settled = first.and_then(|(key, _)| keys::place(key.value()));
         let recent = self.recent.queue.range(start..end).next();
@@ -207,15 +220,15 @@ impl<'a> Tables<'a> {
             .min())
     }
 
-    /// Returns the place of the first queued job of every topic.
-    pub(crate) fn all_first_queued(&mut self) -> Result<Vec<(Scope, Topic, Place)>> {
+    /// Returns the place of the first job in every queue.
+    pub(crate) fn all_first_queued(&mut self) -> Result<Vec<(Queue, Place)>> {
         self.settle_all_but(0)?;
         let mut firsts = Vec::new();
         let mut start = Vec::new();
         while let Some((key, _)) = self.queue.range(&*start..)?.next().transpose()? {
-            let (scope, topic, rest) = keys::parse(key.value()).ok_or(StoreError::Damaged)?;
-            start = keys::after_topic(&scope, &topic);
-            firsts.push((scope, topic, keys::place(rest).ok_or(StoreError::Damaged)?));
+            let (queue, place) = Queue::parse(key.value()).ok_or(StoreError::Damaged)?;
+            (_, start) = queue.bounds();
+            firsts.push((queue, place));
         }
         Ok(firsts)
     }

@@ -1,6 +1,6 @@
 //! Matches waiting jobs with workers that have a free slot.
 //!
-//! The dispatcher knows only the first job of each topic; the others stay in the store. Its cost for
+//! The matcher knows only the first job of each [queue](Queue); the others stay in the store. Its cost for
 //! one job depends on the patterns that match the topic, not on the number of jobs or topics.
 //!
 //! Several schedulers may want the same slot. Each offers jobs to a worker as long as it believes
@@ -14,17 +14,19 @@ use tidings_identity::NodeId;
 use tidings_membership::{AgentName, Pattern, Scope, Topic};
 use tokio::time::Instant;
 
+use super::turns::Turns;
 use crate::core::pattern_tree::PatternTree;
 use crate::features::jobs::protocol::{WORKERS_MAX, WorkerNumber, WorkerProfile};
-use crate::features::jobs::store::tables::Place;
+use crate::features::jobs::store::tables::{Place, Queue};
 
 type WorkerKey = (NodeId, WorkerNumber);
 type DemandKey = (Scope, Pattern);
 
 #[derive(Default)]
-pub(crate) struct Dispatcher {
-    /// The first queued job of each topic.
-    firsts: BTreeMap<(Scope, Topic), Place>,
+pub(super) struct Matcher {
+    firsts: BTreeMap<Queue, Place>,
+    /// The number of topics among these queues.
+    topics: usize,
     /// Up to [`WORKERS_MAX`] workers for each node; further ones are ignored.
     workers: BTreeMap<NodeId, BTreeMap<WorkerNumber, Worker>>,
     demands: BTreeMap<DemandKey, Demand>,
@@ -46,7 +48,7 @@ struct Demand {
     workers: usize,
     /// The workers that may have a free slot. They take turns.
     idle: VecDeque<WorkerKey>,
-    firsts: BTreeSet<(Place, Topic)>,
+    firsts: Turns,
     is_promising: bool,
 }
 
@@ -61,12 +63,12 @@ struct Worker {
 }
 
 /// A job, and the worker that gets it. The slot counts as taken.
-pub(crate) struct Match {
-    pub(crate) place: Place,
-    pub(crate) node: NodeId,
-    pub(crate) worker: WorkerNumber,
-    pub(crate) agent: Option<AgentName>,
-    pub(crate) is_invited: bool,
+pub(super) struct Match {
+    pub(super) place: Place,
+    pub(super) node: NodeId,
+    pub(super) worker: WorkerNumber,
+    pub(super) agent: Option<AgentName>,
+    pub(super) is_invited: bool,
 }
 
 impl Worker {
@@ -79,37 +81,43 @@ impl Worker {
     }
 }
 
-impl Dispatcher {
+impl Matcher {
     /// Returns the number of topics with queued jobs.
-    pub(crate) fn topics(&self) -> usize {
-        self.firsts.len()
+    pub(super) fn topics(&self) -> usize {
+        self.topics
     }
 
-    pub(crate) fn first(&self, scope: &Scope, topic: &Topic) -> Option<Place> {
-        self.firsts.get(&(scope.clone(), topic.clone())).copied()
+    pub(super) fn has_topic(&self, scope: &Scope, topic: &Topic) -> bool {
+        self.firsts
+            .range(Queue::all_of(scope, topic))
+            .next()
+            .is_some()
     }
 
-    pub(crate) fn set_first(&mut self, scope: &Scope, topic: &Topic, first: Option<Place>) {
-        let key = (scope.clone(), topic.clone());
-        let former = match first {
-            Some(place) => self.firsts.insert(key, place),
-            None => self.firsts.remove(&key),
-        };
-        for key in self.demands_for(scope, topic) {
-            let Some(demand) = self.demands.get_mut(&key) else {
-                continue;
+    pub(super) fn first(&self, queue: &Queue) -> Option<Place> {
+        self.firsts.get(queue).copied()
+    }
+
+    pub(super) fn set_first(&mut self, queue: &Queue, first: Option<Place>) {
+        let former = self.firsts.remove(queue);
+        if former.is_some() != first.is_some() && !self.has_topic(&queue.scope, &queue.topic) {
+            self.topics = if first.is_some() {
+                self.topics + 1
+            } else {
+                self.topics - 1
             };
-            if let Some(place) = former {
-                demand.firsts.remove(&(place, topic.clone()));
+        }
+        self.firsts
+            .extend(first.map(|place| (queue.clone(), place)));
+        for key in self.demands_for(&queue.scope, &queue.topic) {
+            if let Some(demand) = self.demands.get_mut(&key) {
+                demand.firsts.set_first(queue, first);
+                self.consider(key);
             }
-            demand
-                .firsts
-                .extend(first.map(|place| (place, topic.clone())));
-            self.consider(key);
         }
     }
 
-    pub(crate) fn workers_for(&self, scope: &Scope, topic: &Topic) -> usize {
+    pub(super) fn workers_for(&self, scope: &Scope, topic: &Topic) -> usize {
         let keys = self.demands_for(scope, topic);
         let demands = keys.iter().filter_map(|key| self.demands.get(key));
         demands.map(|demand| demand.workers).sum()
@@ -125,7 +133,7 @@ impl Dispatcher {
         keys
     }
 
-    pub(crate) fn add_worker(
+    pub(super) fn add_worker(
         &mut self,
         node: &NodeId,
         number: WorkerNumber,
@@ -158,7 +166,7 @@ impl Dispatcher {
         self.change_worker(node, number, |_| {});
     }
 
-    pub(crate) fn remove_worker(&mut self, node: &NodeId, number: WorkerNumber) {
+    pub(super) fn remove_worker(&mut self, node: &NodeId, number: WorkerNumber) {
         let workers = self.workers.get_mut(node);
         let Some(worker) = workers.and_then(|workers| workers.remove(&number)) else {
             return;
@@ -183,7 +191,7 @@ impl Dispatcher {
         }
     }
 
-    pub(crate) fn remove_node(&mut self, node: &NodeId) {
+    pub(super) fn remove_node(&mut self, node: &NodeId) {
         let numbers = self.workers.get(node).into_iter().flat_map(BTreeMap::keys);
         for number in numbers.copied().collect::<Vec<_>>() {
             self.remove_worker(node, number);
@@ -191,14 +199,14 @@ impl Dispatcher {
         self.workers.remove(node);
     }
 
-    pub(crate) fn free_slot(&mut self, node: &NodeId, number: WorkerNumber) {
+    pub(super) fn free_slot(&mut self, node: &NodeId, number: WorkerNumber) {
         self.change_worker(node, number, |worker| {
             worker.busy = worker.busy.saturating_sub(1);
         });
     }
 
     /// Gets in line for a worker. Returns whether its node has to be told.
-    pub(crate) fn get_in_line(&mut self, node: &NodeId, number: WorkerNumber) -> bool {
+    pub(super) fn get_in_line(&mut self, node: &NodeId, number: WorkerNumber) -> bool {
         let mut is_new = false;
         self.change_worker(node, number, |worker| {
             is_new = !std::mem::replace(&mut worker.is_in_line, true);
@@ -206,18 +214,18 @@ impl Dispatcher {
         is_new
     }
 
-    pub(crate) fn invite(&mut self, node: &NodeId, number: WorkerNumber) {
+    pub(super) fn invite(&mut self, node: &NodeId, number: WorkerNumber) {
         self.change_worker(node, number, |worker| worker.invitations += 1);
         self.invited.insert((node.clone(), number));
     }
 
-    pub(crate) fn forbid(&mut self, node: &NodeId, number: WorkerNumber, topic: Topic) {
+    pub(super) fn forbid(&mut self, node: &NodeId, number: WorkerNumber, topic: Topic) {
         self.change_worker(node, number, |worker| worker.forbidden.extend([topic]));
         self.restricted.insert((node.clone(), number));
     }
 
     /// Now and then forgets which topics are forbidden, because permissions may have changed.
-    pub(crate) fn review_permissions(&mut self, now: Instant) {
+    pub(super) fn review_permissions(&mut self, now: Instant) {
         if self.reviewed.is_some_and(|at| now < at + REVIEW_INTERVAL) {
             return;
         }
@@ -228,7 +236,7 @@ impl Dispatcher {
     }
 
     /// Returns the next job for a worker on a node that `may_get` one.
-    pub(crate) fn next_match(&mut self, may_get: impl Fn(&NodeId) -> bool) -> Option<Match> {
+    pub(super) fn next_match(&mut self, may_get: impl Fn(&NodeId) -> bool) -> Option<Match> {
         while let Some(key) = self.promising.pop_front() {
             let Some(demand) = self.demands.get_mut(&key) else {
                 continue;
@@ -247,7 +255,7 @@ impl Dispatcher {
     }
 
     /// Ends the matching of a step. Returns one worker for each invitation that is left over.
-    pub(crate) fn finish_matching(&mut self) -> Vec<WorkerKey> {
+    pub(super) fn finish_matching(&mut self) -> Vec<WorkerKey> {
         for key in std::mem::take(&mut self.stalled) {
             self.consider(key);
         }
@@ -294,7 +302,9 @@ impl Demand {
         workers: &mut BTreeMap<NodeId, BTreeMap<WorkerNumber, Worker>>,
         may_get: impl Fn(&NodeId) -> bool,
     ) -> Option<Match> {
-        self.firsts.first()?;
+        if self.firsts.is_empty() {
+            return None;
+        }
         for _ in 0..self.idle.len() {
             let (node, number) = self.idle.pop_front()?;
             let worker = workers.get_mut(&node)?.get_mut(&number)?;
@@ -303,14 +313,16 @@ impl Demand {
                 continue;
             }
             self.idle.push_back((node.clone(), number));
-            let mut firsts = self.firsts.iter();
-            let first = firsts.find(|(_, topic)| !worker.forbidden.contains(topic));
-            if let Some((place, _)) = first.filter(|_| may_get(&node)) {
+            if may_get(&node)
+                && let Some(place) = self
+                    .firsts
+                    .take(worker.profile.slots == 1, &worker.forbidden)
+            {
                 let is_invited = worker.invitations > 0;
                 worker.invitations -= usize::from(is_invited);
                 worker.busy += 1;
                 return Some(Match {
-                    place: *place,
+                    place,
                     node,
                     worker: number,
                     agent: worker.profile.agent.clone(),
@@ -322,20 +334,21 @@ impl Demand {
     }
 }
 
-fn matching_firsts(
-    firsts: &BTreeMap<(Scope, Topic), Place>,
-    scope: &Scope,
-    pattern: &Pattern,
-) -> BTreeSet<(Place, Topic)> {
-    if let Ok(topic) = Topic::parse(pattern.as_str()) {
-        let first = firsts.get(&(scope.clone(), topic.clone()));
-        return first.map(|place| (*place, topic)).into_iter().collect();
+/// Returns the queues that a pattern matches. The oldest job has the first turn.
+fn matching_firsts(firsts: &BTreeMap<Queue, Place>, scope: &Scope, pattern: &Pattern) -> Turns {
+    let candidates = match Topic::parse(pattern.as_str()) {
+        Ok(topic) => firsts.range(Queue::all_of(scope, &topic)),
+        Err(_) => firsts.range(..),
+    };
+    let mut matching: Vec<_> = candidates
+        .filter(|(queue, _)| queue.scope == *scope && pattern.matches(&queue.topic))
+        .collect();
+    matching.sort_unstable_by_key(|(_, place)| **place);
+    let mut turns = Turns::default();
+    for (queue, place) in matching {
+        turns.set_first(queue, Some(*place));
     }
-    let matching = firsts.iter();
-    let matching = matching.filter(|((of, topic), _)| of == scope && pattern.matches(topic));
-    matching
-        .map(|((_, topic), place)| (*place, topic.clone()))
-        .collect()
+    turns
 }
 
 const REVIEW_INTERVAL: Duration = Duration::from_secs(30);

@@ -1,0 +1,152 @@
+//! Cancels, retries and deletes jobs, on whichever nodes they are.
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tidings_identity::NodeId;
+use tidings_membership::Pattern;
+
+use super::error::JobError;
+use super::id::JobId;
+use super::info::{JobAction, JobChanges, JobFilter, JobInfo, JobState};
+use super::protocol::{Answer, PAGE_MAX, Query};
+use super::queries::{Sight, visible};
+use super::router::Router;
+use crate::core::access::permissions::Denied;
+
+/// An action for all jobs of a pattern.
+pub(crate) struct BulkChange {
+    pub(crate) action: JobAction,
+    pub(crate) pattern: Pattern,
+    pub(crate) state: Option<JobState>,
+    pub(crate) is_dry_run: bool,
+}
+
+impl Router {
+    pub(crate) async fn change_one(
+        &self,
+        sight: &impl Sight,
+        id: JobId,
+        action: JobAction,
+    ) -> Result<JobInfo, JobError> {
+        let (node, job) = self.find(sight, id).await?;
+        self.check(sight, action, &job)?;
+        let changed = self.apply(sight, &node, id, action, None).await?;
+        Ok(JobInfo {
+            message: job.message,
+            result: job.result,
+            run_of: job.run_of,
+            ..changed
+        })
+    }
+
+    /// Works page by page, so its memory does not depend on the number of jobs.
+    pub(crate) async fn change_all(
+        &self,
+        sight: &impl Sight,
+        bulk: BulkChange,
+    ) -> Result<JobChanges, JobError> {
+        let mut changes = JobChanges::default();
+        let mut states = bulk.states()?;
+        let mut after = None;
+        while let [state, later @ ..] = states {
+            let filter = JobFilter {
+                pattern: Some(bulk.pattern.clone()),
+                state: Some(*state),
+                after,
+                limit: PAGE_MAX,
+            };
+            let page = self.list(sight, filter).await?;
+            let mut answering = self.connected();
+            answering.retain(|node| !page.unanswered.contains(node));
+            let jobs = page.jobs.iter();
+            let mut results: FuturesUnordered<_> = jobs
+                .map(|job| self.change_listed(sight, &bulk, job, &answering))
+                .collect();
+            while let Some(result) = results.next().await {
+                match result {
+                    Ok(()) => changes.count += 1,
+                    Err(JobError::State { state, .. }) if later.contains(&state) => {}
+                    Err(_) => changes.skipped += 1,
+                }
+            }
+            changes.unanswered.extend(page.unanswered);
+            changes.unanswered.sort();
+            changes.unanswered.dedup();
+            after = page.next;
+            if after.is_none() {
+                states = later;
+            }
+        }
+        Ok(changes)
+    }
+
+    async fn change_listed(
+        &self,
+        sight: &impl Sight,
+        bulk: &BulkChange,
+        job: &JobInfo,
+        answering: &[NodeId],
+    ) -> Result<(), JobError> {
+        self.check(sight, bulk.action, job)?;
+        if bulk.is_dry_run {
+            return Ok(());
+        }
+        let node = std::iter::once(&job.owner)
+            .chain(&job.holders)
+            .find(|node| answering.contains(node));
+        let node = node.ok_or(JobError::Unreachable(job.id))?;
+        self.apply(sight, node, job.id, bulk.action, Some(job.state))
+            .await
+            .map(drop)
+    }
+
+    fn check(&self, sight: &impl Sight, action: JobAction, job: &JobInfo) -> Result<(), JobError> {
+        if !sight.may(action, job) {
+            return Err(Denied::Publish.into());
+        }
+        if action == JobAction::Delete && job.holders.iter().any(|node| self.is_old(node)) {
+            return Err(JobError::Invalid(
+                "a node of version 0.3 stores this job, and cannot delete it; cancel the job, or upgrade that node",
+            ));
+        }
+        Ok(())
+    }
+
+    async fn apply(
+        &self,
+        sight: &impl Sight,
+        node: &NodeId,
+        id: JobId,
+        action: JobAction,
+        expected: Option<JobState>,
+    ) -> Result<JobInfo, JobError> {
+        match self
+            .ask_one(node, Query::Change(id, action, expected))
+            .await
+        {
+            Some(Answer::Job(found)) => visible(sight, *found, id),
+            Some(Answer::Unchanged(state)) => Err(JobError::State { id, state }),
+            Some(Answer::Unknown) => Err(JobError::Unknown(id)),
+            _ => Err(JobError::Unreachable(id)),
+        }
+    }
+}
+
+impl BulkChange {
+    fn states(&self) -> Result<&[JobState], JobError> {
+        use JobState::{Cancelled, Done, Expired, Failed, Running, Waiting};
+        match (self.state, self.action) {
+            (Some(state), action) if action.is_possible_in(state) => Ok(self.state.as_slice()),
+            (Some(_), JobAction::Cancel) => {
+                Err(JobError::Invalid("jobs that are done cannot be cancelled"))
+            }
+            (Some(_), _) => Err(JobError::Invalid(
+                "only failed, expired and cancelled jobs can be retried",
+            )),
+            // Waiting jobs go first, or they would take the slots of the cancelled ones.
+            (None, JobAction::Cancel) => Ok(&[Waiting, Running]),
+            (None, JobAction::Retry) => Ok(&[Failed, Expired]),
+            (None, JobAction::Delete) => Ok(&[Failed, Expired, Cancelled, Done]),
+        }
+    }
+}

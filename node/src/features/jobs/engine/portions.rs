@@ -1,0 +1,57 @@
+//! Divides the inputs of a step when the disk lacks the space to commit them all at once.
+
+use std::collections::VecDeque;
+
+use crate::features::jobs::protocol::{JobMessage, Outcome, Replication, Report};
+use crate::features::jobs::record::Content;
+use crate::features::jobs::scheduler::Input;
+use crate::features::jobs::store::bytes_to_change;
+
+/// Returns the disk space that the commit of an input may need.
+pub(super) fn bytes(input: &Input) -> u64 {
+    match input {
+        Input::Submit(submission) => {
+            bytes_to_change(submission.job.task.headers.len() + submission.job.task.payload.len())
+        }
+        Input::Messages(_, messages) => messages.iter().map(message_bytes).sum(),
+        _ => 0,
+    }
+}
+
+fn message_bytes(message: &JobMessage) -> u64 {
+    bytes_to_change(match message {
+        JobMessage::Report(Report::Ended(_, _, Outcome::Done(result))) => result.len(),
+        JobMessage::Replication(Replication::Copy(copy) | Replication::EarlyCopy(copy)) => {
+            copy.content.as_ref().map_or(0, Content::bytes)
+        }
+        _ => 0,
+    })
+}
+
+/// Takes the first inputs that fit into `space`, but at least one submission or message.
+pub(super) fn take(inputs: &mut VecDeque<Input>, space: u64) -> Vec<Input> {
+    let mut taken = 0;
+    let mut fits = |bytes| {
+        taken += bytes;
+        taken == bytes || taken <= space
+    };
+    let mut portion = Vec::with_capacity(inputs.len());
+    while let Some(input) = inputs.front_mut() {
+        if let Input::Messages(node, messages) = input {
+            if let Some(count) = messages
+                .iter()
+                .position(|message| !fits(message_bytes(message)))
+            {
+                portion.push(Input::Messages(
+                    node.clone(),
+                    messages.drain(..count).collect(),
+                ));
+                break;
+            }
+        } else if !fits(bytes(input)) {
+            break;
+        }
+        portion.extend(inputs.pop_front());
+    }
+    portion
+}

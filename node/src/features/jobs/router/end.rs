@@ -1,0 +1,91 @@
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tidings_identity::Incarnation;
+use tidings_transport::{Frame, Headroom, Peer, SendError};
+use tokio::sync::{Semaphore, oneshot};
+
+use crate::core::announcements::announcer::Progress;
+use crate::core::broker::Broker;
+use crate::features::jobs::channel::{Channel, FRAME_BYTES};
+use crate::features::jobs::protocol::{Answer, Query};
+
+/// This node's end of a channel. That to the node itself has no peer, and encodes nothing.
+#[derive(Debug)]
+pub(super) struct End {
+    pub(super) peer: Option<(Arc<Peer>, Incarnation)>,
+    /// The number of the channel's last start; none while the peer cannot be reached.
+    pub(super) start: Option<u64>,
+    /// Whether the peer is of release 0.3.
+    pub(super) is_old: bool,
+    pub(super) channel: Channel,
+    /// A job must not overtake the subscriptions of its submitter, which may be any session.
+    announced: Progress,
+    /// Whether the lane has as much of the channel as it should.
+    is_lane_full: bool,
+    /// The bytes of the peer's messages that may wait for the scheduler. Beyond them, the channel
+    /// restarts, which drops the frames that are under way.
+    pub(super) room: Arc<Semaphore>,
+    /// The open queries, up to [`QUERIES_MAX`]. One more has no answer.
+    pub(super) queries: BTreeMap<u64, oneshot::Sender<Answer>>,
+}
+
+impl Default for End {
+    fn default() -> Self {
+        Self {
+            peer: None,
+            start: None,
+            is_old: false,
+            channel: Channel::default(),
+            announced: Progress::default(),
+            is_lane_full: false,
+            room: Arc::new(Semaphore::new(RECEIVED_BYTES_MAX)),
+            queries: BTreeMap::new(),
+        }
+    }
+}
+
+impl End {
+    pub(super) fn takes(&self, query: &Query) -> bool {
+        let decodes = !self.is_old || query.clone().for_old_node().is_some();
+        self.start.is_some() && self.queries.len() < QUERIES_MAX && decodes
+    }
+
+    /// Passes frames to the lane while it has room for them. Returns whether everything is sent.
+    pub(super) fn flush(&mut self, broker: &Broker) -> bool {
+        let Some((peer, _)) = self.peer.as_ref().filter(|_| self.start.is_some()) else {
+            return true;
+        };
+        let mut send = |frame: &Frame| {
+            let has_frames = peer.progress(PUBLISHER).has_frames;
+            self.is_lane_full &= has_frames;
+            // The smallest lane that the settings allow has room for one frame, but not for two.
+            let needed = FRAME_BYTES + if has_frames { FRAME_BYTES } else { 64 };
+            if self.is_lane_full || peer.free_bytes(PUBLISHER) < needed {
+                return None;
+            }
+            let sent = peer.send(PUBLISHER, frame);
+            self.is_lane_full = sent != Ok(Headroom::Plenty);
+            if sent.is_err() {
+                broker.counters.traffic().sent_remote.add(1);
+            }
+            sent.ok().map(drop)
+        };
+        let announce = |frame: &Frame| send(frame).ok_or(SendError::Full);
+        let announced = broker
+            .announcer
+            .announce_all(peer, &mut self.announced, announce);
+        announced.is_ok()
+            && self.channel.flush(|header, part| {
+                let is_sent = send(&Frame::new(header, Bytes::copy_from_slice(part))).is_some();
+                broker.counters.traffic().sent_remote.add(is_sent.into());
+                is_sent
+            })
+    }
+}
+
+/// The number by which lanes know the channel. No session has it.
+const PUBLISHER: u64 = 0;
+const QUERIES_MAX: usize = 65_536;
+const RECEIVED_BYTES_MAX: usize = 256 << 20;

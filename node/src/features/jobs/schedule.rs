@@ -1,0 +1,277 @@
+//! The times of a recurring job. They travel in two headers of its task.
+
+use std::time::Duration;
+
+use croner::parser::{CronParser, FixedTimeRule};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
+use super::config::DELAY_MAX;
+use crate::core::message::headers::Headers;
+
+/// The name and the times of a recurring job.
+///
+/// Each time creates a *run*, which is an ordinary job. A time is left out while the previous run has
+/// not ended, and missed times become one run. The name belongs to the submitter's identity and the
+/// topic, and submitting it again replaces the schedule.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Schedule {
+    name: String,
+    times: Times,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Times {
+    Every { interval_ms: u64 },
+    Cron { expression: String, zone: String },
+}
+
+/// Why a [`Schedule`] cannot be made.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ScheduleError {
+    /// The name is empty, too long or not printable.
+    #[error("the name of a schedule has 1 to 128 bytes, and no control characters")]
+    Name,
+    /// The interval is too short or too long.
+    #[error("the interval of a schedule is between one second and ten years")]
+    Interval,
+    /// The cron expression is malformed, or matches no time.
+    #[error(
+        "cannot use the cron expression ({0}); give minute, hour, day, month and weekday, as in `0 9 * * MON-FRI`"
+    )]
+    Cron(String),
+    /// No time zone has this name.
+    #[error("{0:.80} is not a time zone; use a name such as Europe/Berlin or UTC")]
+    Zone(String),
+}
+
+impl Schedule {
+    /// Creates a schedule with a fixed time between its runs.
+    ///
+    /// # Errors
+    /// When the name is invalid, or the interval is not between one second and ten years.
+    pub fn every(name: &str, interval: Duration) -> Result<Self, ScheduleError> {
+        if !(Duration::from_secs(1)..=DELAY_MAX).contains(&interval) {
+            return Err(ScheduleError::Interval);
+        }
+        Self::new(
+            name,
+            Times::Every {
+                interval_ms: interval.as_millis() as u64,
+            },
+        )
+    }
+
+    /// Creates a schedule from a cron expression and the IANA name of a time zone.
+    ///
+    /// A fixed time that daylight saving skips runs right after the change, and one that it repeats
+    /// runs once. An expression with `*` or `/` in its minute or hour follows the real time.
+    ///
+    /// # Errors
+    /// When the name, the expression or the zone is invalid, or no day has such a time.
+    pub fn cron(name: &str, expression: &str, zone: &str) -> Result<Self, ScheduleError> {
+        let expression = expression.split_whitespace().collect::<Vec<_>>().join(" ");
+        let zone = zone.trim().to_owned();
+        next_by_cron(&expression, &zone, Timestamp::UNIX_EPOCH)?;
+        Self::new(name, Times::Cron { expression, zone })
+    }
+
+    fn new(name: &str, times: Times) -> Result<Self, ScheduleError> {
+        let name = name.trim();
+        if !(1..=NAME_BYTES_MAX).contains(&name.len()) || name.contains(char::is_control) {
+            return Err(ScheduleError::Name);
+        }
+        Ok(Self {
+            name: name.into(),
+            times,
+        })
+    }
+
+    /// Its name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The time between its runs, unless it has a cron expression.
+    pub fn interval(&self) -> Option<Duration> {
+        match self.times {
+            Times::Every { interval_ms } => Some(Duration::from_millis(interval_ms)),
+            Times::Cron { .. } => None,
+        }
+    }
+
+    /// Its cron expression, unless it has an interval.
+    pub fn expression(&self) -> Option<&str> {
+        match &self.times {
+            Times::Every { .. } => None,
+            Times::Cron { expression, .. } => Some(expression),
+        }
+    }
+
+    /// The time zone of its cron expression.
+    pub fn zone(&self) -> Option<&str> {
+        match &self.times {
+            Times::Every { .. } => None,
+            Times::Cron { zone, .. } => Some(zone),
+        }
+    }
+
+    /// Returns the first time after both of these. Intervals count from `last_ms`, so they do not drift.
+    pub(super) fn next_ms(&self, last_ms: u64, now_ms: u64) -> Option<u64> {
+        let after_ms = now_ms.max(last_ms);
+        match &self.times {
+            Times::Every { interval_ms } => {
+                after_ms.checked_add(interval_ms - (after_ms - last_ms) % interval_ms)
+            }
+            Times::Cron { expression, zone } => {
+                let after = Timestamp::from_second((after_ms / 1_000) as i64).ok()?;
+                next_by_cron(expression, zone, after)
+                    .ok()?
+                    .as_millisecond()
+                    .try_into()
+                    .ok()
+            }
+        }
+    }
+
+    pub(super) fn write(&self, headers: &mut Headers) {
+        let times = match &self.times {
+            Times::Every { interval_ms } => format!(
+                "every {}",
+                humantime::format_duration(Duration::from_millis(*interval_ms))
+            ),
+            Times::Cron { expression, zone } => format!("{expression} in {zone}"),
+        };
+        headers.set(TIMES_HEADER, &times);
+        headers.set(NAME_HEADER, &self.name);
+    }
+
+    pub(super) fn read(headers: &Headers) -> Option<Self> {
+        let name = headers.get(NAME_HEADER)?;
+        let times = headers.get(TIMES_HEADER)?;
+        match times.rsplit_once(" in ") {
+            Some((expression, zone)) => Self::new(
+                name,
+                Times::Cron {
+                    expression: expression.into(),
+                    zone: zone.into(),
+                },
+            )
+            .ok(),
+            None => Self::every(
+                name,
+                humantime::parse_duration(times.strip_prefix("every ")?).ok()?,
+            )
+            .ok(),
+        }
+    }
+}
+
+fn next_by_cron(
+    expression: &str,
+    zone: &str,
+    after: Timestamp,
+) -> Result<Timestamp, ScheduleError> {
+    if expression.len() > EXPRESSION_BYTES_MAX || !expression.is_ascii() {
+        return Err(ScheduleError::Cron(
+            "it may have up to 512 ASCII characters".into(),
+        ));
+    }
+    let zone = TimeZone::get(zone).map_err(|_| ScheduleError::Zone(zone.into()))?;
+    let parser = CronParser::builder()
+        .fixed_time_rule(FixedTimeRule::NoWildcard)
+        .sloppy_ranges(true)
+        .build();
+    let cron = parser
+        .parse(expression)
+        .map_err(|error| ScheduleError::Cron(error.to_string()))?;
+    let next = cron.find_next_occurrence(&jiff::ZonedDateTime::new(after, zone), false);
+    next.map(|next| next.timestamp())
+        .map_err(|_| ScheduleError::Cron("no day has such a time".into()))
+}
+
+const NAME_HEADER: &str = "Tidings-Schedule";
+const TIMES_HEADER: &str = "Tidings-Schedule-Times";
+const NAME_BYTES_MAX: usize = 128;
+const EXPRESSION_BYTES_MAX: usize = 512;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the next times in Berlin, each as a day of the month and a time in UTC.
+    fn times<const N: usize>(expression: &str, from: &str) -> [String; N] {
+        let schedule = Schedule::cron("s", expression, "Europe/Berlin").unwrap();
+        let mut last_ms = from.parse::<Timestamp>().unwrap().as_millisecond() as u64;
+        std::array::from_fn(|_| {
+            last_ms = schedule.next_ms(last_ms, last_ms + 7).unwrap();
+            Timestamp::from_millisecond(last_ms as i64)
+                .unwrap()
+                .to_string()[8..16]
+                .to_owned()
+        })
+    }
+
+    #[test]
+    fn daylight_saving_neither_skips_nor_doubles_a_run() {
+        assert_eq!(
+            times("30 2 * * *", "2025-03-29T00:00Z"),
+            ["29T01:30", "30T01:00", "31T00:30"]
+        );
+        assert_eq!(
+            times("30 2,14 * * *", "2025-10-26T00:00Z"),
+            ["26T00:30", "26T13:30", "27T01:30"]
+        );
+        assert_eq!(
+            times("30 * * * *", "2025-10-26T00:00Z"),
+            ["26T00:30", "26T01:30", "26T02:30"]
+        );
+    }
+
+    #[test]
+    fn an_interval_keeps_its_phase_after_missed_runs() {
+        let schedule = Schedule::every("s", Duration::from_secs(10)).unwrap();
+        let next =
+            [0, 3_000, 13_000, 95_500].map(|now_ms| schedule.next_ms(3_000, now_ms).unwrap());
+        assert_eq!(next, [13_000, 13_000, 23_000, 103_000]);
+    }
+
+    #[test]
+    fn a_schedule_survives_its_headers() {
+        for schedule in [
+            Schedule::every(" größe in: x ", Duration::from_millis(40 * 86_400_000 + 1)),
+            Schedule::cron("s", "0/5\t9  * * mon-fri\r\n", "america/new_york"),
+            Schedule::cron("s", "@daily", "UTC"),
+        ] {
+            let mut headers = Headers::default();
+            schedule.as_ref().unwrap().write(&mut headers);
+            assert_eq!(Schedule::read(&headers), schedule.ok());
+        }
+    }
+
+    #[test]
+    fn an_unusable_schedule_is_refused_with_its_cause() {
+        for expression in ["", "* * *", "61 * * * *", "0 0 30 2 *", "*/0 * * * *"] {
+            assert!(
+                matches!(
+                    Schedule::cron("s", expression, "UTC"),
+                    Err(ScheduleError::Cron(_))
+                ),
+                "{expression}"
+            );
+        }
+        assert_eq!(
+            Schedule::cron("s", "@daily", "Berlin"),
+            Err(ScheduleError::Zone("Berlin".into()))
+        );
+        assert_eq!(
+            Schedule::cron("a\r\nb: c", "@daily", "UTC"),
+            Err(ScheduleError::Name)
+        );
+        assert_eq!(
+            Schedule::every("s", Duration::ZERO),
+            Err(ScheduleError::Interval)
+        );
+    }
+}

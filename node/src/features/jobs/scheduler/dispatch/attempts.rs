@@ -1,0 +1,160 @@
+//! The running attempts of the jobs that this node owns.
+//!
+//! Only the worker's node knows whether an attempt is still running. So the scheduler *claims* each
+//! attempt that it has not begun on the present channel, and that node answers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidings_identity::NodeId;
+
+use crate::features::jobs::id::JobId;
+use crate::features::jobs::protocol::{Order, WorkerNumber};
+use crate::features::jobs::record::{Record, shorten};
+use crate::features::jobs::scheduler::ledger::Ledger;
+use crate::features::jobs::store::error::Result;
+
+#[derive(Default)]
+pub(super) struct Attempts {
+    by_node: BTreeMap<NodeId, BTreeMap<JobId, Attempt>>,
+    /// The attempts whose claims are not answered yet.
+    claimed: BTreeSet<(NodeId, JobId)>,
+    /// The unsettled outcomes of jobs that may have another owner now, up to [`PASSED_ON_MAX`].
+    passed_on: Vec<(NodeId, JobId, u32)>,
+}
+
+#[derive(Default)]
+struct Attempt {
+    number: u32,
+    /// The worker whose slot it takes. That is unknown once the channel has restarted.
+    worker: Option<WorkerNumber>,
+    progress: Option<String>,
+}
+
+impl Attempts {
+    pub(super) fn begin(&mut self, node: &NodeId, id: JobId, number: u32, worker: WorkerNumber) {
+        let attempt = Attempt {
+            number,
+            worker: Some(worker),
+            progress: None,
+        };
+        self.by_node
+            .entry(node.clone())
+            .or_default()
+            .insert(id, attempt);
+    }
+
+    /// Follows a job if it is running, and claims its attempt if that is unknown.
+    pub(super) fn follow(&mut self, ledger: &mut Ledger<'_>, record: &Record) {
+        let Some(node) = record.status.running_on() else {
+            return;
+        };
+        let number = record.status.attempt;
+        let attempt = self
+            .by_node
+            .entry(node.clone())
+            .or_default()
+            .entry(record.id)
+            .or_default();
+        if std::mem::replace(&mut attempt.number, number) != number {
+            self.claim(ledger, node.clone(), record.id, number);
+        }
+    }
+
+    pub(super) fn connect(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) {
+        for (_, attempt) in self.by_node.get_mut(node).into_iter().flatten() {
+            attempt.worker = None;
+        }
+        self.claim_all(ledger, |other| other == node);
+    }
+
+    pub(super) fn claim_all(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        is_wanted: impl Fn(&NodeId) -> bool,
+    ) {
+        for (node, id, number) in self.on(is_wanted) {
+            self.claim(ledger, node, id, number);
+        }
+    }
+
+    fn claim(&mut self, ledger: &mut Ledger<'_>, node: NodeId, id: JobId, number: u32) {
+        ledger.send(&node, Order::Claim(id, number));
+        self.claimed.insert((node, id));
+    }
+
+    pub(super) fn claimed_nodes(&self) -> BTreeSet<NodeId> {
+        self.claimed.iter().map(|(node, _)| node.clone()).collect()
+    }
+
+    /// Returns the attempts on the wanted nodes, with their numbers.
+    pub(super) fn on(&self, is_wanted: impl Fn(&NodeId) -> bool) -> Vec<(NodeId, JobId, u32)> {
+        let mut found = Vec::new();
+        for (node, attempts) in self.by_node.iter().filter(|(node, _)| is_wanted(node)) {
+            found.extend(
+                attempts
+                    .iter()
+                    .map(|(id, attempt)| (node.clone(), *id, attempt.number)),
+            );
+        }
+        found
+    }
+
+    pub(super) fn number(&self, node: &NodeId, id: JobId) -> Option<u32> {
+        Some(self.by_node.get(node)?.get(&id)?.number)
+    }
+
+    pub(super) fn progress(&self, node: &NodeId, id: JobId) -> Option<String> {
+        self.by_node.get(node)?.get(&id)?.progress.clone()
+    }
+
+    /// Records the report that an attempt is running. Returns whether the attempt is known.
+    pub(super) fn confirm(&mut self, node: &NodeId, id: JobId, progress: Option<&str>) -> bool {
+        let Some(attempt) = self
+            .by_node
+            .get_mut(node)
+            .and_then(|attempts| attempts.get_mut(&id))
+        else {
+            return false;
+        };
+        attempt.progress = progress.map(shorten);
+        self.claimed.remove(&(node.clone(), id));
+        true
+    }
+
+    /// Removes an attempt, and returns its worker if that is known.
+    pub(super) fn remove(&mut self, node: &NodeId, id: JobId) -> Option<WorkerNumber> {
+        let attempts = self.by_node.get_mut(node)?;
+        let attempt = attempts.remove(&id)?;
+        if attempts.is_empty() {
+            self.by_node.remove(node);
+        }
+        self.claimed.remove(&(node.clone(), id));
+        attempt.worker
+    }
+
+    /// Lets the worker's node keep an outcome until the job's owner is up to date. Otherwise that
+    /// owner's claim would find the attempt lost. Returns false if too many outcomes wait.
+    pub(super) fn pass_on(&mut self, node: &NodeId, id: JobId, number: u32) -> bool {
+        let has_room = self.passed_on.len() < PASSED_ON_MAX;
+        self.passed_on
+            .extend(has_room.then(|| (node.clone(), id, number)));
+        has_room
+    }
+
+    pub(super) fn settle_passed_on(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
+        for (node, id, number) in std::mem::take(&mut self.passed_on) {
+            match ledger.tables.row(id)?.map(|row| row.record.status.owner) {
+                Some(owner)
+                    if ledger.peers.is_present(&owner)
+                        && ledger.tables.owed(owner.store, id)?.is_some() =>
+                {
+                    self.passed_on.push((node, id, number));
+                }
+                _ => ledger.send(&node, Order::Settled(id, number)),
+            }
+        }
+        Ok(())
+    }
+}
+
+const PASSED_ON_MAX: usize = 4_096;

@@ -1,0 +1,271 @@
+//! Moves the jobs of a leaving node to nodes that stay.
+//!
+//! The node deletes nothing, so it can come back. It works in passes over its store. After each pass it
+//! waits for a round trip to the staying peers. That confirms the copies, and shows that each peer has
+//! heard of this node's leaving before it began to leave itself. So two nodes never rely on each other.
+
+use std::collections::BTreeMap;
+
+use super::dispatch::Dispatch;
+use super::ledger::Ledger;
+use super::replication::Replicator;
+use super::step::BATCH_MAX;
+use crate::features::jobs::stats::JobHandOver;
+use crate::features::jobs::store::error::Result;
+use crate::features::jobs::store::search::Sweep;
+use crate::features::jobs::store::summary::{Placement, Row};
+
+pub(super) struct HandOver {
+    goals: &'static [Goal],
+    stores: Stores,
+    pass: Option<Pass>,
+    last_goal: Option<Goal>,
+    /// The goals for which a further pass is useless, as long as this many jobs miss them.
+    exhausted: BTreeMap<Goal, u64>,
+    /// The number of submissions at the time when staying peers last had all jobs that they could take.
+    secured_at: Option<u64>,
+}
+
+/// The goals of a hand-over, the most urgent one first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Goal {
+    /// A staying holder confirms that it has the job. An owner that does not stay may have named the
+    /// holder, but never sent the copy.
+    Verified,
+    /// The job has a staying holder.
+    OneCopy,
+    /// An unfinished job has all its copies on staying nodes.
+    AllCopies,
+    /// An unfinished job of this node has a new owner, and so does not wait for a takeover.
+    NewOwner,
+}
+
+#[derive(PartialEq)]
+struct Stores {
+    mine: u64,
+    /// The stores that stay, and whether each takes copies.
+    staying: BTreeMap<u64, bool>,
+}
+
+struct Pass {
+    goal: Goal,
+    sweep: Sweep,
+    has_changed_jobs: bool,
+}
+
+impl HandOver {
+    pub(super) fn new(ledger: &Ledger<'_>) -> Self {
+        let open = ledger.tables.summary.open;
+        let is_large = open.jobs > MOVED_JOBS_MAX || open.bytes > MOVED_BYTES_MAX;
+        Self {
+            goals: match ledger.me.is_on_disk && is_large {
+                true => &[Goal::Verified, Goal::OneCopy],
+                false => &[
+                    Goal::Verified,
+                    Goal::OneCopy,
+                    Goal::AllCopies,
+                    Goal::NewOwner,
+                ],
+            },
+            stores: Stores {
+                mine: ledger.me.store,
+                staying: BTreeMap::new(),
+            },
+            pass: None,
+            last_goal: None,
+            exhausted: BTreeMap::new(),
+            secured_at: None,
+        }
+    }
+
+    pub(super) fn advance(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        replicator: &mut Replicator,
+        dispatch: &mut Dispatch,
+    ) -> Result<()> {
+        let stores = Stores {
+            mine: ledger.me.store,
+            staying: ledger.peers.staying(ledger.moment.now),
+        };
+        if stores != self.stores {
+            self.stores = stores;
+            self.pass = None;
+            self.last_goal = None;
+            self.exhausted.clear();
+            self.secured_at = None;
+            replicator.ask_for_round_trips();
+        }
+        dispatch.set_paused(ledger, self.count(ledger, Goal::NewOwner) > 0);
+        if self.pass.is_none() && replicator.has_round_trips(ledger) {
+            let most_urgent = self.missed_goals(ledger).next();
+            if most_urgent.is_some_and(|goal| goal <= Goal::OneCopy) {
+                self.secured_at = None;
+            } else if replicator.has_delivered(ledger) {
+                self.secured_at = Some(ledger.stats.submitted);
+            }
+            // The goals take turns, because new submissions may keep missing an urgent one.
+            let goal = self
+                .missed_goals(ledger)
+                .find(|goal| Some(*goal) > self.last_goal)
+                .or(most_urgent);
+            // The new owner's claim of an attempt must not overtake this node's offer.
+            self.last_goal =
+                goal.filter(|goal| *goal != Goal::NewOwner || !dispatch.awaits_claims(ledger));
+            self.pass = self.last_goal.map(|goal| Pass {
+                goal,
+                sweep: if goal > Goal::OneCopy {
+                    Sweep::open()
+                } else {
+                    Sweep::all()
+                },
+                has_changed_jobs: false,
+            });
+        }
+        let Some(mut pass) = self.pass.take() else {
+            return Ok(());
+        };
+        for row in pass.sweep.next(&mut ledger.tables, BATCH_MAX)? {
+            if self.stores.misses(pass.goal, &Placement::of(&row.record)) {
+                pass.has_changed_jobs |= match pass.goal {
+                    Goal::Verified => verify(ledger, &row).map(|()| false)?,
+                    Goal::OneCopy | Goal::AllCopies => add_copy(ledger, row)?,
+                    Goal::NewOwner => give_away(ledger, row)?,
+                };
+            }
+        }
+        if pass.sweep.is_complete() {
+            replicator.ask_for_round_trips();
+            if !pass.has_changed_jobs {
+                self.exhausted
+                    .insert(pass.goal, self.count(ledger, pass.goal));
+            }
+        } else {
+            self.pass = Some(pass);
+        }
+        ledger.wake();
+        Ok(())
+    }
+
+    /// Writes the progress into the statistics and the effects.
+    pub(super) fn report(&self, ledger: &mut Ledger<'_>, replicator: &Replicator) {
+        let summary = &ledger.tables.summary;
+        let moves = |placed: &Placement| {
+            self.goals[1..]
+                .iter()
+                .any(|goal| self.stores.misses(*goal, placed))
+        };
+        let unplaced =
+            summary.count_placed(|placed| placed.is_open && self.stores.holding(placed) == 0);
+        let under_way = replicator.count_under_way(ledger);
+        let is_secured = self.secured_at == Some(ledger.stats.submitted);
+        let unconfirmed = if is_secured { 0 } else { under_way.max(1) };
+        let progress = JobHandOver {
+            pending: (summary.count_placed(moves) + under_way).min(summary.all.jobs),
+            remaining: (unplaced + unconfirmed).min(summary.open.jobs),
+            is_on_disk: ledger.me.is_on_disk,
+        };
+        let is_idle = is_secured
+            && self.pass.is_none()
+            && self.missed_goals(ledger).next().is_none()
+            && replicator.has_delivered(ledger);
+        let expects_help = ledger.peers.awaits_greeting(ledger.moment.now)
+            || unplaced > 0
+                && (ledger.moment.awaits_links || ledger.peers.expects_store(ledger.moment.now));
+        ledger.effects.is_handed_over =
+            summary.all.jobs == 0 && ledger.effects.is_replicated || is_idle && !expects_help;
+        ledger.stats.hand_over = Some(progress);
+    }
+
+    fn missed_goals(&self, ledger: &Ledger<'_>) -> impl Iterator<Item = Goal> {
+        self.goals.iter().copied().filter(|goal| {
+            let count = self.count(ledger, *goal);
+            count > 0 && self.exhausted.get(goal) != Some(&count)
+        })
+    }
+
+    /// Counts the jobs that miss a goal of this hand-over.
+    fn count(&self, ledger: &Ledger<'_>, goal: Goal) -> u64 {
+        let summary = &ledger.tables.summary;
+        summary
+            .count_placed(|placed| self.goals.contains(&goal) && self.stores.misses(goal, placed))
+    }
+}
+
+impl Stores {
+    /// Counts the staying holders of a job.
+    fn holding(&self, placed: &Placement) -> usize {
+        placed
+            .holders
+            .iter()
+            .filter(|store| self.staying.contains_key(store))
+            .count()
+    }
+
+    /// Whether a job misses a goal that it can reach.
+    fn misses(&self, goal: Goal, placed: &Placement) -> bool {
+        let holding = self.holding(placed);
+        let is_mine = placed.owner == self.mine;
+        let can_copy = || {
+            self.staying
+                .iter()
+                .any(|(store, takes)| *takes && !placed.holders.contains(store))
+        };
+        match goal {
+            Goal::Verified => holding > 0 && !is_mine && !self.staying.contains_key(&placed.owner),
+            Goal::OneCopy => holding == 0 && can_copy(),
+            Goal::AllCopies => {
+                placed.is_open && holding < placed.copies.min(2).into() && can_copy()
+            }
+            Goal::NewOwner => placed.is_open && is_mine && holding > 0,
+        }
+    }
+}
+
+/// Sends the record to the staying holders. One that lacks the job asks for its content.
+fn verify(ledger: &mut Ledger<'_>, row: &Row) -> Result<()> {
+    for holder in &row.record.status.holders {
+        if ledger.peers.is_staying(holder) {
+            ledger.owe(holder, row.record.id, false)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether it has found a further holder.
+fn add_copy(ledger: &mut Ledger<'_>, old: Row) -> Result<bool> {
+    let Some(holder) = ledger.peers.choose(&old.record, ledger.moment.now) else {
+        return Ok(false);
+    };
+    let mut new = old.clone();
+    ledger.add_holder(&mut new.record.status, holder.clone());
+    if new.is_owned {
+        return ledger.decide(Some(old), new).map(|()| true);
+    }
+    // Only the owner may raise the version. It adds the holders that others tell it of.
+    for other in &new.record.status.holders {
+        ledger.owe(other, new.record.id, *other == holder)?;
+    }
+    ledger.save(Some(old), new).map(|()| true)
+}
+
+/// Makes a staying holder the owner. Returns whether there is one.
+fn give_away(ledger: &mut Ledger<'_>, old: Row) -> Result<bool> {
+    let holders = old.record.status.holders.iter();
+    let Some(heir) = holders
+        .filter(|holder| ledger.peers.is_staying(holder))
+        .max()
+    else {
+        return Ok(false);
+    };
+    let mut new = old.clone();
+    new.is_owned = false;
+    new.record.status.owner = heir.clone();
+    new.record.status.term = old.record.status.term.saturating_add(1);
+    ledger.decide(Some(old), new).map(|()| true)
+}
+
+/// A node cannot know whether it comes back. With a disk and more unfinished jobs than this, it only
+/// makes sure that none is lost, so that a restart does not copy them all.
+const MOVED_JOBS_MAX: u64 = 20_000;
+const MOVED_BYTES_MAX: u64 = 128 << 20;

@@ -1,0 +1,175 @@
+//! Looks for the key of a job on all connected nodes. If two nodes seek the same key at the same time,
+//! the one with the smaller name goes first.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tidings_identity::NodeId;
+use tokio::time::Instant;
+
+use crate::features::jobs::id::JobId;
+use crate::features::jobs::info::JobReceipt;
+use crate::features::jobs::protocol::Replication;
+use crate::features::jobs::record::Holder;
+use crate::features::jobs::scheduler::ledger::Ledger;
+use crate::features::jobs::store::error::Result;
+
+#[derive(Default)]
+pub(super) struct KeySearches(BTreeMap<JobId, Search>);
+
+struct Search {
+    awaited: BTreeSet<NodeId>,
+    until: Instant,
+    /// The answer with the most copies. The holder of an early copy cannot vouch for the owner's.
+    found: Option<JobReceipt>,
+    /// The nodes that seek the same job, and get their answer when this search is over.
+    rivals: BTreeSet<NodeId>,
+    submissions: usize,
+}
+
+impl KeySearches {
+    pub(super) fn begin(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        id: JobId,
+        is_key_new: bool,
+    ) -> Result<()> {
+        if let Some(search) = self.0.get_mut(&id) {
+            search.submissions += 1;
+            return Ok(());
+        }
+        let is_settled = is_key_new
+            || match ledger.tables.row(id)? {
+                Some(row) => !ledger.lacks(&row.record.status.owner, id)?,
+                None => false,
+            };
+        let awaited: BTreeSet<_> = ledger
+            .peers
+            .connected()
+            .take_while(|_| !is_settled)
+            .cloned()
+            .collect();
+        for node in &awaited {
+            ledger.send(node, Replication::Seek(id));
+        }
+        let search = Search {
+            awaited,
+            until: ledger.moment.now + PEER_WAIT,
+            found: None,
+            rivals: BTreeSet::new(),
+            submissions: 1,
+        };
+        self.0.insert(id, search);
+        Ok(())
+    }
+
+    pub(super) fn is_over(&self, id: JobId, now: Instant) -> bool {
+        self.0.get(&id).is_none_or(|search| {
+            search.awaited.is_empty()
+                || search.found.is_some_and(|found| found.copies > 1)
+                || search.until <= now
+        })
+    }
+
+    /// Returns the receipt of the job that a search has found, here or on another node.
+    pub(super) fn found(&self, ledger: &Ledger<'_>, id: JobId) -> Result<Option<JobReceipt>> {
+        match self.0.get(&id) {
+            Some(search) => Ok(better(search.found, duplicate(ledger, id)?)),
+            None => Ok(None),
+        }
+    }
+
+    /// Ends the search for one submission.
+    pub(super) fn end(&mut self, ledger: &mut Ledger<'_>, id: JobId) -> Result<()> {
+        let ended = self.0.extract_if(id..=id, |_, search| {
+            search.submissions -= 1;
+            search.submissions == 0
+        });
+        for node in ended.flat_map(|(_, search)| search.rivals) {
+            ledger.send(&node, Replication::Sought(id, duplicate(ledger, id)?));
+        }
+        Ok(())
+    }
+
+    /// Repeats the questions that a restarted channel has lost.
+    pub(super) fn ask_again(&self, ledger: &mut Ledger<'_>, node: &NodeId) {
+        for (id, _) in self
+            .0
+            .iter()
+            .filter(|(_, search)| search.awaited.contains(node))
+        {
+            ledger.send(node, Replication::Seek(*id));
+        }
+    }
+
+    pub(super) fn stop_waiting_for(&mut self, node: &NodeId) {
+        for search in self.0.values_mut() {
+            search.awaited.remove(node);
+        }
+    }
+
+    pub(super) fn record_answer(&mut self, node: &NodeId, id: JobId, found: Option<JobReceipt>) {
+        if let Some(search) = self.0.get_mut(&id) {
+            search.awaited.remove(node);
+            search.found = better(search.found, found.map(|found| JobReceipt { id, ..found }));
+        }
+    }
+
+    pub(super) fn answer(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        node: &NodeId,
+        id: JobId,
+    ) -> Result<()> {
+        let found = duplicate(ledger, id)?;
+        if let Some(search) = self.0.get_mut(&id).filter(|_| found.is_none()) {
+            if ledger.me.node < *node {
+                search.rivals.insert(node.clone());
+                return Ok(());
+            }
+            // The other node goes first, so its earlier answer may no longer hold.
+            if search.awaited.insert(node.clone()) {
+                ledger.send(node, Replication::Seek(id));
+            }
+        }
+        ledger.send(node, Replication::Sought(id, found));
+        Ok(())
+    }
+}
+
+fn better(one: Option<JobReceipt>, other: Option<JobReceipt>) -> Option<JobReceipt> {
+    one.into_iter()
+        .chain(other)
+        .max_by_key(|receipt| receipt.copies)
+}
+
+fn duplicate(ledger: &Ledger<'_>, id: JobId) -> Result<Option<JobReceipt>> {
+    let Some(row) = ledger.tables.row(id)? else {
+        return Ok(None);
+    };
+    let receipt = receipt(ledger, id, &row.record.status.holders)?;
+    Ok(Some(JobReceipt {
+        is_duplicate: true,
+        ..receipt
+    }))
+}
+
+/// Returns a receipt that counts this store, and the other holders that have confirmed their copies.
+pub(super) fn receipt(ledger: &Ledger<'_>, id: JobId, holders: &[Holder]) -> Result<JobReceipt> {
+    let mut receipt = JobReceipt {
+        id,
+        copies: 1,
+        copies_on_disk: ledger.me.is_on_disk.into(),
+        is_duplicate: false,
+    };
+    for holder in holders {
+        if *holder != ledger.me && !ledger.is_gone(holder) && !ledger.lacks(holder, id)? {
+            receipt.copies += 1;
+            receipt.copies_on_disk += usize::from(holder.is_on_disk);
+        }
+    }
+    Ok(receipt)
+}
+
+/// How long a submission waits for a peer: for its answer about a key, and again for its copy.
+pub(super) const PEER_WAIT: Duration = Duration::from_secs(4);

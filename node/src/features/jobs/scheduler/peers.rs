@@ -1,0 +1,203 @@
+//! The scheduler's knowledge of other nodes: which are connected, which stores they have, and which
+//! have been absent for long enough to count as gone.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidings_identity::NodeId;
+use tokio::time::Instant;
+
+use crate::core::questions::encode;
+use crate::features::jobs::id::fingerprint;
+use crate::features::jobs::protocol::Greeting;
+use crate::features::jobs::record::{Holder, Record};
+
+/// The connected peers, and those that have disconnected within the hold.
+pub(super) struct Peers {
+    this_node: NodeId,
+    by_name: BTreeMap<NodeId, Peer>,
+    hold: Duration,
+    started: Instant,
+}
+
+struct Peer {
+    /// None while the node is connected.
+    disconnected: Option<Instant>,
+    /// The node's store, or since when it has had none that this node knows of.
+    store: Result<Greeting, Instant>,
+    has_greeted: bool,
+    is_leaving: bool,
+    /// Whether the node is of release 0.3.
+    is_old: bool,
+    /// How much the node is preferred for copies. Nodes differ in this, so copies spread.
+    preference: u128,
+}
+
+impl Peers {
+    pub(super) fn new(this_node: NodeId, hold: Duration, started: Instant) -> Self {
+        Self {
+            this_node,
+            by_name: BTreeMap::new(),
+            hold,
+            started,
+        }
+    }
+
+    pub(super) fn connect(&mut self, node: &NodeId, is_old: bool, now: Instant) {
+        let former = self
+            .by_name
+            .get(node)
+            .filter(|peer| peer.disconnected.is_none());
+        let peer = Peer {
+            disconnected: None,
+            store: Err(former.and_then(|peer| peer.store.err()).unwrap_or(now)),
+            has_greeted: false,
+            is_leaving: false,
+            is_old,
+            preference: fingerprint(&encode(&(&self.this_node, node))),
+        };
+        self.by_name.insert(node.clone(), peer);
+    }
+
+    pub(super) fn disconnect(&mut self, node: &NodeId, has_left: bool, now: Instant) {
+        self.set_store(node, None, now);
+        if let Some(peer) = self.by_name.get_mut(node) {
+            peer.disconnected.get_or_insert(now);
+            peer.is_leaving |= has_left;
+        }
+        let hold = self.hold;
+        self.by_name
+            .retain(|_, peer| peer.disconnected.is_none_or(|since| now < since + hold));
+    }
+
+    pub(super) fn set_store(&mut self, node: &NodeId, greeting: Option<Greeting>, now: Instant) {
+        if let Some(peer) = self.by_name.get_mut(node) {
+            peer.has_greeted = true;
+            peer.store = greeting.ok_or(peer.store.err().unwrap_or(now));
+        }
+    }
+
+    pub(super) fn set_leaving(&mut self, node: &NodeId) {
+        if let Some(peer) = self.by_name.get_mut(node) {
+            peer.is_leaving = true;
+        }
+    }
+
+    pub(super) fn set_full(&mut self, node: &NodeId) {
+        if let Some(Peer {
+            store: Ok(greeting),
+            ..
+        }) = self.by_name.get_mut(node)
+        {
+            greeting.takes_copies = false;
+        }
+    }
+
+    pub(super) fn connected(&self) -> impl Iterator<Item = &NodeId> {
+        let peers = self.by_name.iter();
+        peers.filter_map(|(node, peer)| peer.disconnected.is_none().then_some(node))
+    }
+
+    pub(super) fn is_old(&self, node: &NodeId) -> bool {
+        self.by_name.get(node).is_some_and(|peer| peer.is_old)
+    }
+
+    pub(super) fn has_greeted(&self, node: &NodeId) -> bool {
+        self.by_name.get(node).is_some_and(|peer| peer.has_greeted)
+    }
+
+    /// Whether the node has been without a channel for the whole hold.
+    pub(super) fn is_gone(&self, node: &NodeId, now: Instant) -> bool {
+        let since = self
+            .by_name
+            .get(node)
+            .map_or(Some(self.started), |peer| peer.disconnected);
+        *node != self.this_node && since.is_some_and(|since| since + self.hold <= now)
+    }
+
+    /// Whether the holder's node has another store, or has had none for the whole hold.
+    pub(super) fn is_holder_gone(&self, holder: &Holder, now: Instant) -> bool {
+        match self
+            .by_name
+            .get(&holder.node)
+            .map_or(Err(self.started), |peer| peer.store)
+        {
+            Ok(greeting) => greeting.store != holder.store,
+            Err(since) => since + self.hold <= now,
+        }
+    }
+
+    /// Returns the store that a connected peer has now.
+    pub(super) fn store_of(&self, node: &NodeId) -> Option<u64> {
+        Some(self.by_name.get(node)?.store.ok()?.store)
+    }
+
+    pub(super) fn holder(&self, node: &NodeId) -> Option<Holder> {
+        let Greeting {
+            store, is_on_disk, ..
+        } = self.by_name.get(node)?.store.ok()?;
+        Some(Holder {
+            node: node.clone(),
+            store,
+            is_on_disk,
+        })
+    }
+
+    /// Whether the holder is the store of a connected peer.
+    pub(super) fn is_present(&self, holder: &Holder) -> bool {
+        self.store_of(&holder.node) == Some(holder.store)
+    }
+
+    pub(super) fn is_staying(&self, holder: &Holder) -> bool {
+        self.is_present(holder)
+            && self
+                .by_name
+                .get(&holder.node)
+                .is_some_and(|peer| !peer.is_leaving)
+    }
+
+    /// Returns the stores of the connected peers that stay, and whether each can be chosen for a copy.
+    pub(super) fn staying(&self, now: Instant) -> BTreeMap<u64, bool> {
+        let awaits_greeting = self.awaits_greeting(now);
+        let peers = self.by_name.values().filter(|peer| !peer.is_leaving);
+        let stores = peers.filter_map(|peer| peer.store.ok());
+        stores
+            .map(|greeting| {
+                (
+                    greeting.store,
+                    greeting.takes_copies && (greeting.is_on_disk || !awaits_greeting),
+                )
+            })
+            .collect()
+    }
+
+    /// Whether a connected node has yet to say which store it has.
+    pub(super) fn awaits_greeting(&self, now: Instant) -> bool {
+        let is_recent = |since| now < since + GREETING_WAIT;
+        let mut peers = self.by_name.values();
+        peers.any(|peer| !peer.has_greeted && peer.store.is_err_and(is_recent))
+    }
+
+    /// Whether a peer that has not left is without a store, but does not count as gone yet.
+    pub(super) fn expects_store(&self, now: Instant) -> bool {
+        let mut peers = self.by_name.values();
+        peers.any(|peer| !peer.is_leaving && peer.store.is_err_and(|since| now < since + self.hold))
+    }
+
+    /// Returns the best store for a further copy. One in memory is chosen only if no disk is in sight.
+    pub(super) fn choose(&self, record: &Record, now: Instant) -> Option<Holder> {
+        let candidates = self.by_name.iter().filter_map(|(node, peer)| {
+            let greeting = peer.store.ok().filter(|greeting| greeting.takes_copies)?;
+            let mut holders = record.status.holders.iter();
+            let is_new = holders.all(|holder| holder.store != greeting.store);
+            let suits = !peer.is_leaving && (!peer.is_old || record.suits_old_nodes());
+            (is_new && suits).then_some((greeting.is_on_disk, peer.preference, node))
+        });
+        let (is_on_disk, _, node) = candidates.max()?;
+        self.holder(node)
+            .filter(|_| is_on_disk || !self.awaits_greeting(now))
+    }
+}
+
+/// The time that a node gets to appear and open its store.
+pub(super) const GREETING_WAIT: Duration = Duration::from_secs(5);

@@ -1,0 +1,135 @@
+//! Lets jobs expire, forgets those that have ended long enough ago, and keeps the store within its
+//! [limits].
+
+pub(super) mod limits;
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tracing::warn;
+
+use self::limits::Limits;
+use super::ledger::Ledger;
+use super::step::BATCH_MAX;
+use crate::features::jobs::info::JobState;
+use crate::features::jobs::store::error::Result;
+use crate::features::jobs::store::summary::Row;
+use crate::features::jobs::store::tables::Timer;
+
+pub(super) struct Retention {
+    /// When to look for jobs that have become quiet.
+    settle_at: Instant,
+    /// The number of expiries that the log has reported, and when it may report more.
+    logged: Option<(u64, Instant)>,
+}
+
+impl Retention {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            settle_at: now,
+            logged: None,
+        }
+    }
+
+    pub(super) fn advance(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        limits: &Limits,
+        may_expire: bool,
+    ) -> Result<()> {
+        self.log_expiries(ledger);
+        // If possible, jobs settle in a step whose commit nobody is waiting for.
+        let patience = if ledger.effects.commits {
+            QUIET
+        } else {
+            Duration::ZERO
+        };
+        if self.settle_at + patience <= ledger.moment.now {
+            self.settle_at = ledger.moment.now + QUIET;
+            // Committing now keeps these pages out of the next job's sync.
+            ledger.effects.commits |= ledger.tables.settle_quiet()?;
+        }
+        for timer in may_expire
+            .then_some(Timer::Expiry)
+            .into_iter()
+            .chain([Timer::Purge])
+        {
+            let due = ledger
+                .tables
+                .due(timer, ledger.time.earliest_ms, BATCH_MAX)?;
+            if due.len() == BATCH_MAX {
+                ledger.wake();
+            }
+            for id in due {
+                let row = ledger.tables.indexed_row(id)?;
+                match timer {
+                    Timer::Purge => purge(ledger, row)?,
+                    _ if row.is_owned => expire(ledger, row)?,
+                    _ => inquire(ledger, row)?,
+                }
+            }
+        }
+        limits.enforce(ledger)
+    }
+
+    fn log_expiries(&mut self, ledger: &Ledger<'_>) {
+        let now = ledger.moment.now;
+        let expired = ledger.stats.ended.of(JobState::Expired);
+        let (logged, next) = *self.logged.get_or_insert((expired, now));
+        if expired > logged && next <= now {
+            warn!(
+                jobs = expired - logged,
+                "jobs have expired, because no worker took them within their TTL"
+            );
+            self.logged = Some((expired, now + LOG_INTERVAL));
+        }
+    }
+}
+
+pub(super) fn expire(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
+    let mut new = old.clone();
+    ledger.time.enter(&mut new.record.status, JobState::Expired);
+    ledger.decide(Some(old), new)
+}
+
+/// Forgets a job. For a holder that has not heard of its end, the record stays until the TTL has passed,
+/// because the submitter may be waiting there for the result.
+fn purge(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
+    let status = &old.record.status;
+    let now_ms = ledger.time.earliest_ms;
+    let until_ms = status
+        .expires_ms
+        .min(status.changed_ms.saturating_add(old.record.spec.ttl_ms));
+    for holder in status.holders.iter().filter(|_| until_ms > now_ms) {
+        if ledger.tables.owed(holder.store, old.record.id)?.is_some() {
+            let wait_ms = if ledger.peers.is_present(holder) {
+                1_000
+            } else {
+                600_000
+            };
+            return postpone(ledger, old, until_ms.min(now_ms + wait_ms));
+        }
+    }
+    ledger.forget(old)
+}
+
+/// Sends an old copy to its owner. An owner that has ended the job answers with its record, and one
+/// that has lost the job takes it again. So no copy stays for ever.
+fn inquire(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
+    let status = &old.record.status;
+    if status.holders.contains(&status.owner) {
+        ledger.owe(&status.owner, old.record.id, false)?;
+    }
+    let due_ms = ledger.next_inquiry_ms(status);
+    postpone(ledger, old, due_ms)
+}
+
+fn postpone(ledger: &mut Ledger<'_>, old: Row, due_ms: u64) -> Result<()> {
+    let mut new = old.clone();
+    new.due_ms = due_ms;
+    ledger.write(Some(old), Some(new))
+}
+
+/// A job that has not changed for this long enters the indexes of the store, and so its timer can fire.
+const QUIET: Duration = Duration::from_millis(200);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);

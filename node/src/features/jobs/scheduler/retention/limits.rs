@@ -1,0 +1,126 @@
+//! Decides whether the store has room for another job.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::features::jobs::config::DAY_MS;
+use crate::features::jobs::error::JobError;
+use crate::features::jobs::scheduler::ledger::Ledger;
+use crate::features::jobs::scheduler::step::{BATCH_MAX, Phase};
+use crate::features::jobs::store::error::Result;
+use crate::features::jobs::store::summary::Load;
+use crate::features::jobs::store::tables::Timer;
+
+#[derive(Default)]
+pub(crate) struct Limits {
+    /// While the disk is full, the bytes up to which the store can reuse the room that it has.
+    pub(crate) full_disk_bytes: Option<u64>,
+    /// When this node last had no room for a copy.
+    refused_copy: Option<Instant>,
+}
+
+impl Limits {
+    /// Forgets ended jobs until one of so many bytes fits. Returns the refusal if it cannot fit.
+    pub(crate) fn make_room(
+        &self,
+        ledger: &mut Ledger<'_>,
+        bytes: u64,
+    ) -> Result<Option<JobError>> {
+        if let Some(max) = self.full_disk_bytes {
+            let max = max.min(ledger.tables.summary.all.bytes);
+            if ledger.tables.summary.open.bytes + bytes > max {
+                return Ok(Some(JobError::DiskFull));
+            }
+            while ledger.tables.summary.all.bytes + bytes > max && evict(ledger)? {}
+        }
+        if let Some(refusal) = exceeded(ledger, ledger.tables.summary.open, 1, bytes) {
+            return Ok(Some(refusal));
+        }
+        while exceeded(ledger, ledger.tables.summary.all, 1, bytes).is_some() && evict(ledger)? {}
+        Ok(None)
+    }
+
+    /// Forgets ended jobs and tombstones while there are too many. A result is never refused, so it
+    /// can take the store beyond a limit.
+    pub(super) fn enforce(&self, ledger: &mut Ledger<'_>) -> Result<()> {
+        // A tombstone takes about a tenth of this.
+        let tombstones_max = bytes_max(ledger).1 as u64 / 1_024;
+        let kept_since_ms = ledger.time.earliest_ms.saturating_sub(TOMBSTONES_KEPT_MS);
+        for _ in 0..BATCH_MAX {
+            let has_evicted =
+                exceeded(ledger, ledger.tables.summary.all, 0, 0).is_some() && evict(ledger)?;
+            if !ledger
+                .tables
+                .tombstones
+                .trim(tombstones_max, kept_since_ms)?
+                && !has_evicted
+            {
+                return Ok(());
+            }
+            ledger.effects.commits = true;
+        }
+        ledger.wake();
+        Ok(())
+    }
+
+    pub(crate) fn has_room_for_copy(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        bytes: u64,
+    ) -> Result<bool> {
+        let has_room = self.make_room(ledger, bytes)?.is_none();
+        if !has_room {
+            self.refused_copy = Some(ledger.moment.now);
+        }
+        Ok(has_room)
+    }
+
+    /// Whether peers should choose this node for new copies. A tenth of the room stays for its own
+    /// jobs.
+    pub(crate) fn takes_copies(&self, ledger: &Ledger<'_>) -> bool {
+        let open = ledger.tables.summary.open;
+        ledger.config.takes_copies
+            && ledger.moment.phase == Phase::Staying
+            && self.full_disk_bytes.is_none()
+            && self
+                .refused_copy
+                .is_none_or(|at| at + REFUSAL_PAUSE <= ledger.moment.now)
+            && exceeded(ledger, open, open.jobs / 9 + 1, open.bytes / 9).is_none()
+    }
+}
+
+/// Forgets the ended job that is closest to being forgotten anyway. Returns whether there is one.
+fn evict(ledger: &mut Ledger<'_>) -> Result<bool> {
+    let [id] = ledger.tables.with_timer(Timer::Purge, 1)?[..] else {
+        return Ok(false);
+    };
+    ledger.stats.evicted += 1;
+    ledger.forget(ledger.tables.indexed_row(id)?).map(|()| true)
+}
+
+fn exceeded(ledger: &Ledger<'_>, load: Load, more_jobs: u64, more_bytes: u64) -> Option<JobError> {
+    let limits = [
+        (
+            ("count_max", ledger.config.count_max.get()),
+            load.jobs + more_jobs,
+        ),
+        (bytes_max(ledger), load.bytes + more_bytes),
+    ];
+    let exceeded = limits
+        .into_iter()
+        .find(|((_, max), sum)| *sum > *max as u64);
+    exceeded.map(|((setting, max), _)| JobError::Full { setting, max })
+}
+
+/// Returns the name and the value of the setting that limits the bytes of this store.
+fn bytes_max(ledger: &Ledger<'_>) -> (&'static str, usize) {
+    match ledger.me.is_on_disk {
+        true => ("bytes_max", ledger.config.bytes_max.get()),
+        false => ("memory_bytes_max", ledger.config.memory_bytes_max.get()),
+    }
+}
+
+/// How long a node asks for no more copies after it has refused one.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
+const TOMBSTONES_KEPT_MS: u64 = 365 * DAY_MS;

@@ -1,0 +1,158 @@
+//! Recurring jobs. A schedule is a delayed job that never goes to a worker. When it is due, it creates
+//! a run and delays itself again, in one commit. It is copied and taken over like any other job.
+
+use std::time::Duration;
+
+use tracing::warn;
+
+use super::clock::Time;
+use super::holders;
+use super::ledger::Ledger;
+use super::retention::limits::Limits;
+use crate::features::jobs::id::JobId;
+use crate::features::jobs::info::JobState;
+use crate::features::jobs::options::Due;
+use crate::features::jobs::protocol::NewJob;
+use crate::features::jobs::record::{Content, Record, Status, Task, shorten};
+use crate::features::jobs::schedule::Schedule;
+use crate::features::jobs::store::error::Result;
+use crate::features::jobs::store::summary::Row;
+
+pub(super) fn read(ledger: &Ledger<'_>, id: JobId) -> Result<Option<Schedule>> {
+    Ok(ledger.tables.content(id)?.task().and_then(Task::schedule))
+}
+
+/// Lets a schedule wait for `due`, or else for its first time.
+pub(super) fn start(time: Time, record: &mut Record, schedule: Option<Schedule>, due: Option<Due>) {
+    let first = schedule.and_then(|schedule| {
+        let next = || schedule.next_ms(time.latest_ms, time.latest_ms).map(at);
+        // A start in the past only sets the phase, so a program may submit it again and again.
+        let due = match due {
+            Some(Due::At(start)) if (start.as_millis() as u64) < time.earliest_ms => schedule
+                .next_ms(start.as_millis() as u64, time.earliest_ms)
+                .map(at),
+            due => due,
+        };
+        due.or(schedule.interval().map(Due::After)).or_else(next)
+    });
+    record.status.error = None;
+    wait(time, record, first);
+}
+
+fn wait(time: Time, record: &mut Record, due: Option<Due>) {
+    if due.is_none() {
+        return stop(time, record, "the schedule has no further time");
+    }
+    time.requeue(record, due);
+    // Without a delay, it would go to a worker.
+    record.status.delay_ms = record.status.delay_ms.max(1);
+}
+
+fn stop(time: Time, record: &mut Record, reason: &str) {
+    warn!(job = %record.id, topic = %record.spec.topic, reason, "a schedule has stopped");
+    time.enter(&mut record.status, JobState::Failed);
+    record.status.error = Some(reason.into());
+}
+
+fn at(unix_ms: u64) -> Due {
+    Due::At(Duration::from_millis(unix_ms))
+}
+
+/// Handles a schedule that is due.
+pub(super) fn run(ledger: &mut Ledger<'_>, limits: &Limits, old: Row) -> Result<()> {
+    let time = ledger.time;
+    let mut new = old.clone();
+    let record = &mut new.record;
+    let spec = &old.record.spec;
+    let guard = ledger.moment.guard.0.as_ref();
+    if guard.is_some_and(|may_run| {
+        !spec
+            .sender()
+            .is_some_and(|sender| may_run(&sender, &spec.scope, &spec.topic))
+    }) {
+        stop(
+            time,
+            record,
+            "its submitter may no longer publish on the topic",
+        );
+        return ledger.decide(Some(old), new);
+    }
+    let due_ms = record.status.due_ms().unwrap_or_default();
+    match ledger.tables.last_run(record.id)? {
+        // A run that no worker has taken stands for this time too, so its TTL begins again.
+        Some(last) if last.is_queued() => {
+            let mut renewed = last.clone();
+            time.requeue(&mut renewed.record, None);
+            ledger.decide(Some(last), renewed)?;
+        }
+        // An owner can go down between sending a run and sending the schedule's next time.
+        Some(last)
+            if !last.record.status.state.has_ended() || last.record.id.run_ms() == due_ms => {}
+        last => {
+            // Ids grow even if the clock has stepped back.
+            let after_ms = last.map_or(0, |last| last.record.id.run_ms() + 1);
+            create_run(ledger, limits, record, due_ms.max(after_ms))?;
+        }
+    }
+    let next_ms =
+        read(ledger, record.id)?.and_then(|schedule| schedule.next_ms(due_ms, time.earliest_ms));
+    wait(time, record, next_ms.map(at));
+    ledger.decide(Some(old), new)
+}
+
+fn create_run(
+    ledger: &mut Ledger<'_>,
+    limits: &Limits,
+    schedule: &mut Record,
+    unix_ms: u64,
+) -> Result<()> {
+    let id = schedule.id.run_at(unix_ms);
+    if ledger.tables.row(id)?.is_some() {
+        return Ok(());
+    }
+    let content = ledger.tables.content(schedule.id)?;
+    if let Some(refusal) = limits.make_room(ledger, Row::bytes_with(schedule, content.bytes()))? {
+        ledger.stats.refused += 1;
+        schedule.status.error = Some(shorten(&format!("a run was left out: {refusal}")));
+        return Ok(());
+    }
+    ledger.stats.submitted += 1;
+    schedule.status.error = None;
+    schedule.status.attempt = schedule.status.attempt.saturating_add(1);
+    let mut status = Status::new(ledger.me.clone(), unix_ms.saturating_mul(1_000));
+    // Whichever holder takes over the schedule must know whether its last run has ended.
+    status.holders.clone_from(&schedule.status.holders);
+    status.holders.retain(|holder| !ledger.is_gone(holder));
+    let mut run = Row::new(
+        Record {
+            id,
+            spec: schedule.spec.clone(),
+            status,
+        },
+        true,
+    );
+    ledger.time.requeue(&mut run.record, None);
+    holders::add_missing(ledger, &mut run.record);
+    ledger.tables.write_content(&mut run, content)?;
+    ledger.decide(None, run)
+}
+
+/// Replaces a schedule. Like a retry, this outranks the owner's changes, so any holder can do it.
+pub(super) fn replace(ledger: &mut Ledger<'_>, old: Row, job: NewJob) -> Result<()> {
+    let mut new = old.clone();
+    let record = &mut new.record;
+    record.spec = job.spec;
+    record.status.round = record.status.round.saturating_add(1);
+    let schedule = job.task.schedule();
+    if job.due.is_some() || record.status.state.has_ended() || schedule != read(ledger, record.id)?
+    {
+        start(ledger.time, record, schedule, job.due);
+    }
+    if new.is_owned {
+        holders::add_missing(ledger, record);
+    }
+    ledger
+        .tables
+        .write_content(&mut new, Content::Task(job.task))?;
+    ledger.decide(Some(old), new)
+}

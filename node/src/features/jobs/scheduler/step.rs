@@ -1,0 +1,130 @@
+//! The inputs and the effects of a step.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidings_identity::NodeId;
+use tidings_membership::{Scope, Topic};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::time::Instant;
+
+use crate::core::message::sender::Sender;
+use crate::features::jobs::error::JobError;
+use crate::features::jobs::id::JobId;
+use crate::features::jobs::info::JobReceipt;
+use crate::features::jobs::protocol::{JobMessage, NewJob};
+
+/// Something that has happened since the last step.
+#[derive(Debug)]
+pub(crate) enum Input {
+    /// The channel to this node has started or restarted. The node has a channel to itself too.
+    Connected {
+        node: NodeId,
+        /// Whether the node is of release 0.3.
+        is_old: bool,
+        /// The router's number for this start.
+        start: u64,
+    },
+    /// There is no channel to this node any more.
+    Disconnected {
+        node: NodeId,
+        has_left: bool,
+    },
+    Messages(NodeId, Vec<JobMessage>),
+    Submit(Box<Submission>),
+    /// This node has been suspended for so long that others may have taken over its jobs.
+    Resumed,
+}
+
+/// A job on its way from a session to the store.
+#[derive(Debug)]
+pub(crate) struct Submission {
+    pub(crate) session: u64,
+    /// The id that follows from its key, or from the name of its schedule.
+    pub(crate) keyed_id: Option<JobId>,
+    pub(crate) is_key_new: bool,
+    pub(crate) job: NewJob,
+    pub(crate) reply: Reply,
+}
+
+/// The submitter's wait for a receipt.
+#[derive(Debug)]
+pub(crate) struct Reply {
+    pub(crate) sender: oneshot::Sender<Result<JobReceipt, JobError>>,
+    /// Its part of the room for unconfirmed submissions, which bounds the state of the intake.
+    pub(crate) _room: OwnedSemaphorePermit,
+}
+
+/// The circumstances of a step.
+pub(crate) struct Moment {
+    pub(crate) now: Instant,
+    pub(crate) unix: Duration,
+    pub(crate) phase: Phase,
+    /// The nodes whose channels have a backlog, so that they get no more jobs for now.
+    pub(crate) congested: BTreeSet<NodeId>,
+    /// Whether a live peer has no channel yet.
+    pub(crate) awaits_links: bool,
+    pub(crate) guard: ScheduleGuard,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Staying,
+    /// The node is going to leave, and its sessions still work.
+    HandingOver,
+    /// The node leaves as soon as it has handed over, so no more jobs go to workers.
+    Closing,
+}
+
+/// Decides whether the submitter of a schedule may still publish on its topic.
+#[derive(Clone, Default)]
+pub(crate) struct ScheduleGuard(pub(crate) Option<Arc<MayRun>>);
+
+type MayRun = dyn Fn(&Sender, &Scope, &Topic) -> bool + Send + Sync;
+
+impl fmt::Debug for ScheduleGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ScheduleGuard").finish_non_exhaustive()
+    }
+}
+
+/// Everything that leaves the scheduler in a step.
+#[derive(Default)]
+pub(crate) struct Effects {
+    /// The receipts for the jobs of earlier commits, and the early copies of new jobs.
+    pub(crate) before_commit: Output,
+    pub(crate) commits: bool,
+    /// All other output waits for the commit, so nobody hears of a change that a crash could undo.
+    pub(crate) after_commit: Output,
+    /// The new jobs whose early copies must be withdrawn if the commit fails. A job with a key is not
+    /// among them, because its holder may have confirmed the key to another submitter.
+    pub(crate) admitted: BTreeSet<JobId>,
+    /// When the next step is due at the latest, if that is before the next tick.
+    pub(crate) wake_at: Option<Instant>,
+    /// Whether all connected holders have confirmed all changes.
+    pub(crate) is_replicated: bool,
+    /// Whether the hand-over has nothing more to do or to wait for.
+    pub(crate) is_handed_over: bool,
+    /// Whether all channels must restart, because the store has become another holder.
+    pub(crate) restarts_channels: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Output {
+    pub(crate) messages: BTreeMap<NodeId, Vec<JobMessage>>,
+    pub(crate) receipts: Vec<(Reply, Result<JobReceipt, JobError>)>,
+}
+
+impl Output {
+    pub(super) fn send(&mut self, to: &NodeId, message: impl Into<JobMessage>) {
+        self.messages
+            .entry(to.clone())
+            .or_default()
+            .push(message.into());
+    }
+}
+
+/// The most jobs that one part of a step takes on of its own accord, so that a step stays short.
+pub(super) const BATCH_MAX: usize = 512;

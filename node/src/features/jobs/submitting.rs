@@ -1,0 +1,138 @@
+//! Passes the jobs of sessions to the scheduler.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidings_membership::Scope;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+
+use super::config::DELAY_MAX;
+use super::error::JobError;
+use super::id::JobId;
+use super::info::JobReceipt;
+use super::options::{Due, SubmitOptions};
+use super::protocol::{Answer, NewJob, Query};
+use super::queries::Sight;
+use super::record::{Spec, Task};
+use super::router::{Router, SUBMITTED_BYTES_MAX};
+use super::scheduler::{Input, Reply, Submission};
+use crate::core::message::Message;
+use crate::core::message::sender::Sender;
+
+/// A job that is on its way to the store.
+pub(crate) struct Submitted {
+    /// Closes if the node stops.
+    receipt: oneshot::Receiver<Result<JobReceipt, JobError>>,
+    /// A schedule, which replaces the one with its name if that exists.
+    replacement: Option<Box<NewJob>>,
+}
+
+impl Router {
+    /// Checks the options of a submission, and takes room for it. This comes before the rules for
+    /// messages, so that a job which has to be submitted again counts only once towards a rate.
+    pub(crate) fn make_room(
+        &self,
+        message: &Message,
+        options: &SubmitOptions,
+        now: Duration,
+    ) -> Result<OwnedSemaphorePermit, JobError> {
+        let key_bytes = options.job.key.as_ref().map(String::len);
+        if key_bytes.is_some_and(|bytes| !(1..=KEY_BYTES_MAX).contains(&bytes)) {
+            return Err(JobError::Invalid("the key of a job has 1 to 1,024 bytes"));
+        }
+        let delay = options.due.map(|due| match due {
+            Due::After(delay) => delay,
+            Due::At(time) => time.saturating_sub(now),
+        });
+        if delay > Some(DELAY_MAX) {
+            return Err(JobError::Invalid(
+                "a job may be due at most ten years ahead",
+            ));
+        }
+        let bytes = message.size_bytes() + message.topic.as_str().len() + 512;
+        let room = Arc::clone(&self.submission_room);
+        let room = room.try_acquire_many_owned(bytes.min(SUBMITTED_BYTES_MAX) as u32);
+        room.map_err(|_| JobError::Busy)
+    }
+
+    /// Passes an admitted job to the scheduler.
+    pub(crate) fn submit(
+        &self,
+        (session, scope, sender): (u64, &Scope, &Sender),
+        mut message: Message,
+        options: &SubmitOptions,
+        room: OwnedSemaphorePermit,
+    ) -> Submitted {
+        let topic = &message.topic;
+        let identity = sender.identity.as_deref();
+        let keyed_id = match &options.schedule {
+            Some(schedule) => {
+                schedule.write(&mut message.headers);
+                Some(JobId::of_schedule(scope, topic, identity, schedule.name()))
+            }
+            None => options
+                .job
+                .key
+                .as_ref()
+                .map(|key| JobId::of_key(scope, topic, identity, key)),
+        };
+        let job = NewJob {
+            spec: Spec::new(scope, topic, sender, &options.job).into(),
+            task: Task {
+                headers: message.headers.as_block().clone(),
+                payload: message.payload,
+                seal: None,
+            },
+            due: options.due,
+        };
+        let replacement = options.schedule.as_ref().map(|_| Box::new(job.clone()));
+        let (reply, receipt) = oneshot::channel();
+        self.tell_scheduler(Input::Submit(Box::new(Submission {
+            session,
+            keyed_id,
+            is_key_new: options.is_key_new && replacement.is_none(),
+            job,
+            reply: Reply {
+                sender: reply,
+                _room: room,
+            },
+        })));
+        Submitted {
+            receipt,
+            replacement,
+        }
+    }
+
+    /// Waits until a job is stored.
+    pub(crate) async fn receipt(
+        &self,
+        sight: &impl Sight,
+        submitted: Submitted,
+    ) -> Result<JobReceipt, JobError> {
+        let receipt = submitted.receipt.await.map_err(|_| JobError::Ended)??;
+        if let Some(job) = submitted.replacement.filter(|_| receipt.is_duplicate) {
+            // The box keeps the futures of ordinary jobs small.
+            Box::pin(self.replace(sight, receipt.id, job)).await?;
+        }
+        Ok(receipt)
+    }
+
+    async fn replace(
+        &self,
+        sight: &impl Sight,
+        id: JobId,
+        mut job: Box<NewJob>,
+    ) -> Result<(), JobError> {
+        self.sealer.sign(&mut [(id, &*job.spec, &mut job.task)]);
+        let (node, _) = self.find(sight, id).await?;
+        match self.ask_one(&node, Query::Replace(id, job)).await {
+            Some(Answer::Job(_)) => Ok(()),
+            Some(Answer::NoRoom) => Err(JobError::Invalid(
+                "the node that stores this schedule has no room for a larger payload",
+            )),
+            _ => Err(JobError::Unreachable(id)),
+        }
+    }
+}
+
+const KEY_BYTES_MAX: usize = 1_024;
