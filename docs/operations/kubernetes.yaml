@@ -18,6 +18,7 @@ data:
   tidings.toml: |
     seeds = ["tidings-nodes:7946"]
     tls_dir = "/run/tidings"
+    data_dir = "/var/lib/tidings/data"
     client = "0.0.0.0:4222"
     http = "0.0.0.0:8222"
     # Add [[identities]] here. Without them, anyone who can reach a pod has full access.
@@ -37,6 +38,9 @@ spec:
     - name: nodes
       protocol: UDP
       port: 7946
+    - name: nodes-tcp
+      protocol: TCP
+      port: 7946
 ---
 # Routes clients to the nodes that are ready: nats://tidings:4222, http://tidings:8222/mcp
 apiVersion: v1
@@ -51,6 +55,17 @@ spec:
       port: 4222
     - name: http
       port: 8222
+---
+# Evicts one pod at a time, so that its jobs have somewhere to go.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: tidings
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app: tidings
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -70,11 +85,14 @@ spec:
       # Otherwise Kubernetes adds TIDINGS_* variables for the Services, which look like settings.
       enableServiceLinks: false
       # Longer than draining and shutting down can take.
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: 90
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
+        # Makes the volume `data` writable for the node.
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
       containers:
@@ -90,6 +108,9 @@ spec:
           ports:
             - name: nodes
               protocol: UDP
+              containerPort: 7946
+            - name: nodes-tcp
+              protocol: TCP
               containerPort: 7946
             - name: clients
               containerPort: 4222
@@ -116,6 +137,8 @@ spec:
               mountPath: /etc/tidings
             - name: certificates
               mountPath: /run/tidings
+            - name: data
+              mountPath: /var/lib/tidings
       volumes:
         - name: settings
           configMap:
@@ -136,3 +159,14 @@ spec:
               csi.cert-manager.io/certificate-file: node.pem
               csi.cert-manager.io/privatekey-file: node-key.pem
               csi.cert-manager.io/fs-group: "10001"
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests:
+            # More than twice `jobs.bytes_max`, because the store also has indexes and free pages.
+            storage: 10Gi

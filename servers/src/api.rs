@@ -4,6 +4,7 @@
 
 mod agents;
 mod checkup;
+mod drain;
 mod explain;
 mod jobs;
 mod mcp_agent;
@@ -16,7 +17,9 @@ mod watch;
 use serde::{Deserialize, Serialize};
 
 pub use agents::{AgentAnswer, AgentPageAnswer};
+pub(crate) use checkup::jobs_lacking_copies;
 pub use checkup::{CertificateAnswer, CheckupAnswer, PeerCheckupAnswer};
+pub use drain::{DrainAnswer, DrainJobs, DrainProgress};
 pub use explain::{
     DifferenceAnswer, ExplainAnswer, NodeExplanation, ObservedMembers, PeerView, ViewComparison,
 };
@@ -25,7 +28,7 @@ pub use jobs::{
     JobTopicAnswer, JobTopicsAnswer,
 };
 pub use mcp_agent::{AttachEvent, AttachRequest, McpAgentName, McpAgentNameError};
-pub use nodes::{DrainAnswer, LinkAnswer, MissingLinkAnswer, NodeAnswer, ReadyAnswer};
+pub use nodes::{LinkAnswer, MissingLinkAnswer, NodeAnswer, ReadyAnswer};
 pub use overview::{LinkOverview, NodeMetrics, NodeOverview, NodeState, OverviewAnswer, TopicRate};
 pub use publish::{AssuredAnswer, OutcomeAnswer, ReceiptAnswer};
 pub use topics::{DescribeRequest, ListedMember, MemberAnswer, TopicAnswer, TopicDescription};

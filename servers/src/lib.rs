@@ -17,6 +17,7 @@ pub mod api;
 pub mod auth;
 mod common;
 mod config;
+mod departure;
 pub mod gateway;
 pub mod http;
 pub mod join;

@@ -9,12 +9,13 @@ use tidings::{Identity, Node};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
+use crate::api::DrainJobs;
 use crate::auth::{Identities, IdentitiesError};
 use crate::gateway::{self, Clients, Gateway, GatewayConfig, TlsError, UnixSocketListener};
 use crate::http::HttpConfig;
 use crate::listeners::PortTaken;
 use crate::tls::reload::{self, ReloadError};
-use crate::{Config, http, join, listeners, otlp, policy};
+use crate::{Config, departure, http, join, listeners, otlp, policy};
 
 /// A node with its listeners for clients: the client
 /// gateway and HTTP. The `tidings` program runs one.
@@ -113,6 +114,19 @@ impl Sidecar {
     /// sends them to other nodes before this one leaves.
     pub fn clients(&self) -> &Clients {
         &self.clients
+    }
+
+    /// Moves clients, kept messages and jobs to other nodes. Workers get no new jobs, and have
+    /// `gateway.lame_duck_grace` plus `gateway.lame_duck_duration` to finish those that they have.
+    /// Call [`shut_down`](Self::shut_down) afterwards.
+    pub async fn drain(&self) {
+        departure::drain(&self.node, &self.clients).await;
+    }
+
+    /// Hands the node's jobs over for up to 20 s, and then [leaves](Node::leave). The result says
+    /// whether jobs [remain](DrainJobs::problem).
+    pub async fn shut_down(&self) -> DrainJobs {
+        departure::shut_down(&self.node).await
     }
 
     /// The node.

@@ -15,6 +15,7 @@ mod messages;
 pub(crate) mod output;
 mod passwd;
 mod policy;
+mod process_group;
 mod run;
 mod setup;
 mod signals;

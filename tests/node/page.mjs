@@ -67,6 +67,10 @@ async function partition(page) {
   await cluster.script("start", "n1");
   await shows(page, "#connection", "live from n1");
   await shows(page, "#totals", /Nodes up3 of 3Topics4Members4/);
+
+  await fetch(cluster.url(1, "/v1/topics/mail/jobs"), { method: "POST" });
+  await cluster.script("partition", "n1");
+  await shows(page, "#nodes td.bad:nth-child(6)", "1");
 }
 
 async function markup(page) {
@@ -209,7 +213,7 @@ async function identities(page, requests) {
   assert(await page.locator("main").isHidden());
 
   await signIn("worker", "s3cret");
-  await shows(page, "#nodes tr", "n1✓ live, this node––––––");
+  await shows(page, "#nodes tr", "n1✓ live, this node–––––––");
   await page.getByRole("link", { name: "Topics" }).click();
   await shows(page, "#topic-list", "work.jobs");
   assert.equal(await page.getByRole("option").count(), 1);

@@ -168,6 +168,11 @@ impl Program {
         Ok(())
     }
 
+    /// Sends it a signal.
+    pub fn signal(&self, number: Signal) -> Result<()> {
+        signal(self.child.id(), number)
+    }
+
     /// Suspends it.
     pub fn freeze(&self) -> Result<()> {
         signal(self.child.id(), Signal::STOP)

@@ -128,7 +128,7 @@ async def test_running_job_ends_before_the_agent_leaves_a_draining_node(tmp_path
     async def on_draining():
         is_draining.set()
 
-    with cluster(tmp_path, 2, '[gateway]\nlame_duck_grace = "25s"\n') as (n1, n2):
+    with cluster(tmp_path, 2, '[gateway]\nlame_duck_grace = "0s"\n') as (n1, n2):
         async with tidings.connect([n1.client, n2.client], lame_duck_mode_cb=on_draining) as agent:
 
             @agent.worker("work")

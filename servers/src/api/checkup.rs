@@ -26,6 +26,9 @@ pub struct CheckupAnswer {
     pub socket_buffer_bytes: Option<usize>,
     /// One entry for each link.
     pub peers: Vec<PeerCheckupAnswer>,
+    /// Its unfinished jobs that have no second copy on a reachable node. 0 if it was always alone.
+    #[serde(default)]
+    pub jobs_lacking_copies: u64,
 }
 
 /// The state of a node's certificate.
@@ -78,6 +81,7 @@ impl CheckupAnswer {
                 .as_ref()
                 .and_then(|checkup| checkup.socket_buffer_bytes),
             peers: checkup.as_ref().map(peers).unwrap_or_default(),
+            jobs_lacking_copies: jobs_lacking_copies(node),
         }
     }
 }
@@ -91,5 +95,18 @@ impl From<&PeerCheckup> for PeerCheckupAnswer {
             clock_ahead_ms: peer.clock_ahead_ms,
             open_ports: peer.open_ports,
         }
+    }
+}
+
+/// Returns the node's unfinished jobs that lack their second copy. A node that has no seeds and has
+/// never had a peer is meant to run alone, so its jobs lack nothing.
+pub(crate) fn jobs_lacking_copies(node: &Node) -> u64 {
+    let has_had_peer = node
+        .stats()
+        .transport
+        .is_some_and(|stats| stats.links_opened > 0);
+    match has_had_peer || node.alone().is_some() {
+        true => node.job_stats().lacking_copies,
+        false => 0,
     }
 }

@@ -91,17 +91,6 @@ pub struct ReadyAnswer {
     pub alone: bool,
 }
 
-/// The progress of draining: the node sends its clients to other nodes before it leaves.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DrainAnswer {
-    /// The node.
-    pub node: NodeId,
-    /// Whether it drains, or is about to.
-    pub draining: bool,
-    /// The number of clients that are still connected.
-    pub clients: usize,
-}
-
 impl ReadyAnswer {
     /// Returns the answer of this node.
     pub fn of(node: &Node) -> Self {

@@ -79,6 +79,9 @@ pub struct NodeMetrics {
     pub delivered_per_s: f64,
     /// The messages that it has lost since it started, by reason. Reasons without losses are absent.
     pub dropped: BTreeMap<String, u64>,
+    /// Its unfinished jobs that have no second copy on a reachable node. 0 if it was always alone.
+    #[serde(default)]
+    pub jobs_lacking_copies: u64,
 }
 
 /// One direction of a link.

@@ -155,6 +155,7 @@ impl Clients {
 
     /// Removes a client and remembers why it left.
     pub(super) fn leave(&self, record: &ConnectionRecord, reason: &CloseReason) {
+        record.set_has_jobs(false);
         let snapshot = ConnectionSnapshot {
             stopped: Some(self.inner.node.unix_time()),
             reason: Some(reason.name()),

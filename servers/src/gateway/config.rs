@@ -24,8 +24,8 @@ pub struct GatewayConfig {
     pub scope: Scope,
     /// The interval between PINGs to a client. Default 2 min, from 10 ms to a day.
     pub ping_interval: Time<10, 86_400_000>,
-    /// The number of unanswered PINGs after which the gateway
-    /// closes the connection. Default 2, from 1 to 100.
+    /// The number of unanswered PINGs after which the gateway closes the connection, unless the
+    /// client works on a job. Default 2, from 1 to 100.
     pub pings_out_max: Count<1, 100>,
     /// The maximum time from a client's connecting to
     /// its CONNECT. Default 5 s, from 10 ms to 10 min.
@@ -48,6 +48,7 @@ pub struct GatewayConfig {
     pub lame_duck_grace: Time<0, 3_600_000>,
     /// The time over which the gateway then closes the remaining clients, one after the other.
     /// Default 30 s, at most 1 h. A shorter time sends more clients to the other nodes at once.
+    /// Busy workers have until its end, so make it longer than your jobs take.
     pub lame_duck_duration: Time<0, 3_600_000>,
     /// Has no effect. The node accepts it so that the settings of release 0.3 still load.
     pub busy_polling: bool,

@@ -16,6 +16,7 @@ use super::protocol::parser::Parsed;
 use super::protocol::repeats::Repeats;
 use super::registration::ClientRegistration;
 use super::transport::close_reason::CloseReason;
+use super::transport::keep_alive;
 use super::work_budget::WorkBudget;
 use tidings::Inbox;
 use tidings::gateway::{BudgetShare, Burst};
@@ -213,12 +214,17 @@ impl Connection {
         let now = Instant::now();
         let (subscriptions, out_bytes) = (self.client.subscriptions.len(), self.client.out.len());
         self.registration.update(subscriptions, out_bytes, now);
-        let is_paused = self.may_take_operations() && !self.framed.input.is_empty();
+        let jobs = &self.client.jobs;
+        self.registration.record.set_has_jobs(jobs.has_attempts());
+        let may_read = self.may_read();
+        let is_starved = self.may_take_operations() && !may_read;
+        // A handler may block its client while the result of another job is half written.
+        let is_paused = self.may_take_operations()
+            && !self.framed.input.is_empty()
+            && (is_starved || !jobs.owes_result());
         self.paused_since = is_paused.then(|| self.paused_since.unwrap_or(now));
         let overdue =
             self.paused_since.unwrap_or(now) + self.registration.config().operation_timeout.get();
-        let may_read = self.may_read();
-        let is_starved = self.may_take_operations() && !may_read;
         let wake_at = if is_starved {
             overdue.min(now + MEMORY_RETRY)
         } else {
@@ -268,9 +274,10 @@ impl Connection {
             (target, answers) = requests.next(), if may_take_deliveries => {
                 self.client.send_answers(&target, answers);
             }
-            events = jobs.next(session), if may_take_deliveries => {
+            events = jobs.next(session, may_take_deliveries) => {
                 let record = &self.registration.record;
                 self.client.deliver_job_events(events, |bytes| record.count_out(bytes));
+                record.set_has_jobs(self.client.jobs.has_attempts());
             }
             events = streams.next(), if may_take_deliveries => {
                 let record = &self.registration.record;
@@ -393,6 +400,7 @@ impl Connection {
             Ok(0) => return Err(CloseReason::Disconnected(io::ErrorKind::UnexpectedEof)),
             Ok(bytes) => {
                 self.has_received = true;
+                self.client.jobs.hear();
                 self.paused_since = None;
                 if bytes >= self.read_bytes {
                     self.read_bytes *= 2;
@@ -417,12 +425,24 @@ impl Connection {
         }
     }
 
-    /// Sends a PING to a silent client, or gives up on it.
+    /// Sends a PING to a silent client, or gives up on it. A client that works on a job may be too
+    /// busy to answer, so only its machine has to.
     fn check_silence(&mut self) -> Result<(), CloseReason> {
         // Otherwise the client would hold the memory of a
         // burst or a large payload until it disconnects.
         self.free_buffers(usize::MAX);
         self.read_bytes = READ_BYTES.0;
+        let config = self.registration.config();
+        let jobs = &self.client.jobs;
+        if let Some(tcp) = self.framed.stream.tcp_socket().filter(|_| jobs.is_used()) {
+            let renewed =
+                keep_alive::renew(tcp, config.ping_interval.get(), config.pings_out_max.get());
+            renewed.unwrap_or_else(|error| debug!(%error, "cannot set up TCP keep-alive"));
+        }
+        if jobs.owes_result() {
+            self.unanswered_pings = 0;
+            return Ok(());
+        }
         // Under backpressure the client is not read, so its silence means nothing. Every client
         // gets one PING, because clients measure the round trip with it.
         let is_heard = std::mem::take(&mut self.has_received) || self.client.has_backpressure;
@@ -431,7 +451,7 @@ impl Connection {
             self.unanswered_pings = 0;
             return Ok(());
         }
-        if self.unanswered_pings >= self.registration.config().pings_out_max.get() {
+        if self.unanswered_pings >= config.pings_out_max.get() {
             return Err(ClientError::Stale.into());
         }
         self.unanswered_pings += 1;

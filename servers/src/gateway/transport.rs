@@ -5,6 +5,7 @@
 //! reads an operation.
 
 pub(crate) mod close_reason;
+pub(super) mod keep_alive;
 pub(crate) mod peer;
 pub(crate) mod socket;
 pub(crate) mod stream;

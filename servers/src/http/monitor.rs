@@ -86,6 +86,8 @@ fn departure(state: &HttpState) -> Option<&'static str> {
         Some("the node is leaving")
     } else if state.clients.is_draining() || state.clients.is_asked_to_drain() {
         Some("the node is draining")
+    } else if state.node.job_stats().hand_over.is_some() {
+        Some("the node is handing over its jobs")
     } else {
         None
     }

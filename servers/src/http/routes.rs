@@ -56,6 +56,7 @@ pub(super) fn routes() -> Router<HttpState> {
         .route("/v1/streams", post(stream_write::write))
         .route("/v1/streams/{id}", get(stream_read::follow))
         .route("/v1/checkup", post(checkup::check))
+        .route("/v1/drain/events", get(drain::follow))
         .route("/v1/drain", get(drain::state).post(drain::drain))
         .route("/v1/openapi.json", get(openapi))
         .route("/v1/mcp/agents", post(mcp::attach))

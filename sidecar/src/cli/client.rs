@@ -4,7 +4,7 @@
 
 pub(crate) mod connection;
 mod credentials;
-mod events;
+pub(crate) mod events;
 pub(crate) mod failover;
 pub(crate) mod http;
 pub(crate) mod mcp;

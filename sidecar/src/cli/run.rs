@@ -28,7 +28,8 @@ use crate::settings::{Settings, SettingsArgs};
 
 /// Run a node until SIGTERM or SIGINT asks it to leave; a second signal ends it at once
 ///
-/// On SIGUSR2 or `tidings drain`, the node sends its clients to other nodes before it leaves.
+/// The node hands its jobs over to other nodes before it leaves. On SIGUSR2 or `tidings drain`, it
+/// also sends its clients there and waits for busy workers, and exits with 3 if jobs remain.
 ///
 /// On SIGHUP, the node reads its TLS directory again, and the identities, roles and
 /// rates in its settings. It also reads that directory by itself, some seconds after a change.
@@ -141,7 +142,7 @@ async fn run_once(
             _ = drains.recv() => {}
             () = clients.drain_asked() => {}
         }
-        tokio::join!(clients.drain(), node.hand_over(HAND_OVER_MAX));
+        sidecar.drain().await;
     };
     tokio::select! {
         stop = signals.next() => info!(signal = ?stop, "leaving"),
@@ -159,12 +160,17 @@ async fn run_once(
             return Ok(End::Outdated(by));
         }
     }
-    tokio::select! {
-        () = node.leave() => info!("left"),
+    let jobs = tokio::select! {
+        jobs = sidecar.shut_down() => jobs,
         stop = signals.next() => {
             warn!(signal = ?stop, "received a second signal, exiting at once");
             return Ok(End::Exit(stop.exit_code()));
         }
+    };
+    info!("left");
+    if let Some(problem) = jobs.problem().filter(|_| clients.is_draining()) {
+        error!("the drain is incomplete: {problem}");
+        return Ok(End::Exit(JOBS_REMAIN.into()));
     }
     Ok(End::Exit(ExitCode::SUCCESS))
 }
@@ -250,9 +256,9 @@ fn log_who_may_connect(sidecar: &Sidecar) {
     }
 }
 
-/// How long a draining node waits until a peer has its kept messages. It equals the default of
-/// `gateway.lame_duck_duration`, so the wait does not lengthen a drain.
-const HAND_OVER_MAX: Duration = Duration::from_secs(30);
+/// The exit status after a drain that has left jobs behind. It differs from that of a failure, so
+/// that a supervisor need not restart the node.
+const JOBS_REMAIN: u8 = 3;
 /// How long the ports of the previous run may still be in use.
 const PORTS_FREE_MAX: Duration = Duration::from_secs(2);
 const PORTS_RETRY_DELAY: Duration = Duration::from_millis(20);

@@ -102,6 +102,35 @@ async fn send(request: RequestBuilder) -> (u16, Value) {
 }
 
 #[tokio::test]
+async fn drain_waits_for_an_http_worker_and_does_not_blame_it() {
+    let config = Config {
+        client: None,
+        http: "127.0.0.1:0".parse().ok(),
+        ..Config::default()
+    };
+    let sidecar = Sidecar::start(config, None).await.unwrap();
+    let script = Script::new(sidecar.http_addr().unwrap(), None);
+    let first = script.submit("/v1/topics/a/jobs", "1").await;
+    script.submit("/v1/topics/a/jobs?attempts=1", "2").await;
+    script.submit("/v1/topics/a/jobs", "3").await;
+    let mut worker = script.work("/v1/topics/a/workers?slots=2").await;
+    let job = worker.expect("job").await;
+    worker.expect("job").await;
+    let working = async {
+        assert_eq!(script.report(&job, "done", "one").await, 204);
+        assert_eq!(script.ended(&first).await["result"], "one");
+        assert_eq!(script.get("/v1/drain").await.1["jobs"]["running"], 1);
+        drop(worker);
+    };
+    let ending = async {
+        sidecar.drain().await;
+        assert_eq!(sidecar.node().running_attempts(), 0);
+        assert_eq!(sidecar.shut_down().await.remaining, 2);
+    };
+    tokio::join!(ending, working);
+}
+
+#[tokio::test]
 async fn http_worker_gets_jobs_in_order_and_their_submitter_gets_the_results() {
     let server = HttpServer::start().await;
     let script = Script::new(server.addr, None);

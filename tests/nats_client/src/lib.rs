@@ -105,7 +105,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     pub async fn tell(&mut self, bytes: impl AsRef<[u8]>) {
         self.send(bytes).await;
         self.send("PING\r\n").await;
-        self.expect(&["PONG"]).await;
+        let mut line = self.line().await;
+        // The server pings a worker that has been quiet for some seconds.
+        while line == "PING" {
+            line = self.line().await;
+        }
+        assert_eq!(line, "PONG");
     }
 
     /// Sends operations, and returns the server's lines until it has applied them or has closed.

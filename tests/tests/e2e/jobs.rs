@@ -3,6 +3,9 @@
 //! `JOBS_COUNT` and `JOBS_SEED` set the number of jobs and choose the faults. `scripts/test long jobs`
 //! uses 10,000 jobs and a new seed.
 
+mod hand_over;
+mod workers;
+
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

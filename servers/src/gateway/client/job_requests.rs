@@ -26,7 +26,7 @@ impl Client {
         let reply_to = reply_to(publication)?;
         let parts = self.jobs.parts(&self.session);
         if let Some(attempt) = subject.strip_prefix(ATTEMPT_PREFIX) {
-            let outcome = parts.workers.answer(attempt, payload);
+            let outcome = parts.workers.answer(attempt, publication.headers, payload);
             // A worker that asks for no answer cannot help it that its job was stopped.
             let is_expected = matches!(outcome, Ok(Ok(()) | Err(JobError::Stopped(_))));
             if reply_to.is_some() || !is_expected {
@@ -126,6 +126,9 @@ impl Client {
         events: JobEvents,
         count: impl Fn(usize),
     ) {
+        if events.needs_ping {
+            self.out.extend_from_slice(b"PING\r\n");
+        }
         for notice in events.notices {
             match notice {
                 Notice::Message {

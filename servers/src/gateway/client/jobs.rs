@@ -3,6 +3,7 @@
 
 pub(super) mod answer;
 mod queries;
+mod silence;
 pub(super) mod submissions;
 pub(super) mod workers;
 
@@ -34,15 +35,46 @@ pub(super) struct Parts {
 pub(crate) struct JobEvents {
     pub(super) answers: Vec<Answer>,
     pub(super) notices: Vec<Notice>,
+    pub(super) needs_ping: bool,
 }
 
 impl ClientJobs {
-    /// Waits for the next events. Cancelling the call loses nothing.
-    pub(crate) fn next(&mut self, session: &Session) -> impl Future<Output = JobEvents> {
+    /// Waits for the next events. Unless the output `has_room`, the only event is a PING. Cancelling
+    /// the call loses nothing.
+    pub(crate) fn next(
+        &mut self,
+        session: &Session,
+        has_room: bool,
+    ) -> impl Future<Output = JobEvents> {
         poll_fn(move |cx| match &mut self.0 {
-            Some(parts) => parts.poll(session, cx),
+            Some(parts) => parts.poll(session, has_room, cx),
             None => Poll::Pending,
         })
+    }
+
+    pub(crate) fn is_used(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Whether the client has a job that it has not answered.
+    pub(crate) fn has_attempts(&self) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|parts| parts.workers.has_attempts())
+    }
+
+    /// Whether closing the connection would discard the result of a job.
+    pub(crate) fn owes_result(&self) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|parts| parts.workers.owes_result())
+    }
+
+    /// Notes input from the client.
+    pub(crate) fn hear(&mut self) {
+        if let Some(parts) = &mut self.0 {
+            parts.workers.hear();
+        }
     }
 
     /// Whether the client's next operation has to wait, because too many of its requests are open.
@@ -78,8 +110,15 @@ impl ClientJobs {
 }
 
 impl Parts {
-    fn poll(&mut self, session: &Session, cx: &mut Context<'_>) -> Poll<JobEvents> {
+    fn poll(&mut self, session: &Session, has_room: bool, cx: &mut Context<'_>) -> Poll<JobEvents> {
         let mut events = JobEvents::default();
+        if self.workers.watch_silence(cx) {
+            events.needs_ping = true;
+            return Poll::Ready(events);
+        }
+        if !has_room {
+            return Poll::Pending;
+        }
         take_batch(&mut events.notices, Notice::size_bytes, || {
             self.workers.poll_notice(cx)
         });

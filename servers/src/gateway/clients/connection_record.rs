@@ -64,6 +64,8 @@ pub(crate) struct ConnectionRecord {
     waker: AtomicWaker,
     /// Whether the connection has to end.
     is_to_end: AtomicBool,
+    /// Whether the client has jobs that it has not answered.
+    has_jobs: AtomicBool,
     /// At most one for each HTTP request that is under way.
     inquiries: Mutex<Vec<Inquiry>>,
 }
@@ -142,6 +144,7 @@ impl ConnectionRecord {
             is_notified: AtomicBool::new(false),
             waker: AtomicWaker::new(),
             is_to_end: AtomicBool::new(false),
+            has_jobs: AtomicBool::new(false),
             inquiries: Mutex::default(),
         }
     }
@@ -166,6 +169,14 @@ impl ConnectionRecord {
     pub(crate) fn update(&self, subscriptions: usize, out_bytes: usize) {
         self.subscriptions.store(subscriptions, Relaxed);
         self.out_bytes.store(out_bytes, Relaxed);
+    }
+
+    pub(crate) fn set_has_jobs(&self, has_jobs: bool) {
+        self.has_jobs.store(has_jobs, Relaxed);
+    }
+
+    pub(super) fn has_jobs(&self) -> bool {
+        self.has_jobs.load(Relaxed)
     }
 
     pub(crate) fn touch(&self, now: Instant) {

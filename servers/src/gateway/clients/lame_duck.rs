@@ -3,14 +3,17 @@
 //! The gateway stops accepting clients, the other nodes stop sending it theirs, and its own clients
 //! receive `INFO` with `ldm`. Clients that can move do so within the grace period. The gateway
 //! closes the others one after another, so that they do not all reach the other nodes at once. Each
-//! client first receives the messages that were sent to it.
+//! client first receives the messages that were sent to it. A client that works on jobs stays until
+//! it has answered them, or the time for closing is over.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
 
 use super::Clients;
+use super::connection_record::ConnectionRecord;
 
 impl Clients {
     /// Sends all clients to other nodes and accepts no new ones. Returns when no client is left.
@@ -74,14 +77,32 @@ impl Clients {
         let _ = connected.wait_for(|connected| *connected == 0).await;
     }
 
-    /// Tells all connections to end, spread over `duration`.
+    /// Tells all connections to end within `duration`.
     async fn end_all(&self, duration: Duration) {
-        let records = self.open();
-        let (pause, at_once) = pace(records.len(), duration);
-        for records in records.chunks(at_once) {
-            records.iter().for_each(|record| record.end());
-            sleep(pause).await;
-        }
+        let (busy, idle) = self
+            .open()
+            .into_iter()
+            .partition(|record| record.has_jobs());
+        tokio::join!(end_gradually(idle, duration), end_when_idle(busy, duration));
+    }
+}
+
+async fn end_gradually(records: Vec<Arc<ConnectionRecord>>, duration: Duration) {
+    let (pause, at_once) = pace(records.len(), duration);
+    for records in records.chunks(at_once) {
+        records.iter().for_each(|record| record.end());
+        sleep(pause).await;
+    }
+}
+
+/// Ends each connection once its client has answered its jobs, at the latest after `limit`.
+async fn end_when_idle(mut records: Vec<Arc<ConnectionRecord>>, limit: Duration) {
+    let deadline = Instant::now() + limit;
+    while !records.is_empty() {
+        sleep(IDLE_CHECK).await;
+        let is_overdue = Instant::now() >= deadline;
+        let due = records.extract_if(.., |record| is_overdue || !record.has_jobs());
+        due.for_each(|record| record.end());
     }
 }
 
@@ -94,6 +115,8 @@ fn pace(clients: usize, duration: Duration) -> (Duration, usize) {
     ((duration / steps).min(PAUSE_MAX), at_once)
 }
 
+/// How often the gateway looks whether a busy client has answered its jobs.
+const IDLE_CHECK: Duration = Duration::from_millis(50);
 /// The shortest and the longest pause between two batches.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_secs(1);

@@ -68,6 +68,13 @@ impl Stream {
         stream
     }
 
+    pub(crate) fn tcp_socket(&self) -> Option<&TcpStream> {
+        match &self.socket {
+            Socket::Tcp(stream) => Some(stream),
+            Socket::Unix(_) => None,
+        }
+    }
+
     /// Waits until the socket is ready, or the end of the input can be read.
     pub(crate) async fn ready(&self, interest: Interest) -> io::Result<Ready> {
         let codec = self

@@ -11,6 +11,7 @@ use prometheus_client::metrics::{MetricType, info::Info};
 use prometheus_client::registry::{Registry, Unit};
 
 use super::metrics_format::{MetricsFormat, to_prometheus};
+use crate::api::jobs_lacking_copies;
 use crate::http::drops;
 use crate::http::state::HttpState;
 use crate::log::LostLines;
@@ -121,6 +122,8 @@ impl Collector for HttpState {
         let help = "Kept messages of other nodes for which this node had no room";
         to.counter("kept_refused", help, stats.kept_refused)?;
         to.jobs(&self.node.job_stats())?;
+        let help = "Unfinished jobs of this node that have no second copy on a reachable node";
+        to.gauge("jobs_lacking_copies", help, jobs_lacking_copies(&self.node))?;
         let help = "Spans that did not reach the collector";
         to.counter("spans_dropped", help, stats.spans_dropped)?;
         if self.metrics.has_names() {

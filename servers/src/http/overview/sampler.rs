@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::busiest::{self, rounded};
 use super::report::{Question, Report};
-use crate::api::{LinkOverview, NodeMetrics, TopicRate};
+use crate::api::{LinkOverview, NodeMetrics, TopicRate, jobs_lacking_copies};
 use crate::gateway::Clients;
 use crate::http::drops;
 
@@ -84,6 +84,7 @@ impl Sample {
             waiting_bytes: stats.waiting_bytes,
             published_per_s: rate(old.stats.broadcasts, stats.broadcasts, time),
             delivered_per_s: rate(old.stats.delivered, stats.delivered, time),
+            jobs_lacking_copies: jobs_lacking_copies(node),
             dropped: dropped.map(|(why, count)| (why.into(), count)).collect(),
         };
         Report {

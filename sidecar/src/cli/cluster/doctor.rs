@@ -8,7 +8,7 @@ use tidings_servers::api::CheckupAnswer;
 use crate::cli::client::http::HttpArgs;
 use findings::{Finding, Severity, findings};
 
-/// Test a node's ports, paths, MTU, socket buffers, clock and certificate, and say what to change
+/// Test a node's ports, paths, MTU, socket buffers, clock, certificate and jobs, and say what to change
 ///
 /// The node asks its peers what they see. The command exits with 1 if it finds a problem, and with 0
 /// if it only has advice.

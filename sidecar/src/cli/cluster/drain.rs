@@ -1,22 +1,26 @@
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use clap::Args;
 use reqwest::Method;
-use tidings_servers::api::DrainAnswer;
+use tidings_servers::api::{DrainJobs, DrainProgress};
 use tokio::time::{sleep, timeout};
 
+use crate::cli::client::events::Events;
 use crate::cli::client::http::HttpArgs;
+use crate::cli::output;
 
-/// Send the clients of the node on this machine to other nodes, then end the node
+/// Send the clients and jobs of the node on this machine to other nodes, then end the node
 ///
 /// The node tells its clients where else they can connect. They have
 /// `gateway.lame_duck_grace` to move by themselves. The node then closes the
 /// remaining clients over `gateway.lame_duck_duration`, each after it has
-/// received its pending messages. Then the node leaves. SIGUSR2 does the same.
+/// received its pending messages. Busy workers have both times to finish their jobs. Meanwhile the
+/// node hands over the jobs that it stores. Then it leaves. SIGUSR2 does the same.
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
-    /// Return only when the node has ended and no longer answers
+    /// Show the progress, and return only when the node has ended. Fail if jobs remain that no other
+    /// node has
     #[arg(long)]
     wait: bool,
     /// Stop waiting after this time
@@ -30,24 +34,62 @@ pub(crate) struct DrainArgs {
 pub(crate) async fn drain(args: &DrainArgs) -> anyhow::Result<()> {
     args.http.require_one_node()?;
     let path = ["v1", "drain"];
-    let answer = args.http.one(Method::POST, &path, &[], None).await?;
-    answer.print(|DrainAnswer { node, clients, .. }| {
-        format!("{node} is draining; clients: {clients}\n")
+    let ask = |method| args.http.one::<DrainProgress>(method, &path, &[], None);
+    // An idle node ends at once, so the events must be open before the drain begins.
+    let events = match args.wait && ask(Method::GET).await?.value.jobs.is_some() {
+        true => Some(args.http.follow(&["v1", "drain", "events"], &[]).await?),
+        false => None,
+    };
+    let answer = ask(Method::POST).await?;
+    answer.print(|DrainProgress { drain, .. }| {
+        format!("{} is draining; clients: {}\n", drain.node, drain.clients)
     })?;
+    if answer.value.jobs.is_none() {
+        output::write_stderr("the node is older than 0.4, and does not hand over its jobs");
+    }
     if !args.wait {
         return Ok(());
     }
     let end = async {
+        let problem = match events {
+            Some(events) => show_progress(events).await?.problem(),
+            None => None,
+        };
         while args.http.is_there(&answer.node).await? {
             sleep(CHECK_INTERVAL).await;
         }
-        Ok(())
+        match problem {
+            Some(problem) => bail!("the node has stopped, but {problem}"),
+            None => Ok(()),
+        }
     };
     let Ok(ended) = timeout(args.timeout, end).await else {
         let wait = humantime::format_duration(args.timeout);
         bail!("the node still answers after {wait}");
     };
     ended
+}
+
+/// Prints each change of the progress, and returns the final figures.
+async fn show_progress(mut events: Events) -> anyhow::Result<DrainJobs> {
+    const UNKNOWN: &str = "the node has not said whether it has handed over its jobs; \
+                           read its log, and keep its data directory";
+    let mut shown = (0, 0, 0);
+    loop {
+        let event = events.next().await.context(UNKNOWN)?;
+        let progress: DrainProgress = serde_json::from_str(&event).context(UNKNOWN)?;
+        let jobs = progress.jobs.context(UNKNOWN)?;
+        if progress.ended {
+            return Ok(jobs);
+        }
+        let figures = (progress.drain.clients, jobs.running, jobs.pending);
+        if std::mem::replace(&mut shown, figures) != figures {
+            let (clients, running, pending) = figures;
+            output::write_stderr(format_args!(
+                "clients: {clients}, jobs running: {running}, jobs to hand over: {pending}"
+            ));
+        }
+    }
 }
 
 /// The interval between checks whether the node has ended.

@@ -11,7 +11,7 @@ use clap::{Args, value_parser};
 use tidings::{Message, Pattern, Topic};
 use tokio_util::sync::CancellationToken;
 
-use self::attempts::{Attempts, Report};
+use self::attempts::{Attempts, Report, RetryDelay};
 use crate::cli::client::connection::{Client, is_denial};
 use crate::cli::client::failover::Failover;
 use crate::cli::client::nats::ClientArgs;
@@ -29,7 +29,8 @@ use crate::cli::{output, signals};
 /// of the cluster. It also kills a program whose job is cancelled or has missed its deadline.
 ///
 /// After SIGTERM or Ctrl-C the command takes no new jobs, finishes those that it has begun, and
-/// exits. A second signal kills the programs, and their attempts fail.
+/// exits. A second signal kills the programs, and their attempts fail. If the command itself is
+/// killed, its programs and their children die with it.
 #[derive(Debug, Args)]
 pub(crate) struct WorkArgs {
     /// The topic, or a pattern: `*` matches one token of a topic, `>` all that follow
@@ -44,6 +45,10 @@ pub(crate) struct WorkArgs {
     /// Also write the program's output to the job's stream as it comes, for `tidings job submit --follow`
     #[arg(long, requires = "run")]
     stream: bool,
+    /// If the program exits with 75, for example at a rate limit, retry its job after this time and
+    /// count no failure. The last line of its output may name another time, such as `90` or `5m`
+    #[arg(long, value_name = "TIME", requires = "run")]
+    retry_after: Option<RetryDelay>,
     /// How many programs may run at a time, up to 256
     #[arg(long, value_name = "N", default_value_t = 1, requires = "run", value_parser = value_parser!(u16).range(1..=256))]
     parallel: u16,
@@ -64,6 +69,7 @@ struct Worker {
     subject: Pattern,
     command: Option<Arc<str>>,
     streams_output: bool,
+    retry_after: Option<RetryDelay>,
     as_json: bool,
     /// How many more attempts it makes, if that is limited.
     attempts_left: Option<u32>,
@@ -75,6 +81,7 @@ pub(super) async fn work(args: WorkArgs) -> anyhow::Result<ExitCode> {
         subject: Pattern::parse(&subject)?,
         command: args.run.map(Into::into),
         streams_output: args.stream,
+        retry_after: args.retry_after,
         as_json: args.json,
         attempts_left: args.count,
     };
@@ -113,7 +120,11 @@ impl Worker {
 
     /// Works until it has made all its attempts or is stopped. An error kills the programs.
     async fn serve(&mut self, client: &mut Client, stop: &CancellationToken) -> anyhow::Result<()> {
-        let mut attempts = Attempts::new(client.payload_bytes_max(), self.streams_output);
+        let mut attempts = Attempts::new(
+            client.payload_bytes_max(),
+            self.streams_output,
+            self.retry_after,
+        );
         let mut takes_jobs = true;
         while self.attempts_left != Some(0) && (takes_jobs || !attempts.is_empty()) {
             tokio::select! {

@@ -2,18 +2,18 @@
 
 use std::io;
 use std::pin::pin;
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rustix::process::{Pid, Signal, kill_process_group};
 use tidings::monitoring::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
 use tidings::{Headers, Message, Pattern, Sender, Topic};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::process::{Child, ChildStderr, ChildStdout, Command};
+use tokio::process::{ChildStderr, ChildStdout, Command};
 use tokio::time::timeout;
 
 use crate::cli::output;
+use crate::cli::process_group::ProcessGroup;
 
 /// The headers with the context of a trace, each with the variable that OpenTelemetry has for it.
 pub(crate) const TRACE_CONTEXT: [(&str, &str); 2] = [
@@ -54,17 +54,17 @@ pub(crate) fn sender_variables(message: &Message) -> Vec<(&str, &str)> {
     SENDER_VARIABLES.into_iter().zip(names).collect()
 }
 
-/// A program in a process group of its own, so that Ctrl-C does not interrupt it. If it is dropped
-/// before the program has exited, the whole group is killed.
-struct Running(Child);
+/// The end of a program.
+pub(crate) struct Exit {
+    pub(crate) status: ExitStatus,
+    pub(crate) output: Bytes,
+}
 
-impl Drop for Running {
-    fn drop(&mut self) {
-        if let Some(id) = self.0.id()
-            && let Some(leader) = id.try_into().ok().and_then(Pid::from_raw)
-        {
-            // The group may have ended just now.
-            let _ = kill_process_group(leader, Signal::KILL);
+impl Exit {
+    pub(crate) fn into_result(self) -> ProgramResult {
+        match self.status.success() {
+            true => Ok(self.output),
+            false => Err(self.status.to_string()),
         }
     }
 }
@@ -76,25 +76,23 @@ pub(crate) async fn run(
     message: &Message,
     variables: &[(&str, &str)],
 ) -> ProgramResult {
-    finish(
-        shell(command, message, variables),
-        &message.payload,
-        |_| {},
-        |_| {},
-    )
-    .await
+    let program = ProcessGroup::spawn(&mut shell(command, message, variables));
+    finish(program, &message.payload, |_| {}, |_| {})
+        .await?
+        .into_result()
 }
 
-/// Like [`run`], but passes the program's output and its standard error on as they arrive.
+/// Like [`run`], but passes the program's output and its standard error on as they arrive. The
+/// program does not outlive this process, because its job would then run twice at the same time.
 pub(crate) async fn run_observed(
     command: &str,
     message: &Message,
     variables: &[(&str, &str)],
     on_stdout: impl FnMut(&[u8]),
     on_stderr: impl FnMut(&[u8]),
-) -> ProgramResult {
-    let mut program = shell(command, message, variables);
-    program.stderr(Stdio::piped());
+) -> Result<Exit, String> {
+    let mut command = shell(command, message, variables);
+    let program = ProcessGroup::spawn_watched(command.stderr(Stdio::piped()));
     finish(program, &message.payload, on_stdout, on_stderr).await
 }
 
@@ -104,7 +102,6 @@ fn shell(command: &str, message: &Message, variables: &[(&str, &str)]) -> Comman
     let context =
         TRACE_CONTEXT.map(|(header, name)| (name, context(message, header).unwrap_or_default()));
     program
-        .process_group(0)
         .env("TIDINGS_TOPIC", message.topic.as_str())
         .envs(context)
         .envs(variables.iter().copied());
@@ -114,17 +111,16 @@ fn shell(command: &str, message: &Message, variables: &[(&str, &str)]) -> Comman
     program
 }
 
-/// Starts and feeds a program, and returns its output once it has exited.
+/// Feeds a program, and returns its output once it has exited.
 async fn finish(
-    mut command: Command,
+    program: io::Result<ProcessGroup>,
     payload: &[u8],
     on_stdout: impl FnMut(&[u8]),
     on_stderr: impl FnMut(&[u8]),
-) -> ProgramResult {
-    let program = command.spawn().map(Running);
+) -> Result<Exit, String> {
     let mut program = program.map_err(|error| format!("cannot run sh: {error}"))?;
-    let forwarding = forward(program.0.stderr.take(), on_stderr);
-    let (input, output) = (program.0.stdin.take(), program.0.stdout.take());
+    let forwarding = forward(program.leader.stderr.take(), on_stderr);
+    let (input, output) = (program.leader.stdin.take(), program.leader.stdout.take());
     let writing = async move {
         if let Some(mut input) = input {
             // The program may exit without reading its input.
@@ -137,8 +133,8 @@ async fn finish(
             tokio::join!(read(output, &mut bytes, on_stdout), writing, forwarding).0
         });
         let (status, read) = tokio::select! {
-            read = &mut serving => (program.0.wait().await, read),
-            status = program.0.wait() => {
+            read = &mut serving => (program.leader.wait().await, read),
+            status = program.leader.wait() => {
                 // A child in the background may keep the pipes open for ever.
                 let rest = timeout(LAST_OUTPUT_MAX, serving).await;
                 (status, rest.unwrap_or(Ok(())))
@@ -146,11 +142,13 @@ async fn finish(
         };
         read.and(status).map_err(|error| error.to_string())?
     };
-    match status.success() {
-        _ if bytes.len() as u64 > OUTPUT_BYTES_MAX => Err("the output is too long".into()),
-        true => Ok(bytes.into()),
-        false => Err(status.to_string()),
+    if bytes.len() as u64 > OUTPUT_BYTES_MAX {
+        return Err("the output is too long".into());
     }
+    Ok(Exit {
+        status,
+        output: bytes.into(),
+    })
 }
 
 async fn read(

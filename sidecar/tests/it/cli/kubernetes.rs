@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Container, PodSpec, Service};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use rcgen::{CertificateParams, Issuer, KeyPair, SanType};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -19,6 +20,7 @@ use tidings::identity::{Authority, Validity};
 use super::process::{Node, path, text, tidings};
 
 const MANIFEST: &str = include_str!("../../../../docs/operations/kubernetes.yaml");
+const LAST_HAND_OVER: Duration = Duration::from_secs(20);
 const POD: &str = "tidings-1";
 
 fn document(kind: &str, name: &str) -> Value {
@@ -143,7 +145,8 @@ fn node_in_kubernetes_has_known_settings_and_the_name_of_its_pod() {
     let gateway = &settings["gateway"];
     let leaving = time(&gateway["lame_duck_grace"])
         + time(&gateway["lame_duck_duration"])
-        + time(&settings["drain"]);
+        + 2 * time(&settings["drain"])
+        + LAST_HAND_OVER;
     let grace = self::pod().termination_grace_period_seconds.unwrap();
     assert!(leaving < Duration::from_secs(grace.try_into().unwrap()));
 }
@@ -164,6 +167,26 @@ fn nodes_in_kubernetes_find_each_other_before_they_are_ready() {
         seeds.as_array().unwrap(),
         &[format!("{name}:{port}").into()]
     );
+}
+
+#[test]
+fn pods_keep_their_jobs_on_a_writable_claim_and_are_evicted_one_at_a_time() {
+    let set: StatefulSet = object("StatefulSet", "tidings");
+    let set = set.spec.unwrap();
+    let claim = set.volume_claim_templates.unwrap().remove(0);
+    let files = Pod::create();
+    let volume = path(&files.directory, &claim.metadata.name.unwrap());
+    assert!(
+        files.settings()["data_dir"]
+            .as_str()
+            .unwrap()
+            .starts_with(&volume)
+    );
+    let security = pod().security_context.unwrap();
+    assert_eq!(security.fs_group, security.run_as_group);
+
+    let budget: PodDisruptionBudget = object("PodDisruptionBudget", "tidings");
+    assert_eq!(budget.spec.unwrap().selector, Some(set.selector));
 }
 
 #[tokio::test]

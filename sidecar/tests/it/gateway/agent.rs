@@ -30,7 +30,11 @@ impl Agent {
     }
 
     pub(super) async fn next(&mut self) -> Received {
-        let line = self.client.line().await;
+        let mut line = self.client.line().await;
+        while line == "PING" {
+            self.client.send("PONG\r\n").await;
+            line = self.client.line().await;
+        }
         let mut words: Vec<_> = line.split(' ').collect();
         assert!(words[0].ends_with("MSG"), "{line}");
         let size: usize = words.pop().unwrap().parse().unwrap();

@@ -1,5 +1,7 @@
 //! Jobs for plain NATS clients.
 
+mod pauses;
+
 use futures::FutureExt;
 use tidings::jobs::{JobError, JobId, JobOptions, JobState};
 use tidings_sidecar::Sidecar;
@@ -227,6 +229,7 @@ async fn many_waits_are_answered_and_one_too_many_is_refused() {
 async fn draining_node_gives_no_new_jobs_and_does_not_blame_its_workers() {
     let mut config = Config::default();
     config.gateway.lame_duck_grace = Time::of_ms::<0>();
+    config.gateway.lame_duck_duration = Time::of_ms::<0>();
     let gateway = start_with(config.clone()).await;
     let mut worker = Agent::of(&gateway, "worker").await;
     let id = worker.submit("a", &["Tidings-Attempts: 1"], "").await;

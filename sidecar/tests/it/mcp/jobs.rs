@@ -37,6 +37,25 @@ impl Agent {
 }
 
 #[tokio::test]
+async fn drain_waits_for_the_job_of_an_agent() {
+    let server = TestServer::start().await;
+    let agent = server.agent();
+    let id = agent.submit("a", "taken").await;
+    agent.submit("b", "late").await;
+    let inbox = agent.job_inbox("a").await;
+    agent.take(&inbox, "a", 50).await;
+    let working = async {
+        assert!(agent.take(&inbox, "b", 1).await["job"].is_null());
+        agent.report(&inbox, &id, "done").await.unwrap();
+    };
+    let draining = async {
+        server.sidecar.drain().await;
+        assert_eq!(server.node().running_attempts(), 0);
+    };
+    tokio::join!(draining, working);
+}
+
+#[tokio::test]
 async fn job_survives_lost_results_and_comes_in_parts_at_any_node() {
     let _clock = SteadyClock::start();
     let cluster = Cluster::start(|config| config.access = identities()).await;

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{AbortHandle, Abortable, BoxFuture, abortable};
@@ -13,11 +14,13 @@ use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use rustc_hash::FxHashMap;
 use serde_json::json;
+use tidings::config::Time;
 use tidings::gateway::BudgetShare;
-use tidings::jobs::{Job, JobError, Worker};
-use tidings::{Message, Topic};
+use tidings::jobs::{Job, JobError, Worker, WorkerControl};
+use tidings::{Headers, Message, Topic};
 
 use super::answer::{invalid, refusal};
+use super::silence::{SilenceWatch, Stage};
 use crate::api::JobErrorAnswer;
 use crate::common::job_options;
 use crate::gateway::protocol::client_error::ClientError;
@@ -38,6 +41,7 @@ pub(crate) struct Workers {
     last_number: u64,
     bytes: usize,
     held: BudgetShare,
+    silence: SilenceWatch,
     stops: Option<Subscription>,
     /// The future notice of each attempt's stop, if the client has asked for such notices.
     future_stops: FuturesUnordered<Abortable<BoxFuture<'static, String>>>,
@@ -46,6 +50,7 @@ pub(crate) struct Workers {
 struct ClientWorker {
     subscription: Subscription,
     subject: String,
+    control: WorkerControl,
     /// Owns the worker, so dropping it stops new jobs.
     jobs: BoxStream<'static, Result<Job, JobError>>,
 }
@@ -80,6 +85,7 @@ impl Workers {
             last_number: rand::random::<u64>() / 2,
             bytes: 0,
             held,
+            silence: SilenceWatch::new(),
             stops: None,
             future_stops: FuturesUnordered::new(),
         }
@@ -90,6 +96,7 @@ impl Workers {
         self.workers.push(ClientWorker {
             subscription: Subscription::new(sid),
             subject,
+            control: worker.control(),
             jobs: stream::unfold(worker, next).boxed(),
         });
     }
@@ -122,6 +129,42 @@ impl Workers {
             .retain_mut(|worker| !ends_now(&mut worker.subscription));
     }
 
+    pub(crate) fn has_attempts(&self) -> bool {
+        !self.attempts.is_empty()
+    }
+
+    /// Whether the client has a job that has not been taken from it.
+    pub(crate) fn owes_result(&self) -> bool {
+        let mut attempts = self.attempts.values();
+        attempts.any(|attempt| attempt.job.stopped().now_or_never().is_none())
+    }
+
+    /// Notes input from the client, which resumes its workers if it was silent.
+    pub(crate) fn hear(&mut self) {
+        if self.silence.hear() {
+            self.workers
+                .iter()
+                .for_each(|worker| worker.control.resume());
+        }
+    }
+
+    /// Pauses the workers of a silent client. Returns whether the client needs a PING now.
+    pub(crate) fn watch_silence(&mut self, cx: &mut Context<'_>) -> bool {
+        while !self.workers.is_empty()
+            && let Poll::Ready(stage) = self.silence.poll_stage(cx)
+        {
+            match stage {
+                Stage::Heard | Stage::Quiet => {}
+                Stage::Pinged => return true,
+                Stage::Silent => self
+                    .workers
+                    .iter()
+                    .for_each(|worker| worker.control.pause()),
+            }
+        }
+        false
+    }
+
     pub(crate) fn end_all(&mut self) {
         self.workers.clear();
     }
@@ -139,6 +182,7 @@ impl Workers {
     pub(crate) fn answer(
         &mut self,
         subject: &str,
+        headers: Option<&[u8]>,
         payload: &[u8],
     ) -> Result<Result<(), JobError>, JobErrorAnswer> {
         let mut parts = subject.splitn(2, '.');
@@ -154,7 +198,10 @@ impl Workers {
             None => take()?.done(Bytes::copy_from_slice(payload)),
             Some("fail") => take()?.fail(&text()),
             Some("reject") => take()?.reject(&text()),
-            Some("release") => take()?.release(),
+            Some("release") => match release_delay(headers)? {
+                Some(delay) => take()?.retry_after(delay),
+                None => take()?.release(),
+            },
             Some("progress") => {
                 let attempt = self.attempts.get(&number).ok_or_else(unknown)?;
                 attempt.job.progress(&text())
@@ -282,6 +329,19 @@ impl Notice {
             Self::Error(_) => 0,
         }
     }
+}
+
+/// Returns the time for which a worker gives its job back, if its headers name one.
+fn release_delay(block: Option<&[u8]>) -> Result<Option<Duration>, JobErrorAnswer> {
+    const AFTER: &str = "Tidings-After";
+    let headers = Headers::from_block(Bytes::copy_from_slice(block.unwrap_or_default()));
+    let delay = headers
+        .get(AFTER)
+        .map(str::parse::<Time<0, { 30 * 86_400_000 }>>);
+    let delay = delay
+        .transpose()
+        .map_err(|error| invalid(format!("{AFTER}: {error}")))?;
+    Ok(delay.map(Time::get))
 }
 
 /// Returns a job as its worker gets it, with the headers for its sender, its id and its attempt.

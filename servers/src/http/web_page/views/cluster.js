@@ -87,6 +87,7 @@ function nodeCells(node, overview) {
     metrics?.version ?? "–",
     certificateCell(metrics?.certificate_end_unix_ms, overview.unix_ms),
     count(metrics?.clients),
+    { text: count(metrics?.jobs_lacking_copies), className: metrics?.jobs_lacking_copies ? "bad" : "" },
     rate(metrics?.published_per_s),
     rate(metrics?.delivered_per_s),
     { text: count(dropped), className: dropped ? "bad" : "", title: dropReasons(metrics) },

@@ -36,6 +36,7 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     findings.extend(checkup.socket_buffer_bytes.map(buffers));
     findings.extend(clock(checkup));
     findings.push(validity(certificate, checkup.now_unix));
+    findings.extend(job_copies(checkup.jobs_lacking_copies));
     findings
 }
 
@@ -202,6 +203,14 @@ fn validity(certificate: CertificateAnswer, now: u64) -> Finding {
     }
 }
 
+/// It is only advice, because every new job lacks its copy for a moment.
+fn job_copies(lacking: u64) -> Option<Finding> {
+    let fact = format!("Unfinished jobs without a second copy on a reachable node: {lacking}.");
+    let remedy = "If this lasts, start another node, or check the limits and `takes_copies` in \
+                  `[jobs]` on the others. Keep this node and its data until then.";
+    (lacking > 0).then(|| fine("jobs", fact).advise(remedy))
+}
+
 fn fine(subject: &'static str, fact: impl Into<String>) -> Finding {
     Finding {
         severity: Severity::Fine,
@@ -267,6 +276,7 @@ mod tests {
             "nodes": [node("n1", true, Value::Null), node("n2", false, link)],
             "certificate": { "not_before_unix": 1_000, "not_after_unix": 9_000, "revoked": false },
             "now_unix": 2_000, "listens_on_tcp": true, "socket_buffer_bytes": SOCKET_BUFFER_BYTES,
+            "jobs_lacking_copies": 0,
             "peers": [{
                 "node": "n2", "packet_bytes_max": 1_452, "seen_as": "10.0.0.1:7946", "clock_ahead_ms": 0,
                 "open_ports": { "udp": true, "tcp": true },
@@ -329,6 +339,12 @@ mod tests {
                 json!(90_000),
                 Problem,
                 "90 s behind",
+            ),
+            (
+                "/jobs_lacking_copies",
+                json!(7),
+                Advice,
+                "reachable node: 7",
             ),
             ("/now_unix", json!(500), Problem, "not valid yet"),
             ("/now_unix", json!(8_400), Advice, "another 10 minutes"),

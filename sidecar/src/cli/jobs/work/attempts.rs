@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use serde::Deserialize;
+use tidings::config::Time;
 use tidings::jobs::StopReason;
-use tidings::{Message, Topic};
+use tidings::{Headers, Message, Topic};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::messages::program::{self, ProgramResult};
+use crate::cli::messages::program::{self, Exit};
 use crate::cli::output;
 
 /// The running programs, as many as the worker has slots. Dropping this kills them.
@@ -20,7 +21,7 @@ pub(super) struct Attempts {
     /// By reply subject.
     running: HashMap<Topic, Attempt>,
     /// Each gives its reply subject and its result; no result if it was stopped.
-    programs: JoinSet<(Topic, Option<ProgramResult>)>,
+    programs: JoinSet<(Topic, Option<Outcome>)>,
     /// Up to [`PROGRESS_MAX`] reports of progress. One more is dropped.
     progress: mpsc::Receiver<(Topic, Bytes)>,
     progress_sender: mpsc::Sender<(Topic, Bytes)>,
@@ -29,12 +30,23 @@ pub(super) struct Attempts {
     event_sender: mpsc::UnboundedSender<(Topic, Event)>,
     payload_bytes_max: usize,
     streams_output: bool,
+    /// The delay for a program that asks for a retry without naming one. None if programs cannot ask.
+    retry_after: Option<RetryDelay>,
+}
+
+/// A node accepts at most 30 days.
+pub(super) type RetryDelay = Time<0, { 30 * 86_400_000 }>;
+
+enum Outcome {
+    Done(Bytes),
+    Failed(String),
+    RetryAfter(RetryDelay),
 }
 
 /// These share a queue, so that the end of a program cannot overtake its output.
 enum Event {
     Chunk(Bytes),
-    Ended(Option<ProgramResult>),
+    Ended(Option<Outcome>),
 }
 
 struct Attempt {
@@ -58,7 +70,11 @@ struct StopNotice {
 }
 
 impl Attempts {
-    pub(super) fn new(payload_bytes_max: usize, streams_output: bool) -> Self {
+    pub(super) fn new(
+        payload_bytes_max: usize,
+        streams_output: bool,
+        retry_after: Option<RetryDelay>,
+    ) -> Self {
         let (event_sender, events) = mpsc::unbounded_channel();
         let (progress_sender, progress) = mpsc::channel(PROGRESS_MAX);
         Self {
@@ -70,6 +86,7 @@ impl Attempts {
             event_sender,
             payload_bytes_max,
             streams_output,
+            retry_after,
         }
     }
 
@@ -90,6 +107,7 @@ impl Attempts {
         let progress = self.progress_sender.clone();
         let events = self.streams_output.then(|| self.event_sender.clone());
         let bytes_max = self.payload_bytes_max;
+        let retry_after = self.retry_after;
         self.programs.spawn(async move {
             let mut variables = program::sender_variables(&job);
             variables.extend([("TIDINGS_JOB_ID", &*id), ("TIDINGS_JOB_ATTEMPT", &*number)]);
@@ -104,7 +122,14 @@ impl Attempts {
             };
             let on_stdout = |bytes: &[u8]| write(bytes, false);
             let result = stop
-                .run_until_cancelled(run(&command, &job, &variables, on_stdout, report))
+                .run_until_cancelled(run(
+                    &command,
+                    &job,
+                    &variables,
+                    retry_after,
+                    on_stdout,
+                    report,
+                ))
                 .await;
             write(&[], true);
             (reply_to, result)
@@ -154,22 +179,31 @@ impl Attempts {
         }
     }
 
-    fn finish(&mut self, reply_to: Topic, result: Option<ProgramResult>) -> anyhow::Result<Report> {
+    fn finish(&mut self, reply_to: Topic, result: Option<Outcome>) -> anyhow::Result<Report> {
         let attempt = self.running.remove(&reply_to);
         let Attempt { id, number, .. } = attempt.expect("each program has its attempt");
         let max = self.payload_bytes_max;
         let (verb, error) = match result {
             // The node keeps the slot of a stopped job until it gets an answer.
             None => return Report::release(&reply_to),
-            Some(Ok(output)) if output.len() <= max => return Ok(Report::done(reply_to, output)),
-            Some(Ok(output)) => {
+            Some(Outcome::Done(output)) if output.len() <= max => {
+                return Ok(Report::done(reply_to, output));
+            }
+            Some(Outcome::Done(output)) => {
                 let bytes = output.len();
                 (
                     "reject",
                     format!("the output has {bytes} bytes, the node's limit is {max}"),
                 )
             }
-            Some(Err(error)) => ("fail", error),
+            Some(Outcome::Failed(error)) => ("fail", error),
+            Some(Outcome::RetryAfter(delay)) => {
+                let delay = humantime::format_duration(delay.get()).to_string();
+                output::write_stderr(format_args!("job {id} is retried after {delay}"));
+                let mut report = Report::release(&reply_to)?;
+                report.message.headers = Headers::default().with("Tidings-After", &delay)?;
+                return Ok(report);
+            }
         };
         let summary = error.lines().next().unwrap_or_default();
         output::write_stderr(format_args!(
@@ -225,9 +259,10 @@ async fn run(
     command: &str,
     job: &Message,
     variables: &[(&str, &str)],
+    retry_after: Option<RetryDelay>,
     on_stdout: impl FnMut(&[u8]),
     report: impl Fn(Bytes),
-) -> ProgramResult {
+) -> Outcome {
     // Progress bars end their lines with a carriage return.
     let is_line_end = |byte: &u8| matches!(byte, b'\n' | b'\r');
     let mut tail = Vec::new();
@@ -243,12 +278,33 @@ async fn run(
         }
     };
     let result = program::run_observed(command, job, variables, on_stdout, on_stderr).await;
-    result.map_err(|problem| match String::from_utf8_lossy(&tail).trim() {
-        "" => problem,
-        last_lines => format!("{problem}: {last_lines}"),
-    })
+    if let (Ok(exit), Some(default)) = (&result, retry_after)
+        && exit.status.code() == Some(TEMPORARY_FAILURE)
+    {
+        return Outcome::RetryAfter(requested_delay(&exit.output).unwrap_or(default));
+    }
+    match (
+        result.and_then(Exit::into_result),
+        String::from_utf8_lossy(&tail).trim(),
+    ) {
+        (Ok(output), _) => Outcome::Done(output),
+        (Err(problem), "") => Outcome::Failed(problem),
+        (Err(problem), last_lines) => Outcome::Failed(format!("{problem}: {last_lines}")),
+    }
 }
 
+/// Reads the last line of a program's output as a time, or as seconds like HTTP's `Retry-After`.
+fn requested_delay(output: &[u8]) -> Option<RetryDelay> {
+    let line = output
+        .trim_ascii_end()
+        .rsplit(|byte| *byte == b'\n')
+        .next()?;
+    let line = str::from_utf8(line).ok()?.trim();
+    line.parse().or_else(|_| format!("{line}s").parse()).ok()
+}
+
+/// `EX_TEMPFAIL` of sysexits.h.
+const TEMPORARY_FAILURE: i32 = 75;
 const PROGRESS_MAX: usize = 1_024;
 /// Together with the exit status, it fits into the 2 KiB of an error that a node keeps.
 const TAIL_BYTES: usize = 1_900;
@@ -256,6 +312,16 @@ const TAIL_BYTES: usize = 1_900;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn delay_is_the_last_line_of_any_output(before: Vec<u8>, seconds in 0..5_000_000_u64, unit in "s?\r?\n?") {
+            requested_delay(&before);
+            let output = [&before, format!("\n{seconds}{unit}").as_bytes()].concat();
+            let read = requested_delay(&output).map(|delay| delay.get().as_secs());
+            assert_eq!(read, (seconds <= 30 * 86_400).then_some(seconds));
+        }
+    }
 
     #[test]
     fn a_chunk_ends_inside_a_character_only_if_the_output_does() {

@@ -124,6 +124,45 @@ fn cancellation_kills_the_program_and_a_signal_lets_it_finish() {
 }
 
 #[test]
+fn program_and_its_children_die_with_their_killed_worker() {
+    let node = Node::start(&[]);
+    let program = "cat; trap '' TERM HUP; sleep 120 & echo began $$ $! >&2; wait";
+    let worker = Running::start(job(&node, &["work", "a", "--run", program]));
+    run(&node, &["submit", "a", "x"]);
+    let began = worker.says("began");
+    let runs = |pid| {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
+        stat.is_ok_and(|stat| !stat.contains(") Z "))
+    };
+    assert!(began.split(' ').skip(1).all(runs));
+    worker.signal(Signal::KILL);
+    until("both have ended", || !began.split(' ').skip(1).any(runs));
+}
+
+#[test]
+fn program_puts_its_job_off_only_if_its_worker_allows_that() {
+    let node = Node::start(&[]);
+    let submit = |program| run(&node, &["submit", "a", program, "--attempts=1"]);
+    let failing = submit("exit 75");
+    run(&node, &["work", "a", "--run=sh", "--count=1"]);
+    until("it fails", || {
+        json(&node, &["show", &failing])["state"] == "failed"
+    });
+
+    let later = submit("exit 75");
+    let soon = submit("echo $TIDINGS_JOB_ATTEMPT; [ $TIDINGS_JOB_ATTEMPT = 2 ] || exit 75");
+    let _worker = Running::start(job(&node, &["work", "a", "--run=sh", "--retry-after=1h"]));
+    until("it is done", || {
+        json(&node, &["show", &soon])["result"] == "2\n"
+    });
+    let later = json(&node, &["show", &later]);
+    assert!(
+        later["state"] == "waiting" && later["attempt"] == 1,
+        "{later}"
+    );
+}
+
+#[test]
 fn submitter_and_worker_outlast_a_crash_of_their_node() {
     let directory = tempfile::tempdir().unwrap();
     let (client, data) = (format!("{}:24222", own_ip()), path(&directory, "data"));

@@ -3,7 +3,7 @@ use std::io::Write;
 use rustix::process::Signal;
 use tidings_test_client::Client;
 
-use super::process::{Node, complaint, output, printed, text, tidings};
+use super::process::{Node, Running, complaint, output, path, printed, text, tidings};
 
 /// Connects a client that accepts further INFO but does not leave by itself.
 async fn client(node: &Node) -> Client {
@@ -73,4 +73,86 @@ async fn a_node_that_drains_leaves_at_once_when_it_is_told_to() {
     node.running.signal(Signal::TERM);
     assert_eq!(node.running.end().0, Some(0));
     assert_eq!(heard(client).await.len(), 1, "it is told once");
+}
+
+fn job(node: &Node, arguments: &[&str]) -> String {
+    let output = printed(&[&["job"], arguments, &["--server", &node.client]].concat());
+    output.trim_end().to_owned()
+}
+
+#[test]
+fn drain_fails_if_jobs_remain_and_sigterm_only_says_so() {
+    let directory = tempfile::tempdir().unwrap();
+    let on_disk = ["--data-dir", &path(&directory, "data")];
+    for (arguments, advice) in [
+        (&on_disk[..], "start this node again"),
+        (&[], "submit the lost"),
+    ] {
+        let node = Node::start(arguments);
+        job(&node, &["submit", "a", "1"]);
+        job(&node, &["submit", "a", "2"]);
+        let drain = Running::start(tidings(&["drain", "--wait", "--http", &node.http]));
+        for (process, expected) in [(drain, 1), (node.running, 3)] {
+            let (code, said) = process.end();
+            assert_eq!(code, Some(expected), "{said}");
+            assert!(
+                said.contains("2 unfinished jobs") && said.contains(advice),
+                "{said}"
+            );
+        }
+    }
+    let node = Node::start(&on_disk);
+    node.running.signal(Signal::TERM);
+    assert!(node.running.says("unfinished").contains("WARN"));
+    assert_eq!(node.running.end().0, Some(0));
+}
+
+#[tokio::test]
+async fn drain_fails_if_the_node_is_killed_meanwhile() {
+    let file = settings("1h", "1h");
+    let node = Node::start(&["--config", file.path().to_str().unwrap()]);
+    let _client = client(&node).await;
+    let drain = Running::start(tidings(&["drain", "--wait", "--http", &node.http]));
+    drain.says("clients: 1");
+    drop(node);
+    drain.says("has not said whether");
+    assert_eq!(drain.end().0, Some(1));
+}
+
+#[test]
+fn drain_waits_for_a_busy_worker_and_gives_it_no_new_job() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = settings("0s", "1h");
+    let gate = path(&directory, "gate");
+    let arguments = [
+        "--config",
+        file.path().to_str().unwrap(),
+        "--data-dir",
+        &path(&directory, "data"),
+    ];
+    let node = Node::start(&arguments);
+    let program = format!("echo began >&2; until [ -e {gate} ]; do sleep 0.02; done; cat");
+    let ids = ["first", "second"].map(|payload| job(&node, &["submit", "a", payload]));
+    let worker = Running::start(tidings(&[
+        "job",
+        "work",
+        "a",
+        "--run",
+        &program,
+        "--server",
+        &node.client,
+    ]));
+    worker.says("began");
+    let drain = Running::start(tidings(&["drain", "--wait", "--http", &node.http]));
+    drain.says("clients: 1, jobs running: 1");
+    node.running.says("handing over jobs");
+    std::fs::write(gate, "").unwrap();
+    drain.says("1 unfinished job;");
+    node.running.end();
+
+    drop(worker);
+    let node = Node::start(&arguments);
+    let [first, second] = ids.map(|id| job(&node, &["show", &id, "--json"]));
+    assert!(first.contains(r#""result":"first""#), "{first}");
+    assert!(second.contains(r#""attempt":0"#), "{second}");
 }

@@ -1,0 +1,73 @@
+use serde::{Deserialize, Serialize};
+use tidings::{Node, NodeId};
+
+/// The progress of draining: the node sends its clients to other nodes before it leaves.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainAnswer {
+    /// The node.
+    pub node: NodeId,
+    /// Whether it drains, or is about to.
+    pub draining: bool,
+    /// The number of clients that are still connected.
+    pub clients: usize,
+}
+
+/// The progress of draining, including that of jobs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DrainProgress {
+    /// The node and its clients.
+    #[serde(flatten)]
+    pub drain: DrainAnswer,
+    /// Its jobs. `None` from a node of release 0.3, which hands nothing over.
+    pub jobs: Option<DrainJobs>,
+    /// Whether the figures of the jobs are final, as they are in the last event of a drain.
+    #[serde(default)]
+    pub ended: bool,
+}
+
+/// The jobs of a node that drains or shuts down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DrainJobs {
+    /// The jobs that its workers have yet to answer.
+    pub running: usize,
+    /// The jobs that it has yet to hand over. 0 until the hand-over begins.
+    pub pending: u64,
+    /// The unfinished jobs that no staying node is known to have. 0 until the hand-over begins.
+    pub remaining: u64,
+    /// Whether the node keeps its jobs in a data directory.
+    pub on_disk: bool,
+}
+
+impl DrainJobs {
+    /// Returns the present figures of this node.
+    pub fn of(node: &Node) -> Self {
+        let hand_over = node.job_stats().hand_over;
+        Self {
+            running: node.running_attempts(),
+            pending: hand_over.as_ref().map_or(0, |jobs| jobs.pending),
+            remaining: hand_over.as_ref().map_or(0, |jobs| jobs.remaining),
+            on_disk: node.config().data_dir.is_some(),
+        }
+    }
+
+    /// Says how many jobs remain with a node that has ended, and what to do. `None` if none remain.
+    pub fn problem(&self) -> Option<String> {
+        let jobs = match self.remaining {
+            0 => return None,
+            1 => "1 unfinished job".to_owned(),
+            count => format!("{count} unfinished jobs"),
+        };
+        Some(match self.on_disk {
+            true => format!(
+                "no other node has taken {jobs}; nothing is lost if you keep the data directory and \
+                 start this node again. To remove the node, drain it while another one is up and has room"
+            ),
+            false => format!(
+                "no other node has taken {jobs}, and this node has no data directory; submit the lost \
+                 work again, and give nodes --data-dir"
+            ),
+        })
+    }
+}

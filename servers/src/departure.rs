@@ -1,0 +1,71 @@
+//! The orderly end of a node: the steps of a drain and of a shutdown, and their time limits.
+
+use std::time::Duration;
+
+use tidings::Node;
+use tokio::time::{sleep, timeout};
+use tracing::info;
+
+use crate::api::DrainJobs;
+use crate::gateway::Clients;
+
+/// See [`Sidecar::drain`](crate::Sidecar::drain).
+pub(crate) async fn drain(node: &Node, clients: &Clients) {
+    let config = clients.config();
+    let period = config.lame_duck_grace.get() + config.lame_duck_duration.get();
+    node.drain_workers();
+    let workers_are_idle = async {
+        while node.running_attempts() > 0 {
+            sleep(IDLE_CHECK).await;
+        }
+    };
+    let steps = async {
+        let _ = tokio::join!(
+            clients.drain(),
+            timeout(period, workers_are_idle),
+            node.hand_over(KEPT_HAND_OVER_MAX),
+            node.hand_over_jobs(period),
+        );
+    };
+    with_progress(node, steps).await;
+}
+
+/// See [`Sidecar::shut_down`](crate::Sidecar::shut_down).
+pub(crate) async fn shut_down(node: &Node) -> DrainJobs {
+    node.drain_workers();
+    with_progress(node, node.hand_over_jobs(JOB_HAND_OVER_MAX)).await;
+    node.leave().await;
+    DrainJobs::of(node)
+}
+
+/// Logs the jobs that the node waits for, until the work is done.
+async fn with_progress(node: &Node, work: impl Future) {
+    let logging = async {
+        sleep(FIRST_LOG_DELAY).await;
+        loop {
+            let DrainJobs {
+                pending, running, ..
+            } = DrainJobs::of(node);
+            if pending > 0 || running > 0 {
+                info!(pending, running, "handing over jobs");
+            }
+            sleep(LOG_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        _ = work => {}
+        () = logging => {}
+    }
+}
+
+/// How long a draining node waits until a peer has its kept messages. It equals the default of
+/// `gateway.lame_duck_duration`, so the wait does not lengthen a drain.
+const KEPT_HAND_OVER_MAX: Duration = Duration::from_secs(30);
+/// Together with the default of `drain`, it fits into the 30 s that Kubernetes and most autoscalers
+/// allow between SIGTERM and SIGKILL.
+const JOB_HAND_OVER_MAX: Duration = Duration::from_secs(20);
+const IDLE_CHECK: Duration = Duration::from_millis(50);
+/// The scheduler needs a moment to count the jobs.
+const FIRST_LOG_DELAY: Duration = Duration::from_millis(250);
+/// The log suppresses more than ten lines of a kind in a minute.
+const LOG_INTERVAL: Duration = Duration::from_secs(7);
