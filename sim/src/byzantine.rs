@@ -55,7 +55,13 @@ impl ByzantineHost {
         let nodes = env.plan.nodes;
         let host = nodes + number;
         let tasks = TaskGroup::new(host);
-        let net = SimNet::new(env.network.clone(), host, env.began, 0, tasks.clone());
+        let net = SimNet::new(
+            env.network.clone(),
+            host,
+            env.began,
+            Default::default(),
+            tasks.clone(),
+        );
         let incarnation = net.unix_time().as_millis() as u64;
         let name = name::of_liar(number);
         let validity = Validity::starting(net.unix_time(), CERTIFIED)?;

@@ -13,6 +13,7 @@ pub(crate) mod kept;
 pub mod replica;
 /// Requests, and how they end.
 pub mod request;
+pub(crate) mod schedules;
 /// Sessions that answer requests.
 pub mod server;
 mod session;

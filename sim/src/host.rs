@@ -9,11 +9,13 @@ pub mod sim_net;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use anyhow::Context;
 use tidings::config::{Count, GossipConfig, Limits, LinksConfig, MailboxConfig, Net, Time};
 use tidings::identity::{Authority, Validity};
+use tidings::jobs::JobsConfig;
 use tidings::view::{Event, Incarnation, NodeSummary, Watch};
 use tidings::{Config, Identity, MemberId, Node, NodeId};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -24,6 +26,7 @@ use crate::clients::replica;
 use crate::clients::server::Server;
 use crate::host::disk::SimDisk;
 use crate::host::sim_net::SimNet;
+use crate::journal::job_event::JobEvent;
 use crate::journal::watch_replay::WatchReplay;
 use crate::journal::{Journal, TraceEvent};
 use crate::network::Network;
@@ -32,7 +35,7 @@ use crate::task_group::TaskGroup;
 use crate::{name, seed};
 
 /// The lifetime of certificates that should not expire.
-const LONG: Duration = Duration::from_secs(86_400);
+const LONG: Duration = Duration::from_secs(5 * 86_400);
 /// An ECDSA key with P-384.
 const SLOW_KEY: &str = include_str!("../../identity/tests/files/p384-key.pem");
 /// The number of seed nodes, which are on the first hosts.
@@ -45,6 +48,8 @@ pub struct Host {
     pub number: usize,
     /// Its disk, on which nodes store only jobs.
     pub disk: Option<SimDisk>,
+    /// The error of its wall clock, in seconds.
+    pub clock_off: Arc<AtomicI64>,
     instance: Option<NodeInstance>,
     /// The start of its last node.
     started: Option<Instant>,
@@ -91,6 +96,14 @@ impl Environment {
     pub fn config(&self, host: usize) -> Config {
         let plan = &self.plan;
         let seeds = (0..SEEDS.min(plan.nodes)).filter(|seed| *seed != host);
+        let mut jobs = JobsConfig {
+            count_max: within(plan.jobs_max),
+            ..JobsConfig::default()
+        };
+        if let Some(seconds) = plan.done_kept_s {
+            let kept = Duration::from_secs(seconds.into()).try_into();
+            jobs.done_kept = kept.expect("it is less than a day");
+        }
         Config {
             listen: self.network.local_addr(host),
             seeds: seeds.map(|seed| Network::addr(seed).into()).collect(),
@@ -118,6 +131,7 @@ impl Environment {
                 waiting_bytes_max: within(plan.waiting_bytes_max),
                 ..Limits::default()
             },
+            jobs,
             ..Config::default()
         }
     }
@@ -131,6 +145,7 @@ impl Host {
         Self {
             number,
             disk: (!plan.diskless.contains(&number)).then_some(disk),
+            clock_off: Arc::new(plan.clock_off_s(number).into()),
             instance: None,
             started: None,
             last_incarnation: None,
@@ -177,12 +192,7 @@ impl Host {
         }
         self.started = Some(Instant::now());
         let tasks = TaskGroup::new(self.number);
-        let clock_off = env
-            .plan
-            .clocks_off_s
-            .get(self.number)
-            .copied()
-            .unwrap_or_default();
+        let clock_off = self.clock_off.clone();
         let network = env.network.clone();
         let net = SimNet::new(network, self.number, env.began, clock_off, tasks.clone());
         let validity = Validity::starting(net.unix_time(), good_for.unwrap_or(LONG))?;
@@ -243,8 +253,17 @@ impl Host {
         let host = self.number;
         env.journal.record(TraceEvent::Leaving { host });
         let network = env.network.clone();
+        let journal = env.plan.has_jobs().then(|| env.journal.clone());
         self.leaving.spawn(async move {
             instance.node.leave().await;
+            if let Some(journal) = journal {
+                let report = instance.node.job_stats().hand_over.map(Into::into);
+                let event = JobEvent::Left {
+                    host,
+                    report: report.unwrap_or_default(),
+                };
+                journal.record(TraceEvent::Job { event });
+            }
             // Its last packets are still on their way out.
             sleep(LINGER).await;
             instance.tasks.end();

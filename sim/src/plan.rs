@@ -8,8 +8,11 @@ pub mod draw;
 pub mod event;
 pub mod job_event;
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 use tidings::config::{GossipConfig, LinksConfig, Overflow};
+use tidings::jobs::JobsConfig;
 use tidings::{Metadata, Pattern, QueueGroup, Scope, Topic};
 
 use crate::network::conditions::Conditions;
@@ -88,6 +91,11 @@ pub struct Plan {
     pub diskless: Vec<usize>,
     /// The hosts whose disks often take tens of milliseconds.
     pub slow_disks: Vec<usize>,
+    /// The number of jobs that each node stores.
+    pub jobs_max: usize,
+    /// The time after which nodes forget a job that is done or cancelled, in seconds. Default a day.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub done_kept_s: Option<u16>,
     /// The Byzantine members, on hosts of their own. Their
     /// numbers follow on those of the hosts with nodes.
     pub liar: Vec<ByzantineConfig>,
@@ -150,6 +158,8 @@ impl Default for Plan {
             hold_s: LinksConfig::default().hold.get().as_secs_f64(),
             diskless: Vec::new(),
             slow_disks: Vec::new(),
+            jobs_max: JobsConfig::default().count_max.get(),
+            done_kept_s: None,
             liar: Vec::new(),
             event: Vec::new(),
         }
@@ -224,6 +234,9 @@ impl Plan {
                 {
                     return wrong(format!("invalid topic or options of a job at {at} s"));
                 }
+                PlanEvent::Schedule(schedule) if schedule.every_ms < 1_000 => {
+                    return wrong(format!("the schedule at {at} s has too short an interval"));
+                }
                 PlanEvent::Work(worker) => &worker.pattern,
                 PlanEvent::Serve { topic, .. } => topic,
                 PlanEvent::Subscribe { pattern, .. }
@@ -273,7 +286,33 @@ impl Plan {
     /// Returns whether it submits any job.
     pub fn has_jobs(&self) -> bool {
         let mut events = self.event.iter();
-        events.any(|timed| matches!(timed.event, PlanEvent::Submit(_)))
+        events.any(|timed| matches!(timed.event, PlanEvent::Submit(_) | PlanEvent::Schedule(_)))
+    }
+
+    /// Returns whether it submits any schedule.
+    pub fn has_schedules(&self) -> bool {
+        let mut events = self.event.iter();
+        events.any(|timed| matches!(timed.event, PlanEvent::Schedule(_)))
+    }
+
+    /// Returns the time after which nodes take over the jobs of an absent peer.
+    pub fn job_hold(&self) -> Duration {
+        match Duration::from_secs_f64(self.hold_s) {
+            Duration::ZERO => Duration::from_secs(30),
+            hold => hold.max(Duration::from_secs(5)),
+        }
+    }
+
+    /// Returns the error of a host's wall clock, in seconds.
+    pub fn clock_off_s(&self, host: usize) -> i64 {
+        self.clocks_off_s.get(host).copied().unwrap_or_default()
+    }
+
+    /// Returns the greatest difference between the wall clocks of two hosts.
+    pub fn clock_skew(&self) -> Duration {
+        let errors = (0..self.nodes).map(|host| self.clock_off_s(host));
+        let extremes = errors.clone().min().zip(errors.max());
+        Duration::from_secs(extremes.map_or(0, |(min, max)| max.abs_diff(min)))
     }
 
     /// Returns the scope of the agents with this number.

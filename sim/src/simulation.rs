@@ -9,11 +9,13 @@ mod check_explanations;
 mod check_paths;
 mod client_events;
 mod count_situations;
+mod drain;
 mod job_events;
 /// Rare situations that a batch of runs must reach.
 pub mod situation_counts;
 mod workload;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::Rng;
@@ -127,7 +129,7 @@ impl Simulation {
         let journal = Journal::new(oracle::all(&plan), &plan, keep_lines);
         let began = Instant::now();
         log::count_from(began);
-        let clock = SimNet::new(network.clone(), 0, began, 0, TaskGroup::new(0));
+        let clock = SimNet::new(network.clone(), 0, began, Arc::default(), TaskGroup::new(0));
         // This is longer than the error of any clock.
         let validity = Validity::starting(clock.unix_time(), Duration::from_secs(10 * 86_400))?;
         let authority = Authority::create(&"sim".parse()?, validity)?;
@@ -213,6 +215,12 @@ impl Simulation {
             {
                 machine.crash(&self.env);
             }
+            if machine
+                .instance()
+                .is_some_and(|instance| instance.node.job_stats().hand_over.is_some())
+            {
+                machine.leave(&self.env);
+            }
             // A disconnected session learns of it only by reading on, and so does the ground truth.
             machine
                 .instance()
@@ -257,6 +265,7 @@ impl Simulation {
         }
         self.env.plan.rate = 0.0;
         self.advance_until(Instant::now() + SETTLE).await;
+        self.finish_schedules().await;
         self.finish_jobs().await;
         self.read_kept_everywhere().await;
         self.wait_for_silence().await;

@@ -1,18 +1,20 @@
-//! Submitters of jobs, workers, and clients that cancel, retry and describe jobs.
+//! Submitters of jobs, workers, and clients that change, describe and hand over jobs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
-use tidings::jobs::{Job, JobId, JobInfo, JobOptions, StopReason};
+use tidings::jobs::{
+    Due, Job, JobFilter, JobId, JobInfo, JobOptions, JobState, StopReason, SubmitOptions,
+};
 use tidings::{Inbox, Message, Node, Session, SessionOptions};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::journal::job_event::{Description, JobEvent, Stop};
+use crate::journal::job_event::{Change, Description, JobEvent, Stop};
 use crate::journal::{Journal, LinkEnd, TraceEvent};
-use crate::plan::job_event::{Act, Submission, WorkerPlan};
+use crate::plan::job_event::{Act, POSTPONEMENT, Submission, WorkerPlan};
 use crate::task_group::TaskGroup;
 use crate::{name, plan};
 
@@ -20,6 +22,8 @@ use crate::{name, plan};
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// The time between two looks at the peers that a node reaches.
 const REACH_INTERVAL: Duration = Duration::from_millis(100);
+/// The time that a node gets to hand its jobs over before it leaves.
+const HAND_OVER_MAX: Duration = Duration::from_secs(5);
 
 /// The clients of one node.
 #[derive(Debug, Clone)]
@@ -68,12 +72,15 @@ impl JobClients {
             };
             let mut payload = serde_json::to_vec(&script).expect("a script is plain data");
             payload.resize(payload.len().max(submission.bytes), b' ');
-            let options = JobOptions {
+            let mut options = SubmitOptions::from(JobOptions {
                 key: submission.keyed.then(|| job.to_string()),
                 ..submission.options().expect("a plan's options were checked")
-            };
+            });
+            options.is_key_new = submission.is_key_new;
+            let delay = Duration::from_millis(submission.after_ms);
+            options.due = (!delay.is_zero()).then_some(Due::After(delay));
             let message = Message::new(plan::topic(&submission.topic), payload);
-            let receipt = session.submit(message, &options);
+            let receipt = session.submit_with(message, &options);
             let clients = self.clone();
             self.tasks.spawn(async move {
                 clients.record(match receipt.await {
@@ -183,24 +190,46 @@ impl JobClients {
         self.record(JobEvent::Ended { run, act });
     }
 
-    /// Cancels or retries a job, if its id is known.
-    pub(crate) fn change(&self, job: u32, is_retry: bool) {
+    /// Changes a job, if its id is known.
+    pub(crate) fn change(&self, job: u32, change: Change) {
         let id = self
             .journal
             .truth(|truth| truth.jobs.ids.get(&job).copied());
         let Some((id, session)) = id.zip(self.open(None)) else {
             return;
         };
-        self.record(JobEvent::Changing { job, is_retry });
+        self.record(JobEvent::Changing { job, change });
         let clients = self.clone();
         self.tasks.spawn(async move {
             let (session, _inbox) = session;
-            if is_retry {
-                let _ = session.jobs().retry(id).await;
-            } else if session.jobs().cancel(id).await.is_ok() {
-                clients.record(JobEvent::Cancelled { job });
+            let changed = match change {
+                Change::Cancel => session.jobs().cancel(id).await,
+                Change::Retry => session.jobs().retry(id).await,
+                Change::Delete => session.jobs().delete(id).await,
+            };
+            if changed.is_ok() {
+                clients.record(JobEvent::Changed { job, change });
             }
         });
+    }
+
+    /// Hands the node's jobs over, and records the result.
+    pub(crate) async fn hand_over(self) {
+        let host = self.host;
+        self.record(JobEvent::HandingOver { host });
+        let report = self.node.hand_over_jobs(HAND_OVER_MAX).await.into();
+        self.record(JobEvent::HandedOver { host, report });
+    }
+
+    /// Returns the number of jobs that the node lists, or none if it cannot list them.
+    pub(crate) async fn count(&self, state: Option<JobState>) -> Option<usize> {
+        let (session, _inbox) = self.open(None)?;
+        let filter = JobFilter {
+            state,
+            limit: 1_000,
+            ..Default::default()
+        };
+        Some(session.jobs().list(filter).await.ok()?.jobs.len())
     }
 
     /// Returns whether this node knows no job that is waiting or running. If a key has made two jobs
@@ -209,7 +238,7 @@ impl JobClients {
         let Some((session, _inbox)) = self.open(None) else {
             return false;
         };
-        let filter = tidings::jobs::JobFilter {
+        let filter = JobFilter {
             limit: 1_000,
             ..Default::default()
         };
@@ -274,11 +303,11 @@ impl JobClients {
         self.node.session(options).ok()
     }
 
-    fn step(&self) -> u64 {
+    pub(super) fn step(&self) -> u64 {
         self.journal.truth(|truth| truth.step)
     }
 
-    fn record(&self, event: JobEvent) {
+    pub(super) fn record(&self, event: JobEvent) {
         self.journal.record(TraceEvent::Job { event });
     }
 }
@@ -290,6 +319,7 @@ fn answer(job: Job, act: Act, run: u64) -> bool {
         Act::Fail => job.fail("it failed").is_ok(),
         Act::Reject => job.reject("it cannot be done").is_ok(),
         Act::Release => job.release().is_ok(),
+        Act::Postpone => job.retry_after(POSTPONEMENT).is_ok(),
         Act::Drop | Act::Hang => true,
     }
 }

@@ -4,6 +4,7 @@ use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -24,8 +25,9 @@ const EPOCH: Duration = Duration::from_secs(1_893_456_000);
 pub struct SimNet {
     network: Arc<Network>,
     host: usize,
-    /// The wall clock and the simulated time when the simulation began.
-    began: (Duration, Instant),
+    /// The simulated time when the simulation began.
+    began: Instant,
+    clock_off: Arc<AtomicI64>,
     tasks: TaskGroup,
 }
 
@@ -36,19 +38,14 @@ impl SimNet {
         network: Arc<Network>,
         host: usize,
         began: Instant,
-        clock_off: i64,
+        clock_off: Arc<AtomicI64>,
         tasks: TaskGroup,
     ) -> Self {
-        let off = Duration::from_secs(clock_off.unsigned_abs());
-        let epoch = if clock_off < 0 {
-            EPOCH - off
-        } else {
-            EPOCH + off
-        };
         Self {
             network,
             host,
-            began: (epoch, began),
+            began,
+            clock_off,
             tasks,
         }
     }
@@ -69,8 +66,8 @@ impl Net for SimNet {
     }
 
     fn unix_time(&self) -> Duration {
-        let (epoch, began) = self.began;
-        epoch + began.elapsed()
+        let off = self.clock_off.load(Ordering::Relaxed);
+        Duration::from_secs(EPOCH.as_secs().saturating_add_signed(off)) + self.began.elapsed()
     }
 }
 

@@ -1,13 +1,13 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use tidings::jobs::{JobId, JobState};
+use tidings::jobs::{JobHandOver, JobId, JobState};
 
-use crate::plan::job_event::{Act, Submission, WorkerPlan};
+use crate::plan::job_event::{Act, SchedulePlan, Submission, WorkerPlan};
 
 /// An event that concerns jobs. Jobs have the numbers that the plan gives them. Submitters, workers
 /// and runs are named by the [step](super::GroundTruth::step) at which they began. A *run* is one
-/// delivery of a job to a worker.
+/// delivery of a job to a worker. A *tick* is the same for a job that a schedule has created.
 #[derive(Debug, Clone, Hash, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum JobEvent {
@@ -83,17 +83,83 @@ pub enum JobEvent {
         /// Its answer, if its node has accepted one.
         act: Option<Act>,
     },
-    /// A session is about to cancel or retry a job.
+    /// A session is about to change a job.
     Changing {
         /// The job.
         job: u32,
-        /// Whether it is a retry.
-        is_retry: bool,
+        /// The change.
+        change: Change,
     },
-    /// A node has confirmed a cancellation.
-    Cancelled {
+    /// A node has confirmed a change.
+    Changed {
         /// The job.
         job: u32,
+        /// The change.
+        change: Change,
+    },
+    /// A session is about to create or replace a schedule.
+    Scheduling {
+        /// The submitter, which also names this version of the schedule.
+        version: u64,
+        /// The schedule.
+        plan: SchedulePlan,
+    },
+    /// The submitter of a schedule has got a receipt.
+    Scheduled {
+        /// The schedule.
+        schedule: u32,
+        /// Its version.
+        version: u64,
+        /// The number of copies.
+        copies: usize,
+        /// Whether it has replaced another version.
+        is_duplicate: bool,
+    },
+    /// A worker has got a job from a schedule.
+    TickBegan {
+        /// The tick.
+        tick: u64,
+        /// The worker's host.
+        host: usize,
+        /// The schedule.
+        schedule: u32,
+        /// The version whose payload the job has.
+        version: u64,
+        /// The job's id.
+        id: JobId,
+    },
+    /// A tick has ended.
+    TickEnded {
+        /// The tick.
+        tick: u64,
+        /// Whether the worker's node has accepted a result.
+        is_done: bool,
+    },
+    /// All schedules are about to be deleted, at the end of the simulation.
+    Unscheduling,
+    /// A node is about to hand its jobs over.
+    HandingOver {
+        /// The node's host.
+        host: usize,
+    },
+    /// The call that hands jobs over has returned.
+    HandedOver {
+        /// The node's host.
+        host: usize,
+        /// Its result.
+        report: HandOverReport,
+    },
+    /// A node has left.
+    Left {
+        /// The node's host.
+        host: usize,
+        /// The final figures of its hand-over.
+        report: HandOverReport,
+    },
+    /// A drained host stays down.
+    Removed {
+        /// The host.
+        host: usize,
     },
     /// A node has described a job, at the end of the simulation.
     Described {
@@ -129,6 +195,36 @@ pub enum JobEvent {
         /// Whether it is a snapshot.
         from_backup: bool,
     },
+}
+
+/// A change that a user makes to a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Change {
+    /// The job is cancelled.
+    Cancel,
+    /// The job is started again.
+    Retry,
+    /// The job is deleted.
+    Delete,
+}
+
+/// What a node says about its hand-over.
+#[derive(Debug, Clone, Copy, Default, Hash, Serialize, Deserialize)]
+pub struct HandOverReport {
+    /// The number of jobs that are still to move.
+    pub pending: u64,
+    /// The number of unfinished jobs that no staying node is known to have.
+    pub remaining: u64,
+}
+
+impl From<JobHandOver> for HandOverReport {
+    fn from(hand_over: JobHandOver) -> Self {
+        Self {
+            pending: hand_over.pending,
+            remaining: hand_over.remaining,
+        }
+    }
 }
 
 /// The reason why a run has lost its job.
@@ -169,6 +265,8 @@ pub struct JobTruth {
     pub finished: u64,
     /// The number of runs that were stopped.
     pub stopped: u64,
+    /// The number of ticks of each schedule that was confirmed or has run.
+    pub ticks: BTreeMap<u32, u64>,
     /// The number of notable events, by the name of the rare situation.
     pub situations: BTreeMap<&'static str, u64>,
 }
@@ -181,6 +279,8 @@ impl JobTruth {
                 self.ids.insert(job, id);
                 self.begun += 1;
             }
+            JobEvent::Scheduled { schedule, .. } => _ = self.ticks.entry(schedule).or_default(),
+            JobEvent::TickBegan { schedule, .. } => *self.ticks.entry(schedule).or_default() += 1,
             JobEvent::Stopped { .. } => self.stopped += 1,
             JobEvent::Ended { act, .. } => self.finished += u64::from(act == Some(Act::Finish)),
             _ => {}
@@ -196,6 +296,16 @@ fn situation(event: &JobEvent) -> Option<&'static str> {
         JobEvent::Confirmed {
             is_duplicate: true, ..
         } => "job key repeated",
+        JobEvent::Changed {
+            change: Change::Delete,
+            ..
+        } => "job deleted",
+        JobEvent::Ended {
+            act: Some(Act::Postpone),
+            ..
+        } => "job postponed",
+        JobEvent::HandedOver { report, .. } if report.remaining == 0 => "jobs handed over",
+        JobEvent::Removed { .. } => "node removed",
         JobEvent::Refused { code, .. } if code == "full" => "job refused by a full disk",
         JobEvent::Stopped { reason, .. } => match reason {
             Stop::Cancelled => "job cancelled while running",

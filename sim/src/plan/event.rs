@@ -1,9 +1,10 @@
 use serde::{Deserialize, Serialize};
 use tidings::Scope;
 use tidings::assured::Outcome;
+use tidings::jobs::JobState;
 
 use crate::network::conditions::Conditions;
-use crate::plan::job_event::{Submission, WorkerPlan};
+use crate::plan::job_event::{AfterDrain, SchedulePlan, Submission, WorkerPlan};
 
 /// An event that a plan makes happen. One that makes no sense at its moment does nothing,
 /// such as crashing a host that runs no node. So any event can be removed from a plan.
@@ -308,6 +309,38 @@ pub enum PlanEvent {
         /// The job's number.
         job: u32,
     },
+    /// Deletes a job, if a submitter or a worker has seen its id.
+    Delete {
+        /// The host that asks for it.
+        host: usize,
+        /// The job's number.
+        job: u32,
+    },
+    /// Creates or replaces a schedule.
+    Schedule(SchedulePlan),
+    /// Lets a node begin to hand its jobs over. It leaves when the network heals at the latest.
+    HandOver {
+        /// The host.
+        host: usize,
+    },
+    /// Lets nodes hand their jobs over at the same time. Each leaves as soon as its hand-over has
+    /// returned, even if jobs remain. Later events wait until all have left.
+    Drain {
+        /// The hosts.
+        hosts: Vec<usize>,
+        /// What becomes of the hosts.
+        then: AfterDrain,
+        /// Whether the nodes are only told to leave, which gives the hand-over less time.
+        #[serde(default)]
+        only_leaves: bool,
+    },
+    /// Sets a host's wall clock wrong, or right again.
+    StepClock {
+        /// The host.
+        host: usize,
+        /// The error in seconds, in addition to the plan's `clocks_off_s`.
+        off_s: i64,
+    },
     /// Takes a snapshot of a host's disk.
     BackUpDisk {
         /// The host.
@@ -343,6 +376,23 @@ pub enum PlanEvent {
         /// The number of those that were stopped.
         #[serde(default)]
         stopped: u64,
+    },
+    /// Expects a host to list this number of jobs in the cluster, without schedules and their runs.
+    ExpectJobs {
+        /// The host.
+        host: usize,
+        /// Counts only the jobs in this state.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        state: Option<JobState>,
+        /// The number of jobs.
+        jobs: usize,
+    },
+    /// Expects that workers have begun this number of runs of schedules in all.
+    ExpectTicks {
+        /// The smallest number.
+        at_least: u64,
+        /// The greatest number.
+        at_most: u64,
     },
     /// Sets the description of a topic at a host's node.
     Describe {
@@ -591,6 +641,7 @@ impl PlanEvent {
                 | Self::CrashInCommit { .. }
                 | Self::Start { .. }
                 | Self::Leave { .. }
+                | Self::Drain { .. }
                 | Self::Freeze { .. }
                 | Self::Thaw { .. }
         );
@@ -628,13 +679,19 @@ impl PlanEvent {
                 | Self::ExpectDropped { .. }
                 | Self::ExpectGap { .. }
                 | Self::ExpectAttempts { .. }
+                | Self::ExpectJobs { .. }
+                | Self::ExpectTicks { .. }
         )
     }
 
     /// Returns every host that it names.
     pub fn hosts(&self) -> Vec<usize> {
         match self {
-            Self::Heal | Self::ExpectReplies { .. } | Self::ExpectAttempts { .. } => Vec::new(),
+            Self::Heal
+            | Self::ExpectReplies { .. }
+            | Self::ExpectAttempts { .. }
+            | Self::ExpectTicks { .. } => Vec::new(),
+            Self::Drain { hosts, .. } => hosts.clone(),
             Self::Split { groups } => groups.concat(),
             Self::Converse { host, tool, .. } => vec![*host, *tool],
             Self::OneWay { from, to } => vec![*from, *to],
@@ -681,6 +738,11 @@ impl PlanEvent {
             | Self::EndWork { host, .. }
             | Self::Cancel { host, .. }
             | Self::Retry { host, .. }
+            | Self::Delete { host, .. }
+            | Self::Schedule(SchedulePlan { host, .. })
+            | Self::HandOver { host }
+            | Self::StepClock { host, .. }
+            | Self::ExpectJobs { host, .. }
             | Self::BackUpDisk { host }
             | Self::ReplaceDisk { host, .. }
             | Self::FillDisk { host, .. }

@@ -1,10 +1,15 @@
 //! The fields of the events that concern jobs.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 use tidings::jobs::JobOptions;
 
+/// The time for which [`Act::Postpone`] gives a job back.
+pub const POSTPONEMENT: Duration = Duration::from_millis(1_500);
+
 /// Jobs that one session submits at once. The plan gives each job a number. Only a job with a key may
-/// be submitted more than once, and always with the same fields except for `host`.
+/// be submitted more than once, and always with the same fields except for `host` and `is_key_new`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Submission {
@@ -18,6 +23,10 @@ pub struct Submission {
     pub topic: String,
     /// Whether each job has its number as its key.
     pub keyed: bool,
+    /// Whether the submitter says that it has just made the key up. Only the first submission may.
+    pub is_key_new: bool,
+    /// The time until the jobs are due, in milliseconds.
+    pub after_ms: u64,
     /// The number of copies. Default 2.
     pub copies: usize,
     /// The limit of failed attempts. Default 5.
@@ -50,6 +59,8 @@ pub enum Act {
     Reject,
     /// It gives the job back.
     Release,
+    /// It gives the job back for the [`POSTPONEMENT`].
+    Postpone,
     /// It drops the job without an answer.
     Drop,
     /// It does nothing until it is stopped, or until the run is about to end.
@@ -70,6 +81,34 @@ pub struct WorkerPlan {
     pub slots: usize,
 }
 
+/// A recurring job. Every node has a worker for its runs. Submitting its number again replaces it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SchedulePlan {
+    /// The submitter's host.
+    pub host: usize,
+    /// The schedule's number.
+    #[serde(default)]
+    pub schedule: u32,
+    /// Its interval, in milliseconds. At least 1,000.
+    pub every_ms: u64,
+    /// The time that a run takes, in milliseconds.
+    #[serde(default)]
+    pub work_ms: u64,
+}
+
+/// What becomes of a host once its drained node has left.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum AfterDrain {
+    /// A new node starts with the same disk.
+    Restart,
+    /// A new node starts with an empty disk, if the host has a disk.
+    Replace,
+    /// The host loses its disk, and stays down.
+    Remove,
+}
+
 impl Default for Submission {
     fn default() -> Self {
         Self {
@@ -78,6 +117,8 @@ impl Default for Submission {
             times: 1,
             topic: "job.a".into(),
             keyed: false,
+            is_key_new: false,
+            after_ms: 0,
             copies: 2,
             attempts: 5,
             backoff_ms: 100,
@@ -104,7 +145,7 @@ impl Default for WorkerPlan {
 impl Submission {
     /// Returns the options of its jobs, without the key. Returns none if a value is out of bounds.
     pub fn options(&self) -> Option<JobOptions> {
-        let time = std::time::Duration::from_millis;
+        let time = Duration::from_millis;
         let ttl = self.ttl_ms.map(|ms| time(ms).try_into());
         let deadline = self.deadline_ms.map(|ms| time(ms).try_into());
         Some(JobOptions {

@@ -66,6 +66,11 @@ impl Simulation {
             }
             PlanEvent::Crash { host } => hosts[*host].crash(env),
             PlanEvent::Leave { host } => hosts[*host].leave(env),
+            PlanEvent::Drain {
+                hosts,
+                then,
+                only_leaves,
+            } => self.drain(hosts, *then, *only_leaves).await?,
             PlanEvent::Freeze { host } => hosts[*host].freeze(env, true),
             PlanEvent::Thaw { host } => hosts[*host].freeze(env, false),
             PlanEvent::Start { host } => self.start(*host).await?,

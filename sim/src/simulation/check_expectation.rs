@@ -193,6 +193,16 @@ impl Simulation {
                     jobs.begun, jobs.finished, jobs.stopped
                 ))
             }),
+            PlanEvent::ExpectJobs { host, .. } if self.hosts[*host].active().is_none() => {
+                Err(format!("host {host} cannot list jobs"))
+            }
+            PlanEvent::ExpectTicks { at_least, at_most } => {
+                let ticks: u64 = self.env.journal.truth(|truth| truth.jobs.ticks.values().sum());
+                if (*at_least..=*at_most).contains(&ticks) {
+                    return Ok(());
+                }
+                Err(format!("schedules have run {ticks} times, not {at_least} to {at_most}"))
+            }
             PlanEvent::ExpectGap { on, from, to, any } => on.iter().try_for_each(|host| {
                 let gap = (*host, *from, *to);
                 if self.env.journal.truth(|truth| truth.gaps.contains(&gap)) == *any {

@@ -1,7 +1,9 @@
 //! Applies the events of a plan that concern jobs and disks, and brings all jobs to their end.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tidings::jobs::JobState;
 use tidings::monitoring::Stats;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -9,9 +11,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::clients::jobs::JobClients;
+use crate::clients::schedules;
 use crate::host::Host;
 use crate::journal::TraceEvent;
-use crate::journal::job_event::JobEvent;
+use crate::journal::job_event::{Change, JobEvent};
 use crate::plan::event::PlanEvent;
 use crate::plan::job_event::WorkerPlan;
 use crate::simulation::Simulation;
@@ -20,7 +23,7 @@ use crate::simulation::Simulation;
 const COMMIT_WAIT: Duration = Duration::from_millis(300);
 /// A host sends while its disk works, so frames from before a failed commit may still leave.
 const SENDING: Duration = Duration::from_millis(2);
-/// The time that all jobs have to end, besides the holds.
+/// The time that all jobs have to end, besides the hold and the differences between clocks.
 const ENDING_MAX: Duration = Duration::from_secs(20);
 /// Longer than a frame takes in a quiet network, and than a slow disk takes to answer it.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -33,8 +36,20 @@ impl Simulation {
         };
         match (event, self.job_clients(host)) {
             (PlanEvent::Submit(submission), Some(clients)) => clients.submit(submission),
-            (PlanEvent::Cancel { job, .. }, Some(clients)) => clients.change(*job, false),
-            (PlanEvent::Retry { job, .. }, Some(clients)) => clients.change(*job, true),
+            (PlanEvent::Cancel { job, .. }, Some(clients)) => clients.change(*job, Change::Cancel),
+            (PlanEvent::Retry { job, .. }, Some(clients)) => clients.change(*job, Change::Retry),
+            (PlanEvent::Delete { job, .. }, Some(clients)) => clients.change(*job, Change::Delete),
+            (PlanEvent::Schedule(plan), Some(clients)) => schedules::submit(&clients, *plan),
+            (PlanEvent::HandOver { .. }, Some(clients)) => {
+                clients.tasks.spawn(clients.clone().hand_over())
+            }
+            (PlanEvent::ExpectJobs { state, jobs, .. }, Some(clients)) => clients
+                .tasks
+                .spawn(expect_listed(clients.clone(), *state, *jobs)),
+            (PlanEvent::StepClock { off_s, .. }, _) => {
+                let off_s = self.env.plan.clock_off_s(host) + off_s;
+                self.hosts[host].clock_off.store(off_s, Ordering::Relaxed);
+            }
             (PlanEvent::Work(plan), Some(clients)) => {
                 let planned = self.workers.planned.entry((host, plan.worker));
                 planned.or_insert_with(|| {
@@ -105,9 +120,46 @@ impl Simulation {
             return;
         };
         clients.tasks.spawn(clients.clone().record_reach());
+        if self.env.plan.has_schedules() {
+            clients.tasks.spawn(schedules::work(clients.clone()));
+        }
         for (_, (plan, end)) in self.workers.planned.range((host, 0)..(host + 1, 0)) {
             clients.work(plan, end.clone());
         }
+    }
+
+    /// Waits for one more run of each schedule, and then deletes the schedules.
+    pub(super) async fn finish_schedules(&mut self) {
+        let journal = self.env.journal.clone();
+        let before = journal.truth(|truth| truth.jobs.ticks.clone());
+        let deadline = self.ending_deadline();
+        for (schedule, ticks) in before {
+            while journal.truth(|truth| truth.jobs.ticks[&schedule] == ticks)
+                && Instant::now() < deadline
+                && !self.has_failed()
+            {
+                self.advance_until(Instant::now() + PAUSE).await;
+            }
+        }
+        if !self.env.plan.has_schedules() {
+            return;
+        }
+        self.record_for_jobs(JobEvent::Unscheduling);
+        // A partition may have left a schedule with several owners.
+        for host in 0..self.hosts.len() {
+            let Some(clients) = self.job_clients(host) else {
+                continue;
+            };
+            let deleting = TaskTracker::new();
+            clients
+                .tasks
+                .spawn(deleting.track_future(schedules::delete_all(clients.clone())));
+            self.wait_for_tasks(&deleting).await;
+        }
+    }
+
+    fn ending_deadline(&self) -> Instant {
+        Instant::now() + self.env.plan.job_hold() + self.env.plan.clock_skew() + ENDING_MAX
     }
 
     /// Lets all jobs end, and then lets every node describe each of them.
@@ -125,7 +177,7 @@ impl Simulation {
             ..WorkerPlan::default()
         };
         first.work(&worker_for_all, CancellationToken::new());
-        let deadline = Instant::now() + Duration::from_secs_f64(self.env.plan.hold_s) + ENDING_MAX;
+        let deadline = self.ending_deadline();
         while Instant::now() < deadline && !self.has_failed() {
             let asking = TaskTracker::new();
             let answers = running.iter().map(|clients| {
@@ -190,7 +242,7 @@ impl Simulation {
         }
     }
 
-    fn job_clients(&self, host: usize) -> Option<JobClients> {
+    pub(super) fn job_clients(&self, host: usize) -> Option<JobClients> {
         let instance = self.hosts[host].active()?;
         Some(JobClients {
             node: instance.node.clone(),
@@ -199,5 +251,15 @@ impl Simulation {
             journal: self.env.journal.clone(),
             closing: self.workers.closing.clone(),
         })
+    }
+}
+
+/// Records a violation unless a node lists this number of jobs.
+async fn expect_listed(clients: JobClients, state: Option<JobState>, expected: usize) {
+    let listed = clients.count(state).await;
+    if listed != Some(expected) {
+        let host = clients.host;
+        let text = format!("expectation: host {host} lists {listed:?} jobs, not {expected}");
+        clients.journal.record_violation(text);
     }
 }

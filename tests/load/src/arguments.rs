@@ -33,7 +33,7 @@ pub(crate) struct Arguments {
     /// Choose from the workloads that stream tokens instead: on new topics, and in streams
     #[arg(long, conflicts_with_all = ["links", "jobs", "traffic"])]
     pub(crate) tokens: bool,
-    /// How many jobs the workload jobs-waiting submits
+    /// How many jobs the workloads jobs-waiting and jobs-delayed submit
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..2_000_000))]
     pub(crate) waiting_jobs: u64,
     /// Print the names of the workloads and exit

@@ -47,6 +47,8 @@ pub(crate) struct Outcome {
     pub(crate) kib_per_idle_client: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) waiting_jobs: Option<WaitingJobs>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) delayed_jobs: Option<DelayedJobs>,
     /// The losses that the server itself counts.
     pub(crate) server_counts: Counters,
     /// Errors of the clients.
@@ -82,6 +84,17 @@ pub(crate) struct WaitingJobs {
     pub(crate) disk_kib: u64,
     /// The time from starting the killed owner again until a worker has a job.
     pub(crate) restart_seconds: f64,
+}
+
+/// The cost of many jobs that are not due.
+#[derive(Debug, Clone, Copy, Serialize)]
+pub(crate) struct DelayedJobs {
+    /// The most by which the peak memory of a node exceeds its memory without jobs.
+    pub(crate) growth_kib: u64,
+    /// The share of one core that all nodes use together while the jobs wait.
+    pub(crate) cpu_percent: f64,
+    /// The same before the jobs were submitted.
+    pub(crate) idle_cpu_percent: f64,
 }
 
 /// Percentiles of the time that messages took, in milliseconds.

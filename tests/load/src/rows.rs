@@ -14,6 +14,7 @@ use crate::link::network::Layout;
 use crate::link::scenario::Scenario;
 use crate::outcome::Outcome;
 use crate::sockets::exchange::Exchange;
+use crate::sockets::job_queue::JobKind::{NewKey, Plain, UserKey};
 use crate::sockets::jobs::{JobLoad, WINDOW_MAX};
 use crate::sockets::tokens::{TOKEN_BYTES, TokenLoad};
 use crate::sockets::workload::Workload;
@@ -100,7 +101,9 @@ impl Row {
             Work::Latency { .. } | Work::Exchange(_) | Work::Tokens(_) => Measure::Latency,
             Work::Library(load) if load.mode.is_flood() => Measure::Deliveries,
             Work::Library(_) => Measure::Latency,
-            Work::Jobs(JobLoad::Flood { .. } | JobLoad::Waiting) => Measure::Deliveries,
+            Work::Jobs(JobLoad::Flood { .. } | JobLoad::Waiting | JobLoad::Delayed) => {
+                Measure::Deliveries
+            }
             Work::Jobs(JobLoad::Steady | JobLoad::KilledWorker) => Measure::Latency,
         }
     }
@@ -141,6 +144,23 @@ impl Row {
                     "restart, s",
                     |round| Some(round.waiting_jobs?.restart_seconds),
                     Some(Goal::AtMost(5.0)),
+                ),
+            ],
+            Work::Jobs(JobLoad::Delayed) => vec![
+                (
+                    "memory of a node, MiB",
+                    |round| Some(round.delayed_jobs?.growth_kib as f64 / 1024.0),
+                    Some(Goal::AtMost(100.0)),
+                ),
+                (
+                    "CPU while they wait, %",
+                    |round| Some(round.delayed_jobs?.cpu_percent),
+                    None,
+                ),
+                (
+                    "CPU without jobs, %",
+                    |round| Some(round.delayed_jobs?.idle_cpu_percent),
+                    None,
                 ),
             ],
             Work::Tokens(TokenLoad::NewTopics { .. }) => vec![
@@ -369,13 +389,17 @@ fn job_rows() -> Vec<Row> {
         rivals: rivals.iter().map(|rival| (*rival, None)).collect(),
         floor: None,
     };
-    let flood = |window| JobLoad::Flood { window };
+    let flood = |window, kind| JobLoad::Flood { window, kind };
     vec![
-        row("jobs-flood", flood(WINDOW_MAX), &[NatsServer]),
-        row("jobs-one-by-one", flood(1), &[NatsServer]),
+        row("jobs-flood", flood(WINDOW_MAX, Plain), &[NatsServer]),
+        row("jobs-one-by-one", flood(1, Plain), &[NatsServer]),
+        row("jobs-key-flood", flood(WINDOW_MAX, NewKey), &[NatsServer]),
+        row("jobs-key-one-by-one", flood(1, NewKey), &[NatsServer]),
+        row("jobs-user-key", flood(1, UserKey), &[NatsServer]),
         row("jobs-latency", JobLoad::Steady, &[NatsServer]),
         row("jobs-killed-worker", JobLoad::KilledWorker, &[]),
         row("jobs-waiting", JobLoad::Waiting, &[]),
+        row("jobs-delayed", JobLoad::Delayed, &[]),
     ]
 }
 

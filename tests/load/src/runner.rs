@@ -35,7 +35,12 @@ impl Runner<'_> {
     /// Runs one round of a row. `number` is its position among all `rows`. Both count from 0.
     pub(crate) fn measure(&self, result: &mut RowResult, round: u32, number: usize, rows: usize) {
         // Submitting a million jobs takes too long to repeat.
-        if round > 0 && matches!(result.row.work, Work::Jobs(JobLoad::Waiting)) {
+        if round > 0
+            && matches!(
+                result.row.work,
+                Work::Jobs(JobLoad::Waiting | JobLoad::Delayed)
+            )
+        {
             return;
         }
         let mut turns = result.row.contenders();

@@ -20,11 +20,14 @@ const TRAFFIC_ROWS: [&str; 3] = ["events", "one-way", "remote-request-queue-grou
 
 const TOKEN_ROWS: [&str; 2] = ["topics-1000-on-3", "streams-1"];
 
-const JOB_ROWS: [&str; 4] = [
+const JOB_ROWS: [&str; 7] = [
     "jobs-flood",
+    "jobs-key-flood",
+    "jobs-user-key",
     "jobs-latency",
     "jobs-killed-worker",
     "jobs-waiting",
+    "jobs-delayed",
 ];
 
 /// Runs these rows briefly, and returns their results.

@@ -1,5 +1,7 @@
 mod faults;
+mod hand_overs;
 mod history;
+mod schedules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,8 +11,10 @@ use tidings::jobs::JobId;
 use tidings::monitoring::Stats;
 
 use self::faults::{Faults, SETTLE};
+use self::hand_overs::HandOvers;
 use self::history::{History, Receipt, Run, Submit};
-use crate::journal::job_event::{JobEvent, Stop};
+use self::schedules::Schedules;
+use crate::journal::job_event::{Change, JobEvent, Stop};
 use crate::journal::{GroundTruth, Oracle, TraceEvent};
 use crate::plan::job_event::Act;
 use crate::plan::{self, Plan};
@@ -21,6 +25,8 @@ use crate::plan::{self, Plan};
 #[derive(Debug)]
 pub struct Jobs {
     faults: Faults,
+    hand_overs: HandOvers,
+    schedules: Schedules,
     jobs: BTreeMap<u32, History>,
     workers: BTreeMap<u64, Worker>,
     /// The job of each run.
@@ -31,6 +37,7 @@ pub struct Jobs {
     last_begun: BTreeMap<u64, u32>,
     /// A node whose certificate has expired cannot vouch for a sender.
     may_lose_senders: bool,
+    keeps_jobs_briefly: bool,
 }
 
 #[derive(Debug)]
@@ -48,7 +55,12 @@ struct Worker {
 
 impl Oracle for Jobs {
     fn check_event(&mut self, event: &TraceEvent, truth: &GroundTruth) -> Result<(), String> {
+        let hand_overs = self.hand_overs.check(event, &self.faults, truth);
         self.faults.observe(event, truth);
+        let schedules = self.schedules.check(event, &self.faults, truth);
+        hand_overs
+            .and(schedules)
+            .map_err(|problem| format!("jobs: {problem}"))?;
         match *event {
             TraceEvent::Crashed { host } | TraceEvent::Leaving { host } => {
                 let workers = self.workers.iter_mut();
@@ -78,7 +90,8 @@ impl Oracle for Jobs {
         _: &Stats,
         truth: &GroundTruth,
     ) -> Result<(), String> {
-        let Some(calm_since) = self.faults.calm_since().filter(|_| host == 0) else {
+        let is_first = truth.running().all(|(other, _)| host <= other);
+        let Some(calm_since) = self.faults.calm_since().filter(|_| is_first) else {
             return Ok(());
         };
         let is_overdue = |since: Duration| since.max(calm_since + SETTLE) + SETTLE <= truth.at;
@@ -87,7 +100,7 @@ impl Oracle for Jobs {
             let is_idle = |(_, worker): &(&u64, &Worker)| {
                 worker.idle_since.is_some_and(is_overdue) && worker.pattern.matches(&topic)
             };
-            if job.ready_since().is_some_and(is_overdue)
+            if job.ready_since(&self.faults).is_some_and(is_overdue)
                 && job.has_survived(&self.faults, truth)
                 && let Some((worker, _)) = self.workers.iter().find(is_idle)
             {
@@ -95,19 +108,19 @@ impl Oracle for Jobs {
                     "jobs: job {number} waits, although worker {worker} has a free slot"
                 ));
             }
-            if job.cancelled.is_some_and(is_overdue)
-                && !job.is_retry_requested
+            let cancelled = job.cancelled.filter(|_| !job.is_retry_requested);
+            if cancelled.or(job.deleted).is_some_and(is_overdue)
                 && !job.has_lost_store(&self.faults, truth)
                 && !job.may_have_twin(&self.faults, truth)
                 && let Some(run) = job.runs.iter().find(|run| run.ended.is_none())
             {
                 return Err(format!(
-                    "jobs: job {number} is cancelled, but run {} has not been stopped",
+                    "jobs: job {number} is cancelled or deleted, but run {} goes on",
                     run.number
                 ));
             }
         }
-        Ok(())
+        self.schedules.check_pace(calm_since, &self.faults, truth)
     }
 
     fn finish(&mut self, truth: &GroundTruth) -> Result<(), String> {
@@ -123,12 +136,16 @@ impl Jobs {
     pub fn new(plan: &Plan) -> Self {
         Self {
             faults: Faults::new(plan),
+            hand_overs: HandOvers::new(plan),
+            schedules: Schedules::default(),
             jobs: BTreeMap::new(),
             workers: BTreeMap::new(),
             runs: BTreeMap::new(),
             has_one_slot: true,
             last_begun: BTreeMap::new(),
             may_lose_senders: !plan.expiring.is_empty(),
+            keeps_jobs_briefly: plan.done_kept_s.is_some()
+                || plan.jobs_max < Plan::default().jobs_max,
         }
     }
 
@@ -141,7 +158,8 @@ impl Jobs {
             } => {
                 for job in submission.job..submission.job + submission.times {
                     let history = self.jobs.entry(job);
-                    let history = history.or_insert_with(|| History::new(submission));
+                    let history = history
+                        .or_insert_with(|| History::new(submission, self.keeps_jobs_briefly));
                     history.submits.push(Submit {
                         submitter,
                         host: submission.host,
@@ -230,11 +248,16 @@ impl Jobs {
                     worker.idle_since.get_or_insert(now);
                 }
             }
-            JobEvent::Changing { job, is_retry } => match is_retry {
-                true => self.job(job).is_retry_requested = true,
-                false => self.job(job).is_cancel_requested = true,
+            JobEvent::Changing { job, change } => match change {
+                Change::Cancel => self.job(job).is_cancel_requested = true,
+                Change::Retry => self.job(job).is_retry_requested = true,
+                Change::Delete => self.job(job).is_delete_requested = true,
             },
-            JobEvent::Cancelled { job } => _ = self.job(job).cancelled.get_or_insert(now),
+            JobEvent::Changed { job, change } => match change {
+                Change::Cancel => _ = self.job(job).cancelled.get_or_insert(now),
+                Change::Delete => _ = self.job(job).deleted.get_or_insert(now),
+                Change::Retry => {}
+            },
             JobEvent::Described {
                 host,
                 job,
@@ -264,6 +287,7 @@ impl Jobs {
         let submit = submit.expect("a receipt follows its submission");
         submit.receipt = Some(receipt);
         let submitted = submit.at;
+        let owner = submit.host;
         let job = &self.jobs[&number];
         let receipts = job.submits.iter().filter_map(|submit| submit.receipt);
         let new = receipts.filter(|receipt| !receipt.is_duplicate).count();
@@ -274,7 +298,8 @@ impl Jobs {
             return Err(format!("job {number} is new, but its key counts as known"));
         }
         let may_lack_copy = receipt.is_duplicate
-            || truth.hosts.len() == 1
+            || !(0..truth.hosts.len())
+                .any(|host| host != owner && self.faults.is_staying(host, truth))
             || self.faults.has_disk_been_full
             || !self
                 .faults
@@ -297,6 +322,13 @@ impl Jobs {
         let is_sender = submits.any(|submit| sender == Some((submit.host, submit.submitter)));
         if !(is_sender || sender.is_none() && self.may_lose_senders) {
             return Err(format!("its sender is {sender:?}"));
+        }
+        if job.is_early(&self.faults, truth.at) {
+            return Err("it is not due".into());
+        }
+        let deleted = job.gone_since(&self.faults, truth);
+        if deleted.is_some_and(|at| self.faults.has_settled(at..truth.at)) {
+            return Err("it is deleted".into());
         }
         if let Some(repetition) = job.find_repetition(run.attempt, &self.faults, truth) {
             return Err(repetition);
@@ -346,7 +378,7 @@ impl Jobs {
         let (worker, began) = (run.worker, run.began);
         let job = &self.jobs[&self.runs[&number]];
         let has_reason = match reason {
-            Stop::Cancelled => job.is_cancel_requested,
+            Stop::Cancelled => job.is_cancel_requested || job.is_delete_requested,
             Stop::Deadline => job.plan.deadline_ms.is_some_and(|ms| silent_ms >= ms),
             Stop::Ended => self.workers[&worker].has_ended,
             Stop::Superseded => {

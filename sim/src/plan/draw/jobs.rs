@@ -1,15 +1,16 @@
 use rand::Rng;
-use rand::seq::{IndexedRandom, IteratorRandom};
+use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::plan::Plan;
 use crate::plan::event::PlanEvent;
-use crate::plan::job_event::{Act, Submission, WorkerPlan};
+use crate::plan::job_event::{Act, AfterDrain, SchedulePlan, Submission, WorkerPlan};
 use crate::seed;
 
-/// Adds jobs, workers and faults of disks to a plan that has none. They are drawn from its seed.
+/// Adds jobs, schedules, workers, drains and faults of disks to a plan that has no jobs. They are
+/// drawn from its seed.
 ///
-/// In a third of the cases, the plan loses its messages and gets fewer faults, because many faults
+/// In half of the cases, the plan loses its messages and gets fewer faults, because many faults
 /// together would excuse almost every repetition of a job.
 pub fn with_jobs(plan: Plan) -> Plan {
     if plan.has_jobs() {
@@ -23,8 +24,13 @@ pub fn with_jobs(plan: Plan) -> Plan {
         plan,
         jobs: 0,
     };
-    if draw.random.random_bool(1.0 / 3.0) {
+    let has_few_faults = draw.random.random();
+    if has_few_faults {
         draw.replace_faults();
+    }
+    if draw.random.random() {
+        // A due time is only as exact as the clocks of the job's owners.
+        draw.plan.clocks_off_s.clear();
     }
     draw.workers();
     for _ in 0..draw.random.random_range(3..12) {
@@ -33,6 +39,13 @@ pub fn with_jobs(plan: Plan) -> Plan {
     }
     draw.aim_at_faults();
     draw.disks();
+    if draw.random.random_bool(0.5) {
+        // Other plans may need a host as a relay or as their last seed.
+        draw.drains(has_few_faults);
+    }
+    for schedule in 0..draw.pick(&[0, 0, 0, 1, 2]) {
+        draw.schedule(schedule);
+    }
     draw.plan.event.sort_by(|a, b| a.at.total_cmp(&b.at));
     draw.plan
 }
@@ -59,7 +72,7 @@ impl Draw {
             hold_s: plan.hold_s,
             ..Plan::default()
         };
-        for _ in 0..self.pick(&[0, 1, 1, 3, 6]) {
+        for _ in 0..self.pick(&[0, 0, 1, 1, 3, 6]) {
             let host = self.host();
             let (begin, end) = match self.random.random_range(0..6) {
                 0 => (PlanEvent::Isolate { host }, PlanEvent::Rejoin { host }),
@@ -69,7 +82,7 @@ impl Draw {
             };
             let at = self.time();
             self.add(at, begin);
-            let length = self.pause(&[1.0, 10.0]);
+            let length = self.pause(&[1.0, 10.0, 20.0]);
             self.add(at + length, end);
         }
     }
@@ -101,13 +114,22 @@ impl Draw {
     }
 
     fn submit(&mut self, at: f64, host: usize) {
-        let acts = [Act::Fail, Act::Fail, Act::Reject, Act::Release, Act::Drop];
+        let acts = [
+            Act::Fail,
+            Act::Fail,
+            Act::Reject,
+            Act::Release,
+            Act::Postpone,
+            Act::Drop,
+        ];
         let mut submission = Submission {
             host,
             job: self.jobs,
             times: self.pick(&[1, 1, 2, 5]),
             topic: self.pick(&["job.a", "job.b"]).into(),
             keyed: self.random.random_bool(0.3),
+            is_key_new: false,
+            after_ms: self.pick(&[0, 0, 0, 0, 0, 300, 3_000, 12_000]),
             copies: self.pick(&[1, 2, 2, 2]),
             attempts: self.pick(&[1, 2, 5]),
             backoff_ms: self.pick(&[0, 20, 300]),
@@ -139,6 +161,16 @@ impl Draw {
             let host = self.any_host();
             self.add(changed_at, PlanEvent::Retry { host, job });
         }
+        if self.random.random_bool(0.15) {
+            let host = self.any_host();
+            let pause = self.pause(&[0.3, 5.0]);
+            self.add(at + pause, PlanEvent::Delete { host, job });
+        }
+        let first = Submission {
+            is_key_new: submission.keyed && self.random.random(),
+            ..submission.clone()
+        };
+        self.add(at, PlanEvent::Submit(first));
         if submission.keyed {
             for _ in 0..self.random.random_range(0..3) {
                 let repeated = Submission {
@@ -149,7 +181,59 @@ impl Draw {
                 self.add(at + pause, PlanEvent::Submit(repeated));
             }
         }
-        self.add(at, PlanEvent::Submit(submission));
+    }
+
+    /// Adds a schedule, which other hosts may replace.
+    fn schedule(&mut self, schedule: u32) {
+        let mut at = self.time() / 2.0;
+        let mut host = self.host();
+        for _ in 0..self.pick(&[1, 1, 2, 3]) {
+            let plan = SchedulePlan {
+                host,
+                schedule,
+                every_ms: self.pick(&[1_000, 2_000]),
+                work_ms: self.pick(&[0, 0, 300, 2_500]),
+            };
+            self.add(at, PlanEvent::Schedule(plan));
+            at += self.pause(&[0.05, 8.0, 8.0]);
+            host = self.any_host();
+        }
+    }
+
+    /// Drains some hosts or all, one or two at a time, with no pause in between.
+    fn drains(&mut self, may_remove: bool) {
+        let mut hosts = match self.random.random() {
+            true => self.busy.clone(),
+            false => (0..self.plan.nodes).collect(),
+        };
+        hosts.shuffle(&mut self.random);
+        let at = self.time();
+        if self.random.random_bool(0.2) {
+            let host = self.any_host();
+            let totally = self.random.random();
+            let lead = self.pause(&[0.1, 3.0]);
+            self.add(at - lead, PlanEvent::FillDisk { host, totally });
+        }
+        if self.random.random_bool(0.4) {
+            let lead = self.pause(&[0.1, 3.0]);
+            self.add(at - lead, PlanEvent::HandOver { host: hosts[0] });
+        }
+        for hosts in hosts.chunks(self.pick(&[1, 1, 2])) {
+            let lead = self.pause(&[0.0, 0.2, 2.0]);
+            self.submit(at - lead, hosts[0]);
+            let then = match self.random.random_range(0..5) {
+                0 => AfterDrain::Restart,
+                // Host 0 stays as the seed of all others.
+                1 | 2 if may_remove && !hosts.contains(&0) => AfterDrain::Remove,
+                _ => AfterDrain::Replace,
+            };
+            let drain = PlanEvent::Drain {
+                hosts: hosts.to_vec(),
+                then,
+                only_leaves: self.random.random_bool(0.2),
+            };
+            self.add(at, drain);
+        }
     }
 
     /// Submits jobs shortly before hosts fail, and lets some crashes hit the disk.
@@ -183,8 +267,10 @@ impl Draw {
     }
 
     fn disks(&mut self) {
+        let has_no_disks = self.random.random_bool(0.1);
         for host in 0..self.plan.nodes {
             match self.random.random_range(0..8) {
+                _ if has_no_disks => self.plan.diskless.push(host),
                 0 => self.plan.diskless.push(host),
                 1 => self.plan.slow_disks.push(host),
                 _ => {}

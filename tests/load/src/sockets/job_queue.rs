@@ -37,6 +37,18 @@ pub(crate) struct JobQueue {
     control: Client,
 }
 
+/// The options with which jobs are submitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum JobKind {
+    Plain,
+    /// Each job has a random key, and says that the key is new, as the command line does.
+    NewKey,
+    /// Each job has a key that any node may know already.
+    UserKey,
+    /// Each job is due in a day.
+    Delayed,
+}
+
 /// The state of a queue, as its owner has stored it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Counts {
@@ -88,18 +100,45 @@ impl JobQueue {
     }
 
     /// Submits a job for each stamp, in one write.
-    pub(crate) fn submit(&mut self, stamps: impl Iterator<Item = Stamp>) -> Result<()> {
+    pub(crate) fn submit(
+        &mut self,
+        kind: JobKind,
+        stamps: impl Iterator<Item = Stamp>,
+    ) -> Result<()> {
         let subject = if self.is_jetstream { "load" } else { SUBMIT };
         let line = format!("PUB {subject} _INBOX.receipts {PAYLOAD_BYTES}\r\n");
         let mut payload = [b'x'; PAYLOAD_BYTES];
         let mut bytes = Vec::new();
         for stamp in stamps {
             stamp.write(&mut payload);
-            for part in [line.as_bytes(), &payload, b"\r\n"] {
-                bytes.extend_from_slice(part);
+            match self.headers(kind) {
+                Some(headers) => {
+                    let block = format!("NATS/1.0\r\n{headers}\r\n\r\n");
+                    let size = block.len();
+                    let total = size + PAYLOAD_BYTES;
+                    write!(
+                        bytes,
+                        "HPUB {subject} _INBOX.receipts {size} {total}\r\n{block}"
+                    )?;
+                }
+                None => bytes.extend_from_slice(line.as_bytes()),
             }
+            bytes.extend_from_slice(&payload);
+            bytes.extend_from_slice(b"\r\n");
         }
         self.submitter.send(&bytes)
+    }
+
+    /// Returns the header lines of one job.
+    fn headers(&self, kind: JobKind) -> Option<String> {
+        let key = || format!("{:032x}", rand::random::<u128>());
+        Some(match kind {
+            JobKind::Plain => return None,
+            JobKind::Delayed => "Tidings-After: 24h".to_owned(),
+            _ if self.is_jetstream => format!("Nats-Msg-Id: {}", key()),
+            JobKind::NewKey => format!("Tidings-Key: {}\r\nTidings-Key-Is-New: true", key()),
+            JobKind::UserKey => format!("Tidings-Key: {}", key()),
+        })
     }
 
     /// Reads receipts, and tells `on` for each whether two disks have the job. Fails on a refusal.

@@ -5,6 +5,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
+use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -13,10 +14,10 @@ use tokio::time::Instant;
 
 use crate::certificates::node_name;
 use crate::contender::Contender;
-use crate::outcome::{Latency, Outcome, WaitingJobs};
+use crate::outcome::{DelayedJobs, Latency, Outcome, WaitingJobs};
 use crate::processes::{Processes, output};
 use crate::sockets::client::Client;
-use crate::sockets::job_queue::{JobQueue, OWNER, PAYLOAD_BYTES, WAIT_MAX, Worker};
+use crate::sockets::job_queue::{JobKind, JobQueue, OWNER, PAYLOAD_BYTES, WAIT_MAX, Worker};
 use crate::sockets::running_servers::RunningServers;
 use crate::sockets::sequence::Sequences;
 use crate::sockets::server_program::ServerProgram;
@@ -29,18 +30,22 @@ const WORKER_NODES: [usize; 2] = [1, 2];
 /// The slots of each worker. Together they stay below JetStream's default limit of 1,000.
 const SLOTS: u64 = 256;
 const STEADY_INTERVAL: Duration = Duration::from_millis(5);
+/// The kernel counts processor time coarsely, so idle nodes are measured for this many rounds' time.
+const REST_ROUNDS: u32 = 5;
 
 /// The work of a row about jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum JobLoad {
     /// Jobs are submitted as fast as they are confirmed, with up to `window` unconfirmed ones.
-    Flood { window: u64 },
+    Flood { window: u64, kind: JobKind },
     /// Jobs are submitted at a fixed, modest rate.
     Steady,
     /// Workers are killed while they have a job.
     KilledWorker,
     /// Jobs pile up without a worker, and then their owner is killed and started again.
     Waiting,
+    /// Jobs that are not due pile up beside idle workers.
+    Delayed,
 }
 
 /// The settings of one run.
@@ -78,13 +83,14 @@ impl JobRun<'_> {
         };
         let servers = RunningServers::start(&server, self.processes, NODES, None, self.dir)?;
         match load {
-            JobLoad::Flood { window } => self.work(&servers, |clients| {
-                clients.fill_window(window, u64::MAX)?;
+            JobLoad::Flood { window, kind } => self.work(&servers, |clients| {
+                clients.fill_window(kind, window, u64::MAX)?;
                 clients.exchange(WAIT_MAX).map(drop)
             }),
             JobLoad::Steady => self.work(&servers, Clients::keep_pace),
             JobLoad::KilledWorker => self.kill_workers(&servers),
             JobLoad::Waiting => self.pile_up(servers, &server, data.path()),
+            JobLoad::Delayed => self.delay(&servers),
         }
     }
 
@@ -94,12 +100,8 @@ impl JobRun<'_> {
         servers: &RunningServers,
         submit: impl Fn(&mut Clients) -> Result<()>,
     ) -> Result<Outcome> {
-        let mut queue = JobQueue::create(servers)?;
-        let workers = WORKER_NODES.map(|node| Worker::join(servers, node, SLOTS));
-        let workers = workers.into_iter().collect::<Result<Vec<_>>>()?;
-        queue.wait_until(|counts| counts.workers == workers.len() as u64)?;
+        let mut clients = Clients::with_workers(servers)?;
         let before = servers.usage()?;
-        let mut clients = Clients::new(queue, workers);
         while clients.submitted == 0 || clients.start.elapsed() < self.duration {
             submit(&mut clients)?;
         }
@@ -116,7 +118,7 @@ impl JobRun<'_> {
         let before = servers.usage()?;
         let mut times = Vec::new();
         while times.is_empty() || clients.start.elapsed() < self.duration {
-            clients.submit(1)?;
+            clients.submit(JobKind::Plain, 1)?;
             let mut command = Command::new(std::env::current_exe()?);
             command.args(["worker", &servers.address(doomed_node).to_string()]);
             let mut doomed = self
@@ -152,10 +154,7 @@ impl JobRun<'_> {
     ) -> Result<Outcome> {
         let idle = servers.usage()?;
         let mut clients = Clients::new(JobQueue::create(&servers)?, Vec::new());
-        while clients.receipts < self.waiting_jobs {
-            clients.fill_window(WINDOW_MAX, self.waiting_jobs)?;
-            ensure!(clients.exchange(WAIT_MAX)?, "receipts are missing");
-        }
+        clients.submit_all(JobKind::Plain, self.waiting_jobs)?;
         let took = clients.start.elapsed();
         let filled = servers.usage()?;
         let disk_kib = disk_kib(&data.join(node_name(OWNER)))?;
@@ -187,6 +186,46 @@ impl JobRun<'_> {
         });
         Ok(outcome)
     }
+
+    /// Measures the cost of jobs while they wait for their time.
+    fn delay(&self, servers: &RunningServers) -> Result<Outcome> {
+        let empty = servers.usage()?;
+        let mut clients = Clients::with_workers(servers)?;
+        let idle_cpu_percent = self.cpu_percent_at_rest(servers)?;
+        let start = Instant::now();
+        clients.submit_all(JobKind::Delayed, self.waiting_jobs)?;
+        let took = start.elapsed();
+        let cpu_percent = self.cpu_percent_at_rest(servers)?;
+        clients.exchange(Duration::ZERO)?;
+        ensure!(clients.latencies.is_empty(), "a delayed job started early");
+
+        let filled = servers.usage()?;
+        let growth_kib = |node: usize| {
+            filled[node]
+                .memory_peak_kib
+                .saturating_sub(empty[node].memory_kib)
+        };
+        let kept = clients.queue.wait_until(|_| true)?.unfinished;
+        let mut outcome = clients.outcome(kept, took);
+        outcome.set_usage(&empty, &filled);
+        outcome.delayed_jobs = Some(DelayedJobs {
+            growth_kib: (0..NODES).map(growth_kib).fold(0, u64::max),
+            cpu_percent,
+            idle_cpu_percent,
+        });
+        Ok(outcome)
+    }
+
+    /// Lets the nodes finish their work, and then measures the share of a core that they use together.
+    fn cpu_percent_at_rest(&self, servers: &RunningServers) -> Result<f64> {
+        sleep(self.duration);
+        let before = servers.usage()?;
+        let start = Instant::now();
+        sleep(self.duration * REST_ROUNDS);
+        let mut rest = Outcome::default();
+        rest.set_usage(&before, &servers.usage()?);
+        Ok(100.0 * rest.cpu_seconds / start.elapsed().as_secs_f64())
+    }
 }
 
 impl Clients {
@@ -203,20 +242,41 @@ impl Clients {
         }
     }
 
-    fn submit(&mut self, count: u64) -> Result<()> {
+    /// Connects the submitter and the workers, and waits until the owner knows the workers.
+    fn with_workers(servers: &RunningServers) -> Result<Self> {
+        let mut queue = JobQueue::create(servers)?;
+        let workers = WORKER_NODES.map(|node| Worker::join(servers, node, SLOTS));
+        let workers = workers.into_iter().collect::<Result<Vec<_>>>()?;
+        queue.wait_until(|counts| counts.workers == workers.len() as u64)?;
+        Ok(Self::new(queue, workers))
+    }
+
+    /// Submits `total` jobs, and waits for their receipts.
+    fn submit_all(&mut self, kind: JobKind, total: u64) -> Result<()> {
+        while self.receipts < total {
+            self.fill_window(kind, WINDOW_MAX, total)?;
+            ensure!(self.exchange(WAIT_MAX)?, "receipts are missing");
+        }
+        Ok(())
+    }
+
+    fn submit(&mut self, kind: JobKind, count: u64) -> Result<()> {
         let sent_nanos = self.start.elapsed().as_nanos() as u64;
         let sequences = self.submitted..self.submitted + count;
         self.submitted += count;
-        self.queue.submit(sequences.map(|sequence| Stamp {
-            publisher: 0,
-            sequence,
-            sent_nanos,
-        }))
+        self.queue.submit(
+            kind,
+            sequences.map(|sequence| Stamp {
+                publisher: 0,
+                sequence,
+                sent_nanos,
+            }),
+        )
     }
 
     /// Submits jobs until `window` are unconfirmed, or `total` are submitted.
-    fn fill_window(&mut self, window: u64, total: u64) -> Result<()> {
-        self.submit((self.receipts + window).min(total) - self.submitted)
+    fn fill_window(&mut self, kind: JobKind, window: u64, total: u64) -> Result<()> {
+        self.submit(kind, (self.receipts + window).min(total) - self.submitted)
     }
 
     /// Submits the next job if it is due, whether or not the earlier ones are confirmed.
@@ -224,7 +284,7 @@ impl Clients {
         let due = STEADY_INTERVAL * self.submitted as u32;
         match due.checked_sub(self.start.elapsed()) {
             Some(wait) => self.exchange(wait).map(drop),
-            None => self.submit(1),
+            None => self.submit(JobKind::Plain, 1),
         }
     }
 

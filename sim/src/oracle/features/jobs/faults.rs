@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::journal::job_event::JobEvent;
+use crate::journal::job_event::{HandOverReport, JobEvent};
 use crate::journal::{GroundTruth, Phase, TraceEvent};
 use crate::plan::Plan;
 
@@ -12,20 +12,24 @@ use crate::plan::Plan;
 pub(super) const SETTLE: Duration = Duration::from_secs(2);
 /// By how much a scheduler may overestimate an absence, because it ticks and waits for its disk.
 const TOLERANCE: Duration = Duration::from_millis(600);
-/// The time that a node gives its peers after its own start, however short the hold is.
-const GREETING_WAIT: Duration = Duration::from_secs(5);
 /// The time for which the offers of a node that has ended may still arrive.
 const LAST_OFFERS: Duration = Duration::from_millis(300);
+/// The time in which a node opens the channel to a peer that it reaches.
+const CHANNEL_DELAY: Duration = Duration::from_millis(300);
+/// Nodes count time in whole milliseconds.
+const ROUNDING: Duration = Duration::from_millis(2);
 
 /// The history of faults.
 ///
-/// The cluster is *calm* while all hosts run and reach each other over their usual paths, and no
-/// disk is full. An *outage* is a moment from which a node may take another for gone: the other has
-/// been absent for the hold, or has come back without its jobs.
+/// The cluster is *calm* while all hosts that are not removed run and reach each other over their
+/// usual paths, and no disk is full. An *outage* is a moment from which a node may take another for
+/// gone: the other has been absent for the hold, or has come back without its jobs. A node that has
+/// handed all its jobs over causes no outage.
 #[derive(Debug)]
 pub(super) struct Faults {
     hosts: usize,
     hold: Duration,
+    clock_skew: Duration,
     diskless: Vec<usize>,
     /// By the observing host and the absent one, the time at which the absence becomes an outage. It
     /// is none once that has happened.
@@ -40,21 +44,53 @@ pub(super) struct Faults {
     calm_before: Vec<Range<Duration>>,
     calm_since: Option<Duration>,
     outages: Vec<Duration>,
-    /// The crashes and departures, each with its host.
-    endings: Vec<(Duration, usize)>,
+    endings: Vec<Ending>,
+    /// The hosts whose nodes have begun to hand their jobs over, and still run.
+    draining: BTreeSet<usize>,
+    has_had_hand_over: bool,
+    removed: BTreeSet<usize>,
     /// Whether anything else has gone wrong.
     has_other_faults: bool,
-    /// The stores that were lost or replaced with a backup, each with its host.
-    lost_stores: Vec<(Duration, usize)>,
+    /// The stores that were lost or replaced with a backup.
+    lost_stores: Vec<Ending>,
     last_restore: Option<Duration>,
     pub(super) has_disk_been_full: bool,
+}
+
+/// The end of a node, or of its store.
+#[derive(Debug, Clone, Copy)]
+struct Ending {
+    at: Duration,
+    host: usize,
+    saved: Saved,
+}
+
+/// The jobs that a node has handed over before its end, by its own report.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Saved {
+    Nothing,
+    /// Staying nodes have a copy of each unfinished job.
+    Unfinished,
+    /// Staying nodes have all jobs, and own the unfinished ones.
+    All,
+}
+
+impl From<HandOverReport> for Saved {
+    fn from(report: HandOverReport) -> Self {
+        match (report.remaining, report.pending) {
+            (0, 0) => Self::All,
+            (0, _) => Self::Unfinished,
+            _ => Self::Nothing,
+        }
+    }
 }
 
 impl Faults {
     pub(super) fn new(plan: &Plan) -> Self {
         Self {
             hosts: plan.nodes,
-            hold: Duration::from_secs_f64(plan.hold_s),
+            hold: plan.job_hold(),
+            clock_skew: plan.clock_skew(),
             diskless: plan.diskless.clone(),
             absences: BTreeMap::new(),
             failing: BTreeMap::new(),
@@ -66,6 +102,9 @@ impl Faults {
             calm_since: None,
             outages: Vec::new(),
             endings: Vec::new(),
+            draining: BTreeSet::new(),
+            has_had_hand_over: false,
+            removed: BTreeSet::new(),
             has_other_faults: !plan.expiring.is_empty(),
             lost_stores: Vec::new(),
             last_restore: None,
@@ -76,6 +115,11 @@ impl Faults {
     /// Takes note of an event, of the outages that have become due, and of whether it is calm.
     pub(super) fn observe(&mut self, event: &TraceEvent, truth: &GroundTruth) {
         let now = truth.at;
+        let retired: Vec<_> = (0..self.hosts)
+            .filter(|host| self.is_retired(*host, truth))
+            .collect();
+        self.absences
+            .retain(|(_, absent), _| !retired.contains(absent));
         for due in self.absences.values_mut().chain(self.failing.values_mut()) {
             self.outages.extend(due.take_if(|due| *due <= now));
         }
@@ -87,26 +131,34 @@ impl Faults {
         let mut is_fault = true;
         match *event {
             TraceEvent::Started { host, .. } => {
-                let due = now + self.hold.max(GREETING_WAIT) - TOLERANCE;
+                let due = now + self.hold - TOLERANCE;
                 let peers = (0..self.hosts).filter(|peer| *peer != host);
-                self.absences
-                    .extend(peers.map(|peer| ((host, peer), Some(due))));
-                if self.diskless.contains(&host) && truth.hosts[host].runs > 0 {
+                for peer in peers {
+                    self.absences.insert((host, peer), Some(due));
+                    if retired.contains(&host) && truth.run(peer).is_some() {
+                        self.absences.insert((peer, host), Some(due));
+                    }
+                }
+                self.removed.remove(&host);
+                if !self.has_disk(host) && truth.hosts[host].runs > 0 && !retired.contains(&host) {
                     self.outages.push(now);
                 }
             }
             TraceEvent::Crashed { host } | TraceEvent::Leaving { host } => {
-                self.endings.push((now, host));
+                let is_crash = matches!(event, TraceEvent::Crashed { .. });
+                self.endings.push(Ending {
+                    at: now,
+                    host,
+                    saved: Saved::Nothing,
+                });
+                self.has_had_hand_over |= !is_crash;
+                self.draining.remove(&host);
                 self.absences.retain(|(on, _), _| *on != host);
                 self.failing.remove(&host);
-                if self.diskless.contains(&host) {
-                    self.lost_stores.push((now, host));
-                }
-                if self.hold <= TOLERANCE {
-                    self.outages.push(now);
+                if is_crash && !self.has_disk(host) {
+                    self.lose_store(host, now);
                 }
             }
-            TraceEvent::NodeDown { .. } if self.hold <= TOLERANCE => self.outages.push(now),
             TraceEvent::Frozen { .. } | TraceEvent::Flooding { .. } => self.has_other_faults = true,
             TraceEvent::Fault { cut, .. } => {
                 self.is_cut = cut;
@@ -120,7 +172,7 @@ impl Faults {
                 is_fault = false;
             }
             TraceEvent::Job { ref event } => {
-                self.observe_job_event(event, now);
+                self.observe_job_event(event, truth);
                 is_fault = false;
             }
             _ => is_fault = false,
@@ -132,23 +184,23 @@ impl Faults {
         }
     }
 
-    fn observe_job_event(&mut self, event: &JobEvent, now: Duration) {
+    fn observe_job_event(&mut self, event: &JobEvent, truth: &GroundTruth) {
+        let now = truth.at;
         match *event {
             JobEvent::Reaches {
                 host,
                 ref peers,
                 is_failing,
-            } => {
-                let due = now + self.hold.saturating_sub(TOLERANCE);
+            } if truth.run(host).is_some() => {
+                let due = now + self.hold - TOLERANCE;
                 for peer in (0..self.hosts).filter(|peer| *peer != host) {
-                    if peers.contains(&peer) {
+                    if peers.contains(&peer) || self.is_retired(peer, truth) {
                         self.absences.remove(&(host, peer));
                     } else {
                         self.absences.entry((host, peer)).or_insert(Some(due));
                     }
                 }
                 if is_failing {
-                    let due = now + self.hold.max(GREETING_WAIT) - TOLERANCE;
                     self.failing.entry(host).or_insert(Some(due));
                 } else if let Some(due) = self.failing.remove(&host)
                     && self.have_paths_changed
@@ -156,6 +208,18 @@ impl Faults {
                     self.recovered.extend(due);
                 }
             }
+            JobEvent::HandingOver { host } => {
+                self.draining.insert(host);
+                self.has_had_hand_over = true;
+            }
+            JobEvent::Left { host, report } => {
+                let ending = self.endings.iter_mut().rfind(|ending| ending.host == host);
+                ending.expect("the node has begun to leave").saved = report.into();
+                if !self.has_disk(host) {
+                    self.lose_store(host, now);
+                }
+            }
+            JobEvent::Removed { host } => _ = self.removed.insert(host),
             JobEvent::PathsChanged => {
                 self.have_paths_changed = true;
                 self.has_other_faults = true;
@@ -167,8 +231,10 @@ impl Faults {
             }
             JobEvent::DiskFull { host, .. } => _ = self.full.remove(&host),
             JobEvent::DiskReplaced { host, from_backup } => {
-                self.lost_stores.push((now, host));
-                self.outages.push(now);
+                self.lose_store(host, now);
+                if from_backup || !self.is_retired(host, truth) {
+                    self.outages.push(now);
+                }
                 if from_backup {
                     self.last_restore = Some(now);
                 }
@@ -177,16 +243,48 @@ impl Faults {
         }
     }
 
+    fn lose_store(&mut self, host: usize, at: Duration) {
+        let saved = self.last_saved(host);
+        self.lost_stores.push(Ending { at, host, saved });
+    }
+
+    fn last_saved(&self, host: usize) -> Saved {
+        let last = self.endings.iter().rfind(|ending| ending.host == host);
+        last.map_or(Saved::Nothing, |ending| ending.saved)
+    }
+
+    /// Returns whether a host is down, and no job depends on it.
+    fn is_retired(&self, host: usize, truth: &GroundTruth) -> bool {
+        truth.run(host).is_none() && self.last_saved(host) == Saved::All
+    }
+
     fn is_calm(&self, truth: &GroundTruth) -> bool {
-        let mut hosts = truth.hosts.iter();
-        let mut sessions = truth.sessions.iter();
+        let mut hosts = (0..self.hosts).filter(|host| !self.removed.contains(host));
         self.absences.is_empty()
-            && self.failing.is_empty()
-            && self.full.is_empty()
-            && !self.is_cut
+            && self.is_network_calm(truth)
+            && hosts.all(|host| truth.run(host).is_some() && self.is_healthy(host, truth))
+    }
+
+    /// Returns whether all paths are as usual, and nobody floods them.
+    pub(super) fn is_network_calm(&self, truth: &GroundTruth) -> bool {
+        let mut sessions = truth.sessions.iter();
+        !self.is_cut
             && !self.have_paths_changed
-            && hosts.all(|host| host.running.is_some() && !host.frozen)
             && !sessions.any(|session| session.flooding && truth.is_open(session))
+    }
+
+    /// Returns whether a host is not frozen, and its store works and has free space.
+    pub(super) fn is_healthy(&self, host: usize, truth: &GroundTruth) -> bool {
+        !truth.hosts[host].frozen && !self.failing.contains_key(&host) && !self.full.contains(&host)
+    }
+
+    /// Returns whether a host runs a node that has not begun to hand its jobs over.
+    pub(super) fn is_staying(&self, host: usize, truth: &GroundTruth) -> bool {
+        truth.run(host).is_some() && !self.draining.contains(&host)
+    }
+
+    pub(super) fn reaches(&self, host: usize, peer: usize) -> bool {
+        host != peer && !self.absences.contains_key(&(host, peer))
     }
 
     /// Returns the time since which the cluster has been calm.
@@ -206,7 +304,7 @@ impl Faults {
     }
 
     /// Returns whether the cluster was calm for long enough within this time to settle.
-    fn has_settled(&self, time: Range<Duration>) -> bool {
+    pub(super) fn has_settled(&self, time: Range<Duration>) -> bool {
         self.calm_periods()
             .any(|calm| calm.start.max(time.start) + SETTLE <= calm.end.min(time.end))
     }
@@ -219,9 +317,9 @@ impl Faults {
         if self.last_restore.is_some() {
             return true;
         }
-        if let [(ended, _)] = self.endings[..]
+        if let [ending] = self.endings[..]
             && !self.has_other_faults
-            && run.start > ended + LAST_OFFERS
+            && run.start > ending.at + LAST_OFFERS
         {
             return false;
         }
@@ -233,21 +331,57 @@ impl Faults {
     /// Returns whether an answer of this time may have been lost with the worker's node.
     pub(super) fn may_lose_answer(&self, host: usize, answered: Duration) -> bool {
         let mut endings = self.endings.iter();
-        endings.any(|&(at, ended)| {
-            ended == host && at + SETTLE >= answered && !self.has_settled(answered..at)
-        })
+        let is_orderly =
+            !self.has_other_faults && endings.clone().all(|ending| ending.saved == Saved::All);
+        !is_orderly
+            && endings.any(|ending| {
+                ending.host == host
+                    && ending.at + SETTLE >= answered
+                    && !self.has_settled(answered..ending.at)
+            })
     }
 
     pub(super) fn has_had_outage(&self) -> bool {
         !self.outages.is_empty()
     }
 
-    /// Returns the hosts that have lost their stores since this time, or are down for good.
-    pub(super) fn stores_lost(&self, since: Duration, truth: &GroundTruth) -> BTreeSet<usize> {
-        let lost = self.lost_stores.iter().filter(|(at, _)| *at >= since);
-        let is_down = |host: &usize| truth.phase >= Phase::Quiet && truth.run(*host).is_none();
+    pub(super) fn has_had_hand_over(&self) -> bool {
+        self.has_had_hand_over
+    }
+
+    /// Returns by how much a job's owner may disagree with an earlier owner about the time.
+    pub(super) fn clock_error(&self) -> Duration {
+        let may_have_moved = self.has_had_outage() || self.has_had_hand_over;
+        ROUNDING + self.clock_skew * u32::from(may_have_moved)
+    }
+
+    /// Returns the hosts that have lost their stores since this time or are down for good, and had
+    /// saved at most this much.
+    pub(super) fn stores_lost(
+        &self,
+        since: Duration,
+        saved: Saved,
+        truth: &GroundTruth,
+    ) -> BTreeSet<usize> {
+        let is_counted = |lost: &&Ending| lost.at >= since && lost.saved <= saved;
+        let lost = self.lost_stores.iter().filter(is_counted);
+        let is_down = |host: &usize| {
+            truth.phase >= Phase::Quiet
+                && truth.run(*host).is_none()
+                && self.last_saved(*host) <= saved
+        };
         let down = (0..self.hosts).filter(is_down);
-        lost.map(|(_, host)| *host).chain(down).collect()
+        lost.map(|lost| lost.host).chain(down).collect()
+    }
+
+    /// Returns whether a store was lost since this time, without a complete hand-over.
+    pub(super) fn has_lost_store(&self, since: Duration, truth: &GroundTruth) -> bool {
+        !self.stores_lost(since, Saved::Unfinished, truth).is_empty()
+    }
+
+    /// Returns whether a node may have missed an existing key or name that it looked for in this time.
+    pub(super) fn may_miss_key(&self, search: Range<Duration>) -> bool {
+        !self.was_calm(search.start.saturating_sub(CHANNEL_DELAY)..search.end)
     }
 
     pub(super) fn has_disk(&self, host: usize) -> bool {

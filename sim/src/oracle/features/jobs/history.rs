@@ -4,13 +4,10 @@ use std::time::Duration;
 
 use tidings::jobs::{JobId, JobState};
 
-use super::faults::Faults;
+use super::faults::{Faults, Saved};
 use crate::journal::GroundTruth;
 use crate::journal::job_event::Description;
-use crate::plan::job_event::{Act, Submission};
-
-/// The time in which a node opens the channel to a peer that it reaches.
-const CHANNEL_DELAY: Duration = Duration::from_millis(300);
+use crate::plan::job_event::{Act, POSTPONEMENT, Submission};
 
 #[derive(Debug)]
 pub(super) struct History {
@@ -21,6 +18,11 @@ pub(super) struct History {
     pub(super) runs: Vec<Run>,
     pub(super) is_cancel_requested: bool,
     pub(super) is_retry_requested: bool,
+    pub(super) is_delete_requested: bool,
+    /// When a node first confirmed a deletion.
+    pub(super) deleted: Option<Duration>,
+    /// Whether the plan lets nodes forget the job soon after its end.
+    is_kept_briefly: bool,
     /// When a node first confirmed a cancellation.
     pub(super) cancelled: Option<Duration>,
     /// The final descriptions, each with the host that gave it.
@@ -58,7 +60,7 @@ pub(super) struct Run {
 }
 
 impl History {
-    pub(super) fn new(plan: &Submission) -> Self {
+    pub(super) fn new(plan: &Submission, is_kept_briefly: bool) -> Self {
         Self {
             plan: plan.clone(),
             id: None,
@@ -66,6 +68,9 @@ impl History {
             runs: Vec::new(),
             is_cancel_requested: false,
             is_retry_requested: false,
+            is_delete_requested: false,
+            deleted: None,
+            is_kept_briefly,
             cancelled: None,
             descriptions: Vec::new(),
         }
@@ -77,27 +82,54 @@ impl History {
         let mut new = self.submits.iter().filter(is_new);
         let was_disturbed = |submit: &Submit| {
             let until = submit.receipt.map_or(truth.at, |receipt| receipt.at);
-            !faults.was_calm(submit.at.saturating_sub(CHANNEL_DELAY)..until)
+            faults.may_miss_key(submit.at..until)
         };
-        new.clone().count() > 1 && (new.any(was_disturbed) || self.has_lost_store(faults, truth))
+        new.clone().count() > 1
+            && (self.is_delete_requested
+                || new.any(was_disturbed)
+                || self.has_lost_store(faults, truth))
     }
 
     /// Returns whether any store was lost since the job was submitted.
     pub(super) fn has_lost_store(&self, faults: &Faults, truth: &GroundTruth) -> bool {
-        !faults.stores_lost(self.submits[0].at, truth).is_empty()
+        faults.has_lost_store(self.submits[0].at, truth)
     }
 
     /// Returns whether a receipt has promised a copy that still exists.
     pub(super) fn has_survived(&self, faults: &Faults, truth: &GroundTruth) -> bool {
+        let since = self.submits[0].at;
+        let too_little = if self.may_have_ended() {
+            Saved::Unfinished
+        } else {
+            Saved::Nothing
+        };
+        let is_handed_on = faults.stores_lost(since, too_little, truth).is_empty();
+        let lost = faults.stores_lost(since, Saved::All, truth);
+        let disks = lost.iter().filter(|host| faults.has_disk(**host)).count();
         self.submits.iter().any(|submit| {
-            let lost = faults.stores_lost(self.submits[0].at, truth);
-            let disks = lost.iter().filter(|host| faults.has_disk(**host)).count();
             submit.receipt.is_some_and(|receipt| {
-                lost.len() < receipt.copies
-                    || disks < receipt.copies_on_disk
-                    || !receipt.is_duplicate && !lost.contains(&submit.host)
+                let has_first_holder = disks < receipt.copies_on_disk
+                    || !receipt.is_duplicate && !lost.contains(&submit.host);
+                is_handed_on
+                    || lost.len() < receipt.copies
+                    || has_first_holder && !faults.has_had_hand_over()
             })
         })
+    }
+
+    /// Returns when the job was deleted, unless a lost store or its key may have brought it back.
+    pub(super) fn gone_since(&self, faults: &Faults, truth: &GroundTruth) -> Option<Duration> {
+        self.deleted
+            .filter(|_| !self.has_lost_store(faults, truth) && !self.may_have_twin(faults, truth))
+    }
+
+    /// Returns whether the job's delay has certainly not passed. A retry starts a job at once.
+    pub(super) fn is_early(&self, faults: &Faults, now: Duration) -> bool {
+        now + faults.clock_error() < self.submits[0].at + self.delay() && !self.may_have_restarted()
+    }
+
+    fn delay(&self) -> Duration {
+        Duration::from_millis(self.plan.after_ms)
     }
 
     /// Returns whether a cancellation and a retry may have overtaken a run.
@@ -127,6 +159,9 @@ impl History {
             let problem = match act {
                 _ if run.ended.is_none() => "still has it",
                 Some(Act::Finish) => "has finished it",
+                Some(Act::Postpone) if truth.at + faults.clock_error() < ended + POSTPONEMENT => {
+                    "has postponed it"
+                }
                 _ if run.attempt >= attempt => "had no smaller attempt number",
                 _ if has_failed && !self.is_retry_requested => "has failed it for good",
                 _ => continue,
@@ -137,17 +172,27 @@ impl History {
     }
 
     /// Returns the time since which the job has certainly been ready for a worker.
-    pub(super) fn ready_since(&self) -> Option<Duration> {
-        let may_have_ended = self.is_cancel_requested
+    pub(super) fn ready_since(&self, faults: &Faults) -> Option<Duration> {
+        let at_most = |wait: Duration| wait + faults.clock_error() * u32::from(!wait.is_zero());
+        let receipts = self.submits.iter().filter_map(|submit| submit.receipt);
+        let confirmed = receipts.map(|receipt| receipt.at).max();
+        let backoff = Duration::from_millis(self.plan.backoff_ms << self.runs.len().min(6));
+        let due = confirmed.filter(|_| !self.may_have_ended())? + at_most(self.delay());
+        self.runs.iter().try_fold(due, |due, run| {
+            let wait = match run.act {
+                Some(Act::Postpone) => POSTPONEMENT.max(backoff),
+                _ => backoff,
+            };
+            Some(due.max(run.ended? + at_most(wait)))
+        })
+    }
+
+    fn may_have_ended(&self) -> bool {
+        self.is_cancel_requested
+            || self.is_delete_requested
             || self.plan.ttl_ms.is_some()
             || self.may_have_failed()
-            || self.runs.iter().any(|run| run.act == Some(Act::Finish));
-        let receipts = self.submits.iter().filter_map(|submit| submit.receipt);
-        let confirmed = receipts.map(|receipt| receipt.at).min();
-        let backoff = Duration::from_millis(self.plan.backoff_ms << self.runs.len().min(6));
-        let since = confirmed.filter(|_| !may_have_ended)?;
-        let mut runs = self.runs.iter();
-        runs.try_fold(since, |since, run| Some(since.max(run.ended? + backoff)))
+            || self.runs.iter().any(|run| run.act == Some(Act::Finish))
     }
 
     fn may_have_failed(&self) -> bool {
@@ -158,6 +203,9 @@ impl History {
     /// Checks the final descriptions.
     pub(super) fn check_end(&self, faults: &Faults, truth: &GroundTruth) -> Result<(), String> {
         let may_have_twin = self.may_have_twin(faults, truth);
+        let may_be_gone = self.is_delete_requested
+            || self.is_kept_briefly && self.may_have_ended()
+            || !self.has_survived(faults, truth);
         for (host, answer) in &self.descriptions {
             let (first_host, first) = &self.descriptions[0];
             if answer != first && !may_have_twin {
@@ -167,7 +215,7 @@ impl History {
             }
             let is_right = match answer {
                 Ok(description) => self.may_end_as(description, faults, truth),
-                Err(code) => code == "unknown" && !self.has_survived(faults, truth),
+                Err(code) => code == "unknown" && may_be_gone,
             };
             if !is_right {
                 return Err(format!("ends as {answer:?} on host {host}"));
@@ -182,10 +230,12 @@ impl History {
             && !self.is_retry_requested
             && !self.has_lost_store(faults, truth)
             && !self.may_have_twin(faults, truth);
-        // Another node than the submitter's has another clock.
-        let has_one_clock = !faults.has_had_outage() && !self.is_retry_requested;
-        let has_waited = |ttl_ms| !has_one_clock || end.took_ms + 1 >= ttl_ms;
+        let took = Duration::from_millis(end.took_ms) + faults.clock_error();
+        let has_waited = |ttl_ms| {
+            self.is_retry_requested || took >= self.delay() + Duration::from_millis(ttl_ms)
+        };
         match end.state {
+            _ if self.gone_since(faults, truth).is_some() => false,
             JobState::Waiting | JobState::Running => false,
             JobState::Done => self.runs.iter().any(is_result),
             JobState::Cancelled => self.is_cancel_requested,

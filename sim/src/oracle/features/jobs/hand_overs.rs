@@ -1,0 +1,80 @@
+//! A hand-over leaves no job behind while a staying node can take it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::faults::{Faults, SETTLE};
+use crate::journal::job_event::JobEvent;
+use crate::journal::{GroundTruth, TraceEvent};
+use crate::plan::Plan;
+
+#[derive(Debug)]
+pub(super) struct HandOvers {
+    /// For each host that is handing over, the peers that could take its jobs all the while.
+    takers: BTreeMap<usize, BTreeSet<usize>>,
+    /// For each host, the time from which its last fault, or that of the network, has no effect.
+    recovered: Vec<Duration>,
+    /// Whether two nodes may lose each other without a fault, through a relay or a certificate.
+    has_fragile_links: bool,
+    /// With slow disks, the short time that a node takes to leave may not suffice.
+    has_slow_disks: bool,
+}
+
+impl HandOvers {
+    pub(super) fn new(plan: &Plan) -> Self {
+        Self {
+            takers: BTreeMap::new(),
+            recovered: vec![Duration::ZERO; plan.nodes],
+            has_fragile_links: !plan.topology.is_whole() || !plan.expiring.is_empty(),
+            has_slow_disks: !plan.slow_disks.is_empty(),
+        }
+    }
+
+    /// Checks an event that `faults` has not observed yet.
+    pub(super) fn check(
+        &mut self,
+        event: &TraceEvent,
+        faults: &Faults,
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
+        let is_network_calm = !self.has_fragile_links && faults.is_network_calm(truth);
+        for (host, recovered) in self.recovered.iter_mut().enumerate() {
+            if !is_network_calm || !faults.is_healthy(host, truth) {
+                *recovered = truth.at + SETTLE;
+            }
+        }
+        let can_take = |host: usize, peer: usize| {
+            self.recovered[host].max(self.recovered[peer]) <= truth.at
+                && faults.is_staying(peer, truth)
+                && faults.reaches(host, peer)
+        };
+        for (host, takers) in &mut self.takers {
+            takers.retain(|peer| can_take(*host, *peer));
+        }
+        match *event {
+            TraceEvent::Leaving { host } if self.has_slow_disks => _ = self.takers.remove(&host),
+            TraceEvent::Leaving { host }
+            | TraceEvent::Job {
+                event: JobEvent::HandingOver { host },
+            } => {
+                let takers = (0..truth.hosts.len())
+                    .filter(|peer| can_take(host, *peer) && faults.reaches(*peer, host));
+                self.takers.entry(host).or_insert_with(|| takers.collect());
+            }
+            TraceEvent::Crashed { host } => _ = self.takers.remove(&host),
+            TraceEvent::Job {
+                event: JobEvent::HandedOver { host, report } | JobEvent::Left { host, report },
+            } => {
+                let takers = self.takers.remove(&host).unwrap_or_default();
+                if report.remaining > 0 && !takers.is_empty() {
+                    return Err(format!(
+                        "{} jobs remain on host {host}, although hosts {takers:?} can take them",
+                        report.remaining
+                    ));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
