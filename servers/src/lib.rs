@@ -18,6 +18,7 @@ pub mod auth;
 mod common;
 mod config;
 mod departure;
+pub mod due_time;
 pub mod gateway;
 pub mod http;
 pub mod join;

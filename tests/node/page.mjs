@@ -160,6 +160,31 @@ async function jobs(page, requests) {
   assert.equal(jobRequests(), before);
 }
 
+async function schedules(page) {
+  const post = (path) => fetch(cluster.url(1, `/v1/topics/${path}`), { method: "POST" });
+  const press = async (name, answer) => {
+    const asked = page.waitForEvent("dialog").then((dialog) => dialog[answer]().then(() => dialog.message()));
+    await page.getByRole("button", { name }).click();
+    return asked;
+  };
+  const { id } = await (await post("report/jobs/schedule?name=digest&every=150m")).json();
+  await post("mail/jobs/schedule?after=5h");
+  await post("mail/jobs");
+  await shows(page, "#totals", "Nodes up");
+  await page.keyboard.press("4");
+  await shows(page, "#job-list", "due in 5 h");
+  await page.getByRole("link", { name: id.slice(-8) }).click();
+  await shows(page, "#job-facts", "digest: every 150 minNext run");
+  await press("Delete job", "accept");
+  await shows(page, "#no-job");
+
+  await page.getByRole("link", { name: "waiting" }).click();
+  assert.equal(await press("Delete all", "dismiss"), "Delete 2 waiting jobs on all topics?");
+  await press("Cancel all", "accept");
+  await shows(page, "#job-changes", "Cancelled 2 waiting jobs");
+  await shows(page, "#no-jobs", "No jobs here");
+}
+
 async function agents(page, requests) {
   const metadata = JSON.stringify({ skills: "x".repeat(600), z: "\u2067end" });
   const spelled = metadata.replace("\u2067", "\\u2067");
@@ -265,7 +290,7 @@ async function large(page) {
 }
 
 try {
-  await withPage(cluster, { partition, markup, jobs, agents, identities, large }[process.argv[2]]);
+  await withPage(cluster, { partition, markup, jobs, schedules, agents, identities, large }[process.argv[2]]);
 } finally {
   await cluster.close();
 }

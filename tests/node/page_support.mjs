@@ -66,7 +66,7 @@ export class Cluster {
 
 /**
  * Runs `action` with the page of n1. Fails if the page throws, breaks its content security policy,
- * opens a dialog of the browser, or asks anything but its node.
+ * opens a dialog of the browser that the test does not listen for, or asks anything but its node.
  */
 export async function withPage(cluster, action) {
   const url = cluster.url(1);
@@ -81,7 +81,11 @@ export async function withPage(cluster, action) {
   const [problems, requests] = [[], []];
   page.setDefaultTimeout(DEADLINE_MS);
   page.on("pageerror", (error) => problems.push(error.stack));
-  page.on("dialog", (dialog) => problems.push(`a dialog says ${dialog.message()}`) && dialog.dismiss());
+  page.on("dialog", (dialog) => {
+    if (page.listenerCount("dialog") > 1) return;
+    problems.push(`a dialog says ${dialog.message()}`);
+    dialog.dismiss();
+  });
   page.on("request", (request) => requests.push(request.url()));
   page.on("console", (line) => {
     // Tests cause refusals on purpose.

@@ -22,6 +22,9 @@ import {
 } from "./directory.js";
 import { invalid } from "./errors.js";
 import {
+  changeJobs,
+  type ChangeJobsOptions,
+  type JobChanges,
   JobHandle,
   type JobInfo,
   type JobsOptions,
@@ -178,6 +181,21 @@ export class Agent implements AsyncDisposable {
   /** Lists the jobs of all nodes. */
   jobs(pattern?: string, options: JobsOptions = {}): Promise<Listing<JobInfo>> {
     return listJobs(this.#directory, pattern, options);
+  }
+
+  /** Cancels the jobs of a pattern, by default the waiting and running ones. */
+  cancelJobs(pattern: string, options: ChangeJobsOptions = {}): Promise<JobChanges> {
+    return changeJobs(this.#connection.requests, "cancel", pattern, options);
+  }
+
+  /** Retries the jobs of a pattern, by default the failed and expired ones. */
+  retryJobs(pattern: string, options: ChangeJobsOptions = {}): Promise<JobChanges> {
+    return changeJobs(this.#connection.requests, "retry", pattern, options);
+  }
+
+  /** Deletes the jobs of a pattern, by default the ones that have ended. */
+  deleteJobs(pattern: string, options: ChangeJobsOptions = {}): Promise<JobChanges> {
+    return changeJobs(this.#connection.requests, "delete", pattern, options);
   }
 
   /** Calls the handler for each job on the matching topics. Returns when the node has accepted the worker. */

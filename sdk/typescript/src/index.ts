@@ -21,7 +21,7 @@ export {
   UnknownTargetError,
 } from "./errors.js";
 export { findProgram } from "./program.js";
-export { Reject } from "./worker.js";
+export { Reject, RetryAfter } from "./worker.js";
 
 export type { Agent, AskOptions, PublishOptions } from "./agent.js";
 export type { Answer, Answers, AskAllOptions, AssuredOptions, Outcome, Outcomes } from "./assured.js";
@@ -29,7 +29,17 @@ export type { ConnectOptions } from "./dial.js";
 export type { AgentInfo, Listing, Member, MembersOptions, Metadata, Recipient } from "./directory.js";
 export type { Gap, GapHandler } from "./gaps.js";
 export type { JobChunk, JobFollowOptions } from "./job-output.js";
-export type { JobHandle, JobInfo, JobsOptions, JobState, SubmitOptions, SubmittedJob } from "./jobs.js";
+export type {
+  ChangeJobsOptions,
+  JobChanges,
+  JobHandle,
+  JobInfo,
+  JobsOptions,
+  JobState,
+  Schedule,
+  SubmitOptions,
+  SubmittedJob,
+} from "./jobs.js";
 export type { Message, Payload, ReplyOptions, Sender } from "./message.js";
 export type { Receipt } from "./receipts.js";
 export type { Chunk, FollowOptions, StreamOptions, StreamWriter } from "./streams.js";

@@ -1,7 +1,7 @@
 /** Submitting jobs, and looking at them. */
 
 import { type Listing, listingOf, type Directory } from "./directory.js";
-import { JobFailedError } from "./errors.js";
+import { invalid, JobFailedError } from "./errors.js";
 import { followJob, type JobChunk, type JobFollowOptions, WAIT_MS } from "./job-output.js";
 import { Payload, type Sender, verified } from "./message.js";
 import type { Requests } from "./requests.js";
@@ -26,6 +26,38 @@ export interface SubmitOptions extends CallOptions {
   ttl?: number | undefined;
   /** How long a worker may have the job without reporting progress. By default there is no limit. */
   deadline?: number | undefined;
+  /** Delays the job, or the first run of a schedule. */
+  after?: number | undefined;
+  /** Delays it until this time, which may be a text such as `tomorrow 9:00`. */
+  at?: Date | string | undefined;
+  /** Makes the job a schedule, together with `every` or `cron`. It replaces the schedule of this name. */
+  name?: string | undefined;
+  every?: number | undefined;
+  cron?: string | undefined;
+  /** The time zone of `cron` and of a text in `at`. The default is UTC. */
+  zone?: string | undefined;
+}
+
+/** The call has no time limit unless you give one. */
+export interface ChangeJobsOptions extends CallOptions {
+  state?: JobState | undefined;
+  /** Only counts the jobs. */
+  dryRun?: boolean | undefined;
+}
+
+export interface JobChanges {
+  count: number;
+  /** The jobs that the agent may not change, that changed meanwhile, or whose node was unreachable. */
+  skipped: number;
+  unanswered: string[];
+}
+
+/** The name of a recurring job, with either its interval in milliseconds or its cron expression and time zone. */
+export interface Schedule {
+  name: string;
+  every: number | undefined;
+  cron: string | undefined;
+  zone: string | undefined;
 }
 
 export interface JobsOptions extends CallOptions {
@@ -47,6 +79,10 @@ export interface JobInfo {
   submitted: Date;
   changed: Date;
   expires: Date | undefined;
+  due?: Date | undefined;
+  schedule?: Schedule | undefined;
+  /** The id of the schedule that has created this job. Lists leave it out. */
+  runOf?: string | undefined;
   worker: string | undefined;
   workerNode: string | undefined;
   progress: string | undefined;
@@ -65,6 +101,9 @@ interface JobAnswer extends Pick<
   submitted_ms: number;
   changed_ms: number;
   expires_ms?: number;
+  due_ms?: number;
+  schedule?: { name: string; every_ms?: number; cron?: string; zone?: string };
+  run_of?: string;
   worker_node?: string;
   last_error?: string;
   headers?: [string, string][];
@@ -138,6 +177,11 @@ export class JobHandle {
   async retry(options: CallOptions = {}): Promise<JobInfo> {
     return infoOf(await this.#requests.call(`$TIDINGS.job.retry.${this.id}`, "", options));
   }
+
+  /** Removes a job or a schedule in any state, and returns its last description. */
+  async delete(options: CallOptions = {}): Promise<JobInfo> {
+    return infoOf(await this.#requests.call(`$TIDINGS.job.delete.${this.id}`, "", options));
+  }
 }
 
 /** A job that is stored, with its receipt. */
@@ -146,7 +190,7 @@ export class SubmittedJob extends JobHandle {
   readonly copiesOnDisk: number;
   /** Whether no copy is on a disk. */
   readonly memoryOnly: boolean;
-  /** Whether a job with the same key was stored before. This handle then refers to that job. */
+  /** Whether a job with the same key or name was stored before. This handle then refers to that job. */
   readonly duplicate: boolean;
 
   /** @internal */
@@ -165,6 +209,17 @@ export async function submit(
   payload: unknown,
   options: SubmitOptions,
 ): Promise<SubmittedJob> {
+  const { at } = options;
+  if (at instanceof Date && Number.isNaN(at.getTime())) throw invalid("the option `at` is an invalid date");
+  const timing = {
+    "Tidings-After": duration(options.after),
+    "Tidings-At": at instanceof Date ? at.toISOString() : at,
+    "Tidings-Name": options.name,
+    "Tidings-Every": duration(options.every),
+    "Tidings-Cron": options.cron,
+    "Tidings-Zone": options.zone,
+  };
+  const isTimed = Object.values(timing).some((value) => value !== undefined);
   const headers = encodeHeaders(options.headers, {
     "Tidings-Key": options.key,
     "Tidings-Copies": options.copies,
@@ -172,12 +227,28 @@ export async function submit(
     "Tidings-Backoff": duration(options.backoff),
     "Tidings-TTL": duration(options.ttl),
     "Tidings-Deadline": duration(options.deadline),
+    ...(isTimed && timing),
   });
-  const subject = `$TIDINGS.job.submit.${checked(topic)}`;
+  const subject = `$TIDINGS.job.${isTimed ? "schedule" : "submit"}.${checked(topic)}`;
   const request = { timeout: options.timeout, signal: options.signal, headers };
-  const send = options.key === undefined ? "call" : "query";
+  const send = options.key === undefined && options.name === undefined ? "call" : "query";
   const { requests } = readers.connection;
   return new SubmittedJob(readers, await requests[send]<ReceiptAnswer>(subject, encode(payload), request));
+}
+
+export async function changeJobs(
+  requests: Requests,
+  action: "cancel" | "retry" | "delete",
+  pattern: string,
+  { state, dryRun, timeout, signal, ...others }: ChangeJobsOptions,
+): Promise<JobChanges> {
+  // A misspelt `dryRun` or `state` would destroy jobs.
+  const [unknown] = Object.keys(others);
+  if (unknown) throw invalid(`${unknown} is not an option: use state, dryRun, timeout or signal`);
+  // The wait for a connection keeps its usual time limit.
+  await requests.ping({ timeout, signal });
+  const request = JSON.stringify({ action, pattern, state, dry_run: dryRun });
+  return requests.call("$TIDINGS.job.change", request, { timeout: timeout ?? Infinity, signal });
 }
 
 export async function listJobs(
@@ -195,7 +266,7 @@ export async function listJobs(
 }
 
 function infoOf(job: JobAnswer): JobInfo {
-  const { id, topic, state, attempt, owner, holders, worker, progress, sender } = job;
+  const { id, topic, state, attempt, owner, holders, worker, progress, sender, schedule } = job;
   return {
     id,
     topic,
@@ -209,6 +280,9 @@ function infoOf(job: JobAnswer): JobInfo {
     submitted: new Date(job.submitted_ms),
     changed: new Date(job.changed_ms),
     expires: job.expires_ms === undefined ? undefined : new Date(job.expires_ms),
+    due: job.due_ms === undefined ? undefined : new Date(job.due_ms),
+    schedule: schedule && { name: schedule.name, every: schedule.every_ms, cron: schedule.cron, zone: schedule.zone },
+    runOf: job.run_of,
     workerNode: job.worker_node,
     lastError: job.last_error,
     headers: Object.fromEntries(job.headers?.toReversed() ?? []),

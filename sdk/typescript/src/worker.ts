@@ -1,13 +1,14 @@
 /** Working on jobs. */
 
-import type { Msg } from "@nats-io/transport-node";
+import { setTimeout as sleep } from "node:timers/promises";
+import type { Msg, MsgHdrs } from "@nats-io/transport-node";
 import type { Connection, Listener } from "./connection.js";
 import { describe, disconnected, invalid, TidingsError, warn } from "./errors.js";
 import type { Link, Observer } from "./link.js";
 import { Envelope } from "./message.js";
 import type { Requests } from "./requests.js";
 import { type CallOptions, Turns } from "./waiting.js";
-import { checked, encode, type Encoded } from "./wire.js";
+import { checked, duration, encode, type Encoded, encodeHeaders } from "./wire.js";
 
 export interface WorkerOptions extends CallOptions {
   /** The number of jobs that run at a time. The default is 1. */
@@ -21,6 +22,22 @@ export type JobHandler = (job: Job) => unknown;
 export class Reject extends Error {
   override name = "Reject";
 }
+
+/** A handler throws this to give its job back for some milliseconds, up to 30 days. The attempt is not a failure. */
+export class RetryAfter extends Error {
+  override name = "RetryAfter";
+  readonly delay: number;
+
+  constructor(delay: number) {
+    super(`retry after ${delay} ms`);
+    if (!Number.isFinite(delay) || delay < 0 || delay > 30 * 86_400_000)
+      throw invalid(`a job can be retried after 0 ms to 30 days, not after ${describe(delay)}`);
+    this.delay = delay;
+  }
+}
+
+/** A longer timer would fire at once. */
+const TIMER_MS_MAX = 2 ** 31 - 1;
 
 /** A node keeps about this much of an error or a progress report. */
 const TEXT_LENGTH_MAX = 2_048;
@@ -74,10 +91,20 @@ export class Job extends Envelope {
     this.#isAnswered = true;
   }
 
-  #send(suffix: string, data: Encoded): void {
+  /** @internal */
+  async postpone(delay: number): Promise<void> {
+    if (!this.signal.aborted && !("tidings_job_times" in (this.#link.client.info ?? {}))) {
+      warn(`the node is too old to postpone the job ${this.id}, so it waits in its slot`);
+      await sleep(Math.min(delay, TIMER_MS_MAX), undefined, { signal: this.signal }).catch(() => {});
+    }
+    this.#send(".release", "", encodeHeaders(undefined, { "Tidings-After": duration(delay) }));
+    this.#isAnswered = true;
+  }
+
+  #send(suffix: string, data: Encoded, headers?: MsgHdrs): void {
     // The reply subject has a meaning only on the connection that got the job.
     if (this.#isAnswered || this.#link.epoch !== this.#epoch || this.#link.client.isClosed()) return;
-    this.#link.send(this.received.reply + suffix, data);
+    this.#link.send(this.received.reply + suffix, data, headers && { headers });
   }
 }
 
@@ -116,7 +143,8 @@ export class RunningJobs implements Observer {
       // The node counts slots for each connection, but a handler from an earlier one may still be running.
       job.answer("", encode(await slots.run(job.signal, () => handler(job))));
     } catch (error) {
-      answerFailure(job, error);
+      if (error instanceof RetryAfter) await job.postpone(error.delay);
+      else answerFailure(job, error);
     } finally {
       if (this.#jobs.get(key) === job) this.#jobs.delete(key);
     }

@@ -1,10 +1,13 @@
+use std::fmt;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tidings::jobs::{JobError, JobId, JobInfo, JobPage, JobReceipt, JobState, JobTopics};
+use tidings::jobs::{
+    JobChanges, JobError, JobId, JobInfo, JobPage, JobReceipt, JobState, JobTopics, Schedule,
+};
 use tidings::{AgentName, NodeId, Sender, Topic};
 
 /// The confirmation that a job is stored.
@@ -52,6 +55,15 @@ pub struct JobAnswer {
     /// When it expires, if it is waiting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
+    /// When it is due, if it waits for its time or for the end of a backoff.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub due_ms: Option<u64>,
+    /// Its name and times, if it is a schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<JobScheduleAnswer>,
+    /// The schedule that has created it. Lists leave this out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run_of: Option<JobId>,
     /// The last progress report of the running attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<String>,
@@ -67,6 +79,34 @@ pub struct JobAnswer {
     /// Its result, if it is done and not in a list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<JobBytes>,
+}
+
+/// The name of a schedule, with either an interval or a cron expression.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobScheduleAnswer {
+    /// Its name.
+    pub name: String,
+    /// The milliseconds between its runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub every_ms: Option<u64>,
+    /// Its cron expression.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cron: Option<String>,
+    /// The time zone of that expression.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+}
+
+/// The outcome of cancelling, retrying or deleting many jobs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobChangesAnswer {
+    /// The number of jobs that were changed, or that a dry run would have changed.
+    pub count: u64,
+    /// The number of jobs that the caller may not change, that changed meanwhile, or whose node was
+    /// unreachable.
+    pub skipped: u64,
+    /// Live nodes that have not answered.
+    pub unanswered: Vec<NodeId>,
 }
 
 /// The submitter of a job, as its node vouches for it.
@@ -190,7 +230,6 @@ impl From<JobReceipt> for JobReceiptAnswer {
 
 impl From<JobInfo> for JobAnswer {
     fn from(job: JobInfo) -> Self {
-        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let headers = job
             .message
             .iter()
@@ -216,8 +255,47 @@ impl From<JobInfo> for JobAnswer {
             submitted_ms: millis(job.submitted),
             changed_ms: millis(job.changed),
             expires_ms: job.expires.map(millis),
+            due_ms: job.due.map(millis),
+            schedule: job.schedule.as_ref().map(Into::into),
+            run_of: job.run_of,
             progress: job.progress,
             last_error: job.error,
+        }
+    }
+}
+
+impl From<&Schedule> for JobScheduleAnswer {
+    fn from(schedule: &Schedule) -> Self {
+        Self {
+            name: schedule.name().into(),
+            every_ms: schedule.interval().map(millis),
+            cron: schedule.expression().map(Into::into),
+            zone: schedule.zone().map(Into::into),
+        }
+    }
+}
+
+impl fmt::Display for JobScheduleAnswer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)?;
+        match (
+            self.every_ms.map(Duration::from_millis),
+            &self.cron,
+            &self.zone,
+        ) {
+            (Some(interval), ..) => write!(f, ": every {}", humantime::format_duration(interval)),
+            (None, Some(cron), Some(zone)) => write!(f, ": {cron} in {zone}"),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl From<JobChanges> for JobChangesAnswer {
+    fn from(changes: JobChanges) -> Self {
+        Self {
+            count: changes.count,
+            skipped: changes.skipped,
+            unanswered: changes.unanswered,
         }
     }
 }
@@ -259,4 +337,8 @@ impl From<&JobError> for JobErrorAnswer {
             code: error.code().to_owned(),
         }
     }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -5,9 +5,10 @@ use std::str::FromStr;
 
 use tidings::Headers;
 use tidings::config::Count;
-use tidings::jobs::JobOptions;
+use tidings::jobs::{JobOptions, SubmitOptions};
 
 const KEY: &str = "Tidings-Key";
+const KEY_IS_NEW: &str = "Tidings-Key-Is-New";
 const COPIES: &str = "Tidings-Copies";
 const ATTEMPTS: &str = "Tidings-Attempts";
 const BACKOFF: &str = "Tidings-Backoff";
@@ -17,7 +18,10 @@ const DEADLINE: &str = "Tidings-Deadline";
 /// Returns the headers that a job's worker gets: those of the submitter, without the options. A status
 /// is left out too, because NATS libraries would take the job for a notice, and never answer it.
 pub(crate) fn for_worker(headers: &Headers) -> Headers {
-    without(headers, &[KEY, COPIES, ATTEMPTS, BACKOFF, TTL, DEADLINE])
+    without(
+        headers,
+        &[KEY, KEY_IS_NEW, COPIES, ATTEMPTS, BACKOFF, TTL, DEADLINE],
+    )
 }
 
 /// Returns the headers without those of these names, and without a status.
@@ -39,19 +43,24 @@ pub(crate) fn without(headers: &Headers, names: &[&str]) -> Headers {
 }
 
 /// Reads the options of a job. Returns a readable error if they are invalid.
-pub(crate) fn read(headers: &Headers) -> Result<JobOptions, String> {
+pub(crate) fn read(headers: &Headers) -> Result<SubmitOptions, String> {
     let default = JobOptions::default();
-    Ok(JobOptions {
+    let mut options = SubmitOptions::from(JobOptions {
         key: parse(headers, KEY)?,
         copies: count(headers, COPIES)?.unwrap_or(default.copies),
         attempts: count(headers, ATTEMPTS)?.unwrap_or(default.attempts),
         backoff: parse(headers, BACKOFF)?.unwrap_or(default.backoff),
         ttl: parse(headers, TTL)?.unwrap_or(default.ttl),
         deadline: parse(headers, DEADLINE)?,
-    })
+    });
+    options.is_key_new = parse(headers, KEY_IS_NEW)?.unwrap_or_default();
+    Ok(options)
 }
 
-fn parse<T: FromStr<Err: Display>>(headers: &Headers, name: &str) -> Result<Option<T>, String> {
+pub(super) fn parse<T: FromStr<Err: Display>>(
+    headers: &Headers,
+    name: &str,
+) -> Result<Option<T>, String> {
     let value = headers.get(name).map(str::parse).transpose();
     value.map_err(|error| format!("{name}: {error}"))
 }

@@ -13,7 +13,7 @@ use crate::common::web_origin::{WebOrigin, has_host, host_form, is_from};
 /// A web page in a browser on this machine can reach a listener on loopback, and can read the
 /// answers if its own host name resolves to loopback. So on loopback the node answers only to names
 /// that no stranger controls. It answers pages of other sites only if the settings name their
-/// origins. No page may change anything, except that the node's own page may cancel and retry jobs.
+/// origins. No page may change anything, except that the node's own page may change jobs.
 #[derive(Debug, Clone)]
 pub(super) struct HostPolicy {
     /// The names that no stranger controls, besides `localhost` and IP addresses.
@@ -113,7 +113,7 @@ fn is_link_to_the_page<B>(request: &Request<B>) -> bool {
     request.uri().path() == PAGE_PATH && destination.is_some_and(|to| to == "document")
 }
 
-/// Whether a page of the node's own origin cancels or retries a job.
+/// Whether a page of the node's own origin cancels, retries or deletes jobs.
 ///
 /// Browsers omit `Sec-Fetch-Site` over plain HTTP to another machine, so the proof is the header
 /// [`PAGE_HEADER`]. A page of another origin can add it only with the node's permission, which the
@@ -121,7 +121,8 @@ fn is_link_to_the_page<B>(request: &Request<B>) -> bool {
 fn is_job_button<B>(request: &Request<B>) -> bool {
     let job_path = request.uri().path().strip_prefix("/v1/jobs/");
     let mut sites = request.headers().get_all("sec-fetch-site").iter();
-    job_path.is_some_and(|path| path.ends_with("/cancel") || path.ends_with("/retry"))
+    let action = job_path.and_then(|path| path.rsplit('/').next());
+    matches!(action, Some("cancel" | "retry" | "delete"))
         && request.headers().contains_key(PAGE_HEADER)
         && sites.all(|site| site == "same-origin")
 }
@@ -275,6 +276,8 @@ mod tests {
         assert!(post("/v1/jobs/7/retry", "node.internal", &page));
         assert!(!post("/v1/jobs/7/cancel", "10.0.0.1", &[]));
         assert!(!post("/v1/jobs/7/cancel", "evil.example", &page));
+        assert!(post("/v1/jobs/delete", "10.0.0.1", &page));
+        assert!(!post("/v1/jobs/delete", "10.0.0.1", &[]));
         assert!(!post("/v1/topics/cancel", "10.0.0.1", &page));
         let sibling = [page[0], ("sec-fetch-site", "same-site")];
         assert!(!post("/v1/jobs/7/cancel", "10.0.0.1", &sibling));

@@ -9,6 +9,7 @@ mod checkup;
 mod drain;
 mod events;
 mod explain;
+mod job_changes;
 mod job_submit;
 mod job_work;
 mod jobs;
@@ -28,7 +29,9 @@ mod web_socket;
 use axum::Router;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::{any, get, post};
+use tidings::jobs::JobAction;
 
+use self::job_submit::Start;
 use super::host_policy;
 use super::state::HttpState;
 
@@ -42,14 +45,22 @@ pub(super) fn routes() -> Router<HttpState> {
         .route("/v1/topics/{topic}/members", get(view::members))
         .route("/v1/topics/{topic}/messages", get(messages::follow))
         .route("/v1/topics/{topic}/explain", get(explain::explain))
-        .route("/v1/topics/{topic}/jobs", post(job_submit::submit))
+        .route("/v1/topics/{topic}/jobs", job_submit::route(Start::Now))
+        .route(
+            "/v1/topics/{topic}/jobs/schedule",
+            job_submit::route(Start::Timed),
+        )
         .route("/v1/topics/{topic}/workers", post(job_work::work))
         .route("/v1/attempts/{token}/{report}", post(job_work::report))
         .route("/v1/jobs", get(jobs::list))
         .route("/v1/jobs/topics", get(jobs::topics))
+        .route("/v1/jobs/cancel", job_changes::route(JobAction::Cancel))
+        .route("/v1/jobs/retry", job_changes::route(JobAction::Retry))
+        .route("/v1/jobs/delete", job_changes::route(JobAction::Delete))
         .route("/v1/jobs/{id}", get(jobs::show))
         .route("/v1/jobs/{id}/cancel", post(jobs::cancel))
         .route("/v1/jobs/{id}/retry", post(jobs::retry))
+        .route("/v1/jobs/{id}/delete", post(jobs::delete))
         .route("/v1/overview", get(overview::follow))
         .route("/v1/policy", get(policy::show))
         .route("/v1/watch", get(watch::watch))

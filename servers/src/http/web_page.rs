@@ -80,6 +80,7 @@ const FILES: &[(&str, &str)] = files![
     "views/graph.js",
     "views/incident_list.js",
     "views/job.js",
+    "views/job_changes.js",
     "views/jobs.js",
     "views/messages.js",
     "views/plot.js",

@@ -113,7 +113,8 @@ pub(super) static TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
             "submit_job",
             "Submit a job or send mail",
             "Stores a job on a topic until one agent takes it with take_job and finishes it. That agent may start later. \
-             To send mail, submit a job on the recipient's own topic. Returns the job's id, and with wait_seconds also its result if that comes in time.",
+             To send mail, submit a job on the recipient's own topic. Returns the job's id, and with wait_seconds also its result if that comes in time. \
+             With after_seconds or at, the job waits until then: send such mail to yourself as a reminder. With a name and every_seconds or cron, it recurs.",
             acts().destructive(false).idempotent(false).open_world(true),
         ),
         tool::<TakeJobArguments, TakeJobResult>(
@@ -146,8 +147,8 @@ pub(super) static TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
         ),
         tool::<ChangeJobArguments, JobResult>(
             "change_job",
-            "Cancel or retry a job",
-            "Cancels a job, or retries one that has failed, has expired or was cancelled.",
+            "Cancel, retry or delete a job",
+            "Cancels or deletes a job or a schedule, or retries one that has failed, has expired or was cancelled.",
             acts().destructive(true).idempotent(false).open_world(true),
         ),
     ]

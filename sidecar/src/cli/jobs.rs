@@ -1,30 +1,41 @@
 //! The commands for jobs. All except `repair` are NATS clients of a running node.
 
+mod change;
 mod follow;
 mod list;
 mod repair;
 mod requests;
 mod show;
 mod submit;
+mod times;
 mod work;
 
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use tidings::jobs::JobAction;
 
 /// A command for jobs.
 #[derive(Debug, Subcommand)]
 pub(crate) enum JobCommand {
-    Submit(submit::SubmitArgs),
+    Submit(Box<submit::SubmitArgs>),
     Work(work::WorkArgs),
     List(list::ListArgs),
     /// Describe a job, with its payload or its result
     Show(show::JobArgs),
     Wait(submit::WaitArgs),
     /// Cancel a job, and tell its worker to stop
-    Cancel(show::JobArgs),
+    ///
+    /// This pauses a schedule. With --all and without --state, it cancels waiting and running jobs.
+    Cancel(change::ChangeArgs),
     /// Let a job that has failed, has expired or was cancelled wait for a worker again
-    Retry(show::JobArgs),
+    ///
+    /// This resumes a schedule. With --all and without --state, it retries failed and expired jobs.
+    Retry(change::ChangeArgs),
+    /// Delete a job or a schedule in any state, and tell its worker to stop
+    ///
+    /// With --all and without --state, it deletes the jobs that have ended.
+    Delete(change::ChangeArgs),
     Repair(repair::RepairArgs),
 }
 
@@ -33,12 +44,13 @@ impl JobCommand {
         match self {
             Self::Work(args) => return work::work(args).await,
             Self::Repair(args) => repair::repair(&args)?,
-            Self::Submit(args) => submit::submit(args).await?,
+            Self::Submit(args) => submit::submit(*args).await?,
             Self::List(args) => list::list(args).await?,
             Self::Show(args) => show::show(args).await?,
             Self::Wait(args) => submit::wait(args).await?,
-            Self::Cancel(args) => show::change("cancel", args).await?,
-            Self::Retry(args) => show::change("retry", args).await?,
+            Self::Cancel(args) => change::change(JobAction::Cancel, args).await?,
+            Self::Retry(args) => change::change(JobAction::Retry, args).await?,
+            Self::Delete(args) => change::change(JobAction::Delete, args).await?,
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -280,3 +280,80 @@ async fn jobs_over_http_follow_the_roles_and_name_their_verified_sender() {
     assert_eq!(client.ended(&address).await["result"], "true");
     assert_eq!(Script::new(addr, None).get(&address).await.0, 401);
 }
+
+#[tokio::test]
+async fn delayed_and_postponed_jobs_let_later_ones_pass() {
+    let server = HttpServer::start().await;
+    let script = Script::new(server.addr, None);
+    let at = "/v1/topics/a/jobs/schedule?at=tomorrow+23:00&zone=Asia/Tokyo";
+    let delayed = script.submit(at, "delayed").await;
+    let due_ms = script.get(&delayed).await.1["due_ms"].as_u64().unwrap();
+    assert_eq!(due_ms % 86_400_000, 14 * 3_600_000);
+    let limited = script
+        .submit("/v1/topics/a/jobs?attempts=1", "limited")
+        .await;
+    let mut worker = script.work("/v1/topics/a/workers").await;
+    let job = worker.expect("job").await;
+    assert_eq!(job["payload"], "limited");
+    for invalid in ["retry", "retry?after=31d", "release?after=1h"] {
+        assert_eq!(script.report(&job, invalid, "").await, 400, "{invalid}");
+    }
+    assert_eq!(script.report(&job, "retry?after=1h", "").await, 204);
+    script
+        .submit("/v1/topics/a/jobs/schedule?after=50ms", "soon")
+        .await;
+    assert_eq!(worker.expect("job").await["payload"], "soon");
+    assert!(script.get(&limited).await.1["due_ms"].is_u64());
+}
+
+#[tokio::test]
+async fn job_with_unclear_times_is_not_stored() {
+    let server = HttpServer::start().await;
+    let script = Script::new(server.addr, None);
+    for request in [
+        "?after=1h",
+        "/schedule?afterr=1h",
+        "/schedule?after=1h&at=9:00",
+        "/schedule?at=9:00&zone=Mars",
+        "/schedule?at=9000-01-01",
+        "/schedule?every=1h",
+        "/schedule?name=n&after=1h",
+        "/schedule?name=n&cron=often",
+        "/schedule?name=n&every=1h&key=k",
+        "/schedule?name=n&every=1h&wait=1s",
+    ] {
+        let (status, answer) = script
+            .post(&format!("/v1/topics/a/jobs{request}"), "")
+            .await;
+        assert_eq!(status, 400, "{request}: {answer}");
+    }
+    assert_eq!(script.get("/v1/jobs").await.1["jobs"], json!([]));
+}
+
+#[tokio::test]
+async fn bulk_change_takes_only_what_its_request_names() {
+    let server = HttpServer::start().await;
+    let script = Script::new(server.addr, None);
+    let matching = script.submit("/v1/topics/a.x/jobs", "").await;
+    let other = script.submit("/v1/topics/b/jobs", "").await;
+    for invalid in [
+        "cancel",
+        "cancel?topic=a.*&dryrun=true",
+        "retry?topic=b&state=done",
+    ] {
+        assert_eq!(script.post(&format!("/v1/jobs/{invalid}"), "").await.0, 400);
+    }
+    for (request, count) in [
+        ("cancel?topic=a.*&dry_run=true", 1),
+        ("delete?topic=a.*", 0),
+        ("cancel?topic=a.*", 1),
+        ("retry?topic=a.*&state=cancelled", 1),
+        ("delete?topic=a.*&state=waiting", 1),
+    ] {
+        let (_, changes) = script.post(&format!("/v1/jobs/{request}"), "").await;
+        assert_eq!(changes["count"], count, "{request}");
+    }
+    assert_eq!(script.get(&matching).await.0, 404);
+    assert_eq!(script.post(&format!("{other}/delete"), "").await.0, 200);
+    assert_eq!(script.get(&other).await.0, 404);
+}

@@ -10,6 +10,7 @@ mod differential;
 mod first_packets;
 mod gaps;
 mod hostile;
+mod job_times;
 mod jobs;
 mod joining;
 mod last_values;

@@ -20,6 +20,11 @@ fn page_shows_cancels_and_retries_jobs_and_asks_for_them_only_in_their_view() ->
 }
 
 #[test]
+fn page_shows_due_times_and_asks_before_it_changes_many_jobs() -> Result<()> {
+    browse("schedules", Cluster::up(1)?)
+}
+
+#[test]
 fn page_lists_agents_with_whole_metadata_and_counts_wildcard_subscribers() -> Result<()> {
     browse("agents", Cluster::up(1)?)
 }

@@ -4,7 +4,7 @@ from ._agent import Agent, Receipt, connect
 from ._assured import Answer, Answers, Outcome, Outcomes
 from ._gaps import Gap
 from ._job_output import JobChunk, JobReader
-from ._jobs import JobHandle, JobInfo, JobState, SubmittedJob
+from ._jobs import JobChanges, JobHandle, JobInfo, JobState, Schedule, SubmittedJob
 from ._members import AgentInfo, Listing, Member, Recipient, WorkerInfo
 from ._messages import Message, Payload, Sender
 from ._program import find_program
@@ -23,6 +23,7 @@ from .errors import (
     NoRespondersError,
     RateExceededError,
     Reject,
+    RetryAfter,
     SchemaMismatchError,
     StreamFailedError,
     TidingsError,
@@ -44,6 +45,7 @@ __all__ = [
     "Gap",
     "InvalidError",
     "Job",
+    "JobChanges",
     "JobChunk",
     "JobFailedError",
     "JobHandle",
@@ -66,6 +68,8 @@ __all__ = [
     "Receipt",
     "Recipient",
     "Reject",
+    "RetryAfter",
+    "Schedule",
     "SchemaMismatchError",
     "Sender",
     "StreamFailedError",

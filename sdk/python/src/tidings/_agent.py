@@ -7,6 +7,7 @@ import json
 import ssl
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from types import TracebackType
 from typing import Any, Literal, Self
 
@@ -17,7 +18,7 @@ from ._assured import Answers, Outcomes
 from ._connection import Connection
 from ._dialer import Dialer
 from ._gaps import GapHandler
-from ._jobs import JobHandle, JobInfo, JobState, SubmittedJob
+from ._jobs import JobChanges, JobHandle, JobInfo, JobState, SubmittedJob
 from ._members import AgentInfo, Directory, Listing, Member, Recipient
 from ._messages import Message
 from ._opening import Opening, OpeningIterator
@@ -228,8 +229,27 @@ class Agent:
         backoff: float | None = None,
         ttl: float | None = None,
         deadline: float | None = None,
+        after: float | None = None,
+        at: datetime | str | None = None,
+        name: str | None = None,
+        every: float | None = None,
+        cron: str | None = None,
+        zone: str | None = None,
     ) -> SubmittedJob:
-        """Submits a job, and returns when it is stored. With a `key`, an interrupted submission is repeated."""
+        """Submits a job, and returns when it is stored. With a `key`, an interrupted submission is repeated.
+
+        `after` or `at` delays the job. With a `name` and `every` or `cron` it is a schedule, and replaces the one of
+        that name. `zone` is the time zone of `cron` and of a text in `at`, by default UTC.
+        """
+        timing = {
+            "Tidings-After": None if after is None else duration(after),
+            "Tidings-At": _jobs.due_time(at, zone),
+            "Tidings-Name": name,
+            "Tidings-Every": None if every is None else duration(every),
+            "Tidings-Cron": cron,
+            "Tidings-Zone": zone,
+        }
+        verb = "submit" if all(value is None for value in timing.values()) else "schedule"
         counts = {"Copies": copies, "Attempts": attempts}
         times = {"Backoff": backoff, "TTL": ttl, "Deadline": deadline}
         options = {
@@ -237,8 +257,9 @@ class Agent:
             **{f"Tidings-{name}": str(count) for name, count in counts.items() if count is not None},
             **{f"Tidings-{name}": duration(time) for name, time in times.items() if time is not None},
         }
-        block = header_block(headers, options)
-        return await _jobs.submit(self._streams, checked_name(topic), encode(payload), block, key is not None)
+        block = header_block(headers, options | timing)
+        subject = f"$TIDINGS.job.{verb}.{checked_name(topic)}"
+        return await _jobs.submit(self._streams, subject, encode(payload), block, key is not None or name is not None)
 
     def job(self, id: str) -> JobHandle:
         """Refers to a job that was submitted earlier, or by somebody else."""
@@ -253,6 +274,18 @@ class Agent:
         jobs = Listing(map(JobInfo._of, found))
         jobs.unanswered = found.unanswered
         return jobs
+
+    async def cancel_jobs(self, pattern: str, *, state: JobState | None = None, dry_run: bool = False) -> JobChanges:
+        """Cancels the jobs of a pattern, by default the waiting and running ones. The call has no time limit."""
+        return await _jobs.change_all(self._connection, "cancel", pattern, state, dry_run)
+
+    async def retry_jobs(self, pattern: str, *, state: JobState | None = None, dry_run: bool = False) -> JobChanges:
+        """Retries the jobs of a pattern, by default the failed and expired ones. The call has no time limit."""
+        return await _jobs.change_all(self._connection, "retry", pattern, state, dry_run)
+
+    async def delete_jobs(self, pattern: str, *, state: JobState | None = None, dry_run: bool = False) -> JobChanges:
+        """Deletes the jobs of a pattern, by default the ones that have ended. The call has no time limit."""
+        return await _jobs.change_all(self._connection, "delete", pattern, state, dry_run)
 
     def worker(self, pattern: str, *, slots: int = 1) -> Callable[[JobHandler], Worker]:
         """Decorates a coroutine function that works on the jobs of a pattern, on up to `slots` at a time.

@@ -8,13 +8,39 @@ from datetime import UTC, datetime
 from typing import Any, Literal, Self
 
 from . import errors
+from ._connection import Connection
 from ._gaps import GapHandler
 from ._job_output import PASSING_ERRORS, WAIT_SECONDS, JobReader
 from ._messages import Payload, Sender
 from ._streams import Streams
-from ._wire import bytes_from_json, checked_name, duration
+from ._wire import bytes_from_json, checked_name, duration, encode
 
 JobState = Literal["waiting", "running", "done", "failed", "cancelled", "expired"]
+
+
+@dataclass(frozen=True, slots=True)
+class Schedule:
+    """The name of a recurring job, with either its interval in seconds or its cron expression and time zone."""
+
+    name: str
+    every: float | None
+    cron: str | None
+    zone: str | None
+
+    @classmethod
+    def _of(cls, fields: Mapping[str, Any]) -> Self:
+        every = fields["every_ms"] / 1000 if "every_ms" in fields else None
+        return cls(fields["name"], every, fields.get("cron"), fields.get("zone"))
+
+
+@dataclass(frozen=True, slots=True)
+class JobChanges:
+    """The outcome of cancelling, retrying or deleting many jobs."""
+
+    count: int
+    skipped: int
+    """The jobs that the agent may not change, that changed meanwhile, or whose node was unreachable."""
+    unanswered: list[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +64,10 @@ class JobInfo:
     headers: Mapping[str, str]
     payload: Payload | None
     result: Payload | None
+    due: datetime | None = None
+    schedule: Schedule | None = None
+    run_of: str | None = None
+    """The id of the schedule that has created this job. Lists leave it out."""
 
     @classmethod
     def _of(cls, fields: Mapping[str, Any]) -> Self:
@@ -65,6 +95,9 @@ class JobInfo:
             headers=dict(reversed(fields.get("headers", []))),
             payload=payload("payload"),
             result=payload("result"),
+            due=time("due_ms") if "due_ms" in fields else None,
+            schedule=Schedule._of(fields["schedule"]) if "schedule" in fields else None,
+            run_of=fields.get("run_of"),
         )
 
 
@@ -122,6 +155,10 @@ class JobHandle:
         """Starts a job again that has failed, has expired or was cancelled."""
         return await self._change("retry")
 
+    async def delete(self) -> JobInfo:
+        """Removes a job or a schedule in any state, and returns its last description."""
+        return await self._change("delete")
+
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.id!r})"
 
@@ -142,17 +179,33 @@ class SubmittedJob(JobHandle):
         self.copies_on_disk: int = receipt["copies_on_disk"]
         self.memory_only: bool = receipt["memory_only"]
         self.duplicate: bool = receipt["duplicate"]
-        """Whether a job with this key existed already, so that nothing new was stored."""
+        """Whether a job with this key existed already, so that nothing new was stored, or a schedule was replaced."""
 
 
-async def submit(streams: Streams, topic: str, data: bytes, headers: bytes, has_key: bool) -> SubmittedJob:
+def due_time(at: datetime | str | None, zone: str | None) -> str | None:
+    """Encodes a time. A naive one is in `zone`, or else in the local zone, as elsewhere in Python."""
+    if not isinstance(at, datetime):
+        return at
+    return (at if zone and at.tzinfo is None else at.astimezone(UTC)).isoformat()
+
+
+async def change_all(
+    connection: Connection, action: str, pattern: str, state: JobState | None, dry_run: bool
+) -> JobChanges:
+    request = encode({"action": action, "pattern": pattern, "state": state, "dry_run": dry_run})
+    await connection.ready_for_request(connection.deadline())
+    answer = await connection.call("$TIDINGS.job.change", request, b"", math.inf)
+    return JobChanges(answer["count"], answer["skipped"], answer["unanswered"])
+
+
+async def submit(streams: Streams, subject: str, data: bytes, headers: bytes, is_repeatable: bool) -> SubmittedJob:
     connection = streams.connection
 
     async def attempt(deadline: float) -> dict[str, Any]:
-        return await connection.call(f"$TIDINGS.job.submit.{topic}", data, headers, deadline)
+        return await connection.call(subject, data, headers, deadline)
 
     deadline = connection.deadline()
-    if has_key:
+    if is_repeatable:
         return SubmittedJob(streams, await connection.repeating(attempt, deadline))
     await connection.ready(deadline)
     try:

@@ -10,8 +10,8 @@ from typing import Self
 from ._client import logger
 from ._connection import Connection, Observer
 from ._messages import Delivery
-from ._wire import checked_name, encode
-from .errors import DisconnectedError, InvalidError, Reject, TidingsError
+from ._wire import checked_name, duration, encode, header_block
+from .errors import DisconnectedError, InvalidError, Reject, RetryAfter, TidingsError
 
 SLOTS_MAX = 4096
 TEXT_CHARACTERS_MAX = 2048
@@ -47,9 +47,9 @@ class Job(Delivery):
             raise DisconnectedError(f"the attempt at the job {self.id} has ended with its connection")
         await connection.send_confirmed(f"{self._reply.decode()}.write", data, b"", deadline)
 
-    def _answer(self, suffix: str, data: bytes) -> None:
+    def _answer(self, suffix: str, data: bytes, headers: bytes = b"") -> None:
         if self._is_current:
-            self._connection.send(self._reply.decode() + suffix, data)
+            self._connection.send(self._reply.decode() + suffix, data, headers)
 
 
 JobHandler = Callable[[Job], Awaitable[object]]
@@ -119,8 +119,14 @@ class Worker(Observer):
 
     async def _run(self, job: Job) -> bytes:
         async with self._slots:
-            result = self.handler(job)
-            return encode(await result if inspect.isawaitable(result) else result)
+            try:
+                result = self.handler(job)
+                return encode(await result if inspect.isawaitable(result) else result)
+            except RetryAfter as retry:
+                if not self._connection.client.info.get("tidings_job_times"):
+                    logger.warning("the node is too old to postpone the job %s, so it waits in its slot", job.id)
+                    await asyncio.sleep(retry.seconds)
+                raise
 
     def _answer(self, task: asyncio.Task[bytes]) -> None:
         job = self._running.pop(task)
@@ -128,6 +134,8 @@ class Worker(Observer):
         self._interrupted.discard(task)
         try:
             job._answer("", task.result())
+        except RetryAfter as retry:
+            job._answer(".release", b"", header_block({"Tidings-After": duration(retry.seconds)}))
         except Reject as reject:
             job._answer(".reject", _shortened(str(reject)))
         except BaseException as error:

@@ -121,6 +121,16 @@ class Reject(Exception):
     """Raise this in a worker to fail the job without further attempts."""
 
 
+class RetryAfter(Exception):
+    """Raise this in a worker to give the job back for some seconds, up to 30 days. The attempt is not a failure."""
+
+    def __init__(self, seconds: float) -> None:
+        if not isinstance(seconds, int | float) or not 0 <= seconds <= 30 * 86_400:
+            raise InvalidError(f"a job can be retried after 0 seconds to 30 days, not after {seconds!r}")
+        super().__init__(seconds)
+        self.seconds = seconds
+
+
 _CLASSES: dict[str, type[TidingsError]] = {
     **{error.code: error for error in TidingsError.__subclasses__()},
     **dict.fromkeys(["busy", "unreachable", "ended"], UnavailableError),
@@ -139,6 +149,8 @@ def job_failure(id: str, state: str, last_error: str | None) -> JobFailedError:
 def from_refusal(refusal: Mapping[str, Any]) -> TidingsError:
     """Translates a refusal of the node."""
     text = refusal["error"]
+    if text == "the node has no service of this name":
+        text = "the node is too old for this call: connect to one of version 0.4 or later"
     # The node gives no code if its answer does not fit into a message, or if it cannot build the answer now.
     code = refusal.get("code") or ("too_large" if "too long" in text else "unavailable")
     error = _CLASSES.get(code, TidingsError)(text, code)

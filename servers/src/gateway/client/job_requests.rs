@@ -40,7 +40,8 @@ impl Client {
         }
         let recipient = Recipient::new(reply_to, subject);
         let request = &subject[JOB_PREFIX.len()..];
-        let answer = if let Some(topic) = request.strip_prefix("submit.") {
+        let answer = if let Some((verb @ ("submit" | "schedule"), topic)) = request.split_once('.')
+        {
             if publication.headers.is_some() && !self.options.headers {
                 return Err(ClientError::HeadersNotAnnounced);
             }
@@ -49,7 +50,11 @@ impl Client {
             if is_dry_run(&headers) {
                 return Ok(());
             }
-            match Submission::parse(topic, &headers, payload) {
+            let job = match verb {
+                "submit" => Submission::immediate(topic, &headers, payload),
+                _ => Submission::timed(topic, &headers, payload, self.context.node.unix_time()),
+            };
+            match job {
                 Ok(job) => parts.submissions.submit(job, recipient, &self.session),
                 Err(problem) => Some(recipient.refuse(invalid(problem))),
             }

@@ -29,6 +29,8 @@ pub(crate) struct Info<'a> {
     tidings_senders: bool,
     /// The node serves jobs. An older one would take a worker for an ordinary subscription.
     tidings_jobs: bool,
+    /// The node knows due times. An older one would hand a postponed job out again at once.
+    tidings_job_times: bool,
     /// The node reports refusals and receipts in messages, on which the SDKs rely.
     tidings_refusals: bool,
     /// The node pushes streams, and lets their writers wait for readers.
@@ -108,6 +110,7 @@ impl<'a> Info<'a> {
             tidings: env!("CARGO_PKG_VERSION"),
             tidings_senders: true,
             tidings_jobs: true,
+            tidings_job_times: true,
             tidings_refusals: true,
             tidings_stream_push: true,
             proto: 1,

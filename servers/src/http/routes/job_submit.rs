@@ -5,6 +5,7 @@ use axum::extract::State;
 use axum::http::header::LOCATION;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, post};
 use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use tidings::config::{Count, Time};
@@ -18,13 +19,21 @@ use super::publish::{check_unreserved, message_headers};
 use crate::api::{JobAnswer, JobReceiptAnswer};
 use crate::common::caller::Caller;
 use crate::common::job_options;
+use crate::common::job_times::{JobTimes, SCHEDULE_HAS_NO_END};
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
 use crate::http::server::Connection;
 use crate::http::state::HttpState;
 
+/// When the jobs of a route are due.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Start {
+    Now,
+    Timed,
+}
+
 #[derive(Debug, Deserialize)]
-pub(super) struct SubmitQuery {
+struct SubmitQuery {
     scope: Option<Scope>,
     /// How long to wait for the end of the job.
     wait: Option<WaitTime>,
@@ -45,19 +54,41 @@ struct SubmitAnswer {
     job: Option<JobAnswer>,
 }
 
+pub(super) fn route(start: Start) -> MethodRouter<HttpState> {
+    post(submit).layer(Extension(start))
+}
+
 /// Submits the body of the request as a job. Answers when the job is stored, or after the wait.
-pub(super) async fn submit(
+async fn submit(
     State(state): State<HttpState>,
-    Extension(connection): Extension<Arc<Connection>>,
+    (Extension(connection), Extension(start)): (Extension<Arc<Connection>>, Extension<Start>),
     caller: Caller,
     Path(topic): Path<Topic>,
-    Query(query): Query<SubmitQuery>,
+    (Query(query), Query(times)): (Query<SubmitQuery>, Query<JobTimes>),
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Error> {
     check_unreserved(&topic)?;
-    let headers = message_headers(&headers).map_err(Error::bad_request)?;
-    let options = query.replacing(job_options::read(&headers).map_err(Error::bad_request)?);
+    let mut headers = message_headers(&headers).map_err(Error::bad_request)?;
+    let mut options = job_options::read(&headers).map_err(Error::bad_request)?;
+    options.job = query.replacing(options.job);
+    let times = times.or(JobTimes::read(&headers).map_err(Error::bad_request)?);
+    match start {
+        Start::Now if times.is_timed() => {
+            let problem = "send a delayed or recurring job to /v1/topics/{topic}/jobs/schedule";
+            return Err(Error::bad_request(problem));
+        }
+        Start::Now => {}
+        Start::Timed => {
+            times
+                .apply(&mut options, state.node.unix_time())
+                .map_err(Error::bad_request)?;
+            headers = JobTimes::remove_from(&headers);
+        }
+    }
+    if options.schedule.is_some() && query.wait.is_some() {
+        return Err(Error::bad_request(SCHEDULE_HAS_NO_END));
+    }
     let scope = caller.publish_scope(query.scope.clone())?;
     // A caller that cannot wait is refused before its job is stored.
     let waiter = |wait| Waiter::new(&state, &caller, &scope, wait);
@@ -67,7 +98,7 @@ pub(super) async fn submit(
     let (payload, held) = body::read(&connection, session.hold(), body, bytes_max).await?;
     let _open = connection.keep_open();
     let message = Message::new(topic, payload).with_headers(job_options::for_worker(&headers));
-    let stored = session.submit(message, &options);
+    let stored = session.submit_with(message, &options);
     // The node now counts the job where it waits for the store.
     drop((held, session));
     let receipt = stored.await?;

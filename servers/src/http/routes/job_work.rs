@@ -23,6 +23,7 @@ use super::body;
 use super::events::{self, HEARTBEAT};
 use crate::api::JobErrorAnswer;
 use crate::common::caller::Caller;
+use crate::common::job_times::RetryDelay;
 use crate::http::attempts::WorkerAttempts;
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
@@ -37,6 +38,11 @@ pub(super) struct WorkQuery {
     agent: Option<AgentName>,
 }
 
+#[derive(Debug, Deserialize)]
+pub(super) struct ReportQuery {
+    after: Option<RetryDelay>,
+}
+
 /// A worker's report about an attempt.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -45,6 +51,8 @@ pub(super) enum Report {
     Fail,
     Reject,
     Release,
+    /// It is not an option of `release`, which a node of release 0.3 would ignore.
+    Retry,
     Progress,
 }
 
@@ -98,8 +106,14 @@ pub(super) async fn report(
     Extension(connection): Extension<Arc<Connection>>,
     caller: Caller,
     Path((token, report)): Path<(String, Report)>,
+    Query(ReportQuery { after }): Query<ReportQuery>,
     body: Body,
 ) -> Result<StatusCode, Error> {
+    if after.is_some() != matches!(report, Report::Retry) {
+        let problem = "`retry` needs a time such as `?after=30s`, and no other report takes one";
+        return Err(Error::bad_request(problem));
+    }
+    let delay = after.map(RetryDelay::get).unwrap_or_default();
     let attempts = &state.attempts;
     let session = attempts.session(&token, &caller.access);
     let session = session.ok_or_else(unknown_attempt)?;
@@ -114,6 +128,7 @@ pub(super) async fn report(
         Report::Fail => attempts.remove(&token).map(|job| job.fail(&text())),
         Report::Reject => attempts.remove(&token).map(|job| job.reject(&text())),
         Report::Release => attempts.remove(&token).map(Job::release),
+        Report::Retry => attempts.remove(&token).map(|job| job.retry_after(delay)),
     };
     reported.ok_or_else(unknown_attempt)??;
     Ok(StatusCode::NO_CONTENT)

@@ -1,4 +1,4 @@
-//! Looking at jobs, and cancelling or retrying them.
+//! Looking at jobs, and cancelling, retrying or deleting one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -130,6 +130,16 @@ pub(super) async fn retry(
 ) -> Result<Json<JobAnswer>, Error> {
     let session = shared_session(&state, &caller, scope)?;
     Ok(Json(session.jobs().retry(id).await?.into()))
+}
+
+pub(super) async fn delete(
+    State(state): State<HttpState>,
+    caller: Caller,
+    Path(id): Path<JobId>,
+    Query(ScopeQuery { scope }): Query<ScopeQuery>,
+) -> Result<Json<JobAnswer>, Error> {
+    let session = shared_session(&state, &caller, scope)?;
+    Ok(Json(session.jobs().delete(id).await?.into()))
 }
 
 fn shared_session(

@@ -29,6 +29,13 @@ export function duration(ms) {
   return `${count(seconds / 86_400)} days`;
 }
 
+/** Describes a schedule. Its interval is exact, unlike a `duration`. */
+export function scheduleText({ name, every_ms, cron, zone }) {
+  if (cron) return `${name}: ${cron} in ${zone}`;
+  const [unit, ms] = Object.entries({ h: 3_600_000, min: 60_000, s: 1000, ms: 1 }).find(([, ms]) => every_ms % ms === 0);
+  return `${name}: every ${count(every_ms / ms)} ${unit}`;
+}
+
 /** Compares names so that `n2` comes before `n10`. */
 export const byName = new Intl.Collator("en", { numeric: true }).compare;
 
@@ -48,4 +55,11 @@ export const JOB_STATES = {
   expired: { sign: "✕", className: "bad" },
   cancelled: { sign: "–", className: "" },
   done: { sign: "✓", className: "good" },
+};
+
+/** The changes of jobs, each with the states in which the page offers it. */
+export const JOB_ACTIONS = {
+  cancel: { verb: "Cancel", past: "Cancelled", states: ["waiting", "running"] },
+  retry: { verb: "Retry", past: "Retried", states: ["failed", "expired", "cancelled"] },
+  delete: { verb: "Delete", past: "Deleted", states: Object.keys(JOB_STATES) },
 };

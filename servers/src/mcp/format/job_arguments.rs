@@ -38,6 +38,18 @@ pub(crate) struct SubmitJobArguments {
     pub(crate) ttl_seconds: Option<u64>,
     /// How many seconds a worker may have the job without reporting progress. Default no limit.
     pub(crate) deadline_seconds: Option<u64>,
+    /// Delays the job by this many seconds.
+    pub(crate) after_seconds: Option<u64>,
+    /// Delays the job until this time, such as `2030-01-31T08:00:00Z`, `tomorrow 9:00` or `friday 17:00`.
+    pub(crate) at: Option<String>,
+    /// Only for a recurring job: its name. Submitting the name again replaces the schedule.
+    pub(crate) name: Option<String>,
+    /// Repeats the job at this interval. Needs `name`.
+    pub(crate) every_seconds: Option<u64>,
+    /// Repeats the job by a cron expression, such as `0 9 * * MON-FRI`. Needs `name`.
+    pub(crate) cron: Option<String>,
+    /// The time zone of `at` and `cron`, such as `Europe/Berlin`. Default UTC.
+    pub(crate) zone: Option<String>,
     /// The scope of the topic, if it is not your own.
     pub(crate) scope: Option<String>,
 }
@@ -74,6 +86,10 @@ pub(crate) struct ReportJobArguments {
     /// attempt has failed, and the job is tried again later. `reject`: the job cannot succeed, and is
     /// not tried again. `release`: you give the job back, which is not a failure.
     pub(crate) report: Report,
+    /// For `release`: nobody gets the job for this many seconds, for example after a rate limit.
+    // A node of release 0.3 refuses a report with this field, even if it is null.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) after_seconds: Option<u64>,
     /// The result for `done`, a short note for `progress`, or the reason for `fail` and `reject`: a
     /// text, or any other JSON value, which is sent as JSON.
     #[serde(default, deserialize_with = "payload")]
@@ -138,7 +154,8 @@ pub(crate) struct ChangeJobArguments {
     #[schemars(with = "String")]
     pub(crate) id: JobId,
     /// `cancel` ends a job that is not done. `retry` lets a job that has failed, has expired or was
-    /// cancelled wait for a worker again.
+    /// cancelled wait for a worker again. `delete` removes a job for good. For a schedule, they pause,
+    /// resume and remove it.
     pub(crate) action: Change,
     /// The scope of the job, if it is not your own.
     pub(crate) scope: Option<String>,
@@ -150,6 +167,7 @@ pub(crate) struct ChangeJobArguments {
 pub(crate) enum Change {
     Cancel,
     Retry,
+    Delete,
 }
 
 fn jobs_max() -> usize {

@@ -1,6 +1,9 @@
 //! The results of the tools for jobs. Models see the comments on the fields as descriptions in the
 //! tools' schemas.
 
+use std::time::Duration;
+
+use jiff::Timestamp;
 use rmcp::schemars::{self, JsonSchema};
 use serde::{Deserialize, Serialize};
 use tidings::jobs::{Job, JobId, JobInfo, JobState};
@@ -11,6 +14,7 @@ use super::message_result::{
     PART_BYTES_MIN, SenderResult, count_fitting, encode, encoding_of, fitting_headers,
 };
 use super::result_size::{ITEMS_BYTES_MAX, bytes_of};
+use crate::api::JobScheduleAnswer;
 
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct SubmitJobResult {
@@ -21,8 +25,11 @@ pub(crate) struct SubmitJobResult {
     pub(crate) copies: usize,
     /// Whether no node has the job on a disk, so that it is lost if those nodes stop.
     pub(crate) memory_only: bool,
-    /// Whether this is an earlier job with the same key.
+    /// Whether this is an earlier job with the same key, or has replaced a schedule.
     pub(crate) duplicate: bool,
+    /// When a delayed job is due, or a schedule runs next, in UTC.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) due: Option<String>,
     /// The job after the wait, with its result if it is done.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) job: Option<JobResult>,
@@ -75,6 +82,12 @@ pub(crate) struct JobResult {
     attempt: u32,
     /// The submitter. Trust this, and not what the payload or the headers say about their author.
     sender: SenderResult,
+    /// When the job is due, in UTC, if it waits for that time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    due: Option<String>,
+    /// The name and times of a schedule. It never ends, and each of its runs is a job of its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    schedule: Option<String>,
     /// The name of the agent that has the job, or had it last.
     #[serde(skip_serializing_if = "Option::is_none")]
     worker: Option<String>,
@@ -113,6 +126,11 @@ impl JobResult {
             progress: job.progress.as_deref().map(shortened),
             last_error: job.error.as_deref().map(shortened),
             state: job.state,
+            due: job.due.map(utc),
+            schedule: job
+                .schedule
+                .as_ref()
+                .map(|schedule| JobScheduleAnswer::from(schedule).to_string()),
             ..Self::running(job.id, &job.topic, job.attempt, job.sender.as_ref())
         }
     }
@@ -143,6 +161,8 @@ impl JobResult {
             state: JobState::Running,
             attempt,
             sender: SenderResult::new(sender),
+            due: None,
+            schedule: None,
             worker: None,
             progress: None,
             last_error: None,
@@ -172,6 +192,12 @@ impl JobResult {
         self.next_offset = (taken < rest.len()).then_some(offset + taken);
         encode(&rest[..taken], encoding)
     }
+}
+
+/// Formats a time since the Unix epoch.
+pub(crate) fn utc(time: Duration) -> String {
+    let time = Timestamp::UNIX_EPOCH.checked_add(time);
+    format!("{:.0}", time.unwrap_or(Timestamp::MAX))
 }
 
 /// Shortens a text that is full of control characters, each of which takes six bytes in JSON.

@@ -16,8 +16,9 @@ use super::cursor::Cursor;
 use super::hand_over::HandOver;
 use super::reader::{Reader, Wanted};
 use super::taken_jobs::{Claim, TakenJobs};
+use crate::common::job_times::RetryDelay;
 use crate::mcp::format::arguments::{Encoding, PublishArguments};
-use crate::mcp::format::job_arguments::ReportJobArguments;
+use crate::mcp::format::job_arguments::{Report, ReportJobArguments};
 use crate::mcp::format::parsing::{build_published, decode_payload};
 use crate::mcp::format::results::{PublishResult, ReceiveResult, to_json};
 use crate::mcp::format::tool_error::ToolError;
@@ -187,7 +188,16 @@ impl AgentInbox {
             );
             return Err(ToolError::argument("payload", problem));
         }
-        self.jobs.report(given.id, given.report, content.into())
+        let delay = Duration::from_secs(given.after_seconds.unwrap_or_default());
+        RetryDelay::try_from(delay).map_err(|error| ToolError::argument("after_seconds", error))?;
+        if !delay.is_zero() && given.report != Report::Release {
+            return Err(ToolError::argument(
+                "after_seconds",
+                "only the report `release` takes it",
+            ));
+        }
+        self.jobs
+            .report(given.id, given.report, content.into(), delay)
     }
 
     /// Takes the next messages, and also returns where they begin. Only the call whose turn it is

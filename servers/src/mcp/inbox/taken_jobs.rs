@@ -53,6 +53,8 @@ struct HeldJob {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Departure {
     Reported(Report),
+    /// It was released with a delay, so its return is news to the agent.
+    Postponed,
     Stopped(StopReason),
 }
 
@@ -167,11 +169,13 @@ impl TakenJobs {
     }
 
     /// Passes on the agent's report about a job. Repeating the last one succeeds and changes nothing.
+    /// A released job waits for `delay`.
     pub(crate) fn report(
         &self,
         id: JobId,
         report: Report,
         content: Bytes,
+        delay: Duration,
     ) -> Result<(), ToolError> {
         let mut state = self.state.lock();
         state.remove_stopped();
@@ -185,9 +189,11 @@ impl TakenJobs {
             Report::Done => state.held.remove(index).job.done(content),
             Report::Fail => state.held.remove(index).job.fail(&text()),
             Report::Reject => state.held.remove(index).job.reject(&text()),
+            Report::Release if !delay.is_zero() => state.held.remove(index).job.retry_after(delay),
             Report::Release => state.held.remove(index).job.release(),
         };
         match &reported {
+            Ok(()) if !delay.is_zero() => state.remember(id, Departure::Postponed),
             Ok(()) => state.remember(id, Departure::Reported(report)),
             Err(JobError::Stopped(reason)) => state.remember(id, Departure::Stopped(*reason)),
             Err(_) => {}
@@ -245,6 +251,7 @@ impl State {
         let former = self.former.iter().find(|(former, _)| *former == id);
         match former.map(|(_, departure)| *departure) {
             Some(Departure::Reported(earlier)) if earlier == report => Ok(()),
+            Some(Departure::Postponed) if report == Report::Release => Ok(()),
             Some(Departure::Stopped(reason)) => Err(JobError::Stopped(reason).into()),
             _ => Err(ToolError(format!(
                 "This inbox does not have job {id}: you have already reported its end, or took it with another inbox or before your node restarted. Call get_job to see its state. If it is waiting, take_job gives it to you again."

@@ -4,19 +4,20 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use tidings::config::Count;
-use tidings::jobs::{JobFilter, JobId, JobInfo, JobOptions};
+use tidings::jobs::{Due, JobFilter, JobId, JobInfo, JobOptions, SubmitOptions};
 use tidings::{Pattern, Scope, Session};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use super::calls::{Call, FoundInbox, ITEMS_MAX, WAIT_SECONDS_MAX};
+use crate::common::job_times::{JobTimes, SCHEDULE_HAS_NO_END};
 use crate::common::job_waits;
 use crate::mcp::format::job_arguments::{
     Change, ChangeJobArguments, GetJobArguments, ListJobsArguments, ReportJobArguments,
     SubmitJobArguments, TakeJobArguments,
 };
 use crate::mcp::format::job_results::{
-    JobResult, ListJobsResult, ReportJobResult, SubmitJobResult, TakeJobResult,
+    JobResult, ListJobsResult, ReportJobResult, SubmitJobResult, TakeJobResult, utc,
 };
 use crate::mcp::format::parsing::{build_message, check_range, parse_argument, parse_optional};
 use crate::mcp::format::result_size::{ITEMS_BYTES_MAX, bytes_of, count_fitting};
@@ -29,14 +30,15 @@ impl Call<'_> {
         mut given: SubmitJobArguments,
     ) -> Result<SubmitJobResult, ToolError> {
         self.continue_trace(&mut given.headers);
-        let options = options(&given)?;
+        let mut options = options(&given)?.into();
+        set_times(&mut options, &given, self.shared.node.unix_time())?;
         let message = build_message(&given.topic, given.payload, given.encoding, &given.headers)?;
         let scope = self.publish_scope(given.scope)?;
         // An agent that cannot wait is refused before its job is stored.
         let waiter = self.waiter(&scope, given.wait_seconds)?;
         let session = self.shared.publishers.session(self.caller, &scope)?;
         let submitter = self.attached_session(&scope).unwrap_or(&session);
-        let stored = submitter.submit(message, &options);
+        let stored = submitter.submit_with(message, &options);
         drop(session);
         let receipt = stored.await?;
         let mut result = SubmitJobResult {
@@ -44,9 +46,13 @@ impl Call<'_> {
             copies: receipt.copies,
             memory_only: receipt.copies_on_disk == 0,
             duplicate: receipt.is_duplicate,
+            due: None,
             job: None,
             hint: None,
         };
+        if options.due.is_some() || options.schedule.is_some() {
+            result.due = self.due_time(&scope, receipt.id).await;
+        }
         let Some(waiter) = waiter else {
             return Ok(result);
         };
@@ -57,6 +63,12 @@ impl Call<'_> {
             None => result.hint = Some(NOT_ENDED.into()),
         }
         Ok(result)
+    }
+
+    /// Returns the due time of a job, so that a model can check how its words were understood.
+    async fn due_time(&self, scope: &Scope, id: JobId) -> Option<String> {
+        let session = self.shared.publishers.session(self.caller, scope).ok()?;
+        session.jobs().get(id).await.ok()?.due.map(utc)
     }
 
     pub(super) async fn take_job(
@@ -199,6 +211,7 @@ impl Call<'_> {
         let job = match given.action {
             Change::Cancel => session.jobs().cancel(given.id).await?,
             Change::Retry => session.jobs().retry(given.id).await?,
+            Change::Delete => session.jobs().delete(given.id).await?,
         };
         Ok(JobResult::summary(&job))
     }
@@ -275,6 +288,42 @@ fn options(given: &SubmitJobArguments) -> Result<JobOptions, ToolError> {
         deadline: convert("deadline_seconds", deadline)?,
         ..default
     })
+}
+
+/// Sets the due time and the schedule. Empty texts and zeros count as missing, because some models
+/// fill in every argument.
+fn set_times(
+    options: &mut SubmitOptions,
+    given: &SubmitJobArguments,
+    now: Duration,
+) -> Result<(), ToolError> {
+    let text = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
+    let time = |seconds: Option<u64>| {
+        seconds
+            .filter(|seconds| *seconds > 0)
+            .map(Duration::from_secs)
+    };
+    let times = JobTimes {
+        after: convert("after_seconds", time(given.after_seconds))?,
+        at: text(&given.at),
+        name: text(&given.name),
+        every: convert("every_seconds", time(given.every_seconds))?,
+        cron: text(&given.cron),
+        zone: text(&given.zone),
+    };
+    if times.is_timed() || times.name.is_some() {
+        let applied = times.apply(options, now);
+        applied.map_err(|error| ToolError(format!("Nothing was stored: {error}.")))?;
+    }
+    // A model often does not know today's date, and its reminder must not come at once for that.
+    if matches!(options.due, Some(Due::At(due)) if due < now) {
+        let problem = format!("this time has passed. It is now {}", utc(now));
+        return Err(ToolError::argument("at", problem));
+    }
+    if options.schedule.is_some() && given.wait_seconds > 0 {
+        return Err(ToolError::argument("wait_seconds", SCHEDULE_HAS_NO_END));
+    }
+    Ok(())
 }
 
 fn convert<V, T: TryFrom<V, Error: Display>>(

@@ -54,6 +54,7 @@ pub(super) struct Info {
     max_payload: usize,
     tidings_senders: bool,
     tidings_jobs: bool,
+    tidings_job_times: bool,
     tidings_stream_push: bool,
     pub(super) tls_required: bool,
     pub(super) tls_available: bool,
@@ -209,6 +210,11 @@ impl Client {
     /// Whether the node pushes streams, and lets their writers wait for readers.
     pub(crate) fn has_stream_push(&self) -> bool {
         self.info.tidings_stream_push
+    }
+
+    /// Whether the node knows due times, and the other requests about jobs that came with them.
+    pub(crate) fn has_job_times(&self) -> bool {
+        self.info.tidings_job_times
     }
 
     /// Fails unless the node serves jobs.

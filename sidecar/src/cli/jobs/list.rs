@@ -40,7 +40,7 @@ pub(crate) struct ListArgs {
     client: ClientArgs,
 }
 
-fn state_parser() -> impl TypedValueParser<Value = JobState> {
+pub(super) fn state_parser() -> impl TypedValueParser<Value = JobState> {
     PossibleValuesParser::new(JobState::ALL.map(JobState::name))
         .try_map(|name| serde_json::from_value::<JobState>(name.into()))
 }
@@ -121,7 +121,6 @@ async fn summarise(
 }
 
 fn job_row(job: &JobAnswer) -> Vec<String> {
-    let note = job.progress.as_ref().or(job.last_error.as_ref());
     vec![
         job.id.to_string(),
         job.topic.to_string(),
@@ -129,8 +128,22 @@ fn job_row(job: &JobAnswer) -> Vec<String> {
         job.attempt.to_string(),
         show::time(job.submitted_ms),
         or_dash(show::worker(job)),
-        or_dash(note.map(|note| in_one_cell(note))),
+        or_dash(note(job)),
     ]
+}
+
+fn note(job: &JobAnswer) -> Option<String> {
+    let report = job.progress.as_deref().or(job.last_error.as_deref());
+    let due = || job.due_ms.map(|due| format!("due {}", show::time(due)));
+    let status = report.map(in_one_cell).or_else(due);
+    let schedule = job
+        .schedule
+        .as_ref()
+        .map(|schedule| in_one_cell(&schedule.to_string()));
+    match (schedule, status) {
+        (Some(schedule), Some(status)) => Some(format!("{schedule}, {status}")),
+        (schedule, status) => schedule.or(status),
+    }
 }
 
 fn topic_row(topic: &JobTopicAnswer) -> Vec<String> {

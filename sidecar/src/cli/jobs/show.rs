@@ -1,4 +1,4 @@
-//! Describes, cancels and retries one job.
+//! Describes one job.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -23,29 +23,13 @@ pub(crate) struct JobArgs {
 }
 
 pub(super) async fn show(args: JobArgs) -> anyhow::Result<()> {
-    ask_and_print("get", args, describe).await
-}
-
-/// Sends the request `cancel` or `retry`.
-pub(super) async fn change(verb: &str, args: JobArgs) -> anyhow::Result<()> {
-    ask_and_print(verb, args, |job| {
-        format!("job {} is {}\n", job.id, job.state)
-    })
-    .await
-}
-
-async fn ask_and_print(
-    verb: &str,
-    args: JobArgs,
-    render: fn(&JobAnswer) -> String,
-) -> anyhow::Result<()> {
     let mut requests = Requests::connect(args.client, RetryArgs::default()).await?;
     let job: JobAnswer = requests
-        .ask(request(&format!("{verb}.{}", args.id), "")?)
+        .ask(request(&format!("get.{}", args.id), "")?)
         .await?;
     output::write_stdout(match args.json {
         true => serde_json::to_string(&job)? + "\n",
-        false => render(&job),
+        false => describe(&job),
     })
 }
 
@@ -66,6 +50,9 @@ fn describe(job: &JobAnswer) -> String {
         ("worker", worker(job)),
         ("submitted", Some(time(job.submitted_ms))),
         ("changed", Some(time(job.changed_ms))),
+        ("schedule", job.schedule.as_ref().map(ToString::to_string)),
+        ("run of", job.run_of.map(|id| id.to_string())),
+        ("due", job.due_ms.map(time)),
         ("expires", job.expires_ms.map(time)),
         ("progress", job.progress.clone()),
         ("last error", job.last_error.clone()),

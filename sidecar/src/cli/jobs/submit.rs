@@ -2,14 +2,16 @@
 
 use std::io::{self, IsTerminal};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::{Args, value_parser};
+use tidings::Message;
 use tidings::config::Time;
 use tidings::jobs::{JobId, JobOptions, JobState};
 use tidings_servers::api::{JobAnswer, JobReceiptAnswer};
 
 use super::follow::follow;
 use super::requests::{Requests, request};
+use super::times::{TimeArgs, option};
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::client::retry::RetryArgs;
 use crate::cli::messages::publish::MessageArgs;
@@ -51,6 +53,8 @@ pub(crate) struct SubmitArgs {
     /// How long a worker may have the job without reporting progress, up to 30 days [default: no limit]
     #[arg(long, value_name = "TIME")]
     deadline: Option<Time<1, { 30 * DAY_MS }>>,
+    #[command(flatten)]
+    times: TimeArgs,
     /// Print the receipt as JSON, or with --wait the job that has ended
     #[arg(long)]
     json: bool,
@@ -80,26 +84,45 @@ pub(crate) struct WaitArgs {
 }
 
 pub(super) async fn submit(args: SubmitArgs) -> anyhow::Result<()> {
-    let mut job = args.message.read(&[
+    let times = args.times;
+    ensure!(
+        !(times.is_schedule() && (args.wait || args.follow)),
+        "a schedule never ends, so submit it without --wait and --follow"
+    );
+    let options = [
         option(KEY, args.key),
         option(COPIES, args.copies),
         option("Tidings-Attempts", args.attempts),
         option("Tidings-Backoff", args.backoff),
         option("Tidings-TTL", args.ttl),
         option("Tidings-Deadline", args.deadline),
-    ])?;
+    ];
+    let mut job = args.message.read(&[options, times.headers()?].concat())?;
     let has_key = job.headers.get(KEY).is_some();
-    if !has_key {
+    // The name of a schedule already makes it safe to repeat.
+    let is_key_new = !has_key && !times.is_schedule();
+    if is_key_new {
         let key = format!("{:032x}", rand::random::<u128>());
         job.headers = job.headers.with(KEY, &key)?;
     }
     let copies = job.headers.get(COPIES).and_then(|text| text.parse().ok());
     let copies = copies.unwrap_or(JobOptions::default().copies.get());
-    let submission = request(&format!("submit.{}", job.topic), job.payload)?;
+    let verb = if times.is_timed() {
+        "schedule"
+    } else {
+        "submit"
+    };
+    let submission = request(&format!("{verb}.{}", job.topic), job.payload)?;
     let submission = submission.with_headers(job.headers);
 
     let mut requests = Requests::connect(args.client, args.retry).await?;
-    let receipt: JobReceiptAnswer = requests.ask_any_node(&submission).await?;
+    let receipt = store(&mut requests, &submission, is_key_new).await?;
+    if receipt.duplicate && times.is_schedule() {
+        output::write_stderr("this replaces the schedule of the same name");
+    }
+    if times.is_timed() {
+        announce_due_time(&mut requests, receipt.id, &times).await;
+    }
     if receipt.duplicate && has_key {
         output::write_stderr("a job with this key was submitted before; nothing new is stored");
     }
@@ -135,8 +158,40 @@ pub(super) async fn wait(args: WaitArgs) -> anyhow::Result<()> {
     print_outcome(&job, args.json)
 }
 
-fn option(header: &str, value: Option<impl ToString>) -> Option<(&str, String)> {
-    value.map(|value| (header, value.to_string()))
+/// Submits a job, at another node if the connection is lost. A repeated submission never says that its
+/// key is new, because the first node may have stored the job.
+async fn store(
+    requests: &mut Requests,
+    submission: &Message,
+    is_key_new: bool,
+) -> anyhow::Result<JobReceiptAnswer> {
+    let mut first = submission.clone();
+    // An older node would pass the header on to the worker.
+    if is_key_new && requests.client.has_job_times() {
+        first.headers = first.headers.with("Tidings-Key-Is-New", "true")?;
+    }
+    match requests.ask(first).await {
+        Ok(receipt) => return Ok(receipt),
+        Err(error) => requests.reconnect(error).await?,
+    }
+    let repeated = requests.ask_any_node(submission).await;
+    repeated.context("the first node may have stored the job, and repeating it has failed")
+}
+
+/// Says when a job is due. The job is stored, so a failure to look it up must not fail the command.
+async fn announce_due_time(requests: &mut Requests, id: JobId, times: &TimeArgs) -> Option<()> {
+    let get = request(&format!("get.{id}"), "").ok()?;
+    let job: JobAnswer = requests.ask(get).await.ok()?;
+    let subject = if times.is_schedule() {
+        "next run"
+    } else {
+        "job"
+    };
+    output::write_stderr(format_args!(
+        "the {subject} is due on {}",
+        times.local(job.due_ms?)?
+    ));
+    Some(())
 }
 
 /// Waits for the end of a job that exists, and prints its output meanwhile if the caller `follows`.

@@ -2,6 +2,7 @@
 
 mod agents;
 mod failover;
+mod job_times;
 mod jobs;
 mod kept;
 mod messages;

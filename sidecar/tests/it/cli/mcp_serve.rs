@@ -286,3 +286,28 @@ fn channel_gets_a_notice_and_the_default_name_is_that_of_host_and_project() {
     drop(host);
     assert_eq!(server.end().0, Some(0));
 }
+
+#[tokio::test]
+async fn only_a_job_that_is_due_causes_a_notice() {
+    let user = User::new();
+    let node = Node::start(&[]);
+    let submit =
+        |job: &[&str]| printed(&[&["job", "submit", "--server", &node.client], job].concat());
+    submit(&["build", "later", "--after=1h"]);
+    submit(&["build", "hourly", "--name=n", "--every=1h"]);
+    submit(&["mail.bob", "reminder", "--after=1s"]);
+    let mut serve = user.tidings(&["mcp", "serve", "--name", "bob", "--http", &node.http]);
+    serve.args(["--wake-for", "unverified", "--jobs", "build"]);
+    let bob = Host::start(serve, newest()).await;
+    for _ in 0..2 {
+        let hook = user.tidings(&["mcp", "notices", "--name", "bob", "--hook"]);
+        let (_, notice) = Running::start(hook).end();
+        assert!(notice.contains("waiting on mail.bob. "), "{notice}");
+        let id = bob.take_mail().await["id"].take();
+        bob.call(
+            "report_job",
+            json!({ "id": id, "report": "release", "after_seconds": 1 }),
+        )
+        .await;
+    }
+}

@@ -358,3 +358,25 @@ async fn mistakes_are_refused_with_their_cause() {
         assert!(lines.len() == 1 && lines[0].contains(cause), "{lines:?}");
     }
 }
+
+#[tokio::test]
+async fn times_count_only_on_their_own_subject_and_do_not_reach_the_worker() {
+    let gateway = start().await;
+    let mut agent = Agent::of(&gateway, "agent").await;
+    let headers = [
+        "Tidings-After: 1ms",
+        "Tidings-Key: k",
+        "Tidings-Key-Is-New: true",
+    ];
+    let refusal = agent
+        .request("$TIDINGS.job.submit.a", &headers, "early")
+        .await;
+    assert_eq!(refusal["code"], "invalid");
+    agent
+        .request("$TIDINGS.job.schedule.a", &headers, "due")
+        .await;
+    agent.work("1.a").await;
+    let job = agent.next().await;
+    assert_eq!(job.payload, "due");
+    assert!(job.headers.iter().all(|line| !headers.contains(&&**line)));
+}

@@ -150,3 +150,35 @@ async fn long_list_of_jobs_comes_in_short_results_and_none_is_left_out() {
     assert_eq!(listed.len(), submitted.len());
     assert!(submitted.iter().all(|id| listed.contains(id)));
 }
+
+#[tokio::test]
+async fn agent_sets_reminders_and_schedules_and_postpones_a_job_at_any_node() {
+    let cluster = Cluster::start(|_| ()).await;
+    let [home, other] = cluster.agents(None);
+    let submit = async |mut times: Value| {
+        times["topic"] = "mail.a".into();
+        times["payload"] = "".into();
+        home.tool("submit_job", times).await
+    };
+    let past = submit(json!({ "at": "2020-01-01 09:00" })).await;
+    assert!(past.unwrap_err().contains("It is now"));
+    let reminder =
+        json!({ "at": "tomorrow 23:00", "zone": "Asia/Tokyo", "cron": "", "after_seconds": 0 });
+    let reminder = submit(reminder).await.unwrap();
+    assert!(reminder["due"].as_str().unwrap().ends_with("T14:00:00Z"));
+    let schedule = submit(json!({ "name": "digest", "every_seconds": 3_600 })).await;
+    let delete = json!({ "id": schedule.unwrap()["id"], "action": "delete" });
+    let deleted = home.tool("change_job", delete).await.unwrap();
+    assert_eq!(deleted["schedule"], "digest: every 1h");
+
+    let id = home.submit("mail.a", "limited").await;
+    let next = home.submit("mail.a", "next").await;
+    let inbox = home.job_inbox("mail.a").await;
+    assert_eq!(home.take(&inbox, "mail.a", 50).await["job"]["id"], id);
+    let later = json!({ "inbox": inbox, "id": id, "report": "release", "after_seconds": 3_600 });
+    for _ in 0..2 {
+        other.tool("report_job", later.clone()).await.unwrap();
+    }
+    assert_eq!(home.take(&inbox, "mail.a", 50).await["job"]["id"], next);
+    cluster.local.leave().await;
+}

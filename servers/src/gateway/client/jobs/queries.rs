@@ -10,17 +10,19 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tidings::Pattern;
 use tidings::config::Time;
-use tidings::jobs::{JobFilter, JobId, JobState, JobStream, Jobs, NextStream};
+use tidings::jobs::{JobAction, JobFilter, JobId, JobState, JobStream, Jobs, NextStream};
 use tokio::time::timeout;
 
 use super::answer::{Answer, Recipient, invalid, refusal};
-use crate::api::{JobAnswer, JobPageAnswer, JobTopicsAnswer};
+use crate::api::{JobAnswer, JobChangesAnswer, JobPageAnswer, JobTopicsAnswer};
 
 /// The requests that are not answered yet.
 #[derive(Default)]
 pub(crate) struct Queries {
     /// Up to [`WAITS_MAX`]. One more is refused, because a wait can take days.
     waits: FuturesUnordered<BoxFuture<'static, Answer>>,
+    /// Up to [`BULK_CHANGES_MAX`]. One more is refused, because such a change can take minutes.
+    bulk_changes: FuturesUnordered<BoxFuture<'static, Answer>>,
     /// Up to [`OTHERS_MAX`]. Beyond that, nothing is read from the client.
     others: FuturesUnordered<BoxFuture<'static, Answer>>,
 }
@@ -31,6 +33,8 @@ enum Query {
     Stream(JobId, StreamRequest),
     Cancel(JobId),
     Retry(JobId),
+    Delete(JobId),
+    Change(ChangeRequest),
     List(JobFilter),
     Topics(Option<Pattern>),
 }
@@ -43,6 +47,17 @@ type WaitLimit = Time<0, { 30 * 86_400_000 }>;
 struct StreamRequest {
     after: Option<JobStream>,
     wait: Option<WaitLimit>,
+}
+
+/// The payload of a request to change many jobs.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ChangeRequest {
+    action: JobAction,
+    pattern: Pattern,
+    state: Option<JobState>,
+    #[serde(default)]
+    dry_run: bool,
 }
 
 /// The payload of a request for a page of jobs.
@@ -82,6 +97,12 @@ impl Queries {
                 return Some(recipient.refuse(refusal("busy", problem)));
             }
             Query::Wait(..) | Query::Stream(..) => &self.waits,
+            Query::Change(_) if self.bulk_changes.len() >= BULK_CHANGES_MAX => {
+                let problem =
+                    format!("this client already has {BULK_CHANGES_MAX} bulk changes open");
+                return Some(recipient.refuse(refusal("busy", problem)));
+            }
+            Query::Change(_) => &self.bulk_changes,
             _ => &self.others,
         };
         open.push(query.run(jobs, recipient).boxed());
@@ -93,7 +114,7 @@ impl Queries {
     }
 
     pub(crate) fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Answer> {
-        for open in [&mut self.others, &mut self.waits] {
+        for open in [&mut self.others, &mut self.waits, &mut self.bulk_changes] {
             if !open.is_empty()
                 && let Poll::Ready(Some(answer)) = open.poll_next_unpin(cx)
             {
@@ -113,6 +134,8 @@ impl Query {
             ("stream", Some(id)) => Self::Stream(id.parse()?, read(payload)?),
             ("cancel", Some(id)) => Self::Cancel(id.parse()?),
             ("retry", Some(id)) => Self::Retry(id.parse()?),
+            ("delete", Some(id)) => Self::Delete(id.parse()?),
+            ("change", None) => Self::Change(read_required(payload)?),
             ("list", None) => {
                 let request: ListRequest = read(payload)?;
                 Self::List(JobFilter {
@@ -151,6 +174,20 @@ impl Query {
             }
             Self::Cancel(id) => jobs.cancel(id).await,
             Self::Retry(id) => jobs.retry(id).await,
+            Self::Delete(id) => jobs.delete(id).await,
+            Self::Change(asked) => {
+                let changes = match asked.dry_run {
+                    true => {
+                        jobs.count_all(asked.action, asked.pattern, asked.state)
+                            .await
+                    }
+                    false => {
+                        jobs.change_all(asked.action, asked.pattern, asked.state)
+                            .await
+                    }
+                };
+                return recipient.answer(changes.map(JobChangesAnswer::from));
+            }
             Self::List(filter) => {
                 return recipient.answer(jobs.list(filter).await.map(JobPageAnswer::from));
             }
@@ -179,9 +216,14 @@ fn wait_limit(payload: &[u8]) -> anyhow::Result<Option<WaitLimit>> {
 fn read<T: DeserializeOwned + Default>(payload: &[u8]) -> anyhow::Result<T> {
     match payload {
         [] => Ok(T::default()),
-        json => serde_json::from_slice(json).context("the payload is not a valid request"),
+        json => read_required(json),
     }
 }
 
+fn read_required<T: DeserializeOwned>(json: &[u8]) -> anyhow::Result<T> {
+    serde_json::from_slice(json).context("the payload is not a valid request")
+}
+
+const BULK_CHANGES_MAX: usize = 16;
 const WAITS_MAX: usize = 4_096;
 const OTHERS_MAX: usize = 64;

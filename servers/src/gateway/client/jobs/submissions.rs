@@ -8,18 +8,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tidings::jobs::{JobError, JobOptions, JobReceipt};
+use tidings::jobs::{JobError, JobReceipt, SubmitOptions};
 use tidings::{Headers, Message, Session, Topic};
 use tokio::time::{Sleep, sleep};
 
 use super::answer::{Answer, Recipient};
 use crate::api::JobReceiptAnswer;
 use crate::common::job_options;
+use crate::common::job_times::JobTimes;
 
 /// A job as a client has sent it.
 pub(crate) struct Submission {
     message: Message,
-    options: JobOptions,
+    options: SubmitOptions,
 }
 
 /// The submissions that wait for their receipts, up to [`COUNT_MAX`] and [`BYTES_MAX`]. Beyond that,
@@ -39,8 +40,31 @@ struct Unconfirmed {
 }
 
 impl Submission {
-    /// Returns a readable error if the topic or an option is invalid.
-    pub(crate) fn parse(topic: &str, headers: &Headers, payload: &[u8]) -> Result<Self, String> {
+    /// Reads a job that is due at once. Returns a readable error if the topic or an option is invalid.
+    pub(crate) fn immediate(
+        topic: &str,
+        headers: &Headers,
+        payload: &[u8],
+    ) -> Result<Self, String> {
+        if JobTimes::read(headers)?.is_timed() {
+            return Err("send a delayed or recurring job to $TIDINGS.job.schedule.<topic>".into());
+        }
+        Self::parse(topic, headers, payload)
+    }
+
+    /// Reads a delayed or recurring job. `now` is the time since the Unix epoch.
+    pub(crate) fn timed(
+        topic: &str,
+        headers: &Headers,
+        payload: &[u8],
+        now: Duration,
+    ) -> Result<Self, String> {
+        let mut job = Self::parse(topic, &JobTimes::remove_from(headers), payload)?;
+        let applied = JobTimes::read(headers)?.apply(&mut job.options, now);
+        applied.map(|()| job).map_err(|error| error.to_string())
+    }
+
+    fn parse(topic: &str, headers: &Headers, payload: &[u8]) -> Result<Self, String> {
         let topic = Topic::parse(topic).map_err(|error| error.to_string())?;
         let message = Message::new(topic, Bytes::copy_from_slice(payload));
         Ok(Self {
@@ -58,7 +82,9 @@ impl Submissions {
         recipient: Recipient,
         session: &Session,
     ) -> Option<Answer> {
-        let mut receipt = session.submit(job.message.clone(), &job.options).boxed();
+        let mut receipt = session
+            .submit_with(job.message.clone(), &job.options)
+            .boxed();
         match (&mut receipt).now_or_never() {
             // The submissions of other clients have filled the node's queue.
             Some(Err(JobError::Busy)) => {

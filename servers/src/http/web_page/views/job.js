@@ -1,8 +1,8 @@
-// The selected job, with the buttons that cancel and retry it.
+// The selected job, with the buttons that cancel, retry and delete it.
 
 import { address, get, post } from "../api.js";
 import { byId, element, resize, setText } from "../dom.js";
-import { count, cut, dateAndTime, JOB_STATES } from "../format.js";
+import { count, cut, dateAndTime, JOB_ACTIONS, JOB_STATES, scheduleText } from "../format.js";
 
 /** The page shows the beginning of a longer payload or result. */
 const TEXT_MAX = 20_000;
@@ -15,10 +15,10 @@ export class JobDetail {
   #refusal = "";
   #onChange;
 
-  /** Calls `onChange` when the node has answered a change. */
+  /** Calls `onChange(isDeleted)` when the node has answered a change. */
   constructor(onChange) {
     this.#onChange = onChange;
-    for (const action of ["cancel", "retry"]) byId(`${action}-job`).addEventListener("click", () => this.#change(action));
+    for (const action of Object.keys(JOB_ACTIONS)) byId(`${action}-job`).addEventListener("click", () => this.#change(action));
   }
 
   open(id) {
@@ -43,8 +43,7 @@ export class JobDetail {
     setText(byId("job-id"), this.#id);
     const problem = this.#refusal || this.#problem;
     setText(byId("job-refusal"), problem && `✕ ${problem}`);
-    byId("cancel-job").hidden = !["waiting", "running"].includes(job?.state);
-    byId("retry-job").hidden = !["failed", "expired", "cancelled"].includes(job?.state);
+    for (const [action, { states }] of Object.entries(JOB_ACTIONS)) byId(`${action}-job`).hidden = !states.includes(job?.state);
     const facts = job ? factsOf(job).filter(([, value]) => value) : [];
     const list = byId("job-facts");
     resize(list, facts.length, () => element("div", "", element("dt", "muted"), element("dd")));
@@ -58,11 +57,12 @@ export class JobDetail {
 
   async #change(action) {
     const id = this.#id;
+    if (action === "delete" && !confirm(`Delete job ${id}? This cannot be undone.`)) return;
     const refusal = await post(address(["jobs", id, action])).then(() => "", ({ message }) => message);
     // The user may have left the job, or the whole view.
     if (id !== this.#id) return;
     this.#refusal = refusal;
-    this.#onChange();
+    this.#onChange(action === "delete" && !refusal);
   }
 }
 
@@ -72,6 +72,9 @@ function factsOf(job) {
   return [
     ["Topic", job.topic],
     ["State", `${JOB_STATES[job.state].sign} ${job.state} since ${dateAndTime(job.changed_ms)}`],
+    ["Schedule", job.schedule && scheduleText(job.schedule)],
+    [job.schedule ? "Next run" : "Due", job.due_ms && dateAndTime(job.due_ms)],
+    ["Run of", job.run_of],
     ["Attempt", job.attempt > 0 && count(job.attempt)],
     ["Worker", job.worker_node && words(job.worker, `on ${job.worker_node}`)],
     ["Progress", job.progress],

@@ -4,8 +4,9 @@
 
 import { address, get } from "../api.js";
 import { byId, element, fillTable, place, setText } from "../dom.js";
-import { count, cut, duration, JOB_STATES, plural } from "../format.js";
+import { count, cut, duration, JOB_STATES, plural, scheduleText } from "../format.js";
 import { JobDetail } from "./job.js";
+import { JobChanges } from "./job_changes.js";
 
 const REFRESH_MS = 2_000;
 const ID = /^[0-9a-f]{32}$/i;
@@ -13,7 +14,9 @@ const ID = /^[0-9a-f]{32}$/i;
 const STATES = Object.keys(JOB_STATES);
 
 export class JobsView {
-  #detail = new JobDetail(() => this.#refresh());
+  #detail = new JobDetail((isDeleted) => (isDeleted ? location.replace(this.#place({ id: "" })) : this.#refresh()));
+  // A long change may end after the view has closed.
+  #changes = new JobChanges(() => this.#refreshing.signal.aborted || this.#refresh());
   #render;
   #refreshing;
   #timer;
@@ -39,6 +42,7 @@ export class JobsView {
   open([topic = "", state = "", id = ""]) {
     if (topic !== this.#topic || state !== this.#state) this.#after = this.#page = undefined;
     [this.#topic, this.#state, this.#id] = [topic, state, id];
+    this.#changes.open(topic, state);
     this.#detail.open(ID.test(id) ? id : "");
     this.#refresh();
   }
@@ -88,7 +92,8 @@ export class JobsView {
     const { jobs = [], next } = this.#page ?? {};
     const cells = (job) => {
       const { sign, className } = JOB_STATES[job.state];
-      const note = job.progress ?? job.last_error ?? "";
+      const due = job.due_ms && `due in ${duration(Math.max(0, job.due_ms - now))}`;
+      const note = [job.schedule && scheduleText(job.schedule), job.progress ?? job.last_error, due].filter(Boolean).join(", ");
       return [
         // Ids begin with the order of submission, so their ends differ most.
         { text: `…${job.id.slice(-8)}`, title: job.id, className: "name", href: this.#place({ id: job.id }) },
@@ -96,7 +101,7 @@ export class JobsView {
         { text: `${sign} ${job.state}`, className },
         count(job.attempt),
         duration(Math.max(0, now - job.submitted_ms)),
-        { text: note, title: note, className: job.progress ? "" : "bad" },
+        { text: note, title: note, className: job.last_error && !job.progress ? "bad" : "" },
       ];
     };
     fillTable(byId("job-list"), jobs.map(cells), jobs.findIndex(({ id }) => id === this.#id));

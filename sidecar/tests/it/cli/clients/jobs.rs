@@ -10,17 +10,17 @@ use super::process::{
     Node, Running, complaint, lines, own_ip, path, printed, text, tidings, until,
 };
 
-fn job(node: &Node, arguments: &[&str]) -> Command {
+pub(super) fn job(node: &Node, arguments: &[&str]) -> Command {
     tidings(&[&["job"], arguments, &["--server", &node.client]].concat())
 }
 
 /// Runs a command that must succeed, and returns its output without the last line end.
-fn run(node: &Node, arguments: &[&str]) -> String {
+pub(super) fn run(node: &Node, arguments: &[&str]) -> String {
     let output = printed(&[&["job"], arguments, &["--server", &node.client]].concat());
     output.trim_end().to_owned()
 }
 
-fn json(node: &Node, arguments: &[&str]) -> Value {
+pub(super) fn json(node: &Node, arguments: &[&str]) -> Value {
     serde_json::from_str(&run(node, &[arguments, &["--json"]].concat())).unwrap()
 }
 

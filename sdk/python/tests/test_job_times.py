@@ -1,0 +1,55 @@
+import time
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+import tidings
+
+
+async def test_delayed_and_postponed_jobs_wait_and_can_be_changed_together(servers):
+    async with tidings.connect(servers[0]) as agent:
+
+        @agent.worker("later.*")
+        async def work(job):
+            if job.topic == "later.limited":
+                raise tidings.RetryAfter(3600)
+
+        at = datetime.now().replace(microsecond=0) + timedelta(days=1)
+        delayed = await agent.submit("later.delayed", at=at)
+        limited = await agent.submit("later.limited", attempts=1)
+        await (await agent.submit("later.soon", after=0.05)).result()
+        assert (await delayed.info()).due == at.astimezone(UTC)
+        assert (await limited.info()).due > datetime.now(UTC)
+
+        assert (await agent.cancel_jobs("later.*", dry_run=True)).count == 2
+        assert await agent.cancel_jobs("later.*") == tidings.JobChanges(2, 0, [])
+        assert (await agent.delete_jobs("later.*", state="done")).count == 1
+        assert (await agent.retry_jobs("later.*", state="cancelled")).count == 2
+
+
+async def test_schedule_is_replaced_and_has_no_result(servers):
+    async with tidings.connect(servers[0]) as agent:
+        schedule = await agent.submit("digest", name="n", cron="0 9 * * *", zone="Asia/Tokyo")
+        assert (await schedule.info()).schedule == tidings.Schedule("n", None, "0 9 * * *", "Asia/Tokyo")
+        assert (await agent.submit("digest", name="n", every=3600)).duplicate
+        with pytest.raises(tidings.InvalidError, match="never ends"):
+            await schedule.result()
+        with pytest.raises(tidings.InvalidError, match="never ends"):
+            await anext(schedule.follow())
+        assert (await schedule.delete()).schedule.every == 3600
+
+
+async def test_previous_release_runs_no_job_early(mixed_servers):
+    begun = []
+    async with tidings.connect(mixed_servers[1]) as agent:
+        with pytest.raises(tidings.InvalidError, match="too old"):
+            await agent.submit("early", after=3600)
+
+        @agent.worker("early")
+        async def work(job):
+            begun.append(time.monotonic())
+            if job.attempt == 1:
+                raise tidings.RetryAfter(0.5)
+
+        await (await agent.submit("early", attempts=1)).result()
+        assert begun[1] - begun[0] > 0.4

@@ -1,0 +1,106 @@
+//! The options that delay a job or make it a schedule.
+//!
+//! A node of release 0.3 ignores unknown headers and parameters, and would run such a job at once. So
+//! these options count only on a subject and a route of their own, which that release refuses.
+
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use jiff::Timestamp;
+use serde::Deserialize;
+use tidings::Headers;
+use tidings::config::Time;
+use tidings::jobs::{Due, Schedule, SubmitOptions};
+
+use super::job_options::{parse, without};
+use crate::due_time;
+
+const AFTER: &str = "Tidings-After";
+const AT: &str = "Tidings-At";
+const NAME: &str = "Tidings-Name";
+const EVERY: &str = "Tidings-Every";
+const CRON: &str = "Tidings-Cron";
+const ZONE: &str = "Tidings-Zone";
+
+/// The times of a job, as its submitter has given them.
+#[derive(Debug, Deserialize)]
+pub(crate) struct JobTimes {
+    pub(crate) after: Option<Time<0, TEN_YEARS_MS>>,
+    pub(crate) at: Option<String>,
+    pub(crate) name: Option<String>,
+    pub(crate) every: Option<Time<1_000, TEN_YEARS_MS>>,
+    pub(crate) cron: Option<String>,
+    pub(crate) zone: Option<String>,
+}
+
+/// How long a worker may postpone its job.
+pub(crate) type RetryDelay = Time<0, { 30 * DAY_MS }>;
+
+impl JobTimes {
+    /// Returns a readable error if a header is invalid.
+    pub(crate) fn read(headers: &Headers) -> Result<Self, String> {
+        Ok(Self {
+            after: parse(headers, AFTER)?,
+            at: parse(headers, AT)?,
+            name: parse(headers, NAME)?,
+            every: parse(headers, EVERY)?,
+            cron: parse(headers, CRON)?,
+            zone: parse(headers, ZONE)?,
+        })
+    }
+
+    /// Returns the headers without those that [`read`](Self::read) uses.
+    pub(crate) fn remove_from(headers: &Headers) -> Headers {
+        without(headers, &[AFTER, AT, NAME, EVERY, CRON, ZONE])
+    }
+
+    /// Fills the missing options from `fallback`.
+    pub(crate) fn or(self, fallback: Self) -> Self {
+        Self {
+            after: self.after.or(fallback.after),
+            at: self.at.or(fallback.at),
+            name: self.name.or(fallback.name),
+            every: self.every.or(fallback.every),
+            cron: self.cron.or(fallback.cron),
+            zone: self.zone.or(fallback.zone),
+        }
+    }
+
+    /// Whether the job is delayed or recurring.
+    pub(crate) fn is_timed(&self) -> bool {
+        self.after.is_some() || self.at.is_some() || self.every.is_some() || self.cron.is_some()
+    }
+
+    /// Sets the due time and the schedule. `now` is the time since the Unix epoch.
+    pub(crate) fn apply(&self, options: &mut SubmitOptions, now: Duration) -> anyhow::Result<()> {
+        ensure!(
+            self.is_timed(),
+            "the job has no time: give `after`, `at`, `every` or `cron`"
+        );
+        let zone = self.zone.as_deref().unwrap_or("UTC");
+        options.due = match (self.after, &self.at) {
+            (Some(_), Some(_)) => bail!("give either `after` or `at`, not both"),
+            (Some(delay), None) => Some(Due::After(delay.get())),
+            (None, Some(text)) => {
+                let now = Timestamp::UNIX_EPOCH.checked_add(now)?;
+                let time = due_time::parse(text, &due_time::zone(zone)?, now)?;
+                Some(Due::At(time.as_duration().try_into().unwrap_or_default()))
+            }
+            (None, None) => None,
+        };
+        options.schedule = match (&self.name, self.every, &self.cron) {
+            (None, None, None) => None,
+            (None, ..) => bail!("a recurring job needs a `name`"),
+            (Some(name), Some(interval), None) => Some(Schedule::every(name, interval.get())?),
+            (Some(name), None, Some(expression)) => Some(Schedule::cron(name, expression, zone)?),
+            (Some(_), ..) => bail!("a job with a `name` recurs, so give either `every` or `cron`"),
+        };
+        Ok(())
+    }
+}
+
+/// The refusal of a submission that would wait for the end of a schedule.
+pub(crate) const SCHEDULE_HAS_NO_END: &str = "a schedule never ends, so submit it without a wait";
+
+const DAY_MS: u64 = 86_400_000;
+const TEN_YEARS_MS: u64 = 3_653 * DAY_MS;

@@ -1,0 +1,79 @@
+//! Cancels, retries or deletes one job, or all jobs of a pattern.
+
+use anyhow::ensure;
+use clap::Args;
+use serde_json::json;
+use tidings::Pattern;
+use tidings::jobs::{JobAction, JobId, JobState};
+use tidings_servers::api::{JobAnswer, JobChangesAnswer};
+
+use super::list::state_parser;
+use super::requests::{Requests, request};
+use crate::cli::client::nats::ClientArgs;
+use crate::cli::client::retry::RetryArgs;
+use crate::cli::output;
+
+#[derive(Debug, Args)]
+pub(crate) struct ChangeArgs {
+    /// The id of the job, which may be on any node
+    #[arg(required_unless_present = "all", conflicts_with_all = ["all", "state", "dry_run"])]
+    id: Option<JobId>,
+    /// Change the jobs of all topics that match this pattern, and print their number. The command
+    /// takes as long as it needs, and fails if a node has not answered
+    #[arg(long, value_name = "PATTERN", value_parser = Pattern::parse)]
+    all: Option<Pattern>,
+    /// With --all: only jobs in this state
+    #[arg(long, value_name = "STATE", requires = "all", value_parser = state_parser())]
+    state: Option<JobState>,
+    /// With --all: only count the jobs
+    #[arg(long, requires = "all")]
+    dry_run: bool,
+    /// Print the job or the counts as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+pub(super) async fn change(action: JobAction, args: ChangeArgs) -> anyhow::Result<()> {
+    let (verb, participle) = match action {
+        JobAction::Cancel => ("cancel", "cancelled"),
+        JobAction::Retry => ("retry", "retried"),
+        JobAction::Delete => ("delete", "deleted"),
+    };
+    let mut requests = Requests::connect(args.client, RetryArgs::default()).await?;
+    if let Some(id) = args.id {
+        let job: JobAnswer = requests.ask(request(&format!("{verb}.{id}"), "")?).await?;
+        return output::write_stdout(match action {
+            _ if args.json => serde_json::to_string(&job)? + "\n",
+            JobAction::Delete => format!("job {id} is deleted\n"),
+            _ => format!("job {id} is {}\n", job.state),
+        });
+    }
+    let asked = json!({
+        "action": action, "pattern": args.all, "state": args.state, "dry_run": args.dry_run,
+    });
+    let changes: JobChangesAnswer = requests.ask(request("change", asked.to_string())?).await?;
+    output::write_stdout(match (args.json, args.dry_run) {
+        (true, _) => serde_json::to_string(&changes)? + "\n",
+        (false, true) => format!("would {verb} {}\n", jobs(changes.count)),
+        (false, false) => format!("{participle} {}\n", jobs(changes.count)),
+    })?;
+    if changes.skipped > 0 {
+        output::write_stderr(format_args!(
+            "warning: skipped {}: not permitted, changed meanwhile or unreachable",
+            jobs(changes.skipped)
+        ));
+    }
+    let silent: Vec<_> = changes.unanswered.iter().map(ToString::to_string).collect();
+    ensure!(
+        silent.is_empty(),
+        "no answer from {}, so jobs may have been left out; run the command again",
+        silent.join(", ")
+    );
+    Ok(())
+}
+
+fn jobs(count: u64) -> String {
+    format!("{count} job{}", if count == 1 { "" } else { "s" })
+}

@@ -1,0 +1,110 @@
+//! The flags that delay a job or make it a schedule.
+
+use anyhow::Context;
+use clap::{ArgGroup, Args};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use tidings::config::Time;
+use tidings_servers::due_time;
+
+use crate::cli::output;
+
+#[derive(Debug, Args)]
+#[command(
+    group = ArgGroup::new("repetition").args(["every", "cron"]).requires("name"),
+    group = ArgGroup::new("local_time").args(["at", "cron"]).multiple(true),
+)]
+pub(super) struct TimeArgs {
+    /// Let the job, or the first run of a schedule, wait for this time, such as 10m
+    #[arg(long, value_name = "TIME", conflicts_with = "at")]
+    after: Option<Time<0, TEN_YEARS_MS>>,
+    /// Let it wait until this time, such as 17:30, 'tomorrow 9am', 'friday 17:00',
+    /// '2030-01-31 09:00' or 2030-01-31T08:00:00Z
+    #[arg(long, value_name = "TIME")]
+    at: Option<String>,
+    /// Make the job a schedule with this name, or replace your schedule of this name on the topic
+    #[arg(
+        long,
+        value_name = "NAME",
+        requires = "repetition",
+        conflicts_with = "key"
+    )]
+    name: Option<String>,
+    /// Run the schedule at this interval, which is at least 1s
+    #[arg(long, value_name = "TIME")]
+    every: Option<Time<1_000, TEN_YEARS_MS>>,
+    /// Run the schedule by this cron expression, such as '0 9 * * MON-FRI'
+    #[arg(long, value_name = "EXPRESSION")]
+    cron: Option<String>,
+    /// The time zone of --at and --cron, such as Europe/Berlin [default: that of this machine]
+    #[arg(long, visible_alias = "tz", value_name = "ZONE", requires = "local_time", value_parser = due_time::zone)]
+    zone: Option<TimeZone>,
+}
+
+impl TimeArgs {
+    pub(super) fn is_schedule(&self) -> bool {
+        self.name.is_some()
+    }
+
+    pub(super) fn is_timed(&self) -> bool {
+        self.is_schedule() || self.after.is_some() || self.at.is_some()
+    }
+
+    /// Returns the headers for the flags. They do not depend on the node's time zone.
+    pub(super) fn headers(&self) -> anyhow::Result<[Option<(&'static str, String)>; 6]> {
+        let at = self
+            .at
+            .as_deref()
+            .map(|text| self.resolve(text))
+            .transpose()?;
+        let zone = self.cron.as_ref().map(|_| self.zone_name()).transpose()?;
+        Ok([
+            option("Tidings-After", self.after),
+            option("Tidings-At", at),
+            option("Tidings-Name", self.name.as_ref()),
+            option("Tidings-Every", self.every),
+            option("Tidings-Cron", self.cron.as_ref()),
+            option("Tidings-Zone", zone),
+        ])
+    }
+
+    /// Formats milliseconds since the Unix epoch as a time in the submitter's zone.
+    pub(super) fn local(&self, unix_ms: u64) -> Option<String> {
+        let time = Timestamp::from_millisecond(unix_ms.try_into().ok()?).ok()?;
+        let time = time.to_zoned_datetime(self.zone().ok()?);
+        Some(time.strftime("%a %F %T %Z").to_string())
+    }
+
+    fn resolve(&self, text: &str) -> anyhow::Result<Timestamp> {
+        let now = Timestamp::now();
+        let due = due_time::parse(text, &self.zone()?, now)?;
+        if due < now {
+            output::write_stderr(format_args!(
+                "warning: {due} has passed, so the job is due at once"
+            ));
+        }
+        Ok(due)
+    }
+
+    fn zone(&self) -> anyhow::Result<TimeZone> {
+        match self.zone.clone().map_or_else(TimeZone::try_system, Ok) {
+            // Many containers have no time zone at all.
+            Err(_) if std::env::var_os("TZ").is_none() => Ok(TimeZone::UTC),
+            zone => zone
+                .ok()
+                .context("TZ is not a time zone; correct it, or give --zone"),
+        }
+    }
+
+    fn zone_name(&self) -> anyhow::Result<String> {
+        let name = self.zone()?.iana_name().map(Into::into);
+        name.context("this machine's time zone has no name; give one such as --zone Europe/Berlin")
+    }
+}
+
+/// Returns the header for a flag that is set.
+pub(super) fn option(header: &str, value: Option<impl ToString>) -> Option<(&str, String)> {
+    value.map(|value| (header, value.to_string()))
+}
+
+const TEN_YEARS_MS: u64 = 3_653 * 86_400_000;

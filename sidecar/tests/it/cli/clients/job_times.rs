@@ -1,0 +1,66 @@
+//! Delayed and recurring jobs, and bulk changes, on the command line.
+
+use super::jobs::{job, json, run};
+use super::process::{Node, complaint, text};
+
+#[test]
+fn times_are_in_the_local_zone_unless_one_is_named() {
+    let node = Node::start(&[]);
+    for (times, utc) in [
+        (&["--at=tomorrow 11pm"][..], "T14:00:00Z"),
+        (&["--at=tomorrow 11pm UTC"], "T23:00:00Z"),
+        (&["--at=tomorrow 11pm", "--zone=Asia/Kolkata"], "T17:30:00Z"),
+        (&["--name=n", "--cron=0 23 * * *"], "T14:00:00Z"),
+    ] {
+        let mut submit = job(&node, &[&["submit", "a", "x"], times].concat());
+        let output = submit.env("TZ", "Asia/Tokyo").output().unwrap();
+        assert!(text(&output.stderr).contains("is due on"), "{output:?}");
+        let shown = run(&node, &["show", text(&output.stdout).trim()]);
+        let due = shown.lines().find(|line| line.starts_with("due"));
+        assert!(due.unwrap().ends_with(utc), "{times:?}: {shown}");
+    }
+}
+
+#[test]
+fn schedule_is_replaced_by_its_name_and_cannot_be_waited_for() {
+    let node = Node::start(&[]);
+    let hourly = ["submit", "a", "old", "--name=digest", "--every=1h"];
+    let id = run(&node, &hourly);
+    assert!(run(&node, &["list"]).contains("digest: every 1h, due "));
+    let submit_and_wait = [&hourly[..], &["--wait"]].concat();
+    for wait in [
+        &submit_and_wait[..],
+        &["wait", &id],
+        &["wait", &id, "--follow"],
+    ] {
+        assert!(complaint(job(&node, wait)).contains("never ends"));
+    }
+    assert_eq!(
+        run(
+            &node,
+            &["submit", "a", "new", "--name=digest", "--every=1s"]
+        ),
+        id
+    );
+    assert_eq!(run(&node, &["work", "a", "--count=2"]), "new\nnew");
+    assert!(run(&node, &["delete", &id]).ends_with("is deleted"));
+    assert!(complaint(job(&node, &["show", &id])).contains("no job"));
+}
+
+#[test]
+fn dry_run_counts_jobs_and_never_changes_one() {
+    let node = Node::start(&[]);
+    let [id, ..] = ["a.x", "a.y", "b"].map(|topic| run(&node, &["submit", topic, "x"]));
+    let single = job(&node, &["delete", &id, "--dry-run"]).output().unwrap();
+    assert_eq!(single.status.code(), Some(2));
+    assert_eq!(
+        run(&node, &["cancel", "--all=a.*", "--dry-run"]),
+        "would cancel 2 jobs"
+    );
+    assert_eq!(run(&node, &["cancel", "--all=a.*"]), "cancelled 2 jobs");
+    assert_eq!(
+        run(&node, &["retry", "--all=a.x", "--state=cancelled"]),
+        "retried 1 job"
+    );
+    assert_eq!(json(&node, &["delete", "--all=>"])["count"], 1);
+}
