@@ -1,7 +1,6 @@
 //! Submissions that fail over, also to a node of the previous release, which knows no due times.
 
 use anyhow::{Context, Result, ensure};
-use reqwest::Method;
 use serde_json::Value;
 use tidings_tests::{Cluster, Node, Program, in_time, previous_binary, tidings};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy};
@@ -38,18 +37,14 @@ async fn repeated_submission_claims_no_new_key_and_an_old_node_refuses_its_time(
     let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
     submitter.wait_for_output("too old").await?;
 
-    let http = old.http()?;
+    let http = reqwest::Client::builder().no_proxy().build()?;
+    let url = |path| format!("http://{}/v1/{path}", old.http);
     let refusal = http
-        .request(Method::POST, "/v1/topics/a/jobs/schedule?after=1h")
+        .post(url("topics/a/jobs/schedule?after=1h"))
         .send()
         .await?;
     ensure!(refusal.status() == 404);
-    let listed: Value = http
-        .request(Method::GET, "/v1/jobs")
-        .send()
-        .await?
-        .json()
-        .await?;
+    let listed: Value = http.get(url("jobs")).send().await?.json().await?;
     ensure!(listed["jobs"][0].is_null(), "{listed}");
     cluster.down()
 }
