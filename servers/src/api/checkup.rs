@@ -22,6 +22,9 @@ pub struct CheckupAnswer {
     /// Whether its store of jobs is damaged.
     #[serde(default)]
     pub job_store_damaged: bool,
+    /// Whether its disk is full, or its store of jobs cannot be opened for any reason.
+    #[serde(default)]
+    pub job_store_failing: bool,
     /// The size of a UDP socket's receive buffer that its system grants, if that is known.
     pub socket_buffer_bytes: Option<usize>,
     /// One entry for each link.
@@ -74,6 +77,7 @@ impl CheckupAnswer {
             }),
             now_unix: SystemNet.unix_time().as_secs(),
             job_store_damaged: node.job_stats().is_store_damaged,
+            job_store_failing: node.job_stats().is_store_failing,
             listens_on_tcp: checkup
                 .as_ref()
                 .is_some_and(|checkup| checkup.listens_on_tcp),

@@ -76,13 +76,7 @@ impl Engine {
             let space = store.prepare(inputs.iter().map(portions::bytes).sum(), moment.now)?;
             portion = portions::take(inputs, space).into_iter();
             follow_starts(&mut self.starts, portion.as_slice());
-            let full_disk_bytes = store.full_disk_bytes();
-            match (scheduler.limits.full_disk_bytes, full_disk_bytes) {
-                (None, Some(_)) => warn!("the disk is full; new jobs can only replace ended ones"),
-                (Some(_), None) => info!("the disk has space for jobs again"),
-                _ => {}
-            }
-            scheduler.limits.full_disk_bytes = full_disk_bytes;
+            follow_space(scheduler, store);
             let outputs = (&self.router.sealer, &mut stats, &mut effects);
             scheduler.step(store, &mut portion, moment, outputs)?;
             self.router
@@ -164,10 +158,16 @@ impl Engine {
                 .into_iter()
                 .flat_map(|(scheduler, _)| scheduler.into_replies()),
         );
-        if matches!(error, StoreError::Damaged) {
-            self.damaged = self.stamp();
-        }
-        self.retry_at = Some(now + RETRY_STORE);
+        let pauses = match (error, self.stamp()) {
+            (StoreError::Damaged, stamp) => {
+                self.damaged = stamp;
+                1
+            }
+            // Each opening reads the whole file, so a large one that does not open is tried less often.
+            (_, Some((size, _))) if !was_open => (size >> 26).clamp(1, 30) as u32,
+            _ => 1,
+        };
+        self.retry_at = Some(now + pauses * RETRY_STORE);
         let refused = replies
             .into_iter()
             .map(|reply| (reply, Err(failure.clone())));
@@ -180,6 +180,22 @@ impl Engine {
             restarts_channels: self.failure.replace(failure).is_none() || was_open,
             ..Effects::default()
         }
+    }
+}
+
+/// Tells the scheduler and the log how full the disk is.
+fn follow_space(scheduler: &mut Scheduler, store: &Store) {
+    let limits = &mut scheduler.limits;
+    let full_disk_bytes = store.full_disk_bytes();
+    match (limits.full_disk_bytes, full_disk_bytes) {
+        (None, Some(_)) => warn!("the disk is full; new jobs can only replace ended ones"),
+        (Some(_), None) => info!("the disk has space for jobs again"),
+        _ => {}
+    }
+    limits.full_disk_bytes = full_disk_bytes;
+    let was_exhausted = std::mem::replace(&mut limits.is_exhausted, store.is_exhausted());
+    if limits.is_exhausted && !was_exhausted {
+        warn!("the disk's reserve is used up, so workers get no jobs; free space or delete jobs");
     }
 }
 

@@ -227,7 +227,7 @@ impl Parts {
             self.spread(ledger)?;
         }
         let mut offers = self.dispatch.begin_offers();
-        while is_current && self.dispatch.offer_next(ledger, &mut offers)? {
+        while is_current && !limits.is_exhausted && self.dispatch.offer_next(ledger, &mut offers)? {
             self.spread(ledger)?;
         }
         self.dispatch.end_offers(ledger);

@@ -18,6 +18,8 @@ mod settling;
 mod space;
 pub(super) mod summary;
 pub(super) mod tables;
+#[cfg(test)]
+mod tests;
 mod tombstones;
 
 use std::sync::Arc;
@@ -69,6 +71,8 @@ impl Store {
             .set_check_integrity_on_open(true)
             .set_cache_size(CACHE_BYTES / if is_on_disk { 1 } else { 4 })
             .create_with_backend(Backend(Arc::clone(&space)))?;
+        // On a full disk, the first commit needs the space that an interrupted one has left behind.
+        space.lock().discard_free_pages();
         let transaction = database.begin_write()?;
         let (mut summary, format) = match transaction.open_table(SUMMARY)?.get(())? {
             None => (Summary::new(node), FORMAT),
@@ -139,6 +143,11 @@ impl Store {
     pub(super) fn full_disk_bytes(&self) -> Option<u64> {
         let spare = self.space.lock().spare_bytes()?;
         Some(self.committed_bytes.saturating_add_signed(spare))
+    }
+
+    /// Whether the disk has only the space to cancel and delete jobs.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.space.lock().is_exhausted()
     }
 
     fn tidy(&mut self, now: Instant) -> Result<()> {

@@ -290,6 +290,8 @@ impl Writer<'_> {
         self.gauge("job_store_bytes", help, stats.bytes)?;
         let help = "1 if the disk is full or the job store cannot be opened, otherwise 0";
         self.gauge("job_store_failing", help, i64::from(stats.is_store_failing))?;
+        let help = "1 if the job store is damaged and needs a repair, otherwise 0";
+        self.gauge("job_store_damaged", help, i64::from(stats.is_store_damaged))?;
         self.gauge("job_workers", "Workers on this node", stats.workers)?;
 
         let help = "Jobs that were submitted and stored on this node";

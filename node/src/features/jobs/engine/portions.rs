@@ -38,6 +38,11 @@ pub(super) fn take(inputs: &mut VecDeque<Input>, space: u64) -> Vec<Input> {
     let mut portion = Vec::with_capacity(inputs.len());
     while let Some(input) = inputs.front_mut() {
         if let Input::Messages(node, messages) = input {
+            if let Some(first) = messages.first_mut()
+                && message_bytes(first) > space.max(bytes_to_change(RESERVED_CONTENT_BYTES))
+            {
+                drop_content(first);
+            }
             if let Some(count) = messages
                 .iter()
                 .position(|message| !fits(message_bytes(message)))
@@ -55,3 +60,20 @@ pub(super) fn take(inputs: &mut VecDeque<Input>, space: u64) -> Vec<Input> {
     }
     portion
 }
+
+/// Without this, a result that does not fit would fail its commit each time that it is sent again.
+fn drop_content(message: &mut JobMessage) {
+    match message {
+        JobMessage::Report(Report::Ended(_, _, outcome)) => {
+            *outcome = Outcome::Failed("the node's disk has no space for the result".into());
+        }
+        // The scheduler answers that it has no room for such a copy.
+        JobMessage::Replication(Replication::Copy(copy)) => {
+            copy.content.take_if(|content| content.task().is_none());
+        }
+        _ => {}
+    }
+}
+
+/// The reserve has the space for a content of this size, which is the default limit of a payload.
+const RESERVED_CONTENT_BYTES: usize = 1 << 20;

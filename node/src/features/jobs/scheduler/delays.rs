@@ -11,7 +11,6 @@ use tokio::time::Instant;
 use super::ledger::Ledger;
 use super::retention::limits::Limits;
 use super::schedules;
-use super::step::BATCH_MAX;
 use crate::features::jobs::config::DELAY_MAX;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::store::error::Result;
@@ -51,12 +50,12 @@ impl Delays {
     pub(super) fn advance(&mut self, ledger: &mut Ledger<'_>, limits: &Limits) -> Result<()> {
         let due = ledger
             .tables
-            .due(Timer::Due, ledger.time.earliest_ms, BATCH_MAX)?;
+            .due(Timer::Due, ledger.time.earliest_ms, limits.batch_max())?;
         for id in &due {
             end_delay(ledger, limits, ledger.tables.indexed_row(*id)?)?;
         }
         let mut ended = due.len();
-        while ended < BATCH_MAX
+        while ended < limits.batch_max()
             && let Some(&(end, id, due_ms)) = self.nearest.first()
         {
             if end > ledger.moment.now {
@@ -70,7 +69,7 @@ impl Delays {
                 end_delay(ledger, limits, row)?;
             }
         }
-        if ended == BATCH_MAX {
+        if ended == limits.batch_max() {
             ledger.wake();
         }
         Ok(())

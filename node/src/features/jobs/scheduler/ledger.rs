@@ -74,7 +74,27 @@ impl Ledger<'_> {
     /// Stores a row, and tells no other holder.
     pub(super) fn save(&mut self, old: Option<Row>, mut new: Row) -> Result<()> {
         new.due_ms = self.timer_ms(old.as_ref(), &new);
+        self.limit_error(&mut new.record.status);
         self.write(old, Some(new))
+    }
+
+    /// Unfinished jobs cannot be evicted, so their errors must not take the store far beyond its limits.
+    fn limit_error(&self, status: &mut Status) {
+        if let Some(error) = &mut status.error
+            && !status.state.has_ended()
+            && (self.stats.is_store_failing
+                || self.tables.summary.open.bytes > self.bytes_max().1 as u64)
+        {
+            error.truncate(error.floor_char_boundary(SHORT_ERROR_BYTES));
+        }
+    }
+
+    /// Returns the name and the value of the setting that limits the bytes of this store.
+    pub(super) fn bytes_max(&self) -> (&'static str, usize) {
+        match self.me.is_on_disk {
+            true => ("bytes_max", self.config.bytes_max.get()),
+            false => ("memory_bytes_max", self.config.memory_bytes_max.get()),
+        }
     }
 
     /// Replaces the row `old` of a job with `new`, as it is.
@@ -213,3 +233,5 @@ impl Ledger<'_> {
         self.wake_at(self.moment.now);
     }
 }
+
+const SHORT_ERROR_BYTES: usize = 64;

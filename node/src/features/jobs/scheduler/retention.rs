@@ -10,7 +10,6 @@ use tracing::warn;
 
 use self::limits::Limits;
 use super::ledger::Ledger;
-use super::step::BATCH_MAX;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
@@ -56,8 +55,8 @@ impl Retention {
         {
             let due = ledger
                 .tables
-                .due(timer, ledger.time.earliest_ms, BATCH_MAX)?;
-            if due.len() == BATCH_MAX {
+                .due(timer, ledger.time.earliest_ms, limits.batch_max())?;
+            if due.len() == limits.batch_max() {
                 ledger.wake();
             }
             for id in due {

@@ -96,36 +96,12 @@ const ROW_BYTES: usize = 4_000;
 mod tests {
     use proptest::prelude::*;
     use redb::ReadableTableMetadata;
-    use tidings_identity::NodeId;
 
     use super::*;
-    use crate::core::message::sender::Sender;
     use crate::features::jobs::info::JobState;
-    use crate::features::jobs::options::JobOptions;
-    use crate::features::jobs::record::{Content, Holder, Record, Spec, Status};
+    use crate::features::jobs::record::Content;
     use crate::features::jobs::store::Store;
-    use crate::features::jobs::store::summary::Row;
-
-    fn node() -> NodeId {
-        NodeId::parse("n1").unwrap()
-    }
-
-    fn row(id: JobId, state: JobState, version: u64) -> Row {
-        let sender = Sender::new(&node(), Default::default());
-        let topic = "t".parse().unwrap();
-        let spec = Spec::new(&Default::default(), &topic, &sender, &JobOptions::default()).into();
-        let owner = Holder {
-            node: node(),
-            store: 1,
-            is_on_disk: false,
-        };
-        let status = Status {
-            state,
-            version,
-            ..Status::new(owner, 1)
-        };
-        Row::new(Record { id, spec, status }, true)
-    }
+    use crate::features::jobs::store::tests::{node, row};
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(12))]

@@ -12,7 +12,7 @@ pub(super) fn read_summary(bytes: &[u8]) -> Result<Summary> {
     read(&[bytes, &[0]].concat())
 }
 
-/// Sorts the queue by submitter, gives each backoff a timer, and counts the placements.
+/// Sorts the queue by submitter, gives each backoff a timer, and completes the summary.
 pub(super) fn reindex(tables: &mut Tables<'_>) -> Result<()> {
     tables.queue.retain(|_, ()| false)?;
     for entry in tables.rows.iter()? {
@@ -20,7 +20,7 @@ pub(super) fn reindex(tables: &mut Tables<'_>) -> Result<()> {
         if tables.recent.jobs.contains_key(&row.record.id) {
             continue;
         }
-        tables.summary.count_placement(&row.record, 1);
+        count(tables.summary, &row);
         if let Some(key) = keys::queued(&row) {
             tables.queue.insert(&*key, ())?;
         } else if row.timer() == Timer::Due {
@@ -31,7 +31,16 @@ pub(super) fn reindex(tables: &mut Tables<'_>) -> Result<()> {
         }
     }
     for row in tables.recent.jobs.values().flat_map(|job| &job.row) {
-        tables.summary.count_placement(&row.record, 1);
+        count(tables.summary, row);
     }
     Ok(())
+}
+
+/// Format 1 counts neither placements nor errors.
+fn count(summary: &mut Summary, row: &Row) {
+    summary.count_placement(&row.record, 1);
+    summary.all.bytes += row.error_bytes();
+    if !row.record.status.state.has_ended() {
+        summary.open.bytes += row.error_bytes();
+    }
 }

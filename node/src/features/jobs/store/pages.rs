@@ -176,9 +176,13 @@ pub(super) fn table(definition: &[u8]) -> Option<(Option<Link>, Shape)> {
     (definition[0] == PLAIN_TABLE).then_some((root, shape))
 }
 
-/// Calls `mark` with all blocks that the last commit needs. It reads the branches only, which are about
-/// one page in a hundred. Returns none if anything is not as expected.
-pub(super) fn mark_used(file: &dyn DiskFile, mark: &mut dyn FnMut(Range<u64>)) -> Option<()> {
+/// Calls `mark` with all blocks that the last commit needs. It reads no page of a table that
+/// `is_known_leaf`, which leaves about one in a hundred. Returns none if anything is not as expected.
+pub(super) fn mark_used(
+    file: &dyn DiskFile,
+    is_known_leaf: impl Fn(u64) -> bool,
+    mut mark: impl FnMut(Range<u64>),
+) -> Option<()> {
     let mut header = [0; HEADER_BYTES];
     file.read(0, &mut header).ok()?;
     let layout = [size(&header, 12)?, size(&header, 16)?, size(&header, 20)?];
@@ -193,42 +197,28 @@ pub(super) fn mark_used(file: &dyn DiskFile, mark: &mut dyn FnMut(Range<u64>)) -
         .into_iter()
         .chain(roots.system_tables)
         .collect();
+    let mut pages = Vec::new();
     while let Some(link) = links.pop() {
         mark(link.blocks());
         match Shape::TABLES.parse(&read_intact(file, link, Shape::TABLES)?)? {
             Page::Branch(children, _) => links.extend(children),
             Page::Leaf(tables) => {
                 for (_, definition) in tables {
-                    if let (Some(root), shape) = table(definition)? {
-                        mark_tree(file, root, shape, None, mark)?;
-                    }
+                    let (root, shape) = table(definition)?;
+                    pages.extend(root.zip(Some(shape)));
                 }
             }
         }
     }
+    while let Some((link, shape)) = pages.pop() {
+        mark(link.blocks());
+        if !is_known_leaf(link.blocks().start)
+            && let Page::Branch(children, _) = shape.parse(&read_intact(file, link, shape)?)?
+        {
+            pages.extend(children.into_iter().map(|child| (child, shape)));
+        }
+    }
     Some(())
-}
-
-/// Returns the height of the tree. All leaves are at the same depth, so only the first one is read.
-fn mark_tree(
-    file: &dyn DiskFile,
-    root: Link,
-    shape: Shape,
-    height: Option<u32>,
-    mark: &mut dyn FnMut(Range<u64>),
-) -> Option<u32> {
-    mark(root.blocks());
-    if height == Some(0) {
-        return height;
-    }
-    let Page::Branch(children, _) = shape.parse(&read_intact(file, root, shape)?)? else {
-        return height.is_none().then_some(0);
-    };
-    let mut child_height = height.map(|height| height - 1);
-    for child in children {
-        child_height = Some(mark_tree(file, child, shape, child_height, mark)?);
-    }
-    Some(child_height? + 1)
 }
 
 pub(super) fn read_intact(file: &dyn DiskFile, link: Link, shape: Shape) -> Option<Vec<u8>> {
@@ -254,7 +244,8 @@ pub(super) const COMMITS: [Range<usize>; 2] = [64..192, 192..HEADER_BYTES];
 const REGION_BLOCKS: u64 = 1 << 20;
 /// Several times the largest payload that a node can allow.
 const PAGE_BLOCKS_MAX: u64 = 1 << 17;
-const LEAF: u8 = 1;
+/// The first byte of a page that links to no others.
+pub(super) const LEAF: u8 = 1;
 const BRANCH: u8 = 2;
 const PLAIN_TABLE: u8 = 3;
 

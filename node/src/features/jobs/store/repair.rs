@@ -140,7 +140,8 @@ fn rebuild(damaged: &dyn DiskFile, new: Box<dyn DiskFile>) -> Result<StoreRepair
         let _ = replay(key, &entries, &mut recent);
     }
     let mut rescue = Rescue::new(salvage, &contents, &chains, &strays);
-    rescue.repair.has_gaps = !rows.gaps.is_empty() || !journal.gaps.is_empty();
+    rescue.repair.has_gaps =
+        rescue.salvage.may_be_outdated || !rows.gaps.is_empty() || !journal.gaps.is_empty();
 
     new.resize(0)?;
     // The node puts in its own name when it opens the store.

@@ -8,6 +8,12 @@
 //! reserve. The disk counts as full while the reserve is not whole.
 //!
 //! A store in memory has no reserve, and is swept in the same way.
+//!
+//! A sweep keeps the pages of the last commit, and those written since. That is safe because redb
+//! - needs no older page, as long as the store uses neither read transactions nor savepoints,
+//! - has written all pages of a commit when it syncs a new header, and syncs no header in the middle
+//!   of a transaction,
+//! - writes a page whole, and never reads a free one.
 
 mod blocks;
 pub(super) mod memory;
@@ -21,11 +27,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 use tokio::time::Instant;
+use tracing::warn;
 
 use self::blocks::Blocks;
 use self::reserve::{Reserve, STEP_BYTES_MIN};
 use super::disk::{DiskFile, is_full};
-use super::pages::{BLOCK_BYTES, mark_used};
+use super::pages::{BLOCK_BYTES, LEAF, mark_used};
 
 /// The file of a store, and its reserve.
 #[derive(Debug)]
@@ -34,6 +41,8 @@ pub(super) struct Space {
     reserve: Option<Reserve>,
     /// The blocks that may take up space.
     allocated: Blocks,
+    /// The blocks at which redb has read or written the start of a leaf. A sweep need not read them.
+    leaves: Blocks,
     /// The blocks written since the last commit. No tree in the file leads to them yet.
     uncommitted: Vec<Range<u64>>,
     /// Whether the header has been written, so that the next sync completes a commit.
@@ -51,6 +60,8 @@ pub(super) struct Space {
     /// The size of the file after its last compaction, and the bytes that were in use then.
     compacted: (u64, u64),
     is_full: bool,
+    /// Whether the last sweep has met a page that it could not read.
+    is_unreadable: bool,
 }
 
 /// A [`Space`] in the form that redb needs.
@@ -68,6 +79,7 @@ impl Space {
             file,
             reserve: reserve.map(Reserve::new).transpose()?,
             allocated,
+            leaves: Blocks::default(),
             uncommitted: Vec::new(),
             is_committing: false,
             has_changed: true,
@@ -77,6 +89,7 @@ impl Space {
             free_bytes: 0,
             compacted: (0, 0),
             is_full: false,
+            is_unreadable: false,
         })
     }
 
@@ -87,19 +100,33 @@ impl Space {
     /// While the disk is full, returns the bytes by which the jobs may still grow. They may use half
     /// of the reserve. Beyond that the result is negative, and wins back another quarter.
     pub(super) fn spare_bytes(&self) -> Option<i64> {
-        let reserve = self.reserve.as_ref().filter(|_| self.is_full)?;
         let whole = self.whole_reserve_bytes() as i64;
-        let available = reserve.bytes() + self.free_bytes.saturating_sub(FREE_BYTES_KEPT);
-        let spare = available as i64 - whole / 2;
+        let spare = self.remaining_bytes()? as i64 - whole / 2;
         Some(if spare < 0 { spare - whole / 4 } else { spare })
+    }
+
+    /// Whether the remaining space is only enough to cancel and delete jobs.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.remaining_bytes()
+            .is_some_and(|bytes| bytes < 3 * OPENING_BYTES)
+    }
+
+    /// While the disk is full, returns the space that the store can still use.
+    fn remaining_bytes(&self) -> Option<u64> {
+        let reserve = self.reserve.as_ref().filter(|_| self.is_full)?;
+        Some(reserve.bytes() + self.free_bytes.saturating_sub(FREE_BYTES_KEPT))
     }
 
     /// Tries to set aside so many bytes for the next commit. Returns how many are set aside.
     pub(super) fn secure(&mut self, bytes: u64) -> io::Result<u64> {
+        // Until the disk is full, the commit may add jobs, and these must leave most of the reserve.
+        let margin = match self.is_full {
+            true => 2 * OPENING_BYTES,
+            false => self.whole_reserve_bytes() * 3 / 4,
+        };
         let Some(reserve) = &mut self.reserve else {
             return Ok(u64::MAX);
         };
-        let margin = 2 * OPENING_BYTES;
         self.wanted_bytes = self.wanted_bytes.max(bytes + margin);
         reserve.grow_to(bytes + margin)?;
         Ok(reserve.bytes().saturating_sub(margin))
@@ -142,16 +169,37 @@ impl Space {
         Ok(())
     }
 
-    fn discard_free_pages(&mut self) {
+    /// Returns the blocks that redb needs, or none if a page cannot be read.
+    fn used_blocks(&self) -> Option<Blocks> {
         let mut used = Blocks::default();
-        if mark_used(&*self.file, &mut |blocks| used.insert(blocks)).is_none() {
-            self.used_bytes = self.allocated_bytes();
-            self.free_bytes = 0;
-            return;
-        }
+        let is_leaf = |block| self.leaves.contains(block);
+        mark_used(&*self.file, is_leaf, |blocks| used.insert(blocks))?;
         for blocks in &self.uncommitted {
             used.insert(blocks.clone());
         }
+        Some(used)
+    }
+
+    #[cfg(test)]
+    pub(super) fn overwrite_free_pages(&self) {
+        let runs = self.allocated.without(&self.used_blocks().unwrap());
+        for block in runs.into_iter().flatten() {
+            self.file
+                .write(block * BLOCK_BYTES, &[0xaa; BLOCK_BYTES as usize])
+                .unwrap();
+        }
+    }
+
+    pub(super) fn discard_free_pages(&mut self) {
+        let Some(used) = self.used_blocks() else {
+            if !std::mem::replace(&mut self.is_unreadable, true) {
+                warn!("cannot find the free space in the store of jobs; its file may be damaged");
+            }
+            self.used_bytes = self.allocated_bytes();
+            self.free_bytes = 0;
+            return;
+        };
+        self.is_unreadable = false;
         self.used_bytes = used.count() * BLOCK_BYTES;
         self.free_bytes = self.allocated_bytes().saturating_sub(self.used_bytes);
         let kept_bytes = match self.is_full || self.swept_at.is_none() {
@@ -188,8 +236,13 @@ impl Space {
         let is_stuck =
             self.is_full && !self.has_changed && self.free_bytes > needed + FREE_BYTES_KEPT;
         // A file that redb has just doubled is twice as long as needed.
-        let is_sparse = self.file.size()? > 3 * needed + 2 * FREE_BYTES_KEPT;
-        Ok(is_stuck || is_sparse && used <= COMPACTED_BYTES_MAX && self.secure(used)? >= used)
+        let is_sparse = self.file.size()? > 3 * needed + self.free_bytes_max();
+        let is_quick = used <= COMPACTED_BYTES_MAX;
+        // A compaction would give a damaged branch a new checksum.
+        Ok(
+            !self.is_unreadable
+                && (is_stuck || is_sparse && is_quick && self.secure(used)? >= used),
+        )
     }
 
     pub(super) fn record_compaction(&mut self) -> io::Result<()> {
@@ -207,6 +260,13 @@ impl Space {
         bytes
             .min(RESERVE_BYTES.end)
             .next_multiple_of(STEP_BYTES_MIN)
+    }
+
+    fn note_leaf(&mut self, offset: u64, bytes: &[u8]) {
+        if offset.is_multiple_of(BLOCK_BYTES) && bytes.first() == Some(&LEAF) {
+            let block = offset / BLOCK_BYTES;
+            self.leaves.insert(block..block + 1);
+        }
     }
 
     /// Repeats an operation that finds the disk full, each time with more space from the reserve.
@@ -255,7 +315,10 @@ impl StorageBackend for Backend {
     }
 
     fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), BackendError> {
-        Ok(self.0.lock().file.read(offset, bytes)?)
+        let mut space = self.0.lock();
+        space.file.read(offset, bytes)?;
+        space.note_leaf(offset, bytes);
+        Ok(())
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), BackendError> {
@@ -263,6 +326,8 @@ impl StorageBackend for Backend {
         let blocks = offset / BLOCK_BYTES..(offset + bytes.len() as u64).div_ceil(BLOCK_BYTES);
         space.is_committing |= blocks.start == 0;
         space.allocated.insert(blocks.clone());
+        space.leaves.remove(blocks.clone());
+        space.note_leaf(offset, bytes);
         space.uncommitted.push(blocks);
         let needed = BLOCK_BYTES.max(bytes.len() as u64);
         Ok(space.with_reserve(needed, |file| file.write(offset, bytes))?)

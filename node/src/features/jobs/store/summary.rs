@@ -14,7 +14,7 @@ pub(crate) struct Row {
     pub(crate) is_owned: bool,
     /// When the scheduler has to look at the job again, in milliseconds since the Unix epoch.
     pub(crate) due_ms: u64,
-    /// The bytes that the job counts for in the limits.
+    /// The bytes that the job counts for in the limits, apart from its error.
     pub(super) bytes: u64,
     /// The fingerprint of the certificates in the seal of its task.
     pub(super) chain: Option<u128>,
@@ -91,6 +91,10 @@ impl Row {
             bytes: 0,
             chain: None,
         }
+    }
+
+    pub(super) fn error_bytes(&self) -> u64 {
+        self.record.status.error.as_ref().map_or(0, String::len) as u64
     }
 
     /// Returns the bytes that a job with so large a content counts for. Indexes repeat its topic.
@@ -204,7 +208,10 @@ impl Summary {
 impl Load {
     fn count(&mut self, row: &Row, sign: i64) {
         add(&mut self.jobs, sign);
-        add(&mut self.bytes, sign * row.bytes as i64);
+        add(
+            &mut self.bytes,
+            sign * (row.bytes + row.error_bytes()) as i64,
+        );
     }
 }
 

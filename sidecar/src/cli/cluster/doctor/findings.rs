@@ -28,7 +28,8 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     let (Some(addr), Some(certificate)) = (this.and_then(|node| node.addr), checkup.certificate)
     else {
         let remedy = "To form a cluster, run `tidings init` here and `tidings join` elsewhere.";
-        return vec![fine("certificate", "The node has none, so it runs alone.").advise(remedy)];
+        let alone = fine("certificate", "The node has none, so it runs alone.").advise(remedy);
+        return [alone].into_iter().chain(job_store(checkup)).collect();
     };
     let mut findings = ports(checkup, addr);
     findings.extend(paths(&checkup.nodes));
@@ -36,6 +37,7 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     findings.extend(checkup.socket_buffer_bytes.map(buffers));
     findings.extend(clock(checkup));
     findings.push(validity(certificate, checkup.now_unix));
+    findings.extend(job_store(checkup));
     findings.extend(job_copies(checkup.jobs_lacking_copies));
     findings
 }
@@ -209,6 +211,18 @@ fn job_copies(lacking: u64) -> Option<Finding> {
     let remedy = "If this lasts, start another node, or check the limits and `takes_copies` in \
                   `[jobs]` on the others. Keep this node and its data until then.";
     (lacking > 0).then(|| fine("jobs", fact).advise(remedy))
+}
+
+fn job_store(checkup: &CheckupAnswer) -> Option<Finding> {
+    if checkup.job_store_damaged {
+        let remedy = "Run `tidings job repair --data-dir DIR` on the node's machine.";
+        return Some(fine("jobs", "The store of jobs is damaged.").fail(remedy));
+    }
+    let fact = "The disk is full, or the store of jobs cannot be opened.";
+    let remedy = "The node's log names the cause. On a full disk, free space or delete jobs.";
+    checkup
+        .job_store_failing
+        .then(|| fine("jobs", fact).fail(remedy))
 }
 
 fn fine(subject: &'static str, fact: impl Into<String>) -> Finding {

@@ -16,11 +16,19 @@ use crate::features::jobs::store::tables::Timer;
 pub(crate) struct Limits {
     /// While the disk is full, the bytes up to which the store can reuse the room that it has.
     pub(crate) full_disk_bytes: Option<u64>,
+    /// Whether the disk lacks the space for further attempts, so that workers get no jobs.
+    pub(crate) is_exhausted: bool,
     /// When this node last had no room for a copy.
     refused_copy: Option<Instant>,
 }
 
 impl Limits {
+    /// Returns the number of jobs that each kind of timer may change in one step.
+    pub(crate) fn batch_max(&self) -> usize {
+        self.full_disk_bytes
+            .map_or(BATCH_MAX, |_| FULL_DISK_BATCH_MAX)
+    }
+
     /// Forgets ended jobs until one of so many bytes fits. Returns the refusal if it cannot fit.
     pub(crate) fn make_room(
         &self,
@@ -45,11 +53,13 @@ impl Limits {
     /// can take the store beyond a limit.
     pub(super) fn enforce(&self, ledger: &mut Ledger<'_>) -> Result<()> {
         // A tombstone takes about a tenth of this.
-        let tombstones_max = bytes_max(ledger).1 as u64 / 1_024;
+        let tombstones_max = ledger.bytes_max().1 as u64 / 1_024;
         let kept_since_ms = ledger.time.earliest_ms.saturating_sub(TOMBSTONES_KEPT_MS);
-        for _ in 0..BATCH_MAX {
-            let has_evicted =
-                exceeded(ledger, ledger.tables.summary.all, 0, 0).is_some() && evict(ledger)?;
+        for _ in 0..self.batch_max() {
+            let all = ledger.tables.summary.all;
+            let is_over = exceeded(ledger, all, 0, 0).is_some()
+                || self.full_disk_bytes.is_some_and(|max| all.bytes > max);
+            let has_evicted = is_over && evict(ledger)?;
             if !ledger
                 .tables
                 .tombstones
@@ -105,7 +115,7 @@ fn exceeded(ledger: &Ledger<'_>, load: Load, more_jobs: u64, more_bytes: u64) ->
             ("count_max", ledger.config.count_max.get()),
             load.jobs + more_jobs,
         ),
-        (bytes_max(ledger), load.bytes + more_bytes),
+        (ledger.bytes_max(), load.bytes + more_bytes),
     ];
     let exceeded = limits
         .into_iter()
@@ -113,14 +123,8 @@ fn exceeded(ledger: &Ledger<'_>, load: Load, more_jobs: u64, more_bytes: u64) ->
     exceeded.map(|((setting, max), _)| JobError::Full { setting, max })
 }
 
-/// Returns the name and the value of the setting that limits the bytes of this store.
-fn bytes_max(ledger: &Ledger<'_>) -> (&'static str, usize) {
-    match ledger.me.is_on_disk {
-        true => ("bytes_max", ledger.config.bytes_max.get()),
-        false => ("memory_bytes_max", ledger.config.memory_bytes_max.get()),
-    }
-}
-
+/// Each job that a timer changes may cost a few pages of the disk's reserve.
+const FULL_DISK_BATCH_MAX: usize = 32;
 /// How long a node asks for no more copies after it has refused one.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
 const TOMBSTONES_KEPT_MS: u64 = 365 * DAY_MS;

@@ -13,6 +13,8 @@ pub(super) struct Salvage<'a> {
     file: &'a dyn DiskFile,
     /// The root of each table that has been found, or none if the table is empty.
     roots: BTreeMap<Vec<u8>, Option<Link>>,
+    /// Whether there may be a later commit than the one with these roots.
+    pub(super) may_be_outdated: bool,
     /// Up to [`CORRECTIONS_MAX`] damaged pages, each with its correction if there is one.
     corrections: BTreeMap<Link, Option<Vec<u8>>>,
 }
@@ -38,6 +40,7 @@ impl<'a> Salvage<'a> {
         let mut salvage = Self {
             file,
             roots: BTreeMap::new(),
+            may_be_outdated: false,
             corrections: BTreeMap::new(),
         };
         let mut header = [0; HEADER_BYTES];
@@ -54,6 +57,7 @@ impl<'a> Salvage<'a> {
         {
             commit.tables.and_then(|link| salvage.find_tables(link));
         }
+        salvage.may_be_outdated = commits.is_empty();
         salvage
     }
 

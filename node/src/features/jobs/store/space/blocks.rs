@@ -12,6 +12,11 @@ impl Blocks {
         self.count
     }
 
+    pub(super) fn contains(&self, block: u64) -> bool {
+        let word = self.words.get((block / 64) as usize);
+        word.is_some_and(|word| word >> (block % 64) & 1 == 1)
+    }
+
     pub(super) fn insert(&mut self, blocks: Range<u64>) {
         let words = self.words.len().max(blocks.end.div_ceil(64) as usize);
         self.words.resize(words, 0);
