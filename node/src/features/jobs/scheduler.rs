@@ -21,6 +21,8 @@ mod replication;
 mod retention;
 mod schedules;
 mod step;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

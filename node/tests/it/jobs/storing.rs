@@ -20,7 +20,7 @@ fn stored_in(dir: &Path) -> Config {
 }
 
 /// Starts a node in its folder of `dir`, and waits until it has found its seed.
-async fn join(
+pub(super) async fn join(
     authority: &Authority,
     dir: &Path,
     name: &str,

@@ -1,0 +1,65 @@
+use super::*;
+
+/// Lets nodes hand over at the same time. Returns the number of jobs that remain with each.
+fn hand_over<const N: usize>(cluster: &mut Cluster, nodes: [usize; N]) -> [u64; N] {
+    for node in nodes {
+        cluster.nodes[node].phase = Phase::HandingOver;
+    }
+    cluster.run();
+    nodes.map(|node| {
+        assert!(cluster.step(node).is_handed_over);
+        cluster.nodes[node].stats.hand_over.unwrap().remaining
+    })
+}
+
+#[test]
+fn both_holders_can_leave_at_once_and_their_job_does_not_wait_for_the_hold() {
+    let mut cluster = Cluster::unlinked(4);
+    cluster.link([0, 1]);
+    let id = cluster.submit(job());
+    cluster.link(0..4);
+    assert_eq!(hand_over(&mut cluster, [0, 1]), [0, 0]);
+    cluster.suspend(0);
+    cluster.suspend(1);
+    cluster.add_worker(2, 1);
+    cluster.add_worker(3, 1);
+    assert_eq!(cluster.offers.len(), 1);
+    assert_eq!(
+        [2, 3].map(|node| cluster.state(node, id)),
+        [Some(JobState::Running); 2]
+    );
+}
+
+#[test]
+fn the_last_two_nodes_do_not_rely_on_each_other() {
+    let mut cluster = Cluster::new(2);
+    cluster.submit(job());
+    assert_eq!(hand_over(&mut cluster, [0, 1]), [1, 1]);
+}
+
+#[test]
+fn jobs_that_the_peer_has_no_room_for_are_reported() {
+    let mut cluster = Cluster::new(2);
+    cluster.nodes[1].scheduler.config.count_max = tidings_bounds::Count::of::<2>();
+    for _ in 0..5 {
+        let mut single = job();
+        Arc::make_mut(&mut single.spec).copies = 1;
+        cluster.submit(single);
+    }
+    assert_eq!(hand_over(&mut cluster, [0]), [3]);
+    assert_eq!(cluster.nodes[1].stats.owned.total(), 2);
+}
+
+#[test]
+fn a_node_with_a_large_store_on_disk_copies_nothing_that_has_a_holder() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.nodes[0].store.is_on_disk = true;
+    cluster.link(0..3);
+    cluster.submit(job());
+    cluster.nodes[0].store.summary.open.jobs += 1_000_000;
+    assert_eq!(hand_over(&mut cluster, [0]), [0]);
+    assert_eq!(
+        cluster.count_sent(|message| matches!(message, Replication::Copy(_))),
+        0
+    );
+}

@@ -1,0 +1,57 @@
+use super::*;
+
+#[test]
+fn a_copy_leaves_before_the_commit_and_the_receipt_waits_for_it() {
+    let mut cluster = Cluster::new(2);
+    let mut receipt = cluster.begin_submission(0, job(), None, false);
+    let effects = cluster.step(0);
+    assert!(effects.commits && effects.after_commit.receipts.is_empty());
+    cluster.deliver(0, effects.before_commit);
+    assert!(receipt.try_recv().is_err());
+    cluster.run();
+    assert_eq!(receipt.try_recv().unwrap().unwrap().copies, 2);
+}
+
+#[test]
+fn a_silent_holder_delays_a_receipt_but_does_not_count_in_it() {
+    let mut cluster = Cluster::new(2);
+    cluster.nodes[1].is_suspended = true;
+    let mut receipt = cluster.begin_submission(0, job(), None, false);
+    cluster.pass(Duration::from_secs(5));
+    assert_eq!(receipt.try_recv().unwrap().unwrap().copies, 1);
+}
+
+#[test]
+fn one_key_on_all_nodes_at_once_gives_one_job() {
+    let mut cluster = Cluster::new(3);
+    let receipts = [0, 1, 2].map(|node| cluster.begin_submission(node, job(), Some(KEY), false));
+    cluster.run();
+    assert_eq!(
+        receipts.map(|mut receipt| receipt.try_recv().unwrap().unwrap().is_duplicate),
+        [false, true, true]
+    );
+}
+
+#[test]
+fn a_new_key_is_not_sought_but_its_repetition_finds_it() {
+    let mut cluster = Cluster::new(3);
+    cluster.begin_submission(0, job(), Some(KEY), true);
+    cluster.run();
+    assert_eq!(
+        cluster.count_sent(|message| matches!(message, Replication::Seek(_))),
+        0
+    );
+    for node in 0..3 {
+        let receipt = cluster.receipt(node, job(), Some(KEY));
+        assert_eq!((receipt.is_duplicate, receipt.copies), (true, 2));
+    }
+}
+
+#[test]
+fn a_job_does_not_overtake_the_search_for_an_earlier_key() {
+    let mut cluster = Cluster::new(2);
+    cluster.add_worker(0, 1);
+    cluster.begin_submission(0, job(), Some(KEY), false);
+    cluster.submit(job());
+    assert_eq!(cluster.answer(0, done()).id, KEY);
+}

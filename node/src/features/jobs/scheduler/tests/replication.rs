@@ -1,0 +1,72 @@
+use super::*;
+
+#[test]
+fn a_missing_copy_is_counted_until_a_peer_has_it() {
+    let mut cluster = Cluster::unlinked(2);
+    let id = cluster.submit(job());
+    assert_eq!(cluster.nodes[0].stats.lacking_copies, 1);
+    cluster.link([0, 1]);
+    assert_eq!(cluster.state(1, id), Some(JobState::Waiting));
+    assert_eq!(cluster.nodes[0].stats.lacking_copies, 0);
+}
+
+#[test]
+fn only_one_of_three_holders_takes_over() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link([0, 1]);
+    let id = cluster.submit(job());
+    cluster.suspend(1);
+    cluster.link([0, 2]);
+    cluster.pass(HOLD);
+    cluster.link(0..3);
+    assert_eq!(cluster.status(1, id).unwrap().holders.len(), 3);
+    cluster.add_worker(1, 1);
+    cluster.add_worker(2, 1);
+    cluster.suspend(0);
+    cluster.now += HOLD;
+    cluster.unix += HOLD;
+    cluster.step(1);
+    cluster.step(2);
+    assert_eq!(
+        [1, 2].map(|node| cluster.nodes[node].stats.taken_over),
+        [0, 1]
+    );
+}
+
+#[test]
+fn an_owner_that_returns_after_the_result_is_forgotten_drops_the_job() {
+    let mut cluster = Cluster::new(2);
+    let id = cluster.submit(job());
+    cluster.suspend(0);
+    cluster.pass(HOLD);
+    cluster.add_worker(1, 1);
+    cluster.answer(1, done());
+    cluster.pass(30 * DAY);
+    assert_eq!(cluster.state(1, id), None);
+    cluster.add_worker(0, 1);
+    cluster.link([0, 1]);
+    cluster.pass(HOUR);
+    assert!(cluster.offers.is_empty());
+    assert_eq!([0, 1].map(|node| cluster.state(node, id)), [None, None]);
+    assert_eq!(cluster.nodes[0].stats.ended.total(), 0);
+}
+
+#[test]
+fn a_deletion_reaches_an_absent_holder_and_spares_a_later_job_with_its_key() {
+    let mut cluster = Cluster::new(2);
+    let deleted = cluster.submit(job());
+    cluster.receipt(0, job(), Some(KEY));
+    cluster.change(0, KEY, JobAction::Cancel);
+    cluster.suspend(1);
+    for id in [deleted, KEY] {
+        cluster.change(0, id, JobAction::Delete);
+    }
+    assert!(!cluster.receipt(0, job(), Some(KEY)).is_duplicate);
+    cluster.link([0, 1]);
+    for node in [0, 1] {
+        assert_eq!(
+            [deleted, KEY].map(|id| cluster.state(node, id)),
+            [None, Some(JobState::Waiting)]
+        );
+    }
+}

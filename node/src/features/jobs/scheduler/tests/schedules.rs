@@ -1,0 +1,82 @@
+use super::*;
+use crate::core::message::headers::Headers;
+use crate::features::jobs::schedule::Schedule;
+
+const SCHEDULE: JobId = JobId(1 << 100);
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn hourly(payload: &'static str) -> NewJob {
+    let mut headers = Headers::default();
+    Schedule::every("hourly", HOUR).unwrap().write(&mut headers);
+    NewJob {
+        task: Task {
+            headers: headers.as_block().clone(),
+            payload: payload.into(),
+            seal: None,
+        },
+        ..job()
+    }
+}
+
+#[test]
+fn missed_runs_become_one_and_runs_do_not_overlap() {
+    let mut cluster = Cluster::new(1);
+    cluster.add_worker(0, 8);
+    cluster.receipt(0, hourly(""), Some(SCHEDULE));
+    for (time, runs) in [(59 * MINUTE, 0), (10 * HOUR, 1), (HOUR, 1)] {
+        cluster.pass(time);
+        assert_eq!(cluster.offers.len(), runs);
+    }
+    let first = cluster.answer(0, done());
+    assert!(cluster.offers.is_empty());
+    cluster.pass(2 * MINUTE);
+    assert!(cluster.answer(0, done()).id > first.id);
+}
+
+#[test]
+fn a_replacement_keeps_an_unchanged_time_and_survives_its_owner() {
+    let mut cluster = Cluster::new(2);
+    cluster.add_worker(1, 1);
+    cluster.receipt(0, hourly("old"), Some(SCHEDULE));
+    cluster.pass(50 * MINUTE);
+    cluster.tell(
+        0,
+        JobMessage::Query(1, Query::Replace(SCHEDULE, hourly("new").into())),
+    );
+    cluster.suspend(0);
+    cluster.pass(11 * MINUTE);
+    assert_eq!(cluster.answer(1, done()).task.payload, "new");
+}
+
+#[test]
+fn a_cancellation_pauses_a_schedule_and_a_retry_resumes_it() {
+    let mut cluster = Cluster::new(1);
+    cluster.add_worker(0, 8);
+    cluster.receipt(0, hourly(""), Some(SCHEDULE));
+    for (action, runs) in [(JobAction::Cancel, 0), (JobAction::Retry, 1)] {
+        cluster.change(0, SCHEDULE, action);
+        cluster.pass(2 * HOUR);
+        assert_eq!(cluster.offers.len(), runs);
+    }
+}
+
+#[test]
+fn an_old_node_gets_no_job_that_it_would_run_early() {
+    let mut cluster = Cluster::unlinked(2);
+    cluster.nodes[1].is_old = true;
+    cluster.link([0, 1]);
+    cluster.receipt(0, hourly(""), Some(SCHEDULE));
+    let [soon, late] = [63, 65].map(|days| {
+        cluster.submit(NewJob {
+            due: Some(Due::After(days * DAY)),
+            ..job()
+        })
+    });
+    cluster.nodes[0].phase = Phase::HandingOver;
+    cluster.run();
+    assert_eq!(
+        [SCHEDULE, soon, late].map(|id| cluster.state(1, id).is_some()),
+        [false, true, false]
+    );
+    assert_eq!(cluster.nodes[0].stats.hand_over.unwrap().remaining, 2);
+}
