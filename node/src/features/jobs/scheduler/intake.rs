@@ -47,8 +47,8 @@ impl Intake {
         keyed_id.map_or(Ok(()), |id| self.searches.begin(ledger, id, is_key_new))
     }
 
-    pub(super) fn connect(&self, ledger: &mut Ledger<'_>, node: &NodeId) {
-        self.searches.ask_again(ledger, node);
+    pub(super) fn connect(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) {
+        self.searches.ask(ledger, node);
     }
 
     pub(super) fn disconnect(&mut self, node: &NodeId) {

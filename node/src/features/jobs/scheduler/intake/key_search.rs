@@ -18,6 +18,8 @@ use crate::features::jobs::store::error::Result;
 pub(super) struct KeySearches(BTreeMap<JobId, Search>);
 
 struct Search {
+    /// Whether this node knows the answer without asking.
+    is_settled: bool,
     awaited: BTreeSet<NodeId>,
     until: Instant,
     /// The answer with the most copies. The holder of an early copy cannot vouch for the owner's.
@@ -53,6 +55,7 @@ impl KeySearches {
             ledger.send(node, Replication::Seek(id));
         }
         let search = Search {
+            is_settled,
             awaited,
             until: ledger.moment.now + PEER_WAIT,
             found: None,
@@ -91,14 +94,13 @@ impl KeySearches {
         Ok(())
     }
 
-    /// Repeats the questions that a restarted channel has lost.
-    pub(super) fn ask_again(&self, ledger: &mut Ledger<'_>, node: &NodeId) {
-        for (id, _) in self
-            .0
-            .iter()
-            .filter(|(_, search)| search.awaited.contains(node))
-        {
-            ledger.send(node, Replication::Seek(*id));
+    /// Asks a node whose channel has started. It is new to the searches, or has lost their questions.
+    pub(super) fn ask(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) {
+        for (id, search) in &mut self.0 {
+            if !search.is_settled && *node != ledger.me.node {
+                search.awaited.insert(node.clone());
+                ledger.send(node, Replication::Seek(*id));
+            }
         }
     }
 

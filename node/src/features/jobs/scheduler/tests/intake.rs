@@ -23,9 +23,9 @@ fn a_silent_holder_delays_a_receipt_but_does_not_count_in_it() {
 
 #[test]
 fn one_key_on_all_nodes_at_once_gives_one_job() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::unlinked(3);
     let receipts = [0, 1, 2].map(|node| cluster.begin_submission(node, job(), Some(KEY), false));
-    cluster.run();
+    cluster.link(0..3);
     assert_eq!(
         receipts.map(|mut receipt| receipt.try_recv().unwrap().unwrap().is_duplicate),
         [false, true, true]
