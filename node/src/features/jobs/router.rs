@@ -138,7 +138,7 @@ impl Router {
             }
             let mut messages = received.messages;
             for message in &mut messages {
-                if let JobMessage::Order(Order::Offer(offer)) = message {
+                if let JobMessage::Order(Order::Offer(offer) | Order::OfferAlone(offer)) = message {
                     self.sealer
                         .verify(node, offer.id, &mut offer.spec, &offer.task);
                 }

@@ -149,6 +149,7 @@ impl Scheduler {
 impl Parts {
     fn load(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
         self.replicator.catch_up(ledger);
+        holders::load(ledger);
         self.dispatch.load(ledger)?;
         self.delays.load(ledger)
     }
@@ -245,6 +246,9 @@ impl Parts {
             self.dispatch.follow(ledger, &change)?;
             self.repair.follow(&change);
             self.answers.follow(ledger, &self.dispatch, &change)?;
+            if let Some(hand_over) = &mut self.hand_over {
+                hand_over.follow(ledger, &change)?;
+            }
             if let Some(row) = &change.new {
                 self.delays.follow(ledger, row);
             }

@@ -4,10 +4,10 @@
 //! waits for a round trip to the staying peers. That confirms the copies, and shows that each peer has
 //! heard of this node's leaving before it began to leave itself. So two nodes never rely on each other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::dispatch::Dispatch;
-use super::ledger::Ledger;
+use super::ledger::{Change, Ledger};
 use super::replication::Replicator;
 use super::step::BATCH_MAX;
 use crate::features::jobs::stats::JobHandOver;
@@ -20,8 +20,8 @@ pub(super) struct HandOver {
     stores: Stores,
     pass: Option<Pass>,
     last_goal: Option<Goal>,
-    /// The goals for which a further pass is useless, as long as this many jobs miss them.
-    exhausted: BTreeMap<Goal, u64>,
+    /// The goals for which a further pass is useless, because no job has come to miss them since the last began.
+    exhausted: BTreeSet<Goal>,
     /// The number of submissions at the time when staying peers last had all jobs that they could take.
     secured_at: Option<u64>,
 }
@@ -50,7 +50,6 @@ struct Stores {
 struct Pass {
     goal: Goal,
     sweep: Sweep,
-    has_changed_jobs: bool,
 }
 
 impl HandOver {
@@ -73,9 +72,42 @@ impl HandOver {
             },
             pass: None,
             last_goal: None,
-            exhausted: BTreeMap::new(),
+            exhausted: BTreeSet::new(),
             secured_at: None,
         }
+    }
+
+    /// Notices a job that has come to miss a goal, or that escapes the pass by changing its state.
+    pub(super) fn follow(&mut self, ledger: &mut Ledger<'_>, change: &Change) -> Result<()> {
+        let Some(new) = &change.new else {
+            return Ok(());
+        };
+        let status = &new.record.status;
+        let old = change.old.as_ref().map(|old| &old.record.status);
+        let has_moved = old.is_none_or(|old| {
+            old.owner != status.owner
+                || old.holders != status.holders
+                || old.state.has_ended() && !status.state.has_ended()
+        });
+        let may_escape = self.pass.is_some() && old.is_some_and(|old| old.state != status.state);
+        if !has_moved && !may_escape {
+            return Ok(());
+        }
+        let placed = Placement::of(&new.record);
+        for goal in self
+            .goals
+            .iter()
+            .filter(|goal| self.stores.misses(**goal, &placed))
+        {
+            if *goal == Goal::Verified {
+                // A further pass would send all records again.
+                self.secured_at = None;
+                verify(ledger, new)?;
+            } else {
+                self.exhausted.remove(goal);
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn advance(
@@ -112,6 +144,7 @@ impl HandOver {
             // The new owner's claim of an attempt must not overtake this node's offer.
             self.last_goal =
                 goal.filter(|goal| *goal != Goal::NewOwner || !dispatch.awaits_claims(ledger));
+            self.exhausted.extend(self.last_goal);
             self.pass = self.last_goal.map(|goal| Pass {
                 goal,
                 sweep: if goal > Goal::OneCopy {
@@ -119,7 +152,6 @@ impl HandOver {
                 } else {
                     Sweep::all()
                 },
-                has_changed_jobs: false,
             });
         }
         let Some(mut pass) = self.pass.take() else {
@@ -127,19 +159,15 @@ impl HandOver {
         };
         for row in pass.sweep.next(&mut ledger.tables, BATCH_MAX)? {
             if self.stores.misses(pass.goal, &Placement::of(&row.record)) {
-                pass.has_changed_jobs |= match pass.goal {
-                    Goal::Verified => verify(ledger, &row).map(|()| false)?,
+                match pass.goal {
+                    Goal::Verified => verify(ledger, &row)?,
                     Goal::OneCopy | Goal::AllCopies => add_copy(ledger, row)?,
                     Goal::NewOwner => give_away(ledger, row)?,
-                };
+                }
             }
         }
         if pass.sweep.is_complete() {
             replicator.ask_for_round_trips();
-            if !pass.has_changed_jobs {
-                self.exhausted
-                    .insert(pass.goal, self.count(ledger, pass.goal));
-            }
         } else {
             self.pass = Some(pass);
         }
@@ -178,10 +206,10 @@ impl HandOver {
     }
 
     fn missed_goals(&self, ledger: &Ledger<'_>) -> impl Iterator<Item = Goal> {
-        self.goals.iter().copied().filter(|goal| {
-            let count = self.count(ledger, *goal);
-            count > 0 && self.exhausted.get(goal) != Some(&count)
-        })
+        self.goals
+            .iter()
+            .copied()
+            .filter(|goal| !self.exhausted.contains(goal) && self.count(ledger, *goal) > 0)
     }
 
     /// Counts the jobs that miss a goal of this hand-over.
@@ -232,37 +260,36 @@ fn verify(ledger: &mut Ledger<'_>, row: &Row) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether it has found a further holder.
-fn add_copy(ledger: &mut Ledger<'_>, old: Row) -> Result<bool> {
+fn add_copy(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
     let Some(holder) = ledger.peers.choose(&old.record, ledger.moment.now) else {
-        return Ok(false);
+        return Ok(());
     };
     let mut new = old.clone();
     ledger.add_holder(&mut new.record.status, holder.clone());
     if new.is_owned {
-        return ledger.decide(Some(old), new).map(|()| true);
+        return ledger.decide(Some(old), new);
     }
     // Only the owner may raise the version. It adds the holders that others tell it of.
     for other in &new.record.status.holders {
         ledger.owe(other, new.record.id, *other == holder)?;
     }
-    ledger.save(Some(old), new).map(|()| true)
+    ledger.save(Some(old), new)
 }
 
-/// Makes a staying holder the owner. Returns whether there is one.
-fn give_away(ledger: &mut Ledger<'_>, old: Row) -> Result<bool> {
+/// Makes a staying holder the owner.
+fn give_away(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
     let holders = old.record.status.holders.iter();
     let Some(heir) = holders
         .filter(|holder| ledger.peers.is_staying(holder))
         .max()
     else {
-        return Ok(false);
+        return Ok(());
     };
     let mut new = old.clone();
     new.is_owned = false;
     new.record.status.owner = heir.clone();
     new.record.status.term = old.record.status.term.saturating_add(1);
-    ledger.decide(Some(old), new).map(|()| true)
+    ledger.decide(Some(old), new)
 }
 
 /// A node cannot know whether it comes back. With a disk and more unfinished jobs than this, it only

@@ -74,6 +74,13 @@ impl Repair {
     }
 }
 
+/// Notices the missing copies of a sweep that a restart has interrupted.
+pub(super) fn load(ledger: &mut Ledger<'_>) {
+    let summary = &mut *ledger.tables.summary;
+    summary.lacks_copies |=
+        summary.count_placed(|placed| placed.copies > 1 && placed.holders.len() < 2) > 0;
+}
+
 /// Takes a job over if its owner is gone, and adds a holder if it has too few.
 pub(super) fn review(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
     let status = &old.record.status;
