@@ -2,6 +2,7 @@
 
 use tidings_identity::NodeId;
 use tokio::time::Instant;
+use tracing::trace;
 
 use super::clock::Time;
 use super::peers::Peers;
@@ -99,6 +100,9 @@ impl Ledger<'_> {
 
     /// Replaces the row `old` of a job with `new`, as it is.
     pub(super) fn write(&mut self, old: Option<Row>, new: Option<Row>) -> Result<()> {
+        if let Some(row) = new.as_ref().or(old.as_ref()) {
+            trace!(job = %row.record.id, is_kept = new.is_some(), status = ?row.record.status, "a job has changed");
+        }
         self.effects.commits = true;
         self.tables.write(old.as_ref(), new.as_ref())?;
         if let Some(old) = &old {
