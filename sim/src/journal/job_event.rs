@@ -305,6 +305,9 @@ fn situation(event: &JobEvent) -> Option<&'static str> {
             ..
         } => "job postponed",
         JobEvent::HandedOver { report, .. } if report.remaining == 0 => "jobs handed over",
+        JobEvent::Scheduled {
+            is_duplicate: true, ..
+        } => "schedule replaced",
         JobEvent::Removed { .. } => "node removed",
         JobEvent::Refused { code, .. } if code == "full" => "job refused by a full disk",
         JobEvent::Stopped { reason, .. } => match reason {

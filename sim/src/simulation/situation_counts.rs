@@ -66,6 +66,7 @@ pub const SITUATIONS: &[&str] = &[
     "queue of a slow link full",
     "queue to a peer full",
     "restart before detection",
+    "schedule replaced",
     "session cut off",
     "simultaneous dial",
     "split into three or more",

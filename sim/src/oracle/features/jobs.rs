@@ -53,6 +53,17 @@ struct Worker {
     has_host_ended: bool,
 }
 
+impl Worker {
+    /// Returns whether this job may run alone on the worker, or wait there until the others have ended.
+    fn may_be_reserved_for(&self, job: &History) -> bool {
+        self.slots > 1
+            && !self.has_ended
+            && !self.runs.is_empty()
+            && job.may_run_alone()
+            && self.pattern.matches(&plan::topic(&job.plan.topic))
+    }
+}
+
 impl Oracle for Jobs {
     fn check_event(&mut self, event: &TraceEvent, truth: &GroundTruth) -> Result<(), String> {
         let hand_overs = self.hand_overs.check(event, &self.faults, truth);
@@ -98,10 +109,19 @@ impl Oracle for Jobs {
         for (number, job) in &self.jobs {
             let topic = plan::topic(&job.plan.topic);
             let is_idle = |(_, worker): &(&u64, &Worker)| {
-                worker.idle_since.is_some_and(is_overdue) && worker.pattern.matches(&topic)
+                worker.idle_since.is_some_and(is_overdue)
+                    && worker.pattern.matches(&topic)
+                    && !self
+                        .jobs
+                        .values()
+                        .any(|other| worker.may_be_reserved_for(other))
             };
             if job.ready_since(&self.faults).is_some_and(is_overdue)
                 && job.has_survived(&self.faults, truth)
+                && !self
+                    .workers
+                    .values()
+                    .any(|worker| worker.may_be_reserved_for(job))
                 && let Some((worker, _)) = self.workers.iter().find(is_idle)
             {
                 return Err(format!(
@@ -244,6 +264,7 @@ impl Jobs {
                 let worker = run.worker;
                 let worker = self.worker(worker);
                 worker.runs.remove(&number);
+                worker.idle_since.take_if(|_| worker.runs.is_empty());
                 if !worker.has_ended {
                     worker.idle_since.get_or_insert(now);
                 }

@@ -86,6 +86,7 @@ impl History {
         };
         new.clone().count() > 1
             && (self.is_delete_requested
+                || self.may_be_forgotten(faults)
                 || new.any(was_disturbed)
                 || self.has_lost_store(faults, truth))
     }
@@ -187,6 +188,18 @@ impl History {
         })
     }
 
+    /// On a full disk, ended jobs make room for new ones.
+    fn may_be_forgotten(&self, faults: &Faults) -> bool {
+        (self.is_kept_briefly || faults.has_disk_been_full) && self.may_have_ended()
+    }
+
+    /// Returns whether a worker has ended without an answer, so that the job may have to run alone.
+    pub(super) fn may_run_alone(&self) -> bool {
+        self.runs
+            .iter()
+            .any(|run| run.has_failed && run.act != Some(Act::Fail))
+    }
+
     fn may_have_ended(&self) -> bool {
         self.is_cancel_requested
             || self.is_delete_requested
@@ -204,7 +217,7 @@ impl History {
     pub(super) fn check_end(&self, faults: &Faults, truth: &GroundTruth) -> Result<(), String> {
         let may_have_twin = self.may_have_twin(faults, truth);
         let may_be_gone = self.is_delete_requested
-            || self.is_kept_briefly && self.may_have_ended()
+            || self.may_be_forgotten(faults)
             || !self.has_survived(faults, truth);
         for (host, answer) in &self.descriptions {
             let (first_host, first) = &self.descriptions[0];
