@@ -3,6 +3,7 @@
 mod managing;
 mod output;
 mod rules;
+mod space;
 mod storing;
 mod working;
 

@@ -4,6 +4,7 @@
 //! uses 10,000 jobs and a new seed.
 
 mod hand_over;
+mod store;
 mod workers;
 
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -226,7 +226,7 @@ async fn damaged_store_is_named_and_left_alone() {
     let refusal = try_submit(&session(&node), "work", "", &JobOptions::default()).await;
     let refusal = refusal.unwrap_err().to_string();
     assert!(
-        refusal.contains("jobs.redb") && refusal.contains("move it away"),
+        refusal.contains("jobs.redb") && refusal.contains("tidings job repair"),
         "{refusal}"
     );
     assert_eq!(std::fs::read(&file).unwrap(), [7; 10_000]);

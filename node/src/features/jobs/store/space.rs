@@ -107,8 +107,13 @@ impl Space {
 
     /// Whether the remaining space is only enough to cancel and delete jobs.
     pub(super) fn is_exhausted(&self) -> bool {
+        // If the store was opened with so little, workers get a chance, because they usually free space.
+        let peak = self
+            .reserve
+            .as_ref()
+            .map_or(0, |reserve| reserve.peak_bytes);
         self.remaining_bytes()
-            .is_some_and(|bytes| bytes < 3 * OPENING_BYTES)
+            .is_some_and(|bytes| bytes < (3 * OPENING_BYTES).min(peak * 3 / 4))
     }
 
     /// While the disk is full, returns the space that the store can still use.

@@ -7,12 +7,18 @@ use crate::features::jobs::store::disk::{DiskFile, is_full};
 pub(super) struct Reserve {
     file: Box<dyn DiskFile>,
     bytes: u64,
+    /// Its largest size since the store was opened.
+    pub(super) peak_bytes: u64,
 }
 
 impl Reserve {
     pub(super) fn new(file: Box<dyn DiskFile>) -> io::Result<Self> {
         let bytes = file.size()?;
-        Ok(Self { file, bytes })
+        Ok(Self {
+            file,
+            bytes,
+            peak_bytes: bytes,
+        })
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -29,6 +35,7 @@ impl Reserve {
             match self.file.allocate(self.bytes, step) {
                 Ok(()) => {
                     self.bytes += step;
+                    self.peak_bytes = self.peak_bytes.max(self.bytes);
                     step *= 4;
                 }
                 Err(error) if is_full(&error) => {
