@@ -129,6 +129,7 @@ pub mod identity {
 pub mod jobs {
     pub use crate::features::jobs::config::JobsConfig;
     pub use crate::features::jobs::error::JobError;
+    pub use crate::features::jobs::guard::ScheduledRun;
     pub use crate::features::jobs::id::{JobId, JobIdError};
     pub use crate::features::jobs::info::{
         JobAction, JobChanges, JobCounts, JobFilter, JobInfo, JobPage, JobReceipt, JobState,
@@ -139,7 +140,7 @@ pub mod jobs {
     pub use crate::features::jobs::stats::{JobHandOver, JobStats};
     pub use crate::features::jobs::store::disk::{Disk, DiskFile};
     pub use crate::features::jobs::store::repair::{StoreRepair, StoreRepairError, repair_store};
-    pub use crate::features::jobs::worker::{Job, Worker, WorkerControl};
+    pub use crate::features::jobs::worker::{Job, RetryDelay, Worker, WorkerControl};
     pub use crate::session::job_output::{JobFollowing, JobOutput};
     pub use crate::session::jobs::Jobs;
 }

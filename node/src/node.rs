@@ -45,12 +45,12 @@ use self::config::Config;
 use self::error::RenewError;
 use self::last_values::succession;
 use self::search::Search;
-use crate::core::message::sender::Sender;
 use crate::core::registry::OpenError;
 use crate::core::stats::Stats;
 use crate::features::agents::listing::{AgentFilter, AgentPage, Sources};
 use crate::features::agents::wire::AgentsQuery;
 use crate::features::explanation::Explanation;
+use crate::features::jobs::guard::ScheduledRun;
 use crate::features::jobs::service::Service;
 use crate::features::jobs::stats::{JobHandOver, JobStats};
 use crate::features::kept::file::KeptFile;
@@ -384,13 +384,16 @@ impl Node {
         self.inner.jobs.hand_over(limit).await
     }
 
-    /// Asks `may_run` before each run of a schedule that this node owns, with the schedule's submitter,
-    /// scope and topic. The schedule fails if the answer is false. The function must not block.
-    pub fn guard_schedules(
+    /// Asks `may_run` before each run of a schedule that this node owns. The run waits for the answer,
+    /// and the schedule fails if that is false. A node has one guard, so call this once.
+    ///
+    /// Stored schedules may run before this call, unless the node was [started guarded](Self::start_guarded).
+    pub fn guard_schedules<F: Future<Output = bool> + Send + 'static>(
         &self,
-        may_run: impl Fn(&Sender, &Scope, &Topic) -> bool + Send + Sync + 'static,
+        may_run: impl Fn(ScheduledRun) -> F + Send + 'static,
     ) {
-        self.inner.jobs.guard.lock().0 = Some(Arc::new(may_run));
+        self.inner.jobs.require_guard();
+        self.spawn(Arc::clone(&self.inner.jobs).run_guard(may_run));
     }
 
     /// Gives the workers on this node no more jobs, because it is about to leave. They can still answer

@@ -24,8 +24,8 @@ pub use explain::{
     DifferenceAnswer, ExplainAnswer, NodeExplanation, ObservedMembers, PeerView, ViewComparison,
 };
 pub use jobs::{
-    JobAnswer, JobBytes, JobChangesAnswer, JobErrorAnswer, JobPageAnswer, JobReceiptAnswer,
-    JobScheduleAnswer, JobSender, JobTopicAnswer, JobTopicsAnswer,
+    JobAnswer, JobBytes, JobChangesAnswer, JobDetails, JobDetailsPage, JobErrorAnswer,
+    JobPageAnswer, JobReceiptAnswer, JobScheduleAnswer, JobSender, JobTopicAnswer, JobTopicsAnswer,
 };
 pub use mcp_agent::{AttachEvent, AttachRequest, McpAgentName, McpAgentNameError};
 pub use nodes::{LinkAnswer, MissingLinkAnswer, NodeAnswer, ReadyAnswer};

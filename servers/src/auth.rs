@@ -11,6 +11,7 @@ mod index;
 mod merge;
 mod nkey;
 mod secret;
+mod submitter;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -35,6 +36,7 @@ pub use index::{IdentitiesError, IdentityProblem};
 use index::{Identity, IdentityIndex};
 pub use nkey::UserKeyError;
 pub use secret::{SecretError, hash_password, hash_token};
+pub(crate) use submitter::Submitter;
 
 /// The identities that may connect to a node. Clones share them.
 ///
@@ -67,6 +69,8 @@ struct Shared {
 struct Sources {
     settings: IdentitiesConfig,
     policy: Option<Policy>,
+    /// The version of the last policy that the node has applied, or has failed to apply.
+    policy_version: Option<u64>,
     needs_policy: bool,
 }
 
@@ -128,6 +132,28 @@ impl Identities {
     /// Whether everybody is refused because the policy is missing.
     pub(crate) fn lacks_policy(&self) -> bool {
         self.shared.index.load().is_empty()
+    }
+
+    pub(crate) fn set_policy_version(&self, version: u64) {
+        self.shared.sources.lock().policy_version = Some(version);
+    }
+
+    pub(crate) fn policy_version(&self) -> Option<u64> {
+        self.shared.sources.lock().policy_version
+    }
+
+    /// Whether a client of this node could submit its schedule again. `home` is the scope of roles that name none.
+    pub(crate) fn allow(&self, submitter: &Submitter, home: &Scope) -> bool {
+        submitter.is_allowed_by_node(&self.shared.index.load(), home)
+    }
+
+    /// Whether the cluster's policy lets any node allow this submitter.
+    pub(crate) fn policy_allows(&self, submitter: &Submitter) -> bool {
+        let sources = self.shared.sources.lock();
+        sources
+            .policy
+            .as_ref()
+            .is_none_or(|policy| submitter.is_allowed_by_policy(policy))
     }
 
     /// Returns the present publish rates, and reports later ones.

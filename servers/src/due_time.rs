@@ -5,6 +5,14 @@ use jiff::fmt::strtime;
 use jiff::fmt::temporal::DateTimeParser;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
+use tidings::config;
+
+/// The delay of a job: up to ten years.
+pub type Delay = config::Time<0, TEN_YEARS_MS>;
+/// The interval of a schedule: from a second to ten years.
+pub type Interval = config::Time<1_000, TEN_YEARS_MS>;
+
+const TEN_YEARS_MS: u64 = 3_653 * 86_400_000;
 
 /// A time or a time zone cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

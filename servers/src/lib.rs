@@ -27,6 +27,7 @@ pub mod log;
 mod mcp;
 mod otlp;
 pub mod policy;
+mod schedule_guard;
 mod sidecar;
 pub mod tls;
 

@@ -110,4 +110,5 @@ fn apply(identities: &Identities, signed: &SignedPolicy) {
             identities.require_policy();
         }
     }
+    identities.set_policy_version(version);
 }

@@ -15,7 +15,7 @@ use crate::gateway::{self, Clients, Gateway, GatewayConfig, TlsError, UnixSocket
 use crate::http::HttpConfig;
 use crate::listeners::PortTaken;
 use crate::tls::reload::{self, ReloadError};
-use crate::{Config, departure, http, join, listeners, otlp, policy};
+use crate::{Config, departure, http, join, listeners, otlp, policy, schedule_guard};
 
 /// A node with its listeners for clients: the client
 /// gateway and HTTP. The `tidings` program runs one.
@@ -60,7 +60,7 @@ impl Sidecar {
         let listeners = BoundListeners::bind(&config).await?;
         // Find a bad certificate before other nodes know of this one.
         gateway::check_tls(&config.gateway)?;
-        let node = Node::start(config.node.clone(), identity).await?;
+        let node = Node::start_guarded(config.node.clone(), identity).await?;
         let joins = joins(&config, &node)?;
         let mut sidecar = listeners.open(node, &config, identities).await?;
         if let Some(dir) = config.tls_dir.clone() {
@@ -74,6 +74,8 @@ impl Sidecar {
 
     /// Opens the listeners that the config names for a node that
     /// already runs. Settings of the node itself are ignored.
+    ///
+    /// Start the node with [`Node::start_guarded`], so that its stored schedules wait for the identities.
     ///
     /// # Errors
     /// If a listener cannot be opened. The node keeps running.
@@ -183,6 +185,7 @@ impl BoundListeners {
         let gateway = is_open.then(|| Gateway::new(&node, gateway_config.clone(), client_addr));
         let gateway = gateway.transpose()?;
         policy::follow(&node, &identities, config.policy).await;
+        schedule_guard::start(&node, &identities, &config.gateway.scope);
         if let Some(collector) = collector {
             otlp::export(&node, &config.tracing, collector);
         }

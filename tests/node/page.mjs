@@ -173,7 +173,7 @@ async function schedules(page) {
   await shows(page, "#totals", "Nodes up");
   await page.keyboard.press("4");
   await shows(page, "#job-list", "due in 5 h");
-  await page.getByRole("link", { name: id.slice(-8) }).click();
+  await page.getByRole("link", { name: id.slice(0, 8) }).click();
   await shows(page, "#job-facts", "digest: every 150 minNext run");
   await press("Delete job", "accept");
   await shows(page, "#no-job");

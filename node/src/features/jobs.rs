@@ -21,6 +21,7 @@ mod engine;
 pub(crate) mod error;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
+pub(crate) mod guard;
 pub(crate) mod id;
 pub(crate) mod info;
 mod local_workers;

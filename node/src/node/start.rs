@@ -46,6 +46,22 @@ impl Node {
         Self::start_on(config, identity, Arc::new(SystemNet)).await
     }
 
+    /// Like [`start`](Self::start), but schedules wait until the node has a [guard](Self::guard_schedules).
+    ///
+    /// # Errors
+    /// As [`start_on`](Self::start_on).
+    pub async fn start_guarded(
+        config: Config,
+        identity: Option<Identity>,
+    ) -> Result<Self, StartError> {
+        let disk = data_disk(&config);
+        let (node, stored, queues) =
+            Self::assemble(config, identity, Arc::new(SystemNet), disk).await?;
+        node.inner.jobs.require_guard();
+        node.spawn_tasks(stored, queues);
+        Ok(node)
+    }
+
     /// Starts a node with this identity on this network. Without an identity it runs alone.
     ///
     /// Returns once the node serves its sessions and has begun to look for its seeds. It may not
@@ -58,8 +74,7 @@ impl Node {
         identity: Option<Identity>,
         net: Arc<dyn Net>,
     ) -> Result<Self, StartError> {
-        let directory = config.data_dir.clone().map(Directory);
-        let disk = directory.map(|directory| Arc::new(directory) as Arc<dyn Disk>);
+        let disk = data_disk(&config);
         Self::start_on_disk(config, identity, net, disk).await
     }
 
@@ -74,6 +89,18 @@ impl Node {
         net: Arc<dyn Net>,
         disk: Option<Arc<dyn Disk>>,
     ) -> Result<Self, StartError> {
+        let (node, stored, queues) = Self::assemble(config, identity, net, disk).await?;
+        node.spawn_tasks(stored, queues);
+        Ok(node)
+    }
+
+    /// Returns a node whose own tasks do not run yet, and the inputs of those tasks.
+    async fn assemble(
+        config: Config,
+        identity: Option<Identity>,
+        net: Arc<dyn Net>,
+        disk: Option<Arc<dyn Disk>>,
+    ) -> Result<(Self, Stored, Queues), StartError> {
         config.check(identity.as_ref())?;
         let name = config.name_with(identity.as_ref());
         let cluster = config.cluster_with(identity.as_ref());
@@ -175,9 +202,12 @@ impl Node {
             long_polls,
             job_inputs,
         };
-        node.spawn_tasks(stored, queues);
-        Ok(node)
+        Ok((node, stored, queues))
     }
+}
+
+fn data_disk(config: &Config) -> Option<Arc<dyn Disk>> {
+    Some(Arc::new(Directory(config.data_dir.clone()?)))
 }
 
 /// The parts of a starting node that its links and its membership need.

@@ -1,4 +1,5 @@
 use std::fmt;
+use std::ops::Deref;
 use std::time::Duration;
 
 use base64::Engine;
@@ -55,15 +56,6 @@ pub struct JobAnswer {
     /// When it expires, if it is waiting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
-    /// When it is due, if it waits for its time or for the end of a backoff.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub due_ms: Option<u64>,
-    /// Its name and times, if it is a schedule.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub schedule: Option<JobScheduleAnswer>,
-    /// The schedule that has created it. Lists leave this out.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub run_of: Option<JobId>,
     /// The last progress report of the running attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<String>,
@@ -81,8 +73,38 @@ pub struct JobAnswer {
     pub result: Option<JobBytes>,
 }
 
+/// A job with all that a node says about it. Unlike [`JobAnswer`], it can get further fields.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct JobDetails {
+    /// The fields that nodes of all versions send.
+    #[serde(flatten)]
+    pub job: JobAnswer,
+    /// When it is due, if it waits for its time or for the end of a backoff.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub due_ms: Option<u64>,
+    /// Its name and times, if it is a schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<JobScheduleAnswer>,
+    /// The schedule that has created it. Lists leave this out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run_of: Option<JobId>,
+}
+
+/// A [`JobPageAnswer`] with the details of its jobs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobDetailsPage {
+    /// The jobs.
+    pub jobs: Vec<JobDetails>,
+    /// The `after` of the next page; none if this is the last one.
+    pub next: Option<String>,
+    /// Live nodes that have not answered.
+    pub unanswered: Vec<NodeId>,
+}
+
 /// The name of a schedule, with either an interval or a cron expression.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct JobScheduleAnswer {
     /// Its name.
     pub name: String,
@@ -99,6 +121,7 @@ pub struct JobScheduleAnswer {
 
 /// The outcome of cancelling, retrying or deleting many jobs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct JobChangesAnswer {
     /// The number of jobs that were changed, or that a dry run would have changed.
     pub count: u64,
@@ -255,11 +278,37 @@ impl From<JobInfo> for JobAnswer {
             submitted_ms: millis(job.submitted),
             changed_ms: millis(job.changed),
             expires_ms: job.expires.map(millis),
+            progress: job.progress,
+            last_error: job.error,
+        }
+    }
+}
+
+impl From<JobInfo> for JobDetails {
+    fn from(job: JobInfo) -> Self {
+        Self {
             due_ms: job.due.map(millis),
             schedule: job.schedule.as_ref().map(Into::into),
             run_of: job.run_of,
-            progress: job.progress,
-            last_error: job.error,
+            job: job.into(),
+        }
+    }
+}
+
+impl Deref for JobDetails {
+    type Target = JobAnswer;
+
+    fn deref(&self) -> &JobAnswer {
+        &self.job
+    }
+}
+
+impl From<JobPage> for JobDetailsPage {
+    fn from(page: JobPage) -> Self {
+        Self {
+            jobs: page.jobs.into_iter().map(Into::into).collect(),
+            next: page.next,
+            unanswered: page.unanswered,
         }
     }
 }

@@ -220,6 +220,10 @@ impl IdentityIndex {
         identity.map(Arc::as_ref)
     }
 
+    pub(super) fn named(&self, name: &str) -> Option<&Identity> {
+        self.by_name.get(name).map(Arc::as_ref)
+    }
+
     /// Whether any identity authenticates with a key, and so needs a nonce.
     pub(super) fn has_keys(&self) -> bool {
         !self.by_key.is_empty()

@@ -9,11 +9,10 @@ use anyhow::{bail, ensure};
 use jiff::Timestamp;
 use serde::Deserialize;
 use tidings::Headers;
-use tidings::config::Time;
-use tidings::jobs::{Due, Schedule, SubmitOptions};
+use tidings::jobs::{Due, RetryDelay, Schedule, SubmitOptions};
 
 use super::job_options::{parse, without};
-use crate::due_time;
+use crate::due_time::{self, Delay, Interval};
 
 const AFTER: &str = "Tidings-After";
 const AT: &str = "Tidings-At";
@@ -25,16 +24,18 @@ const ZONE: &str = "Tidings-Zone";
 /// The times of a job, as its submitter has given them.
 #[derive(Debug, Deserialize)]
 pub(crate) struct JobTimes {
-    pub(crate) after: Option<Time<0, TEN_YEARS_MS>>,
+    pub(crate) after: Option<Delay>,
     pub(crate) at: Option<String>,
     pub(crate) name: Option<String>,
-    pub(crate) every: Option<Time<1_000, TEN_YEARS_MS>>,
+    pub(crate) every: Option<Interval>,
     pub(crate) cron: Option<String>,
     pub(crate) zone: Option<String>,
 }
 
-/// How long a worker may postpone its job.
-pub(crate) type RetryDelay = Time<0, { 30 * DAY_MS }>;
+/// Returns the time for which a worker gives its job back, if its headers name one.
+pub(crate) fn retry_delay(headers: &Headers) -> Result<Option<Duration>, String> {
+    Ok(parse(headers, AFTER)?.map(RetryDelay::get))
+}
 
 impl JobTimes {
     /// Returns a readable error if a header is invalid.
@@ -101,6 +102,3 @@ impl JobTimes {
 
 /// The refusal of a submission that would wait for the end of a schedule.
 pub(crate) const SCHEDULE_HAS_NO_END: &str = "a schedule never ends, so submit it without a wait";
-
-const DAY_MS: u64 = 86_400_000;
-const TEN_YEARS_MS: u64 = 3_653 * DAY_MS;

@@ -251,6 +251,11 @@ impl Access {
         self.check(is_shown, &counters.denied_view, Denied::See)
     }
 
+    /// Whether the identity's permissions let it publish on this topic.
+    pub fn may_publish(&self, topic: &Topic) -> bool {
+        self.rules().is_none_or(|rules| rules.publishes(topic))
+    }
+
     /// Returns how much of the cluster the identity may see.
     pub fn sight(&self) -> Visibility {
         let rules = self.rules();

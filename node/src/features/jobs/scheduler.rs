@@ -42,9 +42,7 @@ use self::peers::Peers;
 use self::replication::Replicator;
 use self::retention::Retention;
 use self::retention::limits::Limits;
-pub(super) use self::step::{
-    Effects, Input, Moment, Output, Phase, Reply, ScheduleGuard, Submission,
-};
+pub(super) use self::step::{Effects, Input, Moment, Output, Phase, Reply, Submission};
 use super::config::JobsConfig;
 use super::id::JobId;
 use super::protocol::JobMessage;

@@ -67,6 +67,17 @@ impl Sealer {
         }
     }
 
+    /// Whether `node` has been revoked since it sealed this task.
+    pub(super) fn is_revoked(&self, node: &NodeId, task: &Task) -> bool {
+        let credentials = self.credentials.lock();
+        let sealed = credentials.as_ref().zip(task.seal.as_ref());
+        sealed.is_some_and(|(credentials, seal)| {
+            credentials
+                .revocations
+                .is_revoked(node, Duration::from_secs(seal.signed_s))
+        })
+    }
+
     fn is_signed(&self, id: JobId, spec: &Spec, task: &Task) -> Option<bool> {
         let seal = task.seal.as_ref()?;
         let credentials = self.credentials.lock().clone()?;

@@ -2,8 +2,8 @@
 //! performs the effects.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -13,8 +13,9 @@ use tracing::warn;
 
 use super::config::JobsConfig;
 use super::engine::Engine;
+use super::guard::{ScheduleGuard, ScheduledRun};
 use super::router::{Inputs, Router};
-use super::scheduler::{Input, Moment, Phase, ScheduleGuard};
+use super::scheduler::{Input, Moment, Phase};
 use super::stats::JobHandOver;
 use super::store::FILE;
 use super::store::disk::Disk;
@@ -30,7 +31,7 @@ pub(crate) struct Service {
     config: JobsConfig,
     hold: Duration,
     clock: Clock,
-    pub(crate) guard: Mutex<ScheduleGuard>,
+    guard: OnceLock<Arc<ScheduleGuard>>,
     /// The callers that wait for the hand-over, and that no step has seen yet. None while the node stays.
     hand_over: Mutex<Option<Vec<oneshot::Sender<()>>>>,
     /// The time by which the store is to be closed, once the node leaves.
@@ -68,7 +69,7 @@ impl Service {
             } else {
                 hold.max(HOLD_MIN)
             },
-            guard: Mutex::default(),
+            guard: OnceLock::new(),
             hand_over: Mutex::default(),
             clock: clock.clone(),
             close_by: SetOnce::new(),
@@ -152,6 +153,20 @@ impl Service {
         let _ = self.closed.set(());
     }
 
+    /// From now on, each run of a schedule waits for the guard's decision.
+    pub(crate) fn require_guard(&self) -> &ScheduleGuard {
+        self.guard.get_or_init(Arc::default)
+    }
+
+    pub(crate) async fn run_guard<F: Future<Output = bool>>(
+        self: Arc<Self>,
+        may_run: impl Fn(ScheduledRun) -> F,
+    ) {
+        self.require_guard()
+            .answer(may_run, &self.router.step_wanted)
+            .await;
+    }
+
     /// Begins the hand-over, and waits for its end for at most `limit`.
     pub(crate) async fn hand_over(&self, limit: Duration) -> JobHandOver {
         let (waiter, dropped) = oneshot::channel();
@@ -209,7 +224,7 @@ impl Service {
                 (false, false) => Phase::Staying,
             },
             awaits_links: self.router.awaits_links.load(Relaxed),
-            guard: self.guard.lock().clone(),
+            guard: self.guard.get().cloned(),
             congested: self.router.congested(),
         }
     }

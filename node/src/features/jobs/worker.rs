@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidings_bounds::Time;
 use tidings_membership::Pattern;
 use tokio::sync::SetOnce;
 
@@ -44,6 +45,9 @@ pub struct Worker {
     number: WorkerNumber,
     signal: Arc<WorkerSignal>,
 }
+
+/// The time for which a worker may [give a job back](Job::retry_after): up to 30 days.
+pub type RetryDelay = Time<0, RETRY_DELAY_MS_MAX>;
 
 /// Pauses and resumes a [`Worker`], also while a task waits for that worker's next job.
 #[derive(Debug, Clone)]
@@ -271,7 +275,7 @@ impl Job {
     /// When the attempt has been [stopped](Self::stopped).
     pub fn retry_after(self, delay: Duration) -> Result<(), JobError> {
         self.answer(Outcome::Postponed(
-            delay.min(Duration::from_millis(30 * DAY_MS)),
+            delay.min(Duration::from_millis(RETRY_DELAY_MS_MAX)),
         ))
     }
 
@@ -326,4 +330,5 @@ impl Router {
     }
 }
 
+const RETRY_DELAY_MS_MAX: u64 = 30 * DAY_MS;
 const SLOTS_MAX: usize = 4_096;

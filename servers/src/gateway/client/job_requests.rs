@@ -51,7 +51,7 @@ impl Client {
                 return Ok(());
             }
             let job = match verb {
-                "submit" => Submission::immediate(topic, &headers, payload),
+                "submit" => Submission::parse(topic, &headers, payload),
                 _ => Submission::timed(topic, &headers, payload, self.context.node.unix_time()),
             };
             match job {

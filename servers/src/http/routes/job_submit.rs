@@ -16,7 +16,7 @@ use super::body;
 use super::jobs::{WaitTime, Waiter};
 use super::page::encoded;
 use super::publish::{check_unreserved, message_headers};
-use crate::api::{JobAnswer, JobReceiptAnswer};
+use crate::api::{JobDetails, JobReceiptAnswer};
 use crate::common::caller::Caller;
 use crate::common::job_options;
 use crate::common::job_times::{JobTimes, SCHEDULE_HAS_NO_END};
@@ -51,7 +51,7 @@ struct SubmitAnswer {
     receipt: JobReceiptAnswer,
     /// The job after the wait, if the caller has asked for one.
     #[serde(skip_serializing_if = "Option::is_none")]
-    job: Option<JobAnswer>,
+    job: Option<JobDetails>,
 }
 
 pub(super) fn route(start: Start) -> MethodRouter<HttpState> {
@@ -72,7 +72,6 @@ async fn submit(
     let mut headers = message_headers(&headers).map_err(Error::bad_request)?;
     let mut options = job_options::read(&headers).map_err(Error::bad_request)?;
     options.job = query.replacing(options.job);
-    let times = times.or(JobTimes::read(&headers).map_err(Error::bad_request)?);
     match start {
         Start::Now if times.is_timed() => {
             let problem = "send a delayed or recurring job to /v1/topics/{topic}/jobs/schedule";
@@ -80,6 +79,7 @@ async fn submit(
         }
         Start::Now => {}
         Start::Timed => {
+            let times = times.or(JobTimes::read(&headers).map_err(Error::bad_request)?);
             times
                 .apply(&mut options, state.node.unix_time())
                 .map_err(Error::bad_request)?;

@@ -15,7 +15,7 @@ use futures::stream::{FuturesUnordered, once, unfold};
 use futures::{FutureExt, StreamExt};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tidings::jobs::{Job, Worker};
+use tidings::jobs::{Job, RetryDelay, Worker};
 use tidings::{AgentName, Pattern, Scope, SessionOptions};
 use tokio::time::sleep;
 
@@ -23,7 +23,6 @@ use super::body;
 use super::events::{self, HEARTBEAT};
 use crate::api::JobErrorAnswer;
 use crate::common::caller::Caller;
-use crate::common::job_times::RetryDelay;
 use crate::http::attempts::WorkerAttempts;
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};

@@ -12,7 +12,7 @@ use tidings::{Pattern, Scope, Session};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::topic::ScopeQuery;
-use crate::api::{JobAnswer, JobPageAnswer, JobTopicsAnswer};
+use crate::api::{JobDetails, JobDetailsPage, JobTopicsAnswer};
 use crate::common::caller::Caller;
 use crate::common::job_waits;
 use crate::http::error::Error;
@@ -78,7 +78,7 @@ pub(super) async fn show(
     caller: Caller,
     Path(id): Path<JobId>,
     Query(ShowQuery { scope, wait }): Query<ShowQuery>,
-) -> Result<Json<JobAnswer>, Error> {
+) -> Result<Json<JobDetails>, Error> {
     let Some(wait) = wait else {
         let session = shared_session(&state, &caller, scope)?;
         return Ok(Json(session.jobs().get(id).await?.into()));
@@ -92,7 +92,7 @@ pub(super) async fn list(
     State(state): State<HttpState>,
     caller: Caller,
     Query(query): Query<ListQuery>,
-) -> Result<Json<JobPageAnswer>, Error> {
+) -> Result<Json<JobDetailsPage>, Error> {
     let session = shared_session(&state, &caller, query.scope)?;
     let filter = JobFilter {
         pattern: query.topic,
@@ -117,7 +117,7 @@ pub(super) async fn cancel(
     caller: Caller,
     Path(id): Path<JobId>,
     Query(ScopeQuery { scope }): Query<ScopeQuery>,
-) -> Result<Json<JobAnswer>, Error> {
+) -> Result<Json<JobDetails>, Error> {
     let session = shared_session(&state, &caller, scope)?;
     Ok(Json(session.jobs().cancel(id).await?.into()))
 }
@@ -127,7 +127,7 @@ pub(super) async fn retry(
     caller: Caller,
     Path(id): Path<JobId>,
     Query(ScopeQuery { scope }): Query<ScopeQuery>,
-) -> Result<Json<JobAnswer>, Error> {
+) -> Result<Json<JobDetails>, Error> {
     let session = shared_session(&state, &caller, scope)?;
     Ok(Json(session.jobs().retry(id).await?.into()))
 }
@@ -137,7 +137,7 @@ pub(super) async fn delete(
     caller: Caller,
     Path(id): Path<JobId>,
     Query(ScopeQuery { scope }): Query<ScopeQuery>,
-) -> Result<Json<JobAnswer>, Error> {
+) -> Result<Json<JobDetails>, Error> {
     let session = shared_session(&state, &caller, scope)?;
     Ok(Json(session.jobs().delete(id).await?.into()))
 }

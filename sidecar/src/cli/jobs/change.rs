@@ -5,7 +5,7 @@ use clap::Args;
 use serde_json::json;
 use tidings::Pattern;
 use tidings::jobs::{JobAction, JobId, JobState};
-use tidings_servers::api::{JobAnswer, JobChangesAnswer};
+use tidings_servers::api::{JobChangesAnswer, JobDetails};
 
 use super::list::state_parser;
 use super::requests::{Requests, request};
@@ -43,7 +43,7 @@ pub(super) async fn change(action: JobAction, args: ChangeArgs) -> anyhow::Resul
     };
     let mut requests = Requests::connect(args.client, RetryArgs::default()).await?;
     if let Some(id) = args.id {
-        let job: JobAnswer = requests.ask(request(&format!("{verb}.{id}"), "")?).await?;
+        let job: JobDetails = requests.ask(request(&format!("{verb}.{id}"), "")?).await?;
         return output::write_stdout(match action {
             _ if args.json => serde_json::to_string(&job)? + "\n",
             JobAction::Delete => format!("job {id} is deleted\n"),

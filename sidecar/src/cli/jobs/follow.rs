@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tidings::Message;
 use tidings::jobs::{JobError, JobId, JobState, JobStream};
-use tidings_servers::api::JobAnswer;
+use tidings_servers::api::JobDetails;
 use tokio::time::sleep;
 
 use super::requests::{Requests, refusal_code, request};
@@ -18,7 +18,7 @@ use crate::cli::output;
 #[serde(untagged)]
 enum Next {
     Stream(JobStream),
-    Ended(Box<JobAnswer>),
+    Ended(Box<JobDetails>),
 }
 
 /// How much of an attempt's stream has been printed.
@@ -32,7 +32,7 @@ struct Printed {
 
 /// Prints the output of a job until the job has ended. Returns the job, without its result if the
 /// output takes the place of that.
-pub(super) async fn follow(requests: &mut Requests, id: JobId) -> anyhow::Result<JobAnswer> {
+pub(super) async fn follow(requests: &mut Requests, id: JobId) -> anyhow::Result<JobDetails> {
     let mut current = None;
     let mut printed = Printed::default();
     let mut job = loop {
@@ -61,7 +61,7 @@ pub(super) async fn follow(requests: &mut Requests, id: JobId) -> anyhow::Result
     if job.state == JobState::Done && current.is_some() {
         ensure!(!printed.has_gap, JobError::OutputMissing(id));
         match printed.is_complete {
-            true => job.result = None,
+            true => job.job.result = None,
             false => printed.restart(job.attempt),
         }
     }

@@ -7,7 +7,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde_json::json;
 use tidings::jobs::JobState;
 use tidings::{NodeId, Pattern};
-use tidings_servers::api::{JobAnswer, JobPageAnswer, JobTopicAnswer, JobTopicsAnswer};
+use tidings_servers::api::{JobDetails, JobDetailsPage, JobTopicAnswer, JobTopicsAnswer};
 
 use super::requests::{Requests, request};
 use super::show;
@@ -57,7 +57,7 @@ pub(super) async fn list(args: ListArgs) -> anyhow::Result<()> {
         let filter = json!({
             "pattern": args.pattern, "state": args.state, "after": next, "limit": limit - jobs.len(),
         });
-        let page: JobPageAnswer = requests.ask(request("list", filter.to_string())?).await?;
+        let page: JobDetailsPage = requests.ask(request("list", filter.to_string())?).await?;
         jobs.extend(page.jobs);
         unanswered.extend(page.unanswered);
         next = page.next;
@@ -65,7 +65,7 @@ pub(super) async fn list(args: ListArgs) -> anyhow::Result<()> {
             break;
         }
     }
-    let list = JobPageAnswer {
+    let list = JobDetailsPage {
         jobs,
         next,
         unanswered: unanswered.into_iter().collect(),
@@ -120,7 +120,7 @@ async fn summarise(
     Ok(())
 }
 
-fn job_row(job: &JobAnswer) -> Vec<String> {
+fn job_row(job: &JobDetails) -> Vec<String> {
     vec![
         job.id.to_string(),
         job.topic.to_string(),
@@ -132,7 +132,7 @@ fn job_row(job: &JobAnswer) -> Vec<String> {
     ]
 }
 
-fn note(job: &JobAnswer) -> Option<String> {
+fn note(job: &JobDetails) -> Option<String> {
     let report = job.progress.as_deref().or(job.last_error.as_deref());
     let due = || job.due_ms.map(|due| format!("due {}", show::time(due)));
     let status = report.map(in_one_cell).or_else(due);

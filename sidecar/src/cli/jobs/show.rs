@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
 use tidings::jobs::JobId;
-use tidings_servers::api::{JobAnswer, JobBytes};
+use tidings_servers::api::{JobBytes, JobDetails};
 
 use super::requests::{Requests, request};
 use crate::cli::client::nats::ClientArgs;
@@ -24,7 +24,7 @@ pub(crate) struct JobArgs {
 
 pub(super) async fn show(args: JobArgs) -> anyhow::Result<()> {
     let mut requests = Requests::connect(args.client, RetryArgs::default()).await?;
-    let job: JobAnswer = requests
+    let job: JobDetails = requests
         .ask(request(&format!("get.{}", args.id), "")?)
         .await?;
     output::write_stdout(match args.json {
@@ -33,7 +33,7 @@ pub(super) async fn show(args: JobArgs) -> anyhow::Result<()> {
     })
 }
 
-fn describe(job: &JobAnswer) -> String {
+fn describe(job: &JobDetails) -> String {
     let holders: Vec<_> = job.holders.iter().map(ToString::to_string).collect();
     let sender = match &job.sender.node {
         Some(node) => format!("{} on {node}", job.sender.identity),
@@ -77,7 +77,7 @@ fn describe(job: &JobAnswer) -> String {
 }
 
 /// Names the worker that has the job, or had it last.
-pub(super) fn worker(job: &JobAnswer) -> Option<String> {
+pub(super) fn worker(job: &JobDetails) -> Option<String> {
     let node = job.worker_node.as_ref()?;
     Some(match &job.worker {
         Some(agent) => format!("{agent} on {node}"),

@@ -7,7 +7,7 @@ use clap::{Args, value_parser};
 use tidings::Message;
 use tidings::config::Time;
 use tidings::jobs::{JobId, JobOptions, JobState};
-use tidings_servers::api::{JobAnswer, JobReceiptAnswer};
+use tidings_servers::api::{JobAnswer, JobDetails, JobReceiptAnswer};
 
 use super::follow::follow;
 use super::requests::{Requests, request};
@@ -151,7 +151,7 @@ pub(super) async fn wait(args: WaitArgs) -> anyhow::Result<()> {
     let mut requests = Requests::connect(args.client, args.retry).await?;
     // A mistyped id fails here, at once.
     let get = request(&format!("get.{}", args.id), "")?;
-    let mut job: JobAnswer = requests.ask_any_node(&get).await?;
+    let mut job: JobDetails = requests.ask_any_node(&get).await?;
     if args.follow || !job.state.has_ended() {
         job = ended(&mut requests, args.id, args.follow).await?;
     }
@@ -181,7 +181,7 @@ async fn store(
 /// Says when a job is due. The job is stored, so a failure to look it up must not fail the command.
 async fn announce_due_time(requests: &mut Requests, id: JobId, times: &TimeArgs) -> Option<()> {
     let get = request(&format!("get.{id}"), "").ok()?;
-    let job: JobAnswer = requests.ask(get).await.ok()?;
+    let job: JobDetails = requests.ask(get).await.ok()?;
     let subject = if times.is_schedule() {
         "next run"
     } else {
@@ -195,7 +195,7 @@ async fn announce_due_time(requests: &mut Requests, id: JobId, times: &TimeArgs)
 }
 
 /// Waits for the end of a job that exists, and prints its output meanwhile if the caller `follows`.
-async fn ended(requests: &mut Requests, id: JobId, follows: bool) -> anyhow::Result<JobAnswer> {
+async fn ended(requests: &mut Requests, id: JobId, follows: bool) -> anyhow::Result<JobDetails> {
     if follows {
         return follow(requests, id).await;
     }
@@ -204,7 +204,7 @@ async fn ended(requests: &mut Requests, id: JobId, follows: bool) -> anyhow::Res
 }
 
 /// Prints the result of a job that has ended, and fails unless it is done.
-fn print_outcome(job: &JobAnswer, as_json: bool) -> anyhow::Result<()> {
+fn print_outcome(job: &JobDetails, as_json: bool) -> anyhow::Result<()> {
     if as_json {
         output::write_stdout(serde_json::to_string(job)? + "\n")?;
     } else if let Some(result) = &job.result {
@@ -214,7 +214,7 @@ fn print_outcome(job: &JobAnswer, as_json: bool) -> anyhow::Result<()> {
         }
         output::write_stdout(result)?;
     }
-    let JobAnswer { id, attempt, .. } = job;
+    let JobAnswer { id, attempt, .. } = &job.job;
     match (job.state, &job.last_error) {
         (JobState::Done, _) => Ok(()),
         (JobState::Failed, Some(error)) => {

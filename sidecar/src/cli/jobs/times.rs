@@ -4,8 +4,7 @@ use anyhow::Context;
 use clap::{ArgGroup, Args};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use tidings::config::Time;
-use tidings_servers::due_time;
+use tidings_servers::due_time::{self, Delay, Interval};
 
 use crate::cli::output;
 
@@ -17,7 +16,7 @@ use crate::cli::output;
 pub(super) struct TimeArgs {
     /// Let the job, or the first run of a schedule, wait for this time, such as 10m
     #[arg(long, value_name = "TIME", conflicts_with = "at")]
-    after: Option<Time<0, TEN_YEARS_MS>>,
+    after: Option<Delay>,
     /// Let it wait until this time, such as 17:30, 'tomorrow 9am', 'friday 17:00',
     /// '2030-01-31 09:00' or 2030-01-31T08:00:00Z
     #[arg(long, value_name = "TIME")]
@@ -32,7 +31,7 @@ pub(super) struct TimeArgs {
     name: Option<String>,
     /// Run the schedule at this interval, which is at least 1s
     #[arg(long, value_name = "TIME")]
-    every: Option<Time<1_000, TEN_YEARS_MS>>,
+    every: Option<Interval>,
     /// Run the schedule by this cron expression, such as '0 9 * * MON-FRI'
     #[arg(long, value_name = "EXPRESSION")]
     cron: Option<String>,
@@ -106,5 +105,3 @@ impl TimeArgs {
 pub(super) fn option(header: &str, value: Option<impl ToString>) -> Option<(&str, String)> {
     value.map(|value| (header, value.to_string()))
 }
-
-const TEN_YEARS_MS: u64 = 3_653 * 86_400_000;

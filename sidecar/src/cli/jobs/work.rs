@@ -8,10 +8,11 @@ use std::sync::Arc;
 use anyhow::Context;
 use bytes::Bytes;
 use clap::{Args, value_parser};
+use tidings::jobs::RetryDelay;
 use tidings::{Message, Pattern, Topic};
 use tokio_util::sync::CancellationToken;
 
-use self::attempts::{Attempts, Report, RetryDelay};
+use self::attempts::{Attempts, Report};
 use crate::cli::client::connection::{Client, is_denial};
 use crate::cli::client::failover::Failover;
 use crate::cli::client::nats::ClientArgs;
@@ -120,11 +121,15 @@ impl Worker {
 
     /// Works until it has made all its attempts or is stopped. An error kills the programs.
     async fn serve(&mut self, client: &mut Client, stop: &CancellationToken) -> anyhow::Result<()> {
-        let mut attempts = Attempts::new(
-            client.payload_bytes_max(),
-            self.streams_output,
-            self.retry_after,
-        );
+        // An older node would hand the job out again at once, whereas a failure has a backoff.
+        let retry_after = self.retry_after.filter(|_| client.has_job_times());
+        if retry_after != self.retry_after {
+            output::write_stderr(
+                "warning: the node is too old for --retry-after, so status 75 counts as a failure",
+            );
+        }
+        let mut attempts =
+            Attempts::new(client.payload_bytes_max(), self.streams_output, retry_after);
         let mut takes_jobs = true;
         while self.attempts_left != Some(0) && (takes_jobs || !attempts.is_empty()) {
             tokio::select! {

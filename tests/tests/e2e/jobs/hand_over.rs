@@ -57,6 +57,22 @@ async fn node_of_the_previous_release_takes_over_jobs() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn jobs_survive_a_rolling_upgrade_from_the_previous_release() -> Result<()> {
+    let mut fleet = Fleet::of(0, Storage::Disk).await?;
+    for number in 1..=3 {
+        fleet.start(number, &previous_binary()?).await?;
+    }
+    for number in 1..=3 {
+        fleet.submit_at_each(50).await?;
+        fleet.nodes.remove(0).drain()?;
+        fleet.start(number, binary()).await?;
+    }
+    fleet.nodes.remove(0).drain()?;
+    fleet.nodes.remove(0).drain()?;
+    fleet.run_all_jobs().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn whole_cluster_stops_on_sigterm_and_keeps_its_jobs() -> Result<()> {
     let mut fleet = Fleet::of(3, Storage::Disk).await?;
     fleet.submit_at_each(100).await?;

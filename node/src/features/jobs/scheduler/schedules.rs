@@ -9,6 +9,7 @@ use super::clock::Time;
 use super::holders;
 use super::ledger::Ledger;
 use super::retention::limits::Limits;
+use crate::features::jobs::guard::ScheduledRun;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::options::Due;
@@ -58,25 +59,37 @@ fn at(unix_ms: u64) -> Due {
     Due::At(Duration::from_millis(unix_ms))
 }
 
+/// Describes the next run of a schedule for the guard.
+pub(super) fn next_run(
+    ledger: &Ledger<'_>,
+    Record { id, spec, .. }: &Record,
+) -> Result<ScheduledRun> {
+    let content = ledger.tables.content(*id)?;
+    let sealed = spec.sender().zip(content.task());
+    let trusted = sealed.filter(|(sender, task)| !ledger.sealer.is_revoked(&sender.node, task));
+    Ok(ScheduledRun {
+        sender: trusted.map(|(sender, _)| sender),
+        scope: spec.scope.clone(),
+        topic: spec.topic.clone(),
+    })
+}
+
+/// Stops a schedule that the guard has refused.
+pub(super) fn refuse(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
+    let mut new = old.clone();
+    stop(
+        ledger.time,
+        &mut new.record,
+        "its submitter may no longer publish on the topic",
+    );
+    ledger.decide(Some(old), new)
+}
+
 /// Handles a schedule that is due.
 pub(super) fn run(ledger: &mut Ledger<'_>, limits: &Limits, old: Row) -> Result<()> {
     let time = ledger.time;
     let mut new = old.clone();
     let record = &mut new.record;
-    let spec = &old.record.spec;
-    let guard = ledger.moment.guard.0.as_ref();
-    if guard.is_some_and(|may_run| {
-        !spec
-            .sender()
-            .is_some_and(|sender| may_run(&sender, &spec.scope, &spec.topic))
-    }) {
-        stop(
-            time,
-            record,
-            "its submitter may no longer publish on the topic",
-        );
-        return ledger.decide(Some(old), new);
-    }
     let due_ms = record.status.due_ms().unwrap_or_default();
     match ledger.tables.last_run(record.id)? {
         // A run that no worker has taken stands for this time too, so its TTL begins again.

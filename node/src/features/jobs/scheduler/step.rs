@@ -1,17 +1,15 @@
 //! The inputs and the effects of a step.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_identity::NodeId;
-use tidings_membership::{Scope, Topic};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
-use crate::core::message::sender::Sender;
 use crate::features::jobs::error::JobError;
+use crate::features::jobs::guard::ScheduleGuard;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobReceipt;
 use crate::features::jobs::protocol::{JobMessage, NewJob};
@@ -66,7 +64,8 @@ pub(crate) struct Moment {
     pub(crate) congested: BTreeSet<NodeId>,
     /// Whether a live peer has no channel yet.
     pub(crate) awaits_links: bool,
-    pub(crate) guard: ScheduleGuard,
+    /// None if schedules run without a check.
+    pub(crate) guard: Option<Arc<ScheduleGuard>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,18 +75,6 @@ pub(crate) enum Phase {
     HandingOver,
     /// The node leaves as soon as it has handed over, so no more jobs go to workers.
     Closing,
-}
-
-/// Decides whether the submitter of a schedule may still publish on its topic.
-#[derive(Clone, Default)]
-pub(crate) struct ScheduleGuard(pub(crate) Option<Arc<MayRun>>);
-
-type MayRun = dyn Fn(&Sender, &Scope, &Topic) -> bool + Send + Sync;
-
-impl fmt::Debug for ScheduleGuard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("ScheduleGuard").finish_non_exhaustive()
-    }
 }
 
 /// Everything that leaves the scheduler in a step.

@@ -14,7 +14,7 @@ use tidings::jobs::{JobAction, JobFilter, JobId, JobState, JobStream, Jobs, Next
 use tokio::time::timeout;
 
 use super::answer::{Answer, Recipient, invalid, refusal};
-use crate::api::{JobAnswer, JobChangesAnswer, JobPageAnswer, JobTopicsAnswer};
+use crate::api::{JobChangesAnswer, JobDetails, JobDetailsPage, JobTopicsAnswer};
 
 /// The requests that are not answered yet.
 #[derive(Default)]
@@ -189,13 +189,13 @@ impl Query {
                 return recipient.answer(changes.map(JobChangesAnswer::from));
             }
             Self::List(filter) => {
-                return recipient.answer(jobs.list(filter).await.map(JobPageAnswer::from));
+                return recipient.answer(jobs.list(filter).await.map(JobDetailsPage::from));
             }
             Self::Topics(pattern) => {
                 return recipient.answer(jobs.topics(pattern).await.map(JobTopicsAnswer::from));
             }
         };
-        recipient.answer(job.map(JobAnswer::from))
+        recipient.answer(job.map(JobDetails::from))
     }
 }
 

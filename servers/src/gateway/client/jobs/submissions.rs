@@ -40,18 +40,6 @@ struct Unconfirmed {
 }
 
 impl Submission {
-    /// Reads a job that is due at once. Returns a readable error if the topic or an option is invalid.
-    pub(crate) fn immediate(
-        topic: &str,
-        headers: &Headers,
-        payload: &[u8],
-    ) -> Result<Self, String> {
-        if JobTimes::read(headers)?.is_timed() {
-            return Err("send a delayed or recurring job to $TIDINGS.job.schedule.<topic>".into());
-        }
-        Self::parse(topic, headers, payload)
-    }
-
     /// Reads a delayed or recurring job. `now` is the time since the Unix epoch.
     pub(crate) fn timed(
         topic: &str,
@@ -64,7 +52,8 @@ impl Submission {
         applied.map(|()| job).map_err(|error| error.to_string())
     }
 
-    fn parse(topic: &str, headers: &Headers, payload: &[u8]) -> Result<Self, String> {
+    /// Reads a job that is due at once. Returns a readable error if the topic or an option is invalid.
+    pub(crate) fn parse(topic: &str, headers: &Headers, payload: &[u8]) -> Result<Self, String> {
         let topic = Topic::parse(topic).map_err(|error| error.to_string())?;
         let message = Message::new(topic, Bytes::copy_from_slice(payload));
         Ok(Self {

@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{AbortHandle, Abortable, BoxFuture, abortable};
@@ -14,7 +13,6 @@ use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use rustc_hash::FxHashMap;
 use serde_json::json;
-use tidings::config::Time;
 use tidings::gateway::BudgetShare;
 use tidings::jobs::{Job, JobError, Worker, WorkerControl};
 use tidings::{Headers, Message, Topic};
@@ -22,7 +20,7 @@ use tidings::{Headers, Message, Topic};
 use super::answer::{invalid, refusal};
 use super::silence::{SilenceWatch, Stage};
 use crate::api::JobErrorAnswer;
-use crate::common::job_options;
+use crate::common::{job_options, job_times};
 use crate::gateway::protocol::client_error::ClientError;
 
 /// The subject of a worker, before its slots and its pattern.
@@ -198,10 +196,13 @@ impl Workers {
             None => take()?.done(Bytes::copy_from_slice(payload)),
             Some("fail") => take()?.fail(&text()),
             Some("reject") => take()?.reject(&text()),
-            Some("release") => match release_delay(headers)? {
-                Some(delay) => take()?.retry_after(delay),
-                None => take()?.release(),
-            },
+            Some("release") => {
+                let block = Bytes::copy_from_slice(headers.unwrap_or_default());
+                match job_times::retry_delay(&Headers::from_block(block)).map_err(invalid)? {
+                    Some(delay) => take()?.retry_after(delay),
+                    None => take()?.release(),
+                }
+            }
             Some("progress") => {
                 let attempt = self.attempts.get(&number).ok_or_else(unknown)?;
                 attempt.job.progress(&text())
@@ -329,19 +330,6 @@ impl Notice {
             Self::Error(_) => 0,
         }
     }
-}
-
-/// Returns the time for which a worker gives its job back, if its headers name one.
-fn release_delay(block: Option<&[u8]>) -> Result<Option<Duration>, JobErrorAnswer> {
-    const AFTER: &str = "Tidings-After";
-    let headers = Headers::from_block(Bytes::copy_from_slice(block.unwrap_or_default()));
-    let delay = headers
-        .get(AFTER)
-        .map(str::parse::<Time<0, { 30 * 86_400_000 }>>);
-    let delay = delay
-        .transpose()
-        .map_err(|error| invalid(format!("{AFTER}: {error}")))?;
-    Ok(delay.map(Time::get))
 }
 
 /// Returns a job as its worker gets it, with the headers for its sender, its id and its attempt.

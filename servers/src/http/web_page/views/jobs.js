@@ -94,9 +94,10 @@ export class JobsView {
       const { sign, className } = JOB_STATES[job.state];
       const due = job.due_ms && `due in ${duration(Math.max(0, job.due_ms - now))}`;
       const note = [job.schedule && scheduleText(job.schedule), job.progress ?? job.last_error, due].filter(Boolean).join(", ");
+      // Ids begin with the order of submission, so their ends differ most. Those of schedules end in zeros.
+      const shortId = job.schedule ? `${job.id.slice(0, 8)}…` : `…${job.id.slice(-8)}`;
       return [
-        // Ids begin with the order of submission, so their ends differ most.
-        { text: `…${job.id.slice(-8)}`, title: job.id, className: "name", href: this.#place({ id: job.id }) },
+        { text: shortId, title: job.id, className: "name", href: this.#place({ id: job.id }) },
         { text: job.topic, title: job.topic, className: "name" },
         { text: `${sign} ${job.state}`, className },
         count(job.attempt),

@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use serde::Deserialize;
-use tidings::config::Time;
-use tidings::jobs::StopReason;
+use tidings::jobs::{RetryDelay, StopReason};
 use tidings::{Headers, Message, Topic};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -33,9 +32,6 @@ pub(super) struct Attempts {
     /// The delay for a program that asks for a retry without naming one. None if programs cannot ask.
     retry_after: Option<RetryDelay>,
 }
-
-/// A node accepts at most 30 days.
-pub(super) type RetryDelay = Time<0, { 30 * 86_400_000 }>;
 
 enum Outcome {
     Done(Bytes),

@@ -1,5 +1,7 @@
 //! `tidings policy`, and nodes whose own settings lack its rules.
 
+mod schedules;
+
 use std::fs;
 
 use tidings_sidecar::auth::hash_token;
