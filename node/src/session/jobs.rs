@@ -153,8 +153,10 @@ impl Jobs {
     /// goes on through restarts and takeovers.
     ///
     /// # Errors
-    /// As [`get`](Self::get). Also when all nodes that store the job are down for two minutes.
+    /// As [`get`](Self::get). Also when all nodes that store the job are down for two minutes, or
+    /// the job is an active schedule.
     pub async fn wait(&self, id: JobId) -> Result<JobInfo, JobError> {
+        self.refuse_schedule(id).await?;
         self.while_open(self.0.router().wait(&*self.0, id)).await
     }
 
@@ -169,8 +171,18 @@ impl Jobs {
         id: JobId,
         after: Option<&JobStream>,
     ) -> Result<NextStream, JobError> {
+        self.refuse_schedule(id).await?;
         self.while_open(self.0.router().next_stream(&*self.0, id, after))
             .await
+    }
+
+    async fn refuse_schedule(&self, id: JobId) -> Result<(), JobError> {
+        if id.is_schedule() && !self.get(id).await?.state.has_ended() {
+            return Err(JobError::Invalid(
+                "a schedule never ends, so wait for one of its runs",
+            ));
+        }
+        Ok(())
     }
 
     /// Returns a page of jobs.

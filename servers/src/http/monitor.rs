@@ -21,6 +21,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use serde::Serialize;
 use serde_json::{Value, json};
 use tidings::errors::BroadcastError;
 
@@ -30,6 +31,14 @@ use super::error::Error;
 use super::state::HttpState;
 use crate::api::ReadyAnswer;
 use crate::auth::NotAuthenticated;
+
+#[derive(Serialize)]
+struct Readiness {
+    #[serde(flatten)]
+    ready: ReadyAnswer,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<&'static str>,
+}
 
 pub(super) fn routes() -> Router<HttpState> {
     Router::new()
@@ -57,7 +66,7 @@ async fn live() -> Json<Value> {
     Json(json!({ "status": "live" }))
 }
 
-async fn ready(State(state): State<HttpState>) -> Result<Json<Value>, Error> {
+async fn ready(State(state): State<HttpState>) -> Result<Json<Readiness>, Error> {
     let searches = "the node is looking for its cluster, or fetching its kept messages";
     match departure(&state) {
         Some(problem) => Err(Error::unavailable(problem)),
@@ -69,15 +78,18 @@ async fn ready(State(state): State<HttpState>) -> Result<Json<Value>, Error> {
 }
 
 /// A failing store of jobs is only a warning, because the node still serves messages and workers.
-fn ready_answer(state: &HttpState) -> Value {
-    let mut answer = json!(ReadyAnswer::of(&state.node));
+fn ready_answer(state: &HttpState) -> Readiness {
     let jobs = state.node.job_stats();
-    if jobs.is_store_damaged {
-        answer["warning"] = "the store of jobs is damaged; run `tidings job repair`".into();
-    } else if jobs.is_store_failing {
-        answer["warning"] = "the disk is full, or the store of jobs cannot be opened".into();
+    let warning = if jobs.is_store_damaged {
+        Some("the store of jobs is damaged; run `tidings job repair`")
+    } else {
+        jobs.is_store_failing
+            .then_some("the disk is full, or the store of jobs cannot be opened")
+    };
+    Readiness {
+        ready: ReadyAnswer::of(&state.node),
+        warning,
     }
-    answer
 }
 
 /// Why clients should use another node, if they should.

@@ -54,7 +54,7 @@ impl JobId {
         .schedule()
     }
 
-    pub(super) fn is_schedule(self) -> bool {
+    pub(crate) fn is_schedule(self) -> bool {
         self == self.schedule()
     }
 

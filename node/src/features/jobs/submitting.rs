@@ -40,6 +40,9 @@ impl Router {
         if key_bytes.is_some_and(|bytes| !(1..=KEY_BYTES_MAX).contains(&bytes)) {
             return Err(JobError::Invalid("the key of a job has 1 to 1,024 bytes"));
         }
+        if key_bytes.is_some() && options.schedule.is_some() {
+            return Err(JobError::Invalid("a schedule has a name, and takes no key"));
+        }
         let delay = options.due.map(|due| match due {
             Due::After(delay) => delay,
             Due::At(time) => time.saturating_sub(now),
