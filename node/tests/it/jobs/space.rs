@@ -68,6 +68,31 @@ async fn result_that_does_not_fit_fails_only_its_attempt() {
     assert_eq!(ended(&session, id).await.result.unwrap(), "small");
 }
 
+#[tokio::test(start_paused = true)]
+async fn last_of_the_reserve_is_kept_for_deleting_jobs() {
+    let disk = SmallDisk::default();
+    let node = disk.start(Config::default()).await;
+    let session = session(&node);
+    submit(&session, "b", "").await;
+    submit(&session, "c", "").await;
+    fill(&node, 50_000).await;
+    // Another program gets most of the space that the reserve gives up for the next result.
+    let reserve = disk.open("jobs.reserve").unwrap().size().unwrap() as usize;
+    disk.0.lock().blocks_used = BLOCKS_MAX + (reserve - (2 << 20)) / BLOCK;
+    let mut first = work(&session, "b", 1);
+    take(&mut first).await.done(vec![1; 500_000]).unwrap();
+    until("the result is evicted", || node.job_stats().evicted == 1).await;
+
+    let mut worker = work(&session, "c", 1);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(worker.try_next().is_none());
+    let jobs = session.jobs();
+    let waiting = Some(JobState::Waiting);
+    let deleted = jobs.change_all(JobAction::Delete, "a".parse().unwrap(), waiting);
+    deleted.await.unwrap();
+    take(&mut worker).await;
+}
+
 #[tokio::test]
 async fn results_and_errors_stay_within_the_limit() {
     for state in [JobState::Done, JobState::Failed, JobState::Waiting] {
@@ -213,7 +238,7 @@ impl DiskFile for SmallFile {
                 .zip(&mut blocks[offset as usize / BLOCK..])
             {
                 if block.is_empty() {
-                    if *used == BLOCKS_MAX {
+                    if *used >= BLOCKS_MAX {
                         return Err(io::ErrorKind::StorageFull.into());
                     }
                     *used += 1;
