@@ -50,7 +50,7 @@ impl Default for JobOptions {
 pub struct SubmitOptions {
     /// How the job, or each run of a schedule, is stored and retried.
     pub job: JobOptions,
-    /// When a worker may get the job, or the first run of a schedule. The job's
+    /// When a worker may get the job, or when a schedule begins. The job's
     /// [`ttl`](JobOptions::ttl) begins then. Default now, or the schedule's next time.
     pub due: Option<Due>,
     /// Makes the job recur. Default none.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use croner::parser::{CronParser, FixedTimeRule};
+use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
@@ -117,6 +117,15 @@ impl Schedule {
         }
     }
 
+    /// Returns the first time from `start_ms` on. A start in the past only sets the phase of an interval.
+    pub(super) fn first_ms(&self, start_ms: u64, now_ms: u64) -> Option<u64> {
+        match self.times {
+            Times::Every { .. } if start_ms >= now_ms => Some(start_ms),
+            Times::Every { .. } => self.next_ms(start_ms, now_ms),
+            Times::Cron { .. } => self.next_ms(start_ms.saturating_sub(1), now_ms),
+        }
+    }
+
     /// Returns the first time after both of these. Intervals count from `last_ms`, so they do not drift.
     pub(super) fn next_ms(&self, last_ms: u64, now_ms: u64) -> Option<u64> {
         let after_ms = now_ms.max(last_ms);
@@ -180,6 +189,8 @@ fn next_by_cron(
     }
     let zone = TimeZone::get(zone).map_err(|_| ScheduleError::Zone(zone.into()))?;
     let parser = CronParser::builder()
+        .seconds(Seconds::Disallowed)
+        .year(Year::Disallowed)
         .fixed_time_rule(FixedTimeRule::NoWildcard)
         .sloppy_ranges(true)
         .build();
@@ -238,6 +249,13 @@ mod tests {
     }
 
     #[test]
+    fn the_first_run_of_a_cron_expression_is_at_one_of_its_times() {
+        let schedule = Schedule::cron("s", "* * * * *", "UTC").unwrap();
+        let first = [0, 120_000, 120_001].map(|start_ms| schedule.first_ms(start_ms, 5).unwrap());
+        assert_eq!(first, [60_000, 120_000, 180_000]);
+    }
+
+    #[test]
     fn a_schedule_survives_its_headers() {
         for schedule in [
             Schedule::every(" größe in: x ", Duration::from_millis(40 * 86_400_000 + 1)),
@@ -252,7 +270,14 @@ mod tests {
 
     #[test]
     fn an_unusable_schedule_is_refused_with_its_cause() {
-        for expression in ["", "* * *", "61 * * * *", "0 0 30 2 *", "*/0 * * * *"] {
+        for expression in [
+            "",
+            "* * *",
+            "0 9 * * * *",
+            "61 * * * *",
+            "0 0 30 2 *",
+            "*/0 * * * *",
+        ] {
             assert!(
                 matches!(
                     Schedule::cron("s", expression, "UTC"),

@@ -1,6 +1,7 @@
 //! Answers queries about jobs, from the sessions of this node and of others.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tidings_identity::NodeId;
@@ -13,6 +14,7 @@ use super::schedules;
 use crate::core::message::headers::Headers;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::{JobAction, JobState, StopReason};
+use crate::features::jobs::options::Due;
 use crate::features::jobs::protocol::{
     Answer, Found, JobMessage, NewJob, Order, QUERY_WAIT, Query,
 };
@@ -167,6 +169,20 @@ fn change(
     if new != old {
         ledger.decide(Some(old), new)?;
     }
+    // A run that no worker has had ends with its schedule. A bulk change finds such a run by itself.
+    if id.is_schedule()
+        && expected.is_none()
+        && let Some(run) = ledger.tables.last_run(id)?
+        && run.record.status.attempt == 0
+    {
+        change(
+            ledger,
+            dispatch,
+            run.record.id,
+            action,
+            Some(JobState::Waiting),
+        )?;
+    }
     let answer = describe(ledger, dispatch, id)?;
     if action == JobAction::Delete {
         let row = ledger.tables.indexed_row(id)?;
@@ -181,6 +197,10 @@ fn retry(ledger: &Ledger<'_>, record: &mut Record) -> Result<()> {
     status.round = status.round.saturating_add(1);
     status.failures = 0;
     status.losses = 0;
+    // A delayed job that was cancelled before its time keeps that time, at which its TTL was to begin.
+    let due_ms = status.expires_ms.saturating_sub(record.spec.ttl_ms);
+    let due = (status.attempt == 0 && due_ms > status.changed_ms)
+        .then(|| Due::At(Duration::from_millis(due_ms)));
     match record.id.is_schedule() {
         true => schedules::start(
             ledger.time,
@@ -188,7 +208,7 @@ fn retry(ledger: &Ledger<'_>, record: &mut Record) -> Result<()> {
             schedules::read(ledger, record.id)?,
             None,
         ),
-        false => ledger.time.requeue(record, None),
+        false => ledger.time.requeue(record, due),
     }
     Ok(())
 }

@@ -23,18 +23,16 @@ pub(super) fn read(ledger: &Ledger<'_>, id: JobId) -> Result<Option<Schedule>> {
     Ok(ledger.tables.content(id)?.task().and_then(Task::schedule))
 }
 
-/// Lets a schedule wait for `due`, or else for its first time.
+/// Lets a schedule wait for its first time, which is not before `due`.
 pub(super) fn start(time: Time, record: &mut Record, schedule: Option<Schedule>, due: Option<Due>) {
     let first = schedule.and_then(|schedule| {
-        let next = || schedule.next_ms(time.latest_ms, time.latest_ms).map(at);
-        // A start in the past only sets the phase, so a program may submit it again and again.
-        let due = match due {
-            Some(Due::At(start)) if (start.as_millis() as u64) < time.earliest_ms => schedule
-                .next_ms(start.as_millis() as u64, time.earliest_ms)
-                .map(at),
-            due => due,
+        let start = match due.unwrap_or(Due::After(schedule.interval().unwrap_or_default())) {
+            Due::After(delay) => delay.saturating_add(Duration::from_millis(time.latest_ms + 1)),
+            Due::At(start) => start,
         };
-        due.or(schedule.interval().map(Due::After)).or_else(next)
+        schedule
+            .first_ms(start.as_millis() as u64, time.earliest_ms)
+            .map(at)
     });
     record.status.error = None;
     wait(time, record, first);
@@ -157,8 +155,9 @@ pub(super) fn replace(ledger: &mut Ledger<'_>, old: Row, job: NewJob) -> Result<
     record.spec = job.spec;
     record.status.round = record.status.round.saturating_add(1);
     let schedule = job.task.schedule();
-    if job.due.is_some() || record.status.state.has_ended() || schedule != read(ledger, record.id)?
-    {
+    // A program may submit its schedules at every start, so a delay counts only with new times.
+    let has_start = matches!(job.due, Some(Due::At(_)));
+    if has_start || record.status.state.has_ended() || schedule != read(ledger, record.id)? {
         start(ledger.time, record, schedule, job.due);
     }
     if new.is_owned {

@@ -39,9 +39,13 @@ fn a_replacement_keeps_an_unchanged_time_and_survives_its_owner() {
     cluster.add_worker(1, 1);
     cluster.receipt(0, hourly("old"), Some(SCHEDULE));
     cluster.pass(50 * MINUTE);
+    let replacement = NewJob {
+        due: Some(Due::After(HOUR)),
+        ..hourly("new")
+    };
     cluster.tell(
         0,
-        JobMessage::Query(1, Query::Replace(SCHEDULE, hourly("new").into())),
+        JobMessage::Query(1, Query::Replace(SCHEDULE, replacement.into())),
     );
     cluster.suspend(0);
     cluster.pass(11 * MINUTE);
@@ -79,4 +83,33 @@ fn an_old_node_gets_no_job_that_it_would_run_early() {
         [false, true, false]
     );
     assert_eq!(cluster.nodes[0].stats.hand_over.unwrap().remaining, 2);
+}
+
+#[test]
+fn a_run_that_no_worker_has_had_ends_with_its_schedule() {
+    for action in [JobAction::Cancel, JobAction::Delete] {
+        let mut cluster = Cluster::new(1);
+        cluster.receipt(0, hourly(""), Some(SCHEDULE));
+        cluster.pass(2 * HOUR);
+        assert_eq!(cluster.nodes[0].stats.owned.of(JobState::Waiting), 2);
+        cluster.change(0, SCHEDULE, action);
+        assert_eq!(cluster.nodes[0].stats.owned.of(JobState::Waiting), 0);
+    }
+}
+
+#[test]
+fn a_delayed_job_keeps_its_time_when_its_cancellation_is_undone() {
+    let mut cluster = Cluster::new(1);
+    cluster.add_worker(0, 1);
+    let id = cluster.submit(NewJob {
+        due: Some(Due::After(HOUR)),
+        ..job()
+    });
+    for action in [JobAction::Cancel, JobAction::Retry] {
+        cluster.change(0, id, action);
+        cluster.pass(29 * MINUTE);
+    }
+    assert!(cluster.offers.is_empty());
+    cluster.pass(3 * MINUTE);
+    assert_eq!(cluster.answer(0, done()).id, id);
 }
