@@ -23,6 +23,12 @@ pub enum DueTimeError {
         "{0:.80} is not a time; write it like 17:30, tomorrow 9am, friday 17:00, 2030-01-31 09:00 Europe/Berlin or 2030-01-31T08:00:00Z"
     )]
     Time(String),
+    /// The text is a duration.
+    #[error("{0:.80} is a duration, so give it as `after` instead of `at`")]
+    Duration(String),
+    /// The text has a space where the sign of its offset should be.
+    #[error("the offset of {0:.80} has no sign; in a URL, write + as %2B")]
+    OffsetSign(String),
     /// No time zone has this name.
     #[error("{0:.80} is not a time zone; use a name such as Europe/Berlin or UTC")]
     Zone(String),
@@ -47,7 +53,17 @@ pub fn parse(text: &str, zone: &TimeZone, now: Timestamp) -> Result<Timestamp, D
     Some(text.trim())
         .filter(|text| text.len() <= BYTES_MAX)
         .and_then(|text| instant(text).or_else(|| local_time(text, zone, now)))
-        .ok_or_else(|| DueTimeError::Time(text.into()))
+        .ok_or_else(|| mistake(text))
+}
+
+fn mistake(text: &str) -> DueTimeError {
+    match text.rsplit_once(' ') {
+        _ if humantime::parse_duration(text).is_ok() => DueTimeError::Duration(text.into()),
+        Some((time, offset)) if instant(&format!("{time}+{offset}")).is_some() => {
+            DueTimeError::OffsetSign(text.into())
+        }
+        _ => DueTimeError::Time(text.into()),
+    }
 }
 
 fn instant(text: &str) -> Option<Timestamp> {
@@ -186,6 +202,12 @@ mod tests {
         ] {
             assert_eq!(read(text), None, "{text}");
         }
+        assert!(mistake("10m").to_string().contains("`after`"));
+        assert!(
+            mistake("2030-07-01T09:00:00 02:00")
+                .to_string()
+                .contains("%2B")
+        );
     }
 
     proptest! {

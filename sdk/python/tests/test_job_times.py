@@ -1,5 +1,6 @@
 import time
 from datetime import UTC, datetime, timedelta
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -12,7 +13,7 @@ async def test_delayed_and_postponed_jobs_wait_and_can_be_changed_together(serve
         @agent.worker("later.*")
         async def work(job):
             if job.topic == "later.limited":
-                raise tidings.RetryAfter(3600)
+                raise tidings.RetryAfter(timedelta(hours=1))
 
         at = datetime.now().replace(microsecond=0) + timedelta(days=1)
         delayed = await agent.submit("later.delayed", at=at)
@@ -29,9 +30,9 @@ async def test_delayed_and_postponed_jobs_wait_and_can_be_changed_together(serve
 
 async def test_schedule_is_replaced_and_has_no_result(servers):
     async with tidings.connect(servers[0]) as agent:
-        schedule = await agent.submit("digest", name="n", cron="0 9 * * *", zone="Asia/Tokyo")
+        schedule = await agent.submit("digest", name="n", cron="0 9 * * *", zone=ZoneInfo("Asia/Tokyo"))
         assert (await schedule.info()).schedule == tidings.Schedule("n", None, "0 9 * * *", "Asia/Tokyo")
-        assert (await agent.submit("digest", name="n", every=3600)).duplicate
+        assert (await agent.submit("digest", name="n", every=timedelta(hours=1))).duplicate
         with pytest.raises(tidings.InvalidError, match="never ends"):
             await schedule.result()
         with pytest.raises(tidings.InvalidError, match="never ends"):

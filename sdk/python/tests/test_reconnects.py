@@ -13,7 +13,7 @@ import tidings
 async def test_agent_keeps_presence_watch_and_jobs(tmp_path, fault):
     gaps = []
     attempts = asyncio.Queue()
-    with cluster(tmp_path, 2) as (n1, n2):
+    with cluster(tmp_path, 2, '[gateway]\nlame_duck_duration = "1s"\n') as (n1, n2):
         servers = n1.client if fault == "restart" else [n1.client, n2.client]
         async with (
             tidings.connect(servers, name="mover", on_gap=gaps.append) as agent,

@@ -59,7 +59,7 @@ mod tests {
         let rules = serde_json::json!({
             "node_roles": ["local"],
             "identities": [{ "name": "ann", "role": "lead", "anonymous": true }],
-            "roles": { "lead": { "publish": ["a"] }, "local": { "publish": ["b"] } },
+            "roles": { "lead": { "publish": { "allow": ["a"] } }, "local": { "publish": { "allow": ["b"] } } },
         });
         let policy: Policy = serde_json::from_value(rules).unwrap();
         let index = IdentityIndex::new(&policy.access, &IdentityIndex::default()).unwrap();

@@ -50,6 +50,13 @@ impl JobTimes {
         })
     }
 
+    /// Whether these headers ask for a delayed or recurring job.
+    pub(crate) fn are_in(headers: &Headers) -> bool {
+        [AFTER, AT, EVERY, CRON]
+            .iter()
+            .any(|name| headers.get(name).is_some())
+    }
+
     /// Returns the headers without those that [`read`](Self::read) uses.
     pub(crate) fn remove_from(headers: &Headers) -> Headers {
         without(headers, &[AFTER, AT, NAME, EVERY, CRON, ZONE])

@@ -312,7 +312,8 @@ async fn job_with_unclear_times_is_not_stored() {
     let script = Script::new(server.addr, None);
     for request in [
         "?after=1h",
-        "/schedule?afterr=1h",
+        "/schedule",
+        "/schedule?at=9:00&tz=Asia/Tokyo",
         "/schedule?after=1h&at=9:00",
         "/schedule?at=9:00&zone=Mars",
         "/schedule?at=9000-01-01",
@@ -327,6 +328,8 @@ async fn job_with_unclear_times_is_not_stored() {
             .await;
         assert_eq!(status, 400, "{request}: {answer}");
     }
+    let plain = script.request("POST", "/v1/topics/a/jobs");
+    assert_eq!(send(plain.header("Tidings-After", "1h")).await.0, 400);
     assert_eq!(script.get("/v1/jobs").await.1["jobs"], json!([]));
 }
 
@@ -342,6 +345,13 @@ async fn bulk_change_takes_only_what_its_request_names() {
         "retry?topic=b&state=done",
     ] {
         assert_eq!(script.post(&format!("/v1/jobs/{invalid}"), "").await.0, 400);
+    }
+    for (path, body) in [
+        ("/v1/jobs/cancel?topic=a.*".into(), "dry_run=true"),
+        (format!("{other}/delete"), "dry_run=true"),
+        (format!("{other}/delete?dry_run=true"), ""),
+    ] {
+        assert_eq!(script.post(&path, body).await.0, 400, "{path}");
     }
     for (request, count) in [
         ("cancel?topic=a.*&dry_run=true", 1),

@@ -7,7 +7,7 @@ import json
 import ssl
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta, tzinfo
 from types import TracebackType
 from typing import Any, Literal, Self
 
@@ -229,18 +229,19 @@ class Agent:
         backoff: float | None = None,
         ttl: float | None = None,
         deadline: float | None = None,
-        after: float | None = None,
+        after: float | timedelta | None = None,
         at: datetime | str | None = None,
         name: str | None = None,
-        every: float | None = None,
+        every: float | timedelta | None = None,
         cron: str | None = None,
-        zone: str | None = None,
+        zone: str | tzinfo | None = None,
     ) -> SubmittedJob:
         """Submits a job, and returns when it is stored. With a `key`, an interrupted submission is repeated.
 
         `after` or `at` delays the job. With a `name` and `every` or `cron` it is a schedule, and replaces the one of
         that name. `zone` is the time zone of `cron` and of a text in `at`, by default UTC.
         """
+        zone = None if zone is None else str(zone)
         timing = {
             "Tidings-After": None if after is None else duration(after),
             "Tidings-At": _jobs.due_time(at, zone),

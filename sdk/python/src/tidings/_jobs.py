@@ -184,8 +184,10 @@ class SubmittedJob(JobHandle):
 
 def due_time(at: datetime | str | None, zone: str | None) -> str | None:
     """Encodes a time. A naive one is in `zone`, or else in the local zone, as elsewhere in Python."""
-    if not isinstance(at, datetime):
+    if at is None or isinstance(at, str):
         return at
+    if not isinstance(at, datetime):
+        raise errors.InvalidError(f"`at` takes a datetime or a text, not {at!r}; for a delay, use `after`")
     return (at if zone and at.tzinfo is None else at.astimezone(UTC)).isoformat()
 
 

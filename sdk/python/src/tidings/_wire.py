@@ -7,6 +7,7 @@ import json
 import math
 import re
 from collections.abc import Mapping
+from datetime import timedelta
 from typing import Any
 
 from .errors import InvalidError
@@ -61,7 +62,9 @@ def bytes_from_json(value: str | Mapping[str, str]) -> bytes:
     return value.encode() if isinstance(value, str) else base64.b64decode(value["base64"])
 
 
-def duration(seconds: float) -> str:
+def duration(seconds: float | timedelta) -> str:
+    if isinstance(seconds, timedelta):
+        seconds = seconds.total_seconds()
     if not isinstance(seconds, int | float) or not 0 <= seconds < math.inf:
         raise InvalidError(f"{seconds!r} is not a valid number of seconds")
     return f"{math.ceil(seconds * 1000)}ms"

@@ -2,6 +2,7 @@
 
 import builtins
 from collections.abc import Mapping
+from datetime import timedelta
 from typing import Any
 
 
@@ -124,7 +125,9 @@ class Reject(Exception):
 class RetryAfter(Exception):
     """Raise this in a worker to give the job back for some seconds, up to 30 days. The attempt is not a failure."""
 
-    def __init__(self, seconds: float) -> None:
+    def __init__(self, seconds: float | timedelta) -> None:
+        if isinstance(seconds, timedelta):
+            seconds = seconds.total_seconds()
         if not isinstance(seconds, int | float) or not 0 <= seconds <= 30 * 86_400:
             raise InvalidError(f"a job can be retried after 0 seconds to 30 days, not after {seconds!r}")
         super().__init__(seconds)

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use crate::api::JobChangesAnswer;
 use crate::common::caller::Caller;
 use crate::http::error::Error;
-use crate::http::extract::Query;
+use crate::http::extract::{NoBody, Query};
 use crate::http::server::Connection;
 use crate::http::state::HttpState;
 
@@ -38,6 +38,7 @@ async fn change(
     Extension(action): Extension<JobAction>,
     caller: Caller,
     Query(query): Query<ChangeQuery>,
+    _: NoBody,
 ) -> Result<Json<JobChangesAnswer>, Error> {
     let scope = caller.publish_scope(query.scope)?;
     let place = state.watchers.acquire()?;

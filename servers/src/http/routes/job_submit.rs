@@ -1,3 +1,4 @@
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -24,6 +25,8 @@ use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
 use crate::http::server::Connection;
 use crate::http::state::HttpState;
+
+type Parameters = BTreeMap<String, String>;
 
 /// When the jobs of a route are due.
 #[derive(Debug, Clone, Copy)]
@@ -64,7 +67,11 @@ async fn submit(
     (Extension(connection), Extension(start)): (Extension<Arc<Connection>>, Extension<Start>),
     caller: Caller,
     Path(topic): Path<Topic>,
-    (Query(query), Query(times)): (Query<SubmitQuery>, Query<JobTimes>),
+    (Query(query), Query(times), Query(parameters)): (
+        Query<SubmitQuery>,
+        Query<JobTimes>,
+        Query<Parameters>,
+    ),
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Error> {
@@ -73,12 +80,13 @@ async fn submit(
     let mut options = job_options::read(&headers).map_err(Error::bad_request)?;
     options.job = query.replacing(options.job);
     match start {
-        Start::Now if times.is_timed() => {
+        Start::Now if times.is_timed() || JobTimes::are_in(&headers) => {
             let problem = "send a delayed or recurring job to /v1/topics/{topic}/jobs/schedule";
             return Err(Error::bad_request(problem));
         }
         Start::Now => {}
         Start::Timed => {
+            refuse_unknown(&parameters)?;
             let times = times.or(JobTimes::read(&headers).map_err(Error::bad_request)?);
             times
                 .apply(&mut options, state.node.unix_time())
@@ -120,6 +128,20 @@ async fn submit(
         job: job.map(Into::into),
     };
     Ok((status, [(LOCATION, location)], Json(answer)).into_response())
+}
+
+/// A misspelt parameter would let a job run at the wrong time.
+fn refuse_unknown(parameters: &Parameters) -> Result<(), Error> {
+    const KNOWN: &str = "after, at, name, every, cron, zone, scope, wait, key, copies, attempts, backoff, ttl, deadline";
+    match parameters
+        .keys()
+        .find(|name| KNOWN.split(", ").all(|known| known != *name))
+    {
+        Some(name) => Err(Error::bad_request(format!(
+            "`{name:.80}` is not a parameter; use {KNOWN}"
+        ))),
+        None => Ok(()),
+    }
 }
 
 impl SubmitQuery {

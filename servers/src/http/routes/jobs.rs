@@ -16,7 +16,7 @@ use crate::api::{JobDetails, JobDetailsPage, JobTopicsAnswer};
 use crate::common::caller::Caller;
 use crate::common::job_waits;
 use crate::http::error::Error;
-use crate::http::extract::{Path, Query};
+use crate::http::extract::{NoBody, Path, Query};
 use crate::http::server::Connection;
 use crate::http::state::HttpState;
 
@@ -34,6 +34,13 @@ pub(super) struct Waiter {
 pub(super) struct ShowQuery {
     scope: Option<Scope>,
     wait: Option<WaitTime>,
+}
+
+/// Unknown parameters are refused, because a caller may expect `dry_run` to work here.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DeleteQuery {
+    scope: Option<Scope>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -136,7 +143,8 @@ pub(super) async fn delete(
     State(state): State<HttpState>,
     caller: Caller,
     Path(id): Path<JobId>,
-    Query(ScopeQuery { scope }): Query<ScopeQuery>,
+    Query(DeleteQuery { scope }): Query<DeleteQuery>,
+    _: NoBody,
 ) -> Result<Json<JobDetails>, Error> {
     let session = shared_session(&state, &caller, scope)?;
     Ok(Json(session.jobs().delete(id).await?.into()))

@@ -36,10 +36,10 @@ pub(crate) struct ChangeArgs {
 }
 
 pub(super) async fn change(action: JobAction, args: ChangeArgs) -> anyhow::Result<()> {
-    let (verb, participle) = match action {
-        JobAction::Cancel => ("cancel", "cancelled"),
-        JobAction::Retry => ("retry", "retried"),
-        JobAction::Delete => ("delete", "deleted"),
+    let (verb, participle, states) = match action {
+        JobAction::Cancel => ("cancel", "cancelled", "waiting and running jobs"),
+        JobAction::Retry => ("retry", "retried", "failed and expired jobs"),
+        JobAction::Delete => ("delete", "deleted", "jobs that have ended"),
     };
     let mut requests = Requests::connect(args.client, RetryArgs::default()).await?;
     if let Some(id) = args.id {
@@ -59,6 +59,9 @@ pub(super) async fn change(action: JobAction, args: ChangeArgs) -> anyhow::Resul
         (false, true) => format!("would {verb} {}\n", jobs(changes.count)),
         (false, false) => format!("{participle} {}\n", jobs(changes.count)),
     })?;
+    if changes.count + changes.skipped == 0 && args.state.is_none() {
+        output::write_stderr(format_args!("without --state, this takes only {states}"));
+    }
     if changes.skipped > 0 {
         output::write_stderr(format_args!(
             "warning: skipped {}: not permitted, changed meanwhile or unreachable",

@@ -77,7 +77,7 @@ impl TimeArgs {
     fn resolve(&self, text: &str) -> anyhow::Result<Timestamp> {
         let now = Timestamp::now();
         let due = due_time::parse(text, &self.zone()?, now)?;
-        if due < now {
+        if due < now && !self.is_schedule() {
             output::write_stderr(format_args!(
                 "warning: {due} has passed, so the job is due at once"
             ));

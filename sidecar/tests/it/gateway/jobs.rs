@@ -368,12 +368,14 @@ async fn times_count_only_on_their_own_subject_and_do_not_reach_the_worker() {
         "Tidings-Key: k",
         "Tidings-Key-Is-New: true",
     ];
-    agent.submit("a", &["Tidings-After: lunch"], "").await;
+    let refusal = agent
+        .request("$TIDINGS.job.submit.a", &headers, "early")
+        .await;
+    assert_eq!(refusal["code"], "invalid");
     agent
         .request("$TIDINGS.job.schedule.a", &headers, "due")
         .await;
-    agent.work("2.a").await;
-    assert!(agent.next().await.has_header("Tidings-After: lunch"));
+    agent.work("1.a").await;
     let job = agent.next().await;
     assert_eq!(job.payload, "due");
     assert!(job.headers.iter().all(|line| !headers.contains(&&**line)));

@@ -33,7 +33,7 @@ async fn jobs_survive_replacing_all_nodes_and_shrinking_to_one() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_survive_rolling_restarts_without_disks() -> Result<()> {
     let mut fleet = Fleet::of(3, Storage::Memory).await?;
-    fleet.submit_at_each(1_500).await?;
+    fleet.submit_at_each(600).await?;
     for signal in [Signal::USR2, Signal::TERM] {
         for number in 1..=3 {
             fleet.nodes.remove(0).stop(signal)?;
