@@ -45,7 +45,7 @@ pub(super) fn routes() -> Router<HttpState> {
         .route("/v1/topics/{topic}/members", get(view::members))
         .route("/v1/topics/{topic}/messages", get(messages::follow))
         .route("/v1/topics/{topic}/explain", get(explain::explain))
-        .route("/v1/topics/{topic}/jobs", job_submit::route(Start::Now))
+        .route("/v1/topics/{topic}/jobs", job_submit::route(Start::Any))
         .route(
             "/v1/topics/{topic}/jobs/schedule",
             job_submit::route(Start::Timed),

@@ -127,7 +127,7 @@ impl AttachedAgent {
             };
             let page = self.inbox.session.jobs().list(filter).await;
             let mut jobs = page.map(|page| page.jobs).unwrap_or_default();
-            jobs.retain(|job| is_due(job) && self.is_permitted(job));
+            jobs.retain(|job| job.due.is_none() && self.is_permitted(job));
             if jobs.iter().any(|job| self.is_new(job)) {
                 topics.push(pattern.clone());
             }
@@ -154,11 +154,6 @@ impl Drop for AttachedAgent {
     fn drop(&mut self) {
         self.shared.inboxes.end(&self.handle.secret);
     }
-}
-
-/// Whether a worker could get this waiting job now.
-fn is_due(job: &JobInfo) -> bool {
-    !job.is_in_backoff && job.due.is_none() && job.schedule.is_none()
 }
 
 const LOOK_INTERVAL_MIN: Duration = Duration::from_secs(1);

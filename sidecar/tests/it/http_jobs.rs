@@ -285,7 +285,7 @@ async fn jobs_over_http_follow_the_roles_and_name_their_verified_sender() {
 async fn delayed_and_postponed_jobs_let_later_ones_pass() {
     let server = HttpServer::start().await;
     let script = Script::new(server.addr, None);
-    let at = "/v1/topics/a/jobs/schedule?at=tomorrow+23:00&zone=Asia/Tokyo";
+    let at = "/v1/topics/a/jobs?at=tomorrow+23:00&zone=Asia/Tokyo";
     let delayed = script.submit(at, "delayed").await;
     let due_ms = script.get(&delayed).await.1["due_ms"].as_u64().unwrap();
     assert_eq!(due_ms % 86_400_000, 14 * 3_600_000);
@@ -311,7 +311,7 @@ async fn job_with_unclear_times_is_not_stored() {
     let server = HttpServer::start().await;
     let script = Script::new(server.addr, None);
     for request in [
-        "?after=1h",
+        "?every=1h",
         "/schedule",
         "/schedule?at=9:00&tz=Asia/Tokyo",
         "/schedule?after=1h&at=9:00",
@@ -329,7 +329,7 @@ async fn job_with_unclear_times_is_not_stored() {
         assert_eq!(status, 400, "{request}: {answer}");
     }
     let plain = script.request("POST", "/v1/topics/a/jobs");
-    assert_eq!(send(plain.header("Tidings-After", "1h")).await.0, 400);
+    assert_eq!(send(plain.header("Tidings-After", "soon")).await.0, 400);
     assert_eq!(script.get("/v1/jobs").await.1["jobs"], json!([]));
 }
 

@@ -12,6 +12,7 @@ use super::jobs::submissions::Submission;
 use super::jobs::workers::{ATTEMPT_PREFIX, Notice, STOPS, WORK_PREFIX};
 use super::jobs::{JOB_PREFIX, JobEvents};
 use super::{Client, is_dry_run, reply_to};
+use crate::common::job_times::JobTimes;
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::Publication;
 use crate::gateway::protocol::reply;
@@ -51,7 +52,9 @@ impl Client {
                 return Ok(());
             }
             let job = match verb {
-                "submit" => Submission::parse(topic, &headers, payload),
+                "submit" if !JobTimes::are_in(&headers) => {
+                    Submission::parse(topic, &headers, payload)
+                }
                 _ => Submission::timed(topic, &headers, payload, self.context.node.unix_time()),
             };
             match job {

@@ -28,10 +28,10 @@ use crate::http::state::HttpState;
 
 type Parameters = BTreeMap<String, String>;
 
-/// When the jobs of a route are due.
+/// Whether the jobs of a route must have a time.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Start {
-    Now,
+    Any,
     Timed,
 }
 
@@ -79,20 +79,14 @@ async fn submit(
     let mut headers = message_headers(&headers).map_err(Error::bad_request)?;
     let mut options = job_options::read(&headers).map_err(Error::bad_request)?;
     options.job = query.replacing(options.job);
-    match start {
-        Start::Now if times.is_timed() || JobTimes::are_in(&headers) => {
-            let problem = "send a delayed or recurring job to /v1/topics/{topic}/jobs/schedule";
-            return Err(Error::bad_request(problem));
-        }
-        Start::Now => {}
-        Start::Timed => {
-            refuse_unknown(&parameters)?;
-            let times = times.or(JobTimes::read(&headers).map_err(Error::bad_request)?);
-            times
-                .apply(&mut options, state.node.unix_time())
-                .map_err(Error::bad_request)?;
-            headers = JobTimes::remove_from(&headers);
-        }
+    let is_timed = matches!(start, Start::Timed) || times.is_timed() || JobTimes::are_in(&headers);
+    if is_timed {
+        refuse_unknown(&parameters)?;
+        let times = times.or(JobTimes::read(&headers).map_err(Error::bad_request)?);
+        times
+            .apply(&mut options, state.node.unix_time())
+            .map_err(Error::bad_request)?;
+        headers = JobTimes::remove_from(&headers);
     }
     if options.schedule.is_some() && query.wait.is_some() {
         return Err(Error::bad_request(SCHEDULE_HAS_NO_END));

@@ -360,7 +360,7 @@ async fn mistakes_are_refused_with_their_cause() {
 }
 
 #[tokio::test]
-async fn times_count_only_on_their_own_subject_and_do_not_reach_the_worker() {
+async fn times_count_on_both_subjects_and_do_not_reach_the_worker() {
     let gateway = start().await;
     let mut agent = Agent::of(&gateway, "agent").await;
     let headers = [
@@ -368,10 +368,10 @@ async fn times_count_only_on_their_own_subject_and_do_not_reach_the_worker() {
         "Tidings-Key: k",
         "Tidings-Key-Is-New: true",
     ];
-    let refusal = agent
-        .request("$TIDINGS.job.submit.a", &headers, "early")
+    let receipt = agent
+        .request("$TIDINGS.job.submit.a", &["Tidings-After: 1h"], "later")
         .await;
-    assert_eq!(refusal["code"], "invalid");
+    assert_eq!(receipt["copies"], 1);
     agent
         .request("$TIDINGS.job.schedule.a", &headers, "due")
         .await;

@@ -54,9 +54,6 @@ impl Submission {
 
     /// Reads a job that is due at once. Returns a readable error if the topic or an option is invalid.
     pub(crate) fn parse(topic: &str, headers: &Headers, payload: &[u8]) -> Result<Self, String> {
-        if JobTimes::are_in(headers) {
-            return Err("send a delayed or recurring job to $TIDINGS.job.schedule.<topic>".into());
-        }
         let topic = Topic::parse(topic).map_err(|error| error.to_string())?;
         let message = Message::new(topic, Bytes::copy_from_slice(payload));
         Ok(Self {
