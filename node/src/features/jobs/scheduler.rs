@@ -114,6 +114,7 @@ impl Scheduler {
             store: store.summary.store,
             is_on_disk: store.is_on_disk,
         };
+        self.peers.is_closing = moment.phase == Phase::Closing;
         let mut ledger = Ledger {
             tables: store.tables()?,
             me,

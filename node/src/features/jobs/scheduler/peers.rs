@@ -18,6 +18,8 @@ pub(super) struct Peers {
     by_name: BTreeMap<NodeId, Peer>,
     hold: Duration,
     started: Instant,
+    /// Whether this node has no time left to wait for a peer that may have a disk.
+    pub(super) is_closing: bool,
 }
 
 struct Peer {
@@ -40,6 +42,7 @@ impl Peers {
             by_name: BTreeMap::new(),
             hold,
             started,
+            is_closing: false,
         }
     }
 
@@ -158,17 +161,21 @@ impl Peers {
 
     /// Returns the stores of the connected peers that stay, and whether each can be chosen for a copy.
     pub(super) fn staying(&self, now: Instant) -> BTreeMap<u64, bool> {
-        let awaits_greeting = self.awaits_greeting(now);
+        let awaits_disk = self.awaits_disk(now);
         let peers = self.by_name.values().filter(|peer| !peer.is_leaving);
         let stores = peers.filter_map(|peer| peer.store.ok());
         stores
             .map(|greeting| {
                 (
                     greeting.store,
-                    greeting.takes_copies && (greeting.is_on_disk || !awaits_greeting),
+                    greeting.takes_copies && (greeting.is_on_disk || !awaits_disk),
                 )
             })
             .collect()
+    }
+
+    fn awaits_disk(&self, now: Instant) -> bool {
+        !self.is_closing && self.awaits_greeting(now)
     }
 
     /// Whether a connected node has yet to say which store it has.
@@ -195,7 +202,7 @@ impl Peers {
         });
         let (is_on_disk, _, node) = candidates.max()?;
         self.holder(node)
-            .filter(|_| is_on_disk || !self.awaits_greeting(now))
+            .filter(|_| is_on_disk || !self.awaits_disk(now))
     }
 }
 

@@ -14,6 +14,8 @@ pub(super) struct HandOvers {
     takers: BTreeMap<usize, BTreeSet<usize>>,
     /// For each host, the time from which its last fault, or that of the network, has no effect.
     recovered: Vec<Duration>,
+    /// For each host, when its node last started.
+    started: Vec<Duration>,
     /// Whether two nodes may lose each other without a fault, through a relay or a certificate.
     has_fragile_links: bool,
     /// With slow disks, the short time that a node takes to leave may not suffice.
@@ -25,6 +27,7 @@ impl HandOvers {
         Self {
             takers: BTreeMap::new(),
             recovered: vec![Duration::ZERO; plan.nodes],
+            started: vec![Duration::ZERO; plan.nodes],
             has_fragile_links: !plan.topology.is_whole() || !plan.expiring.is_empty(),
             has_slow_disks: !plan.slow_disks.is_empty(),
         }
@@ -57,10 +60,16 @@ impl HandOvers {
             | TraceEvent::Job {
                 event: JobEvent::HandingOver { host },
             } => {
+                // A new node may wait a second for absent peers before it opens its store.
+                let can_wait = !matches!(event, TraceEvent::Leaving { .. });
                 let takers = (0..truth.hosts.len())
+                    .filter(|peer| {
+                        can_wait || self.started[host].max(self.started[*peer]) + SETTLE <= truth.at
+                    })
                     .filter(|peer| can_take(host, *peer) && faults.reaches(*peer, host));
                 self.takers.entry(host).or_insert_with(|| takers.collect());
             }
+            TraceEvent::Started { host, .. } => self.started[host] = truth.at,
             TraceEvent::Crashed { host } => _ = self.takers.remove(&host),
             TraceEvent::Job {
                 event: JobEvent::HandedOver { host, report } | JobEvent::Left { host, report },

@@ -63,3 +63,35 @@ fn a_node_with_a_large_store_on_disk_copies_nothing_that_has_a_holder() {
         0
     );
 }
+
+#[test]
+fn a_silent_peer_does_not_keep_a_closing_node_from_a_store_in_memory() {
+    let mut cluster = Cluster::new(2);
+    let mut single = job();
+    Arc::make_mut(&mut single.spec).copies = 1;
+    let id = cluster.submit(single);
+    cluster.nodes[0].inputs.push(Input::Connected {
+        node: name(2),
+        is_old: false,
+        start: 0,
+    });
+    cluster.nodes[0].phase = Phase::Closing;
+    cluster.run();
+    assert_eq!(cluster.state(1, id), Some(JobState::Waiting));
+}
+
+#[test]
+fn a_job_that_goes_away_does_not_make_a_hand_over_send_the_others_again() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link([0, 1]);
+    let ids = [(); 2].map(|()| cluster.submit(job()));
+    cluster.suspend(0);
+    cluster.link([1, 2]);
+    assert_eq!(hand_over(&mut cluster, [1]), [0]);
+    cluster.sent.clear();
+    cluster.change(1, ids[0], JobAction::Delete);
+    assert_eq!(
+        cluster.count_sent(|message| matches!(message, Replication::Copy(_))),
+        0
+    );
+}
