@@ -223,6 +223,9 @@ impl Parts {
         }
         self.retention.advance(ledger, limits, is_current)?;
         self.spread(ledger)?;
+        if ledger.moment.phase == Phase::Closing {
+            self.replicator.skip_silent_peers(ledger);
+        }
         if ledger.moment.phase != Phase::Staying {
             let hand_over = self.hand_over.get_or_insert_with(|| HandOver::new(ledger));
             hand_over.advance(ledger, &mut self.replicator, &mut self.dispatch)?;

@@ -29,10 +29,18 @@ struct Peer {
     store: Result<Greeting, Instant>,
     has_greeted: bool,
     is_leaving: bool,
+    /// Whether a closing node has stopped waiting for the peer's answer.
+    is_silent: bool,
     /// Whether the node is of release 0.3.
     is_old: bool,
     /// How much the node is preferred for copies. Nodes differ in this, so copies spread.
     preference: u128,
+}
+
+impl Peer {
+    fn stays(&self) -> bool {
+        !self.is_leaving && !self.is_silent
+    }
 }
 
 impl Peers {
@@ -56,6 +64,7 @@ impl Peers {
             store: Err(former.and_then(|peer| peer.store.err()).unwrap_or(now)),
             has_greeted: false,
             is_leaving: false,
+            is_silent: false,
             is_old,
             preference: fingerprint(&encode(&(&self.this_node, node))),
         };
@@ -83,6 +92,12 @@ impl Peers {
     pub(super) fn set_leaving(&mut self, node: &NodeId) {
         if let Some(peer) = self.by_name.get_mut(node) {
             peer.is_leaving = true;
+        }
+    }
+
+    pub(super) fn set_silent(&mut self, node: &NodeId, is_silent: bool) {
+        if let Some(peer) = self.by_name.get_mut(node) {
+            peer.is_silent = is_silent;
         }
     }
 
@@ -152,17 +167,13 @@ impl Peers {
     }
 
     pub(super) fn is_staying(&self, holder: &Holder) -> bool {
-        self.is_present(holder)
-            && self
-                .by_name
-                .get(&holder.node)
-                .is_some_and(|peer| !peer.is_leaving)
+        self.is_present(holder) && self.by_name.get(&holder.node).is_some_and(Peer::stays)
     }
 
     /// Returns the stores of the connected peers that stay, and whether each can be chosen for a copy.
     pub(super) fn staying(&self, now: Instant) -> BTreeMap<u64, bool> {
         let awaits_disk = self.awaits_disk(now);
-        let peers = self.by_name.values().filter(|peer| !peer.is_leaving);
+        let peers = self.by_name.values().filter(|peer| peer.stays());
         let stores = peers.filter_map(|peer| peer.store.ok());
         stores
             .map(|greeting| {
@@ -185,10 +196,13 @@ impl Peers {
         peers.any(|peer| !peer.has_greeted && peer.store.is_err_and(is_recent))
     }
 
-    /// Whether a peer that has not left is without a store, but does not count as gone yet.
+    /// Whether a peer that has not left is silent or without a store, but does not count as gone yet.
     pub(super) fn expects_store(&self, now: Instant) -> bool {
         let mut peers = self.by_name.values();
-        peers.any(|peer| !peer.is_leaving && peer.store.is_err_and(|since| now < since + self.hold))
+        peers.any(|peer| {
+            !peer.is_leaving
+                && (peer.is_silent || peer.store.is_err_and(|since| now < since + self.hold))
+        })
     }
 
     /// Returns the best store for a further copy. One in memory is chosen only if no disk is in sight.
@@ -197,7 +211,7 @@ impl Peers {
             let greeting = peer.store.ok().filter(|greeting| greeting.takes_copies)?;
             let mut holders = record.status.holders.iter();
             let is_new = holders.all(|holder| holder.store != greeting.store);
-            let suits = !peer.is_leaving && (!peer.is_old || record.suits_old_nodes());
+            let suits = peer.stays() && (!peer.is_old || record.suits_old_nodes());
             (is_new && suits).then_some((greeting.is_on_disk, peer.preference, node))
         });
         let (is_on_disk, _, node) = candidates.max()?;

@@ -42,6 +42,10 @@ struct Link {
     told_takes_copies: Option<bool>,
     has_announced_leaving: bool,
     round_trip: RoundTrip,
+    /// Since when this node, while closing, has waited for any message from the peer.
+    unheard_since: Option<Instant>,
+    /// A peer counts as silent only once, because one that speaks again is merely slow.
+    was_silent: bool,
 }
 
 impl Replicator {
@@ -122,6 +126,9 @@ impl Replicator {
         let Some(link) = self.links.get_mut(node) else {
             return Ok(());
         };
+        if link.unheard_since.take().is_some() {
+            ledger.peers.set_silent(node, false);
+        }
         let is_early = matches!(message, Replication::EarlyCopy(_));
         match (message, &mut link.outbox) {
             (Replication::Hello(greeting), _) => link.receive_greeting(ledger, node, greeting),
@@ -218,6 +225,22 @@ impl Replicator {
         Ok(())
     }
 
+    /// Stops relying on peers that are silent while another has answered. A closing node cannot wait
+    /// until the failure detector notices their crash.
+    pub(super) fn skip_silent_peers(&mut self, ledger: &mut Ledger<'_>) {
+        let now = ledger.moment.now;
+        let has_answer = self
+            .staying(ledger)
+            .any(|(round_trip, _)| round_trip.is_complete());
+        for (node, link) in &mut self.links {
+            if !link.was_silent && !link.round_trip.is_complete() {
+                let since = *link.unheard_since.get_or_insert(now);
+                link.was_silent = has_answer && since + SILENCE_MAX <= now;
+                ledger.peers.set_silent(node, link.was_silent);
+            }
+        }
+    }
+
     pub(super) fn ask_for_round_trips(&mut self) {
         self.links
             .values_mut()
@@ -304,3 +327,4 @@ fn record_commit(ledger: &mut Ledger<'_>, holder: &Holder, commit: Commit) {
 }
 
 const COMMIT_DELAY: Duration = Duration::from_secs(1);
+const SILENCE_MAX: Duration = Duration::from_millis(200);
