@@ -129,7 +129,9 @@ impl Oracle for Jobs {
                 ));
             }
             let cancelled = job.cancelled.filter(|_| !job.is_retry_requested);
-            if cancelled.or(job.deleted).is_some_and(is_overdue)
+            if cancelled
+                .or(job.gone_since(&self.faults, truth))
+                .is_some_and(is_overdue)
                 && !job.has_lost_store(&self.faults, truth)
                 && !job.may_have_twin(&self.faults, truth)
                 && let Some(run) = job.runs.iter().find(|run| run.ended.is_none())

@@ -189,7 +189,8 @@ impl Oracle for Streams {
             TraceEvent::Frozen { host, .. } => self.restart_waiting(*host, truth.at, false),
             TraceEvent::StreamBegun { host, .. } => self.streams.push(Stream {
                 host: *host,
-                gone: None,
+                // A writer may get its first turn when its node is already leaving.
+                gone: truth.run(*host).is_none().then_some(truth.at),
                 pushed: Vec::new(),
                 finish: None,
             }),

@@ -213,8 +213,17 @@ impl Faults {
                 self.has_had_hand_over = true;
             }
             JobEvent::Left { host, report } => {
+                // A report does not count the ended jobs that no node could take.
+                let has_taker = !self.is_cut
+                    && (0..self.hosts)
+                        .any(|peer| self.is_staying(peer, truth) && self.is_healthy(peer, truth));
+                let at_most = if has_taker {
+                    Saved::All
+                } else {
+                    Saved::Unfinished
+                };
                 let ending = self.endings.iter_mut().rfind(|ending| ending.host == host);
-                ending.expect("the node has begun to leave").saved = report.into();
+                ending.expect("the node has begun to leave").saved = at_most.min(report.into());
                 if !self.has_disk(host) {
                     self.lose_store(host, now);
                 }
@@ -377,6 +386,14 @@ impl Faults {
     /// Returns whether a store was lost since this time, without a complete hand-over.
     pub(super) fn has_lost_store(&self, since: Duration, truth: &GroundTruth) -> bool {
         !self.stores_lost(since, Saved::Unfinished, truth).is_empty()
+    }
+
+    /// Returns whether a store may have been discarded before an absent holder heard of a deletion at
+    /// this time. A hand-over does not move tombstones.
+    pub(super) fn may_lose_tombstone(&self, deleted: Duration) -> bool {
+        self.lost_stores
+            .iter()
+            .any(|lost| lost.at >= deleted && !self.has_settled(deleted..lost.at))
     }
 
     /// Returns whether a node may have missed an existing key or name that it looked for in this time.
