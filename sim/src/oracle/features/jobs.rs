@@ -2,11 +2,11 @@ mod faults;
 mod hand_overs;
 mod history;
 mod schedules;
+mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidings::Pattern;
 use tidings::jobs::JobId;
 use tidings::monitoring::Stats;
 
@@ -14,6 +14,7 @@ use self::faults::{Faults, SETTLE};
 use self::hand_overs::HandOvers;
 use self::history::{History, Receipt, Run, Submit};
 use self::schedules::Schedules;
+use self::worker::Worker;
 use crate::journal::job_event::{Change, JobEvent, Stop};
 use crate::journal::{GroundTruth, Oracle, TraceEvent};
 use crate::plan::job_event::Act;
@@ -38,30 +39,6 @@ pub struct Jobs {
     /// A node whose certificate has expired cannot vouch for a sender.
     may_lose_senders: bool,
     keeps_jobs_briefly: bool,
-}
-
-#[derive(Debug)]
-struct Worker {
-    host: usize,
-    pattern: Pattern,
-    slots: usize,
-    /// The runs that take its slots.
-    runs: BTreeSet<u64>,
-    /// Since when it has had a free slot. It is none for a worker that has ended.
-    idle_since: Option<Duration>,
-    has_ended: bool,
-    has_host_ended: bool,
-}
-
-impl Worker {
-    /// Returns whether this job may run alone on the worker, or wait there until the others have ended.
-    fn may_be_reserved_for(&self, job: &History) -> bool {
-        self.slots > 1
-            && !self.has_ended
-            && !self.runs.is_empty()
-            && job.may_run_alone()
-            && self.pattern.matches(&plan::topic(&job.plan.topic))
-    }
 }
 
 impl Oracle for Jobs {
@@ -105,6 +82,7 @@ impl Oracle for Jobs {
         let Some(calm_since) = self.faults.calm_since().filter(|_| is_first) else {
             return Ok(());
         };
+        let calm_since = calm_since + self.faults.wait_for_removed();
         let is_overdue = |since: Duration| since.max(calm_since + SETTLE) + SETTLE <= truth.at;
         for (number, job) in &self.jobs {
             let topic = plan::topic(&job.plan.topic);
@@ -321,6 +299,7 @@ impl Jobs {
             return Err(format!("job {number} is new, but its key counts as known"));
         }
         let may_lack_copy = receipt.is_duplicate
+            || job.is_delete_requested
             || !(0..truth.hosts.len())
                 .any(|host| host != owner && self.faults.is_staying(host, truth))
             || self.faults.has_disk_been_full

@@ -301,6 +301,13 @@ impl Faults {
         self.calm_since
     }
 
+    /// Returns how long jobs that were not handed over may wait for a removed holder. Nodes cannot
+    /// know that it stays away, and it may be their successor.
+    pub(super) fn wait_for_removed(&self) -> Duration {
+        let has_orphans = self.endings.iter().any(|ending| ending.saved != Saved::All);
+        self.hold * u32::from(has_orphans && !self.removed.is_empty())
+    }
+
     fn calm_periods(&self) -> impl Iterator<Item = Range<Duration>> {
         let present = self.calm_since.map(|since| since..Duration::MAX);
         self.calm_before.iter().cloned().chain(present)

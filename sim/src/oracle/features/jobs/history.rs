@@ -118,10 +118,10 @@ impl History {
         })
     }
 
-    /// Returns when the job was deleted, unless a lost store or its key may have brought it back.
+    /// Returns when the job was deleted, unless a lost store, a retry or its key may have brought it back.
     pub(super) fn gone_since(&self, faults: &Faults, truth: &GroundTruth) -> Option<Duration> {
         self.deleted
-            .filter(|at| !faults.may_lose_tombstone(*at))
+            .filter(|at| !self.is_retry_requested && !faults.may_lose_tombstone(*at))
             .filter(|_| !self.has_lost_store(faults, truth) && !self.may_have_twin(faults, truth))
     }
 
