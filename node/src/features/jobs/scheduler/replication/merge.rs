@@ -1,7 +1,7 @@
 //! Merges the records and tombstones of other holders into this store.
 
-use crate::features::jobs::info::JobState;
-use crate::features::jobs::protocol::{Copied, JobCopy};
+use crate::features::jobs::info::{JobState, StopReason};
+use crate::features::jobs::protocol::{Copied, JobCopy, Order};
 use crate::features::jobs::record::{Content, HOLDERS_MAX, Holder, Record, Tombstone};
 use crate::features::jobs::scheduler::holders;
 use crate::features::jobs::scheduler::ledger::Ledger;
@@ -138,6 +138,14 @@ pub(super) fn apply_tombstone(ledger: &mut Ledger<'_>, tombstone: Tombstone) -> 
         .filter(|row| tombstone.covers(&row.record))
     {
         Some(row) if tombstone.is_deletion || row.record.status.state != JobState::Done => {
+            if let Some(node) = row
+                .record
+                .status
+                .running_on()
+                .filter(|_| tombstone.is_deletion && row.is_owned)
+            {
+                ledger.send(node, Order::Stop(tombstone.id, StopReason::Cancelled));
+            }
             ledger.bury(row, tombstone)
         }
         _ => Ok(()),
