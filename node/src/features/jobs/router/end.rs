@@ -22,8 +22,9 @@ pub(super) struct End {
     pub(super) channel: Channel,
     /// A job must not overtake the subscriptions of its submitter, which may be any session.
     announced: Progress,
-    /// Whether the lane has as much of the channel as it should.
-    is_lane_full: bool,
+    /// The bytes in the lane when it last had as much of the channel as it should. The channel waits only
+    /// for half of them, because the peer is slow to confirm the last bytes.
+    full_lane_bytes: Option<usize>,
     /// The bytes of the peer's messages that may wait for the scheduler. Beyond them, the channel
     /// restarts, which drops the frames that are under way.
     pub(super) room: Arc<Semaphore>,
@@ -39,7 +40,7 @@ impl Default for End {
             is_old: false,
             channel: Channel::default(),
             announced: Progress::default(),
-            is_lane_full: false,
+            full_lane_bytes: None,
             room: Arc::new(Semaphore::new(RECEIVED_BYTES_MAX)),
             queries: BTreeMap::new(),
         }
@@ -59,14 +60,16 @@ impl End {
         };
         let mut send = |frame: &Frame| {
             let has_frames = peer.progress(PUBLISHER).has_frames;
-            self.is_lane_full &= has_frames;
+            self.full_lane_bytes
+                .take_if(|full| !has_frames || peer.queued_bytes(PUBLISHER) <= *full / 2);
             // The smallest lane that the settings allow has room for one frame, but not for two.
             let needed = FRAME_BYTES + if has_frames { FRAME_BYTES } else { 64 };
-            if self.is_lane_full || peer.free_bytes(PUBLISHER) < needed {
+            if self.full_lane_bytes.is_some() || peer.free_bytes(PUBLISHER) < needed {
                 return None;
             }
             let sent = peer.send(PUBLISHER, frame);
-            self.is_lane_full = sent != Ok(Headroom::Plenty);
+            self.full_lane_bytes =
+                (sent != Ok(Headroom::Plenty)).then(|| peer.queued_bytes(PUBLISHER));
             if sent.is_err() {
                 broker.counters.traffic().sent_remote.add(1);
             }
