@@ -12,7 +12,7 @@ use tidings_membership::{AgentName, Pattern, Scope, Topic};
 use super::id::JobId;
 use super::info::{JobAction, JobCounts, JobReceipt, JobState, JobStream, StopReason};
 use super::options::Due;
-use super::record::{Commit, Content, Record, Spec, Task, Tombstone};
+use super::record::{Commit, Content, OwedTombstone, Record, Spec, Task, Tombstone};
 
 /// A message on a channel.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -128,8 +128,10 @@ pub(crate) enum Replication {
     Leaving,
     /// The sender has forgotten a job that has ended. Since version 11.
     Forget(Tombstone),
-    /// Answers `Forget`. Since version 11.
+    /// Answers `Forget` and `Entrust`. Since version 11.
     Forgotten(Tombstone),
+    /// A leaving node passes on a tombstone that it owes to another store. Since version 11.
+    Entrust(OwedTombstone),
 }
 
 /// A node's description of its store.
@@ -253,7 +255,10 @@ impl JobMessage {
             }
             Self::Query(number, query) => Self::Query(number, query.for_old_node()?),
             Self::Replication(
-                Replication::Leaving | Replication::Forget(_) | Replication::Forgotten(_),
+                Replication::Leaving
+                | Replication::Forget(_)
+                | Replication::Forgotten(_)
+                | Replication::Entrust(_),
             ) => return None,
             message => message,
         })

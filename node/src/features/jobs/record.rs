@@ -137,6 +137,13 @@ pub(crate) struct Tombstone {
     pub(super) is_deletion: bool,
 }
 
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct OwedTombstone {
+    pub(super) store: u64,
+    pub(super) tombstone: Tombstone,
+    pub(super) created_ms: u64,
+}
+
 impl Tombstone {
     pub(super) fn of(record: &Record, is_deletion: bool) -> Self {
         Self {

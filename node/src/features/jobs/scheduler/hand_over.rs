@@ -24,6 +24,8 @@ pub(super) struct HandOver {
     exhausted: BTreeSet<Goal>,
     /// The number of submissions at the time when staying peers last had all jobs that they could take.
     secured_at: Option<u64>,
+    /// The staying holders of the unfinished jobs at that time. Each job needs only one of them.
+    secured_by: Vec<Vec<u64>>,
 }
 
 /// The goals of a hand-over, the most urgent one first.
@@ -74,6 +76,7 @@ impl HandOver {
             last_goal: None,
             exhausted: BTreeSet::new(),
             secured_at: None,
+            secured_by: Vec::new(),
         }
     }
 
@@ -125,7 +128,14 @@ impl HandOver {
             self.pass = None;
             self.last_goal = None;
             self.exhausted.clear();
-            self.secured_at = None;
+            let has_holder = |holders: &Vec<u64>| {
+                holders
+                    .iter()
+                    .any(|store| self.stores.staying.contains_key(store))
+            };
+            if !self.secured_by.iter().all(has_holder) || self.count(ledger, Goal::Verified) > 0 {
+                self.secured_at = None;
+            }
             replicator.ask_for_round_trips();
         }
         dispatch.set_paused(ledger, self.count(ledger, Goal::NewOwner) > 0);
@@ -135,6 +145,15 @@ impl HandOver {
                 self.secured_at = None;
             } else if replicator.has_delivered(ledger) {
                 self.secured_at = Some(ledger.stats.submitted);
+                let open = ledger
+                    .tables
+                    .summary
+                    .placements
+                    .keys()
+                    .filter(|placed| placed.is_open);
+                self.secured_by = open
+                    .map(|placed| self.stores.holders(placed).collect())
+                    .collect();
             }
             // The goals take turns, because new submissions may keep missing an urgent one.
             let goal = self
@@ -183,8 +202,8 @@ impl HandOver {
                 .iter()
                 .any(|goal| self.stores.misses(*goal, placed))
         };
-        let unplaced =
-            summary.count_placed(|placed| placed.is_open && self.stores.holding(placed) == 0);
+        let unplaced = summary
+            .count_placed(|placed| placed.is_open && self.stores.holders(placed).count() == 0);
         let under_way = replicator.count_under_way(ledger);
         let is_secured = self.secured_at == Some(ledger.stats.submitted);
         let unconfirmed = if is_secured { 0 } else { under_way.max(1) };
@@ -221,18 +240,18 @@ impl HandOver {
 }
 
 impl Stores {
-    /// Counts the staying holders of a job.
-    fn holding(&self, placed: &Placement) -> usize {
+    /// Returns the staying holders of a job.
+    fn holders(&self, placed: &Placement) -> impl Iterator<Item = u64> {
         placed
             .holders
             .iter()
+            .copied()
             .filter(|store| self.staying.contains_key(store))
-            .count()
     }
 
     /// Whether a job misses a goal that it can reach.
     fn misses(&self, goal: Goal, placed: &Placement) -> bool {
-        let holding = self.holding(placed);
+        let holding = self.holders(placed).count();
         let is_mine = placed.owner == self.mine;
         let can_copy = || {
             self.staying

@@ -16,7 +16,7 @@ use tracing::warn;
 
 use self::catching_up::{CatchingUp, RoundTrip};
 use self::outbox::Outbox;
-use super::ledger::Ledger;
+use super::ledger::{Debt, Ledger};
 use super::retention::limits::Limits;
 use super::step::Phase;
 use crate::features::jobs::id::JobId;
@@ -177,6 +177,20 @@ impl Replicator {
                 self.commit_by
                     .get_or_insert(ledger.moment.now + COMMIT_DELAY);
             }
+            (Replication::Entrust(owed), Some(_)) => {
+                ledger
+                    .tables
+                    .tombstones
+                    .add(owed.store, owed.tombstone, owed.created_ms)?;
+                ledger.effects.commits = true;
+                ledger.send(node, Replication::Forgotten(owed.tombstone));
+                if let Some(outbox) = self
+                    .outboxes()
+                    .find(|outbox| outbox.holder.store == owed.store)
+                {
+                    outbox.add(ledger, Debt::Tombstone(owed.tombstone));
+                }
+            }
             // The intake looks for keys, and a peer names its store before it sends copies.
             _ => {}
         }
@@ -217,11 +231,14 @@ impl Replicator {
                 }
             }
         }
-        ledger.effects.is_replicated = self
-            .links
-            .values()
-            .flat_map(|link| &link.outbox)
-            .all(Outbox::is_empty);
+        let is_heir =
+            |holder: &Holder| ledger.peers.is_staying(holder) && !ledger.peers.is_old(&holder.node);
+        if ledger.moment.phase != Phase::Staying
+            && let Some(heir) = self.outboxes().find(|outbox| is_heir(&outbox.holder))
+        {
+            heir.entrust(ledger)?;
+        }
+        ledger.effects.is_replicated = self.outboxes().all(|outbox| outbox.is_empty());
         Ok(())
     }
 
@@ -271,6 +288,10 @@ impl Replicator {
         self.staying(ledger)
             .map(|(_, outbox)| outbox.unconfirmed() as u64)
             .sum()
+    }
+
+    fn outboxes(&mut self) -> impl Iterator<Item = &mut Outbox> {
+        self.links.values_mut().flat_map(|link| &mut link.outbox)
     }
 
     fn staying(&self, ledger: &Ledger<'_>) -> impl Iterator<Item = (&RoundTrip, &Outbox)> {

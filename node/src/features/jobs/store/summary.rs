@@ -42,7 +42,7 @@ pub(crate) struct Summary {
     /// The number of tasks whose seals have each chain of certificates.
     pub(super) chains: BTreeMap<u128, u64>,
     /// The number of jobs with each placement.
-    placements: BTreeMap<Placement, u64>,
+    pub(crate) placements: BTreeMap<Placement, u64>,
 }
 
 /// The stores that have a job. Most jobs share a few placements, so a node can count those that lack a

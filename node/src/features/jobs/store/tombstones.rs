@@ -5,7 +5,7 @@ use redb::{ReadableTable, ReadableTableMetadata, Table, TableDefinition, WriteTr
 use super::error::{Result, StoreError};
 use crate::core::questions::{decode, encode};
 use crate::features::jobs::id::JobId;
-use crate::features::jobs::record::Tombstone;
+use crate::features::jobs::record::{OwedTombstone, Tombstone};
 
 pub(crate) struct Tombstones<'a> {
     /// Each tombstone with the time of its creation, by store and job.
@@ -43,6 +43,19 @@ impl<'a> Tombstones<'a> {
             .range((store, 0)..=(store, u128::MAX))?
             .take(count);
         owed.map(|entry| Ok(read(entry?.1.value())?.0)).collect()
+    }
+
+    pub(crate) fn newest(&self, count: usize) -> Result<Vec<OwedTombstone>> {
+        let newest = self.by_age.iter()?.rev().take(count).map(|entry| {
+            let (created_ms, store, id) = entry?.0.value();
+            let tombstone = self.get(store, JobId(id))?.ok_or(StoreError::Damaged)?;
+            Ok(OwedTombstone {
+                store,
+                tombstone,
+                created_ms,
+            })
+        });
+        newest.collect()
     }
 
     pub(crate) fn remove(&mut self, store: u64, id: JobId) -> Result<()> {

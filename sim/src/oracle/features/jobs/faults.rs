@@ -396,7 +396,7 @@ impl Faults {
     }
 
     /// Returns whether a store may have been discarded before an absent holder heard of a deletion at
-    /// this time. A hand-over does not move tombstones.
+    /// this time. A hand-over passes tombstones on if it can, but does not report them.
     pub(super) fn may_lose_tombstone(&self, deleted: Duration) -> bool {
         self.lost_stores
             .iter()

@@ -40,6 +40,7 @@ pub(super) struct Outbox {
     /// The number of unconfirmed tombstones. Beyond [`FRESH_MAX`], further ones wait in the store.
     sent_tombstones: usize,
     has_unsent_tombstones: bool,
+    is_entrusted: bool,
 }
 
 struct Sent {
@@ -63,6 +64,7 @@ impl Outbox {
             doubtful_after: 0,
             sent_tombstones: 0,
             has_unsent_tombstones: !is_old,
+            is_entrusted: false,
         }
     }
 
@@ -208,6 +210,20 @@ impl Outbox {
         }
     }
 
+    /// Gives the holder the tombstones for other stores, once, because this node may not come back.
+    pub(super) fn entrust(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
+        if self.has_unsent_tombstones || std::mem::replace(&mut self.is_entrusted, true) {
+            return Ok(());
+        }
+        for owed in ledger.tables.tombstones.newest(ENTRUSTED_MAX)? {
+            if owed.store != self.holder.store {
+                self.sent_tombstones += 1;
+                ledger.send(&self.holder.node, Replication::Entrust(owed));
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn confirm_tombstone(
         &mut self,
         ledger: &mut Ledger<'_>,
@@ -300,3 +316,5 @@ const FRESH_MAX: usize = 65_536;
 const WINDOW_BYTES: usize = 4 << 20;
 /// The bytes that a copy counts for in the window, besides its content.
 const COPY_BYTES: usize = 1_024;
+/// More would delay the hand-over of jobs, which matter more.
+const ENTRUSTED_MAX: usize = 10_000;

@@ -95,3 +95,35 @@ fn a_job_that_goes_away_does_not_make_a_hand_over_send_the_others_again() {
         0
     );
 }
+
+#[test]
+fn a_deletion_reaches_an_absent_holder_after_its_node_is_replaced() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link([0, 1]);
+    let id = cluster.submit(job());
+    cluster.suspend(1);
+    cluster.change(0, id, JobAction::Delete);
+    cluster.link([0, 2]);
+    hand_over(&mut cluster, [0]);
+    cluster.suspend(0);
+    cluster.link([1, 2]);
+    assert_eq!(cluster.state(1, id), None);
+}
+
+#[test]
+fn a_job_stays_handed_over_while_one_of_its_new_holders_stays() {
+    let mut cluster = Cluster::new(3);
+    cluster.submit(job());
+    hand_over(&mut cluster, [0]);
+    for (node, remaining) in [(1, 0), (2, 1)] {
+        cluster.nodes[0].inputs.push(Input::Disconnected {
+            node: name(node),
+            has_left: false,
+        });
+        cluster.step(0);
+        assert_eq!(
+            cluster.nodes[0].stats.hand_over.unwrap().remaining,
+            remaining
+        );
+    }
+}

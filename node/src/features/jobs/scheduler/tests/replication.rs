@@ -70,3 +70,22 @@ fn a_deletion_reaches_an_absent_holder_and_spares_a_later_job_with_its_key() {
         );
     }
 }
+
+#[test]
+fn the_owner_tells_its_worker_that_a_job_which_another_holder_has_deleted_is_cancelled() {
+    let mut cluster = Cluster::new(2);
+    let id = cluster.submit(job());
+    cluster.nodes[1].inputs.push(Input::Messages(
+        name(1),
+        vec![JobMessage::Query(
+            1,
+            Query::Change(id, JobAction::Delete, None),
+        )],
+    ));
+    cluster.add_worker(0, 1);
+    let reason = cluster.sent.iter().find_map(|message| match message {
+        JobMessage::Order(Order::Stop(_, reason)) => Some(*reason),
+        _ => None,
+    });
+    assert_eq!(reason, Some(crate::jobs::StopReason::Cancelled));
+}
