@@ -15,6 +15,7 @@ mod dispatch;
 mod hand_over;
 mod holders;
 mod intake;
+mod late_results;
 mod ledger;
 mod peers;
 mod replication;
@@ -37,6 +38,7 @@ use self::dispatch::Dispatch;
 use self::hand_over::HandOver;
 use self::holders::Repair;
 use self::intake::Intake;
+use self::late_results::LateResults;
 use self::ledger::Ledger;
 use self::peers::Peers;
 use self::replication::Replicator;
@@ -64,6 +66,7 @@ pub(super) struct Scheduler {
 
 struct Parts {
     intake: Intake,
+    late_results: LateResults,
     delays: Delays,
     dispatch: Dispatch,
     replicator: Replicator,
@@ -84,6 +87,7 @@ impl Scheduler {
             limits: Limits::default(),
             parts: Parts {
                 intake: Intake::default(),
+                late_results: LateResults::default(),
                 delays: Delays::default(),
                 dispatch: Dispatch::default(),
                 replicator: Replicator::new(now),
@@ -134,6 +138,7 @@ impl Scheduler {
         for input in inputs {
             self.parts.apply(&mut ledger, &mut self.limits, input)?;
         }
+        self.parts.take_due_results(&mut ledger, &mut self.limits)?;
         self.parts.advance(&mut ledger, &self.limits)?;
         self.parts.count(&mut ledger, &self.limits);
         ledger.tables.close()
@@ -154,6 +159,9 @@ impl Parts {
     }
 
     fn apply(&mut self, ledger: &mut Ledger<'_>, limits: &mut Limits, input: Input) -> Result<()> {
+        if !matches!(input, Input::Messages(..) | Input::Submit(_)) {
+            self.take_results(ledger, limits)?;
+        }
         match input {
             Input::Connected { node, is_old, .. } => {
                 ledger.effects.after_commit.messages.remove(&node);
@@ -168,6 +176,13 @@ impl Parts {
             }
             Input::Messages(node, messages) => {
                 for message in messages {
+                    if !ledger.effects.commits && self.late_results.may_keep(&message) {
+                        self.late_results.keep(&node, message, ledger.moment.now);
+                        continue;
+                    }
+                    if !late_results::may_overtake(&message) {
+                        self.take_results(ledger, limits)?;
+                    }
                     self.receive(ledger, limits, &node, message)?;
                     self.spread(ledger)?;
                 }
@@ -176,6 +191,33 @@ impl Parts {
             Input::Resumed => self.replicator.resume(ledger),
         }
         self.spread(ledger)
+    }
+
+    /// Takes the late results, unless they would need a commit of their own that nobody waits for.
+    fn take_due_results(&mut self, ledger: &mut Ledger<'_>, limits: &mut Limits) -> Result<()> {
+        let Some(due) = self.late_results.due else {
+            return Ok(());
+        };
+        let now = ledger.moment.now;
+        let mut sessions = self.intake.sessions().into_iter();
+        let commits =
+            ledger.effects.commits || sessions.any(|session| self.intake.is_ready(session, now));
+        let is_awaited = self.dispatch.has_queued_jobs()
+            || self.answers.has_waiters()
+            || ledger.moment.phase != Phase::Staying;
+        if commits || is_awaited || due <= now {
+            return self.take_results(ledger, limits);
+        }
+        ledger.wake_at(due);
+        Ok(())
+    }
+
+    fn take_results(&mut self, ledger: &mut Ledger<'_>, limits: &mut Limits) -> Result<()> {
+        for (node, message) in self.late_results.take() {
+            self.receive(ledger, limits, &node, message)?;
+            self.spread(ledger)?;
+        }
+        Ok(())
     }
 
     fn receive(
@@ -244,12 +286,12 @@ impl Parts {
 
     /// Shows the parts what has changed in the ledger since the last call.
     fn spread(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
-        for change in std::mem::take(&mut ledger.changes) {
-            self.dispatch.follow(ledger, &change)?;
-            self.repair.follow(&change);
-            self.answers.follow(ledger, &self.dispatch, &change)?;
+        for change in &std::mem::take(&mut ledger.changes) {
+            self.dispatch.follow(ledger, change)?;
+            self.repair.follow(change);
+            self.answers.follow(ledger, &self.dispatch, change)?;
             if let Some(hand_over) = &mut self.hand_over {
-                hand_over.follow(ledger, &change)?;
+                hand_over.follow(ledger, change)?;
             }
             if let Some(row) = &change.new {
                 self.delays.follow(ledger, row);

@@ -34,6 +34,10 @@ pub(super) struct Answers {
 }
 
 impl Answers {
+    pub(super) fn has_waiters(&self) -> bool {
+        !self.waiters.is_empty()
+    }
+
     pub(super) fn receive(
         &mut self,
         ledger: &mut Ledger<'_>,

@@ -301,6 +301,10 @@ impl Dispatch {
         self.take_attempt(node, old.id);
     }
 
+    pub(super) fn has_queued_jobs(&self) -> bool {
+        self.matcher.topics() > 0
+    }
+
     pub(super) fn progress(&self, record: &Record) -> Option<String> {
         self.attempts
             .progress(record.status.running_on()?, record.id)

@@ -212,7 +212,13 @@ impl Cluster {
                 }
             }
             if !is_busy {
-                return;
+                if self.nodes.iter().all(|node| {
+                    node.is_suspended || node.scheduler.parts.late_results.due.is_none()
+                }) {
+                    return;
+                }
+                self.now += late_results::DELAY_MAX;
+                self.unix += late_results::DELAY_MAX;
             }
         }
         panic!("the schedulers do not come to rest");

@@ -60,3 +60,23 @@ fn a_postponed_job_waits_and_uses_up_no_attempt() {
     }
     assert_eq!(cluster.answer(0, done()).id, id);
 }
+
+#[test]
+fn a_result_shares_the_commit_of_the_next_job_unless_somebody_waits_for_it() {
+    for is_awaited in [false, true] {
+        let mut cluster = Cluster::new(1);
+        cluster.add_worker(0, 8);
+        let id = cluster.submit(job());
+        if is_awaited {
+            cluster.tell(0, JobMessage::Query(1, Query::Wait(id)));
+        }
+        let result = JobMessage::Report(Report::Ended(id, 1, done()));
+        cluster.nodes[0]
+            .inputs
+            .push(Input::Messages(name(0), vec![result]));
+        assert_eq!(cluster.step(0).commits, is_awaited);
+        cluster.begin_submission(0, job(), None, false);
+        cluster.step(0);
+        assert_eq!(cluster.state(0, id), Some(JobState::Done));
+    }
+}
