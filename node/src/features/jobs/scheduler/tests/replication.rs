@@ -1,4 +1,5 @@
 use super::*;
+use crate::features::jobs::info::StopReason;
 
 #[test]
 fn a_missing_copy_is_counted_until_a_peer_has_it() {
@@ -87,5 +88,5 @@ fn the_owner_tells_its_worker_that_a_job_which_another_holder_has_deleted_is_can
         JobMessage::Order(Order::Stop(_, reason)) => Some(*reason),
         _ => None,
     });
-    assert_eq!(reason, Some(crate::jobs::StopReason::Cancelled));
+    assert_eq!(reason, Some(StopReason::Cancelled));
 }
