@@ -257,7 +257,9 @@ impl Parts {
         }
         self.spread(ledger)?;
         self.dispatch.advance(ledger)?;
-        self.repair.advance(ledger)?;
+        if !self.replicator.is_rejoining(ledger) {
+            self.repair.advance(ledger)?;
+        }
         // Until this node has caught up, another may have finished the jobs that seem to be due.
         let is_current = !self.replicator.is_catching_up(ledger);
         if is_current {

@@ -106,6 +106,18 @@ impl Replicator {
         }
     }
 
+    /// Whether this node has just come back, and has yet to hear from a peer. It must not take jobs over
+    /// before that, because their owner may have handed them to any node meanwhile.
+    pub(super) fn is_rejoining(&self, ledger: &Ledger<'_>) -> bool {
+        self.catching_up.has_just_rejoined(ledger.moment.now)
+            && (ledger.moment.awaits_links
+                || self.links.is_empty()
+                || self
+                    .links
+                    .values()
+                    .any(|link| !link.round_trip.is_complete()))
+    }
+
     pub(super) fn is_catching_up(&mut self, ledger: &Ledger<'_>) -> bool {
         self.catching_up.goes_on(ledger.moment.now, |node| {
             let link = self.links.get(node)?;

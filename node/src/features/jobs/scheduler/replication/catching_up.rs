@@ -42,6 +42,10 @@ impl CatchingUp {
         self.rejoined = now;
     }
 
+    pub(super) fn has_just_rejoined(&self, now: Instant) -> bool {
+        now < self.rejoined + GREETING_WAIT
+    }
+
     pub(super) fn wait_for(&mut self, node: &NodeId, now: Instant) {
         if self.awaited.is_empty() {
             self.began = now;
@@ -55,7 +59,7 @@ impl CatchingUp {
         now: Instant,
         has_answered: impl Fn(&NodeId) -> Option<bool>,
     ) -> bool {
-        let may_appear = now < self.rejoined + GREETING_WAIT;
+        let may_appear = self.has_just_rejoined(now);
         let is_overdue = now >= self.began + WAIT_MAX;
         self.awaited
             .retain(|node| !is_overdue && has_answered(node).map_or(may_appear, |has| !has));

@@ -60,9 +60,13 @@ pub(super) fn store_copy(
 
 fn insert(ledger: &mut Ledger<'_>, from: &Holder, record: Record, content: Content) -> Result<()> {
     let status = &record.status;
-    // The owner may not know of a copy that a leaving holder has made.
-    if status.owner != *from && status.holders.contains(&status.owner) {
-        ledger.owe(&status.owner, record.id, false)?;
+    // The owner may not know of a copy that a leaving holder has made. Neither do absent holders, which
+    // the leaving one can no longer tell.
+    let is_from_leaver = !ledger.peers.is_staying(from);
+    for holder in status.holders.iter().filter(|holder| *holder != from) {
+        if *holder == status.owner || is_from_leaver && !ledger.peers.is_present(holder) {
+            ledger.owe(holder, record.id, false)?;
+        }
     }
     let is_owned = status.owner == ledger.me;
     let mut row = Row::new(record, is_owned);

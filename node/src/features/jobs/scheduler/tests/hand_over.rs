@@ -127,3 +127,23 @@ fn a_job_stays_handed_over_while_one_of_its_new_holders_stays() {
         );
     }
 }
+
+#[test]
+fn a_holder_that_has_missed_a_hand_over_does_not_run_a_finished_job() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link([0, 1]);
+    let id = cluster.submit(job());
+    cluster.add_worker(1, 1);
+    cluster.suspend(1);
+    cluster.add_worker(0, 1);
+    cluster.answer(0, done());
+    cluster.link([0, 2]);
+    hand_over(&mut cluster, [0]);
+    cluster.suspend(0);
+    cluster.link([1]);
+    cluster.suspend(1);
+    cluster.pass(HOUR);
+    cluster.link([1, 2]);
+    assert!(cluster.offers.is_empty());
+    assert_eq!(cluster.state(1, id), Some(JobState::Done));
+}
