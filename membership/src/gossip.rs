@@ -106,6 +106,8 @@ impl Gossip {
                 end = self.handle.termination_watcher() => end,
                 () = self.follow(&config, &mut seeds) => return,
             };
+            // A runtime that shuts down cancels chitchat too, which is not a failure. It ends this task here.
+            tokio::task::yield_now().await;
             let reason = end
                 .err()
                 .map_or("no reason given".into(), |error| format!("{error:#}"));
