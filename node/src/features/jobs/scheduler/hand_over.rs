@@ -217,7 +217,7 @@ impl HandOver {
             && self.missed_goals(ledger).next().is_none()
             && replicator.has_delivered(ledger);
         let expects_help = ledger.peers.awaits_greeting(ledger.moment.now)
-            || unplaced > 0
+            || summary.count_placed(|placed| self.stores.holders(placed).count() == 0) > 0
                 && (ledger.moment.awaits_links || ledger.peers.expects_store(ledger.moment.now));
         ledger.effects.is_handed_over =
             summary.all.jobs == 0 && ledger.effects.is_replicated || is_idle && !expects_help;

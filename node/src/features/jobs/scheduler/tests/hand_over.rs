@@ -147,3 +147,17 @@ fn a_holder_that_has_missed_a_hand_over_does_not_run_a_finished_job() {
     assert!(cluster.offers.is_empty());
     assert_eq!(cluster.state(1, id), Some(JobState::Done));
 }
+
+#[test]
+fn a_result_is_worth_waiting_for_a_peer_that_may_come_back() {
+    let mut cluster = Cluster::new(2);
+    cluster.suspend(1);
+    cluster.add_worker(0, 1);
+    let id = cluster.submit(job());
+    cluster.answer(0, done());
+    cluster.nodes[0].phase = Phase::HandingOver;
+    assert!(!cluster.step(0).is_handed_over);
+    cluster.link([0, 1]);
+    assert!(cluster.step(0).is_handed_over);
+    assert_eq!(cluster.state(1, id), Some(JobState::Done));
+}
