@@ -337,7 +337,10 @@ impl Jobs {
         }
         let keeps_order = self.has_one_slot && !self.faults.has_had_outage();
         let is_first = job.runs.is_empty() && job.submits.len() == 1 && !job.is_retry_requested;
+        // The copies of refused jobs may come back to their owner in any order.
+        let may_be_refused = self.faults.has_disk_been_full && job.submits[0].receipt.is_none();
         if keeps_order
+            && !may_be_refused
             && is_first
             && let Some(last) = self.last_begun.insert(job.submits[0].submitter, number)
             && last > number

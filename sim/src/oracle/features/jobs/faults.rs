@@ -361,6 +361,11 @@ impl Faults {
         !self.outages.is_empty()
     }
 
+    /// Returns whether a backup may have brought back a job of this time without its later holders.
+    pub(super) fn may_restore_moved_job(&self, submitted: Duration) -> bool {
+        self.has_had_hand_over && self.last_restore >= Some(submitted)
+    }
+
     pub(super) fn has_had_hand_over(&self) -> bool {
         self.has_had_hand_over
     }

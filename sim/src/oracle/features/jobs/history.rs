@@ -76,7 +76,8 @@ impl History {
         }
     }
 
-    /// Returns whether the job may have been stored twice, because a node could not find its key.
+    /// Returns whether the job may have been stored twice, because a node could not find its key, or
+    /// because a backup has it.
     pub(super) fn may_have_twin(&self, faults: &Faults, truth: &GroundTruth) -> bool {
         let is_new = |submit: &&Submit| submit.receipt.is_none_or(|receipt| !receipt.is_duplicate);
         let mut new = self.submits.iter().filter(is_new);
@@ -84,11 +85,12 @@ impl History {
             let until = submit.receipt.map_or(truth.at, |receipt| receipt.at);
             faults.may_miss_key(submit.at..until)
         };
-        new.clone().count() > 1
-            && (self.is_delete_requested
-                || self.may_be_forgotten(faults)
-                || new.any(was_disturbed)
-                || self.has_lost_store(faults, truth))
+        faults.may_restore_moved_job(self.submits[0].at)
+            || new.clone().count() > 1
+                && (self.is_delete_requested
+                    || self.may_be_forgotten(faults)
+                    || new.any(was_disturbed)
+                    || self.has_lost_store(faults, truth))
     }
 
     /// Returns whether any store was lost since the job was submitted.
