@@ -298,7 +298,7 @@ impl Plan {
     /// Returns the time after which nodes take over the jobs of an absent peer.
     pub fn job_hold(&self) -> Duration {
         match Duration::from_secs_f64(self.hold_s) {
-            Duration::ZERO => Duration::from_secs(30),
+            Duration::ZERO => Duration::from_secs(10),
             hold => hold.max(Duration::from_secs(5)),
         }
     }

@@ -65,7 +65,7 @@ impl Service {
             disk,
             config: config.clone(),
             hold: if hold.is_zero() {
-                HOLD_DEFAULT
+                HOLD_FOR_ZERO
             } else {
                 hold.max(HOLD_MIN)
             },
@@ -247,6 +247,7 @@ impl Service {
 pub(super) const TICK: Duration = Duration::from_millis(250);
 /// How often a leaving node looks whether its peers have stored everything.
 const LEAVING_TICK: Duration = Duration::from_millis(5);
-const HOLD_DEFAULT: Duration = Duration::from_secs(30);
+/// It outlasts a broken link, and keeps takeovers quick for those who have set zero to get them.
+const HOLD_FOR_ZERO: Duration = Duration::from_secs(10);
 /// A node needs this time to appear and open its store.
 const HOLD_MIN: Duration = Duration::from_secs(5);
