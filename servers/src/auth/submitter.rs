@@ -7,7 +7,7 @@ use tidings::{Scope, Topic};
 use super::config::Policy;
 use super::index::IdentityIndex;
 
-/// Who has submitted a schedule, and on which topic.
+/// The submitter of a schedule, and its topic.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Submitter {
     pub(crate) identity: Option<String>,

@@ -209,7 +209,7 @@ pub enum Change {
     Delete,
 }
 
-/// What a node says about its hand-over.
+/// A node's report on its hand-over.
 #[derive(Debug, Clone, Copy, Default, Hash, Serialize, Deserialize)]
 pub struct HandOverReport {
     /// The number of jobs that are still to move.

@@ -328,7 +328,7 @@ pub enum PlanEvent {
     Drain {
         /// The hosts.
         hosts: Vec<usize>,
-        /// What becomes of the hosts.
+        /// The next step for the hosts.
         then: AfterDrain,
         /// Whether the nodes are only told to leave, which gives the hand-over less time.
         #[serde(default)]

@@ -97,7 +97,7 @@ pub struct SchedulePlan {
     pub work_ms: u64,
 }
 
-/// What becomes of a host once its drained node has left.
+/// The next step for a host once its drained node has left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AfterDrain {

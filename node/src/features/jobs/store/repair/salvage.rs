@@ -19,7 +19,7 @@ pub(super) struct Salvage<'a> {
     corrections: BTreeMap<Link, Option<Vec<u8>>>,
 }
 
-/// What is left of a table whose keys are numbers.
+/// The remains of a table whose keys are numbers.
 #[derive(Default)]
 pub(super) struct Remains {
     pub(super) leaves: Vec<Link>,
