@@ -139,6 +139,7 @@ impl Router {
         let mut best: BTreeMap<JobId, Found> = BTreeMap::new();
         // Every node's answer is complete up to this key.
         let mut complete_to: Option<Vec<u8>> = None;
+        let mut listed_by: BTreeMap<NodeId, BTreeSet<JobId>> = BTreeMap::new();
         let mut unanswered = Vec::new();
         while let Some((node, answer)) = answers.next().await {
             let Some(Answer::Page(page, last_key)) = answer else {
@@ -146,6 +147,10 @@ impl Router {
                 continue;
             };
             complete_to = complete_to.into_iter().chain(last_key).min();
+            listed_by.insert(
+                node.clone(),
+                page.iter().map(|found| found.record.id).collect(),
+            );
             for found in page {
                 let other = best.get(&found.record.id).map(|other| &other.record.status);
                 let status = &found.record.status;
@@ -157,6 +162,13 @@ impl Router {
                     best.insert(found.record.id, found);
                 }
             }
+        }
+        if filter.state.is_some() {
+            // A copy may lag, so the owner decides whether a job is in this state.
+            best.retain(|id, found| {
+                let listed = listed_by.get(&found.record.status.owner.node);
+                listed.is_none_or(|ids| ids.contains(id))
+            });
         }
         let sorted: BTreeMap<_, _> = best
             .into_values()
