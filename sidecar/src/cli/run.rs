@@ -256,7 +256,7 @@ fn log_who_may_connect(sidecar: &Sidecar) {
     }
 }
 
-/// The exit status after a drain that has left jobs behind. It differs from that of a failure, so
+/// The exit status after a drain that has left jobs behind. A failure has another status, so
 /// that a supervisor need not restart the node.
 const JOBS_REMAIN: u8 = 3;
 /// How long the ports of the previous run may still be in use.

@@ -15,7 +15,7 @@ use crate::simulation::Simulation;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Simulation {
-    /// Applies [`PlanEvent::Drain`] to those of these hosts that run a node and are not frozen.
+    /// Applies [`PlanEvent::Drain`] to each of these hosts that runs a node and is not frozen.
     pub(super) async fn drain(
         &mut self,
         hosts: &[usize],

@@ -21,7 +21,7 @@ pub(crate) fn renew(
     socket.set_tcp_keepalive(&probes.with_retries(PROBES))?;
     // TCP sends no probes while output is unacknowledged, and retransmits for a quarter of an hour.
     // The user timeout shortens that. But it also ends a connection whose receive window stays
-    // closed, as that of a busy client does, so it must be off while output waits to be sent.
+    // closed, as a busy client's window does, so it must be off while output waits to be sent.
     #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(has_sent_all(&socket)?.then_some(limit.min(USER_TIMEOUT_MAX)))?;
     Ok(())

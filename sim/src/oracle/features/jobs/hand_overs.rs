@@ -12,7 +12,7 @@ use crate::plan::Plan;
 pub(super) struct HandOvers {
     /// For each host that is handing over, the peers that could take its jobs all the while.
     takers: BTreeMap<usize, BTreeSet<usize>>,
-    /// For each host, the time from which its last fault, or that of the network, has no effect.
+    /// For each host, the time from which its own faults and the network's have no effect.
     recovered: Vec<Duration>,
     /// For each host, when its node last started.
     started: Vec<Duration>,
