@@ -87,7 +87,7 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 24
-      - run: packaging/try packages "$PLATFORM"
+      - run: sidecar/packaging/try packages "$PLATFORM"
 
   draft:
     needs: try

@@ -14,7 +14,7 @@ use crate::pipe::GOSSIP_BYTES_MAX;
 use crate::wire::probe::Probe;
 
 #[cfg(test)]
-#[path = "../../fuzz/mutations.rs"]
+#[path = "../../tests/fuzz/mutations.rs"]
 mod mutations;
 
 /// Parses the input as a bucket and as a page of names: once as text, once as the bytes behind the

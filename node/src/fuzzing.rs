@@ -9,7 +9,7 @@ use crate::core::questions::encode_into;
 pub use crate::features::jobs::fuzzing::job_frame;
 
 #[cfg(test)]
-#[path = "../../fuzz/mutations.rs"]
+#[path = "../../tests/fuzz/mutations.rs"]
 mod mutations;
 
 /// Decodes the body of a frame. A message or announcement that can be decoded has to survive another

@@ -11,7 +11,7 @@ import contextlib
 import sys
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parents[2] / "adapters/python"))
+sys.path.insert(0, str(Path(__file__).parents[2] / "sdk/adapters/python"))
 
 import uvicorn
 from mcp.server.mcpserver import Context, MCPServer

@@ -9,7 +9,7 @@ use crate::wire::inquiry::{self, Inquiry, Sighting};
 use crate::wire::relay::RelayHeader;
 
 #[cfg(test)]
-#[path = "../../fuzz/mutations.rs"]
+#[path = "../../tests/fuzz/mutations.rs"]
 mod mutations;
 
 /// Reads a lane twice: whole, and cut into chunks. Both must give the same frames, and

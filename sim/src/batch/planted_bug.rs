@@ -47,15 +47,14 @@ pub struct BugWorkspace {
 }
 
 /// The parts of the workspace to copy: everything that the simulator is built from.
-const PARTS: [&str; 9] = [
+const PARTS: [&str; 8] = [
     "Cargo.toml",
     "Cargo.lock",
-    "bounds",
     "identity",
     "membership",
     "transport",
     "node",
-    "mcp",
+    "sdk/mcp",
     "sim",
 ];
 

@@ -78,7 +78,7 @@ fn init_resumes_after_any_of_its_files() {
 
 #[test]
 fn check_before_a_reload_fails_for_a_damaged_file() {
-    let unit = include_str!("../../../../../packaging/tidings.service");
+    let unit = include_str!("../../../../packaging/tidings.service");
     let reload = unit.lines().find(|line| line.starts_with("ExecReload="));
     assert!(reload.unwrap().contains("tidings config check"));
 

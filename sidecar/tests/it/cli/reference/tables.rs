@@ -12,16 +12,16 @@ use super::in_repository;
 /// The table of a settings file, and the file and name of a struct with its keys.
 const SOURCES: &[(&str, &str, &str)] = &[
     ("", "node/src/node/config.rs", "Config"),
-    ("", "servers/src/config.rs", "Config"),
-    ("", "servers/src/http/config.rs", "HttpConfig"),
+    ("", "sidecar/servers/src/config.rs", "Config"),
+    ("", "sidecar/servers/src/http/config.rs", "HttpConfig"),
     (
         "[gateway]",
-        "servers/src/gateway/config.rs",
+        "sidecar/servers/src/gateway/config.rs",
         "GatewayConfig",
     ),
     (
         "[gateway.tls]",
-        "servers/src/gateway/config.rs",
+        "sidecar/servers/src/gateway/config.rs",
         "TlsConfig",
     ),
     (
@@ -29,10 +29,18 @@ const SOURCES: &[(&str, &str, &str)] = &[
         "node/src/core/mailbox/config.rs",
         MAILBOX,
     ),
-    ("[mcp]", "servers/src/mcp/config.rs", "McpConfig"),
+    ("[mcp]", "sidecar/servers/src/mcp/config.rs", "McpConfig"),
     ("[mcp.mailbox]", "node/src/core/mailbox/config.rs", MAILBOX),
-    ("[metrics]", "servers/src/http/config.rs", "MetricsConfig"),
-    ("[tracing]", "servers/src/otlp/config.rs", "TracingConfig"),
+    (
+        "[metrics]",
+        "sidecar/servers/src/http/config.rs",
+        "MetricsConfig",
+    ),
+    (
+        "[tracing]",
+        "sidecar/servers/src/otlp/config.rs",
+        "TracingConfig",
+    ),
     ("[limits]", "node/src/core/limits.rs", "Limits"),
     ("[jobs]", "node/src/features/jobs/config.rs", "JobsConfig"),
     ("[gossip]", "membership/src/config.rs", "Config"),
@@ -41,9 +49,9 @@ const SOURCES: &[(&str, &str, &str)] = &[
     ("[roles.agents]", AUTH, "RoleConfig"),
     ("[[rates]]", "node/src/features/rates.rs", "RateRule"),
 ];
-const AUTH: &str = "servers/src/auth/config.rs";
+const AUTH: &str = "sidecar/servers/src/auth/config.rs";
 /// The file with the values of the setting `policy`.
-const POLICY: &str = "servers/src/policy.rs";
+const POLICY: &str = "sidecar/servers/src/policy.rs";
 /// Several tables have this struct, each with defaults of its own.
 const MAILBOX: &str = "MailboxConfig";
 

@@ -9,7 +9,7 @@ use super::parser::{Parsed, Parser};
 use super::reply;
 
 #[cfg(test)]
-#[path = "../../../../fuzz/mutations.rs"]
+#[path = "../../../../../tests/fuzz/mutations.rs"]
 mod mutations;
 
 /// Checks that the operations of a client do not depend on how its

@@ -9,8 +9,10 @@ use std::thread;
 
 /// Runs `target` with each of its seeds, and then with this number of mutations.
 pub(crate) fn feed(target: &str, mutations: usize, run: impl Fn(&[u8])) {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let files = fs::read_dir(root.join("fuzz/seeds").join(target)).expect("there are seeds");
+    let files = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .find_map(|folder| fs::read_dir(folder.join("tests/fuzz/seeds").join(target)).ok())
+        .expect("there are seeds");
     let mut files: Vec<_> = files.map(|file| file.expect("a file").path()).collect();
     files.sort();
     let seeds: Vec<_> = files

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
-#[path = "../../../node/tests/it/clock.rs"]
+#[path = "../../../../node/tests/it/clock.rs"]
 mod clock;
 mod progress;
 mod replicas;
