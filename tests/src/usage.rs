@@ -1,4 +1,4 @@
-//! The resources that a process has used, as Linux reports them. `tests/load` and `tests/spread`
+//! The resources that a process has used, as Linux reports them. `tests/bench/load` and `tests/bench/spread`
 //! include this file, too.
 
 #![allow(

@@ -16,7 +16,7 @@ mod report;
 mod rows;
 mod runner;
 mod sockets;
-#[path = "../../src/usage.rs"]
+#[path = "../../../src/usage.rs"]
 mod usage;
 
 use std::path::Path;

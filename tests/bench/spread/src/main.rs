@@ -7,7 +7,7 @@
 mod node_process;
 mod nodes;
 mod protocol;
-#[path = "../../src/usage.rs"]
+#[path = "../../../src/usage.rs"]
 mod usage;
 
 use std::num::NonZeroUsize;

@@ -52,7 +52,7 @@ pub(crate) struct Arguments {
     /// The program of nats-server [default: searched in PATH]
     #[arg(long, value_name = "PATH")]
     pub(crate) nats: Option<PathBuf>,
-    /// The program built from tests/load/zenoh [default: zenoh is left out]
+    /// The program built from tests/bench/load/zenoh [default: zenoh is left out]
     #[arg(long, value_name = "PATH")]
     pub(crate) zenoh: Option<PathBuf>,
     /// The program of Erlang/OTP 25.1 or newer [default: searched in PATH]

@@ -74,7 +74,7 @@ fn tidings(arguments: &Arguments) -> Result<PathBuf> {
     if let Some(given) = &arguments.tidings {
         return Ok(given.clone());
     }
-    let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
     let status = Command::new(env!("CARGO"))
         .args(["build", "--profile", "dist", "--features", "jemalloc"])
         .args(["--bin", "tidings"])

@@ -1,4 +1,4 @@
-"""Measures the SDK beside the bare NATS client, in alternating rounds. `bench` runs it.
+"""Measures the SDK beside the bare NATS client, in alternating rounds. sdk/python/bench runs it.
 
 Each workload is a function that handles one round of messages. The bare client receives through a callback, which is
 its fastest way.

@@ -2,7 +2,7 @@
 //! and print a report. One driver makes the load for all Rust libraries, so an adapter never counts
 //! or times a message. `pg_peer.erl` does the same in Erlang.
 //!
-//! `tests/load/zenoh` includes `driver` and `job`, so these two use nothing else of this crate.
+//! `tests/bench/load/zenoh` includes `driver` and `job`, so these two use nothing else of this crate.
 
 pub(crate) mod bare_quinn;
 pub(crate) mod channels;
