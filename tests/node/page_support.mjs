@@ -1,4 +1,4 @@
-// Headless Chromium and a cluster of scripts/up, for the tests and the screenshots of the page.
+// Headless Chromium and a cluster of scripts/cluster/up, for the tests and the screenshots of the page.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -32,7 +32,7 @@ export class Cluster {
 
   /** Runs a script such as `partition`. */
   async script(name, ...words) {
-    const file = join(this.repository, "scripts", name);
+    const file = join(this.repository, "scripts/cluster", name);
     await promisify(execFile)(file, [...words, "--name", basename(this.#directory)]);
   }
 

@@ -286,7 +286,7 @@ impl Cluster {
     }
 
     fn script(&self, script: &str, arguments: &[&str]) -> Result<String> {
-        let output = Command::new(repository().join("scripts").join(script))
+        let output = Command::new(repository().join("scripts/cluster").join(script))
             .args(arguments)
             .args(["--name", &self.name])
             .env("TIDINGS_BIN", &self.binary)
@@ -295,7 +295,7 @@ impl Cluster {
         let errors = String::from_utf8_lossy(&output.stderr);
         ensure!(
             output.status.success(),
-            "scripts/{script} {arguments:?}: {errors}"
+            "scripts/cluster/{script} {arguments:?}: {errors}"
         );
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }

@@ -14,7 +14,7 @@ identity() { # NAME ROLE
 }
 
 nodes=(n1 n2 n3)
-TIDINGS_BIN=$bin "$here/up" 3 --name "$name" --config /dev/null >/dev/null
+TIDINGS_BIN=$bin "$here/cluster/up" 3 --name "$name" --config /dev/null >/dev/null
 load_cluster
 mkdir "$dir/agents"
 
@@ -52,8 +52,8 @@ rm "$dir/n1/tls/policy.signed"
 collector=$(ip_of n1):4318
 start_program collector nsenter --net="/run/netns/$(ns n1)" "$python" "$root/tests/python/collector.py" "$collector"
 printf '[tracing]\nendpoint = "%s"\nsample_one_in = 0\n[links]\nhold = "1s"\n' "$collector" >"$dir/config.toml"
-"$here/kill" "${nodes[@]}" --name "$name"
-"$here/start" "${nodes[@]}" --name "$name"
+"$here/cluster/kill" "${nodes[@]}" --name "$name"
+"$here/cluster/start" "${nodes[@]}" --name "$name"
 since=$(now_ms)
 wait_for "all views agree again" nodes_agree 3 "${nodes[@]}"
 check "n3 refuses a guest's message after the restart" "$(refusal as '' n3 pub orders stop | grep -c 'Permissions Violation')" 1
@@ -89,7 +89,7 @@ since=$(now_ms)
 is_kept() { sleep 0.02; grep -qx 'tidings_kept_messages 1' < <(curl --silent "http://$(http_of "$1")/metrics"); }
 wait_for "n2 keeps the weather" is_kept n2
 wait_for "n1 has stored the schema" test -e "$dir/n1/data/schemas.jsonl"
-"$here/kill" n3 --name "$name"
+"$here/cluster/kill" n3 --name "$name"
 wait_for "the dead node is gone" nodes_agree 2 n1 n2
 agent late listen "http://$(http_of n2)/mcp" 'weather.*'
 wait_for "the late agent hears the weather" said late from 1
@@ -114,7 +114,7 @@ check "the collector has one chain of spans" "$(chain | paste -sd,)" \
     "agent ask,n1 publish jobs,n2 link jobs,n2 deliver jobs,n2 publish,n1 link,n1 deliver"
 
 say "n3 returns. It takes a job, and mail for an agent that is away. Then n3 is killed again."
-"$here/start" n3 --name "$name"
+"$here/cluster/start" n3 --name "$name"
 since=$(now_ms)
 wait_for "n3 is back" nodes_agree 3 "${nodes[@]}"
 # Its key makes it harmless to submit a job again, until a second node has the copy.
@@ -126,7 +126,7 @@ is_on_two_disks() { # TOPIC PAYLOAD
 wait_for "the mail is stored" is_on_two_disks mail.ann 'welcome back'
 wait_for "the job is stored" is_on_two_disks render.video 'scene 7'
 job=$(cut -d'"' -f4 <<<"$receipt")
-"$here/kill" n3 --name "$name"
+"$here/cluster/kill" n3 --name "$name"
 since=$(now_ms)
 # The first worker never finishes. Its program ends with it, when it can no longer report progress.
 TIDINGS_TOKEN=intern start_program slow "$bin" job work 'render.*' --server "$(client_of n1)" \

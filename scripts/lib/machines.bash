@@ -1,6 +1,6 @@
-# shellcheck shell=bash disable=SC2154 # scripts/cluster.bash sets the cluster's variables
+# shellcheck shell=bash disable=SC2154 # scripts/lib/cluster.bash sets the cluster's variables
 # Machines for scripts/test-packages: a process, a container or a whole Debian, each in the network
-# namespace of a node. Sourced after scripts/cluster.bash, never run.
+# namespace of a node. Sourced after scripts/lib/cluster.bash, never run.
 
 # For each machine: how nsenter enters it, its PATH, and its control group.
 declare -A entrance paths cgroups

@@ -9,9 +9,9 @@
 
 set -euo pipefail
 
-here=$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")
+here=$(readlink -f "$(dirname "${BASH_SOURCE[0]}")/..") # the folder `scripts`
 root=$(dirname "$here")
-script="scripts/$(basename "$0")"
+script=$(realpath --relative-base="$root" "$0")
 
 # The settings of a cluster. `up` chooses them and the other scripts read them: the number
 # of nodes, the first three numbers of their addresses, the binary, the configuration file
@@ -40,8 +40,8 @@ wrong_arguments() {
     exit 2
 }
 
-# shellcheck source=scripts/tools.bash
-source "$here/tools.bash"
+# shellcheck source=scripts/lib/tools.bash
+source "$here/lib/tools.bash"
 
 # --- Arguments and settings of a cluster -----------------------------------------------------
 
@@ -65,7 +65,7 @@ take_name() {
 # Reads the settings that `up` wrote.
 load_cluster() {
     if ! [[ -f $dir/settings ]] || ! netns_exists "$(ns hub)"; then
-        die "cluster '$name' does not exist; start it with scripts/up, see scripts/up --help"
+        die "cluster '$name' does not exist; start it with scripts/cluster/up, see scripts/cluster/up --help"
     fi
     # shellcheck source=/dev/null
     source "$dir/settings"

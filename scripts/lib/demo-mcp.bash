@@ -74,7 +74,7 @@ readonly NODES=4 # the Rust replica runs a node in its own process
 nodes=(n1 n2 n3)
 
 say "Three machines run a node each. Beside each node runs a replica of one MCP server, in Python, TypeScript and Rust."
-TIDINGS_BIN=$bin "$here/up" 3 --name "$name" >/dev/null
+TIDINGS_BIN=$bin "$here/cluster/up" 3 --name "$name" >/dev/null
 load_cluster
 mkdir "$dir/agents"
 since=$(now_ms)
@@ -115,11 +115,11 @@ wait_for "the replica in Python" said python-replica serves 2
 
 say "The node of the replica in TypeScript is killed with -9, and something changes at once."
 since=$(now_ms)
-"$here/kill" n2 --name "$name"
+"$here/cluster/kill" n2 --name "$name"
 change n3
 hears_all "all know of the change" "$changes"
 since=$(now_ms)
-"$here/start" n2 --name "$name"
+"$here/cluster/start" n2 --name "$name"
 wait_for "all views agree again" nodes_agree $NODES "${nodes[@]}"
 told "the node is back in all views" "$took"
 since=$(now_ms)
@@ -142,14 +142,14 @@ hears_all "all know of the change after the node resumes" "$changes"
 wait_for "all views agree again" nodes_agree $NODES "${nodes[@]}"
 
 say "The third machine is cut off. Something changes on both sides."
-"$here/partition" n3 --name "$name"
+"$here/cluster/partition" n3 --name "$name"
 since=$(now_ms)
 wait_for "n1 and n2 on their own" nodes_agree 2 n1 n2
 wait_for "n3 and the replica there on their own" nodes_agree 2 n3
 told "each side sees only its own nodes" "$took"
 change n1
 change n3
-"$here/heal" --name "$name"
+"$here/cluster/heal" --name "$name"
 since=$(now_ms)
 hears_all "all know of both changes after the network heals" $((changes - 1)) "$changes"
 
@@ -198,7 +198,7 @@ for follower in early late; do
     check "text that the $follower follower received" "$(sed -n 's/^data: //p' "$dir/agents/$follower.heard" | tr -d '\n')" "it is sunny"
 done
 since=$(now_ms)
-"$here/kill" n2 --name "$name"
+"$here/cluster/kill" n2 --name "$name"
 for follower in early late; do
     wait_for "the $follower follower learns of the end" said "$follower" '"state":"aborted"' 1
 done

@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154 # scripts/cluster.bash sets `script`
+# shellcheck shell=bash disable=SC2154 # scripts/lib/cluster.bash sets `script`
 # Finds the tools that a script needs, and installs missing ones. Sourced, never run.
 
 has_tool() {
