@@ -4,10 +4,13 @@ import asyncio
 import contextlib
 import hashlib
 import json
+import os
 import random
 import signal
 import socket
 import subprocess
+import sys
+import textwrap
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -45,6 +48,19 @@ async def until(condition: Callable[[], object]) -> None:
     async with asyncio.timeout(PATIENCE):
         while not condition():
             await asyncio.sleep(0.01)
+
+
+@contextlib.contextmanager
+def python(code: str, *launcher: str) -> Iterator[subprocess.Popen[str]]:
+    """Runs a program whose output the test reads, and finally kills it with its children."""
+    code = "import asyncio, os, sys, time, tidings\n" + textwrap.dedent(code)
+    command = [*launcher, sys.executable, "-u", "-c", code]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True) as process:
+        try:
+            yield process
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
 
 
 class Node:

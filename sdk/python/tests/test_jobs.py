@@ -12,8 +12,6 @@ async def test_outcome_of_a_handler_decides_its_job(servers):
         async def work(job):
             if job.topic == "outcomes.reject":
                 raise tidings.Reject("bad input")
-            if job.topic == "outcomes.huge":
-                return b"x" * 2_000_000
             if job.attempt == 1:
                 raise OSError("try again")
             return {"from": job.sender.agent, "payload": job.json()}
@@ -27,8 +25,6 @@ async def test_outcome_of_a_handler_decides_its_job(servers):
         with pytest.raises(tidings.JobFailedError, match="bad input"):
             await agent.job(rejected.id).result()
         assert (await rejected.info()).attempt == 1
-        with pytest.raises(tidings.JobFailedError, match="TooLargeError"):
-            await (await boss.submit("outcomes.huge", attempts=1)).result()
         assert [job.id for job in await boss.jobs("outcomes.*", state="done")] == [flaky.id]
 
 

@@ -77,10 +77,13 @@ def test_example_prints_its_result(servers, example, expected):
     assert run_program((SDK / f"examples/{example}.py").read_text(), servers[0]).endswith(expected)
 
 
-async def test_code_of_the_guide_runs(servers):
+async def test_code_of_the_guide_runs(servers, tmp_path):
     async with tidings.connect(servers[0], name="alice") as alice, tidings.connect(servers[1], name="bob") as bob:
         for block in python_blocks(ROOT / "docs/guides/python.md"):
-            if "asyncio.run" in block:
+            if "def test_" in block:
+                (tmp_path / "test_guide.py").write_text(block)
+                subprocess.run([sys.executable, "-m", "pytest", "--quiet"], cwd=tmp_path, check=True)
+            elif block.startswith("import"):
                 assert await asyncio.to_thread(run_program, block, servers[0])
             else:
                 code = compile(block, "python.md", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)

@@ -122,8 +122,10 @@ async def test_first_connect_fails_with_advice_or_takes_the_first_node_that_work
 
 async def test_server_without_refusals_is_refused():
     async def old_node(reader, writer):
-        writer.write(b'INFO {"tidings":"0.2.0","headers":true}\r\nPONG\r\n')
-        await reader.read()
+        writer.write(b'INFO {"tidings":"0.2.0","headers":true}\r\n')
+        async for line in reader:
+            if line == b"PING\r\n":
+                writer.write(b"PONG\r\n")
         writer.close()
 
     async with await asyncio.start_server(old_node, "127.0.0.1", 0) as server:

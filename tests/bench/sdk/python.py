@@ -6,10 +6,12 @@ its fastest way.
 
 import asyncio
 import json
+import multiprocessing
 import statistics
 import subprocess
 import time
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import nats
@@ -17,6 +19,7 @@ from nats.aio.client import Client
 from nats.aio.msg import Msg
 
 import tidings
+import tidings.blocking
 
 ROUNDS = 7
 PAYLOAD = b"x" * 64
@@ -166,14 +169,60 @@ async def measure(address: str) -> None:
     source.close()
 
 
+async def in_tasks(call: Callable[[], Awaitable[object]], callers: int, count: int) -> None:
+    async def keep_calling() -> None:
+        for _ in range(count // callers):
+            await call()
+
+    await asyncio.gather(*(keep_calling() for _ in range(callers)))
+
+
+async def in_threads(call: Callable[[], object], callers: int, count: int) -> None:
+    def keep_calling() -> None:
+        for _ in range(count // callers):
+            call()
+
+    with ThreadPoolExecutor(callers) as pool:
+        for caller in [pool.submit(keep_calling) for _ in range(callers)]:
+            caller.result()
+
+
+def echo(address: str) -> None:
+    async def respond() -> None:
+        async with tidings.connect(address) as agent:
+            async for question in agent.join("remote"):
+                await question.reply(PAYLOAD, confirm=False)
+
+    asyncio.run(respond())
+
+
+async def measure_blocking(address: str) -> None:
+    """Both clients ask the same responder, in another process."""
+    responder = multiprocessing.get_context("spawn").Process(target=echo, args=[address], daemon=True)
+    responder.start()
+    with tidings.blocking.connect(address) as blocking:
+        async with tidings.connect(address) as agent, agent.watch("remote") as responders:
+            await anext(responders)
+            print(f"\n{'Requests a second':<52}{'blocking':>10}{'asyncio':>11}{'ratio':>7}{'by CPU time':>13}")
+            for method, topic in [("ask", "remote"), ("submit", "nobody"), ("publish", "nobody")]:
+                for callers in (1, 16):
+                    threads = partial(in_threads, partial(getattr(blocking, method), topic, PAYLOAD), callers)
+                    tasks = partial(in_tasks, partial(getattr(agent, method), topic, PAYLOAD), callers)
+                    await compare(f"{method}, {callers} at a time", 1600, threads, tasks)
+    responder.kill()
+
+
 def main() -> None:
     command = [tidings.find_program(), "dev", "--nodes=1", "--json", "--client-port=0", "--http-port=0"]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as node:
         try:
             assert node.stdout
-            asyncio.run(measure(json.loads(node.stdout.readline())[0]["client"]))
+            address = json.loads(node.stdout.readline())[0]["client"]
+            asyncio.run(measure(address))
+            asyncio.run(measure_blocking(address))
         finally:
             node.kill()
 
 
-main()
+if __name__ == "__main__":
+    main()

@@ -1,4 +1,4 @@
-"""Process groups, publish/subscribe, streams and jobs for agents. Begin with `connect`."""
+"""Process groups, publish/subscribe, streams and jobs for agents. Begin with `connect` or `tidings.blocking`."""
 
 from ._agent import Agent, Receipt, connect
 from ._assured import Answer, Answers, Outcome, Outcomes

@@ -13,22 +13,25 @@ from typing import Any, Literal, Self
 
 from nats.aio.client import Client
 
-from . import _assured, _jobs
+from . import _assured, _jobs, _sigterm
 from ._assured import Answers, Outcomes
 from ._connection import Connection
-from ._dialer import Dialer
 from ._gaps import GapHandler
 from ._jobs import JobChanges, JobHandle, JobInfo, JobState, SubmittedJob
+from ._link.dialer import Dialer
 from ._members import AgentInfo, Directory, Listing, Member, Recipient
 from ._messages import Message
 from ._opening import Opening, OpeningIterator
 from ._streams import StreamReader, Streams, StreamWriter
 from ._subscriptions import Subscription, Subscriptions
+from ._tracing import with_trace
 from ._watches import Watch, WatchEvent
-from ._wire import checked_name, duration, encode, header_block
+from ._wire import checked_headers, checked_name, duration, encode
 from ._workers import JobHandler, Worker, Workers
 from .errors import InvalidError, TidingsError
 
+GRACE_SECONDS = 5
+"""With the time for closing, this stays below the 10 s after which Docker kills a container."""
 HASTY_CLOSE_SECONDS = 3
 """How long each step of closing may take after an exception, such as Ctrl-C."""
 
@@ -71,12 +74,12 @@ class Agent:
     @property
     def nats(self) -> Client:
         """The NATS client beneath the agent."""
-        return self._connection.client
+        return self._connection.link.client
 
     @property
     def node(self) -> str:
         """The name of the node to which the agent is connected, or was connected last."""
-        return str(self._connection.client.info["server_name"])
+        return str(self._connection.link.info["server_name"])
 
     def join(
         self,
@@ -132,10 +135,11 @@ class Agent:
         connection = self._connection
         checked_name(topic)
         data = encode(payload)
-        block = b""
+        headers = with_trace(headers)
+        block = None
         if headers or keep or to is not None:
             time = None if not keep else "true" if keep is True else duration(keep)
-            block = header_block(headers, {"Tidings-Keep": time, **_audience(to)})
+            block = checked_headers(headers, {"Tidings-Keep": time, **_audience(to)})
         if confirm and connection.has_inbox:
             receipt, _ = await connection.request(f"$TIDINGS.publish.{topic}", data, block, connection.deadline())
             return _parse_receipt(receipt)
@@ -183,9 +187,10 @@ class Agent:
             to = target
             target = target.address
         connection = self._connection
-        block = header_block(headers, _audience(to)) if headers or to is not None else b""
+        headers = with_trace(headers)
+        block = checked_headers(headers, _audience(to)) if headers or to is not None else None
         answer = await connection.request(checked_name(target), encode(payload), block, connection.deadline(timeout))
-        return Message(connection, target.encode(), b"", *answer)
+        return Message(connection, target, "", *answer)
 
     async def ask_all(
         self,
@@ -258,7 +263,8 @@ class Agent:
             **{f"Tidings-{name}": str(count) for name, count in counts.items() if count is not None},
             **{f"Tidings-{name}": duration(time) for name, time in times.items() if time is not None},
         }
-        block = header_block(headers, options | timing)
+        # All runs of a schedule would join one endless trace.
+        block = checked_headers(headers if name else with_trace(headers), options | timing)
         subject = f"$TIDINGS.job.{verb}.{checked_name(topic)}"
         return await _jobs.submit(self._streams, subject, encode(payload), block, key is not None or name is not None)
 
@@ -300,8 +306,22 @@ class Agent:
         """Waits until the node has read all messages so far. Raises the first refusal or loss of an unconfirmed one."""
         await self._connection.flush(self._connection.deadline())
 
-    async def run_forever(self) -> None:
-        """Waits until the agent is closed. Raises the error if the node refuses a worker."""
+    async def run_forever(self, *, grace: float = GRACE_SECONDS) -> None:
+        """Waits until the agent is closed. Raises the error if the node refuses a worker.
+
+        On SIGTERM, running jobs get `grace` seconds to finish. The others are given back, and `SystemExit` is raised.
+        """
+        self._connection.check_caller()
+        with _sigterm.handling(self._connection.loop, self._wind_down, grace):
+            await self._wait_for_end()
+            if await _sigterm.has_wound_down():
+                raise SystemExit(0)
+
+    async def _wind_down(self, grace: float) -> None:
+        await self._workers.finish_jobs(grace)
+        await self._close(HASTY_CLOSE_SECONDS)
+
+    async def _wait_for_end(self) -> None:
         ends: list[asyncio.Future[Any]] = [self._workers.failure, self._connection.ended]
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         if error := next(end.result() for end in ends if end.done()):
@@ -323,8 +343,10 @@ class Agent:
             await self._close(HASTY_CLOSE_SECONDS)
 
     async def _close(self, timeout: float) -> None:
+        self._connection.check_caller()
         try:
-            await self._workers.release_jobs(timeout)
+            if not self._connection.ended.done():
+                await self._workers.release_jobs(timeout)
             await self._connection.flush(self._connection.deadline(timeout))
         finally:
             await self._connection.close()
@@ -350,7 +372,7 @@ def connect(
 
     servers: addresses as on the command line. The default is TIDINGS_SERVER, or else 127.0.0.1:4222.
     name: the agent's name in lists of members.
-    start: starts a node in the background if none answers at a local address.
+    start: starts a node in the background if none answers at a local address, and again if that node crashes.
     timeout: how long a call waits for an answer, or for a reconnect, unless it has a timeout of its own.
     on_gap: is called when a subscription or a stream reader may have missed messages. Without it, a subscription
         logs a warning, and a stream reader raises an error.

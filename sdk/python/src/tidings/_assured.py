@@ -11,7 +11,8 @@ from . import errors
 from ._connection import Connection
 from ._members import Recipient
 from ._messages import Message
-from ._wire import duration, header_block, parse_headers
+from ._tracing import with_trace
+from ._wire import Headers, checked_headers, duration
 
 OUTCOMES_SECONDS = 5
 """How long after the end of the node's own timeout its list of outcomes may take to arrive."""
@@ -55,13 +56,13 @@ class Answers:
     """The members that have not answered."""
 
 
-def _headers(headers: Mapping[str, str] | None, timeout: float, wait_for: str, min_members: int | None) -> bytes:
+def _headers(headers: Mapping[str, str] | None, timeout: float, wait_for: str, min_members: int | None) -> Headers:
     options = {
         "Tidings-Assured": duration(timeout),
         "Tidings-Wait-For": wait_for,
         "Tidings-Min-Members": str(min_members) if min_members else None,
     }
-    return header_block(headers, options)
+    return checked_headers(with_trace(headers), options)
 
 
 def _list_of_outcomes(data: bytes) -> dict[str, Any] | None:
@@ -104,10 +105,10 @@ async def ask_all(
     under_way: set[str] = set()
     """The members whose answers may follow the list of outcomes."""
 
-    def on_answer(data: bytes, block: bytes | None) -> None:
+    def on_answer(data: bytes, block: Headers) -> None:
         nonlocal asked
-        if member := parse_headers(block).get("Tidings-From"):
-            answers.setdefault(member, Answer(connection, topic.encode(), b"", data, block))
+        if member := (block or {}).get("Tidings-From"):
+            answers.setdefault(member, Answer(connection, topic, "", data, block))
             under_way.discard(member)
         elif (fields := _list_of_outcomes(data)) is None:
             return  # A member without NATS has published on the reply topic, and not as a member.

@@ -4,6 +4,7 @@ import asyncio
 from collections import deque
 from typing import Generic, TypeVar
 
+from ._connection import Connection
 from .errors import TidingsError
 
 T = TypeVar("T")
@@ -12,7 +13,8 @@ T = TypeVar("T")
 class Backlog(Generic[T]):
     """Items that wait for their reader. The owner bounds `items`. Readers get all of them before the end."""
 
-    def __init__(self) -> None:
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
         self.items: deque[T] = deque()
         self.has_ended = False
         self._error: TidingsError | None = None
@@ -30,6 +32,7 @@ class Backlog(Generic[T]):
 
     async def wait(self) -> None:
         """Waits until there is an item. Raises the end of the iteration. Cancelling the call loses nothing."""
+        self._connection.check_caller()
         while not self.items:
             if self.has_ended:
                 raise self._error or StopAsyncIteration

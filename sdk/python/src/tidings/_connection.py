@@ -8,17 +8,26 @@ import contextlib
 import json
 import os
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from . import errors
-from ._client import NodeClient, Receiver, logger
-from ._dialer import Dialer
-from .errors import DeniedError, DisconnectedError, TidingsError, TooLargeError, UnavailableError, from_refusal
+from ._link.dialer import Dialer
+from ._link.link import Link
+from ._link.session import FOR_EVER, Listener, Operation, Receiver
+from ._wire import Headers, logger, size_of
+from .errors import (
+    DeniedError,
+    DisconnectedError,
+    InvalidError,
+    TidingsError,
+    TooLargeError,
+    UnavailableError,
+    from_refusal,
+)
 
 T = TypeVar("T")
-AnswerReceiver = Callable[[bytes, bytes | None, bytes], None]
-"""Takes the payload, the block of headers and the reply topic of an answer."""
+AnswerReceiver = Callable[[bytes, Headers, str], None]
+"""Takes the payload, the headers and the reply topic of an answer."""
 
 UNSENT_BYTES_MAX = 1 << 20
 """While more than this waits for the socket, calls that send wait too."""
@@ -26,12 +35,9 @@ MOVE_SECONDS = 2
 """How long a move from a draining node waits for the answers to calls that are under way."""
 SETTLING_SECONDS = 5
 """How long after a reconnect the node may not know the other nodes yet, because it has just started."""
-LOGGED_PROBLEMS_MAX = 100
-"""The attempts to reconnect fail in the same ways again and again, so each way is logged once."""
+CONFIRM_SECONDS = 1
+"""How long after an unconfirmed message the node is asked for it, so that a later loss does not cast doubt on it."""
 ATTEMPT_PREFIX = "$TIDINGS.job.attempt."
-
-_REFUSED = b"NATS/1.0\r\nTidings-Refused:"
-_NO_RESPONDERS = b"NATS/1.0 503"
 
 
 class Observer:
@@ -54,22 +60,10 @@ class Observer:
         return []
 
 
-@dataclass
-class _Listener:
-    subject: str
-    queue: str
-    on_ended: Callable[[TidingsError], None]
-
-
-class _Pong(asyncio.Future[Any]):
-    """The pong after an operation. The node sends the refusal of that operation first, if there is one."""
-
-    operation: tuple[str, str] | None = None
-
-
 class Connection:
     def __init__(self, dialer: Dialer, *, timeout: float, senders: bool, answer_on: tuple[str, ...]) -> None:
-        self.client = NodeClient(self._lost)
+        self.link = Link(dialer, self, senders)
+        self.login = dialer.login
         self.loop = asyncio.get_running_loop()
         self.timeout = timeout
         self.has_senders = senders
@@ -78,50 +72,48 @@ class Connection:
         self.generation = 0
         """Counts lost connections. The node's reply subjects are valid only in the generation that received them."""
         self.ended: asyncio.Future[TidingsError | None] = self.loop.create_future()
-        self._dialer = dialer
-        self._is_open = False
         self._is_up = False
         self._changed = asyncio.Event()
         self._restored_at = -float(SETTLING_SECONDS)
-        self._listeners: dict[int, _Listener] = {}
+        self._listeners: dict[Listener, None] = {}
         self._inbox = ""
-        self.inbox_prefix = b""
+        self.inbox_prefix = ""
         """The beginning of all topics on which this connection gets answers."""
         self._tokens = _random_tokens()
         self._inbox_refusal: TidingsError | None = DisconnectedError("the agent is not connected yet")
         self._inbox_lock = asyncio.Lock()
-        self._requests: dict[bytes, AnswerReceiver] = {}
+        self._requests: dict[str, AnswerReceiver] = {}
         self._waiting: set[asyncio.Future[Any]] = set()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._restoring: list[asyncio.Task[None]] = []
         self._unconfirmed_until = 0
-        """The count of pongs at which the node has read all unconfirmed messages."""
+        """The count of returned marks at which the node has read all unconfirmed messages."""
         self._unconfirmed_error: TidingsError | None = None
-        self._logged_problems: set[str] = set()
-        self._refused_logins = 0
+        self._confirmation: asyncio.TimerHandle | None = None
 
     async def open(self) -> None:
-        await self._dialer.dial(
-            self.client, error_cb=self._on_error, reconnected_cb=self._reconnected, lame_duck_mode_cb=self._on_draining
-        )
-        self._is_open = self._is_up = True
-        # nats-py restores subscriptions in this order, so no message arrives without its sender.
-        self.client.listen("$TIDINGS.refusals", "", self._on_refusal)
-        if self.has_senders:
-            self.client.listen("$TIDINGS.senders", "", lambda *_: None)
-        self._inbox = self.client.new_inbox()
-        self.inbox_prefix = f"{self._inbox}.".encode()
+        await self.link.open()
+        self._is_up = True
+        self._inbox = self.link.client.new_inbox()
+        self.inbox_prefix = f"{self._inbox}."
         await self._open_inbox()
 
     async def close(self) -> None:
         """Ends the connection at once. Flush first to lose nothing."""
-        self._end(None)
-        if self.client.pending_data_size or self.client.next_pong:
-            self.client.abandon()
-        if not self.client.is_closed:
-            self.client.set_server_pool([])  # An attempt to reconnect can miss its cancellation.
-        with contextlib.suppress(OSError):
-            await self.client.close()
+        self.on_ended(None)
+        await self.link.close()
+
+    def check_caller(self) -> None:
+        """Refuses a call that the agent's event loop would never see."""
+        if self.link.is_inherited:
+            raise InvalidError("this agent belongs to the parent process: connect again, or use tidings.blocking")
+        try:
+            is_foreign = asyncio.get_running_loop() is not self.loop
+        except RuntimeError:
+            is_foreign = self.loop.is_running() or self.loop.is_closed()
+        if is_foreign:
+            loop = "an event loop that has ended" if self.loop.is_closed() else "another thread or event loop"
+            raise InvalidError(f"this agent belongs to {loop}: use tidings.blocking.connect in synchronous code")
 
     @property
     def has_inbox(self) -> bool:
@@ -133,9 +125,15 @@ class Connection:
 
     @property
     def is_ready(self) -> bool:
-        return self._is_up and self.client.pending_data_size < UNSENT_BYTES_MAX
+        return self._is_up and self.link.client.is_connected and not self._is_congested
+
+    @property
+    def _is_congested(self) -> bool:
+        return self.link.session.outbox.size + self.link.client.pending_data_size >= UNSENT_BYTES_MAX
 
     def deadline(self, timeout: float | None = None) -> float:
+        """Every call that waits for the node begins here, so this also checks the caller."""
+        self.check_caller()
         return self.loop.time() + (self.timeout if timeout is None else timeout)
 
     async def ready(self, deadline: float) -> None:
@@ -143,7 +141,7 @@ class Connection:
         while not self.is_ready:
             if self.ended.done():
                 raise DisconnectedError("the agent is closed")
-            if self._is_up:
+            if self._is_up and self.link.client.is_connected:
                 await self.ready_or_lost(self.generation, deadline)
                 continue
             try:
@@ -154,70 +152,87 @@ class Connection:
 
     async def ready_or_lost(self, generation: int, deadline: float) -> None:
         """Like `ready`, for an operation that belongs to one connection. A move to another node does not delay it."""
-        while generation == self.generation and self.client.pending_data_size >= UNSENT_BYTES_MAX:
-            written = self.loop.create_future()
-            self.client.notify_when_written(written)
+        while generation == self.generation and self._is_congested:
             with contextlib.suppress(DisconnectedError):
-                await self.wait(written, deadline, "the node")
+                await self.round_trip(deadline)
 
-    def send(self, subject: str, payload: bytes = b"", headers: bytes = b"", reply: str = "") -> None:
-        size = len(payload) + len(headers)
-        if size > self.client.max_payload:  # The node would close the connection.
-            raise TooLargeError(f"the message has {size} bytes, but the node accepts {self.client.max_payload}")
-        self.client.send(subject, reply, payload, headers)
+    def send(self, subject: str, payload: bytes = b"", headers: Headers = None, reply: str = "") -> None:
+        link = self.link
+        size = len(payload) + size_of(headers) if headers else len(payload)
+        if size > link.client.max_payload:  # The node would close the connection.
+            raise TooLargeError(f"the message has {size} bytes, but the node accepts {link.client.max_payload}")
+        link.session.outbox.put((subject, payload, reply, headers), size + len(subject))
 
-    def send_unconfirmed(self, subject: str, payload: bytes, headers: bytes) -> None:
+    def send_unconfirmed(self, subject: str, payload: bytes, headers: Headers) -> None:
         """Sends a message whose refusal or loss the next `flush` raises."""
+        self.check_caller()
         self.send(subject, payload, headers)
-        self._unconfirmed_until = self.client.pongs_expected + 1
+        self._unconfirmed_until = self.link.session.marks_sent + 1
+        if not self._confirmation:
+            self._confirmation = self.loop.call_later(CONFIRM_SECONDS, self._confirm)
 
-    async def send_confirmed(self, subject: str, payload: bytes, headers: bytes, deadline: float) -> None:
+    def _confirm(self) -> None:
+        self._confirmation = None
+        self.link.session.mark()
+
+    async def send_confirmed(self, subject: str, payload: bytes, headers: Headers, deadline: float) -> None:
         """Sends a message and raises its refusal. Unlike a request, this needs no permission for an inbox."""
         self.send(subject, payload, headers)
         await self.round_trip(deadline, ("publish", subject))
 
-    async def round_trip(self, deadline: float, operation: tuple[str, str] | None = None) -> None:
+    async def round_trip(self, deadline: float, operation: Operation | None = None) -> None:
         """Waits until the node has read everything so far. Raises the refusal of the last `operation`."""
-        pong = _Pong()
-        pong.operation = operation
-        self.client.ping(pong)
-        await self.wait(pong, deadline, "the node")
+        await self.wait(self.link.session.mark(operation), deadline, "the node")
 
     async def flush(self, deadline: float) -> None:
-        if self.client.is_connected:
-            with contextlib.suppress(DisconnectedError):  # `_lost` records whether that affects a message.
-                await self.round_trip(deadline)
+        """Unlike a round trip, this also waits for the messages that the node has for the agent."""
+        if self.link.is_up:
+            flushed = self.loop.create_future()
+            flushing = asyncio.create_task(self.link.session.flush(FOR_EVER))
+            flushing.add_done_callback(lambda task: _resolve(flushed, task))
+            try:
+                with contextlib.suppress(DisconnectedError):  # `on_lost` records whether that affects a message.
+                    await self.wait(flushed, deadline, "the node")
+            finally:
+                flushing.cancel()
         error, self._unconfirmed_error = self._unconfirmed_error, None
         if error:
             raise error
 
     async def listen(
         self, subject: str, queue: str, receiver: Receiver, on_ended: Callable[[TidingsError], None]
-    ) -> int:
+    ) -> Listener:
         """Subscribes and raises a refusal. If the node refuses the subscription later, calls `on_ended`."""
 
-        async def attempt(deadline: float) -> int:
+        async def attempt(deadline: float) -> Listener:
             await self.ready(deadline)
-            sid = self.client.listen(subject, queue, receiver)
-            self._listeners[sid] = _Listener(subject, queue, on_ended)
+            listener = Listener(subject, queue, receiver, on_ended)
+            self._listeners[listener] = None
+            self.link.session.subscribe(listener)
             try:
                 await self.round_trip(deadline, ("subscribe", subject))
             except BaseException:
-                self.forget(sid)
+                self.forget(listener)
                 raise
-            return sid
+            return listener
 
         return await self.repeating(attempt, self.deadline())
 
-    def forget(self, sid: int) -> None:
-        self._listeners.pop(sid, None)
-        self.client.forget(sid)
+    def stop_listening(self, listener: Listener | None) -> None:
+        """Unsubscribes. Messages that are under way still reach the receiver until `forget` is called."""
+        if listener in self._listeners:
+            del self._listeners[listener]
+            self.link.session.drain(listener)
 
-    async def request(
-        self, subject: str, payload: bytes, headers: bytes, deadline: float
-    ) -> tuple[bytes, bytes | None]:
+    def forget(self, listener: Listener | None) -> None:
+        if listener:
+            listener.is_forgotten = True
+            self._listeners.pop(listener, None)
+            self.link.session.unsubscribe(listener)
+
+    async def request(self, subject: str, payload: bytes, headers: Headers, deadline: float) -> tuple[bytes, Headers]:
         """Returns the payload and headers of the first answer."""
-        answer: asyncio.Future[tuple[bytes, bytes | None]] = self.loop.create_future()
+        answer: asyncio.Future[tuple[bytes, Headers]] = self.loop.create_future()
         await self.exchange(subject, payload, headers, deadline, answer, lambda *parts: answer.set_result(parts))
         return answer.result()
 
@@ -225,16 +240,16 @@ class Connection:
         self,
         subject: str,
         payload: bytes,
-        headers: bytes,
+        headers: Headers,
         deadline: float,
         finished: asyncio.Future[Any],
-        take: Callable[[bytes, bytes | None], None],
+        take: Callable[[bytes, Headers], None],
     ) -> None:
         """Sends a request, and passes its answers to `take` until that resolves `finished`."""
         if self._inbox_refusal or not self.is_ready:
             await self.ready_for_request(deadline)
 
-        def receive(data: bytes, block: bytes | None, _reply: bytes) -> None:
+        def receive(data: bytes, block: Headers, _reply: str) -> None:
             if finished.done():
                 return
             if refusal := refusal_in(data, block, subject):
@@ -256,18 +271,18 @@ class Connection:
                 raise type(error)(f"this call needs an inbox for its answer, but {error}")
         await self.ready(deadline)
 
-    def begin_request(self, subject: str, payload: bytes, headers: bytes, receive: AnswerReceiver) -> str:
+    def begin_request(self, subject: str, payload: bytes, headers: Headers, receive: AnswerReceiver) -> str:
         """Sends a request, and returns its reply topic. `receive` gets all answers until `end_request`."""
         # The last token is random, so that whoever receives one question cannot answer the others.
         reply = f"{self._inbox}.{next(self._tokens)}"
         self.send(subject, payload, headers, reply)
-        self._requests[reply.encode()] = receive
+        self._requests[reply] = receive
         return reply
 
     def end_request(self, reply: str) -> None:
-        del self._requests[reply.encode()]
+        del self._requests[reply]
 
-    def on_answer(self, subject: bytes, reply: bytes, data: bytes, headers: bytes | None) -> None:
+    def on_answer(self, subject: str, reply: str, data: bytes, headers: Headers) -> None:
         if receive := self._requests.get(subject):
             receive(data, headers, reply)
 
@@ -275,7 +290,7 @@ class Connection:
         """Returns a reply topic for a subscription of its own."""
         return f"{self._inbox}.{next(self._tokens)}.events"
 
-    async def call(self, subject: str, payload: bytes, headers: bytes, deadline: float) -> dict[str, Any]:
+    async def call(self, subject: str, payload: bytes, headers: Headers, deadline: float) -> dict[str, Any]:
         """Sends a request to the node itself, and returns its answer."""
         data, _ = await self.request(subject, payload, headers, deadline)
         answer: dict[str, Any] = json.loads(data.decode())
@@ -285,7 +300,7 @@ class Connection:
 
     async def query(self, subject: str, payload: bytes = b"") -> dict[str, Any]:
         """Like `call`, for a request that is safe to repeat."""
-        return await self.repeating(lambda deadline: self.call(subject, payload, b"", deadline), self.deadline())
+        return await self.repeating(lambda deadline: self.call(subject, payload, None, deadline), self.deadline())
 
     async def repeating(self, attempt: Callable[[float], Awaitable[T]], deadline: float) -> T:
         """Repeats an attempt that fails for a passing reason, until the deadline."""
@@ -345,15 +360,10 @@ class Connection:
                 except (DeniedError, errors.LimitReachedError) as error:
                     on_ended(error)
 
-    def _on_refusal(self, _subject: bytes, _reply: bytes, data: bytes, _headers: bytes | None) -> None:
-        refusal = json.loads(data)
+    def on_refusal(self, refusal: dict[str, Any]) -> None:
         error = from_refusal(refusal)
         subject = refusal["subject"]
-        pong = self.client.next_pong
-        if isinstance(pong, _Pong) and pong.operation == (refusal["operation"], subject) and "sid" not in refusal:
-            if not pong.done():
-                pong.set_exception(error)
-        elif refusal["operation"] == "subscribe":
+        if refusal["operation"] == "subscribe":
             self._end_listener(refusal, error)
         elif subject.startswith(ATTEMPT_PREFIX):
             logger.warning("the node has refused the answer to a job: %s", error)
@@ -363,32 +373,32 @@ class Connection:
 
     def _end_listener(self, refusal: dict[str, Any], error: TidingsError) -> None:
         """Ends a subscription that new permissions forbid, or that a new node has not accepted."""
-        for sid, listener in reversed(self._listeners.items()):
-            is_same = (listener.subject, listener.queue) == (refusal["subject"], refusal.get("queue", ""))
-            if str(sid) == refusal["sid"] if "sid" in refusal else is_same:
-                self.forget(sid)
-                return listener.on_ended(error)
+        candidates = [listener for listener in self._listeners if listener.subject == refusal["subject"]]
+        if "sid" in refusal:
+            candidates.sort(key=lambda listener: str(listener.number) == refusal["sid"])
+        else:
+            candidates = [listener for listener in candidates if listener.queue == refusal.get("queue", "")]
+        if candidates:
+            self.forget(candidates[-1])
+            candidates[-1].on_ended(error)
 
     def _set_up(self, is_up: bool) -> None:
         self._is_up = is_up
         self._changed.set()
         self._changed.clear()
 
-    def _lost(self) -> None:
-        if not self._is_open or self.ended.done():
+    def on_lost(self) -> None:
+        if self.ended.done():
             return
-        if self.client.pongs_received < self._unconfirmed_until and self._unconfirmed_error is None:
+        if self.link.session.marks_returned < self._unconfirmed_until and self._unconfirmed_error is None:
             self._unconfirmed_error = DisconnectedError("unconfirmed messages may have been lost with the connection")
             logger.warning("%s", self._unconfirmed_error)
         self._unconfirmed_until = 0
-        if self.client.is_closed:
-            return self._end(DisconnectedError("the connection is closed, and the agent does not reconnect"))
-        logger.info("lost the connection to the node %s", self.client.info.get("server_name"))
         self._interrupt("the connection to the node was lost during the call")
         for observer in [*self.observers]:
             observer._on_lost()
 
-    def _end(self, error: TidingsError | None) -> None:
+    def on_ended(self, error: TidingsError | None) -> None:
         if self.ended.done():
             return
         self.ended.set_result(error)
@@ -405,22 +415,16 @@ class Connection:
             if not future.done():
                 future.set_exception(DisconnectedError(reason))
 
-    async def _reconnected(self) -> None:
-        if self.ended.done():
-            self.spawn(self.close())
-            return
-        logger.info("reconnected to the node %s", self.client.info.get("server_name"))
-        self._logged_problems.clear()
-        self._refused_logins = 0
+    def on_restored(self) -> None:
+        for listener in self._listeners:
+            self.link.session.subscribe(listener)
         self._restored_at = self.loop.time()
         self._set_up(True)
         self._restoring = [self.spawn(observer._on_restored()) for observer in self.observers]
-        self._call_back("reconnected_cb")
 
-    async def _on_draining(self) -> None:
-        if self._is_up and len(self.client.servers) > 1 and self.client.options["allow_reconnect"]:
+    def on_draining(self) -> None:
+        if self._is_up:
             self._restoring.append(self.spawn(self._move()))
-        self._call_back("lame_duck_mode_cb")
 
     async def _move(self) -> None:
         """Leaves a draining node once no job runs. In the end, the node closes the connection itself."""
@@ -431,31 +435,15 @@ class Connection:
             if self._waiting:
                 await asyncio.wait([*self._waiting], timeout=MOVE_SECONDS)
             await self.round_trip(self.deadline(MOVE_SECONDS))
-        await self.client.force_reconnect()
-
-    async def _on_error(self, error: Exception) -> None:
-        is_new = repr(error) not in self._logged_problems and len(self._logged_problems) < LOGGED_PROBLEMS_MAX
-        if self._is_open and not self.ended.done() and is_new:
-            self._logged_problems.add(repr(error))
-            logger.warning("the connection to the node has a problem: %s", str(error) or type(error).__name__)
-        self._call_back("error_cb", error)
-        if self._is_open and "authorization violation" in str(error).lower():
-            self._refused_logins += 1
-            if self._refused_logins > 2 * len(self.client.servers):
-                self._end(DeniedError("the node no longer accepts the agent's credentials"))
-                self.spawn(self.close())
-
-    def _call_back(self, option: str, *arguments: object) -> None:
-        if callback := self._dialer.options.get(option):
-            self.spawn(callback(*arguments))
+        await self.link.client.force_reconnect()
 
 
-def refusal_in(data: bytes, headers: bytes | None, subject: str) -> TidingsError | None:
+def refusal_in(data: bytes, headers: Headers, subject: str) -> TidingsError | None:
     """Returns the error that an answer stands for, if it is a refusal of the node."""
-    if headers and headers.startswith(_REFUSED):
+    if headers and next(iter(headers)) == "Tidings-Refused":
         with contextlib.suppress(ValueError, LookupError, TypeError):
             return from_refusal(json.loads(data))
-    if headers and headers.startswith(_NO_RESPONDERS) and not data:
+    if headers and headers.get("Status") == "503" and "Nats-Subject" in headers and not data:
         return errors.NoRespondersError(f"nobody subscribes to {subject}")
     return None
 
@@ -463,6 +451,12 @@ def refusal_in(data: bytes, headers: bytes | None, subject: str) -> TidingsError
 def _random_tokens() -> Iterator[str]:
     while True:
         yield from os.urandom(2048).hex(" ", 8).split()
+
+
+def _resolve(future: asyncio.Future[None], task: asyncio.Task[None]) -> None:
+    """Resolves the future if the task has succeeded. The task only fails with its connection, which ends the future."""
+    if not task.cancelled() and not task.exception() and not future.done():
+        future.set_result(None)
 
 
 def _expire(future: asyncio.Future[Any], source: str) -> None:

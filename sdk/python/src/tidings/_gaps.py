@@ -5,8 +5,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Literal
 
-from ._client import logger
 from ._connection import Connection
+from ._tracing import trace_of
+from ._wire import logger
 
 GapReason = Literal["reconnected", "overflow", "between-nodes"]
 
@@ -39,8 +40,9 @@ GapHandler = Callable[[Gap], object]
 
 def report(connection: Connection, gap: Gap, handler: GapHandler | None) -> None:
     async def call(handler: GapHandler) -> None:
-        if inspect.isawaitable(outcome := handler(gap)):
-            await outcome
+        with trace_of({}):
+            if inspect.isawaitable(outcome := handler(gap)):
+                await outcome
 
     if handler is None:
         logger.warning("%s", gap)

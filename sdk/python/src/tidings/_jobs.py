@@ -13,7 +13,7 @@ from ._gaps import GapHandler
 from ._job_output import PASSING_ERRORS, WAIT_SECONDS, JobReader
 from ._messages import Payload, Sender
 from ._streams import Streams
-from ._wire import bytes_from_json, checked_name, duration, encode
+from ._wire import Headers, bytes_from_json, checked_name, duration, encode
 
 JobState = Literal["waiting", "running", "done", "failed", "cancelled", "expired"]
 
@@ -126,7 +126,7 @@ class JobHandle:
             await connection.ready(deadline)
             seconds = min(WAIT_SECONDS, max(end - connection.loop.time(), 0))
             limit = connection.deadline() + seconds
-            return await connection.call(f"$TIDINGS.job.wait.{self.id}", duration(seconds).encode(), b"", limit)
+            return await connection.call(f"$TIDINGS.job.wait.{self.id}", duration(seconds).encode(), None, limit)
 
         while True:
             try:
@@ -163,11 +163,11 @@ class JobHandle:
         return f"{type(self).__name__}({self.id!r})"
 
     async def _get(self, deadline: float) -> dict[str, Any]:
-        return await self._connection.call(f"$TIDINGS.job.get.{self.id}", b"", b"", deadline)
+        return await self._connection.call(f"$TIDINGS.job.get.{self.id}", b"", None, deadline)
 
     async def _change(self, verb: str) -> JobInfo:
         connection = self._connection
-        return JobInfo._of(await connection.call(f"$TIDINGS.job.{verb}.{self.id}", b"", b"", connection.deadline()))
+        return JobInfo._of(await connection.call(f"$TIDINGS.job.{verb}.{self.id}", b"", None, connection.deadline()))
 
 
 class SubmittedJob(JobHandle):
@@ -196,11 +196,11 @@ async def change_all(
 ) -> JobChanges:
     request = encode({"action": action, "pattern": pattern, "state": state, "dry_run": dry_run})
     await connection.ready_for_request(connection.deadline())
-    answer = await connection.call("$TIDINGS.job.change", request, b"", math.inf)
+    answer = await connection.call("$TIDINGS.job.change", request, None, math.inf)
     return JobChanges(answer["count"], answer["skipped"], answer["unanswered"])
 
 
-async def submit(streams: Streams, subject: str, data: bytes, headers: bytes, is_repeatable: bool) -> SubmittedJob:
+async def submit(streams: Streams, subject: str, data: bytes, headers: Headers, is_repeatable: bool) -> SubmittedJob:
     connection = streams.connection
 
     async def attempt(deadline: float) -> dict[str, Any]:

@@ -2,15 +2,16 @@
 
 import json
 from collections.abc import Mapping
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, Self
 
-from ._client import logger
 from ._connection import Connection
-from ._wire import encode, header_block, parse_headers
+from ._tracing import trace_of, with_trace
+from ._wire import Headers, checked_headers, encode, logger
 from .errors import DisconnectedError, InvalidError
 
-_ACK_PREFIX = b"$TIDINGS.ack."
+_ACK_PREFIX = "$TIDINGS.ack."
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,28 +49,25 @@ class Payload:
 
 
 class Delivery(Payload):
-    """The parts that messages and jobs have in common. They are decoded only on demand."""
+    """The parts that messages and jobs have in common."""
 
-    __slots__ = ("_block", "_connection", "_generation", "_headers", "_reply", "_topic")
+    __slots__ = ("_connection", "_generation", "_headers", "_reply", "_topic")
 
-    def __init__(self, connection: Connection, topic: bytes, reply: bytes, data: bytes, block: bytes | None) -> None:
+    def __init__(self, connection: Connection, topic: str, reply: str, data: bytes, headers: Headers) -> None:
         self.data = data
         self._connection = connection
         self._generation = connection.generation
         self._topic = topic
         self._reply = reply
-        self._block = block
-        self._headers: dict[str, str] | None = None
+        self._headers = headers
 
     @property
     def topic(self) -> str:
-        return self._topic.decode()
+        return self._topic
 
     @property
     def headers(self) -> Mapping[str, str]:
-        if self._headers is None:
-            self._headers = parse_headers(self._block)
-        return self._headers
+        return self._headers or {}
 
     @property
     def sender(self) -> Sender:
@@ -103,20 +101,25 @@ class Message(Delivery):
     @property
     def expects_reply(self) -> bool:
         """Whether the publisher waits for an answer, on a topic on which this agent is willing to answer."""
-        return self._reply.startswith(_ACK_PREFIX) or self._reply.decode().startswith(self._connection.answer_on)
+        return self._reply.startswith(_ACK_PREFIX) or self._reply.startswith(self._connection.answer_on)
+
+    def trace(self) -> AbstractContextManager[None]:
+        """Continues the publisher's OpenTelemetry trace within a `with` block."""
+        return trace_of(self.headers)
 
     async def reply(
         self, payload: object = b"", *, headers: Mapping[str, str] | None = None, confirm: bool = True
     ) -> None:
         """Answers a question, which also acknowledges it. `confirm` has the same meaning as in `Agent.publish`."""
-        subject = self._reply.decode()
+        subject = self._reply
         if not subject:
             raise InvalidError(f"the message on {self.topic} expects no answer, or has been acknowledged already")
         if not self.expects_reply:
             raise InvalidError(f"the reply topic {subject!r} is not an inbox: add it to `answer_on` if you trust it")
         connection = self._connection
         data = encode(payload)
-        block = header_block(headers) if headers else b""
+        headers = with_trace(headers)
+        block = checked_headers(headers) if headers else None
         deadline = connection.deadline()
         is_ack = self._reply.startswith(_ACK_PREFIX)
         try:
@@ -133,7 +136,7 @@ class Message(Delivery):
             # The asker learns of the loss. Raising it here would end the responder's loop at each reconnect.
             logger.warning("the answer to a message on %s may have been lost: %s", self.topic, error)
         if is_ack:
-            self._reply = b""
+            self._reply = ""
 
     async def ack(self) -> None:
         """Acknowledges an assured message. Does nothing if the publisher does not wait for that."""

@@ -8,6 +8,7 @@ import subprocess
 from importlib import metadata
 from pathlib import Path
 
+from ._wire import logger
 from .errors import UnavailableError
 
 
@@ -27,9 +28,9 @@ def find_program() -> str:
     return found
 
 
-async def start_node(address: str) -> None:
+async def start_node(address: str, *flags: str) -> None:
     """Returns when a node accepts clients at the address. The node outlives this process."""
-    command = [find_program(), "start", "--client", address]
+    command = [find_program(), "start", "--client", address, *flags]
     try:
         ended = await asyncio.to_thread(
             subprocess.run, command, stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace"
@@ -38,3 +39,5 @@ async def start_node(address: str) -> None:
         raise UnavailableError(f"cannot run {command[0]}: {error.strerror}") from error
     if ended.returncode != 0:
         raise UnavailableError(f"cannot start a node at {address}: {ended.stderr.strip()}")
+    if ended.stderr.strip():
+        logger.warning("%s", ended.stderr.strip())

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from . import errors
 from ._backlog import Backlog
 from ._connection import Connection, Observer
-from ._wire import bytes_from_json, duration, encode
+from ._wire import Headers, bytes_from_json, duration, encode
 from .errors import DisconnectedError, TidingsError, UnavailableError, from_refusal
 
 POLLS_MAX = 16
@@ -40,7 +40,7 @@ class Polls:
             async with self._turns:
                 wait = POLL_SECONDS if self._readers <= POLLS_MAX else SHARED_POLL_SECONDS
                 request = encode({"from": offset, "wait": duration(wait)})
-                answer = await self._connection.call(subject, request, b"", self._connection.deadline() + wait)
+                answer = await self._connection.call(subject, request, None, self._connection.deadline() + wait)
         finally:
             self._readers -= 1
         return Page(answer["from"], [*map(bytes_from_json, answer["chunks"])], answer.get("end"), answer.get("reason"))
@@ -53,10 +53,10 @@ class _Push(Observer):
         self._connection = connection
         self._generation = connection.generation
         self._subject = subject
-        self._backlog: Backlog[tuple[bytes, bytes]] = Backlog()
-        self._credit = b""
+        self._backlog: Backlog[tuple[bytes, str]] = Backlog(connection)
+        self._credit = ""
         self._has_ended = False
-        self._reply = connection.begin_request(subject, encode({"push": True, "from": offset}), b"", self._receive)
+        self._reply = connection.begin_request(subject, encode({"push": True, "from": offset}), None, self._receive)
         connection.observers[self] = None
 
     async def next(self) -> Page:
@@ -72,8 +72,8 @@ class _Push(Observer):
 
     def confirm(self) -> None:
         if self._credit and self._generation == self._connection.generation:
-            self._connection.send(self._credit.decode())
-        self._credit = b""
+            self._connection.send(self._credit)
+        self._credit = ""
 
     def close(self) -> None:
         connection = self._connection
@@ -84,7 +84,7 @@ class _Push(Observer):
         if (self._credit or not self._has_ended) and self._generation == connection.generation:
             connection.send(self._subject, encode({"cancel": True}), reply=self._reply)
 
-    def _receive(self, data: bytes, _headers: bytes | None, credit: bytes) -> None:
+    def _receive(self, data: bytes, _headers: Headers, credit: str) -> None:
         self._backlog.put((data, credit))
 
     def _on_lost(self) -> None:
@@ -132,7 +132,7 @@ class Pages:
     async def _request(self, offset: int, deadline: float) -> Page:
         connection = self._connection
         await connection.ready_for_request(deadline)
-        if not connection.client.info.get("tidings_stream_push"):
+        if not connection.link.info.get("tidings_stream_push"):
             return await self._polls.poll(self._subject, offset)
         self._push = _Push(connection, self._subject, offset)
         try:

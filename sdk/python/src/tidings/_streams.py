@@ -74,7 +74,7 @@ class StreamWriter:
         await self._transmit(f"$TIDINGS.stream.{verb}.{self.id}", data, deadline)
 
     async def _transmit(self, subject: str, data: bytes, deadline: float) -> None:
-        await self._connection.send_confirmed(subject, data, b"", deadline)
+        await self._connection.send_confirmed(subject, data, None, deadline)
 
 
 class _WaitingWriter(StreamWriter):
@@ -94,7 +94,7 @@ class _WaitingWriter(StreamWriter):
 
     async def _transmit(self, subject: str, data: bytes, deadline: float) -> None:
         await self._connection.ready(deadline)
-        await self._connection.call(subject, data, b"", math.inf)  # The node limits the wait.
+        await self._connection.call(subject, data, None, math.inf)  # The node limits the wait.
 
 
 class Streams:
@@ -107,16 +107,17 @@ class Streams:
 
     async def open(self, wait_for_reader: bool | float) -> StreamWriter:
         connection = self.connection
+        connection.check_caller()
         request = b""
         if wait_for_reader:
             request = encode({"wait_for_reader": wait_for_reader is True or duration(wait_for_reader)})
 
         async def attempt(deadline: float) -> StreamWriter:
             await connection.ready(deadline)
-            if wait_for_reader and not connection.client.info.get("tidings_stream_push"):
+            if wait_for_reader and not connection.link.info.get("tidings_stream_push"):
                 raise InvalidError("wait_for_reader needs a node of release 0.4 or later")
             generation = connection.generation  # The connection may be lost right after the answer.
-            answer = await connection.call("$TIDINGS.stream.open", request, b"", deadline)
+            answer = await connection.call("$TIDINGS.stream.open", request, None, deadline)
             return (_WaitingWriter if wait_for_reader else StreamWriter)(connection, generation, answer["stream"])
 
         async def discard() -> None:
@@ -153,6 +154,7 @@ class StreamReader:
 
     async def __anext__(self) -> Chunk:
         while not self._chunks:
+            self._connection.check_caller()
             self._pages.confirm()
             if self._page.end:
                 await self._end(self._page.end, self._page.reason)

@@ -7,11 +7,11 @@ from collections.abc import Callable, Mapping
 from typing import Any, Self
 
 from ._backlog import Backlog
-from ._client import logger
 from ._connection import Connection, Observer
 from ._gaps import Gap, GapHandler, GapReason, report
+from ._link.session import Listener
 from ._messages import Message
-from ._wire import checked_name, duration, encode
+from ._wire import Headers, checked_name, duration, encode, logger
 from .errors import DeniedError, DisconnectedError, InvalidError, LimitReachedError, TidingsError
 
 BARRIER_SECONDS = 10
@@ -43,8 +43,8 @@ class Subscription:
         self._registry = registry
         self._connection = registry.connection
         self._on_gap = on_gap
-        self._sid = 0
-        self._backlog: Backlog[tuple[Message, int]] = Backlog()
+        self._listener: Listener | None = None
+        self._backlog: Backlog[tuple[Message, int]] = Backlog(self._connection)
         self._backlog_max = backlog_max
         self._bytes_max = backlog_bytes_max
         self._bytes = 0
@@ -65,9 +65,10 @@ class Subscription:
     async def leave(self) -> None:
         """Ends the membership. The iterator ends after the messages that were already under way."""
         connection = self._connection
-        connection.client.stop_listening(self._sid)
+        connection.check_caller()
+        connection.stop_listening(self._listener)
         try:
-            if connection.client.is_connected and not self._backlog.has_ended:
+            if connection.link.is_up and not self._backlog.has_ended:
                 with contextlib.suppress(DisconnectedError):
                     await connection.round_trip(connection.deadline())
         finally:
@@ -89,11 +90,11 @@ class Subscription:
     async def __aexit__(self, *_: object) -> None:
         self._end(None)
 
-    def _receive(self, topic: bytes, reply: bytes, data: bytes, headers: bytes | None) -> None:
+    def _receive(self, topic: str, reply: str, data: bytes, headers: Headers) -> None:
         if topic.startswith(self._connection.inbox_prefix):
             # A pattern such as `>` also matches the agent's inbox, and may get a refusal in its place.
             return self._connection.on_answer(topic, reply, data, headers)
-        size = len(topic) + len(reply) + len(data) + len(headers or b"")
+        size = len(topic) + len(reply) + len(data) + (len("".join([*headers, *headers.values()])) if headers else 0)
         items = self._backlog.items
         while items and (len(items) >= self._backlog_max or self._bytes + size > self._bytes_max):
             self._bytes -= items.popleft()[1]
@@ -112,7 +113,7 @@ class Subscription:
         report(self._connection, Gap(self.topic, reason, count), self._on_gap)
 
     def _end(self, error: TidingsError | None) -> None:
-        self._connection.forget(self._sid)
+        self._connection.forget(self._listener)
         self._registry.remove(self)
         self._report_dropped()
         self._backlog.end(error)
@@ -144,7 +145,7 @@ class Subscriptions(Observer):
         topic = checked_name(subscription.topic)
         queue = "" if subscription.queue is None else checked_name(subscription.queue, "queue group")
         encoded = _encode_metadata(metadata)
-        subscription._sid = await self.connection.listen(topic, queue, subscription._receive, subscription._end)
+        subscription._listener = await self.connection.listen(topic, queue, subscription._receive, subscription._end)
         self._by_topic.setdefault(topic, []).append(subscription)
         try:
             if encoded := encoded or self.metadata.get(topic, b""):
@@ -171,7 +172,7 @@ class Subscriptions(Observer):
             await self.connection.ready(deadline)
             if topic in self._by_topic:
                 payload = self.metadata.get(topic, b"") if encoded is None else encoded
-                await self.connection.send_confirmed(f"$TIDINGS.presence.{topic}", payload, b"", deadline)
+                await self.connection.send_confirmed(f"$TIDINGS.presence.{topic}", payload, None, deadline)
             if topic in self._by_topic and encoded is not None:
                 self.metadata[topic] = encoded
 
@@ -200,14 +201,14 @@ class Subscriptions(Observer):
     def _all(self) -> list[Subscription]:
         return [subscription for siblings in self._by_topic.values() for subscription in siblings]
 
-    def _on_node_gap(self, _subject: bytes, _reply: bytes, data: bytes, _headers: bytes | None) -> None:
+    def _on_node_gap(self, _subject: str, _reply: str, data: bytes, _headers: Headers) -> None:
         gap = json.loads(data)
         if gap["event"] == "missed":
             for callback in [*self.on_missed]:
                 callback()
             for subscription in self._all():
                 subscription._report("overflow", gap["messages"])
-        elif gap.get("to") == self.connection.client.info["server_name"]:
+        elif gap.get("to") == self.connection.link.info["server_name"]:
             for subscription in self._all():
                 subscription._report("between-nodes", gap["frames"])
 

@@ -10,9 +10,10 @@ from . import errors
 from ._backlog import Backlog
 from ._connection import Observer, refusal_in
 from ._gaps import Gap
+from ._link.session import Listener
 from ._members import Member
 from ._subscriptions import Subscriptions
-from ._wire import checked_name
+from ._wire import Headers, checked_name
 from .errors import DisconnectedError, LimitReachedError, TidingsError, UnavailableError, from_refusal
 
 WATCHES_MAX = 16
@@ -72,14 +73,14 @@ class Watch(Observer):
         self.pattern = pattern
         self._subscriptions = subscriptions
         self._connection = subscriptions.connection
-        self._backlog: Backlog[WatchEvent] = Backlog()
+        self._backlog: Backlog[WatchEvent] = Backlog(self._connection)
         self._current = _View()
         self._reported = _View()
         """The state that follows from the events that the reader has taken."""
         self._snapshot = _View()
         self._has_snapshot: asyncio.Future[None] | None = None
         self._is_first_snapshot = True
-        self._sid = 0
+        self._listener: Listener | None = None
         self._heard_at = 0.0
         self._is_stale = asyncio.Event()
         self._keeper: asyncio.Task[None] | None = None
@@ -90,6 +91,7 @@ class Watch(Observer):
         return [*self._current.members.values()]
 
     async def close(self) -> None:
+        self._connection.check_caller()
         self._on_closed(None)
 
     def __aiter__(self) -> Self:
@@ -109,6 +111,7 @@ class Watch(Observer):
 
     async def _open(self) -> Self:
         connection = self._connection
+        connection.check_caller()
         checked_name(self.pattern)
         if sum(isinstance(observer, Watch) for observer in connection.observers) >= WATCHES_MAX:
             raise LimitReachedError(f"an agent can have {WATCHES_MAX} watches: close one, or use a wider pattern")
@@ -125,9 +128,9 @@ class Watch(Observer):
     async def _request(self, deadline: float) -> None:
         """Starts the watch on the node, and waits for its snapshot. A new inbox keeps earlier events out."""
         connection = self._connection
-        connection.forget(self._sid)
+        connection.forget(self._listener)
         inbox = connection.new_inbox()
-        self._sid = await connection.listen(inbox, "", self._receive, self._on_closed)
+        self._listener = await connection.listen(inbox, "", self._receive, self._on_closed)
         await connection.ready(deadline)
         self._is_stale.clear()
         self._snapshot = _View()
@@ -152,7 +155,7 @@ class Watch(Observer):
             except TidingsError as error:
                 self._on_closed(error)
 
-    def _receive(self, _subject: bytes, _reply: bytes, data: bytes, headers: bytes | None) -> None:
+    def _receive(self, _subject: str, _reply: str, data: bytes, headers: Headers) -> None:
         self._heard_at = self._connection.loop.time()
         fields = json.loads(data)
         error = refusal_in(data, headers, self.pattern) or ("error" in fields and from_refusal(fields))
@@ -210,7 +213,7 @@ class Watch(Observer):
     def _on_closed(self, error: TidingsError | None) -> None:
         self._connection.observers.pop(self, None)
         self._subscriptions.on_missed.discard(self._is_stale.set)
-        self._connection.forget(self._sid)
+        self._connection.forget(self._listener)
         self._backlog.end(error)
         if self._keeper:
             self._keeper.cancel()

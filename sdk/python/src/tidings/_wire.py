@@ -4,19 +4,31 @@ import base64
 import dataclasses
 import functools
 import json
+import logging
 import math
 import re
-from collections.abc import Mapping
-from datetime import timedelta
-from typing import Any
+from collections import deque
+from collections.abc import Mapping, Set
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from pathlib import PurePath
+from typing import Any, Self
+from urllib.parse import quote, unquote
+from uuid import UUID
 
 from .errors import InvalidError
+
+logger = logging.getLogger("tidings")
+
+Headers = dict[str, str] | None
 
 NAME_BYTES_MAX = 3800
 """A node closes the connection after a line of more than 4,096 bytes, which also holds the reply topic."""
 
 _NAME = re.compile(r"[^\s\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
 _HEADER_NAME = re.compile(r"[!-9;-~]+")
+_HEADER_DELIMITER = re.compile(r'["(),/;<=>?@[\\\]{}]')
 _HEADER_VALUE = re.compile(r"[^\r\n\ud800-\udfff]*")
 
 
@@ -39,7 +51,24 @@ def _plain_value(value: Any) -> Any:
         return dataclasses.asdict(value)
     if hasattr(value, "model_dump"):  # a model of Pydantic
         return value.model_dump(mode="json")
-    raise TypeError(f"JSON has no form for a value of type {type(value).__name__}")
+    match value:
+        case date() | time():
+            return value.isoformat()
+        case timedelta():
+            return value.total_seconds()
+        case UUID() | Decimal() | PurePath():
+            return str(value)
+        case Enum():
+            return value.value
+        case Mapping():
+            return dict(value)
+        case Set() | deque() | range():
+            return list(value)
+        case bytes() | bytearray() | memoryview():
+            raise TypeError("JSON has no form for bytes: send them as the whole payload, or encode them as text")
+    if hasattr(value, "tolist"):  # an array or a number of NumPy
+        return value.tolist()
+    raise TypeError(f"JSON has no form for a value of type {type(value).__name__}: convert it to bytes or plain values")
 
 
 _to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_plain_value).encode
@@ -53,7 +82,7 @@ def encode(payload: object) -> bytes:
         return bytes(payload)
     try:
         return (payload if isinstance(payload, str) else _to_json(payload)).encode()
-    except (TypeError, ValueError) as error:
+    except (TypeError, ValueError, RecursionError) as error:
         raise InvalidError(f"the payload cannot be encoded: {error}") from error
 
 
@@ -70,24 +99,28 @@ def duration(seconds: float | timedelta) -> str:
     return f"{math.ceil(seconds * 1000)}ms"
 
 
-def header_block(headers: Mapping[str, str] | None, options: Mapping[str, str | None] | None = None) -> bytes:
-    """Encodes the caller's headers, and those of the `options` that are set. An option replaces a header."""
+class _UnusualName(str):
+    """A header name such as `app/id`, which nodes accept. It is quoted only for the stricter check of nats-py."""
+
+    def strip(self, _characters: str | None = None, /) -> Self:
+        return self
+
+    def encode(self, encoding: str = "utf-8", errors: str = "strict") -> bytes:
+        return unquote(str(self)).encode(encoding, errors)
+
+
+def checked_headers(headers: Mapping[str, str] | None, options: Mapping[str, str | None] | None = None) -> Headers:
+    """Returns the caller's headers, and those of the `options` that are set. An option replaces a header."""
     chosen = {name: value for name, value in (options or {}).items() if value is not None}
-    lines = []
+    checked = {}
     for name, value in {**(headers or {}), **chosen}.items():
         if not isinstance(name, str) or not _HEADER_NAME.fullmatch(name):
             raise InvalidError(f"{name!r} is not a valid header name: use printable ASCII without spaces and colons")
         if not isinstance(value, str) or not _HEADER_VALUE.fullmatch(value):
             raise InvalidError(f"the value of the header {name} must be text without line breaks")
-        lines.append(f"{name}: {value}\r\n")
-    return f"NATS/1.0\r\n{''.join(lines)}\r\n".encode() if lines else b""
+        checked[_UnusualName(quote(name, safe="")) if _HEADER_DELIMITER.search(name) else name] = value
+    return checked or None
 
 
-def parse_headers(block: bytes | None) -> dict[str, str]:
-    """Decodes headers. The first of several with the same name counts, as it does for the node."""
-    headers: dict[str, str] = {}
-    for line in (block or b"").decode(errors="replace").split("\r\n")[1:]:
-        name, colon, value = line.partition(":")
-        if colon:
-            headers.setdefault(name, value.strip(" \t"))
-    return headers
+def size_of(headers: dict[str, str]) -> int:
+    return len(b"NATS/1.0\r\n\r\n") + sum(len(f"{name}: {value}\r\n".encode()) for name, value in headers.items())

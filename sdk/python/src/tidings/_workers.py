@@ -4,14 +4,19 @@ import asyncio
 import contextlib
 import inspect
 import json
+import os
+import weakref
 from collections.abc import Awaitable, Callable
-from typing import Self
+from contextvars import ContextVar
+from typing import Any, Self
 
-from ._client import logger
 from ._connection import Connection, Observer
+from ._link.session import Listener
 from ._messages import Delivery
-from ._wire import checked_name, duration, encode, header_block
-from .errors import DisconnectedError, InvalidError, Reject, RetryAfter, TidingsError
+from ._threads import joining_threads
+from ._tracing import trace_of
+from ._wire import Headers, checked_headers, checked_name, duration, encode, logger
+from .errors import DisconnectedError, InvalidError, Reject, RetryAfter, TidingsError, TooLargeError
 
 SLOTS_MAX = 4096
 TEXT_CHARACTERS_MAX = 2048
@@ -45,14 +50,19 @@ class Job(Delivery):
         await connection.ready_or_lost(self._generation, deadline)
         if not self._is_current:
             raise DisconnectedError(f"the attempt at the job {self.id} has ended with its connection")
-        await connection.send_confirmed(f"{self._reply.decode()}.write", data, b"", deadline)
+        await connection.send_confirmed(f"{self._reply}.write", data, None, deadline)
 
-    def _answer(self, suffix: str, data: bytes, headers: bytes = b"") -> None:
+    def _answer(self, suffix: str, data: bytes, headers: Headers = None) -> None:
         if self._is_current:
-            self._connection.send(self._reply.decode() + suffix, data, headers)
+            self._connection.send(self._reply + suffix, data, headers)
 
 
 JobHandler = Callable[[Job], Awaitable[object]]
+
+calling_handler: ContextVar[object] = ContextVar("tidings_calling_handler", default=None)
+"""In the thread of a blocking handler, the task that waits for that thread."""
+_active: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, weakref.WeakSet["Worker"]] = weakref.WeakKeyDictionary()
+"""The workers of all agents, because a notebook cell that runs again may also connect again."""
 
 
 class Worker(Observer):
@@ -61,21 +71,30 @@ class Worker(Observer):
     def __init__(self, workers: "Workers", pattern: str, slots: int, handler: JobHandler) -> None:
         if not isinstance(slots, int) or not 1 <= slots <= SLOTS_MAX:
             raise InvalidError(f"a worker can have 1 to {SLOTS_MAX} slots, not {slots!r}")
+        workers.connection.check_caller()
         self.pattern = checked_name(pattern)
         self.handler = handler
         self._workers = workers
         self._connection = workers.connection
-        self._sid = 0
+        self._listener: Listener | None = None
         self._error: TidingsError | None = None
         # After a reconnect, the node sends new jobs while the cancelled handlers may still be cleaning up.
         self._slots = asyncio.Semaphore(slots)
         self._running: dict[asyncio.Task[bytes], Job] = {}
         self._interrupted: set[asyncio.Task[bytes]] = set()
+        self._is_replaced = False
+        active = _active.setdefault(self._connection.loop, weakref.WeakSet())
+        for outdated in [*filter(self._replaces, active)]:
+            active.remove(outdated)
+            outdated._is_replaced = True
+            self._connection.spawn(outdated.stop())
+        active.add(self)
         self._starting = self._connection.spawn(self._start(f"$TIDINGS.job.work.{slots}.{pattern}"))
         self._connection.observers[self] = None
 
     async def ready(self) -> Self:
         """Waits until the node has accepted the worker, and raises its refusal."""
+        self._connection.check_caller()
         await asyncio.wait([self._starting])
         if self._error:
             raise self._error
@@ -83,22 +102,30 @@ class Worker(Observer):
 
     async def stop(self) -> None:
         """Takes no more jobs, and waits until the running ones have ended."""
+        self._connection.check_caller()
         await asyncio.wait([self._starting])
         connection = self._connection
-        connection.client.stop_listening(self._sid)
-        if connection.client.is_connected:
+        connection.stop_listening(self._listener)
+        if connection.link.is_up:
             with contextlib.suppress(DisconnectedError):
                 await connection.round_trip(connection.deadline())
-        connection.forget(self._sid)
+        connection.forget(self._listener)
         if running := self._other_tasks():
             await asyncio.wait(running)
         if not self._running:
             connection.observers.pop(self, None)
 
+    def _replaces(self, other: "Worker") -> bool:
+        return (
+            self.pattern == other.pattern
+            and self._connection.login == other._connection.login
+            and _redefines(self.handler, other.handler)
+        )
+
     async def _start(self, subject: str) -> None:
         try:
             await self._workers.listen_for_stops()
-            self._sid = await self._connection.listen(subject, "", self._receive, self._on_refused)
+            self._listener = await self._connection.listen(subject, "", self._receive, self._on_refused)
         except TidingsError as error:
             self._on_refused(error)
 
@@ -109,24 +136,42 @@ class Worker(Observer):
             if not self._workers.failure.done():
                 self._workers.failure.set_result(error)
 
-    def _receive(self, topic: bytes, reply: bytes, data: bytes, headers: bytes | None) -> None:
+    def _receive(self, topic: str, reply: str, data: bytes, headers: Headers) -> None:
         job = Job(self._connection, topic, reply, data, headers)
         task = asyncio.create_task(self._run(job))
         self._running[task] = job
         task.add_done_callback(self._answer)
-        if self._workers.is_closing:
+        if self._workers.is_closing or self._is_replaced:
             self._interrupt(task)
 
     async def _run(self, job: Job) -> bytes:
         async with self._slots:
             try:
-                result = self.handler(job)
-                return encode(await result if inspect.isawaitable(result) else result)
+                async with joining_threads():
+                    with trace_of(job.headers):
+                        outcome = self.handler(job)
+                        result = await outcome if inspect.isawaitable(outcome) else outcome
             except RetryAfter as retry:
-                if not self._connection.client.info.get("tidings_job_times"):
+                if not self._connection.link.info.get("tidings_job_times"):
                     logger.warning("the node is too old to postpone the job %s, so it waits in its slot", job.id)
                     await asyncio.sleep(retry.seconds)
                 raise
+        return self._encode_result(job, result)
+
+    def _encode_result(self, job: Job, result: object) -> bytes:
+        """Rejects the job if the result cannot be sent, because another attempt would end in the same way."""
+        limit = self._connection.link.client.max_payload
+        try:
+            data = encode(result)
+            if len(data) > limit:
+                raise TooLargeError(
+                    f"it has {len(data)} bytes, but the node accepts {limit}; write large output to a stream or a "
+                    "file and return its id, or raise limits.payload_bytes_max"
+                )
+        except TidingsError as error:
+            logger.error("the result of the job %s cannot be sent: %s", job.id, error)
+            raise Reject(f"{type(error).__name__}: the result cannot be sent: {error}") from error
+        return data
 
     def _answer(self, task: asyncio.Task[bytes]) -> None:
         job = self._running.pop(task)
@@ -135,7 +180,7 @@ class Worker(Observer):
         try:
             job._answer("", task.result())
         except RetryAfter as retry:
-            job._answer(".release", b"", header_block({"Tidings-After": duration(retry.seconds)}))
+            job._answer(".release", b"", checked_headers({"Tidings-After": duration(retry.seconds)}))
         except Reject as reject:
             job._answer(".reject", _shortened(str(reject)))
         except BaseException as error:
@@ -146,7 +191,8 @@ class Worker(Observer):
 
     def _other_tasks(self) -> list[asyncio.Task[bytes]]:
         """Returns the handlers that run, except for one that is calling this method."""
-        return [task for task in self._running if task is not asyncio.current_task()]
+        caller = calling_handler.get() or asyncio.current_task()
+        return [task for task in self._running if task is not caller]
 
     def _interrupt(self, task: asyncio.Task[bytes]) -> None:
         if task not in self._interrupted:
@@ -181,6 +227,12 @@ class Workers:
                 await self.connection.listen("$TIDINGS.job.stops", "", self._on_stop, lambda _: None)
                 self._hears_stops = True
 
+    async def finish_jobs(self, timeout: float) -> None:
+        """Takes no more jobs, and waits for the running ones."""
+        stopped = asyncio.gather(*(worker.stop() for worker in self._all()), return_exceptions=True)
+        ends: list[asyncio.Future[Any]] = [stopped, self.connection.ended]
+        await asyncio.wait(ends, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+
     async def release_jobs(self, timeout: float) -> None:
         """Cancels all handlers and gives their jobs back, so that the attempts do not count as failed."""
         self.is_closing = True
@@ -188,23 +240,40 @@ class Workers:
         workers = self._all()
         for worker in workers:
             worker._starting.cancel()
-            connection.client.stop_listening(worker._sid)
+            connection.stop_listening(worker._listener)
             worker._on_lost()
-        if workers and connection.client.is_connected:
+        if workers and connection.link.is_up:
             with contextlib.suppress(TidingsError):
                 await connection.round_trip(connection.deadline(timeout))  # Jobs may have been under way.
         if running := [task for worker in workers for task in worker._other_tasks()]:
             await asyncio.wait(running, timeout=timeout)
+        for worker in workers:
+            for task in worker._other_tasks():
+                worker._running[task]._answer(".release", b"")
 
     def _all(self) -> list[Worker]:
         return [observer for observer in self.connection.observers if isinstance(observer, Worker)]
 
-    def _on_stop(self, _subject: bytes, _reply: bytes, data: bytes, _headers: bytes | None) -> None:
-        stop = json.loads(data)
+    def _on_stop(self, _subject: str, _reply: str, data: bytes, _headers: Headers) -> None:
+        self.connection.loop.call_soon(self._stop, json.loads(data))  # nats-py may not have delivered the job yet.
+
+    def _stop(self, stop: dict[str, Any]) -> None:
         for worker in self._all():
             for task, job in worker._running.items():
                 if job.id == stop["id"] and job.attempt == stop["attempt"]:
                     worker._interrupt(task)
+
+
+def _redefines(new: JobHandler, old: JobHandler) -> bool:
+    """Whether a handler is a new version of another. Closures of one function and namesakes in one file are not."""
+    new, old = inspect.unwrap(new), inspect.unwrap(old)
+    code, old_code = getattr(new, "__code__", None), getattr(old, "__code__", None)
+    if not code or not old_code or code is old_code or code.co_name == "<lambda>":
+        return False
+    is_in_same_file = code.co_filename == old_code.co_filename and os.path.exists(code.co_filename)
+    if is_in_same_file and code.co_firstlineno != old_code.co_firstlineno:
+        return False
+    return (new.__module__, code.co_qualname) == (old.__module__, old_code.co_qualname)
 
 
 def _shortened(text: str) -> bytes:

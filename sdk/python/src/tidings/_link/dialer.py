@@ -1,20 +1,29 @@
-"""Makes the first connection to a node, and explains why that fails."""
+"""Connects to a node, starts one if it may, and explains failures."""
 
+import asyncio
+import json
 import os
 import ssl
 from collections.abc import Sequence
 from typing import Any
+from urllib.parse import ParseResult
 
 from nats import errors
+from nats.aio.client import DEFAULT_BUFFER_SIZE, Client
+from nats.aio.transport import TcpTransport, WebSocketTransport
 
-from ._addresses import DEFAULT_PORT, Address, parse_addresses
-from ._client import NodeClient
-from ._program import start_node
-from .errors import DeniedError, DisconnectedError, InvalidError, LimitReachedError, TidingsError, UnavailableError
+from .._program import start_node
+from .._wire import logger
+from ..errors import DeniedError, DisconnectedError, InvalidError, LimitReachedError, TidingsError, UnavailableError
+from .addresses import DEFAULT_PORT, Address, parse_addresses
+
+RESTART_PAUSE_SECONDS_MAX = 15
 
 _DEFAULTS = {"connect_timeout": 5, "ping_interval": 10, "reconnect_time_wait": 0.25, "max_reconnect_attempts": -1}
 _FIRST_CONNECT = {"max_reconnect_attempts": 1, "reconnect_time_wait": 0, "dont_randomize": True}
 """With these options, nats-py tries the addresses in their order, twice and without a pause, and then gives up."""
+_FIXED = {"flusher_queue_size": 0, "skip_subject_validation": True}
+"""The flush queue needs no bound, because `Connection` bounds the unsent bytes. `NatsClient` checks the subjects."""
 _CREDENTIALS = {"token", "user", "password", "nkeys_seed", "nkeys_seed_str", "signature_cb", "user_credentials"}
 
 
@@ -27,11 +36,17 @@ class Dialer:
         if servers is None:
             servers = os.environ.get("TIDINGS_SERVER") or DEFAULT_PORT
         self._addresses = parse_addresses(servers)
+        self._local = next((address.local for address in self._addresses if address.local), None)
         self._start = start
         options = {name: value for name, value in options.items() if value is not None}
-        self.options: dict[str, Any] = _DEFAULTS | options | _credentials(self._addresses, scope, options)
+        self.options: dict[str, Any] = _DEFAULTS | options | _credentials(self._addresses, scope, options) | _FIXED
 
-    async def dial(self, client: NodeClient, **callbacks: Any) -> None:
+    @property
+    def login(self) -> object:
+        """Is equal for agents that connect to the same nodes in the same way."""
+        return self._addresses, {name: self.options.get(name) for name in ("name", *_CREDENTIALS)}
+
+    async def dial(self, client: Client, **callbacks: Any) -> None:
         failure: Exception = errors.NoServersError()
 
         async def on_error(error: Exception) -> None:
@@ -41,10 +56,8 @@ class Dialer:
 
         report_error = callbacks.pop("error_cb")
         urls = [address.url for address in self._addresses]
-        # The flush queue is unbounded, because each of its entries is a task that waits, or the only entry.
-        options = self.options | _FIRST_CONNECT | callbacks | {"error_cb": on_error, "flusher_queue_size": 0}
-        options["allow_reconnect"] = True
-        local = next((address.local for address in self._addresses if address.local), None)
+        options = self.options | _FIRST_CONNECT | callbacks | {"error_cb": on_error, "allow_reconnect": True}
+        local = self._local
         may_start = self._start
         while True:
             try:
@@ -59,11 +72,43 @@ class Dialer:
             may_start = False
             await start_node(local)
 
-        if not client.info.get("tidings_refusals"):
-            found = f"runs Tidings {client.info['tidings']}" if "tidings" in client.info else "is not a Tidings node"
-            raise UnavailableError(f"the server at {', '.join(urls)} {found}, but this SDK needs a newer node")
         lasting = {"dont_randomize": False, "allow_reconnect": True} | self.options
         client.options |= {name: lasting[name] for name in [*_FIRST_CONNECT, "allow_reconnect"]}
+
+    async def redial(self, client: Client, servers: list[ParseResult], **callbacks: Any) -> None:
+        await client.connect([server.geturl() for server in servers], **self.options | callbacks)
+
+    async def restart_node(self) -> None:
+        """Starts the local node again if it has crashed. This is cancelled when the agent has reached any node."""
+        pause = 1
+        while self._start and self._local:
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, RESTART_PAUSE_SECONDS_MAX)
+            try:
+                await start_node(self._local, "--if-crashed")
+            except UnavailableError as error:
+                logger.info("%s", error)
+
+    async def read_greeting(self, client: Client, url: ParseResult) -> dict[str, Any]:
+        """Reads the greeting on a second connection, for a node of release 0.3, which does not repeat it on request."""
+        limits = (DEFAULT_BUFFER_SIZE, self.options["connect_timeout"])
+        is_web = url.scheme in ("ws", "wss")
+        transport: Any = WebSocketTransport(self.options.get("ws_connection_headers")) if is_web else TcpTransport()  # type: ignore[no-untyped-call]
+        try:
+            if is_web and (url.scheme == "wss" or "tls" in self.options):
+                await transport.connect_tls(url._replace(scheme="wss"), client.ssl_context, *limits)
+            else:
+                await transport.connect(url, *limits)
+                if self.options.get("tls_handshake_first"):
+                    await transport.connect_tls(self.options.get("tls_hostname", url), client.ssl_context, *limits)
+            line = await asyncio.wait_for(transport.readline(), self.options["connect_timeout"])
+        finally:
+            transport.close()
+            await transport.wait_closed()
+        if not line.startswith(b"INFO "):
+            raise errors.UnexpectedEOF
+        greeting: dict[str, Any] = json.loads(line.removeprefix(b"INFO "))
+        return greeting
 
 
 def _credentials(addresses: list[Address], scope: str | None, options: dict[str, Any]) -> dict[str, str]:

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from urllib.parse import unquote, urlsplit
 
-from .errors import InvalidError
+from ..errors import InvalidError
 
 DEFAULT_PORT = 4222
 

@@ -1,0 +1,117 @@
+"""The blocking agent, across forks and until the process exits."""
+
+import atexit
+import functools
+from collections.abc import Awaitable, Callable
+from typing import Any, ParamSpec, TypeVar
+
+import tidings
+
+from .. import _sigterm
+from .._agent import GRACE_SECONDS
+from ._jobs import Job, JobHandle, SubmittedJob, Worker, in_thread
+from ._loop import Loop
+from ._messages import Message, StreamReader, StreamWriter, Subscription, Watch
+from ._wrapper import Closing, blocking, checked_handler, returning, with_threaded_handler
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_open_agents: set["Agent"] = set()
+
+
+class Agent(Closing):
+    """One connection to the cluster, made by `connect`. Any thread may use it.
+
+    In the child of a fork, the first call connects again. Subscriptions and workers stay with the parent.
+    """
+
+    name: str | None
+    node: str
+
+    join = returning(Subscription, tidings.Agent.join)
+    members = blocking(tidings.Agent.members)
+    agents = blocking(tidings.Agent.agents)
+    watch = returning(Watch, tidings.Agent.watch)
+    publish = blocking(tidings.Agent.publish)
+    clear_kept = blocking(tidings.Agent.clear_kept)
+    publish_assured = blocking(tidings.Agent.publish_assured)
+    ask = returning(Message, tidings.Agent.ask)
+    ask_all = blocking(tidings.Agent.ask_all)
+    stream = returning(StreamWriter, tidings.Agent.stream)
+    follow = returning(StreamReader, tidings.Agent.follow)
+    submit = returning(SubmittedJob, tidings.Agent.submit)
+    job = returning(JobHandle, tidings.Agent.job)
+    jobs = blocking(tidings.Agent.jobs)
+    cancel_jobs = blocking(tidings.Agent.cancel_jobs)
+    retry_jobs = blocking(tidings.Agent.retry_jobs)
+    delete_jobs = blocking(tidings.Agent.delete_jobs)
+    flush = blocking(tidings.Agent.flush)
+
+    def __init__(self, open_agent: Callable[[], Awaitable[tidings.Agent]]) -> None:
+        self._open_agent = open_agent
+        super().__init__(Loop.current().run(open_agent))
+        _open_agents.add(self)
+
+    def worker(self, pattern: str, *, slots: int = 1) -> Callable[[Callable[[Job], object]], Worker]:
+        """Decorates a function that works on the jobs of a pattern, in up to `slots` threads at a time.
+
+        Its return value is the job's result. An exception fails the attempt, and `Reject` fails the whole job.
+        """
+
+        def decorate(handler: Callable[[Job], object]) -> Worker:
+            async def start(agent: tidings.Agent) -> Worker:
+                return Worker(agent.worker(pattern, slots=slots)(in_thread(checked_handler(handler))), handler)
+
+            return self._run(start)
+
+        return decorate
+
+    def run_forever(self, *, grace: float = GRACE_SECONDS) -> None:
+        """Waits until the agent is closed. Raises the error if the node refuses a worker.
+
+        On SIGTERM, running jobs get `grace` seconds to finish. The others are given back, and `SystemExit` is raised.
+        """
+        self._connect_after_fork()
+        with _sigterm.handling(self._loop.events, self._inner._wind_down, grace):
+            self._run(tidings.Agent._wait_for_end)
+            if self._loop.run(_sigterm.has_wound_down):
+                raise SystemExit(0)
+
+    def close(self) -> None:
+        """Gives running jobs back, flushes, and ends all memberships. The end of the program does the same."""
+        self.__exit__(None, None, None)
+
+    def __exit__(self, *error: object) -> None:
+        _open_agents.discard(self)
+        super().__exit__(*error)
+
+    def _run(self, call: Callable[[Any], Awaitable[T]]) -> T:
+        self._connect_after_fork()
+        return super()._run(call)
+
+    def _connect_after_fork(self) -> None:
+        if self._loop.is_inherited and self in _open_agents:
+            loop = Loop.current()
+            with loop.connecting:
+                if self._loop is not loop:
+                    self._inner = loop.run(self._open_agent)
+                    self._loop = loop
+
+
+def _blocking_connect(open_agent: Callable[P, Awaitable[tidings.Agent]]) -> Callable[P, Agent]:
+    @functools.wraps(open_agent, assigned=())
+    def connect(*arguments: P.args, **options: P.kwargs) -> Agent:
+        """Connects to a node, with the arguments of `tidings.connect`. Use it with `with`, or keep the agent."""
+        return Agent(functools.partial(open_agent, *arguments, **with_threaded_handler(options)))
+
+    return connect
+
+
+connect = _blocking_connect(tidings.connect)
+
+
+@atexit.register
+def _close_all() -> None:
+    for agent in [*_open_agents]:
+        agent.__exit__(SystemExit, SystemExit(), None)

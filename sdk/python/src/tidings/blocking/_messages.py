@@ -1,0 +1,68 @@
+"""Messages, subscriptions, watches and streams."""
+
+from collections.abc import Mapping
+from contextlib import AbstractContextManager
+from typing import Any
+
+import tidings
+
+from ._wrapper import Closing, Reader, Wrapper, blocking
+
+
+class Message(Wrapper[tidings.Message], tidings.Payload):
+    """A message that the agent has received."""
+
+    data: bytes
+    topic: str
+    headers: Mapping[str, str]
+    sender: tidings.Sender
+    age: float | None
+    expects_reply: bool
+
+    reply = blocking(tidings.Message.reply)
+    ack = blocking(tidings.Message.ack)
+
+    def trace(self) -> AbstractContextManager[None]:
+        """Continues the publisher's OpenTelemetry trace within a `with` block."""
+        return self._inner.trace()
+
+
+class Subscription(Reader[Message], Closing):
+    """A membership in a topic, and an iterator of its messages. It lasts until `leave`, or the end of its `with`."""
+
+    topic: str
+    queue: str | None
+    everywhere: bool
+    metadata: Mapping[str, Any]
+
+    set_metadata = blocking(tidings.Subscription.set_metadata)
+    leave = blocking(tidings.Subscription.leave)
+
+    def _wrap(self, item: tidings.Message) -> Message:
+        return Message(item)
+
+
+class Watch(Reader[tidings.WatchEvent], Closing):
+    """An iterator of the changes to a topic's members. It begins with the present members as `joined`."""
+
+    pattern: str
+    members: list[tidings.Member]
+
+    close = blocking(tidings.Watch.close)
+
+
+class StreamWriter(Closing):
+    """Writes a stream. As a context manager it finishes the stream, or fails it after an exception."""
+
+    id: str
+
+    write = blocking(tidings.StreamWriter.write)
+    finish = blocking(tidings.StreamWriter.finish)
+    fail = blocking(tidings.StreamWriter.fail)
+
+
+class StreamReader(Reader[tidings.Chunk]):
+    """An iterator of the chunks of a stream. The node stops sending when you drop the iterator."""
+
+    id: str
+    offset: int

@@ -1,0 +1,106 @@
+import asyncio
+import queue
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from nodes import PATIENCE, python
+from test_workers import current_trace, in_trace
+
+import tidings
+import tidings.blocking
+
+
+@pytest.fixture
+def agent(tidings_node):
+    with tidings.blocking.connect(name="alice") as agent:
+        yield agent
+
+
+def test_blocking_classes_have_all_features_of_the_asynchronous_ones():
+    for name in tidings.blocking.__all__:
+        missing = {*dir(getattr(tidings, name))} - {*dir(getattr(tidings.blocking, name))}
+        assert {member for member in missing if not member.startswith("_")} <= {"nats"}
+
+
+def test_threads_share_an_agent(agent):
+    def answer():
+        for question in questions:
+            question.reply(question.data)
+
+    with ThreadPoolExecutor(10) as pool, agent.join("echo") as questions:
+        with pytest.raises(tidings.TimeoutError):
+            questions.next(timeout=0.01)
+        responders = [pool.submit(answer) for _ in range(2)]
+        assert [*pool.map(lambda number: agent.ask("echo", number).json(), range(200))] == [*range(200)]
+    assert [responder.result() for responder in responders] == [None, None]
+
+
+def test_blocking_handlers_may_use_their_agent(agent):
+    @agent.worker("work")
+    def work(job):
+        if job.attempt == 1:
+            sys.exit()
+        job.write(job.sender.agent)
+        work.stop()
+        return current_trace()
+
+    with in_trace(7):
+        job = agent.submit("work", backoff=0.001)
+    assert job.result(PATIENCE).json() == 7
+    assert [chunk.text() for chunk in job.follow()] == ["alice"]
+
+    receipts = queue.Queue()
+    with agent.join("a", backlog_max=1, on_gap=lambda _: receipts.put(agent.publish("b"))):
+        agent.publish("a")
+        agent.publish("a")
+    assert receipts.get(timeout=PATIENCE).local == 0
+
+
+def test_stopped_thread_keeps_its_slot_and_its_result_is_ignored(agent):
+    events = []
+    with tidings.blocking.connect() as worker:
+
+        @worker.worker("work")
+        def work(job):
+            events.append("begun")
+            job.write("begun")
+            job.stopped.wait()
+            for _ in range(20):
+                worker.flush()
+            events.append("ended")
+
+        first, second = agent.submit("work"), agent.submit("work", attempts=1)
+        first.follow().next(PATIENCE)
+        first.cancel()
+        second.follow().next(PATIENCE)
+    assert events == 2 * ["begun", "ended"]
+    agent.worker("work")(lambda _: "whole")
+    assert second.result(PATIENCE).text() == "whole"
+
+
+def test_agent_works_on_both_sides_of_a_fork_and_flushes_at_exit(agent):
+    code = """
+        import tidings.blocking
+        agent = tidings.blocking.connect()
+        if child := os.fork():
+            os.wait()
+        for _ in range(20):
+            agent.publish("nobody", bytes(500_000), confirm=False)
+        agent.publish("a", "parent" if child else "child", confirm=False)
+    """
+    with agent.join("a") as messages, python(code) as program:
+        assert [messages.next(PATIENCE).text() for _ in range(2)] == ["child", "parent"]
+        assert program.wait(PATIENCE) == 0
+
+
+async def test_asynchronous_agent_refuses_a_foreign_or_closed_loop_before_it_sends(tidings_node):
+    orphan = await asyncio.to_thread(asyncio.run, tidings.connect())
+    async with tidings.connect() as agent, agent.join("a") as messages:
+        calls = [orphan.publish("a", confirm=False), agent.publish("a"), agent.submit("a"), agent.join("b")]
+        for call in [*calls, anext(messages), messages.leave(), agent.close()]:
+            with pytest.raises(tidings.InvalidError, match=r"tidings\.blocking"):
+                await asyncio.to_thread(asyncio.run, call)
+        await agent.publish("a", "first")
+        assert (await anext(messages)).text() == "first"
+        assert await agent.jobs() == []
