@@ -11,4 +11,13 @@ export default defineConfig(
   tseslint.configs.recommended,
   { ignores: ["**/web_page/**"], languageOptions: { globals: globals.node } },
   { files: ["**/web_page/**/*.js"], languageOptions: { globals: { ...globals.browser, uPlot: "readonly" } } },
+  {
+    files: ["sdk/**/*.ts"],
+    rules: {
+      "no-restricted-syntax": [
+        "error",
+        { selector: "Identifier[name=/Impl$/]", message: "Use only the public interfaces of the NATS client." },
+      ],
+    },
+  },
 );

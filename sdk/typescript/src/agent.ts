@@ -20,6 +20,7 @@ import {
   type MembersOptions,
   type Recipient,
 } from "./directory.js";
+import { encode } from "./encoding.js";
 import { invalid } from "./errors.js";
 import {
   changeJobs,
@@ -35,11 +36,13 @@ import {
 } from "./jobs.js";
 import { Message } from "./message.js";
 import { parseReceipt, type Receipt } from "./receipts.js";
+import { runUntilSignal, type RunOptions } from "./shutdown.js";
 import { type Chunk, type FollowOptions, type StreamOptions, StreamReaders, StreamWriter } from "./streams.js";
 import { type JoinOptions, Subscription } from "./subscription.js";
+import { traced, untraced } from "./tracing.js";
 import type { CallOptions } from "./waiting.js";
 import { Watch, type WatchOptions } from "./watch.js";
-import { checked, duration, encode, encodeHeaders, type Headers } from "./wire.js";
+import { checked, duration, encodeHeaders, type Headers } from "./wire.js";
 import { type JobHandler, RunningJobs, Worker, type WorkerOptions } from "./worker.js";
 
 export interface AskOptions extends CallOptions {
@@ -56,7 +59,8 @@ export interface PublishOptions extends AskOptions {
 /** Connects to a node, and fails at once if none answers. Afterwards the agent reconnects by itself. */
 export async function connect(options: ConnectOptions = {}): Promise<Agent> {
   if (typeof options !== "object") throw invalid('connect takes options, such as { servers: "n1", name: "planner" }');
-  return new Agent(await Connection.open(options), options.name);
+  // The callbacks of a socket inherit the context in which it was opened.
+  return new Agent(await untraced(() => Connection.open(options)), options.name);
 }
 
 /** A payload is bytes, text, or any other value, which is sent as JSON. Times are in milliseconds. */
@@ -222,6 +226,15 @@ export class Agent implements AsyncDisposable {
     if (failure) throw failure;
   }
 
+  /**
+   * Waits as `closed` does, and shuts down on SIGTERM or SIGINT: it takes no more jobs, gives back those that outlast
+   * the grace period, closes the agent and returns. Unless the program listens for that signal too, the process then
+   * has 3 s to end before it is made to exit.
+   */
+  runForever(options: RunOptions = {}): Promise<void> {
+    return runUntilSignal(this, () => this.#runningJobs.finish(), options);
+  }
+
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
   }
@@ -236,7 +249,8 @@ export class Agent implements AsyncDisposable {
   }
 }
 
-function headersFor({ headers, to, keep }: PublishOptions) {
+function headersFor({ headers: given, to, keep }: PublishOptions) {
+  const headers = traced(given);
   if (!headers && to === undefined && keep === undefined) return undefined;
   // A message for an unclear receiver must not go to everybody.
   if (to !== undefined && typeof to !== "string" && !to?.id)

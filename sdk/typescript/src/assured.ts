@@ -2,11 +2,13 @@
 
 import type { Connection } from "./connection.js";
 import type { Recipient } from "./directory.js";
+import { encode } from "./encoding.js";
 import { invalid, TimeoutError } from "./errors.js";
 import { Message } from "./message.js";
 import { headersOf, parseAnswer } from "./requests.js";
+import { traced } from "./tracing.js";
 import type { CallOptions } from "./waiting.js";
-import { checked, duration, encode, encodeHeaders, type Headers } from "./wire.js";
+import { checked, duration, encodeHeaders, type Headers } from "./wire.js";
 
 export interface AskAllOptions extends CallOptions {
   headers?: Headers | undefined;
@@ -111,7 +113,7 @@ function requestOptions(connection: Connection, options: AskAllOptions, waitFor:
     "Tidings-Wait-For": waitFor,
     "Tidings-Min-Members": minMembers || undefined,
   };
-  return { timeout: timeout + REPORT_GRACE_MS, signal, headers: encodeHeaders(headers, instructions) };
+  return { timeout: timeout + REPORT_GRACE_MS, signal, headers: encodeHeaders(traced(headers), instructions) };
 }
 
 function outcomesOf(topic: string, { complete, members }: OutcomesAnswer): Outcomes {

@@ -3,12 +3,13 @@
 import { randomUUID } from "node:crypto";
 import * as nats from "@nats-io/transport-node";
 import { type ConnectOptions, dial } from "./dial.js";
+import type { Encoded } from "./encoding.js";
 import { disconnected, errorOf, type Refusal, type TidingsError, warn } from "./errors.js";
 import { type Gap, type GapHandler, reportGap } from "./gaps.js";
 import { Link, type Observer } from "./link.js";
-import { type RequestOptions, Requests } from "./requests.js";
+import { headersOf, type RequestOptions, Requests } from "./requests.js";
 import { type CallOptions, Turns } from "./waiting.js";
-import { type Encoded, hasWildcard } from "./wire.js";
+import { hasWildcard } from "./wire.js";
 
 /** The most that waits for a connection in messages without a confirmation. One more message is refused. */
 const UNSENT_BYTES_MAX = 8 << 20;
@@ -30,11 +31,14 @@ export class Connection implements Observer {
   readonly link: Link;
   readonly requests: Requests;
   readonly answerOn: string[];
+  /** Equal for the agents that have connected to the same nodes with the same name and credentials. */
+  readonly login: string;
   readonly #onGap: GapHandler | undefined;
   readonly #listeners = new Map<Listener, nats.Subscription>();
   /** The subjects of the messages that wait for a pong as their confirmation, with their refusals. */
   readonly #confirming = new Map<string, TidingsError | undefined>();
   readonly #confirmationTurns = new Turns(1);
+  #receivedBytes = 0;
   #unsentCount = 0;
   #unsentBytes = 0;
   /** The first problem with a message without a confirmation, which the next flush raises. */
@@ -52,11 +56,12 @@ export class Connection implements Observer {
     return connection;
   }
 
-  private constructor(client: nats.NatsConnectionImpl, options: ConnectOptions) {
-    this.link = new Link(client, () => this.requests.hasOpen);
+  private constructor(client: nats.NatsConnection, options: ConnectOptions) {
+    this.link = new Link(client, options.reconnect ?? true, () => this.requests.hasOpen);
     this.#onGap = options.onGap;
     this.requests = new Requests(this.link, nats.createInbox(options.inboxPrefix), options.timeout);
     this.answerOn = [options.answerOn ?? "_INBOX."].flat();
+    this.login = JSON.stringify([options.servers, options.name, options.scope, options.user, options.token]);
     this.link.observers.add(this.requests).add(this);
 
     // The client restores subscriptions in this order, so these are in effect before the first message arrives.
@@ -87,6 +92,17 @@ export class Connection implements Observer {
     };
     const options = listener.queue === undefined ? { callback } : { callback, queue: listener.queue };
     this.#listeners.set(listener, this.link.client.subscribe(listener.subject, options));
+  }
+
+  /** Estimates the size of the payload and headers of the message that has just arrived. */
+  sizeOf(message: nats.Msg): number {
+    // Decoding headers is slow, and the growth of the client's counter usually proves that they are small.
+    const { inBytes } = this.link.client.stats();
+    const upperBound = inBytes - this.#receivedBytes;
+    this.#receivedBytes = inBytes;
+    const { length } = message.data;
+    const isClose = upperBound <= length + MESSAGE_OVERHEAD_BYTES;
+    return isClose ? upperBound : length + String(headersOf(message) ?? "").length;
   }
 
   /** Unsubscribes at once, and discards the messages that are under way. */

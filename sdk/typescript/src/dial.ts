@@ -1,12 +1,11 @@
 /** Makes the first connection to a node, and starts a local node if that is wanted. */
 
-import { execFile } from "node:child_process";
 import { unescape } from "node:querystring";
-import { promisify } from "node:util";
+import * as tls from "node:tls";
 import * as nats from "@nats-io/transport-node";
+import { restartAfterCrashes, startNode, warnOfOtherOwner } from "./background.js";
 import { DeniedError, describe, disconnected, invalid, type TidingsError, UnavailableError } from "./errors.js";
 import type { GapOptions } from "./gaps.js";
-import { findProgram } from "./program.js";
 
 /** Further options go to the NATS client. */
 export interface ConnectOptions
@@ -20,7 +19,7 @@ export interface ConnectOptions
   scope?: string | undefined;
   /** The password of `user`. The default is `TIDINGS_PASSWORD`. Without a user, `token` defaults to `TIDINGS_TOKEN`. */
   password?: string | undefined;
-  /** Starts a node in the background if none answers at a local address. That node outlives this program. */
+  /** Starts a node if none answers at a local address, and again if it crashes. That node outlives this program. */
   start?: boolean | undefined;
   /** With `false`, messages do not name their senders, which saves some time for each. */
   senders?: boolean | undefined;
@@ -41,7 +40,7 @@ const DEFAULTS = {
   pingInterval: 10_000,
 } satisfies nats.NodeConnectionOptions;
 
-export async function dial(options: ConnectOptions): Promise<nats.NatsConnectionImpl> {
+export async function dial(options: ConnectOptions): Promise<nats.NatsConnection> {
   const addresses = parseAddresses(options.servers ?? (process.env.TIDINGS_SERVER || DEFAULT_PORT));
   const given = Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
   const settings: nats.NodeConnectionOptions = {
@@ -52,20 +51,22 @@ export async function dial(options: ConnectOptions): Promise<nats.NatsConnection
     servers: addresses.map((address) => address.host),
   };
   if (addresses.some((address) => address.protocol === "tls:")) settings.tls ??= {};
-  try {
-    return await open(settings);
-  } catch (error) {
-    const local = options.start && isRefused(error) ? addresses.find(isLocal) : undefined;
-    if (!local) throw explain(error, addresses);
-    await startNode(local);
-  }
-  return open(settings).catch((error) => Promise.reject(explain(error, addresses)));
+  if (settings.tls) settings.tls = Object.assign({ checkServerIdentity }, settings.tls);
+  const local = options.start ? addresses.find(({ hostname }) => isLocal(hostname)) : undefined;
+  const client = await open(settings)
+    .catch(async (error) => {
+      if (!local || !isRefused(error)) throw error;
+      await startNode(local.host);
+      return open(settings);
+    })
+    .catch((error) => Promise.reject(explain(error, addresses)));
+  if (local) void restartAfterCrashes(client, local.host);
+  warnOfOtherOwner(client);
+  return client;
 }
 
-async function open(settings: nats.NodeConnectionOptions): Promise<nats.NatsConnectionImpl> {
-  // A client that may reconnect does not say why a node has closed its first connection, and waits for the timeout.
-  const client = (await nats.connect({ ...settings, reconnect: false })) as nats.NatsConnectionImpl;
-  client.options.reconnect = settings.reconnect ?? true;
+async function open(settings: nats.NodeConnectionOptions): Promise<nats.NatsConnection> {
+  const client = await nats.connect(settings);
   if (!(client.info && "tidings_refusals" in client.info)) {
     await client.close();
     const problem = `the server at ${client.getServer()} is not a Tidings node, or is too old for this SDK`;
@@ -110,22 +111,18 @@ function credentials({ user, password, token, scope }: ConnectOptions, addresses
   return { ...(token && { token }), ...(scope && { user: `scope=${scope}`, pass: "" }) };
 }
 
-function isLocal({ hostname }: URL): boolean {
-  return /^(localhost|127(\.\d+){3}|\[::1\])$/.test(hostname);
+/** A certificate for `localhost` is also valid for the loopback addresses. */
+function checkServerIdentity(host: string, certificate: tls.PeerCertificate): Error | undefined {
+  if (isLocal(host) && !tls.checkServerIdentity("localhost", certificate)) return undefined;
+  return tls.checkServerIdentity(host, certificate);
+}
+
+function isLocal(hostname: string): boolean {
+  return /^(localhost|127(\.\d+){3}|\[?::1\]?)$/.test(hostname);
 }
 
 function isRefused(error: unknown): boolean {
-  return error instanceof nats.ConnectionError && error.message === "connection refused";
-}
-
-async function startNode({ host }: URL): Promise<void> {
-  const program = findProgram();
-  try {
-    await promisify(execFile)(program, ["start", "--client", host.replace("localhost", "127.0.0.1")]);
-  } catch (cause) {
-    const reason = (cause as { stderr?: string }).stderr?.trim() || describe(cause);
-    throw new UnavailableError("unavailable", `cannot start a node at ${host}: ${reason}`, { cause });
-  }
+  return error instanceof nats.ConnectionError && error.message.startsWith("connection refused");
 }
 
 function explain(cause: unknown, addresses: URL[]): TidingsError {

@@ -1,6 +1,6 @@
 /** The errors that calls raise, and the warnings for problems that belong to no call. */
 
-import { inspect } from "node:util";
+import { inspect, types } from "node:util";
 
 /** The base of all errors. `code` names the problem in one word that programs can rely on. */
 export class TidingsError extends Error {
@@ -125,7 +125,7 @@ export function disconnected(message: string, options?: ErrorOptions): Disconnec
 
 /** Describes anything that was thrown. */
 export function describe(thrown: unknown): string {
-  if (thrown instanceof Error) return thrown.message || thrown.name;
+  if (thrown instanceof Error || types.isNativeError(thrown)) return thrown.message || thrown.name;
   return typeof thrown === "string" ? thrown : inspect(thrown);
 }
 

@@ -42,6 +42,7 @@ export type {
 } from "./jobs.js";
 export type { Message, Payload, ReplyOptions, Sender } from "./message.js";
 export type { Receipt } from "./receipts.js";
+export type { RunOptions } from "./shutdown.js";
 export type { Chunk, FollowOptions, StreamOptions, StreamWriter } from "./streams.js";
 export type { JoinOptions, Subscription } from "./subscription.js";
 export type { CallOptions } from "./waiting.js";

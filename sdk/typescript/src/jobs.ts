@@ -1,13 +1,15 @@
 /** Submitting jobs, and looking at them. */
 
 import { type Listing, listingOf, type Directory } from "./directory.js";
+import { encode } from "./encoding.js";
 import { invalid, JobFailedError } from "./errors.js";
 import { followJob, type JobChunk, type JobFollowOptions, WAIT_MS } from "./job-output.js";
 import { Payload, type Sender, verified } from "./message.js";
 import type { Requests } from "./requests.js";
 import type { StreamReaders } from "./streams.js";
+import { traced } from "./tracing.js";
 import type { CallOptions } from "./waiting.js";
-import { checked, decodeBytes, duration, encode, encodeHeaders, type Headers } from "./wire.js";
+import { checked, decodeBytes, duration, encodeHeaders, type Headers } from "./wire.js";
 
 export type JobState = "waiting" | "running" | "done" | "failed" | "cancelled" | "expired";
 
@@ -220,7 +222,8 @@ export async function submit(
     "Tidings-Zone": options.zone,
   };
   const isTimed = Object.values(timing).some((value) => value !== undefined);
-  const headers = encodeHeaders(options.headers, {
+  // The runs of a schedule would extend one trace for ever.
+  const headers = encodeHeaders(options.name === undefined ? traced(options.headers) : options.headers, {
     "Tidings-Key": options.key,
     "Tidings-Copies": options.copies,
     "Tidings-Attempts": options.attempts,

@@ -7,9 +7,9 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import * as nats from "@nats-io/transport-node";
+import type { Encoded } from "./encoding.js";
 import { DeniedError, describe, disconnected, type TidingsError, TooLargeError } from "./errors.js";
 import type { Gap } from "./gaps.js";
-import type { Encoded } from "./wire.js";
 
 /** A part of the agent that has state on the node. None of its methods may throw. */
 export interface Observer {
@@ -31,7 +31,7 @@ const MOVE_POLL_MS = 20;
 const MOVE_GRACE_MS = 2_000;
 
 export class Link {
-  readonly client: nats.NatsConnectionImpl;
+  readonly client: nats.NatsConnection;
   readonly observers = new Set<Observer>();
   /** Resolves when the link has closed for good, with the cause unless the program has closed it. */
   readonly ended: Promise<TidingsError | undefined>;
@@ -46,11 +46,13 @@ export class Link {
   #settledCount = 0;
   /** The operations that wait for the link, in their order. Each owner bounds its own, by a timeout or by size. */
   readonly #waiting = new Set<() => void>();
+  readonly #mayReconnect: boolean;
   readonly #hasOpenRequests: () => boolean;
 
-  constructor(client: nats.NatsConnectionImpl, hasOpenRequests: () => boolean) {
+  constructor(client: nats.NatsConnection, mayReconnect: boolean, hasOpenRequests: () => boolean) {
     this.client = client;
     this.#node = client.info?.server_name ?? "";
+    this.#mayReconnect = mayReconnect;
     this.#hasOpenRequests = hasOpenRequests;
     this.ended = this.#followStatus();
   }
@@ -137,8 +139,6 @@ export class Link {
       else if (type === "ldm" && this.#isReady) void this.#move();
     }
     const cause = await this.client.closed();
-    // The client leaves the socket open if it is closed while it waits for a node's greeting.
-    this.client.protocol.transport.discard();
     if (cause instanceof nats.AuthorizationError) {
       this.#failure = new DeniedError("denied", "the node no longer accepts the agent's credentials", { cause });
     } else if (cause) {
@@ -178,7 +178,7 @@ export class Link {
       return this.#isUp && this.#epoch === epoch;
     };
     const isBusy = () => [...this.observers].some((observer) => observer.isBusy?.());
-    if (!this.client.options.reconnect || this.client.getServers().length < 2) return;
+    if (!this.#mayReconnect || this.client.getServers().length < 2) return;
     if (!(await waitWhile(isBusy)) || !this.#isReady) return;
     this.#isReady = false;
     const deadline = performance.now() + MOVE_GRACE_MS;

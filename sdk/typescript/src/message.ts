@@ -3,10 +3,12 @@
 import { inspect } from "node:util";
 import type { Msg } from "@nats-io/transport-node";
 import type { Connection } from "./connection.js";
+import { encode } from "./encoding.js";
 import { describe, DisconnectedError, invalid, TooLargeError, warn } from "./errors.js";
 import { headersOf } from "./requests.js";
+import { inTraceOf, traced } from "./tracing.js";
 import type { CallOptions } from "./waiting.js";
-import { encode, encodeHeaders, type Headers } from "./wire.js";
+import { encodeHeaders, type Headers } from "./wire.js";
 
 const ACK_PREFIX = "$TIDINGS.ack.";
 const decoder = new TextDecoder();
@@ -123,6 +125,11 @@ export class Message extends Envelope {
     return topic !== "" && this.#connection.answerOn.some((prefix) => topic.startsWith(prefix));
   }
 
+  /** Calls the function in the publisher's OpenTelemetry context, and returns its result. */
+  trace<T>(run: () => T): T {
+    return inTraceOf(this, run);
+  }
+
   /** Answers a question, which also acknowledges it. Raises `InvalidError` unless the message `expectsReply`. */
   async reply(
     payload?: unknown,
@@ -137,7 +144,7 @@ export class Message extends Envelope {
       throw invalid(`the reply topic ${JSON.stringify(topic)} is not an inbox; add it to answerOn if you trust it`);
     }
     const data = encode(payload);
-    const headers = record && encodeHeaders(record);
+    const headers = encodeHeaders(traced(record));
     const isCurrent = connection.link.epoch === this.#epoch && connection.link.isUp;
     const warnOfLoss = (cause: string) => warn(`the answer to a message on ${this.topic} may have been lost: ${cause}`);
     // On a later connection, the same number stands for another message.

@@ -3,29 +3,20 @@
 import { createRequire } from "node:module";
 import { UnavailableError } from "./errors.js";
 
-const require = createRequire(import.meta.url);
-
 /** Returns the path of the program `tidings`: the one that `TIDINGS_BIN` names, or else the packaged one. */
 export function findProgram(): string {
   return process.env.TIDINGS_BIN || packagedProgram();
 }
 
 export function packagedProgram(): string {
-  const platform = `${process.platform}-${process.arch}`;
-  const name = `@tidings/${platform}`;
-  const manifest = require("../package.json") as { version: string; optionalDependencies: Record<string, string> };
-  const missing = (problem: string) => new UnavailableError("unavailable", problem);
-  if (!(name in manifest.optionalDependencies)) {
-    throw missing(
-      `the npm packages have no program for ${platform}; build it with Rust, or use a node on another machine`,
-    );
-  }
+  const name = `@tidings/${process.platform}-${process.arch}`;
   try {
-    return require.resolve(`${name}/bin/tidings`);
+    // A bundle in the format of an ES module has no `__filename`.
+    return createRequire(typeof __filename === "string" ? __filename : process.argv[1]).resolve(`${name}/bin/tidings`);
   } catch {
-    throw missing(
-      `the program is in the package ${name}, which is not installed; ` +
-        `install tidings-${platform}-${manifest.version}.tgz beside tidings, and do not use --omit=optional`,
-    );
+    const problem = /(linux|darwin)-(x64|arm64)$/.test(name)
+      ? `the program is in the package ${name}, which is not installed; install it beside tidings`
+      : "the npm packages have no program for this platform; use WSL on Windows, build it with Rust elsewhere";
+    throw new UnavailableError("unavailable", `${problem}, or connect to a node that is already running`);
   }
 }

@@ -2,11 +2,11 @@
 
 import { randomInt } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
-import type { Msg, MsgHdrs, MsgImpl } from "@nats-io/transport-node";
+import type { Msg, MsgHdrs } from "@nats-io/transport-node";
+import type { Encoded } from "./encoding.js";
 import * as errors from "./errors.js";
 import type { Link, Observer } from "./link.js";
 import { abortable, type CallOptions, supervise } from "./waiting.js";
-import type { Encoded } from "./wire.js";
 
 const TIMEOUT_MS = 30_000;
 const RETRY_PAUSE_MS = 100;
@@ -47,24 +47,11 @@ export function parseAnswer<T>(answer: Msg): T {
   return json as T;
 }
 
-/** Reads the number at the end of an answer's subject, without the cost of decoding the subject. */
-function numberOf(answer: Msg, start: number): number {
-  const { subject } = (answer as MsgImpl)._msg;
-  let number = 0;
-  for (let index = start; index < subject.length; index++) {
-    const digit = subject[index] - 0x30;
-    if (digit < 0 || digit > 9) return NaN;
-    number = number * 10 + digit;
-  }
-  return number;
-}
-
 export class Requests implements Observer {
   /** Ends with a dot. The number of a request completes its reply subject. */
   readonly inbox: string;
   /** The timeout of calls that have none of their own. */
   readonly timeout: number;
-  readonly #inboxBytes: number;
   readonly #link: Link;
   readonly #open = new Map<number, OpenRequest>();
   #settledAt = 0;
@@ -74,7 +61,6 @@ export class Requests implements Observer {
     this.timeout = timeout;
     this.#link = link;
     this.inbox = `${inbox}.`;
-    this.#inboxBytes = Buffer.byteLength(this.inbox);
   }
 
   /** Whether the connection's end would interrupt a request that cannot simply be repeated. */
@@ -172,7 +158,7 @@ export class Requests implements Observer {
   }
 
   receive(answer: Msg): void {
-    this.#open.get(numberOf(answer, this.#inboxBytes))?.receive(answer);
+    this.#open.get(Number(answer.subject.slice(this.inbox.length)))?.receive(answer);
   }
 
   refuseInbox(refusal: errors.TidingsError): void {

@@ -2,13 +2,14 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Connection } from "./connection.js";
+import { encode, type Encoded } from "./encoding.js";
 import { describe, invalid, MissingChunksError, StreamFailedError, TidingsError } from "./errors.js";
 import type { GapOptions } from "./gaps.js";
 import type { Observer } from "./link.js";
 import { Payload } from "./message.js";
 import { Pages, POLLS_MAX } from "./stream-pages.js";
 import { abortable, type CallOptions, Turns } from "./waiting.js";
-import { checked, duration, encode, type Encoded } from "./wire.js";
+import { checked, duration } from "./wire.js";
 
 export interface FollowOptions extends GapOptions {
   /** The number of chunks to skip. */

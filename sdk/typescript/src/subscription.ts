@@ -1,16 +1,16 @@
 /** A membership in a topic, with the messages that arrive for it. */
 
-import type { MsgImpl } from "@nats-io/transport-node";
 import type { Barrier } from "./barrier.js";
 import type { Connection, Listener } from "./connection.js";
 import type { Metadata } from "./directory.js";
+import { toJson } from "./encoding.js";
 import { disconnected, invalid } from "./errors.js";
 import type { Gap, GapOptions } from "./gaps.js";
 import type { Observer } from "./link.js";
 import { Mailbox } from "./mailbox.js";
 import { Message } from "./message.js";
 import type { CallOptions } from "./waiting.js";
-import { checked, toJson } from "./wire.js";
+import { checked } from "./wire.js";
 
 export interface JoinOptions extends CallOptions, GapOptions {
   /** An object of up to 1 KiB in JSON, which everybody sees in lists of members. */
@@ -24,7 +24,7 @@ export interface JoinOptions extends CallOptions, GapOptions {
   waitForAll?: boolean | undefined;
   /** The most unread messages, by default 500,000. Beyond that the oldest are dropped, so raise it for long bursts. */
   backlogMax?: number | undefined;
-  /** The same for their size, by default 64 MiB. */
+  /** The same for the size of their payloads and headers, by default 64 MiB. */
   backlogBytesMax?: number | undefined;
 }
 
@@ -75,7 +75,7 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
     this.#listener = {
       subject: topic,
       queue,
-      receive: (received) => this.#mailbox.push(new Message(received, connection), (received as MsgImpl).size()),
+      receive: (received) => this.#mailbox.push(new Message(received, connection), connection.sizeOf(received)),
       refused: (error) => this.#end(error),
     };
     this.#observer = {

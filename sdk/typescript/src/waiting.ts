@@ -10,7 +10,9 @@ export interface CallOptions {
 }
 
 /** Node.js fires a longer timer at once. */
-const TIMER_MAX_MS = 2 ** 31 - 1;
+export const TIMER_MAX_MS = 2 ** 31 - 1;
+/** A timer that is this late shows that the event loop was blocked. The call then gets as long again for its answer. */
+const BLOCKED_MS = 1_000;
 
 /** One listener serves all calls that share a signal, because Node.js warns of more than ten. */
 const callbacksBySignal = new WeakMap<AbortSignal, Set<(reason: unknown) => void>>();
@@ -37,8 +39,14 @@ export function supervise(
   let timer: NodeJS.Timeout | undefined;
   if (timeout !== undefined) {
     if (!(timeout >= 0)) throw invalid(`the timeout must be a number of milliseconds, not ${timeout}`);
+    const due = performance.now() + timeout;
+    const expire = () => {
+      // Timers run before sockets are read, so the answer may already be waiting.
+      if (performance.now() - due > BLOCKED_MS) timer = setTimeout(() => giveUp(timedOut()), BLOCKED_MS).unref();
+      else giveUp(timedOut());
+    };
     // The connection keeps the process alive, and Node.js clears an unreferenced timer faster.
-    if (timeout <= TIMER_MAX_MS) timer = setTimeout(() => giveUp(timedOut()), timeout).unref();
+    if (timeout <= TIMER_MAX_MS) timer = setTimeout(expire, timeout).unref();
   }
   const callbacks = signal && callbacksOf(signal).add(giveUp);
   return () => {

@@ -1,10 +1,9 @@
-/** Checks and encodes the topics, payloads, headers and times that an agent sends. */
+/** Checks and encodes the topics, headers and times that an agent sends. */
 
 import { headers as emptyHeaders, type MsgHdrs } from "@nats-io/transport-node";
-import { describe, invalid } from "./errors.js";
+import { invalid } from "./errors.js";
 
 export type Headers = Record<string, string>;
-export type Encoded = Uint8Array | string;
 
 /** A node closes the connection after a line of more than 4,096 bytes, and a line has more than the topic. */
 const TOPIC_BYTES_MAX = 3_900;
@@ -28,27 +27,6 @@ export function checked(name: string, kind = "topic"): string {
 export function hasWildcard(pattern: string): boolean {
   const tokens = pattern.split(pattern.includes(".") ? "." : ":");
   return tokens.includes("*") || tokens.includes(">");
-}
-
-/** Bytes and text are sent as they are, `undefined` as an empty payload, and any other value as JSON. */
-export function encode(payload: unknown): Encoded {
-  if (typeof payload === "string" || payload instanceof Uint8Array) return payload;
-  if (payload === undefined) return "";
-  if (payload instanceof ArrayBuffer) return new Uint8Array(payload);
-  if (ArrayBuffer.isView(payload)) return new Uint8Array(payload.buffer, payload.byteOffset, payload.byteLength);
-  if (payload instanceof Promise) throw invalid("the payload is a promise: await it first");
-  return toJson(payload);
-}
-
-export function toJson(payload: unknown): string {
-  let json: string | undefined;
-  try {
-    json = JSON.stringify(payload);
-  } catch (cause) {
-    throw invalid(`the payload cannot be written as JSON: ${describe(cause)}`, { cause });
-  }
-  if (json === undefined) throw invalid(`a ${typeof payload} cannot be written as JSON`);
-  return json;
 }
 
 /** Decodes bytes in the node's JSON, which are text if they are UTF-8. */

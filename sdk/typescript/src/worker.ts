@@ -1,18 +1,25 @@
 /** Working on jobs. */
 
-import { setTimeout as sleep } from "node:timers/promises";
+import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import type { Msg, MsgHdrs } from "@nats-io/transport-node";
 import type { Connection, Listener } from "./connection.js";
-import { describe, disconnected, invalid, TidingsError, warn } from "./errors.js";
+import { encode, type Encoded } from "./encoding.js";
+import { describe, disconnected, invalid, TidingsError, TooLargeError, warn } from "./errors.js";
 import type { Link, Observer } from "./link.js";
 import { Envelope } from "./message.js";
 import type { Requests } from "./requests.js";
-import { type CallOptions, Turns } from "./waiting.js";
-import { checked, duration, encode, type Encoded, encodeHeaders } from "./wire.js";
+import { inTraceOf } from "./tracing.js";
+import { type CallOptions, TIMER_MAX_MS, Turns } from "./waiting.js";
+import { checked, duration, encodeHeaders } from "./wire.js";
 
 export interface WorkerOptions extends CallOptions {
   /** The number of jobs that run at a time. The default is 1. */
   slots?: number | undefined;
+  /**
+   * Stops the earlier workers for this pattern, for code that runs again in a notebook or after a hot reload. This
+   * includes the workers of other agents in this process that have the same servers, name and credentials.
+   */
+  replace?: boolean | undefined;
 }
 
 /** Its return value is the job's result. An exception fails the attempt. */
@@ -35,9 +42,6 @@ export class RetryAfter extends Error {
     this.delay = delay;
   }
 }
-
-/** A longer timer would fire at once. */
-const TIMER_MS_MAX = 2 ** 31 - 1;
 
 /** A node keeps about this much of an error or a progress report. */
 const TEXT_LENGTH_MAX = 2_048;
@@ -71,6 +75,8 @@ export class Job extends Envelope {
   /** Reports that the work goes on. The job's deadline begins again. */
   progress(text = ""): void {
     this.#send(".progress", String(text).slice(0, TEXT_LENGTH_MAX));
+    // Only a flush writes to the socket while the handler blocks the event loop.
+    if (this.#link.isUp) void this.#link.flush();
   }
 
   /** Adds a chunk to the output of this attempt, which others can `follow`. The job's deadline begins again. */
@@ -95,7 +101,7 @@ export class Job extends Envelope {
   async postpone(delay: number): Promise<void> {
     if (!this.signal.aborted && !("tidings_job_times" in (this.#link.client.info ?? {}))) {
       warn(`the node is too old to postpone the job ${this.id}, so it waits in its slot`);
-      await sleep(Math.min(delay, TIMER_MS_MAX), undefined, { signal: this.signal }).catch(() => {});
+      await sleep(Math.min(delay, TIMER_MAX_MS), undefined, { signal: this.signal }).catch(() => {});
     }
     this.#send(".release", "", encodeHeaders(undefined, { "Tidings-After": duration(delay) }));
     this.#isAnswered = true;
@@ -108,9 +114,11 @@ export class Job extends Envelope {
   }
 }
 
+/** The workers of this process that take jobs, or still have some. */
+const workers = new Set<Worker>();
+
 /** The jobs that the agent's workers have. A connection has one subscription to the stops of all of them. */
 export class RunningJobs implements Observer {
-  readonly workers = new Set<Listener>();
   reportRefusal: (error: TidingsError) => void = () => {};
   /** Resolves with the first refusal that ends a running worker. */
   readonly refusal = new Promise<TidingsError>((resolve) => (this.reportRefusal = resolve));
@@ -141,13 +149,24 @@ export class RunningJobs implements Observer {
     this.#jobs.set(key, job);
     try {
       // The node counts slots for each connection, but a handler from an earlier one may still be running.
-      job.answer("", encode(await slots.run(job.signal, () => handler(job))));
+      const result = await slots.run(job.signal, async () => {
+        // The results of earlier jobs must reach the socket first, because this handler may block.
+        await nextTurn();
+        job.signal.throwIfAborted();
+        return inTraceOf(job, () => handler(job));
+      });
+      answerResult(job, result);
     } catch (error) {
       if (error instanceof RetryAfter) await job.postpone(error.delay);
       else answerFailure(job, error);
     } finally {
       if (this.#jobs.get(key) === job) this.#jobs.delete(key);
     }
+  }
+
+  /** Takes no more jobs, and returns when the running ones have ended. */
+  async finish(): Promise<void> {
+    await Promise.all(this.#workers.map((worker) => worker.stop()));
   }
 
   isBusy(): boolean {
@@ -162,7 +181,7 @@ export class RunningJobs implements Observer {
   async closing(): Promise<void> {
     this.#isClosing = true;
     // A released job would return at once to a worker that still subscribes.
-    const drained = [...this.workers].map((worker) => this.#connection.drain(worker));
+    const drained = this.#workers.map((worker) => worker.unsubscribe());
     for (const job of this.#jobs.values()) job.answer(".release", "");
     this.closed();
     await Promise.all(drained);
@@ -170,11 +189,28 @@ export class RunningJobs implements Observer {
 
   closed(): void {
     this.#stopAll(disconnected("the agent is closed"));
+    for (const worker of this.#workers) workers.delete(worker);
+  }
+
+  get #workers(): Worker[] {
+    return [...workers].filter((worker) => worker.connection === this.#connection);
   }
 
   #stopAll(reason: Error): void {
     for (const job of this.#jobs.values()) job.stop(reason);
     this.#jobs.clear();
+  }
+}
+
+/** Fails the whole job if the result cannot be sent, because further attempts would only repeat the work. */
+function answerResult(job: Job, result: unknown): void {
+  try {
+    job.answer("", encode(result));
+  } catch (error) {
+    const advice = "; write large output to a stream or a file and return its id, or raise limits.payload_bytes_max";
+    const problem = `the result cannot be sent: ${describe(error)}${error instanceof TooLargeError ? advice : ""}`;
+    if (!job.signal.aborted) warn(`the job ${job.id} on ${job.topic} has failed: ${problem}`);
+    answerFailure(job, new Reject(problem));
   }
 }
 
@@ -194,12 +230,15 @@ function answerFailure(job: Job, error: unknown): void {
 
 /** Gets jobs until it is stopped or the agent closes. */
 export class Worker implements AsyncDisposable {
-  readonly #connection: Connection;
+  /** @internal */
+  readonly connection: Connection;
+  readonly #pattern: string;
+  readonly #handler: JobHandler;
   readonly #listener: Listener;
-  readonly #jobs: RunningJobs;
   readonly #running = new Set<Promise<void>>();
   #refusal: TidingsError | undefined;
   #hasStarted = false;
+  #unsubscribed: Promise<void> | undefined;
 
   /** @internal */
   static async start(
@@ -221,6 +260,7 @@ export class Worker implements AsyncDisposable {
       throw error;
     }
     worker.#hasStarted = true;
+    await worker.#replaceEarlier(options.replace);
     return worker;
   }
 
@@ -235,7 +275,9 @@ export class Worker implements AsyncDisposable {
       throw invalid(`slots must be a whole number from 1 on, not ${slotCount}`);
     if (typeof handler !== "function") throw invalid("a worker needs a function that handles its jobs");
     const slots = new Turns(slotCount);
-    this.#connection = connection;
+    this.connection = connection;
+    this.#pattern = pattern;
+    this.#handler = handler;
     this.#listener = {
       subject: `$TIDINGS.job.work.${slotCount}.${pattern}`,
       receive: (received) => {
@@ -250,20 +292,40 @@ export class Worker implements AsyncDisposable {
         jobs.reportRefusal(error);
       },
     };
-    this.#jobs = jobs;
     jobs.listen();
     connection.listen(this.#listener);
-    jobs.workers.add(this.#listener);
+    workers.add(this);
   }
 
   /** Takes no more jobs, and returns when the running ones have ended. A handler must therefore not wait for it. */
   async stop(): Promise<void> {
-    this.#jobs.workers.delete(this.#listener);
-    await this.#connection.drain(this.#listener);
+    await this.unsubscribe();
     await Promise.all(this.#running);
+    workers.delete(this);
+  }
+
+  /** @internal */
+  unsubscribe(): Promise<void> {
+    return (this.#unsubscribed ??= this.connection.drain(this.#listener));
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.stop();
+  }
+
+  /** JavaScript cannot tell an edited handler from a second one, so the caller has to choose. */
+  async #replaceEarlier(replace: boolean | undefined): Promise<void> {
+    if (this.#unsubscribed) return;
+    const all = [...workers];
+    const earlier = all
+      .slice(0, all.indexOf(this))
+      .filter((other) => other.#pattern === this.#pattern && other.connection.login === this.connection.login);
+    const isDifferent = (other: Worker) => !other.#unsubscribed && String(other.#handler) !== String(this.#handler);
+    if (replace) {
+      for (const other of earlier) void other.stop();
+      await Promise.all(earlier.map((other) => other.unsubscribe()));
+    } else if (replace === undefined && earlier.some(isDifferent)) {
+      warn(`another handler still works on ${this.#pattern}; pass replace: true to stop it, or false to keep both`);
+    }
   }
 }

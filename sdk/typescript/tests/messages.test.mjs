@@ -148,6 +148,14 @@ test("a slow reader keeps the newest messages and learns how many it has lost", 
   assert.deepEqual(read, range(70).slice(lost));
 });
 
+test("headers count toward the size of a backlog", async (t) => {
+  const [alice] = await pair(t);
+  const messages = await alice.join("headers", { backlogBytesMax: 2_500, onGap() {} });
+  for (const text of "abc") await alice.publish("headers", text, { headers: { Long: "x".repeat(1_000) } });
+  await alice.flush();
+  assert.equal((await messages.receive(PATIENCE)).text(), "b");
+});
+
 test("join need not wait for all nodes", async (t) => {
   const alice = await agentFor(t, n1);
   assert.equal((await alice.join("hasty", { waitForAll: false })).everywhere, false);

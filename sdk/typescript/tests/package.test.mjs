@@ -5,6 +5,7 @@ import { once } from "node:events";
 import { cpSync, readdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { connect } from "tidings";
+import { startNode } from "tidings/testing";
 import { programOf } from "./pages.mjs";
 import {
   devCluster,
@@ -16,6 +17,7 @@ import {
   PROGRAM,
   run,
   start,
+  startProgram,
   within,
 } from "./support.mjs";
 
@@ -29,7 +31,8 @@ const [{ client }] = await devCluster(1);
 async function outputOf(file, environment) {
   const env = { ...process.env, TIDINGS_SERVER: client, ...environment };
   const { stdout, stderr } = await run(`${PINNED_NODE_DIRECTORY}/node`, [file], { env, timeout: 120_000 });
-  assert.equal(stderr, "");
+  // A node that has just been started says who can use it.
+  if (!environment) assert.equal(stderr, "");
   return stdout;
 }
 
@@ -41,7 +44,7 @@ test("start: true runs the packaged program, whose node outlives the first examp
     }
   });
   const address = await freeAddress();
-  const output = await outputOf("examples/hello.ts", { TIDINGS_SERVER: address, XDG_STATE_HOME: state });
+  const output = await outputOf("examples/hello.ts", { TIDINGS_SERVER: address, XDG_STATE_HOME: state, HOME: state });
   assert.equal(output, "bob { skill: 'weather' } Hello alice, it is sunny.\n");
   await (await connect({ servers: address })).close();
 });
@@ -117,12 +120,39 @@ test("a program ends after close, although its node is gone and calls are open",
     for await (const { type } of agent.nats.status()) if (type === "disconnect") break;
     await agent.close();
     process.exitCode = (await calls).every(({ reason }) => reason.code === "disconnected") ? 0 : 3;`;
-  const child = start(process.execPath, ["--input-type=module", "--eval", program]);
+  const child = startProgram(program);
   const exited = once(child, "exit");
   await firstLine(child);
   await node.kill();
   assert.deepEqual(await within(exited), [0, null]);
 });
+
+test("no dependency needs a newer Node.js than the package says", () => {
+  const { packages } = JSON.parse(readFileSync("package-lock.json", "utf8"));
+  const oldest = ({ engines }) => Number(engines?.node.match(/\d+/) ?? 0);
+  assert.equal(oldest(packages["node_modules/tidings"]), Math.max(...Object.values(packages).map(oldest)));
+});
+
+test("test nodes share nothing, and close their agents when they stop", async () => {
+  const nodes = await Promise.all([startNode(), startNode()]);
+  const [first, second] = await Promise.all(nodes.map((node) => node.connect()));
+  await first.submit("work");
+  assert.equal((await second.jobs()).length, 0);
+  await Promise.all(nodes.map((node) => node.stop()));
+  assert.ok(first.nats.isClosed());
+  await assert.rejects(nodes[0].connect(), /no node listens/);
+});
+
+for (const [fate, ending] of [
+  ["forgets it", ""],
+  ["is killed", 'process.kill(process.pid, "SIGKILL")'],
+]) {
+  test(`a test node ends with a process that ${fate}`, async () => {
+    const program = `import { startNode } from "tidings/testing"; console.log((await startNode()).server); ${ending}`;
+    const servers = await firstLine(startProgram(program));
+    await eventually(() => connect({ servers }).then((agent) => agent.close(), Boolean));
+  });
+}
 
 test("the adapter of the package tells an MCP client of a change", async () => {
   // The optional MCP SDK is missing so far, which shows that the other tests do without it.

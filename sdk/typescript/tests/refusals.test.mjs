@@ -98,7 +98,7 @@ test("input that would break the protocol never reaches the node", async (t) => 
   }
   await assert.rejects(free.join("a", { queue: "b c" }), tidings.InvalidError);
   await assert.rejects(free.publish("a", "", { headers: { A: "b\r\nTidings-Keep: true" } }), tidings.InvalidError);
-  await assert.rejects(free.publish("a", 1n), tidings.InvalidError);
+  await assert.rejects(free.publish("a", Symbol()), tidings.InvalidError);
   await free.flush();
 });
 
@@ -135,4 +135,16 @@ test("lost permissions end a subscription, and lost credentials the agent", asyn
   await assert.rejects(secrets.receive(PATIENCE), tidings.DeniedError);
   changing.configure(settings({ narrow: "" }));
   await assert.rejects(within(agent.closed()), tidings.DeniedError);
+});
+
+test("a certificate for localhost is valid at a loopback address, and one for another name is not", async (t) => {
+  const connectWithCertificateFor = async (name) => {
+    const cwd = newDirectory();
+    const request = `req -x509 -newkey ed25519 -nodes -keyout key -out cert -subj /CN=${name}`;
+    await run(`${process.env.PINNED_NODE_DIRECTORY}/openssl`, request.split(" "), { cwd });
+    const { address } = await NodeProcess.alone(`[gateway.tls]\ncert = "${cwd}/cert"\nkey = "${cwd}/key"`);
+    await agentFor(t, address, { tls: { caFile: `${cwd}/cert` } });
+  };
+  await connectWithCertificateFor("localhost");
+  await assert.rejects(connectWithCertificateFor("other"), /does not match/);
 });

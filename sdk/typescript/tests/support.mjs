@@ -132,7 +132,8 @@ export class NodeProcess {
     ];
     this.#child = start(PROGRAM, args, { cwd: this.#directory });
     const answers = (probe) => probe.close().then(() => true);
-    await eventually(() => connect({ servers: this.address }).then(answers, (error) => error.code === "denied"));
+    const refuses = (error) => error.code === "denied" || error.message.includes("certificate");
+    await eventually(() => connect({ servers: this.address }).then(answers, refuses));
   }
 
   signal(name) {
@@ -170,4 +171,9 @@ export async function readAll(chunks) {
   let text = "";
   for await (const chunk of chunks) text += chunk.text();
   return text;
+}
+
+/** Runs the source of an ES module in a process of its own. */
+export function startProgram(source, options) {
+  return start(process.execPath, ["--input-type=module", "--eval", source], options);
 }

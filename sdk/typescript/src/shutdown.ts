@@ -1,0 +1,51 @@
+/** Ends a program that works on jobs when it gets a signal, without using up their attempts. */
+
+import { invalid } from "./errors.js";
+import { TIMER_MAX_MS } from "./waiting.js";
+
+export interface RunOptions {
+  /**
+   * The milliseconds that running jobs have to finish, by default 5 s. Keep this below the time after which the
+   * process is killed: 10 s under Docker, and 30 s under Kubernetes. A second signal ends the wait.
+   */
+  grace?: number | undefined;
+}
+
+const SIGNALS = ["SIGTERM", "SIGINT"] as const;
+const GRACE_MS = 5_000;
+/** The time for the program's own cleanup. A handler that ignores its abort signal must not keep the process alive. */
+const CLEANUP_MS = 3_000;
+
+/** The signal listeners of the agents that have not closed yet. */
+const listeners = new Set<unknown>();
+
+export async function runUntilSignal(
+  agent: { closed(): Promise<void>; close(): Promise<void> },
+  finishJobs: () => Promise<void>,
+  { grace = GRACE_MS }: RunOptions,
+): Promise<void> {
+  if (!(grace >= 0)) throw invalid(`grace must be a number of milliseconds, not ${grace}`);
+  let endGrace = () => {};
+  const graceEnded = new Promise<void>((resolve) => (endGrace = resolve));
+  let timer: NodeJS.Timeout | undefined;
+  let mustExit = false;
+  const onSignal = (signal: NodeJS.Signals) => {
+    if (timer) return endGrace();
+    mustExit = process.listeners(signal).every((listener) => listeners.has(listener));
+    timer = setTimeout(endGrace, Math.min(grace, TIMER_MAX_MS));
+    finishJobs().then(endGrace, endGrace);
+  };
+  listeners.add(onSignal);
+  // This listener comes first, so that it still sees those that the program has added with `once`.
+  for (const signal of SIGNALS) process.prependListener(signal, onSignal);
+  try {
+    await Promise.race([agent.closed(), graceEnded]).finally(() => {
+      clearTimeout(timer);
+      for (const signal of SIGNALS) process.off(signal, onSignal);
+    });
+    if (timer) await agent.close();
+  } finally {
+    listeners.delete(onSignal);
+    if (mustExit && listeners.size === 0) setTimeout(() => process.exit(), CLEANUP_MS).unref();
+  }
+}
