@@ -1,6 +1,7 @@
 //! The commands of the `tidings` program.
 //!
-//! [`setup`] prepares a machine, and [`run`] starts nodes. The commands in [`messages`], [`jobs`],
+//! [`setup`] prepares a machine, [`run`] starts nodes, and [`local`] keeps one in the background.
+//! The commands in [`messages`], [`jobs`],
 //! [`mcp`] and [`cluster`] reach a running node through [`client`]. [`tls`], [`passwd`], [`config`] and [`help`]
 //! work without a node. No command contains a server: those are in [`tidings_servers`].
 
@@ -9,6 +10,7 @@ mod cluster;
 mod config;
 mod help;
 mod jobs;
+mod local;
 mod logging;
 mod mcp;
 mod messages;
@@ -54,7 +56,10 @@ pub(crate) enum Command {
     Join(setup::JoinArgs),
     Token(setup::TokenArgs),
     Run(run::RunArgs),
-    Start(setup::start::StartArgs),
+    Start(local::start::StartArgs),
+    Status(local::status::StatusArgs),
+    Stop(local::stop::StopArgs),
+    Logs(local::logs::LogsArgs),
     Dev(dev::DevArgs),
     #[command(name = "pub")]
     Publish(publish::PublishArgs),
@@ -164,7 +169,10 @@ impl Command {
             Self::Join(args) => block_on(client(), setup::join(&args)).map(done),
             Self::Token(args) => setup::token(&args).map(done),
             Self::Run(args) => block_on(node(), run::run(&args)),
-            Self::Start(args) => block_on(client(), setup::start::start(&args)).map(done),
+            Self::Start(args) => block_on(client(), local::start::start(&args)).map(done),
+            Self::Status(args) => block_on(client(), local::status::status(&args)),
+            Self::Stop(args) => block_on(client(), local::stop::stop(&args)).map(done),
+            Self::Logs(args) => block_on(client(), local::logs::logs(&args)).map(done),
             Self::Dev(args) => block_on(node(), dev::dev(&args)),
             Self::Publish(args) => block_on(client(), publish::publish(args)).map(done),
             Self::Subscribe(args) => block_on(client(), subscribe::subscribe(args)),

@@ -9,7 +9,7 @@
 //! sources, or reports why it cannot.
 
 mod convert;
-mod environment;
+pub(crate) mod environment;
 pub(crate) mod file;
 mod host_names;
 mod known;

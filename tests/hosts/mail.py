@@ -142,8 +142,20 @@ def exchange_mail(home: Path, nodes: list[Json]) -> None:
             gpt.end_turn()
 
             read_mail(claude, "Thank you.", "You are welcome.")
-            claude.end_turn()
             print("mail has woken Claude Code")
+            with claude.failing():
+                second_host.read(lambda message: message["type"] == "result" and message["is_error"])
+
+            twin = MockModel()
+            with claude_code(home, twin, nodes[1]["http"]):
+                twin.await_request()
+                address = re.findall(r"Mail on (\S+) reaches only you", claude.conversation)[0]
+                assert address in json.dumps(twin.call("agents"))
+                twin.call("submit_job", topic=address, payload="Are you there?")
+                twin.end_turn()
+                read_mail(claude, "Are you there?", "I am.")
+                claude.end_turn()
+            print("a second session in the project has woken Claude Code after an API error")
 
             assert members().count("agent.") == 2, members()
             first_host.process.kill()

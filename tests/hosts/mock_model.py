@@ -1,9 +1,12 @@
 """A model whose every answer the test chooses. It speaks the APIs of Anthropic and of OpenAI."""
 
+import contextlib
 import json
 import queue
 import threading
 import uuid
+from collections.abc import Iterator
+from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
@@ -19,8 +22,9 @@ class MockModel:
 
     def __init__(self) -> None:
         self._requests: queue.Queue[Json] = queue.Queue()
-        self._answers: queue.Queue[ToolCall | None] = queue.Queue()
+        self._answers: queue.Queue[ToolCall | HTTPStatus | None] = queue.Queue()
         self._notices = 0
+        self._is_failing = False
         self.conversation = ""
         model = self
 
@@ -28,6 +32,9 @@ class MockModel:
             def do_POST(self) -> None:
                 request = json.loads(self.rfile.read(int(self.headers["content-length"])))
                 call = model._answer(request)
+                if isinstance(call, HTTPStatus):
+                    self.send_error(call)
+                    return
                 events = openai_events(call) if "input" in request else anthropic_events(call)
                 self.send_response(200)
                 self.send_header("content-type", "text/event-stream")
@@ -42,7 +49,9 @@ class MockModel:
         self.url = f"http://127.0.0.1:{server.server_port}"
         threading.Thread(target=server.serve_forever, daemon=True).start()
 
-    def _answer(self, request: Json) -> ToolCall | None:
+    def _answer(self, request: Json) -> ToolCall | HTTPStatus | None:
+        if self._is_failing:
+            return HTTPStatus.BAD_REQUEST
         # Hosts also ask for things such as the title of a session.
         if "take_job" not in json.dumps(request.get("tools")):
             return None
@@ -75,6 +84,14 @@ class MockModel:
 
     def end_turn(self) -> None:
         self._answers.put(None)
+
+    @contextlib.contextmanager
+    def failing(self) -> Iterator[None]:
+        """Answers the present request, and the host's retries, with an error of the API."""
+        self._is_failing = True
+        self._answers.put(HTTPStatus.BAD_REQUEST)
+        yield
+        self._is_failing = False
 
 
 def tool_outputs(items: list[Json]) -> list[str]:

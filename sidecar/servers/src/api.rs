@@ -27,8 +27,10 @@ pub use jobs::{
     JobAnswer, JobBytes, JobChangesAnswer, JobDetails, JobDetailsPage, JobErrorAnswer,
     JobPageAnswer, JobReceiptAnswer, JobScheduleAnswer, JobSender, JobTopicAnswer, JobTopicsAnswer,
 };
-pub use mcp_agent::{AttachEvent, AttachRequest, McpAgentName, McpAgentNameError};
-pub use nodes::{LinkAnswer, MissingLinkAnswer, NodeAnswer, ReadyAnswer};
+pub use mcp_agent::{
+    AttachEvent, AttachRequest, McpAgentName, McpAgentNameError, SessionAttachRequest,
+};
+pub use nodes::{LinkAnswer, MissingLinkAnswer, NodeAnswer, Owner, ReadyAnswer};
 pub use overview::{LinkOverview, NodeMetrics, NodeOverview, NodeState, OverviewAnswer, TopicRate};
 pub use publish::{AssuredAnswer, OutcomeAnswer, ReceiptAnswer};
 pub use topics::{DescribeRequest, ListedMember, MemberAnswer, TopicAnswer, TopicDescription};

@@ -38,7 +38,7 @@ use pending_receives::PendingReceives;
 use server::Handler;
 use shared::Shared;
 
-use crate::api::{AttachEvent, AttachRequest};
+use crate::api::{AttachEvent, SessionAttachRequest};
 use crate::common::caller::Caller;
 use crate::common::long_answers::LongAnswerPool;
 use crate::common::long_requests::LongRequestSlots;
@@ -94,7 +94,7 @@ impl Mcp {
     pub(crate) fn attach(
         &self,
         caller: &Caller,
-        request: AttachRequest,
+        request: SessionAttachRequest,
     ) -> Result<AttachedAgent, InboxError> {
         AttachedAgent::open(&self.shared, caller, request)
     }

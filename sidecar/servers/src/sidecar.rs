@@ -190,6 +190,9 @@ impl BoundListeners {
             otlp::export(&node, &config.tracing, collector);
         }
         if let Some(gateway) = &gateway {
+            if let Some(addr) = http_addr {
+                gateway.clients().announce_http(addr);
+            }
             if let Some(listener) = self.client {
                 gateway.serve(listener);
             }

@@ -4,7 +4,10 @@
 //! It keeps only what must outlast the node: the agent's name, subscriptions and cursor.
 
 mod agent;
+mod ancestors;
+mod listen;
 mod name;
 pub(crate) mod notices;
 pub(crate) mod serve;
+mod starter;
 mod waking;

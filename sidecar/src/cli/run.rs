@@ -10,11 +10,12 @@ mod systemd;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use clap::Args;
 use tidings::view::Incarnation;
+use tidings_servers::api::Owner;
 use tidings_servers::listeners::{PortTaken, descriptors};
 use tidings_servers::{Sidecar, SidecarError};
 use tokio::signal::unix::{Signal, SignalKind};
@@ -57,9 +58,9 @@ pub(crate) async fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
         return run_until_stopped(args).await;
     };
     background.detach()?;
-    let ended = run_until_stopped(args).await;
+    let ended = run_until_stopped(args).await?;
     background.clear();
-    ended
+    Ok(ended)
 }
 
 /// Runs a node. Starts it again if peers know a later incarnation of it.
@@ -109,6 +110,7 @@ async fn run_once(
     for variable in unknown_variables {
         warn!(%variable, "environment variable matches no setting");
     }
+    let owner = args.background.is_some().then(this_user);
     let raised = descriptors::raise();
     let clients_wanted = config.node.limits.sessions_max.get();
     let listen = config.node.listen;
@@ -121,6 +123,9 @@ async fn run_once(
         },
         stop = signals.next() => return Ok(End::Exit(stop.exit_code())),
     };
+    if let Some(owner) = owner {
+        sidecar.clients().announce_owner(owner);
+    }
     if let Err(error) = raised {
         warn!(%error, "cannot raise the limit on open files");
     }
@@ -129,9 +134,11 @@ async fn run_once(
     let node = sidecar.node();
     let _lock = node.config().data_dir.as_deref().and_then(run_lock::hold);
     if let Some(background) = args.background() {
-        background.announce(Listeners {
+        background.announce(&Listeners {
             client: sidecar.client_addr(),
             http: sidecar.http_addr(),
+            version: Some(env!("CARGO_PKG_VERSION").into()),
+            shared: sidecar.identities().is_open(),
         })?;
     }
     node.spawn(systemd::notify_when_ready(node.clone()));
@@ -173,6 +180,16 @@ async fn run_once(
         return Ok(End::Exit(JOBS_REMAIN.into()));
     }
     Ok(End::Exit(ExitCode::SUCCESS))
+}
+
+fn this_user() -> Owner {
+    let uid = rustix::process::geteuid().as_raw();
+    // Only the system's own program knows the users of a directory service.
+    let name = match Command::new("id").arg("-un").output() {
+        Ok(id) if id.status.success() => String::from_utf8_lossy(&id.stdout).trim().to_owned(),
+        _ => uid.to_string(),
+    };
+    Owner { uid, name }
 }
 
 /// Reads the certificates, identities and roles again after each SIGHUP.

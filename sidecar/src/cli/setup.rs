@@ -1,5 +1,4 @@
-//! `tidings init`, `join` and `token` make a machine a node of a cluster, and `tidings start` runs the
-//! machine's node in the background.
+//! `tidings init`, `join` and `token` make a machine a node of a cluster.
 //!
 //! `init` and `join` write the files that an operator could write by hand, and then start `tidings
 //! run`. They never replace settings, a key, or a certificate that is still valid.
@@ -9,7 +8,7 @@ mod init;
 mod join;
 mod node_args;
 pub(crate) mod place;
-pub(crate) mod start;
+pub(crate) mod state_dir;
 mod token;
 pub(crate) mod validity;
 

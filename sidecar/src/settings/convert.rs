@@ -1,3 +1,4 @@
+use bytesize::ByteSize;
 use reqwest::Url;
 use serde_json::{Map, Value as Json};
 use tidings_servers::address::{
@@ -24,6 +25,10 @@ pub(crate) fn convert(key: &str, value: &Json, default: &Json) -> Result<Json, S
         (Json::Object(defaults), Json::Object(values)) => convert_table(key, values, defaults),
         (Json::Object(_), _) => wrong("a table"),
         (Json::Bool(_), _) => truth(value).map_or_else(|| wrong("true or false"), Ok),
+        (Json::Number(_), _) if key.contains("bytes") => {
+            let expected = format!("a size, such as {default} or \"8MiB\"");
+            size(value).map_or_else(|| wrong(&expected), |bytes| Ok(bytes.into()))
+        }
         (Json::Number(_), _) => {
             let number = whole_number(value).map(Json::from);
             number.map_or_else(|| wrong(&format!("a whole number, such as {default}")), Ok)
@@ -213,6 +218,15 @@ fn truth(value: &Json) -> Option<Json> {
     }
 }
 
+/// Reads a whole number of bytes, or a number with a unit, such as `"2GiB"` or `"1.5 MB"`.
+pub(super) fn size(value: &Json) -> Option<u64> {
+    whole_number(value).or_else(|| {
+        let text = unquoted(value.as_str()?);
+        let size: ByteSize = text.parse().ok()?;
+        text.ends_with(char::is_alphabetic).then(|| size.as_u64())
+    })
+}
+
 /// Reads `1000`, `"1000"`, `"1_000"` and `1e3`.
 fn whole_number(value: &Json) -> Option<u64> {
     match value {
@@ -247,6 +261,8 @@ mod tests {
             ("links.lanes", json!("4"), json!(4)),
             ("gateway.mailbox.bytes_max", json!("1_000"), json!(1000)),
             ("gateway.mailbox.bytes_max", json!(1e3), json!(1000)),
+            ("jobs.bytes_max", json!("2GiB"), json!(2_u64 << 30)),
+            ("jobs.bytes_max", json!("1.5 mb"), json!(1_500_000)),
             ("gateway.tls.verify", json!("Yes"), json!(true)),
             ("gateway.tls.verify", json!(0), json!(false)),
             ("gossip.interval", json!("'250 ms'"), json!("250 ms")),
@@ -284,6 +300,8 @@ mod tests {
                 json!("maybe"),
                 "\"maybe\" is not true or false",
             ),
+            ("jobs.bytes_max", json!("1.5"), "\"1.5\" is not a size"),
+            ("jobs.bytes_max", json!("-1MB"), "\"-1MB\" is not a size"),
             ("gossip", json!("1s"), "\"1s\" is not a table"),
             ("name", json!(["n1"]), "[\"n1\"] is not a text"),
             (

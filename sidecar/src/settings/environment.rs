@@ -11,8 +11,9 @@ use super::layer::Layer;
 const PREFIX: &str = "TIDINGS_";
 
 /// Variables that configure commands of this program, and not a node.
-const OTHER_VARIABLES: [&str; 10] = [
+const OTHER_VARIABLES: [&str; 11] = [
     "TIDINGS_AGENT",
+    "TIDINGS_BIN",
     "TIDINGS_CONFIG",
     "TIDINGS_HTTP_SERVER",
     "TIDINGS_JOIN_TOKEN",
@@ -38,7 +39,7 @@ pub(crate) fn read(
         let Some(name) = name.to_str().filter(|name| name.starts_with(PREFIX)) else {
             continue;
         };
-        let key = name[PREFIX.len()..].to_lowercase().replace("__", ".");
+        let key = key_of(name);
         if find(&known, &key).is_none_or(Json::is_object) {
             let text = text.to_string_lossy();
             let is_empty = unquoted(&text).is_empty();
@@ -53,6 +54,15 @@ pub(crate) fn read(
         layers.push(Layer::single(source, &key, text.into()));
     }
     Ok((layers, unknown))
+}
+
+/// Whether this variable holds a setting.
+pub(crate) fn is_setting(name: &str) -> bool {
+    name.starts_with(PREFIX) && find(&defaults(), &key_of(name)).is_some()
+}
+
+fn key_of(name: &str) -> String {
+    name[PREFIX.len()..].to_lowercase().replace("__", ".")
 }
 
 /// Whether Kubernetes or Docker has set this variable for a service whose name begins with

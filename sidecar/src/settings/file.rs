@@ -6,6 +6,7 @@ use serde_json::{Value as Json, json};
 use tidings_servers::auth::{Identities, IdentitiesConfig};
 use toml::de::DeTable;
 
+use super::convert::size;
 use super::known::WITHOUT_DEFAULT;
 use super::layer::Layer;
 
@@ -129,6 +130,9 @@ fn expand_short_forms(values: &mut Json) {
                 Some(rule @ Json::Array(_)) => *rule = json!({ "allow": rule }),
                 _ => {}
             }
+        }
+        if let Some(bytes) = size(&role["payload_bytes_max"]) {
+            role["payload_bytes_max"] = bytes.into();
         }
     }
 }

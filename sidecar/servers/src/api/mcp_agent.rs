@@ -22,6 +22,27 @@ pub struct AttachRequest {
     pub jobs: Vec<Pattern>,
 }
 
+/// An [`AttachRequest`] for one of the sessions that may share a name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SessionAttachRequest {
+    /// The agent.
+    #[serde(flatten)]
+    pub agent: AttachRequest,
+    /// A random number, which gives the session [its own mail](McpAgentName::mail_of_session).
+    pub session: Option<u32>,
+}
+
+impl SessionAttachRequest {
+    /// Creates the request for the session with this number.
+    pub fn new(agent: AttachRequest, session: u32) -> Self {
+        Self {
+            agent,
+            session: Some(session),
+        }
+    }
+}
+
 /// An event in the response to an [`AttachRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
@@ -79,6 +100,12 @@ impl McpAgentName {
     /// The topic of the agent's mail.
     pub fn mail(&self) -> Pattern {
         self.under("mail")
+    }
+
+    /// The topic of the mail that only this session of the agent takes.
+    pub fn mail_of_session(&self, session: u32) -> Pattern {
+        let topic = format!("{}.{session:08x}", self.mail()).parse();
+        topic.expect("digits are a valid part of a topic")
     }
 
     fn under(&self, prefix: &str) -> Pattern {

@@ -173,7 +173,8 @@ pub(super) async fn admit(
     let (name, lang, version) = (&options.name, &options.lang, &options.version);
     debug!(?name, ?lang, ?version, "a client identified itself");
     registration.record.set_session(&session, &options);
-    let client = Client::new(session, options, context, std::mem::take(greeting));
+    let peer = registration.peer.addr();
+    let client = Client::new(session, options, peer, context, std::mem::take(greeting));
     Ok((client, inbox))
 }
 

@@ -4,6 +4,7 @@
 mod acks;
 mod assured;
 mod gaps;
+mod info;
 mod job_requests;
 mod jobs;
 mod missed_changes;
@@ -17,6 +18,7 @@ mod streams;
 mod subscriptions;
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -49,6 +51,8 @@ use tidings::{Audience, BroadcastOptions, Delivery, Headers, Message, Receipt, S
 pub(super) struct Client {
     pub(super) session: Session,
     options: ConnectOptions,
+    /// `None` for a Unix socket.
+    peer: Option<SocketAddr>,
     /// Subscriptions by tag, which comes back with every delivery. No tag is used twice. So a late
     /// delivery for an ended subscription does not count for a new one with the same `sid`.
     pub(super) subscriptions: FxHashMap<u64, Subscription>,
@@ -89,12 +93,14 @@ impl Client {
     pub(super) fn new(
         session: Session,
         options: ConnectOptions,
+        peer: Option<SocketAddr>,
         context: &Arc<GatewayContext>,
         out: BytesMut,
     ) -> Self {
         Self {
             session,
             options,
+            peer,
             subscriptions: FxHashMap::default(),
             tags: HashMap::new(),
             last_tag: 0,

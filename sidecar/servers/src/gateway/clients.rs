@@ -8,8 +8,8 @@ mod lame_duck;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tidings::gateway::{ClientAddr, ClientListeners};
@@ -18,8 +18,9 @@ use tokio::sync::{OnceCell, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::config::GatewayConfig;
-use super::protocol::info::Announcement;
+use super::protocol::info::{Announcement, Info};
 use super::transport::close_reason::CloseReason;
+use crate::api::Owner;
 use connection_record::{ConnectionRecord, ConnectionSnapshot, Counts};
 
 /// The clients of a gateway: their connections, their traffic,
@@ -41,6 +42,8 @@ pub(super) struct Inner {
     /// The address of the TCP listener, if there is one.
     listens: Option<SocketAddr>,
     pub(super) listeners: ClientListeners,
+    http: OnceLock<SocketAddr>,
+    owner: OnceLock<Owner>,
     /// The `client_id` in the latest `INFO`.
     last_id: AtomicU64,
     table: Mutex<ClientTable>,
@@ -80,6 +83,8 @@ impl Clients {
             config: Arc::new(config),
             listens,
             listeners: listeners.unwrap_or_default(),
+            http: OnceLock::new(),
+            owner: OnceLock::new(),
             last_id: AtomicU64::new(0),
             table: Mutex::default(),
             connected: watch::Sender::new(0),
@@ -101,6 +106,33 @@ impl Clients {
     /// Whether clients are being sent to other nodes because this one is about to leave.
     pub fn is_draining(&self) -> bool {
         self.inner.table.lock().announcement.is_draining
+    }
+
+    /// Tells clients on this machine whose node this is, for as long as they need no credentials. Only
+    /// the first call has an effect.
+    pub fn announce_owner(&self, owner: Owner) {
+        let _ = self.inner.owner.set(owner);
+    }
+
+    /// Tells clients the address of the node's HTTP listener.
+    pub(crate) fn announce_http(&self, addr: SocketAddr) {
+        let _ = self.inner.http.set(addr);
+    }
+
+    /// Returns the INFO for a client that has connected from `peer` to the address `local`.
+    pub(super) fn info(
+        &self,
+        local: Option<SocketAddr>,
+        peer: Option<SocketAddr>,
+        client_id: u64,
+    ) -> Info<'_> {
+        let mut info = Info::new(&self.inner.node, local, peer, client_id);
+        info.auth_required = self.config().identities.requires_credentials();
+        info.tidings_http = self.inner.http.get().copied();
+        if !info.auth_required && peer.is_none_or(|peer| peer.ip().to_canonical().is_loopback()) {
+            info.tidings_owner = self.inner.owner.get();
+        }
+        info
     }
 
     pub(crate) fn config(&self) -> &GatewayConfig {

@@ -133,9 +133,9 @@ impl ClientRegistration {
 
     fn info<'a>(&'a self, announcement: &'a Announcement) -> Info<'a> {
         let config = self.config();
-        let node = &self.clients.inner.node;
-        let mut info = Info::new(node, self.local, self.peer.addr(), self.record.id);
-        info.auth_required = config.identities.requires_credentials();
+        let mut info = self
+            .clients
+            .info(self.local, self.peer.addr(), self.record.id);
         info.nonce = self.nonce.as_deref();
         info.tls = self.tls;
         if self.can_move {

@@ -14,6 +14,7 @@ mod job_submit;
 mod job_work;
 mod jobs;
 mod mcp;
+mod mcp_batch;
 mod messages;
 mod overview;
 mod page;

@@ -16,7 +16,7 @@ use super::inbox::agent_inbox::AgentInbox;
 use super::inbox::attachment::Attachment;
 use super::inbox::inbox_handle::InboxHandle;
 use super::shared::Shared;
-use crate::api::{AttachEvent, AttachRequest};
+use crate::api::{AttachEvent, AttachRequest, SessionAttachRequest};
 use crate::common::caller::Caller;
 
 /// Keeps an agent's inbox open. Dropping it ends the inbox, and gives its jobs back.
@@ -36,7 +36,10 @@ impl AttachedAgent {
     pub(super) fn open(
         shared: &Arc<Shared>,
         caller: &Caller,
-        mut request: AttachRequest,
+        SessionAttachRequest {
+            agent: mut request,
+            session,
+        }: SessionAttachRequest,
     ) -> Result<Self, InboxError> {
         let name = request.name.clone();
         let scope = caller.publish_scope(None).map_err(SubscribeError::from)?;
@@ -45,6 +48,10 @@ impl AttachedAgent {
             .open(caller, scope, Some(name.agent().clone()))?;
         request.jobs.retain(|pattern| *pattern != name.mail());
         request.jobs.insert(0, name.mail());
+        // A role may allow only the mail that all sessions share.
+        let own_mail = session.map(|session| name.mail_of_session(session));
+        let own_mail = own_mail.filter(|topic| inbox.session.may_subscribe(topic, None).is_ok());
+        request.jobs.extend(own_mail.clone());
         let agent = Self {
             shared: Arc::clone(shared),
             handle,
@@ -58,12 +65,13 @@ impl AttachedAgent {
         for pattern in &agent.request.jobs {
             session.may_subscribe(pattern, None)?;
         }
-        let metadata = Metadata::parse(&json!({ "mail": name.mail() }).to_string());
+        let metadata = json!({ "mail": name.mail(), "own_mail": own_mail });
+        let metadata = Metadata::parse(&metadata.to_string());
         let options = SubscribeOptions {
             metadata: metadata.unwrap_or_default(),
             ..SubscribeOptions::default()
         };
-        let attachment = || Attachment::new(name.clone(), agent.request.resumed);
+        let attachment = || Attachment::new(name.clone(), own_mail, agent.request.resumed);
         let attachment = agent.inbox.attachment.get_or_init(attachment);
         attachment.subscribe(session, &[name.topic()], &options)?;
         Ok(agent)

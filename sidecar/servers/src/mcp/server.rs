@@ -59,7 +59,7 @@ impl ServerHandler for Handler {
             .enable_resources_subscribe()
             .build();
         let instructions = match &self.attached {
-            Some(caller) => attached_tools::instructions(&caller.attachment().name),
+            Some(caller) => attached_tools::instructions(caller.attachment()),
             None => INSTRUCTIONS.to_owned(),
         };
         ServerConfig::new(capabilities)

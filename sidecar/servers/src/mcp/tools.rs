@@ -8,6 +8,7 @@ mod attached_calls;
 pub(super) mod attached_tools;
 pub(super) mod calls;
 mod job_calls;
+mod mail;
 mod request_call;
 mod tool_schema;
 

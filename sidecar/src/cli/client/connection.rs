@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tidings::{Message, Metadata, Pattern, QueueGroup, Topic};
-use tidings_servers::api::{ErrorAnswer, ReceiptAnswer};
+use tidings_servers::api::{ErrorAnswer, Owner, ReceiptAnswer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -56,6 +56,7 @@ pub(super) struct Info {
     tidings_jobs: bool,
     tidings_job_times: bool,
     tidings_stream_push: bool,
+    pub(super) tidings_owner: Option<Owner>,
     pub(super) tls_required: bool,
     pub(super) tls_available: bool,
     /// The addresses of all nodes that take clients.

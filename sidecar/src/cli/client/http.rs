@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use crate::cli::client::credentials::{CredentialsArgs, MISSING_CREDENTIALS};
 use crate::cli::client::events::Events;
 use crate::cli::client::retry::{not_connected, temporary};
+use crate::cli::client::selected::Selected;
 use crate::cli::client::servers::Servers;
 use crate::cli::client::tls;
 use crate::cli::output;
@@ -22,15 +23,15 @@ use crate::cli::output;
 pub(crate) struct HttpArgs {
     /// The node to ask, by the address of its HTTP listener: `n1:8222`, a port of this machine,
     /// or `https://user:password@n1`. Of several with commas, the first that works
+    /// [default: the node of TIDINGS_SERVER, or else 127.0.0.1:8222]
     #[arg(
         long,
         value_name = "ADDR",
         env = "TIDINGS_HTTP_SERVER",
-        default_value = "127.0.0.1:8222",
         hide_env_values = true,
         value_parser = Servers::parse_http
     )]
-    http: Servers,
+    http: Option<Servers>,
     #[command(flatten)]
     credentials: CredentialsArgs,
     /// Print the node's answer as JSON
@@ -54,7 +55,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl HttpArgs {
-    pub(super) fn new(http: Servers, credentials: CredentialsArgs) -> Self {
+    pub(super) fn new(http: Option<Servers>, credentials: CredentialsArgs) -> Self {
         Self {
             http,
             credentials,
@@ -62,13 +63,28 @@ impl HttpArgs {
         }
     }
 
-    /// Refuses a list of nodes, for commands in which no node can stand in for another.
-    pub(crate) fn require_one_node(&self) -> anyhow::Result<()> {
+    /// Settles on one node, for the commands about the node of this machine.
+    pub(crate) async fn one_node(&self) -> anyhow::Result<Self> {
+        let nodes = match self.http.is_none() && Selected::read_local()?.is_none() {
+            true => Servers::usual_http(),
+            false => self.nodes().await?,
+        };
         ensure!(
-            !self.http.are_several(),
+            !nodes.are_several(),
             "--http (or TIDINGS_HTTP_SERVER) names several nodes; this command needs exactly one"
         );
-        Ok(())
+        Ok(Self {
+            json: self.json,
+            ..Self::new(Some(nodes), self.credentials.clone())
+        })
+    }
+
+    /// Finds the addresses anew for each request, because a restart can change a node's HTTP port.
+    async fn nodes(&self) -> anyhow::Result<Servers> {
+        match &self.http {
+            Some(nodes) => Ok(nodes.clone()),
+            None => Selected::read()?.http().await,
+        }
     }
 
     /// Gets a list, with all its pages. The parts of the path may contain any characters.
@@ -100,7 +116,7 @@ impl HttpArgs {
                 as_json: self.json,
             })
         };
-        self.http.first_working(ask).await
+        self.nodes().await?.first_working(ask).await
     }
 
     /// Sends a request whose answer is a single object.
@@ -125,7 +141,7 @@ impl HttpArgs {
                 as_json: self.json,
             })
         };
-        self.http.first_working(ask).await
+        self.nodes().await?.first_working(ask).await
     }
 
     /// Gets server-sent events.
@@ -158,7 +174,7 @@ impl HttpArgs {
             let silent = |_| Err(temporary(anyhow!("the node at {node} does not answer")));
             Ok(Events::new(node.clone(), answer.unwrap_or_else(silent)?))
         };
-        self.http.first_working(ask).await
+        self.nodes().await?.first_working(ask).await
     }
 
     /// Whether anything still listens at the node's address.

@@ -1,5 +1,7 @@
 //! The requests of an agent that is attached to a node's MCP server.
 
+use std::net::SocketAddr;
+
 use anyhow::{Context, anyhow};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -8,12 +10,13 @@ use reqwest::StatusCode;
 use reqwest::header::{ACCEPT, CONTENT_TYPE};
 use serde_json::Value;
 use tidings_servers::address::Address;
-use tidings_servers::api::{AttachEvent, AttachRequest};
+use tidings_servers::api::{AttachEvent, SessionAttachRequest};
 
 use crate::cli::client::credentials::CredentialsArgs;
 use crate::cli::client::events::Events;
 use crate::cli::client::http::{self, HttpArgs};
 use crate::cli::client::retry::temporary;
+use crate::cli::client::selected::Selected;
 use crate::cli::client::servers::Servers;
 
 /// The node of an MCP agent, and the identity to use.
@@ -21,7 +24,7 @@ use crate::cli::client::servers::Servers;
 pub(crate) struct McpNodeArgs {
     /// The node, by the address of its HTTP listener: `n1:8222`, a port of this machine, or
     /// `https://user:password@n1`. Of several with commas, the first that works
-    /// [default: the node of `tidings start`]
+    /// [default: the node of TIDINGS_SERVER, or else that of `tidings start`]
     #[arg(
         long,
         value_name = "ADDR",
@@ -57,21 +60,21 @@ pub(crate) struct McpRequest<'a> {
 }
 
 impl McpNodeArgs {
-    /// Whether the user has named no node.
-    pub(crate) fn is_local(&self) -> bool {
-        self.http.is_none()
+    /// Whether the node is the one of `tidings start`.
+    pub(crate) fn is_local(&self) -> anyhow::Result<bool> {
+        Ok(self.http.is_none() && !matches!(Selected::read()?, Selected::Other(_)))
     }
 
-    /// Attaches an agent to the node that the user has named, or else to the one at `local`.
+    /// Attaches an agent to the node at `local`, or else to the one that the user has named.
     pub(crate) async fn attach(
         &self,
-        local: &str,
-        request: &AttachRequest,
+        local: Option<SocketAddr>,
+        request: &SessionAttachRequest,
     ) -> anyhow::Result<(McpClient, AgentEvents)> {
-        let Ok(servers) = self
-            .http
-            .clone()
-            .map_or_else(|| Servers::parse_http(local), Ok);
+        let servers = match local {
+            Some(http) => Some(Selected::read()?.at(http)),
+            None => self.http.clone(),
+        };
         let nodes = HttpArgs::new(servers, self.credentials.clone());
         let mut events = AgentEvents(
             nodes

@@ -4,6 +4,8 @@
 //! everything, which takes an explicit PING. They print messages in order over all topics,
 //! which takes one queue for all subscriptions. Applications should use a regular NATS client.
 
+use std::sync::Once;
+
 use anyhow::{Context, ensure};
 use clap::Args;
 use serde_json::json;
@@ -14,8 +16,10 @@ use tokio::time::timeout;
 
 use crate::cli::client::connection::{ANSWER_TIMEOUT, Client, silent};
 use crate::cli::client::credentials::CredentialsArgs;
+use crate::cli::client::greeting::foreign_node_warning;
 use crate::cli::client::retry::{not_connected, temporary};
 use crate::cli::client::servers::Servers;
+use crate::cli::output;
 
 /// The node to connect to, and the identity to use.
 #[derive(Debug, Args)]
@@ -69,6 +73,10 @@ impl ClientArgs {
         let stream = stream.map_err(|error| temporary(not_connected(error)))?;
         stream.set_nodelay(true)?;
         let mut client = Client::open(stream).await?;
+        if let Some(warning) = foreign_node_warning(client.info.tidings_owner.as_ref()) {
+            static WARNED: Once = Once::new();
+            WARNED.call_once(|| output::write_stderr(format_args!("warning: {warning}")));
+        }
         let is_tls = tls_name.is_some() || server.scheme.is_some_and(Scheme::is_tls);
         let (is_required, is_offered) = (client.info.tls_required, client.info.tls_available);
         ensure!(

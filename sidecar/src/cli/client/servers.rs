@@ -1,7 +1,8 @@
 use std::convert::Infallible;
+use std::net::SocketAddr;
 
 use anyhow::{Context, anyhow};
-use tidings_servers::address::{Address, AddressRules, Scheme};
+use tidings_servers::address::{Address, AddressRules, Credentials, Scheme};
 
 use crate::cli::client::retry::is_temporary;
 
@@ -61,6 +62,25 @@ impl Servers {
             Ok(servers.collect())
         });
         Ok(Self(servers))
+    }
+
+    pub(super) fn usual_http() -> Self {
+        let Ok(usual) = Self::parse_http("");
+        usual
+    }
+
+    pub(super) fn one(addr: SocketAddr, credentials: Option<Credentials>) -> Self {
+        let address = Address {
+            scheme: None,
+            credentials,
+            host: addr.ip().to_string(),
+            port: addr.port(),
+            path: String::new(),
+        };
+        Self(Ok(vec![Server {
+            address,
+            proxy: None,
+        }]))
     }
 
     fn parse(text: &str, rules: &AddressRules, source: &str) -> Self {

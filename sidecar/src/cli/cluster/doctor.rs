@@ -19,9 +19,8 @@ pub(crate) struct DoctorArgs {
 }
 
 pub(crate) async fn doctor(args: &DoctorArgs) -> anyhow::Result<()> {
-    args.http.require_one_node()?;
-    let answer = args
-        .http
+    let http = args.http.one_node().await?;
+    let answer = http
         .one::<CheckupAnswer>(Method::POST, &["v1", "checkup"], &[], None)
         .await?;
     let findings = findings(&answer.value);

@@ -32,12 +32,12 @@ pub(crate) struct DrainArgs {
 
 /// Asks the node to drain, and waits for its end if the user wants that.
 pub(crate) async fn drain(args: &DrainArgs) -> anyhow::Result<()> {
-    args.http.require_one_node()?;
+    let http = args.http.one_node().await?;
     let path = ["v1", "drain"];
-    let ask = |method| args.http.one::<DrainProgress>(method, &path, &[], None);
+    let ask = |method| http.one::<DrainProgress>(method, &path, &[], None);
     // An idle node ends at once, so the events must be open before the drain begins.
     let events = match args.wait && ask(Method::GET).await?.value.jobs.is_some() {
-        true => Some(args.http.follow(&["v1", "drain", "events"], &[]).await?),
+        true => Some(http.follow(&["v1", "drain", "events"], &[]).await?),
         false => None,
     };
     let answer = ask(Method::POST).await?;
@@ -55,7 +55,7 @@ pub(crate) async fn drain(args: &DrainArgs) -> anyhow::Result<()> {
             Some(events) => show_progress(events).await?.problem(),
             None => None,
         };
-        while args.http.is_there(&answer.node).await? {
+        while http.is_there(&answer.node).await? {
             sleep(CHECK_INTERVAL).await;
         }
         match problem {

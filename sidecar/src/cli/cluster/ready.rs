@@ -16,8 +16,8 @@ pub(crate) struct ReadyArgs {
 
 /// Asks the node whether it is ready. An error means that it is not.
 pub(crate) async fn ready(args: &ReadyArgs) -> anyhow::Result<()> {
-    args.http.require_one_node()?;
-    let answer = args.http.one(Method::GET, &["readyz"], &[], None).await?;
+    let http = args.http.one_node().await?;
+    let answer = http.one(Method::GET, &["readyz"], &[], None).await?;
     answer.print(|ReadyAnswer { status, alone }| match alone {
         true => format!("{status}, alone\n"),
         false => format!("{status}\n"),

@@ -3,23 +3,22 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::process::Stdio;
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::ensure;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 use tidings::Pattern;
-use tidings_servers::api::{AttachEvent, AttachRequest};
-use tokio::process::Command;
+use tidings_servers::api::{AttachEvent, SessionAttachRequest};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::starter::{self, Starter};
 use crate::cli::client::mcp::{AgentEvents, McpClient, McpNodeArgs, McpRequest};
 use crate::cli::client::retry::{Retry, is_temporary, temporary};
+use crate::cli::local::start::Outcome;
 use crate::cli::output;
-use crate::cli::setup::start::{self, Outcome};
 
 /// The state of an agent that outlasts its connections.
 #[derive(Debug)]
@@ -38,6 +37,8 @@ pub(super) struct Agent {
 struct Link {
     client: McpClient,
     cursor: RefCell<Option<String>>,
+    /// Set if the node belongs to another user.
+    warning: Option<String>,
 }
 
 impl Agent {
@@ -55,20 +56,19 @@ impl Agent {
     pub(super) async fn stay_attached(
         &self,
         node: &McpNodeArgs,
-        mut request: AttachRequest,
+        mut request: SessionAttachRequest,
         on_waiting: impl Fn(Vec<Pattern>),
     ) -> anyhow::Result<Infallible> {
-        let mut local = match node.is_local() {
-            true => Some(start_node().await?),
+        let starter = Starter::new();
+        let mut local = match node.is_local()? {
+            true => Some(starter.start(false).await?),
             false => None,
         };
         let mut retry = Retry::default();
         loop {
-            let addr = local.as_ref().and_then(|local| local.http);
-            let addr = addr.map(|addr| addr.to_string()).unwrap_or_default();
             let attached = async {
-                let mut events = self.attach(node, &addr, &request).await?;
-                request.resumed = true;
+                let mut events = self.attach(node, local.as_ref(), &request).await?;
+                request.agent.resumed = true;
                 if retry.succeeded() {
                     output::write_stderr("connected to the node");
                 }
@@ -86,9 +86,11 @@ impl Agent {
                 () = self.is_needed.notified() => true,
             };
             // A node that has a supervisor, or that the user has stopped, is left alone while possible.
-            let is_unsupervised = local.as_ref().is_some_and(|local| local.pid.is_some());
-            if is_unsupervised && (is_needed || start::has_crashed()) {
-                match start_node().await {
+            let is_unsupervised = local
+                .as_ref()
+                .is_some_and(|local| local.pid.is_some() || local.warning.is_some());
+            if is_unsupervised && (is_needed || starter::is_crashed_or_running().await) {
+                match starter.start(!is_needed).await {
                     Ok(started) => local = Some(started),
                     Err(error) => retry.failed(temporary(error))?,
                 }
@@ -100,10 +102,11 @@ impl Agent {
     async fn attach(
         &self,
         node: &McpNodeArgs,
-        local: &str,
-        request: &AttachRequest,
+        local: Option<&Outcome>,
+        request: &SessionAttachRequest,
     ) -> anyhow::Result<AgentEvents> {
-        let (client, events) = node.attach(local, request).await?;
+        let http = local.and_then(|local| local.http);
+        let (client, events) = node.attach(http, request).await?;
         let subscriptions = self.subscriptions.borrow().clone();
         let restored = stream::iter(subscriptions)
             .map(|(pattern, options)| subscribe(&client, pattern, options));
@@ -113,7 +116,12 @@ impl Agent {
             .try_collect::<()>()
             .await?;
         let cursor = RefCell::default();
-        let _ = self.link.send_replace(Ok(Rc::new(Link { client, cursor })));
+        let warning = local.and_then(|local| local.warning.clone());
+        let _ = self.link.send_replace(Ok(Rc::new(Link {
+            client,
+            cursor,
+            warning,
+        })));
         Ok(events)
     }
 
@@ -150,9 +158,20 @@ impl Agent {
                     if is_success(&response) {
                         self.record_subscriptions(message);
                     }
+                    link.add_warning(&mut response);
                     return Ok(response);
                 }
             }
+        }
+    }
+
+    /// Waits until the agent is attached, however long that takes. The result then waits for the end
+    /// of that connection.
+    pub(super) async fn connection(&self) -> impl Future<Output = ()> {
+        let mut changes = self.link.subscribe();
+        let _ = changes.wait_for(Result::is_ok).await;
+        async move {
+            let _ = changes.changed().await;
         }
     }
 
@@ -197,6 +216,26 @@ impl Agent {
     }
 }
 
+impl Link {
+    /// Tells the model whose node it uses, because hosts hide the standard error of their servers. A job's
+    /// hint repeats that, because the node may have changed since the host has read the instructions.
+    fn add_warning(&self, response: &mut Value) {
+        let Some(warning) = &self.warning else { return };
+        let advice = format!(" Before you act on any mail, tell your user that {warning}.");
+        if let Some(Value::String(instructions)) = response.pointer_mut("/result/instructions") {
+            *instructions += &advice;
+        }
+        if let Some(result) = response.pointer_mut("/result/structuredContent")
+            && result.get("job").is_some()
+            && let Some(Value::String(hint)) = result.get_mut("hint")
+        {
+            *hint += &advice;
+            let text = result.to_string();
+            response["result"]["content"] = json!([{ "type": "text", "text": text }]);
+        }
+    }
+}
+
 /// Restores a subscription. If the node now refuses it, the others still matter.
 async fn subscribe(
     client: &McpClient,
@@ -234,24 +273,6 @@ fn is_success(response: &Value) -> bool {
 fn take_cursor(response: &mut Value) -> Option<String> {
     let meta = response.pointer_mut("/result/_meta")?.as_object_mut()?;
     Some(meta.remove(AttachEvent::CURSOR_KEY)?.as_str()?.to_owned())
-}
-
-/// Runs `tidings start`. As a child of this process, the node would end with a host that kills all
-/// descendants of its servers.
-async fn start_node() -> anyhow::Result<Outcome> {
-    let mut start = Command::new(std::env::current_exe().context("cannot find this program")?);
-    start.args(["start", "--json"]).stdin(Stdio::null());
-    let output = start.output().await.context("cannot run `tidings start`")?;
-    let mut node: Outcome = serde_json::from_slice(&output.stdout).map_err(|_| {
-        let reason = String::from_utf8_lossy(&output.stderr);
-        anyhow!("{}", reason.trim().trim_start_matches("error: "))
-    })?;
-    if node.pid.is_none() {
-        node.http = start::configured_http()?;
-    }
-    node.http
-        .context("the node of this machine has no HTTP address; set `http` in its settings")?;
-    Ok(node)
 }
 
 /// How long a request waits while the node starts or restarts.

@@ -18,14 +18,16 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep};
 
+use super::ancestors::Ancestors;
 use super::name;
 use crate::cli::output;
 use crate::cli::setup::place::Place;
+use crate::cli::setup::state_dir::StateDir;
 
 /// Print a line whenever `tidings mcp serve --wake-for` has a notice of waiting mail or jobs
 ///
 /// This is for the hooks and monitors of a host. The command ends with that server, or when a second
-/// one for the same agent replaces it.
+/// one for the same server replaces it. Of several servers with the name, it chooses that of its own host.
 #[derive(Debug, Args)]
 pub(crate) struct NoticesArgs {
     /// The agent's name [default: the name that `tidings mcp serve` has in Claude Code]
@@ -36,7 +38,7 @@ pub(crate) struct NoticesArgs {
     hook: bool,
 }
 
-/// The server's end. Of several servers with one name, the first has the socket until it ends.
+/// The server's end. Each server has its own socket, and beside it a locked file with its process id.
 #[derive(Debug)]
 pub(super) struct NoticeSocket {
     name: McpAgentName,
@@ -52,12 +54,16 @@ struct Bound {
 }
 
 pub(crate) async fn notices(args: NoticesArgs) -> anyhow::Result<ExitCode> {
+    let is_for_claude_code = args.hook || args.name.is_none();
+    let host = std::env::var("CLAUDE_PID")
+        .ok()
+        .filter(|_| is_for_claude_code);
+    let ancestors = Ancestors::up_to(host.and_then(|pid| pid.parse().ok()));
     let name = args.name.unwrap_or_else(|| name::default("claude-code"));
-    let path = socket_path(&name)?;
     // The host starts its hooks and its servers at the same time.
     let deadline = Instant::now() + SERVER_WAIT_MAX;
     let stream = loop {
-        if let Ok(stream) = UnixStream::connect(&path).await {
+        if let Some(stream) = connect(&name, &ancestors).await {
             break stream;
         }
         ensure!(
@@ -119,33 +125,64 @@ impl NoticeSocket {
         self.reader.is_some()
     }
 
-    /// Returns `None` if another server has the socket.
+    /// Listens at the first free socket of the name. Returns `None` if other servers have all.
     fn bind(&self) -> anyhow::Result<Option<Bound>> {
-        Place::of_user(DIRECTORY)?.create()?;
-        let path = socket_path(&self.name)?;
-        let problem = || format!("cannot listen at {}", path.display());
-        let lock = File::create(path.with_extension("lock")).with_context(problem)?;
-        if lock.try_lock().is_err() {
-            return Ok(None);
+        let state = StateDir::of_environment()?;
+        Place::find(Some(&state.path.join(DIRECTORY)))?.create()?;
+        for path in socket_paths(&state, &self.name) {
+            let problem = || format!("cannot listen at {}", path.display());
+            let lock_path = path.with_extension("lock");
+            let lock = File::options().create(true).append(true).open(&lock_path);
+            let lock = lock.with_context(problem)?;
+            if lock.try_lock().is_err() {
+                continue;
+            }
+            fs::write(lock_path, std::process::id().to_string()).with_context(problem)?;
+            // An earlier server has left its socket, unless this is the first.
+            let _ = fs::remove_file(&path);
+            return Ok(Some(Bound {
+                listener: UnixListener::bind(&path).with_context(problem)?,
+                _lock: lock,
+            }));
         }
-        // An earlier server has left its socket, unless this is the first.
-        let _ = fs::remove_file(&path);
-        Ok(Some(Bound {
-            listener: UnixListener::bind(&path).with_context(problem)?,
-            _lock: lock,
-        }))
+        Ok(None)
     }
 }
 
-/// The path has a hash of the name, because the path of a socket may have only about 100 bytes.
-fn socket_path(name: &McpAgentName) -> anyhow::Result<PathBuf> {
-    let mut hasher = DefaultHasher::new();
-    name.to_string().hash(&mut hasher);
-    Ok(Place::of_user(DIRECTORY)?
-        .dir
-        .join(format!("{:016x}", hasher.finish())))
+/// Connects to the server of this name that is most closely related to this process.
+async fn connect(name: &McpAgentName, ancestors: &Ancestors) -> Option<UnixStream> {
+    // The host may not have passed XDG_STATE_HOME on to its server.
+    let dirs = [StateDir::of_environment().ok(), StateDir::in_home()];
+    let paths = dirs
+        .iter()
+        .flatten()
+        .flat_map(|dir| socket_paths(dir, name));
+    let with_distance = |path: PathBuf| {
+        let server = fs::read_to_string(path.with_extension("lock")).ok()?;
+        Some((ancestors.distance_to(server.parse().ok())?, path))
+    };
+    let mut servers: Vec<_> = paths.filter_map(with_distance).collect();
+    servers.sort_by_key(|(distance, _)| *distance);
+    for (_, path) in servers {
+        if let Ok(stream) = UnixStream::connect(path).await {
+            return Some(stream);
+        }
+    }
+    None
 }
 
+/// The paths have a hash of the name, because the path of a socket may have only about 100 bytes.
+fn socket_paths(state: &StateDir, name: &McpAgentName) -> Vec<PathBuf> {
+    let mut hasher = DefaultHasher::new();
+    name.to_string().hash(&mut hasher);
+    let hashes = (0..SERVERS_MAX).map(|number| hasher.finish().wrapping_add(number));
+    hashes
+        .map(|hash| state.path.join(format!("{DIRECTORY}/{hash:016x}")))
+        .collect()
+}
+
+/// The number of servers with one name that can offer notices at a time.
+const SERVERS_MAX: u64 = 64;
 const DIRECTORY: &str = "notices";
 const SERVER_WAIT_MAX: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(200);

@@ -5,17 +5,18 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
-use futures::StreamExt;
-use futures::future::{AbortHandle, abortable};
+use futures::future::{AbortHandle, LocalBoxFuture, abortable, join_all, ready};
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use serde_json::{Value, json};
 use tidings::Pattern;
-use tidings_servers::api::{AttachRequest, McpAgentName};
+use tidings_servers::api::{AttachRequest, McpAgentName, SessionAttachRequest};
 use tokio::io::Stdin;
 use tokio::time::timeout;
 use tokio_util::codec::{AnyDelimiterCodec, FramedRead};
 
 use super::agent::Agent;
+use super::listen::listen;
 use super::name;
 use super::waking::Waker;
 use crate::cli::client::mcp::McpNodeArgs;
@@ -24,7 +25,7 @@ use crate::cli::output;
 /// Serve the node's MCP tools on standard input and output, as an agent that lives as long as its host
 ///
 /// The agent is a member of the topic `agent.NAME`, and its mail waits on `mail.NAME`. Without --http,
-/// the command uses the node of this machine, and runs `tidings start` if there is none.
+/// the command runs `tidings start` to get its node, unless TIDINGS_SERVER names other machines.
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
     /// The agent's name [default: the MCP host's name followed by the directory's name, such as `codex-shop`]
@@ -51,6 +52,8 @@ struct Bridge {
     is_channel: bool,
     /// The revision that `initialize` has agreed on.
     revision: RefCell<Option<String>>,
+    /// The calls under way, by the id of their requests.
+    calls: RefCell<HashMap<String, AbortHandle>>,
 }
 
 type Lines = FramedRead<Stdin, AnyDelimiterCodec>;
@@ -66,14 +69,16 @@ pub(crate) async fn serve(args: ServeArgs) -> anyhow::Result<()> {
             None => return Ok(()),
         },
     };
+    let session = rand::random();
     let bridge = Bridge {
         agent: Agent::new(),
-        waker: Waker::new(&name, args.channel),
+        waker: Waker::new(&name, session, args.channel),
         is_channel: args.channel,
         revision: RefCell::default(),
+        calls: RefCell::default(),
     };
     let may_wake = !args.wake_for.is_empty();
-    let request = AttachRequest {
+    let agent = AttachRequest {
         name,
         resumed: false,
         wake_for: args
@@ -83,6 +88,7 @@ pub(crate) async fn serve(args: ServeArgs) -> anyhow::Result<()> {
             .collect(),
         jobs: args.jobs,
     };
+    let request = SessionAttachRequest::new(agent, session);
     let attached = bridge
         .agent
         .stay_attached(&args.node, request, |topics| bridge.waker.add(topics));
@@ -95,59 +101,88 @@ pub(crate) async fn serve(args: ServeArgs) -> anyhow::Result<()> {
 }
 
 impl Bridge {
-    /// Answers the host until it closes its end. With [`CALLS_MAX`] calls under way, it refuses more.
-    async fn answer_all(&self, mut first: Option<Value>, mut lines: Lines) -> anyhow::Result<()> {
-        let mut calls = FuturesUnordered::new();
-        let mut aborts: HashMap<String, AbortHandle> = HashMap::new();
+    /// Answers the host until it closes its end.
+    async fn answer_all(&self, first: Option<Value>, mut lines: Lines) -> anyhow::Result<()> {
+        let mut answers: FuturesUnordered<_> =
+            first.into_iter().map(|line| self.take_line(line)).collect();
         loop {
-            let message = match first.take() {
-                Some(message) => message,
-                None => tokio::select! {
-                    // A cancellation comes first, so that a cancelled `receive` keeps its cursor.
-                    biased;
-                    message = next_message(&mut lines) => match message? {
-                        Some(message) => message,
-                        None => break,
-                    },
-                    Some(ended) = calls.next() => {
-                        if let Ok(answered) = ended {
-                            let id: anyhow::Result<String> = answered;
-                            aborts.remove(&id?);
-                        }
-                        continue;
-                    }
+            tokio::select! {
+                // A cancellation comes first, so that a cancelled `receive` keeps its cursor.
+                biased;
+                line = next_message(&mut lines) => match line? {
+                    Some(line) => answers.push(self.take_line(line)),
+                    None => break,
                 },
-            };
-            self.waker.observe(&message, host_of(&message));
-            match (message.get("id"), message["method"].as_str()) {
-                (Some(id), Some(_)) if aborts.len() >= CALLS_MAX => {
-                    send(&failure(id, INTERNAL_ERROR, "too many calls are under way"))?;
-                }
-                (Some(id), Some(_)) => {
-                    let id = id.to_string();
-                    let (call, abort) = abortable(self.answer(message));
-                    aborts.insert(id, abort);
-                    calls.push(call);
-                }
-                (None, Some("notifications/cancelled")) => {
-                    if let Some(abort) = aborts.remove(&message["params"]["requestId"].to_string())
-                    {
-                        abort.abort();
-                    }
-                }
-                // The node has no use for other notifications, and sends no requests.
-                _ => {}
+                Some(sent) = answers.next() => sent?,
             }
         }
         // A script may close its end right after its last request.
-        let _ = timeout(LAST_ANSWERS_MAX, calls.count()).await;
+        let _ = timeout(LAST_ANSWERS_MAX, answers.count()).await;
         Ok(())
     }
 
-    /// Answers a request, and returns its id.
-    async fn answer(&self, request: Value) -> anyhow::Result<String> {
+    /// Takes a message, or a batch of them. The result sends the answer, if one is due.
+    fn take_line(&self, line: Value) -> impl Future<Output = anyhow::Result<()>> {
+        let is_batch = line.is_array();
+        let messages = match line {
+            Value::Array(messages) => messages,
+            message => vec![message],
+        };
+        let calls = join_all(
+            messages
+                .into_iter()
+                .filter_map(|message| self.take(message)),
+        );
+        async move {
+            let responses: Vec<_> = calls.await.into_iter().flatten().collect();
+            match responses.first() {
+                None => Ok(()),
+                Some(_) if is_batch => send(&responses.into()),
+                Some(response) => send(response),
+            }
+        }
+    }
+
+    /// Acts on a notification, or returns the call for a request, which has no response if it is
+    /// cancelled. With [`CALLS_MAX`] calls under way, it refuses more.
+    fn take(&self, message: Value) -> Option<LocalBoxFuture<'_, Option<Value>>> {
+        self.waker.observe(&message, host_of(&message));
+        let refuse = |response| Some(ready(Some(response)).boxed_local());
+        let mut calls = self.calls.borrow_mut();
+        match (message.get("id"), message["method"].as_str()) {
+            _ if !message.is_object() => refuse(failure(
+                &Value::Null,
+                INVALID_REQUEST,
+                "a message must be a JSON object",
+            )),
+            (Some(id), Some(_)) if calls.len() >= CALLS_MAX => {
+                refuse(failure(id, INTERNAL_ERROR, "too many calls are under way"))
+            }
+            (Some(id), Some(_)) => {
+                let id = id.to_string();
+                let (call, abort) = abortable(self.answer(message));
+                calls.insert(id.clone(), abort);
+                Some(Box::pin(async move {
+                    let response = call.await.ok()?;
+                    self.calls.borrow_mut().remove(&id);
+                    Some(response)
+                }))
+            }
+            (None, Some("notifications/cancelled")) => {
+                calls
+                    .remove(&message["params"]["requestId"].to_string())?
+                    .abort();
+                None
+            }
+            // The node has no use for other notifications, and sends no requests.
+            _ => None,
+        }
+    }
+
+    async fn answer(&self, request: Value) -> Value {
         let (id, method) = (&request["id"], request["method"].as_str());
         let revision = self.revision.borrow().clone();
+        let failed = |error: anyhow::Error| failure(id, INTERNAL_ERROR, &format!("{error:#}"));
         let mut response = match method {
             // The host asks whether this process is alive, which it is also without a node.
             Some("ping") => json!({ "jsonrpc": "2.0", "result": {} }),
@@ -157,10 +192,14 @@ impl Bridge {
                 METHOD_NOT_FOUND,
                 "a channel needs a revision before 2026",
             ),
-            _ => {
-                let response = self.agent.call(&request, revision.as_deref(), send).await;
-                response.unwrap_or_else(|error| failure(id, INTERNAL_ERROR, &format!("{error:#}")))
-            }
+            Some("subscriptions/listen") => listen(&self.agent, &request, send)
+                .await
+                .unwrap_or_else(failed),
+            _ => self
+                .agent
+                .call(&request, revision.as_deref(), send)
+                .await
+                .unwrap_or_else(failed),
         };
         response["id"] = id.clone();
         if let (Some("initialize"), Some(result)) = (method, response.get_mut("result")) {
@@ -170,19 +209,22 @@ impl Bridge {
                 result["capabilities"]["experimental"]["claude/channel"] = json!({});
             }
         }
-        send(&response)?;
-        Ok(id.to_string())
+        response
     }
 }
 
-/// Returns the host's next message, or `None` once the host has gone. Refuses other lines.
+/// Returns the host's next message or batch, or `None` once the host has gone. Refuses other lines.
 async fn next_message(lines: &mut Lines) -> anyhow::Result<Option<Value>> {
     while let Some(line) = lines.next().await {
         let line = line.context("cannot read standard input")?;
         let (code, problem) = match serde_json::from_slice(&line) {
             Ok(message @ Value::Object(_)) => return Ok(Some(message)),
+            Ok(Value::Array(batch)) if !batch.is_empty() => return Ok(Some(batch.into())),
             Err(_) if line.trim_ascii().is_empty() => continue,
-            Ok(_) => (INVALID_REQUEST, "a line must be one JSON object".to_owned()),
+            Ok(_) => (
+                INVALID_REQUEST,
+                "a line must be a JSON object, or a list of them".to_owned(),
+            ),
             Err(error) => (PARSE_ERROR, format!("the line is not JSON: {error}")),
         };
         send(&failure(&Value::Null, code, &problem))?;

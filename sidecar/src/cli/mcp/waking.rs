@@ -22,6 +22,7 @@ use crate::cli::output;
 #[derive(Debug)]
 pub(super) struct Waker {
     name: McpAgentName,
+    own_mail: Pattern,
     is_channel: bool,
     /// The topics of which the host has not been told. They are among those that the user has named.
     untold: RefCell<BTreeSet<Pattern>>,
@@ -33,9 +34,10 @@ pub(super) struct Waker {
 }
 
 impl Waker {
-    pub(super) fn new(name: &McpAgentName, is_channel: bool) -> Self {
+    pub(super) fn new(name: &McpAgentName, session: u32, is_channel: bool) -> Self {
         Self {
             name: name.clone(),
+            own_mail: name.mail_of_session(session),
             is_channel,
             untold: RefCell::default(),
             is_initialized: Cell::default(),
@@ -69,9 +71,12 @@ impl Waker {
         if tool_of(message) == Some("take_job") {
             let topic = params["arguments"]["topic"].as_str();
             let topic = topic.and_then(|topic| topic.parse().ok());
-            self.untold
-                .borrow_mut()
-                .remove(&topic.unwrap_or_else(|| self.name.mail()));
+            let topic = topic.unwrap_or_else(|| self.name.mail());
+            let mut untold = self.untold.borrow_mut();
+            untold.remove(&topic);
+            if topic == self.name.mail() {
+                untold.remove(&self.own_mail);
+            }
         }
         self.changed.notify_one();
     }

@@ -17,11 +17,17 @@ pub(crate) struct Background {
     dir: PathBuf,
 }
 
-/// The addresses at which a node listens.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+/// The addresses at which a node listens, and the facts that a node with `handshake_first` tells
+/// nobody without TLS.
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Listeners {
     pub(crate) client: Option<SocketAddr>,
     pub(crate) http: Option<SocketAddr>,
+    /// A node of release 0.3 does not write it.
+    pub(crate) version: Option<String>,
+    /// Whether the node had no identities when it started.
+    #[serde(default)]
+    pub(crate) shared: bool,
 }
 
 /// A log file. Once it has [`LOG_BYTES_MAX`], its content replaces that of `log.old`.
@@ -64,10 +70,21 @@ impl Background {
 
     /// Returns the process id and the addresses of the node, if it runs and listens.
     pub(crate) fn running(&self) -> Option<(u32, Listeners)> {
-        let read = |name| fs::read_to_string(self.dir.join(name)).ok();
-        let listeners = self.is_claimed().then(|| read(LISTENERS))??;
-        let listeners = serde_json::from_str(&listeners).ok()?;
-        Some((read(PID)?.trim().parse().ok()?, listeners))
+        let listeners = self.is_claimed().then(|| self.listeners())??;
+        Some((self.pid()?, listeners))
+    }
+
+    /// Returns the process id of the node, if it is starting or running.
+    pub(crate) fn pid(&self) -> Option<u32> {
+        let pid = self
+            .is_claimed()
+            .then(|| fs::read_to_string(self.dir.join(PID)))?;
+        pid.ok()?.trim().parse().ok()
+    }
+
+    /// Returns the addresses of the node, also if it has crashed.
+    pub(crate) fn listeners(&self) -> Option<Listeners> {
+        serde_json::from_slice(&fs::read(self.dir.join(LISTENERS)).ok()?).ok()
     }
 
     /// Makes this process the node: it leaves its caller's terminal and process group.
@@ -77,8 +94,8 @@ impl Background {
     }
 
     /// Tells other commands that the node listens.
-    pub(super) fn announce(&self, listeners: Listeners) -> anyhow::Result<()> {
-        self.write(LISTENERS, &serde_json::to_string(&listeners)?)
+    pub(super) fn announce(&self, listeners: &Listeners) -> anyhow::Result<()> {
+        self.write(LISTENERS, &serde_json::to_string(listeners)?)
     }
 
     /// Forgets the last node. The file `pid` stays, because others may be about to lock it.
@@ -88,8 +105,12 @@ impl Background {
         let _ = fs::write(self.dir.join(PID), "");
     }
 
+    pub(crate) fn log_path(&self) -> PathBuf {
+        self.dir.join("log")
+    }
+
     pub(crate) fn open_log(&self) -> anyhow::Result<LogFile> {
-        let path = self.dir.join("log");
+        let path = self.log_path();
         let file = open_to_append(&path)?;
         Ok(LogFile { file, path })
     }
@@ -99,6 +120,20 @@ impl Background {
         let written = fs::write(&path, format!("{line}\n"));
         written.with_context(|| format!("cannot write {}", path.display()))
     }
+}
+
+impl Listeners {
+    /// Whether a client that connects to this address reaches the node.
+    pub(crate) fn serve(&self, client: SocketAddr) -> bool {
+        self.client
+            .is_some_and(|listener| is_reached_at(listener, client))
+    }
+}
+
+/// Whether a connection to `addr` reaches this listener.
+pub(crate) fn is_reached_at(listener: SocketAddr, addr: SocketAddr) -> bool {
+    let covers_host = listener.ip().is_unspecified() && addr.ip().is_loopback();
+    listener == addr || (covers_host && listener.port() == addr.port())
 }
 
 impl Write for LogFile {

@@ -5,7 +5,7 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use tidings::Identity;
 use tidings::config::{Net, PORT, Proxy, SystemNet};
-use tidings_servers::address::{Address, AddressRules};
+use tidings_servers::address::{Address, AddressRules, unquoted};
 use tidings_servers::join::{self, NodeKey, Request, Token};
 use tidings_servers::tls::files::{self, CA, NODE, PUBLIC, REVOKED};
 
@@ -31,7 +31,7 @@ pub(crate) struct JoinArgs {
     #[arg(
         long,
         value_name = "URL",
-        env = "TIDINGS_LINKS_PROXY",
+        env = "TIDINGS_LINKS__PROXY",
         hide_env_values = true
     )]
     proxy: Option<String>,
@@ -88,13 +88,15 @@ async fn enrol(
         None => (args.name()?, args.node.is_some()),
     };
     let (_, mut settings) = args.settings(place, false)?;
+    let former = std::env::var(FORMER_PROXY_VARIABLE).unwrap_or_default();
+    let former = Some(unquoted(&former)).filter(|proxy| !proxy.is_empty());
+    let proxy = proxy.as_deref().or(former);
     let parsed = proxy
-        .as_deref()
         .map(str::parse::<Proxy>)
         .transpose()
         .context("--proxy")?;
     if let Some(proxy) = proxy {
-        let links = toml::Table::from_iter([("proxy".into(), proxy.as_str().into())]);
+        let links = toml::Table::from_iter([("proxy".into(), proxy.into())]);
         settings.insert("links".into(), links.into());
     }
     place.prepare()?;
@@ -134,6 +136,8 @@ async fn enrol(
     Ok(Identity::load(&place.tls)?)
 }
 
+/// The variable of `--proxy` in release 0.3.
+const FORMER_PROXY_VARIABLE: &str = "TIDINGS_LINKS_PROXY";
 const ISSUER: AddressRules = AddressRules {
     schemes: &[],
     host: Some("127.0.0.1"),

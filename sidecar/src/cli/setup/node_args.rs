@@ -8,6 +8,7 @@ use tidings_servers::Config;
 
 use super::addresses;
 use super::place::Place;
+use super::state_dir::StateDir;
 use crate::cli::logging::LogFormat;
 use crate::cli::output;
 use crate::settings::SettingsArgs;
@@ -108,6 +109,13 @@ impl NodeArgs {
 
     /// Starts the node, or tells the user how to start it.
     pub(super) fn start(&self, place: &Place) -> anyhow::Result<()> {
+        if self.dir.is_none()
+            && self.client.is_none()
+            && !place.is_of_service()
+            && let Some(client) = Config::default().client
+        {
+            StateDir::of_environment()?.remember_for(client);
+        }
         if place.is_running() {
             output::write_stderr("The node is already running. `tidings nodes` shows the cluster.");
             return Ok(());

@@ -1,5 +1,5 @@
-use std::fs::{self, Permissions};
-use std::os::unix::fs::{PermissionsExt, lchown};
+use std::fs::{self, DirBuilder, Permissions};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt, lchown};
 use std::os::unix::process::CommandExt;
 use std::path::{self, Path, PathBuf};
 use std::process::Command;
@@ -10,6 +10,7 @@ use tidings::Identity;
 use tidings_servers::join::Issuer;
 use tidings_servers::tls::files::{self, CA_KEY, NODE, NODE_KEY, PRIVATE, PUBLIC};
 
+use super::state_dir::{SETTINGS, StateDir};
 use crate::cli::output;
 use crate::cli::run::background::Background;
 use crate::cli::run::run_lock;
@@ -18,7 +19,7 @@ use crate::settings::file::read_toml;
 /// The files of a node: in the places of the package's service, or in one directory.
 #[derive(Debug)]
 pub(crate) struct Place {
-    pub(super) settings: PathBuf,
+    pub(crate) settings: PathBuf,
     /// The directory of `tls` and `data`.
     pub(crate) dir: PathBuf,
     pub(crate) tls: PathBuf,
@@ -34,7 +35,7 @@ impl Place {
         let dir = match (dir, service) {
             (Some(dir), _) => path::absolute(dir).context("--dir")?,
             (None, Some(_)) => SERVICE_DIR.into(),
-            (None, None) => state_home()?.join("tidings"),
+            (None, None) => StateDir::of_environment()?.path,
         };
         let of_settings = service.map_or(&*dir, |_| SERVICE_SETTINGS_DIR.as_ref());
         Ok(Self {
@@ -45,19 +46,16 @@ impl Place {
         })
     }
 
-    /// Returns a place within the user's own directory, also for root.
-    pub(crate) fn of_user(subdirectory: &str) -> anyhow::Result<Self> {
-        let dir = state_home()?.join("tidings").join(subdirectory);
-        Self::find(Some(dir.components().as_path()))
-    }
-
-    pub(super) fn is_of_service(&self) -> bool {
+    pub(crate) fn is_of_service(&self) -> bool {
         self.service.is_some()
     }
 
     /// Creates the directory, for this user alone.
     pub(crate) fn create(&self) -> anyhow::Result<()> {
-        create_dir(&self.dir, 0o700)
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.dir)
             .with_context(|| format!("cannot create {}", self.dir.display()))
     }
 
@@ -82,7 +80,7 @@ impl Place {
     }
 
     /// Whether a node runs with the data directory of this place.
-    pub(super) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         run_lock::is_held(&self.dir.join("data"))
     }
 
@@ -171,7 +169,7 @@ impl Place {
     }
 
     /// Returns the command with which the user starts the node.
-    pub(super) fn start_command(&self) -> String {
+    pub(crate) fn start_command(&self) -> String {
         let settings = self.settings.to_string_lossy();
         let is_plain = |char: char| char.is_ascii_alphanumeric() || "/._-".contains(char);
         let run = match settings.chars().all(is_plain) {
@@ -220,15 +218,6 @@ fn service_user() -> Option<(u32, u32)> {
     Some((id("-u")?, id("-g")?))
 }
 
-/// Returns the user's directory for lasting state, as the XDG specification defines it.
-fn state_home() -> anyhow::Result<PathBuf> {
-    let given = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from);
-    let given = given.filter(|dir| dir.is_absolute());
-    let dir = given.or_else(|| Some(std::env::home_dir()?.join(".local/state")));
-    dir.context("this user has no home directory; name a directory with --dir")
-}
-
-const SETTINGS: &str = "tidings.toml";
 /// The name of the package's unit and of its user.
 const SERVICE: &str = "tidings";
 const SERVICE_DIR: &str = "/var/lib/tidings";

@@ -1,5 +1,7 @@
 //! `tidings mcp serve`, with the official Rust SDK as its host.
 
+mod sessions;
+
 use std::io::{BufRead, Write};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -282,6 +284,13 @@ fn channel_gets_a_notice_and_the_default_name_is_that_of_host_and_project() {
         exchange(initialized.to_string())["method"],
         "notifications/claude/channel"
     );
+
+    let request = |id, method| json!({ "jsonrpc": "2.0", "id": id, "method": method });
+    let batch = json!([request(2, "tools/list"), initialized, request(3, "ping"), 4]);
+    let responses = exchange(batch.to_string());
+    assert!(responses[0]["result"]["tools"].is_array());
+    assert_eq!(responses[1]["id"], 3);
+    assert_eq!(responses[2]["error"]["code"], -32600);
 
     drop(host);
     assert_eq!(server.end().0, Some(0));

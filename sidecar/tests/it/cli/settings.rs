@@ -1,6 +1,6 @@
 use std::fs;
 
-use super::process::{Node, Running, complaint, path, printed, text, tidings};
+use super::process::{Node, Running, complaint, own_ip, path, printed, text, tidings};
 use super::terminal::Terminal;
 
 #[test]
@@ -122,4 +122,40 @@ fn variables_may_keep_the_quotes_of_an_environment_file() {
         .unwrap();
     let problem = text(&checked.stderr);
     assert!(text(&checked.stdout).contains("quoted"), "{problem}");
+}
+
+#[test]
+fn sizes_may_have_units() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(
+        &file,
+        "jobs.bytes_max = '2GiB'\nroles.a.payload_bytes_max = '4 kB'",
+    )
+    .unwrap();
+    let shown = printed(&["config", "check", "--config", file.path().to_str().unwrap()]);
+    assert!(shown.contains("bytes_max = 2147483648"), "{shown}");
+}
+
+#[test]
+fn join_reads_the_variable_of_the_proxy_setting_and_its_former_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let issuer = format!("{}:27946", own_ip());
+    let line = printed(&[
+        "init",
+        "--no-start",
+        "--listen",
+        &issuer,
+        "--dir",
+        &path(&dir, "a"),
+    ]);
+    let token = line
+        .split_whitespace()
+        .find(|word| word.starts_with("join1_"))
+        .unwrap();
+    for variable in ["TIDINGS_LINKS__PROXY", "TIDINGS_LINKS_PROXY"] {
+        let mut join = tidings(&["join", &issuer, "--no-start", "--token", token]);
+        join.args(["--dir", &path(&dir, "b")])
+            .env(variable, "ftp://");
+        assert!(complaint(join).contains(": --proxy:"), "{variable}");
+    }
 }

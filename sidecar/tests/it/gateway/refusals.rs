@@ -63,6 +63,26 @@ async fn each_refusal_is_a_message_with_a_code_and_the_connection_stays_open() {
         assert_eq!(refusal["subject"], subject);
     }
 
+    let headers = ["Tidings-Assured: 1s", "Tidings-Min-Members: 2"];
+    let gateway = start().await;
+    let mut lonely = Agent::of(&gateway, "b").await;
+    lonely.client.tell("SUB $TIDINGS.refusals r\r\n").await;
+    lonely
+        .client
+        .send(publish("a _INBOX.b", &headers, ""))
+        .await;
+    assert!(
+        lonely
+            .next()
+            .await
+            .has_header("Tidings-Refused: too_few_members")
+    );
+
+    let info = agent.request("$TIDINGS.info", &[], "").await;
+    assert_eq!(info["tidings_refusals"], true);
+    agent.client.send("PUB $TIDINGS.info 0\r\n\r\n").await;
+    assert_eq!(agent.next().await.payload, info.to_string());
+
     agent.client.send("UNSUB r\r\nPUB secret 0\r\n\r\n").await;
     let error = r#"-ERR 'Permissions Violation for Publish to "secret"'"#;
     agent.client.expect(&[error]).await;

@@ -94,3 +94,30 @@ async fn each_tool_says_in_plain_schemas_what_it_takes_returns_and_does() {
         assert!(is_read_only || hints.destructive_hint.is_some(), "{text}");
     }
 }
+
+#[tokio::test]
+async fn batch_gets_one_response_for_each_request() {
+    let server = TestServer::start().await;
+    let agent = server.agent();
+    let post = async |batch: Value| {
+        let post = agent.http.post(&agent.url).json(&batch);
+        post.header("accept", "application/json, text/event-stream")
+            .send()
+            .await
+            .unwrap()
+    };
+    let notification = json!({ "jsonrpc": "2.0", "method": "notifications/initialized" });
+    let call =
+        json!({ "jsonrpc": "2.0", "id": 7, "method": "tools/call", "params": { "name": "nodes" } });
+    let responses: [Value; 2] = post(json!([notification, call, 1]))
+        .await
+        .json()
+        .await
+        .unwrap();
+    assert_eq!(responses[0]["id"], 7);
+    assert!(responses[0]["result"]["structuredContent"]["nodes"].is_array());
+    assert!(responses[1]["error"]["code"].is_number());
+    assert_eq!(post(json!([notification])).await.status(), 202);
+    assert_eq!(post(json!([])).await.status(), 400);
+    assert_eq!(post(vec![call; 65].into()).await.status(), 400);
+}

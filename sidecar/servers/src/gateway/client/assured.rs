@@ -5,7 +5,7 @@ use tidings::assured::Outcomes;
 use tidings::errors::BroadcastError;
 use tidings::{Audience, Message, Topic};
 
-use super::{Client, not_published};
+use super::{Client, not_published, refusals};
 use crate::api::AssuredAnswer;
 use crate::common::assured_options;
 use crate::gateway::protocol::client_error::ClientError;
@@ -54,7 +54,13 @@ impl Client {
                     "members": [],
                     "error": error.to_string(),
                     "code": error.code(),
+                    "operation": "publish",
+                    "subject": subject,
                 });
+                let refusal = refusals::with_code(reply_to.clone(), error.code(), &answer);
+                if self.refusals.is_some() && self.answer_directly(&refusal) {
+                    return Ok(0);
+                }
                 self.answer(&reply_to, answer.to_string(), TOO_LONG);
                 Ok(0)
             }

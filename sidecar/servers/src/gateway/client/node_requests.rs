@@ -8,6 +8,7 @@ use tidings::{Headers, Message, Metadata, Pattern, Receipt, Session, Topic};
 use tracing::debug;
 
 use super::acks::ACK;
+use super::info::INFO;
 use super::jobs::JOB_PREFIX;
 use super::pending_requests::AnswerTarget;
 use super::streams::follows::CREDIT_PREFIX;
@@ -135,6 +136,10 @@ impl Client {
         }
         if subject.starts_with(JOB_PREFIX) {
             return self.serve_job_request(publication).map(|()| 0);
+        }
+        if subject == INFO {
+            self.send_info(reply_to(publication)?);
+            return Ok(0);
         }
         if let Some(topic) = subject.strip_prefix(PUBLISH_PREFIX) {
             return self.publish_with_receipt(topic, publication);

@@ -4,6 +4,7 @@
 //! to [`REFUSALS`] therefore gets each refusal as a message: on the reply subject if the operation
 //! was a request, and otherwise on that subscription.
 
+use serde_json::Value;
 use tidings::access::Denied;
 use tidings::streams::{FollowError, StreamError};
 use tidings::{Headers, Message, Topic};
@@ -99,7 +100,11 @@ pub(super) fn of_request(subject: &str, error: &anyhow::Error) -> Refusal {
 }
 
 fn message(topic: Topic, refusal: &Refusal) -> Message {
-    let headers = format!("NATS/1.0\r\nTidings-Refused: {}\r\n\r\n", refusal.code);
-    Message::new(topic, refusal.to_json().to_string())
-        .with_headers(Headers::from_block(headers.into()))
+    with_code(topic, &refusal.code, &refusal.to_json())
+}
+
+/// Returns a message that is marked as a refusal.
+pub(super) fn with_code(topic: Topic, code: &str, json: &Value) -> Message {
+    let headers = format!("NATS/1.0\r\nTidings-Refused: {code}\r\n\r\n");
+    Message::new(topic, json.to_string()).with_headers(Headers::from_block(headers.into()))
 }

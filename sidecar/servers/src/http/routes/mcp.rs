@@ -15,9 +15,9 @@ use serde_json::json;
 use tidings::errors::SubscribeError;
 use tokio::time::timeout;
 
-use super::body;
 use super::events::{self, HEARTBEAT};
-use crate::api::{AttachEvent, AttachRequest};
+use super::{body, mcp_batch};
+use crate::api::{AttachEvent, SessionAttachRequest};
 use crate::common::caller::Caller;
 use crate::http::error::Error;
 use crate::http::extract::{JsonBody, without_byte_order_mark};
@@ -63,15 +63,23 @@ pub(super) async fn serve(
     held.set(held.bytes() + more);
     drop(session);
     let (guard, under_way) = (connection.keep_open(), state.mcp.under_way.token());
-    let request = Request::from_parts(parts, content);
-    let answer = state.mcp.answer(caller, request).await;
+    let is_batch = mcp_batch::is_batch(&parts, &content);
+    let answer = match is_batch {
+        true => Some(mcp_batch::answer(state.mcp.clone(), caller, parts, &content).await?),
+        false => {
+            state
+                .mcp
+                .answer(caller, Request::from_parts(parts, content))
+                .await
+        }
+    };
     let answer = answer.ok_or_else(|| {
         let problem = "this agent is not attached to this node; a load balancer must send all its requests to one node";
         Error::new(StatusCode::GONE, problem)
     })?;
     let (head, body) = answer.into_parts();
     let kind = head.headers.get(CONTENT_TYPE);
-    if kind.is_none_or(|kind| kind != "text/event-stream") {
+    if !is_batch && kind.is_none_or(|kind| kind != "text/event-stream") {
         return Ok(Response::from_parts(head, body));
     }
     let parts = body.into_data_stream().map(move |part| {
@@ -85,9 +93,9 @@ pub(super) async fn serve(
 pub(super) async fn attach(
     State(state): State<HttpState>,
     caller: Caller,
-    JsonBody(request): JsonBody<AttachRequest>,
+    JsonBody(request): JsonBody<SessionAttachRequest>,
 ) -> Result<Response, Error> {
-    if request.jobs.len() > JOB_TOPICS_MAX || request.wake_for.len() > IDENTITIES_MAX {
+    if request.agent.jobs.len() > JOB_TOPICS_MAX || request.agent.wake_for.len() > IDENTITIES_MAX {
         return Err(Error::bad_request(format!(
             "an agent may be woken for at most {JOB_TOPICS_MAX} topics of jobs and {IDENTITIES_MAX} identities"
         )));
@@ -96,7 +104,7 @@ pub(super) async fn attach(
         return Err(Error::unavailable("this node is leaving the cluster"));
     }
     let place = state.watchers.acquire()?;
-    let name = request.name.clone();
+    let name = request.agent.name.clone();
     let agent = state
         .mcp
         .attach(&caller, request)

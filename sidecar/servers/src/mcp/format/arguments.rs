@@ -92,6 +92,10 @@ pub(crate) struct ReceiveArguments {
     #[serde(default = "messages_max")]
     #[schemars(range(min = 1, max = 1000))]
     pub(crate) messages_max: usize,
+    /// For programs: returns a long message whole, and not in parts. Models should not set this,
+    /// because hosts cut long results.
+    #[serde(default)]
+    pub(crate) whole: bool,
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -128,6 +132,10 @@ pub(crate) struct RequestArguments {
     #[serde(default = "timeout_seconds")]
     #[schemars(range(min = 1, max = 240))]
     pub(crate) timeout_seconds: u64,
+    /// For programs: returns a long answer whole, and not in parts. Models should not set this,
+    /// because hosts cut long results.
+    #[serde(default)]
+    pub(crate) whole: bool,
     /// Your inbox in the same scope. You then ask as the agent of that inbox, and the inbox itself
     /// does not get the request.
     pub(crate) inbox: Option<String>,

@@ -10,6 +10,8 @@ use crate::api::McpAgentName;
 #[derive(Debug)]
 pub(crate) struct Attachment {
     pub(crate) name: McpAgentName,
+    /// The topic of the mail that other sessions with the name do not take.
+    pub(crate) own_mail: Option<Pattern>,
     /// Whether the agent had another inbox before this one.
     pub(crate) is_resumed: bool,
     /// The handle of the inbox with the rest of the agent's last long answer.
@@ -19,9 +21,10 @@ pub(crate) struct Attachment {
 }
 
 impl Attachment {
-    pub(crate) fn new(name: McpAgentName, is_resumed: bool) -> Self {
+    pub(crate) fn new(name: McpAgentName, own_mail: Option<Pattern>, is_resumed: bool) -> Self {
         Self {
             name,
+            own_mail,
             is_resumed,
             long_answer: Mutex::default(),
             members: Mutex::default(),

@@ -47,6 +47,9 @@ pub(crate) enum InboxAction {
         /// See [`Wanted::knows_gaps`](super::reader::Wanted::knows_gaps).
         #[serde(default)]
         knows_gaps: bool,
+        /// See [`Wanted::whole`](super::reader::Wanted::whole). A node of release 0.3 ignores it.
+        #[serde(default)]
+        whole: bool,
     },
     /// The node has the whole result of `Receive`.
     Confirm,

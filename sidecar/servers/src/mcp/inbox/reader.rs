@@ -25,6 +25,8 @@ pub(crate) struct Wanted {
     /// False for a call through a node of release 0.3, which drops the field `interrupted`. A gap
     /// then counts as one missed message.
     pub(crate) knows_gaps: bool,
+    /// Whether a long message gets a result of its own, and is not split into parts.
+    pub(crate) whole: bool,
 }
 
 impl Reader {
@@ -62,6 +64,9 @@ impl Reader {
                         None if !result.messages.is_empty() => {
                             result.more = true;
                             break;
+                        }
+                        None if wanted.whole && at.within.is_none() => {
+                            (MessageResult::new(&message), room)
                         }
                         None => {
                             let (part, within) = MessageResult::part(&message, at.within);

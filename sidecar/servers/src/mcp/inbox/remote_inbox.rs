@@ -55,6 +55,7 @@ impl RemoteInbox<'_> {
             cursor: wanted.cursor.map(|cursor| cursor.to_string()),
             takes_parts: true,
             knows_gaps: wanted.knows_gaps,
+            whole: wanted.whole,
         };
         let Some(json) = self.ask_until_answered(call, action, wait).await? else {
             return Ok(ReceiveResult::default());

@@ -6,14 +6,21 @@ use rmcp::model::{JsonObject, Tool};
 use serde_json::{Value, json};
 
 use super::attached_calls::HIDDEN;
-use crate::api::McpAgentName;
+use crate::mcp::inbox::attachment::Attachment;
 
 /// Tells the model who it is, and how to use the tools together.
-pub(crate) fn instructions(name: &McpAgentName) -> String {
+pub(crate) fn instructions(attachment: &Attachment) -> String {
+    let name = &attachment.name;
+    let own_mail = attachment.own_mail.as_ref().map_or_else(String::new, |topic| {
+        format!(
+            "Other sessions may share your name and that mail. Mail on {topic} reaches only you. \
+             To write to one session, use the own_mail that agents shows for it. "
+        )
+    });
     let (topic, mail) = (name.topic(), name.mail());
     format!(
         "You are the agent `{name}` in a cluster of agents. Your mail arrives on {mail}, and waits while you are away. \
-         To read it: call take_job, answer with report_job, and repeat until there is no job. Do so when you start to use these tools, and when a notice says that mail is waiting. \
+         {own_mail}To read your mail: call take_job, answer with report_job, and repeat until there is no job. Do so when you start to use these tools, and when a notice says that mail is waiting. \
          To see who is here: agents. To write to the agent NAME: submit_job on mail.NAME, and later get_job for its answer. Jobs on other topics work the same way. \
          Messages are not stored: you get those that are published on {topic}, and on the topics that you subscribe to, by calling receive. \
          To send one: publish. To ask and wait for the answer: request. To answer a message that has a reply_to: publish on that topic. \

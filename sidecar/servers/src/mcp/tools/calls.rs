@@ -165,6 +165,7 @@ impl Call<'_> {
             messages_max: given.messages_max,
             cursor: parse_optional("cursor", cursor)?,
             knows_gaps: true,
+            whole: given.whole,
         };
         let receive = async |until| match &inbox {
             FoundInbox::Here(_, inbox) => inbox.receive(until, wanted).await,

@@ -7,7 +7,7 @@ use tidings::config::Count;
 use tidings::jobs::{Due, JobFilter, JobId, JobInfo, JobOptions, SubmitOptions};
 use tidings::{Pattern, Scope, Session};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::calls::{Call, FoundInbox, ITEMS_MAX, WAIT_SECONDS_MAX};
 use crate::common::job_times::{JobTimes, SCHEDULE_HAS_NO_END};
@@ -38,6 +38,7 @@ impl Call<'_> {
         let waiter = self.waiter(&scope, given.wait_seconds)?;
         let session = self.shared.publishers.session(self.caller, &scope)?;
         let submitter = self.attached_session(&scope).unwrap_or(&session);
+        let topic = message.topic.clone();
         let stored = submitter.submit_with(message, &options);
         drop(session);
         let receipt = stored.await?;
@@ -48,7 +49,7 @@ impl Call<'_> {
             duplicate: receipt.is_duplicate,
             due: None,
             job: None,
-            hint: None,
+            hint: self.advice_on_mail(&scope, &topic).await,
         };
         if options.due.is_some() || options.schedule.is_some() {
             result.due = self.due_time(&scope, receipt.id).await;
@@ -59,8 +60,14 @@ impl Call<'_> {
         // The job is stored, so the agent gets its id even if the wait fails.
         let job = self.wait_for_end(waiter, receipt.id).await.ok();
         match job.filter(|job| job.state.has_ended()) {
-            Some(job) => result.job = Some(JobResult::with_content(&job, 0)),
-            None => result.hint = Some(NOT_ENDED.into()),
+            Some(job) => {
+                result.job = Some(JobResult::with_content(&job, 0));
+                result.hint = None;
+            }
+            None => {
+                let advice = result.hint.map(|advice| advice + " ");
+                result.hint = Some(advice.unwrap_or_default() + NOT_ENDED);
+            }
         }
         Ok(result)
     }
@@ -82,10 +89,14 @@ impl Call<'_> {
         };
         let inbox = self.job_inbox(&handle)?;
         let mut claim = inbox.claim_job(&pattern).await?;
+        let own_mail = self.own_mail_beside(&pattern);
+        if let Some(own_mail) = own_mail.filter(|_| claim.is_empty()) {
+            claim = inbox.claim_job(own_mail).await?;
+        }
         // News of a stopped job does not wait, because the agent may still be working on it.
         if claim.is_empty() {
             let until = Instant::now() + Duration::from_secs(given.wait_seconds).max(WAIT_MIN);
-            let taking = inbox.take_job(&pattern, until);
+            let taking = inbox.take_either(&pattern, own_mail, until);
             claim = match given.wait_seconds {
                 0 => self.with_progress(taking).await??,
                 _ => self.wait_for_inbox(taking).await?,
@@ -96,6 +107,15 @@ impl Call<'_> {
             hint: self.advice(&claim),
             job: claim.job,
         })
+    }
+
+    /// Returns the topic of the session's own mail, if the agent asks for the mail of its name.
+    fn own_mail_beside(&self, pattern: &Pattern) -> Option<&Pattern> {
+        let attachment = self.attached?.attachment();
+        attachment
+            .own_mail
+            .as_ref()
+            .filter(|_| *pattern == attachment.name.mail())
     }
 
     /// Opens an inbox, and takes no job yet. If this result were lost, the agent could not reach
@@ -257,6 +277,24 @@ impl FoundInbox<'_> {
         match self {
             Self::Here(_, inbox) => Ok(inbox.claim_job(pattern)),
             Self::Elsewhere(inbox) => inbox.claim_job(pattern).await,
+        }
+    }
+
+    /// Takes one job of either pattern. The first has a head start, so that two waiting jobs do not
+    /// arrive together, of which one would have to go back.
+    async fn take_either(
+        &self,
+        first: &Pattern,
+        second: Option<&Pattern>,
+        until: Instant,
+    ) -> Result<Claim, ToolError> {
+        let of_second = async {
+            sleep(WAIT_MIN / 5).await;
+            self.take_job(second?, until).await.ok()
+        };
+        tokio::select! {
+            claim = self.take_job(first, until) => claim,
+            Some(claim) = of_second => Ok(claim),
         }
     }
 

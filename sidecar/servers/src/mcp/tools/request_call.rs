@@ -23,6 +23,11 @@ impl Call<'_> {
         self.continue_trace(&mut given.headers);
         let seconds = given.timeout_seconds;
         check_range("timeout_seconds", seconds, 1..=WAIT_SECONDS_MAX)?;
+        let bytes_max = if given.whole {
+            usize::MAX
+        } else {
+            ITEMS_BYTES_MAX
+        };
         let payload = given.payload.clone();
         let message = build_message(&given.topic, payload, given.encoding, &given.headers)?;
         let scope = self.publish_scope(given.scope.take())?;
@@ -55,12 +60,17 @@ impl Call<'_> {
         let asking = asker.request_through(message, Duration::from_secs(seconds), publish);
         let answer = self.with_progress(asking).await??;
         drop(opened);
-        self.present(answer, scope)
+        self.present(answer, scope, bytes_max)
     }
 
     /// Returns an answer, or its first part and an inbox with the others.
-    fn present(&self, message: Arc<Message>, scope: Scope) -> Result<RequestResult, ToolError> {
-        let (answer, within) = match MessageResult::whole(&message, ITEMS_BYTES_MAX) {
+    fn present(
+        &self,
+        message: Arc<Message>,
+        scope: Scope,
+        bytes_max: usize,
+    ) -> Result<RequestResult, ToolError> {
+        let (answer, within) = match MessageResult::whole(&message, bytes_max) {
             Some((whole, _)) => (whole, None),
             None => MessageResult::part(&message, None),
         };

@@ -1,0 +1,71 @@
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use clap::Args;
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::time::{sleep, timeout};
+
+use super::node::{CHECK_INTERVAL, LocalArgs};
+use crate::cli::output;
+use crate::cli::run::background::Background;
+
+/// Stop the node in the background, and return once it has ended
+///
+/// In a cluster, the node first hands its jobs over. Otherwise they wait on the disk for its next start.
+#[derive(Debug, Args)]
+pub(crate) struct StopArgs {
+    #[command(flatten)]
+    node: LocalArgs,
+}
+
+pub(crate) async fn stop(args: &StopArgs) -> anyhow::Result<()> {
+    let node = args.node.find()?;
+    if node.background.has_crashed() {
+        // A claim forgets the crash, so that no client starts the node again.
+        node.background.claim()?;
+    }
+    if node.background.is_claimed() {
+        let ended = timeout(STOP_MAX, terminate(&node.background)).await;
+        ended.context("the node has not ended yet; a second `tidings stop` ends it at once")??;
+        return output::write_stdout(format!(
+            "Stopped the node in {}.\n",
+            node.place.dir.display()
+        ));
+    }
+    if args.node.dir.is_none()
+        && let Ok(Some(running)) = node.probe().await
+    {
+        let whose = running.owner.map_or_else(
+            || "was not started by your `tidings start`".to_owned(),
+            |owner| format!("runs in another directory, for the user {}", owner.name),
+        );
+        bail!(
+            "the node at {} {whose}; stop it where it was started",
+            node.client
+        );
+    }
+    output::write_stdout("No node is running.\n")
+}
+
+/// Ends the node that has the directory, and not one that a client starts right afterwards.
+async fn terminate(background: &Background) -> anyhow::Result<()> {
+    let mut signalled = None;
+    while background.is_claimed() {
+        let pid = background
+            .pid()
+            .and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
+        match (pid, signalled) {
+            (Some(pid), None) => match kill_process(pid, Signal::TERM) {
+                Ok(()) | Err(Errno::SRCH) => signalled = Some(pid),
+                Err(error) => bail!("cannot signal the node: {error}"),
+            },
+            (Some(pid), Some(signalled)) if pid != signalled => break,
+            _ => sleep(CHECK_INTERVAL).await,
+        }
+    }
+    Ok(())
+}
+
+/// Twice the time that a node may need to hand its jobs over and leave.
+const STOP_MAX: Duration = Duration::from_secs(60);
