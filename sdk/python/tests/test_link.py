@@ -1,11 +1,12 @@
 import asyncio
+import os
 import re
 import signal
 from pathlib import Path
 
 import nats
 import pytest
-from nodes import cluster
+from nodes import cluster, free_port, run, until
 
 import tidings
 
@@ -59,3 +60,17 @@ async def test_member_that_leaves_a_queue_group_loses_no_message(tidings_node):
                 await agent.publish("a", confirm=False)
             await member.leave()
         assert len([message for member in members async for message in member]) == 1000
+
+
+async def test_agent_with_start_restarts_its_crashed_node(tmp_path, monkeypatch):
+    for name, value in {"HOME": tmp_path, "XDG_STATE_HOME": tmp_path, "TIDINGS_SERVER": free_port()}.items():
+        monkeypatch.setenv(name, str(value))
+    gaps = []
+    try:
+        async with tidings.connect(start=True) as agent, agent.join("a", on_gap=gaps.append):
+            job = await agent.submit("mail")
+            os.kill(int(next(tmp_path.rglob("pid")).read_text()), signal.SIGKILL)
+            await until(lambda: gaps)
+            assert (await job.info()).state == "waiting"
+    finally:
+        run("stop")
