@@ -30,6 +30,7 @@ async def test_client_beneath_the_agent_keeps_its_order_and_its_subscriptions(ti
         await agent.nats.flush()
         assert plain.pending_msgs == 2
         assert (await plain.next_msg()).headers["app/id%20"] == "7"
+        await plain.unsubscribe()
         with pytest.raises(nats.errors.BadSubjectError):
             await agent.nats.publish("a 0\r\n")
         await agent.nats.drain()

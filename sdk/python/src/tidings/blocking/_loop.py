@@ -18,14 +18,24 @@ _loops: dict[int, "Loop"] = {}
 """The loops by process id. A child keeps its parent's loop, whose cleanup would disturb their shared selector."""
 
 
-class _Selector(selectors.DefaultSelector):
-    """Looks for input less often while the loop is busy, because each look hands the GIL to another thread."""
+def _new_selector() -> selectors.BaseSelector:
+    """The class is made late, because gevent may replace its base after this module was imported."""
+    process = os.getpid()
 
-    _skipped = 0
+    class Selector(selectors.DefaultSelector):
+        skipped = 0
 
-    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        self._skipped = (self._skipped + 1) % 8 if timeout == 0 else 0
-        return [] if self._skipped else super().select(timeout)
+        def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+            # Each look for input hands the GIL to another thread, so a busy loop looks less often.
+            self.skipped = (self.skipped + 1) % 8 if timeout == 0 else 0
+            if self.skipped:
+                return []
+            ready = super().select(timeout)
+            if os.getpid() != process:  # The threads of gevent survive a fork.
+                threading.Event().wait()
+            return ready
+
+    return Selector()
 
 
 class _Call(Generic[T]):
@@ -56,7 +66,7 @@ class _Call(Generic[T]):
 
 class Loop:
     def __init__(self) -> None:
-        self.events = asyncio.SelectorEventLoop(_Selector())
+        self.events = asyncio.SelectorEventLoop(_new_selector())
         self.connecting = threading.Lock()
         self._calls: deque[_Call[Any]] = deque()
         """The calls that have not begun: at most one for each thread."""
