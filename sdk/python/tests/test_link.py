@@ -6,7 +6,7 @@ from pathlib import Path
 
 import nats
 import pytest
-from nodes import cluster, free_port, run, until
+from nodes import cluster, free_port, python, run, until
 
 import tidings
 
@@ -75,3 +75,11 @@ async def test_agent_with_start_restarts_its_crashed_node(tmp_path, monkeypatch)
             assert (await job.info()).state == "waiting"
     finally:
         run("stop")
+
+
+async def test_throwaway_node_does_not_outlive_killed_tests():
+    with python("import tidings.testing; node = tidings.testing.Node(); print(node.server); time.sleep(600)") as tests:
+        agent = await tidings.connect(tests.stdout.readline(), allow_reconnect=False)
+        tests.kill()
+        with pytest.raises(tidings.DisconnectedError):
+            await agent.run_forever()
