@@ -4,15 +4,17 @@
 #[cfg(doc)]
 use crate::{Node, Session};
 
-/// Permissions: what the sessions of an identity may publish, subscribe to and see.
+/// Permissions: what the sessions of an identity may publish, subscribe to, work on and see.
 ///
 /// Give a session an [`Access`](crate::access::Access) in its [options](crate::SessionOptions::access).
 pub mod access {
     pub use crate::core::access::grant::Disallowed;
     pub use crate::core::access::handle::Access;
+    pub use crate::core::access::operations::Operation;
     pub use crate::core::access::permissions::{
         Denied, Permissions, Responses, RuleError, Rules, SubscribeRule, Visibility,
     };
+    pub use crate::core::access::rights::{Right, Rights};
 }
 
 /// The agents of the cluster, with their identities, subscriptions and workers.
@@ -185,9 +187,8 @@ pub mod policy {
 ///
 /// Start at [`Session::request`] and [`Session::gather`].
 pub mod requests {
-    pub use crate::session::requests::{
-        Answer, AnswerError, Asker, FROM_HEADER, Gathered, RequestError,
-    };
+    pub use crate::core::message::sender_headers::FROM_HEADER;
+    pub use crate::session::requests::{Answer, AnswerError, Asker, Gathered, RequestError};
 }
 
 /// Streams: output that is written bit by bit, and that others can read from any point.

@@ -29,9 +29,12 @@ role = "guests"
 anonymous = true
 
 [roles.agents]
+work = [">"]
 
 [roles.guests]
 publish = []
+work = []
+operate = false
 view = "everything"
 
 [[rates]]

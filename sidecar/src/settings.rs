@@ -71,6 +71,10 @@ pub(crate) struct SettingsArgs {
     /// stands for this machine only [default: 127.0.0.1:8222]
     #[arg(long, value_name = "ADDR")]
     http: Option<String>,
+    /// Refuse HTTP requests for public host names that `http_hosts` does not list, also from programs
+    #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    http_strict_hosts: bool,
     /// The directory with ca.pem, node.pem and node-key.pem, and
     /// optionally revoked.list; without it the node runs alone
     #[arg(long, value_name = "DIR")]

@@ -1,11 +1,13 @@
-//! The permissions of identities: what their sessions may publish, subscribe to and see.
+//! The permissions of identities: what their sessions may publish, subscribe to, work on and see.
 //!
 //! Sessions that share an [`Access`](handle::Access) belong to one identity. This module checks
 //! permissions, and counts and logs refusals. It never authenticates anybody: the code that opens a
 //! session chooses its access.
 
-mod compiled_permissions;
+pub(crate) mod compiled_permissions;
 pub(crate) mod grant;
 pub(crate) mod handle;
+pub(crate) mod operations;
 pub(crate) mod permissions;
 mod reply_permits;
+pub(crate) mod rights;

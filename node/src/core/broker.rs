@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidings_identity::NodeId;
-use tidings_membership::{MemberId, Scope};
+use tidings_membership::Scope;
 use tidings_transport::Peer;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -34,6 +34,7 @@ use crate::core::announcements::announcer::{Announcer, Progress};
 use crate::core::announcements::early_routes::EarlyRoutes;
 use crate::core::flow::congestion::Congestion;
 use crate::core::flow::credit_gate::CreditGate;
+use crate::core::mailbox::Subscriber;
 use crate::core::message::Message;
 use crate::core::message::batch::Batch;
 use crate::core::registry::SessionId;
@@ -162,12 +163,12 @@ impl Broker {
         self.finish(publisher, batch.len(), dispatch, started);
     }
 
-    /// Delivers a message to one member of its topic on this node.
-    pub(crate) fn send_to_member(
+    /// Delivers a message to the chosen subscribers of its topic on this node.
+    pub(crate) fn send_to_chosen(
         &self,
         routes: &Routes,
         publisher: Publisher,
-        member: MemberId,
+        is_chosen: impl Fn(&Subscriber) -> bool,
         message: &Arc<Message>,
     ) -> Dispatch {
         let started = self.counters.traffic().start(1);
@@ -175,7 +176,9 @@ impl Broker {
         let reader = routes.read();
         let matching = reader.matching(&message.topic);
         let arrival = Arrival::local(publisher, slice::from_ref(message));
-        let here = matching.member(member);
+        let here = matching
+            .all_local()
+            .filter(|subscriber| is_chosen(subscriber));
         self.mailboxes.push(&arrival, here, ignore, &mut dispatch);
         self.finish(publisher, 1, &mut dispatch, started);
         dispatch

@@ -13,11 +13,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidings_identity::NodeId;
-use tidings_membership::Topic;
+use tidings_membership::{MemberId, Topic};
 
 use self::acknowledger::AckTicket;
 use self::headers::Headers;
 use self::sender::Sender;
+use self::sender_headers::FROM_HEADER;
 
 /// A message to publish: a topic, a payload, and headers.
 ///
@@ -56,6 +57,8 @@ struct Extras {
     traced_at: Option<Duration>,
     /// The node to which a message for a queue group goes back if no member here takes it.
     returns_to: Option<NodeId>,
+    /// The member whose answer this is, until the send path has removed the claims of the publisher.
+    answerer: Option<MemberId>,
 }
 
 impl Message {
@@ -103,6 +106,26 @@ impl Message {
 
     pub(crate) fn set_returns_to(&mut self, node: NodeId) {
         self.extras_mut().returns_to = Some(node);
+    }
+
+    /// Names the member that answers. The header counts towards the limits from now on, and survives the
+    /// removal of claims.
+    pub(crate) fn set_answerer(&mut self, member: MemberId) {
+        self.headers.set(FROM_HEADER, &member.to_string());
+        self.extras_mut().answerer = Some(member);
+    }
+
+    #[inline]
+    pub(crate) fn take_answerer(&mut self) -> Option<MemberId> {
+        self.extras.0.as_ref()?.answerer?;
+        self.extras_mut().answerer.take()
+    }
+
+    /// Clears the metadata left from an earlier delivery.
+    #[inline]
+    pub(crate) fn clear_delivery(&mut self) {
+        // Only a new message has an answerer.
+        self.extras.0.take_if(|extras| extras.answerer.is_none());
     }
 
     pub(crate) fn traced_at(&self) -> Option<Duration> {

@@ -24,6 +24,7 @@ pub(crate) mod fuzzing;
 pub(crate) mod guard;
 pub(crate) mod id;
 pub(crate) mod info;
+mod listing;
 mod local_workers;
 pub(crate) mod options;
 pub(crate) mod peer_watch;

@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 
 use super::Node;
 use crate::core::access::handle::Access;
+use crate::core::access::operations::Operation;
 use crate::core::access::permissions::Denied;
 use crate::features::calls::calling::{CallError, Calling};
 use crate::features::calls::wire::ANSWER_BYTES_MAX;
@@ -24,6 +25,14 @@ impl Node {
     /// If the port cannot be opened, or the node runs on its own.
     pub fn guests(&self) -> io::Result<mpsc::Receiver<Guest>> {
         self.transport().ok_or(io::ErrorKind::Unsupported)?.guests()
+    }
+
+    /// Checks the rights of an operation that depend on no topic. A session checks the others.
+    ///
+    /// # Errors
+    /// When the access lacks one. The refusal is counted and logged.
+    pub fn may_begin(&self, access: &Access, operation: &Operation) -> Result<(), Denied> {
+        access.authorise(operation, None, &self.sessions().broker.counters)
     }
 
     /// Checks that a client with this access, in the scope `home`, may see the [view](Self::view) of

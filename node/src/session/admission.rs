@@ -42,6 +42,9 @@ impl SessionState {
         let mut is_single = false;
         if let Some(grant) = &self.grant {
             is_single |= grant.publish(topic)?;
+            if keep.is_some() {
+                self.require_publish(topic)?;
+            }
         }
         match keep {
             // Clearing a topic delivers nothing, so no schema applies.
@@ -53,6 +56,14 @@ impl SessionState {
         }
         self.count_usage(topic, 1, || message.size_bytes());
         Ok(Admission { keep, is_single })
+    }
+
+    /// Refuses a session that may only reply on this topic. Jobs and kept messages are not replies.
+    pub(super) fn require_publish(&self, topic: &Topic) -> Result<(), BroadcastError> {
+        match &self.grant {
+            Some(grant) if !grant.publishes(topic) => Ok(grant.publish_all(&topic.into())?),
+            _ => Ok(()),
+        }
     }
 
     /// Checks the message with this payload against the limits and the schemas of its topic.
@@ -90,7 +101,7 @@ impl SessionState {
 
     /// Counts a message towards the rates that apply to it. Returns whether there are any.
     #[cold]
-    fn take_rate(&self, topic: &Topic) -> Result<bool, BroadcastError> {
+    pub(super) fn take_rate(&self, topic: &Topic) -> Result<bool, BroadcastError> {
         let publication = Publication {
             scope: &self.routes.scope,
             topic,

@@ -7,9 +7,9 @@ use tidings_transport::BudgetShare;
 
 use super::Session;
 use super::errors::{BroadcastError, SubscribeError};
-use crate::core::broker::Reach;
-use crate::core::broker::receipt::Receipt;
-use crate::core::message::Message;
+use crate::core::access::compiled_permissions::Target;
+use crate::core::access::operations::WORK;
+use crate::core::access::permissions::Denied;
 
 /// Methods for [gateways](crate::gateway).
 impl Session {
@@ -35,6 +35,19 @@ impl Session {
             Some(grant) => Ok(grant.subscribe(subject, None)?),
             None => Ok(()),
         }
+    }
+
+    /// Checks that the session may [work](Self::work) on the jobs of these topics.
+    ///
+    /// # Errors
+    /// When its rights do not allow it. The refusal is counted and logged.
+    pub fn may_work(&self, topics: &Pattern) -> Result<(), Denied> {
+        let target = Target {
+            topics,
+            is_own_job: false,
+        };
+        let counters = &self.state.node.broker.counters;
+        self.state.access.authorise(&WORK, Some(target), counters)
     }
 
     /// Returns the size of the largest message that the session may publish, headers included.
@@ -74,20 +87,5 @@ impl Session {
     /// For callers that buffer data for the session outside its mailbox, as gateways do.
     pub fn hold(&self) -> BudgetShare {
         self.state.node.budget.part()
-    }
-
-    /// Publishes the node's answer to a request of the agent, to the subscribers on this node only.
-    /// The topic may be one that the session may subscribe to, even if it may not publish there.
-    ///
-    /// # Errors
-    /// As [`broadcast`](Self::broadcast).
-    pub fn answered_by_node(&self, answer: Message) -> Result<Receipt, BroadcastError> {
-        if let Some(grant) = &self.state.grant
-            && !grant.subscribes(&Pattern::from(&answer.topic), None)
-        {
-            grant.publish(&answer.topic)?;
-        }
-        self.state.check(&answer, &answer.payload)?;
-        Ok(self.state.broadcast_unchecked(answer, Reach::ThisNode))
     }
 }

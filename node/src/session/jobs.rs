@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering::SeqCst;
 use tidings_membership::{Pattern, Scope, Topic};
 
 use super::{Session, SessionState};
+use crate::core::access::compiled_permissions::Target;
 use crate::core::access::grant::Grant;
+use crate::core::access::operations::{COUNT_JOBS, Operation, RETRY_JOB, SEE_JOB, WITHDRAW_JOB};
 use crate::core::message::Message;
 use crate::core::message::sender::Sender;
 use crate::features::jobs::actions::BulkChange;
@@ -28,7 +30,7 @@ use crate::features::streams::stream_writer::StreamWriter;
 /// It is cheap to clone, and does not keep the session open.
 ///
 /// A session sees the jobs that its identity has submitted, and those of the topics that it may
-/// subscribe to. It may change the former, and the latter if it may also publish on their topic.
+/// subscribe to or work on. It may change the former, and the latter if it may also publish on their topic.
 #[derive(Debug, Clone)]
 pub struct Jobs(pub(super) Arc<SessionState>);
 
@@ -111,7 +113,7 @@ impl Session {
     /// except that a job which is not due lets later ones pass.
     ///
     /// # Errors
-    /// When the session has ended, may not subscribe to the pattern, or has 256 workers. Also when
+    /// When the session has ended, may not [work](crate::access::Rights::work) on the pattern, or has 256 workers. Also when
     /// `slots` is 0 or more than 4,096.
     pub fn work(&self, pattern: &Pattern, slots: usize) -> Result<Worker, JobError> {
         let state = &self.state;
@@ -122,10 +124,9 @@ impl Session {
             slots,
             agent: state.agent.clone(),
         };
-        let check = || match &state.grant {
-            _ if state.has_ended() => Err(JobError::Ended),
-            Some(grant) => Ok(grant.subscribe(pattern, None)?),
-            None => Ok(()),
+        let check = || match state.has_ended() {
+            true => Err(JobError::Ended),
+            false => Ok(self.may_work(pattern)?),
         };
         check()?;
         let worker = Worker::open(state.router(), Arc::<SessionState>::clone(state), profile)?;
@@ -194,7 +195,7 @@ impl Jobs {
             .await
     }
 
-    /// Counts the jobs of each matching topic on which the session may publish or subscribe.
+    /// Counts the jobs of each matching topic on which the session may publish, subscribe or work.
     ///
     /// # Errors
     /// When the session has ended.
@@ -298,6 +299,13 @@ impl SessionState {
         &self.node.features.jobs
     }
 
+    fn permits(&self, operation: &Operation, topic: &Topic, is_own_job: bool) -> bool {
+        let topics = &Pattern::from(topic);
+        self.access
+            .permits(operation, Target { topics, is_own_job })
+            .is_ok()
+    }
+
     fn is_submitter(&self, sender: Option<&Sender>) -> bool {
         sender.is_some_and(|sender| sender.identity == self.sender.load().identity)
     }
@@ -309,23 +317,28 @@ impl Sight for SessionState {
     }
 
     fn sees(&self, topic: &Topic, sender: Option<&Sender>) -> bool {
-        let may_receive = |grant: &Arc<Grant>| grant.subscribes(&Pattern::from(topic), None);
-        self.grant.as_ref().is_none_or(may_receive) || self.is_submitter(sender)
+        self.permits(&SEE_JOB, topic, self.is_submitter(sender))
     }
 
     fn may(&self, action: JobAction, job: &JobInfo) -> bool {
-        let is_withdrawal = action != JobAction::Retry && self.is_submitter(job.sender.as_ref());
-        let may_publish =
-            |grant: &Arc<Grant>| grant.publish_all(&Pattern::from(&job.topic)).is_ok();
-        !self.has_ended() && (is_withdrawal || self.grant.as_ref().is_none_or(may_publish))
+        let operation = match action {
+            JobAction::Cancel | JobAction::Delete => &WITHDRAW_JOB,
+            JobAction::Retry => &RETRY_JOB,
+        };
+        let target = Target {
+            topics: &Pattern::from(&job.topic),
+            is_own_job: self.is_submitter(job.sender.as_ref()),
+        };
+        let counters = &self.node.broker.counters;
+        !self.has_ended()
+            && self
+                .access
+                .authorise(operation, Some(target), counters)
+                .is_ok()
     }
 
     fn counts(&self, topic: &Topic) -> bool {
-        self.sees(topic, None)
-            || self
-                .grant
-                .as_ref()
-                .is_some_and(|grant| grant.publishes(topic))
+        self.permits(&COUNT_JOBS, topic, false)
     }
 }
 
@@ -342,9 +355,8 @@ impl WorkerSession for SessionState {
         self.payload_bytes_max()
     }
 
-    /// The stream is not live, because subscribers get nothing of a job.
     fn open_stream(self: Arc<Self>) -> Result<StreamWriter, StreamError> {
-        StreamWriter::open(self, false)
+        StreamWriter::open_for_job(self)
     }
 
     fn trace_delivery(&self, mut message: Message) -> Message {

@@ -18,12 +18,10 @@ use crate::core::mailbox::{Mailbox, MailboxConfig, Overflow, Subscriber};
 use crate::core::message::Message;
 use crate::core::message::acknowledger::Acknowledger;
 use crate::core::message::headers::Headers;
+use crate::core::message::sender_headers::FROM_HEADER;
 use crate::core::routing::inbox_locations::PREFIX;
 use crate::core::routing::route::RouteChange;
 use crate::features::assured::outcome::{AssuredOptions, MemberOutcome, Outcome, WaitFor};
-
-/// The header that names the member that sent an answer, if the question was for every member.
-pub const FROM_HEADER: &str = "Tidings-From";
 
 /// The result of [`Session::gather`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -260,15 +258,10 @@ impl Session {
     ) -> Result<Receipt, BroadcastError> {
         let mut receipt = Receipt::default();
         if let Some(reply_to) = &asker.reply_to {
-            let headers = match &asker.acknowledger {
-                None => headers,
-                // An id is always a valid header value.
-                Some(_) => headers
-                    .without(FROM_HEADER)
-                    .with(FROM_HEADER, &asker.member.to_string())
-                    .unwrap_or_default(),
-            };
-            let answer = Message::new(reply_to.clone(), payload).with_headers(headers);
+            let mut answer = Message::new(reply_to.clone(), payload).with_headers(headers);
+            if asker.acknowledger.is_some() {
+                answer.set_answerer(asker.member);
+            }
             receipt = self.broadcast(answer)?;
         }
         if let Some(acknowledger) = &asker.acknowledger {

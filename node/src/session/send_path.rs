@@ -16,8 +16,9 @@ use crate::core::broker::envelope::Recipients;
 use crate::core::broker::publisher::Publisher;
 use crate::core::broker::receipt::{Dispatch, Receipt};
 use crate::core::flow::congestion::Congestion;
+use crate::core::mailbox::Subscriber;
+use crate::core::message::Message;
 use crate::core::message::batch::Batch;
-use crate::core::message::{ExtrasSlot, Message};
 use crate::core::routing::inbox_locations::is_inbox;
 use crate::features::assured::Assured;
 use crate::features::assured::outcome::AssuredOptions;
@@ -152,28 +153,38 @@ impl SessionState {
         }
         let jobs = &self.node.features.jobs;
         let room = jobs.make_room(&message, options, self.node.clock.unix())?;
+        self.require_publish(&message.topic)?;
         self.admit(&message, false)?;
         let _annotations = self.annotate(&mut message, false);
-        message.headers.remove_claims();
+        message.headers.remove_claims_of_client();
         let sender = self.sender.load();
         let submitter = (self.id.number(), &self.routes.scope, &**sender);
         Ok(jobs.submit(submitter, message, options, room))
     }
 
     /// Broadcasts a message that the node itself makes for the session. The caller has checked it.
-    pub(super) fn broadcast_unchecked(&self, mut message: Message, reach: Reach) -> Receipt {
-        message.extras = ExtrasSlot::default();
+    pub(super) fn broadcast_unchecked(&self, message: Message, reach: Reach) -> Receipt {
         let publisher = self.publisher(&message, false);
         let mut dispatch = Dispatch::default();
         self.broadcast(message, std::iter::empty(), publisher, reach, &mut dispatch);
         self.settle(dispatch)
     }
 
+    /// Like [`broadcast_unchecked`](Self::broadcast_unchecked), for the chosen subscribers on this node.
+    pub(super) fn send_unchecked(
+        &self,
+        message: Message,
+        is_chosen: impl Fn(&Subscriber) -> bool,
+    ) -> Receipt {
+        let publisher = self.publisher(&message, false);
+        let broker = &self.node.broker;
+        self.settle(broker.send_to_chosen(&self.routes, publisher, is_chosen, &Arc::new(message)))
+    }
+
     /// Adds the headers of the features. Only a message that `is_for_all` gets a change number.
     #[inline(always)]
     fn annotate(&self, message: &mut Message, is_for_all: bool) -> Annotations<'_> {
-        // Clear the metadata left from an earlier delivery.
-        message.extras = ExtrasSlot::default();
+        message.clear_delivery();
         let (features, scope) = (&self.node.features, &self.routes.scope);
         let tracer = features.tracer.get();
         let tracer = tracer.filter(|tracer| tracer.may_trace(message));
@@ -269,7 +280,8 @@ impl SessionState {
         let shown = view.member(&routes.scope, &message.topic, member);
         let node = shown.ok_or_else(unknown)?.node;
         if node == broker.node {
-            return Ok(broker.send_to_member(routes, publisher, member, &message));
+            let is_member = |subscriber: &Subscriber| subscriber.member == member;
+            return Ok(broker.send_to_chosen(routes, publisher, is_member, &message));
         }
         // The peer may have gone down since the view was made.
         let remote = broker.remote(&node).ok_or_else(unknown)?;

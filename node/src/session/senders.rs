@@ -8,6 +8,7 @@ use arc_swap::ArcSwap;
 use super::{Session, SessionState};
 use crate::core::message::Message;
 use crate::core::message::sender::Sender;
+use crate::core::message::sender_headers::FROM_HEADER;
 
 impl Session {
     /// Makes messages that arrive from now on name their [sender](Message::sender). Call it before
@@ -51,7 +52,15 @@ impl Session {
 impl SessionState {
     /// Sets this session as the sender of a message, and removes headers that claim another sender.
     pub(super) fn stamp(&self, message: &mut Message) {
-        message.headers.remove_claims();
+        let answerer = message.take_answerer();
+        if answerer.is_some() {
+            // This drops malformed lines, which could hide the member from a client.
+            message.headers = message.headers.with_sender(None);
+        }
+        message.headers.remove_claims_of_client();
+        if let Some(member) = answerer {
+            message.headers.set(FROM_HEADER, &member.to_string());
+        }
         message.set_sender(Some(self.sender.load_full()));
     }
 

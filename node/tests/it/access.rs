@@ -189,6 +189,8 @@ async fn a_responder_answers_its_requests_as_often_as_allowed() {
     assert!(is_denied(answer()), "it has not received it yet");
     assert_eq!(received(&mut inbox), ["ask"]);
     assert!(is_denied(responder.broadcast(message("answers.2"))));
+    let job = responder.submit(message("answers.1"), &Default::default());
+    assert_eq!(job.await.unwrap_err().code(), "denied");
     assert!(answer().is_ok() && answer().is_ok() && is_denied(answer()));
 }
 

@@ -11,7 +11,9 @@ mod index;
 mod merge;
 mod nkey;
 mod secret;
+mod short_rules;
 mod submitter;
+mod warnings;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -156,7 +158,16 @@ impl Identities {
             .is_none_or(|policy| submitter.is_allowed_by_policy(policy))
     }
 
-    /// Returns the present publish rates, and reports later ones.
+    /// Returns the warnings about the roles in force.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let sources = self.shared.sources.lock();
+        match &sources.policy {
+            Some(policy) => merge::with_local_roles(policy, &sources.settings).warnings(),
+            None => sources.settings.warnings(),
+        }
+    }
+
+    /// Returns the present publish rates, and reports them after every change of the rules.
     pub(crate) fn watch_rates(&self) -> watch::Receiver<Vec<RateRule>> {
         self.shared.rates.subscribe()
     }

@@ -82,7 +82,7 @@ fn serve_all(
     let listens = listener.local_addr().ok();
     let ip = listens.map(|addr| addr.ip());
     let readers = clients.config().origins.clone();
-    let hosts = HostPolicy::new(ip, config.http_hosts, readers, config.identities.clone());
+    let hosts = HostPolicy::new(ip, &config, readers);
     let connections = descriptors::http_slots(config.http_connections_max.get());
     let acceptor = Acceptor::new(listener, acceptor::slots(connections));
     let builder = LongAnswerPool::new();

@@ -90,11 +90,27 @@ pub(crate) async fn follow(node: &Node, identities: &Identities, need: PolicyNee
             "this node refuses clients until it has the policy of its cluster, from a peer or in its tls_dir"
         );
     }
-    let (mut rates, limited) = (identities.watch_rates(), node.clone());
-    node.limit_rates(rates.borrow_and_update().clone());
+    follow_rules(node, identities.clone());
+}
+
+/// Applies the rates and logs the warnings about roles, now and after each change.
+fn follow_rules(node: &Node, identities: Identities) {
+    let mut rates = identities.watch_rates();
+    let limited = node.clone();
+    let apply = move |rates| {
+        limited.limit_rates(rates);
+        // One line, because the log suppresses repeated ones.
+        let warnings = identities.warnings().join(". ");
+        if !warnings.is_empty() {
+            warn!("{warnings}");
+        }
+    };
+    let present = rates.borrow_and_update().clone();
+    apply(present);
     node.spawn(async move {
         while rates.changed().await.is_ok() {
-            limited.limit_rates(rates.borrow_and_update().clone());
+            let changed = rates.borrow_and_update().clone();
+            apply(changed);
         }
     });
 }

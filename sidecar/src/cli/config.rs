@@ -34,6 +34,9 @@ pub(crate) fn check(args: &CheckArgs) -> anyhow::Result<()> {
             "warning: environment variable {variable} matches no setting"
         ));
     }
+    for warning in settings.config.access.warnings() {
+        output::write_stderr(format_args!("warning: {warning}"));
+    }
     output::write_stdout(toml::Table::try_from(&settings.config)?.to_string())
 }
 

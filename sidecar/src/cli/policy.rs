@@ -66,7 +66,7 @@ impl PolicyCommand {
     pub(crate) async fn execute(self) -> anyhow::Result<()> {
         match self {
             Self::Check(args) => {
-                let (policy, _) = source::read(&args.source)?;
+                let (policy, _) = args.read()?;
                 output::write_stdout(format!("The policy is valid: {}.\n", summary(&policy)))
             }
             Self::Sign(args) => sign(&args),
@@ -75,8 +75,19 @@ impl PolicyCommand {
     }
 }
 
+impl SourceArgs {
+    /// Returns the policy and the text to sign, and prints the warnings about it.
+    fn read(&self) -> anyhow::Result<(Policy, String)> {
+        let (policy, text) = source::read(&self.source)?;
+        for warning in policy.warnings() {
+            output::write_stderr(format_args!("warning: {warning}"));
+        }
+        Ok((policy, text))
+    }
+}
+
 fn sign(args: &SignArgs) -> anyhow::Result<()> {
-    let (policy, text) = source::read(&args.policy.source)?;
+    let (policy, text) = args.policy.read()?;
     let ca_dir = args.ca_dir.clone().unwrap_or_else(default_ca_dir);
     let authority = files::read_keys(&ca_dir)?;
     let path = ca_dir.join(SignedPolicy::FILE);

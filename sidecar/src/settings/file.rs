@@ -113,9 +113,7 @@ fn hint(line: &str) -> String {
     }
 }
 
-/// Makes `publish = ["kb.>"]` mean `publish = { allow = ["kb.>"] }`, as in settings of the
-/// NATS server. Serde would read a list as the fields of the table, and `[]` as its default,
-/// which allows everything. Also makes `[identities]` and the like mean a list of one.
+/// Makes `[identities]` and the like mean a list of one, and reads the sizes in roles.
 fn expand_short_forms(values: &mut Json) {
     for list in ["identities", "rates", "schemas"] {
         if let Some(entry @ Json::Object(_)) = values.get_mut(list) {
@@ -124,13 +122,6 @@ fn expand_short_forms(values: &mut Json) {
     }
     let roles = values.get_mut("roles").and_then(Json::as_object_mut);
     for role in roles.into_iter().flat_map(|roles| roles.values_mut()) {
-        for key in ["publish", "subscribe"] {
-            match role.get_mut(key) {
-                Some(rule @ Json::String(_)) => *rule = json!({ "allow": [rule] }),
-                Some(rule @ Json::Array(_)) => *rule = json!({ "allow": rule }),
-                _ => {}
-            }
-        }
         if let Some(bytes) = size(&role["payload_bytes_max"]) {
             role["payload_bytes_max"] = bytes.into();
         }

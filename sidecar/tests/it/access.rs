@@ -1,7 +1,10 @@
 //! Permissions, checked through every listener and through the library.
 
 mod feeds;
+mod manual;
+mod operations;
 mod overview;
+mod probe;
 mod senders;
 mod table;
 

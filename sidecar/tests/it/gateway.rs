@@ -1,6 +1,6 @@
 //! The client gateway over TCP, tested with raw protocol text and with a client library.
 
-mod agent;
+pub(crate) mod agent;
 mod answers;
 mod first_requests;
 mod jobs;

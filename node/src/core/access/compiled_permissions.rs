@@ -1,20 +1,31 @@
 use tidings_membership::{Pattern, Topic};
 
-use super::permissions::{Permissions, Rules, SubscribeRule};
+use super::operations::Operation;
+use super::permissions::{Denied, Rules, SubscribeRule, Visibility};
+use super::rights::{Right, Rights};
 use crate::core::pattern_tree::PatternTree;
 
 /// Permissions in a form that checks messages quickly, however many rules there are.
 #[derive(Debug)]
 pub(super) struct CompiledPermissions {
-    pub(super) permissions: Permissions,
+    pub(super) rights: Rights,
+    work: Rules<Pattern>,
     /// The listed topics on which messages may be published, and those on which they may not.
     publish: PatternTree<bool>,
     /// The denied parts of wider subscriptions. Messages in them are not delivered.
     receive_deny: PatternTree<Vec<SubscribeRule>>,
 }
 
+/// The topics or the job on which an operation acts.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Target<'a> {
+    pub(crate) topics: &'a Pattern,
+    pub(crate) is_own_job: bool,
+}
+
 impl CompiledPermissions {
-    pub(super) fn new(permissions: Permissions) -> Self {
+    pub(super) fn new(rights: Rights) -> Self {
+        let permissions = &rights.permissions;
         let Rules { allow, deny } = &permissions.publish;
         let allowed = allow.iter().flatten().map(|pattern| (pattern, true));
         // A denial replaces the permission for an equal pattern.
@@ -32,13 +43,54 @@ impl CompiledPermissions {
         Self {
             publish,
             receive_deny,
-            permissions,
+            work: rights.work_rules(),
+            rights,
         }
+    }
+
+    /// Checks the rights that an operation needs. Without a target, it skips those that depend on one.
+    pub(super) fn check(
+        &self,
+        operation: &Operation,
+        target: Option<Target<'_>>,
+    ) -> Result<(), Denied> {
+        let is_missing = |group: &&&[Right]| !group.iter().any(|right| self.has(*right, target));
+        let Some(missing) = operation.needs.iter().find(is_missing) else {
+            return Ok(());
+        };
+        Err(match missing[0] {
+            Right::Publish | Right::Submitter => Denied::Publish,
+            Right::Work if self.rights.work.is_some() => Denied::Work,
+            Right::Subscribe | Right::Work => Denied::Subscribe,
+            Right::Describe => Denied::Describe,
+            Right::ViewScope | Right::ViewEverything => Denied::See,
+            Right::Operate => Denied::Operate,
+        })
+    }
+
+    fn has(&self, right: Right, target: Option<Target<'_>>) -> bool {
+        let permissions = &self.rights.permissions;
+        match right {
+            Right::Publish => target.is_none_or(|on| self.publishes_all(on.topics)),
+            Right::Subscribe => target.is_none_or(|on| self.subscribes(on.topics, None)),
+            Right::Work => target.is_none_or(|on| self.works(on.topics)),
+            Right::Submitter => target.is_none_or(|on| on.is_own_job),
+            Right::Describe => !permissions.describes_nothing,
+            Right::ViewScope => permissions.sight >= Visibility::Scope,
+            Right::ViewEverything => permissions.sight == Visibility::Everything,
+            Right::Operate => self.rights.may_operate(),
+        }
+    }
+
+    /// Returns whether a worker may have this pattern. It still gets no jobs of its denied parts.
+    fn works(&self, pattern: &Pattern) -> bool {
+        let covers = |rules: &[Pattern]| rules.iter().any(|rule| rule.covers(pattern));
+        self.work.allow.as_deref().is_none_or(covers) && !covers(&self.work.deny)
     }
 
     /// Returns whether a message may be published on this topic.
     pub(super) fn publishes(&self, topic: &Topic) -> bool {
-        let mut is_allowed = self.permissions.publish.allow.is_none();
+        let mut is_allowed = self.rights.permissions.publish.allow.is_none();
         let mut is_denied = false;
         self.publish.for_each_match(topic, &mut |allows| {
             is_allowed |= *allows;
@@ -49,7 +101,7 @@ impl CompiledPermissions {
 
     /// Returns whether messages may be published on every topic that the pattern matches.
     pub(super) fn publishes_all(&self, pattern: &Pattern) -> bool {
-        let Rules { allow, deny } = &self.permissions.publish;
+        let Rules { allow, deny } = &self.rights.permissions.publish;
         let allowed = allow
             .as_ref()
             .is_none_or(|allow| allow.iter().any(|rule| rule.covers(pattern)));
@@ -59,7 +111,7 @@ impl CompiledPermissions {
     /// Returns whether a subscription to this pattern is allowed, in this
     /// queue group if one is given.
     pub(super) fn subscribes(&self, pattern: &Pattern, queue: Option<&str>) -> bool {
-        let Rules { allow, deny } = &self.permissions.subscribe;
+        let Rules { allow, deny } = &self.rights.permissions.subscribe;
         let allowed = allow.as_ref().is_none_or(|allow| {
             let covering = allow.iter().filter(|rule| rule.pattern.covers(pattern));
             let (groups, plain): (Vec<_>, Vec<_>) = covering.partition(|rule| rule.queue.is_some());
@@ -119,6 +171,11 @@ fn nearest(pattern: &Pattern) -> Pattern {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::access::permissions::Permissions;
+
+    fn compile(permissions: Permissions) -> CompiledPermissions {
+        CompiledPermissions::new(permissions.into())
+    }
     use proptest::prelude::*;
 
     fn patterns(texts: &[&str]) -> Vec<Pattern> {
@@ -140,7 +197,7 @@ mod tests {
                     .as_slice(),
             ),
         };
-        CompiledPermissions::new(Permissions {
+        compile(Permissions {
             publish,
             subscribe: Rules {
                 allow: allow.map(rules),
@@ -278,7 +335,7 @@ mod tests {
             let (allowed, denied) = (allow.as_ref().map(texts), texts(&deny));
             let (subscription, topic) = (subscription.parse::<Pattern>().unwrap(), topic.parse::<Topic>().unwrap());
             let rules = Rules { allow: allowed.clone(), deny: denied.clone() };
-            let book = CompiledPermissions::new(Permissions {
+            let book = compile(Permissions {
                 subscribe: Rules {
                     allow: allowed.clone().map(|all| all.into_iter().map(Into::into).collect()),
                     deny: denied.iter().cloned().map(Into::into).collect(),

@@ -7,7 +7,9 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::info;
 
+use super::compiled_permissions::Target;
 use super::handle::Access;
+use super::operations::WORK;
 use super::permissions::Denied;
 use super::reply_permits::ReplyPermits;
 use crate::core::stats::Counters;
@@ -54,7 +56,7 @@ impl Grant {
             return Ok(false);
         };
         let answers = |allowed| self.replies.answer(topic, allowed, Instant::now());
-        let is_answer = rules.permissions.responses.is_some_and(answers);
+        let is_answer = rules.rights.permissions.responses.is_some_and(answers);
         let counter = &self.counters.denied_publish;
         self.check(is_answer, counter, Denied::Publish, topic.as_str())?;
         Ok(true)
@@ -96,10 +98,22 @@ impl Grant {
         rules.is_none_or(|rules| rules.receives(topic, queue))
     }
 
+    /// Checks whether the session may work on the jobs of these topics. A refusal is neither counted
+    /// nor logged.
+    pub(crate) fn work(&self, topics: &Pattern) -> Result<(), Denied> {
+        self.access.permits(
+            &WORK,
+            Target {
+                topics,
+                is_own_job: false,
+            },
+        )
+    }
+
     /// Records that the session has received a request with this reply topic.
     pub(crate) fn received(&self, reply_to: &Topic) {
         let rules = self.access.rules();
-        if rules.is_some_and(|rules| rules.permissions.responses.is_some()) {
+        if rules.is_some_and(|rules| rules.rights.permissions.responses.is_some()) {
             self.replies.received(reply_to, Instant::now());
         }
     }
@@ -108,7 +122,7 @@ impl Grant {
     /// or `max` if that is lower.
     pub(crate) fn subscriptions_max(&self, max: usize) -> usize {
         let rules = self.access.rules();
-        let limit = rules.and_then(|rules| rules.permissions.subscriptions_max);
+        let limit = rules.and_then(|rules| rules.rights.permissions.subscriptions_max);
         limit.map_or(max, |limit| limit.get().min(max))
     }
 
@@ -116,7 +130,7 @@ impl Grant {
     /// or `max` if that is lower.
     pub(crate) fn payload_bytes_max(&self, max: usize) -> usize {
         let rules = self.access.rules();
-        let limit = rules.and_then(|rules| rules.permissions.payload_bytes_max);
+        let limit = rules.and_then(|rules| rules.rights.permissions.payload_bytes_max);
         limit.map_or(max, |limit| limit.get().min(max))
     }
 

@@ -7,10 +7,13 @@ use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use tidings_identity::NodeId;
 use tidings_membership::{AgentName, Scope, Topic};
+use tracing::field::display;
 use tracing::info;
 
-use super::compiled_permissions::CompiledPermissions;
+use super::compiled_permissions::{CompiledPermissions, Target};
+use super::operations::Operation;
 use super::permissions::{Denied, Permissions, Visibility};
+use super::rights::Rights;
 use crate::core::message::sender::Sender;
 use crate::core::registry::OpenError;
 use crate::core::stats::Counters;
@@ -85,7 +88,12 @@ impl Access {
     /// of its messages. A sender shows the name only if it has 1 to 128 bytes, without control
     /// characters and without white space around them.
     pub fn new(name: &str, permissions: Permissions) -> Self {
-        Self::of(name, Some(permissions))
+        Self::with_rights(name, permissions.into())
+    }
+
+    /// Like [`new`](Self::new), with separate rights to work on jobs and to operate the node.
+    pub fn with_rights(name: &str, rights: Rights) -> Self {
+        Self::of(name, Some(rights))
     }
 
     /// Creates an identity that may do everything until its access is [withdrawn](Self::withdraw).
@@ -94,9 +102,8 @@ impl Access {
         Self::of(name, None)
     }
 
-    fn of(name: &str, permissions: Option<Permissions>) -> Self {
-        let rules = permissions
-            .map(|permissions| ArcSwap::from_pointee(CompiledPermissions::new(permissions)));
+    fn of(name: &str, rights: Option<Rights>) -> Self {
+        let rules = rights.map(|rights| ArcSwap::from_pointee(CompiledPermissions::new(rights)));
         Self(Some(Arc::new(AccessState {
             name: name.into(),
             role: Mutex::default(),
@@ -112,9 +119,20 @@ impl Access {
     /// each subscription of each session. It does not change an access to
     /// [everything](Self::everything).
     pub fn change(&self, permissions: Permissions) {
+        if let Some(rights) = self.rules().map(|rules| rules.rights.clone()) {
+            self.change_rights(Rights {
+                permissions,
+                ..rights
+            });
+        }
+    }
+
+    /// Like [`change`](Self::change), but replaces all rights. Workers lose the jobs on which they may
+    /// no longer work.
+    pub fn change_rights(&self, rights: Rights) {
         let Some(identity) = &self.0 else { return };
         let Some(rules) = &identity.rules else { return };
-        rules.store(Arc::new(CompiledPermissions::new(permissions)));
+        rules.store(Arc::new(CompiledPermissions::new(rights)));
         for holder in identity.holders() {
             holder.review();
         }
@@ -188,7 +206,7 @@ impl Access {
             return Ok(None);
         };
         let rules = self.rules();
-        let max = rules.and_then(|rules| rules.permissions.sessions_max);
+        let max = rules.and_then(|rules| rules.rights.permissions.sessions_max);
         let mut holders = identity.holders.lock();
         if holders.withdrawn {
             return Err(OpenError::Withdrawn);
@@ -235,6 +253,33 @@ impl Drop for SessionSlot {
 
 /// Checks of what an identity may see of the cluster, and change in it.
 impl Access {
+    /// Checks the rights that an operation needs, and counts and logs a refusal.
+    pub(crate) fn authorise(
+        &self,
+        operation: &Operation,
+        target: Option<Target<'_>>,
+        counters: &Counters,
+    ) -> Result<(), Denied> {
+        let Some(Err(denied)) = self.rules().map(|rules| rules.check(operation, target)) else {
+            return Ok(());
+        };
+        let counter = match denied {
+            Denied::Publish | Denied::Scope => &counters.denied_publish,
+            Denied::Subscribe | Denied::Work => &counters.denied_subscribe,
+            Denied::See | Denied::Describe | Denied::Operate => &counters.denied_view,
+        };
+        counter.fetch_add(1, Relaxed);
+        let subject = target.map(|on| display(on.topics));
+        info!(identity = self.name(), subject, "refused: {denied}");
+        Err(denied)
+    }
+
+    /// Like [`authorise`](Self::authorise), but a refusal is neither counted nor logged.
+    pub(crate) fn permits(&self, operation: &Operation, target: Target<'_>) -> Result<(), Denied> {
+        self.rules()
+            .map_or(Ok(()), |rules| rules.check(operation, Some(target)))
+    }
+
     /// Checks whether an identity in the scope `home` may see `scope`, or all scopes if that is
     /// none.
     pub(crate) fn sees(
@@ -259,7 +304,9 @@ impl Access {
     /// Returns how much of the cluster the identity may see.
     pub fn sight(&self) -> Visibility {
         let rules = self.rules();
-        rules.map_or(Visibility::Everything, |rules| rules.permissions.sight)
+        rules.map_or(Visibility::Everything, |rules| {
+            rules.rights.permissions.sight
+        })
     }
 
     /// Checks whether an identity in the scope `home` may publish in `scope`. An unrestricted one
@@ -276,8 +323,9 @@ impl Access {
 
     pub(crate) fn describes(&self, topic: &Topic, counters: &Counters) -> Result<(), Denied> {
         let rules = self.rules();
-        let describes = rules
-            .is_none_or(|rules| !rules.permissions.describes_nothing && rules.publishes(topic));
+        let describes = rules.is_none_or(|rules| {
+            !rules.rights.permissions.describes_nothing && rules.publishes(topic)
+        });
         self.check(describes, &counters.denied_view, Denied::Describe)
     }
 

@@ -11,6 +11,9 @@ use tidings_membership::{Pattern, TopicError};
 /// The rules work as in the NATS server, so that existing configurations keep their
 /// meaning. Without an allow list, everything is allowed. With one, only its entries
 /// are. A denial always wins.
+///
+/// A session may also take the jobs of the topics to which it may subscribe, unless its
+/// [`Rights`](crate::access::Rights) say otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Permissions {
     /// The topics on which the session may publish, however far the message goes. Requests to the
@@ -207,4 +210,10 @@ pub enum Denied {
     /// Publishing in another scope.
     #[error("this identity may not publish in this scope")]
     Scope,
+    /// Working on the jobs of a topic or pattern.
+    #[error("this identity may not work on the jobs of this topic or pattern")]
+    Work,
+    /// Operating the node.
+    #[error("this identity may not operate the node")]
+    Operate,
 }

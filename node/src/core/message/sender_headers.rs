@@ -17,7 +17,9 @@ pub(crate) const NODE: &str = "Tidings-Node";
 pub(crate) const AGE: &str = "Tidings-Age";
 /// The header with the times of a message to keep, which only frames have.
 pub(crate) const LIFE: &str = "Tidings-Life";
-const RESERVED: [&str; 5] = [AGENT, IDENTITY, ROLE, AGE, LIFE];
+/// The header that names the member that sent an answer, if the question was for every member. Only that
+/// member's node can set it.
+pub const FROM_HEADER: &str = "Tidings-From";
 
 impl Sender {
     /// The names of the headers for the agent, identity, role and node.
@@ -64,15 +66,21 @@ impl Headers {
     #[inline]
     pub(crate) fn remove_claims(&mut self) {
         if !self.is_empty() {
-            self.remove_claimed_lines();
+            self.remove_claimed_lines(&[AGENT, IDENTITY, ROLE, AGE, LIFE]);
         }
     }
 
-    fn remove_claimed_lines(&mut self) {
+    /// Also removes [`FROM_HEADER`], which a peer may send, but a client may not.
+    pub(crate) fn remove_claims_of_client(&mut self) {
+        self.remove_claimed_lines(&[AGENT, IDENTITY, ROLE, AGE, LIFE, FROM_HEADER]);
+    }
+
+    fn remove_claimed_lines(&mut self, reserved: &[&str]) {
+        let is_claim = |line: &[u8]| claims(line, reserved);
         let mut lines = self.as_block().split_inclusive(|byte| *byte == b'\n');
         let Some(first) = lines.next() else { return };
         // Clients skip the version without looking at it, so a claim may begin anywhere in its line.
-        let hides_claim = RESERVED.iter().any(|name| {
+        let hides_claim = reserved.iter().any(|name| {
             first
                 .windows(name.len())
                 .any(|part| part.eq_ignore_ascii_case(name.as_bytes()))
@@ -88,10 +96,10 @@ impl Headers {
     }
 }
 
-fn is_claim(line: &[u8]) -> bool {
+fn claims(line: &[u8], reserved: &[&str]) -> bool {
     let after_returns = memchr::memchr_iter(b'\r', line).map(|at| &line[at + 1..]);
     let mut readings = [line].into_iter().chain(after_returns);
-    readings.any(|text| is_one_of(text, &RESERVED))
+    readings.any(|text| is_one_of(text, reserved))
 }
 
 /// Whether the text begins with one of these names, apart from bytes that a client may trim.
@@ -115,7 +123,7 @@ mod tests {
 
     fn published(block: &str) -> Headers {
         let mut headers = Headers::from_block(block.to_owned().into());
-        headers.remove_claims();
+        headers.remove_claims_of_client();
         headers
     }
 
@@ -126,6 +134,7 @@ mod tests {
             "NATS/1.0\r\ntidings-ROLE ",
             "NATS/1.0\r\n\u{a0}\tTidings-Agent",
             "NATS/1.0\r\nA: b\rTidings-Identity",
+            "NATS/1.0\r\n tidings-from",
             "NATS/1.0..Tidings-Identity",
         ] {
             let headers = published(&format!("{start}: boss\r\nK: v\r\n\r\n"));

@@ -126,7 +126,7 @@ pub enum StopReason {
     Cancelled,
     /// The worker has reported no progress within the job's deadline.
     Deadline,
-    /// The job has gone to another worker while this one was unreachable.
+    /// The job has gone to another worker because this one was unreachable or has lost its right.
     Superseded,
     /// The worker's session has ended, or its node is leaving.
     Ended,

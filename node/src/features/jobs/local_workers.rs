@@ -35,7 +35,6 @@ use super::info::StopReason;
 use super::protocol::{Offer, Order, Outcome, Report, WORKERS_MAX, WorkerNumber, WorkerProfile};
 use super::record::shorten;
 use crate::core::access::grant::Grant;
-use crate::core::access::permissions::Denied;
 use crate::core::message::Message;
 
 #[derive(Debug, Default)]
@@ -159,13 +158,17 @@ impl LocalWorkers {
         self.running_alone.retain(|session, _| !has_ended(*session));
     }
 
-    /// Ends the workers of a session that its changed permissions no longer allow.
+    /// Ends the workers and attempts of a session that its changed rights no longer allow.
     pub(super) fn review_session(&mut self, session: u64, grant: &Grant, now: Instant) {
-        let is_denied = |worker: &Worker| !grant.subscribes(&worker.profile.pattern, None);
-        for number in select(&self.workers, |worker| {
-            worker.session == session && is_denied(worker)
+        for number in select(&self.workers, |worker| worker.session == session) {
+            if let Err(denied) = grant.work(&self.workers[&number].profile.pattern) {
+                self.remove(number, denied.into(), now);
+            }
+        }
+        for ticket in select(&self.attempts, |attempt| {
+            attempt.session == session && grant.work(&(&attempt.topic).into()).is_err()
         }) {
-            self.remove(number, Denied::Subscribe.into(), now);
+            self.stop(ticket, StopReason::Superseded, Outcome::Released, now);
         }
     }
 
@@ -381,6 +384,7 @@ impl LocalWorkers {
         worker.accept(self.last_number, offer.task.message(&offer.spec), is_alone);
         let attempt = Attempt {
             id,
+            topic: offer.spec.topic.clone(),
             worker: offer.worker,
             session: worker.session,
             schedulers: vec![(from.clone(), number)],

@@ -13,8 +13,8 @@ use tokio::time::{sleep, timeout};
 
 use super::error::JobError;
 use super::id::JobId;
-use super::info::{JobAction, JobFilter, JobInfo, JobPage, JobTopic, JobTopics};
-use super::protocol::{Answer, Found, Listing, PAGE_MAX, Query};
+use super::info::{JobAction, JobInfo, JobTopic, JobTopics};
+use super::protocol::{Answer, Found, PAGE_MAX, Query};
 use super::router::Router;
 use crate::core::message::sender::Sender;
 
@@ -119,87 +119,10 @@ impl Router {
         }
     }
 
-    pub(crate) async fn list(
-        &self,
-        sight: &impl Sight,
-        filter: JobFilter,
-    ) -> Result<JobPage, JobError> {
-        let after = filter.after.as_deref().map_or(Some(Vec::new()), from_hex);
-        let limit = filter.limit.clamp(1, PAGE_MAX);
-        let listing = Listing {
-            scope: sight.scope().clone(),
-            pattern: filter.pattern,
-            state: filter.state,
-            after: after.ok_or(JobError::Invalid(
-                "`after` must be the `next` of an earlier page",
-            ))?,
-            limit,
-        };
-        let mut answers = self.ask_everybody(Query::List(listing)).await;
-        let mut best: BTreeMap<JobId, Found> = BTreeMap::new();
-        // Every node's answer is complete up to this key.
-        let mut complete_to: Option<Vec<u8>> = None;
-        let mut listed_by: BTreeMap<NodeId, BTreeSet<JobId>> = BTreeMap::new();
-        let mut unanswered = Vec::new();
-        while let Some((node, answer)) = answers.next().await {
-            let Some(Answer::Page(page, last_key)) = answer else {
-                unanswered.push(node);
-                continue;
-            };
-            complete_to = complete_to.into_iter().chain(last_key).min();
-            listed_by.insert(
-                node.clone(),
-                page.iter().map(|found| found.record.id).collect(),
-            );
-            for found in page {
-                let other = best.get(&found.record.id).map(|other| &other.record.status);
-                let status = &found.record.status;
-                // Only the owner knows the progress.
-                let is_better = |other| {
-                    status.outranks(other) || status.owner.node == node && !other.outranks(status)
-                };
-                if other.is_none_or(is_better) {
-                    best.insert(found.record.id, found);
-                }
-            }
-        }
-        if filter.state.is_some() {
-            // A copy may lag, so the owner decides whether a job is in this state.
-            best.retain(|id, found| {
-                let listed = listed_by.get(&found.record.status.owner.node);
-                listed.is_none_or(|ids| ids.contains(id))
-            });
-        }
-        let sorted: BTreeMap<_, _> = best
-            .into_values()
-            .map(|found| (found.record.list_key(), found))
-            .collect();
-        let next = complete_to
-            .into_iter()
-            .chain(sorted.keys().nth(limit - 1).cloned())
-            .min();
-        let page = sorted
-            .into_iter()
-            .take_while(|(key, _)| next.as_ref().is_none_or(|last| key <= last));
-        let jobs = page.filter_map(|(_, found)| {
-            let id = found.record.id;
-            let job = visible(sight, found, id).ok()?;
-            Some(JobInfo {
-                message: None,
-                ..job
-            })
-        });
-        unanswered.sort();
-        Ok(JobPage {
-            jobs: jobs.collect(),
-            next: next.map(|key| key.iter().map(|byte| format!("{byte:02x}")).collect()),
-            unanswered,
-        })
-    }
-
     pub(crate) async fn topics(&self, sight: &impl Sight, pattern: Option<Pattern>) -> JobTopics {
         let query = Query::Topics(sight.scope().clone(), pattern);
-        let mut answers = self.ask_everybody(query).await;
+        self.get_ready().await;
+        let mut answers = self.ask_all(self.connected(), query).await;
         let (mut rows, mut answered, mut unanswered) = (Vec::new(), BTreeSet::new(), Vec::new());
         let mut left_out: Option<Topic> = None;
         while let Some((node, answer)) = answers.next().await {
@@ -236,16 +159,8 @@ impl Router {
         }
     }
 
-    async fn ask_everybody(
-        &self,
-        query: Query,
-    ) -> impl Stream<Item = (NodeId, Option<Answer>)> + Unpin + '_ {
-        self.get_ready().await;
-        self.ask_all(self.connected(), query).await
-    }
-
     /// Returns the answers as they come; none for a node that gives none.
-    async fn ask_all(
+    pub(super) async fn ask_all(
         &self,
         nodes: Vec<NodeId>,
         query: Query,
@@ -274,7 +189,7 @@ impl Router {
         None
     }
 
-    async fn get_ready(&self) {
+    pub(super) async fn get_ready(&self) {
         self.begin_use();
         self.is_ready.wait().await;
     }
@@ -285,16 +200,6 @@ pub(super) fn visible(sight: &impl Sight, found: Found, id: JobId) -> Result<Job
     let job = found.record.info(found.content, found.progress);
     let is_visible = is_in_scope && sight.sees(&job.topic, job.sender.as_ref());
     is_visible.then_some(job).ok_or(JobError::Unknown(id))
-}
-
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    let is_short = text.len() <= 16 << 10;
-    (0..text.len())
-        .step_by(2)
-        .map(byte)
-        .collect::<Option<_>>()
-        .filter(|_| is_short)
 }
 
 const ANSWER_WAIT: Duration = Duration::from_secs(10);

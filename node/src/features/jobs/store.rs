@@ -8,7 +8,7 @@ mod contents;
 pub(crate) mod disk;
 pub(super) mod error;
 mod journal;
-mod keys;
+pub(super) mod keys;
 mod migration;
 mod pages;
 mod recent;

@@ -93,11 +93,26 @@ impl Store {
         reader_timeout: Option<Duration>,
         now: Instant,
     ) -> Option<u64> {
+        self.last = self.open_as(self.next_number(), scope, reader_timeout, now)?;
+        Some(self.last)
+    }
+
+    /// Like [`open`](Self::open), with a number that nobody can guess and that `open` never reaches.
+    pub(crate) fn open_secretly(&mut self, scope: Scope, now: Instant) -> Option<u64> {
+        self.open_as(rand::random::<u64>() | 1 << 63, scope, None, now)
+    }
+
+    fn open_as(
+        &mut self,
+        number: u64,
+        scope: Scope,
+        reader_timeout: Option<Duration>,
+        now: Instant,
+    ) -> Option<u64> {
         self.expire(now);
         if self.streams.len() >= self.bounds.streams_max && !self.forget_oldest() {
             return None;
         }
-        self.last = self.next_number();
         let stored = StoredStream {
             scope,
             log: ChunkLog::default(),
@@ -106,8 +121,8 @@ impl Store {
             reports_changes: false,
             changed: Arc::default(),
         };
-        self.streams.insert(self.last, stored);
-        Some(self.last)
+        self.streams.insert(number, stored);
+        Some(number)
     }
 
     /// Adds a chunk to a stream. Returns the number of chunks written so far.

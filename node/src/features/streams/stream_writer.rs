@@ -27,6 +27,7 @@ pub struct StreamWriter {
     id: StreamId,
     topic: Topic,
     is_live: bool,
+    is_job_output: bool,
     reader_timeout: Option<Duration>,
     has_ended: bool,
     /// The error that has ended the stream. Later writes get it too.
@@ -52,24 +53,46 @@ impl StreamWriter {
         }
         let streams = session.streams();
         let mut store = streams.store.lock();
-        let id = streams.id(store.next_number());
-        let topic = id.topic();
         // Checked first, because a new stream may push out one that has ended.
         if let Some(grant) = session.grant() {
-            grant.publish(&topic)?;
+            grant.publish(&streams.id(store.next_number()).topic())?;
         }
         let reader_timeout = reader_timeout.map(|timeout| timeout.min(READER_TIMEOUT_MAX));
         let scope = session.routes().scope.clone();
-        let opened = store.open(scope, reader_timeout, Instant::now());
-        let max = streams.streams_max;
-        opened.ok_or(StreamError::TooMany { max })?;
+        let number = store.open(scope, reader_timeout, Instant::now());
         drop(store);
+        let mut writer = Self::of(session, number)?;
+        writer.is_live = is_live;
+        writer.reader_timeout = reader_timeout;
+        Ok(writer)
+    }
+
+    /// Opens the output of a job, which the right to work on the job covers. Its id is secret and it is
+    /// not live, so only those who see the job can read it.
+    pub(crate) fn open_for_job(session: Arc<dyn StreamSession>) -> Result<Self, StreamError> {
+        let scope = session.routes().scope.clone();
+        let number = session
+            .streams()
+            .store
+            .lock()
+            .open_secretly(scope, Instant::now());
+        let mut writer = Self::of(session, number)?;
+        writer.is_job_output = true;
+        Ok(writer)
+    }
+
+    /// Creates the writer of the stream that the store has opened, if it had room for one.
+    fn of(session: Arc<dyn StreamSession>, number: Option<u64>) -> Result<Self, StreamError> {
+        let streams = session.streams();
+        let max = streams.streams_max;
+        let id = streams.id(number.ok_or(StreamError::TooMany { max })?);
         Ok(Self {
             session,
-            topic,
+            topic: id.topic(),
             id,
-            is_live,
-            reader_timeout,
+            is_live: false,
+            is_job_output: false,
+            reader_timeout: None,
             has_ended: false,
             failure: None,
         })
@@ -179,7 +202,9 @@ impl StreamWriter {
             self.end(StreamEnd::Aborted);
             return Err(StreamError::Ended);
         }
-        if let Some(grant) = self.session.grant() {
+        if let Some(grant) = self.session.grant()
+            && !self.is_job_output
+        {
             grant.publish(&self.topic)?;
         }
         self.failure.clone().map_or(Ok(()), Err)

@@ -111,15 +111,14 @@ async fn expired_output_is_an_error_and_no_output_is_not() {
 }
 
 #[tokio::test]
-async fn output_needs_permissions_and_a_refused_chunk_does_not_go_unnoticed() {
+async fn output_is_written_with_the_right_to_work_and_read_only_by_those_who_see_the_job() {
     let node = Node::start(Config::default(), None).await.unwrap();
     let only = |pattern| Permissions {
         publish: rules(&[pattern], &[]),
         subscribe: rules(&[pattern], &[]),
         ..Permissions::default()
     };
-    let access = Access::new("worker", only(">"));
-    let worker = open(&node, access.clone());
+    let worker = open(&node, Access::new("worker", only("llm")));
     let admin = session(&node);
     let id = submit(&admin, "llm", "").await;
     let job = take(&mut work(&worker, "llm", 1)).await;
@@ -129,13 +128,25 @@ async fn output_needs_permissions_and_a_refused_chunk_does_not_go_unnoticed() {
         expect(&mut guest.jobs().follow(id), &[error]).await;
     }
 
-    let mut output = admin.jobs().follow(id);
-    expect(&mut output, &["attempt 1", "a"]).await;
-    for pattern in ["llm", ">"] {
-        access.change(only(pattern));
-        assert_eq!(job.write("b").unwrap_err().code(), "denied");
-    }
+    let guess = format!("{}-{}-1", node.name(), node.incarnation());
+    let mut guessed = admin.follow(&guess.parse().unwrap(), 0).unwrap();
+    assert_eq!(guessed.next().await.unwrap_err().code(), "unknown");
+    expect(&mut admin.jobs().follow(id), &["attempt 1", "a"]).await;
+}
+
+#[tokio::test]
+async fn refused_chunk_does_not_go_unnoticed() {
+    let mut config = Config::default();
+    config.limits.streams_max = tidings::config::Count::of::<1>();
+    let node = Node::start(config, None).await.unwrap();
+    let agent = session(&node);
+    let id = submit(&agent, "llm", "").await;
+    let job = take(&mut work(&agent, "llm", 1)).await;
+    let only_stream = agent.stream(Default::default()).unwrap();
+    job.write("a").unwrap_err();
+    only_stream.finish();
+    job.write("b").unwrap_err();
     job.done("").unwrap();
-    assert_eq!(ended(&admin, id).await.state, JobState::Done);
-    expect(&mut output, &["missing"]).await;
+    assert_eq!(ended(&agent, id).await.state, JobState::Done);
+    expect(&mut agent.jobs().follow(id), &["missing"]).await;
 }

@@ -1,6 +1,6 @@
 //! Permissions, scopes, schemas and traces apply to jobs as to any message.
 
-use tidings::access::{Access, Denied, Permissions, Rules};
+use tidings::access::{Access, Denied, Permissions, Rights, Rules};
 use tidings::errors::BroadcastError;
 use tidings::jobs::{JobError, JobFilter, JobOptions};
 use tidings::monitoring::Step;
@@ -60,6 +60,27 @@ async fn worker_gets_only_the_topics_that_it_may_receive() {
         in_time(worker.next()).await.unwrap_err(),
         Denied::Subscribe.into()
     );
+}
+
+#[tokio::test]
+async fn worker_that_loses_its_right_cannot_answer_the_job_that_it_has() {
+    let node = Node::start(Config::default(), None).await.unwrap();
+    let access = Access::new("reader", Permissions::default());
+    let (admin, reader) = (session(&node), open(&node, access.clone()));
+    let id = submit(&admin, "mail.boss", "approve?").await;
+    let mut worker = work(&reader, "mail.*", 2);
+    let mail = take(&mut worker).await;
+
+    let mut rights = Rights::default();
+    rights.work = Some(rules(&["mail.*"], &["mail.boss"]));
+    access.change_rights(rights);
+    access.change(Permissions::default());
+    assert_eq!(mail.done("approved").unwrap_err().code(), "stopped");
+    let refused = reader.work(&"mail.boss".parse().unwrap(), 1);
+    assert_eq!(refused.unwrap_err(), Denied::Work.into());
+    let allowed = submit(&admin, "mail.reader", "").await;
+    assert_eq!(take(&mut worker).await.id(), allowed);
+    assert_eq!(take(&mut work(&admin, "mail.boss", 1)).await.id(), id);
 }
 
 #[tokio::test]

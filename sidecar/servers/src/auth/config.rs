@@ -1,10 +1,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Deserializer, Serialize};
-use tidings::access::{Permissions, Responses, Rules, SubscribeRule, Visibility};
+use tidings::access::{Permissions, Responses, Rights, Rules, SubscribeRule, Visibility};
 use tidings::config::Count;
 use tidings::policy::{Rate, RateRule, SchemaRule};
 use tidings::{Pattern, Scope};
+
+use super::short_rules;
 
 /// The identities that may connect to a node, and their
 /// roles. Without identities everybody may do everything.
@@ -56,9 +58,18 @@ pub struct RoleConfig {
     pub scope: Option<Scope>,
     /// The topics on which they may publish. Default
     /// all, or only answers if `allow_responses` is set.
+    #[serde(deserialize_with = "short_rules::deserialize")]
     pub publish: Rules<Pattern>,
     /// The topics to which they may subscribe. Default all.
+    #[serde(deserialize_with = "short_rules::deserialize")]
     pub subscribe: Rules<SubscribeRule>,
+    /// The topics whose jobs and mail they may take and answer. Set it to `[]` for a role that should
+    /// only read. Default: the topics to which they may subscribe outside a queue group.
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "short_rules::deserialize_some"
+    )]
+    pub work: Option<Rules<Pattern>>,
     /// Whether they may answer requests on any reply topic. Default no.
     /// `true` or an empty table allows one answer within two minutes.
     #[serde(
@@ -69,6 +80,10 @@ pub struct RoleConfig {
     /// The visible part of the cluster: `nothing`, `scope` (the nodes, and the topics and
     /// members of their own scope) or `everything` (all scopes, and metrics). Default `scope`.
     pub view: Visibility,
+    /// Whether they may drain the node, from its own machine. Set it to `false` for monitoring.
+    /// Default: only if `view` is `everything`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operate: Option<bool>,
     /// Whether they may describe topics on which they may
     /// publish, including the JSON Schema. Default yes.
     pub describe: bool,
@@ -105,8 +120,10 @@ impl Default for RoleConfig {
             scope: None,
             publish: Rules::default(),
             subscribe: Rules::default(),
+            work: None,
             allow_responses: None,
             view: Visibility::Scope,
+            operate: None,
             describe: true,
             sessions_max: None,
             subscriptions_max: None,
@@ -117,7 +134,15 @@ impl Default for RoleConfig {
 }
 
 impl RoleConfig {
-    /// Converts the role to permissions of the library.
+    /// Converts the role to rights of the library.
+    pub fn rights(&self) -> Rights {
+        let mut rights = Rights::from(self.permissions());
+        rights.work.clone_from(&self.work);
+        rights.operate = self.operate;
+        rights
+    }
+
+    /// Returns the [rights](Self::rights) without `work` and `operate`.
     pub fn permissions(&self) -> Permissions {
         let mut publish = self.publish.clone();
         if self.allow_responses.is_some() {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use ring::hmac;
 use tidings::Scope;
-use tidings::access::{Access, Permissions};
+use tidings::access::{Access, Rights};
 
 use super::config::{IdentitiesConfig, IdentityConfig, RoleConfig};
 use super::nkey::{UserKey, UserKeyError};
@@ -33,7 +33,7 @@ pub(super) struct Identity {
     pub(super) scope: Option<Scope>,
     pub(super) access: Access,
     role: String,
-    permissions: Permissions,
+    rights: Rights,
     method: AuthMethod,
     /// An HMAC of the last correct password or slow token, with a key of this
     /// process. It makes the next check quick and does not reveal the password.
@@ -196,8 +196,8 @@ impl IdentityIndex {
                     if new.role != old.role {
                         new.access.set_role(&new.role);
                     }
-                    if new.permissions != old.permissions {
-                        new.access.change(new.permissions.clone());
+                    if new.rights != old.rights {
+                        new.access.change_rights(new.rights.clone());
                     }
                 }
                 _ => old.access.withdraw(),
@@ -260,13 +260,13 @@ impl Identity {
             return Err(IdentityProblem::Name);
         }
         let method = AuthMethod::new(config)?;
-        let permissions = role.permissions();
+        let rights = role.rights();
         let known = before.by_name.get(name);
         let known = known.filter(|old| old.method == method && old.scope == role.scope);
         let (access, verified_password_mac) = match known {
             Some(old) => (old.access.clone(), Arc::clone(&old.verified_password_mac)),
             None => {
-                let access = Access::new(name, permissions.clone());
+                let access = Access::with_rights(name, rights.clone());
                 access.set_role(&config.role);
                 (access, Arc::default())
             }
@@ -276,7 +276,7 @@ impl Identity {
             scope: role.scope.clone(),
             access,
             role: config.role.clone(),
-            permissions,
+            rights,
             method,
             verified_password_mac,
         })

@@ -15,17 +15,7 @@ pub(super) fn merge(
     local: &IdentitiesConfig,
     before: &IdentityIndex,
 ) -> Result<IdentityIndex, IdentitiesError> {
-    let mut merged = policy.access.clone();
-    for role in merged.roles.values_mut() {
-        // Otherwise `gateway.scope` could put the role into another role's scope.
-        role.scope.get_or_insert_default();
-    }
-    for (name, role) in &local.roles {
-        let merged = merged.roles.entry(name.clone());
-        merged
-            .and_modify(|set| narrow(set, role))
-            .or_insert_with(|| role.clone());
-    }
+    let mut merged = with_local_roles(policy, local);
     if merged.identities.is_empty() {
         merged.identities.clone_from(&local.identities);
         return IdentityIndex::new(&merged, before);
@@ -48,8 +38,33 @@ pub(super) fn merge(
     Ok(index)
 }
 
+/// Returns the policy's identities, with the roles in force on this node.
+pub(super) fn with_local_roles(policy: &Policy, local: &IdentitiesConfig) -> IdentitiesConfig {
+    let mut merged = policy.access.clone();
+    for role in merged.roles.values_mut() {
+        // Otherwise `gateway.scope` could put the role into another role's scope.
+        role.scope.get_or_insert_default();
+    }
+    for (name, role) in &local.roles {
+        let merged = merged.roles.entry(name.clone());
+        merged
+            .and_modify(|set| narrow(set, role))
+            .or_insert_with(|| role.clone());
+    }
+    merged
+}
+
 /// Makes a role of the policy allow no more than the node's role of the same name.
 fn narrow(role: &mut RoleConfig, local: &RoleConfig) {
+    // These come first, because their defaults follow from the other keys.
+    if role.work.is_some() || local.work.is_some() {
+        let mut work = role.rights().work_rules();
+        narrow_rules(&mut work, &local.rights().work_rules(), Pattern::covers);
+        role.work = Some(work);
+    }
+    if role.operate.is_some() || local.operate.is_some() {
+        role.operate = Some(role.rights().may_operate() && local.rights().may_operate());
+    }
     // Without a list, `allow_responses` forbids all other topics.
     role.publish = role.permissions().publish;
     let publish = local.permissions().publish;
@@ -146,5 +161,21 @@ mod tests {
             narrow(&mut unchanged, &RoleConfig::default());
             prop_assert_eq!(allowed(&node, &unchanged), wide);
         });
+    }
+
+    #[test]
+    fn neither_definition_widens_work_or_operate_of_the_other() {
+        let wide = "work = ['>']\noperate = true";
+        for strict in [
+            "subscribe = ['a', 'b group']",
+            "work = 'a'\nview = 'everything'\noperate = false",
+        ] {
+            for (of_policy, local) in [(wide, strict), (strict, wide)] {
+                let mut role: RoleConfig = toml::from_str(of_policy).unwrap();
+                narrow(&mut role, &toml::from_str(local).unwrap());
+                assert_eq!(role.work, Some(Rules::only(["a".parse().unwrap()])));
+                assert_eq!(role.operate, Some(false));
+            }
+        }
     }
 }

@@ -12,6 +12,7 @@ mod no_responders;
 mod node_requests;
 mod pages;
 mod pending_requests;
+mod questions;
 mod refusals;
 mod stream_requests;
 mod streams;
@@ -39,10 +40,10 @@ use crate::api::ReceiptAnswer;
 use crate::common::assured_options::ASSURED_HEADER;
 use crate::common::audience;
 use acks::PendingAcks;
-use jobs::{ClientJobs, JOB_PREFIX};
+use jobs::ClientJobs;
 use pending_requests::PendingRequests;
+use questions::Questions;
 use streams::ClientStreams;
-use streams::follows::CREDIT_PREFIX;
 use tidings::assured::Outcomes;
 use tidings::errors::{BroadcastError, TopicError};
 use tidings::{Audience, BroadcastOptions, Delivery, Headers, Message, Receipt, Session, Topic};
@@ -74,6 +75,8 @@ pub(super) struct Client {
     pub(super) streams: ClientStreams,
     /// Messages that the client has not acknowledged yet.
     acks: PendingAcks,
+    /// The questions that the client has sent to all members of a topic, if any.
+    questions: Option<Box<Questions>>,
     /// The `sid` of the subscription to gap reports, if there is one.
     gaps: Option<Box<str>>,
     /// The `sid` of the newest subscription to refusals, if there is one.
@@ -111,6 +114,7 @@ impl Client {
             jobs: ClientJobs::default(),
             streams: ClientStreams::default(),
             acks: PendingAcks::default(),
+            questions: None,
             gaps: None,
             refusals: None,
             senders: Vec::new(),
@@ -189,12 +193,16 @@ impl Client {
         subscription.delivered += 1;
         let ack = self.acks.offer(delivery);
         let reply_to = message.reply_to.as_ref().map(Topic::as_str);
-        let reply_to = reply_to.filter(|subject| !acts_for_the_client(subject));
+        // Otherwise a publisher could make the subscriber's reply a request to the node.
+        let reply_to = reply_to.filter(|subject| !subject.starts_with(SERVICE_PREFIX));
         let reply_to = ack.as_deref().or(reply_to).unwrap_or_default();
         let sid = &subscription.sid;
         // Its own messages return to a publisher byte for byte.
         let mut headers = message.headers.with_applied();
         headers.take_if(|_| self.session.has_published(message));
+        if let Some(questions) = &self.questions {
+            headers = questions.mark_stranger(message, &self.session).or(headers);
+        }
         if !self.senders.is_empty() {
             let others = headers.as_ref().unwrap_or(&message.headers);
             headers = Some(others.with_sender(message.sender()));
@@ -310,16 +318,6 @@ const SENDERS: &str = "$TIDINGS.senders";
 const REFUSALS: &str = "$TIDINGS.refusals";
 /// A request to this prefix and a topic publishes on the topic, and is answered with the receipt.
 const PUBLISH_PREFIX: &str = "$TIDINGS.publish.";
-
-/// Whether a publisher that names this reply subject could make the subscriber acknowledge another
-/// publisher's message or a stream's chunks, or finish, submit or cancel a job.
-fn acts_for_the_client(subject: &str) -> bool {
-    subject.starts_with(SERVICE_PREFIX)
-        && (acks::is_ack_subject(subject)
-            || subject.starts_with(CREDIT_PREFIX)
-            || subject.starts_with(JOB_PREFIX)
-            || subject.starts_with(PUBLISH_PREFIX))
-}
 
 /// Whether a message only tests its route, as `nats trace` does. These are the NATS server's values.
 fn is_dry_run(headers: &Headers) -> bool {

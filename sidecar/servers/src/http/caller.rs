@@ -8,6 +8,7 @@ use axum::http::{HeaderValue, StatusCode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use tidings::Scope;
+use tidings::access::Operation;
 use tokio::time::timeout;
 
 use super::error::Error;
@@ -16,19 +17,7 @@ use super::state::HttpState;
 use crate::auth::{ClientCredentials, NotAuthenticated};
 use crate::common::caller::Caller;
 
-/// A caller that may see everything the node knows, in all scopes.
-pub(super) struct ClusterObserver;
-
-impl FromRequestParts<HttpState> for ClusterObserver {
-    type Rejection = Error;
-
-    async fn from_request_parts(parts: &mut Parts, state: &HttpState) -> Result<Self, Error> {
-        let caller = Caller::from_request_parts(parts, state).await?;
-        caller.check_view(None)?;
-        Ok(Self)
-    }
-}
-
+/// Authenticates the caller, and checks that it may begin the operation of the route.
 impl FromRequestParts<HttpState> for Caller {
     type Rejection = Error;
 
@@ -47,6 +36,10 @@ impl FromRequestParts<HttpState> for Caller {
         let admitting = state.identities.authenticate(claim, addr.ip());
         let admitting = connection.wait_for_caller(timeout(ADMIT_MAX, admitting));
         let admitted = admitting.await.map_err(|_| unauthorized())??;
+        let operation = Operation::of_route(parts.method.as_str(), parts.uri.path());
+        let operation =
+            operation.ok_or_else(|| Error::new(StatusCode::NOT_FOUND, "unknown path"))?;
+        state.node.may_begin(&admitted.access, operation)?;
         Ok(Self {
             home: match admitted.is_open_access {
                 true => Scope::default(),

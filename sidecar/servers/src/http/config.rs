@@ -26,12 +26,16 @@ pub struct HttpConfig {
     /// replaces the oldest idle one. Up to half of them may be long-lived: clients that
     /// watch the cluster, and agents that wait over MCP. Those never count as idle.
     pub http_connections_max: Count<1, 65_536>,
-    /// Host names that requests may use while `http` is on loopback, besides `localhost` and IP
-    /// addresses. Default none. Add only names that nobody else can make resolve to this
-    /// machine. Otherwise a foreign web page in a browser on this machine can read the answers.
+    /// Host names under which the node answers, besides `localhost` and IP addresses. Default none. If
+    /// requests get status 421, add their name. Add only names that nobody else can make resolve to this
+    /// machine. Otherwise a foreign web page can read the answers.
     /// `*` allows every name, but counts only while all callers have to show credentials.
     #[serde(deserialize_with = "web_origin::deserialize_hosts")]
     pub http_hosts: Vec<String>,
+    /// Whether a node without credentials checks the host name of every request although `http` is not on
+    /// loopback. Default false: it checks only requests from browsers. Turn it on if you know all
+    /// public names of the node.
+    pub http_strict_hosts: bool,
     /// The node's MCP server, at `/mcp`.
     pub mcp: McpConfig,
     /// Metrics by topic and identity, at `/metrics`.
@@ -66,6 +70,7 @@ impl Default for HttpConfig {
         Self {
             http_connections_max: Count::of::<1_024>(),
             http_hosts: Vec::new(),
+            http_strict_hosts: false,
             mcp: McpConfig::default(),
             metrics: MetricsConfig::default(),
             scope: Scope::default(),

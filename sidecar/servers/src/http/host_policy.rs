@@ -1,45 +1,42 @@
 use std::net::IpAddr;
 
-use axum::http::header::{HOST, ORIGIN};
+use axum::http::header::{ACCEPT_LANGUAGE, HOST, ORIGIN};
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Request, StatusCode, Uri};
+use tidings::access::Operation;
 
+use super::config::HttpConfig;
 use super::error::Error;
 use crate::auth::Identities;
 use crate::common::web_origin::{WebOrigin, has_host, host_form, is_from};
 
 /// The host names under which the node answers.
 ///
-/// A web page in a browser on this machine can reach a listener on loopback, and can read the
-/// answers if its own host name resolves to loopback. So on loopback the node answers only to names
+/// A foreign web page can read the node's answers if it makes its own host name resolve to the node
+/// (DNS rebinding). So the node answers browsers only under names
 /// that no stranger controls. It answers pages of other sites only if the settings name their
 /// origins. No page may change anything, except that the node's own page may change jobs.
 #[derive(Debug, Clone)]
 pub(super) struct HostPolicy {
     /// The names that no stranger controls, besides `localhost` and IP addresses.
     names: Vec<String>,
-    /// A listener that is not on loopback answers to every name.
     is_loopback: bool,
+    /// Whether programs are checked like browsers. On loopback they always are.
+    is_strict: bool,
     /// The origins of the pages that may read.
     readers: Vec<String>,
     identities: Identities,
 }
 
 impl HostPolicy {
-    /// Creates the check for a listener on this address. `names`
-    /// are allowed besides `localhost` and IP addresses.
-    pub(super) fn new(
-        listener: Option<IpAddr>,
-        names: Vec<String>,
-        readers: Vec<String>,
-        identities: Identities,
-    ) -> Self {
-        let is_loopback = listener.is_none_or(|addr| addr.to_canonical().is_loopback());
+    /// Creates the check for a listener on this address.
+    pub(super) fn new(listener: Option<IpAddr>, config: &HttpConfig, readers: Vec<String>) -> Self {
         Self {
-            names,
-            is_loopback,
+            names: config.http_hosts.clone(),
+            is_loopback: listener.is_none_or(|addr| addr.to_canonical().is_loopback()),
+            is_strict: config.http_strict_hosts,
             readers,
-            identities,
+            identities: config.identities.clone(),
         }
     }
 
@@ -74,11 +71,24 @@ impl HostPolicy {
             let problem = "web pages may not change anything on this node";
             return Err(Error::new(StatusCode::FORBIDDEN, problem));
         }
-        if !self.is_loopback || self.knows_hosts(request) {
+        if self.knows_hosts(request) || !self.is_loopback && self.is_safe_on_a_network(request) {
             return Ok(());
         }
         let problem = "this node does not answer to that host name; `http_hosts` lists the names that it accepts, and `*` there needs identities";
         Err(Error::new(StatusCode::MISDIRECTED_REQUEST, problem))
+    }
+
+    /// Whether a request for an unlisted name cannot give a foreign page any data. On a network, programs
+    /// use all kinds of names for a node.
+    fn is_safe_on_a_network<B>(&self, request: &Request<B>) -> bool {
+        let is_private =
+            |host: Option<Authority>| host.is_some_and(|host| is_private_name(host.host()));
+        let operation = Operation::of_route(request.method().as_str(), request.uri().path());
+        self.identities.requires_credentials()
+            || operation.is_some_and(|operation| operation.is_public)
+            || self.reader(request).is_some()
+            || hosts(request.uri(), request.headers()).all(is_private)
+            || !self.is_strict && !may_be_a_browser(request.headers())
     }
 
     /// Whether a request names only hosts that no stranger controls.
@@ -138,6 +148,28 @@ fn is_of_a_page(headers: &HeaderMap, is_mcp: bool) -> bool {
     origins.any(is_foreign) || sites.any(|site| site != "none")
 }
 
+/// Whether a request has the marks of a browser. A page can change `Accept-Language`, but cannot omit it.
+fn may_be_a_browser(headers: &HeaderMap) -> bool {
+    // Node.js sends the language too. Browsers send both of these headers or neither, and no page can set them.
+    let is_node_js =
+        headers.contains_key("sec-fetch-mode") && !headers.contains_key("sec-fetch-site");
+    headers.contains_key(ACCEPT_LANGUAGE) && !is_node_js
+}
+
+/// Whether nobody can register this name in the public DNS.
+fn is_private_name(host: &str) -> bool {
+    const SUFFIXES: [&str; 6] = [
+        ".localhost",
+        ".local",
+        ".internal",
+        ".home.arpa",
+        ".lan",
+        ".svc",
+    ];
+    let host = host_form(host);
+    !host.contains('.') || SUFFIXES.iter().any(|suffix| host.ends_with(suffix))
+}
+
 fn is_local(origin: &HeaderValue) -> bool {
     let origin = origin.to_str().ok().and_then(WebOrigin::parse);
     origin.is_some_and(|origin| origin.is_local())
@@ -161,13 +193,11 @@ mod tests {
     use super::*;
 
     fn policy(listener: Ipv4Addr, names: &[&str]) -> HostPolicy {
-        let names = names.iter().map(|&name| name.to_owned()).collect();
-        HostPolicy::new(
-            Some(listener.into()),
-            names,
-            Vec::new(),
-            Identities::default(),
-        )
+        let config = HttpConfig {
+            http_hosts: names.iter().map(|&name| name.to_owned()).collect(),
+            ..HttpConfig::default()
+        };
+        HostPolicy::new(Some(listener.into()), &config, Vec::new())
     }
 
     fn status(hosts: &HostPolicy, uri: &str, headers: &[(&str, &str)]) -> u16 {
@@ -293,9 +323,31 @@ mod tests {
     }
 
     #[test]
-    fn public_listener_answers_to_any_name_but_refuses_other_sites() {
+    fn public_listener_refuses_a_name_that_a_foreign_page_could_have() {
+        let mut hosts = policy(Ipv4Addr::UNSPECIFIED, &["node.example"]);
+        let browser = |host| [("host", host), ("accept-language", "")];
+        let node_js = [
+            ("host", "evil.example"),
+            ("accept-language", "*"),
+            ("sec-fetch-mode", "cors"),
+        ];
+        for (is_strict, for_programs) in [(false, 200), (true, 421)] {
+            hosts.is_strict = is_strict;
+            for host in ["node.example", "tidings:8222", "a.b.svc.cluster.local."] {
+                assert_eq!(status(&hosts, "/v1/jobs", &browser(host)), 200, "{host}");
+            }
+            for host in ["evil.example", "a.local.evil.example"] {
+                assert_eq!(status(&hosts, "/readyz", &browser(host)), 200, "{host}");
+                assert_eq!(status(&hosts, "/v1/jobs", &browser(host)), 421, "{host}");
+                assert_eq!(status(&hosts, "/v1/jobs", &[("host", host)]), for_programs);
+            }
+            assert_eq!(status(&hosts, "/v1/jobs", &node_js), for_programs);
+        }
+    }
+
+    #[test]
+    fn public_listener_refuses_other_sites() {
         let hosts = policy(Ipv4Addr::new(10, 0, 0, 1), &[]);
-        assert_eq!(status(&hosts, "/", &[("host", "node.example")]), 200);
         for (site, expected) in [("cross-site", 403), ("same-origin", 200), ("none", 200)] {
             assert_eq!(status(&hosts, "/", &[("sec-fetch-site", site)]), expected);
         }

@@ -26,11 +26,11 @@ use serde_json::{Value, json};
 use tidings::errors::BroadcastError;
 
 use self::metrics_format::MetricsFormat;
-use super::caller::ClusterObserver;
 use super::error::Error;
 use super::state::HttpState;
 use crate::api::ReadyAnswer;
 use crate::auth::NotAuthenticated;
+use crate::common::caller::Caller;
 
 #[derive(Serialize)]
 struct Readiness {
@@ -106,7 +106,7 @@ fn departure(state: &HttpState) -> Option<&'static str> {
 }
 
 async fn metrics(
-    _: ClusterObserver,
+    _: Caller,
     State(state): State<HttpState>,
     headers: HeaderMap,
 ) -> Result<Response, Error> {

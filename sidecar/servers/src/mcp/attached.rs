@@ -50,7 +50,7 @@ impl AttachedAgent {
         request.jobs.insert(0, name.mail());
         // A role may allow only the mail that all sessions share.
         let own_mail = session.map(|session| name.mail_of_session(session));
-        let own_mail = own_mail.filter(|topic| inbox.session.may_subscribe(topic, None).is_ok());
+        let own_mail = own_mail.filter(|topic| inbox.session.may_work(topic).is_ok());
         request.jobs.extend(own_mail.clone());
         let agent = Self {
             shared: Arc::clone(shared),
@@ -63,7 +63,7 @@ impl AttachedAgent {
         };
         let session = &agent.inbox.session;
         for pattern in &agent.request.jobs {
-            session.may_subscribe(pattern, None)?;
+            session.may_work(pattern).map_err(SubscribeError::from)?;
         }
         let metadata = json!({ "mail": name.mail(), "own_mail": own_mail });
         let metadata = Metadata::parse(&metadata.to_string());

@@ -4,6 +4,7 @@
 
 mod commands;
 mod doc_comments;
+mod rights;
 mod tables;
 
 use std::collections::BTreeSet;
@@ -42,6 +43,7 @@ fn reference_is_current() {
             [EXAMPLE_HEAD, &example].concat(),
         ),
         ("docs/reference/cli.md", commands::page()),
+        (rights::PAGE, rights::page()),
     ] {
         if fs::read_to_string(in_repository(file)).unwrap_or_default() != text {
             let updates = std::env::var_os("UPDATE_REFERENCE").is_some();

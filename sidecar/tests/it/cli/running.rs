@@ -7,6 +7,7 @@ mod identities;
 mod overload;
 mod policy;
 mod rates;
+mod roles;
 mod telemetry;
 
 use super::{certificates, process};

@@ -4,32 +4,32 @@ use super::*;
 
 /// A message as a client has received it.
 #[derive(Debug)]
-pub(super) struct Received {
-    pub(super) subject: String,
-    pub(super) reply_to: String,
+pub(crate) struct Received {
+    pub(crate) subject: String,
+    pub(crate) reply_to: String,
     /// The lines between the version and the end of the block.
-    pub(super) headers: Vec<String>,
-    pub(super) payload: String,
+    pub(crate) headers: Vec<String>,
+    pub(crate) payload: String,
 }
 
 /// A client that has subscribed to the reply inbox `_INBOX.<name>`.
-pub(super) struct Agent {
-    pub(super) client: Client,
-    pub(super) inbox: String,
+pub(crate) struct Agent {
+    pub(crate) client: Client,
+    pub(crate) inbox: String,
 }
 
 impl Agent {
-    pub(super) async fn of(gateway: &TestGateway, name: &str) -> Self {
+    pub(crate) async fn of(gateway: &TestGateway, name: &str) -> Self {
         Self::new(gateway.client(QUIET).await, name).await
     }
 
-    pub(super) async fn new(mut client: Client, name: &str) -> Self {
+    pub(crate) async fn new(mut client: Client, name: &str) -> Self {
         let inbox = format!("_INBOX.{name}");
         client.tell(format!("SUB {inbox} inbox\r\n")).await;
         Self { client, inbox }
     }
 
-    pub(super) async fn next(&mut self) -> Received {
+    pub(crate) async fn next(&mut self) -> Received {
         let mut line = self.client.line().await;
         while line == "PING" {
             self.client.send("PONG\r\n").await;
@@ -54,13 +54,13 @@ impl Agent {
         }
     }
 
-    pub(super) async fn answer(&mut self) -> Value {
+    pub(crate) async fn answer(&mut self) -> Value {
         let answer = self.next().await;
         assert_eq!(answer.subject, self.inbox, "{answer:?}");
         serde_json::from_str(&answer.payload).unwrap()
     }
 
-    pub(super) async fn request(
+    pub(crate) async fn request(
         &mut self,
         subject: &str,
         headers: &[&str],
@@ -73,12 +73,12 @@ impl Agent {
 }
 
 impl Received {
-    pub(super) fn has_header(&self, line: &str) -> bool {
+    pub(crate) fn has_header(&self, line: &str) -> bool {
         self.headers.iter().any(|header| header == line)
     }
 }
 
-pub(super) fn publish(subjects: &str, headers: &[&str], payload: &str) -> String {
+pub(crate) fn publish(subjects: &str, headers: &[&str], payload: &str) -> String {
     if headers.is_empty() {
         return format!("PUB {subjects} {}\r\n{payload}\r\n", payload.len());
     }

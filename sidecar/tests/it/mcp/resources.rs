@@ -346,3 +346,15 @@ async fn reading_a_stream_requires_permission_to_subscribe_to_its_topic() {
         assert_eq!(*own, accepted, "{told}");
     }
 }
+
+#[tokio::test]
+async fn last_message_is_refused_once_the_role_may_no_longer_subscribe() {
+    let server = TestServer::start_with(|config| config.access = identities()).await;
+    let agent = server.agent_with(Some("worker"));
+    agent.read("tidings://topics/work.a").await;
+    let mut config = identities();
+    config.roles.get_mut("worker").unwrap().subscribe.allow = Some(Vec::new());
+    server.sidecar.identities().replace(&config).unwrap();
+    let answer = agent.answer("tidings://topics/work.a").await.to_string();
+    assert!(answer.contains("may not subscribe"), "{answer}");
+}

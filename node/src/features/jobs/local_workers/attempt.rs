@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_identity::NodeId;
+use tidings_membership::Topic;
 use tokio::sync::SetOnce;
 use tokio::time::Instant;
 
@@ -17,6 +18,7 @@ pub(crate) type Ticket = u64;
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub(super) id: JobId,
+    pub(super) topic: Topic,
     pub(super) worker: WorkerNumber,
     pub(super) session: u64,
     /// The schedulers that wait for the outcome, each with its number for this attempt. There are

@@ -64,7 +64,7 @@ impl Worker {
     }
 
     pub(super) fn may_receive(&self, spec: &Spec) -> bool {
-        let is_allowed = |grant: &Arc<Grant>| grant.receives(&spec.topic, None);
+        let is_allowed = |grant: &Arc<Grant>| grant.work(&(&spec.topic).into()).is_ok();
         self.profile.scope == spec.scope
             && self.profile.pattern.matches(&spec.topic)
             && self.grant.as_ref().is_none_or(is_allowed)

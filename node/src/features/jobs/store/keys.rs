@@ -159,6 +159,14 @@ pub(super) fn after_topic(scope: &Scope, name: &Topic) -> Vec<u8> {
     key
 }
 
+/// Returns the topic of a key in the list, and the key that follows its jobs in the same state.
+pub(crate) fn end_of_listed_topic(key: &[u8]) -> Option<(Topic, Vec<u8>)> {
+    let (state, rest) = key.split_first()?;
+    let (scope, topic, _) = parse(rest)?;
+    let end = [vec![*state], after_topic(&scope, &topic)].concat();
+    Some((topic, end))
+}
+
 /// The beginning that the keys of all matching topics share.
 pub(super) fn matching(scope: &Scope, pattern: Option<&Pattern>) -> Vec<u8> {
     let pattern = pattern.map_or("", Pattern::as_str);

@@ -39,11 +39,5 @@ impl PendingAcks {
     }
 }
 
-/// Whether this is a subject for acknowledgements.
-pub(super) fn is_ack_subject(subject: &str) -> bool {
-    let request = subject.strip_prefix(SERVICE_PREFIX);
-    request.is_some_and(|request| request.split('.').next() == Some(ACK))
-}
-
 /// The number of messages that a client may leave unacknowledged.
 const OPEN_MAX: usize = 4_096;

@@ -71,6 +71,17 @@ impl Client {
         Ok(())
     }
 
+    /// Refuses a request as invalid, in the form that all refusals about jobs have.
+    pub(super) fn refuse_job_request(
+        &mut self,
+        publication: &Publication<'_>,
+        problem: &str,
+    ) -> Result<usize, ClientError> {
+        let recipient = Recipient::new(reply_to(publication)?, publication.subject);
+        self.send_job_answer(recipient.refuse(invalid(problem)));
+        Ok(0)
+    }
+
     /// Starts a worker, or the notices of stopped jobs. Returns `None` for any other subject.
     pub(super) fn subscribe_to_jobs(
         &mut self,

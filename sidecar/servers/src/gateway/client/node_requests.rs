@@ -3,6 +3,7 @@
 use anyhow::anyhow;
 use bytes::Bytes;
 use serde_json::json;
+use tidings::access::Operation;
 use tidings::errors::BroadcastError;
 use tidings::{Headers, Message, Metadata, Pattern, Receipt, Session, Topic};
 use tracing::debug;
@@ -14,7 +15,7 @@ use super::pending_requests::AnswerTarget;
 use super::streams::follows::CREDIT_PREFIX;
 use super::{Client, PUBLISH_PREFIX, not_published, refusals, reply_to};
 use crate::gateway::protocol::client_error::ClientError;
-use crate::gateway::protocol::op::Publication;
+use crate::gateway::protocol::op::{NO_SERVICE, Publication};
 use crate::gateway::protocol::repeats::Repeats;
 use crate::gateway::protocol::reply;
 use crate::log::with_cause;
@@ -117,20 +118,46 @@ impl Client {
 
     /// Serves a request to the node itself. Returns the number of recipients, as for a message.
     ///
-    /// The answer is a message from this client, which only subscribers on this node receive.
     /// Without a reply subject, an error is reported as for any other operation.
     pub(super) fn serve_request(
         &mut self,
         request: &str,
         publication: &Publication<'_>,
     ) -> Result<usize, ClientError> {
+        let subject = publication.subject;
+        let operation = Operation::of_subject(subject);
+        let is_for_jobs = subject.starts_with(JOB_PREFIX);
+        if operation.map_or(!is_for_jobs, |operation| operation.needs_subject) {
+            match Pattern::parse(subject) {
+                Ok(asked) if self.session.may_ask(&asked).is_ok() => {}
+                Ok(_) => return Err(ClientError::publish_denied(subject)),
+                Err(error) => return self.finish_request(publication, Err(error.into())),
+            }
+        }
+        let allowed = match operation {
+            Some(operation) => self
+                .context
+                .node
+                .may_begin(self.session.access(), operation),
+            None if is_for_jobs => return self.refuse_job_request(publication, NO_SERVICE),
+            None => return self.finish_request(publication, Err(anyhow!(NO_SERVICE))),
+        };
+        match allowed {
+            Ok(()) => self.dispatch_request(request, publication),
+            Err(denied) => self.finish_request(publication, Err(denied.into())),
+        }
+    }
+
+    fn dispatch_request(
+        &mut self,
+        request: &str,
+        publication: &Publication<'_>,
+    ) -> Result<usize, ClientError> {
         let (subject, payload) = (publication.subject, publication.payload);
         if let Some((ACK, number)) = request.split_once('.') {
-            // The node itself gave the client this reply subject, so no permission is needed.
             return self.acknowledge(number, publication);
         }
         if let Some(credit) = subject.strip_prefix(CREDIT_PREFIX) {
-            // It needs no permission, for the same reason.
             self.streams.parts(&self.session).follows.credit(credit);
             return Ok(0);
         }
@@ -145,15 +172,8 @@ impl Client {
             return self.publish_with_receipt(topic, publication);
         }
         let reply_to = reply_to(publication)?;
-        let asked = Pattern::parse(subject);
-        if let Ok(asked) = &asked
-            && self.session.may_ask(asked).is_err()
-        {
-            return Err(ClientError::publish_denied(subject));
-        }
         let session = &self.session;
         let served = match request.split_once('.') {
-            _ if let Err(error) = &asked => Err(anyhow!("{error}")),
             Some(("presence", pattern)) => set_presence(session, pattern, payload).map(Some),
             Some(("stream", name)) => {
                 let served = self.serve_stream_request(name, payload, reply_to.as_ref());
@@ -168,6 +188,17 @@ impl Client {
                 taken.map(|()| None)
             }
         };
+        self.finish_request(publication, served)
+    }
+
+    /// Sends the outcome of a request: its answer with the number of changed memberships, or its error.
+    fn finish_request(
+        &mut self,
+        publication: &Publication<'_>,
+        served: anyhow::Result<Option<(String, usize)>>,
+    ) -> Result<usize, ClientError> {
+        let subject = publication.subject;
+        let reply_to = reply_to(publication)?;
         let (answer, members) = match (served, &reply_to) {
             (Ok(Some(served)), _) => served,
             // The answer follows later.

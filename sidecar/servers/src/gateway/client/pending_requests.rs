@@ -18,6 +18,7 @@ use crate::api::{AgentPageAnswer, NodeAnswer, WatchAnswer};
 use crate::common::long_answers::LongAnswerPool;
 use crate::common::watch_feed::WatchFeed;
 use crate::gateway::context::GatewayContext;
+use crate::gateway::protocol::op::NO_SERVICE;
 
 /// A client's requests to the node that are answered later, or repeatedly, on their reply subjects.
 /// The client's other operations go on meanwhile.
@@ -85,7 +86,6 @@ impl PendingRequests {
     ) -> anyhow::Result<()> {
         let GatewayContext { node, builder, .. } = context;
         let scope = session.scope();
-        let sees = || session.sees(Some(scope));
         let reply = || {
             reply
                 .cloned()
@@ -109,7 +109,6 @@ impl PendingRequests {
             }
             ("members", Some(topic)) => {
                 let pattern = Pattern::parse(topic)?;
-                sees()?;
                 let page = pages::members(
                     node.view(),
                     scope.clone(),
@@ -120,12 +119,10 @@ impl PendingRequests {
                 (Kind::Page, once(build(builder.clone(), page)))
             }
             ("topics", None) => {
-                sees()?;
                 let page = pages::topics(node.view(), scope.clone(), payload)?;
                 (Kind::Page, once(build(builder.clone(), page)))
             }
             ("agents", None) => {
-                sees()?;
                 let filter = pages::agents(scope.clone(), payload)?;
                 let (node, builder) = (node.clone(), builder.clone());
                 let page = async move {
@@ -135,20 +132,18 @@ impl PendingRequests {
                 (Kind::Page, once(page))
             }
             ("nodes", None) => {
-                sees()?;
                 let nodes = json!({ "nodes": NodeAnswer::all(node) });
                 (Kind::Page, once(ready(nodes)))
             }
             // Reports the members of a topic and then every change of them, until nobody listens.
             ("watch", Some(topic)) => {
                 let watched = WatchFilter::Topic(scope.clone(), Pattern::parse(topic)?);
-                sees()?;
                 let watching = WatchFeed::new(node, watched, builder.clone());
                 let (node, access, scope) = (node.clone(), session.access().clone(), scope.clone());
                 let sees = move || node.may_see(&access, &scope, Some(&scope)).is_ok();
                 (Kind::Watch, watch(watching, sees))
             }
-            _ => bail!("the node has no service of this name"),
+            _ => bail!(NO_SERVICE),
         };
         let target = AnswerTarget::Subject(reply()?);
         self.admit(kind)?;

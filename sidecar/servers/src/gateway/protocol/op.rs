@@ -2,6 +2,8 @@ use std::str::FromStr;
 
 /// The prefix of requests to the node itself. Messages on such subjects are never broadcast.
 pub(crate) const SERVICE_PREFIX: &str = "$TIDINGS.";
+/// The refusal of an unknown subject with that prefix.
+pub(crate) const NO_SERVICE: &str = "the node has no service of this name";
 
 /// An operation of a client. Only its syntax has been checked.
 #[derive(Debug, PartialEq, Eq)]

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use super::format::{ListRange, flag, format_duration, format_time, number};
 use super::subsz::describe_subscription;
+use crate::common::caller::Caller;
 use crate::gateway::{Clients, ConnectionSnapshot, Subscription, subscriptions};
-use crate::http::caller::ClusterObserver;
 use crate::http::error::Error;
 use crate::http::extract::Query;
 use crate::http::state::HttpState;
@@ -93,7 +93,7 @@ enum Which {
 
 /// Lists the connections of clients.
 pub(super) async fn connz(
-    _: ClusterObserver,
+    _: Caller,
     State(state): State<HttpState>,
     Query(query): Query<ConnzQuery>,
 ) -> Result<Json<Value>, Error> {

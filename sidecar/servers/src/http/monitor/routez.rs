@@ -3,11 +3,11 @@ use axum::extract::State;
 use serde_json::{Value, json};
 
 use super::format::format_time;
-use crate::http::caller::ClusterObserver;
+use crate::common::caller::Caller;
 use crate::http::state::HttpState;
 
 /// Lists the links to other nodes that are up.
-pub(super) async fn routez(_: ClusterObserver, State(state): State<HttpState>) -> Json<Value> {
+pub(super) async fn routez(_: Caller, State(state): State<HttpState>) -> Json<Value> {
     let links = state.node.links();
     let routes: Vec<_> = (1_u64..)
         .zip(&links)

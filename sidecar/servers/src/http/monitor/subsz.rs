@@ -7,8 +7,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::format::{ListRange, flag, format_time};
+use crate::common::caller::Caller;
 use crate::gateway::{ConnectionRecord, Subscription, subscriptions};
-use crate::http::caller::ClusterObserver;
 use crate::http::error::Error;
 use crate::http::extract::Query;
 use crate::http::state::HttpState;
@@ -23,7 +23,7 @@ pub(super) struct SubszQuery {
 
 /// Reports the subscriptions of clients.
 pub(super) async fn subsz(
-    _: ClusterObserver,
+    _: Caller,
     State(state): State<HttpState>,
     Query(query): Query<SubszQuery>,
 ) -> Result<Json<Value>, Error> {

@@ -7,16 +7,13 @@ use axum::extract::State;
 use serde_json::{Value, json};
 
 use super::format::{format_duration, format_time};
+use crate::common::caller::Caller;
 use crate::gateway::{GatewayConfig, NATS_VERSION, TlsOffer};
-use crate::http::caller::ClusterObserver;
 use crate::http::error::Error;
 use crate::http::state::HttpState;
 
 /// Reports settings and statistics of the node.
-pub(super) async fn varz(
-    _: ClusterObserver,
-    State(state): State<HttpState>,
-) -> Result<Json<Value>, Error> {
+pub(super) async fn varz(_: Caller, State(state): State<HttpState>) -> Result<Json<Value>, Error> {
     let builder = state.builder.clone();
     Ok(builder.build(move || Json(answer(&state))).await?)
 }

@@ -2,13 +2,10 @@ use axum::Json;
 use axum::extract::State;
 
 use crate::api::CheckupAnswer;
-use crate::http::caller::ClusterObserver;
+use crate::common::caller::Caller;
 use crate::http::state::HttpState;
 
 /// Tests the node against its peers.
-pub(super) async fn check(
-    _: ClusterObserver,
-    State(state): State<HttpState>,
-) -> Json<CheckupAnswer> {
+pub(super) async fn check(_: Caller, State(state): State<HttpState>) -> Json<CheckupAnswer> {
     Json(CheckupAnswer::of(&state.node).await)
 }

@@ -12,22 +12,19 @@ use tokio_util::sync::CancellationToken;
 
 use super::events;
 use crate::api::{DrainAnswer, DrainJobs, DrainProgress};
-use crate::http::caller::ClusterObserver;
+use crate::common::caller::Caller;
 use crate::http::error::Error;
 use crate::http::server::RemoteAddr;
 use crate::http::state::HttpState;
 
 /// Reports whether the node drains, and what it still waits for.
-pub(super) async fn state(
-    _: ClusterObserver,
-    State(state): State<HttpState>,
-) -> Json<DrainProgress> {
+pub(super) async fn state(_: Caller, State(state): State<HttpState>) -> Json<DrainProgress> {
     Json(progress(&state, false))
 }
 
 /// Asks that clients and jobs be sent to other nodes and that the node then leave.
 pub(super) async fn drain(
-    _: ClusterObserver,
+    _: Caller,
     State(state): State<HttpState>,
     Extension(remote): Extension<RemoteAddr>,
 ) -> Result<(StatusCode, Json<DrainProgress>), Error> {
@@ -41,7 +38,7 @@ pub(super) async fn drain(
 ///
 /// It takes no place among the long requests, because watchers must not be able to prevent a drain.
 pub(super) async fn follow(
-    _: ClusterObserver,
+    _: Caller,
     State(state): State<HttpState>,
     Extension(remote): Extension<RemoteAddr>,
 ) -> Result<Response, Error> {
@@ -67,7 +64,7 @@ pub(super) async fn follow(
     Ok(events::response(updates, response_ended.drop_guard()))
 }
 
-/// Permission to look at a node is not enough to end it.
+/// On a node without identities, this is all that keeps other machines from stopping it.
 fn require_loopback(RemoteAddr(remote): RemoteAddr) -> Result<(), Error> {
     if remote.ip().to_canonical().is_loopback() {
         return Ok(());

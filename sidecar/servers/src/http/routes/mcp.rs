@@ -112,7 +112,7 @@ pub(super) async fn attach(
             InboxError::Subscribe(SubscribeError::Denied(denied)) => {
                 let (topic, mail) = (name.topic(), name.mail());
                 let problem =
-                    format!("{denied}; the agent needs {topic}, {mail} and the topics of its jobs");
+                    format!("{denied}; its role needs {topic} in `subscribe`, and {mail} and the topics of its jobs in `work`");
                 Error::new(StatusCode::FORBIDDEN, problem)
             }
             error => Error::unavailable(error),

@@ -2,14 +2,14 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 
-use crate::http::caller::ClusterObserver;
+use crate::common::caller::Caller;
 use crate::http::error::Error;
 use crate::http::state::HttpState;
 use crate::policy::ShownPolicy;
 
 /// Shows the newest policy that the node knows.
 pub(super) async fn show(
-    _: ClusterObserver,
+    _: Caller,
     State(state): State<HttpState>,
 ) -> Result<Json<ShownPolicy>, Error> {
     let policy = state.node.policies().and_then(|all| all.newest());

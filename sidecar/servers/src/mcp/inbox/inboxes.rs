@@ -105,7 +105,8 @@ impl Inboxes {
     ) -> Result<Arc<LastMessage>, InboxError> {
         let access = &caller.access;
         let mut open = self.open.lock();
-        open.last.retain(|last| !last.has_ended());
+        open.last
+            .retain(|last| !last.has_ended() && !last.take_refusal());
         let is_wanted = |last: &&Arc<LastMessage>| last.is_of(access, scope, topic);
         if let Some(last) = open.last.iter().find(is_wanted) {
             last.touch();

@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use futures::FutureExt;
 use parking_lot::Mutex;
 use tidings::access::Access;
 use tidings::config::{Count, MailboxConfig, Overflow};
@@ -76,6 +77,12 @@ impl LastMessage {
     /// Whether no more messages will come, because the access was withdrawn or the node stops.
     pub(crate) fn has_ended(&self) -> bool {
         self.seen.has_changed().is_err()
+    }
+
+    /// Returns true, once, if a change of the role has ended the subscription.
+    pub(crate) fn take_refusal(&self) -> bool {
+        let ended = self.session.disallowed().now_or_never();
+        ended.is_some_and(|ended| !ended.is_empty())
     }
 
     /// Restarts the expiry, because a client asked for the message.

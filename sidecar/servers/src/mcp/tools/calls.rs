@@ -11,6 +11,7 @@ use rmcp::model::{
 use rmcp::service::RequestContext;
 use serde::Serialize;
 use serde_json::Value;
+use tidings::access::Operation;
 use tidings::agents::AgentFilter;
 use tidings::monitoring::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
 use tidings::{AgentName, Metadata, Pattern, QueueGroup, Scope, Session, SubscribeOptions};
@@ -59,7 +60,12 @@ impl Call<'_> {
     /// Runs the tool of this name. Returns `None` if there is no such tool.
     pub(crate) async fn call(&self, name: &str, given: JsonObject) -> Option<CallToolResult> {
         let mut meta = JsonObject::new();
+        let allowed = self
+            .shared
+            .node
+            .may_begin(&self.caller.access, Operation::of_tool(name)?);
         let outcome = match self.attached {
+            _ if let Err(denied) = allowed => Err(denied.into()),
             Some(caller) => self.run_attached(caller, name, given, &mut meta).await,
             None => self.run(name, given).await,
         };

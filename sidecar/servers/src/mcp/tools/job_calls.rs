@@ -21,7 +21,7 @@ use crate::mcp::format::job_results::{
 };
 use crate::mcp::format::parsing::{build_message, check_range, parse_argument, parse_optional};
 use crate::mcp::format::result_size::{ITEMS_BYTES_MAX, bytes_of, count_fitting};
-use crate::mcp::format::tool_error::{InboxError, ToolError};
+use crate::mcp::format::tool_error::ToolError;
 use crate::mcp::inbox::taken_jobs::{Claim, WAIT_MIN};
 
 impl Call<'_> {
@@ -128,9 +128,9 @@ impl Call<'_> {
     ) -> Result<TakeJobResult, ToolError> {
         let (agent, scope) = (self.agent_name(agent)?, self.publish_scope(scope)?);
         let (handle, inbox) = self.shared.inboxes.open(self.caller, scope, agent)?;
-        if let Err(error) = inbox.session.may_subscribe(pattern, None) {
+        if let Err(denied) = inbox.session.may_work(pattern) {
             self.shared.inboxes.end(&handle.secret);
-            return Err(InboxError::from(error).into());
+            return Err(denied.into());
         }
         Ok(TakeJobResult {
             inbox: handle.to_string(),

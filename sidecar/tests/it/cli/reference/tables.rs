@@ -78,7 +78,9 @@ identities.nkey = "U…"
 identities.anonymous = true
 roles.agents.scope = "research"
 roles.agents.publish = { allow = ["kb.>"], deny = ["kb.admin.>"] }
-roles.agents.subscribe = ["kb.>", "jobs.> workers"]
+roles.agents.subscribe = ["news.>", "tasks.> workers"]
+roles.agents.work = ["render.>"]
+roles.agents.operate = false
 roles.agents.allow_responses = { max = 1, expires = "2m" }
 roles.agents.view = "nothing"
 roles.agents.describe = false

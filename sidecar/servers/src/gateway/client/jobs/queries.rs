@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::answer::{Answer, Recipient, invalid, refusal};
 use crate::api::{JobChangesAnswer, JobDetails, JobDetailsPage, JobTopicsAnswer};
+use crate::gateway::protocol::op::NO_SERVICE;
 
 /// The requests that are not answered yet.
 #[derive(Default)]
@@ -146,7 +147,7 @@ impl Query {
                 })
             }
             ("topics", None) => Self::Topics(read::<TopicsRequest>(payload)?.pattern),
-            _ => bail!("the node has no service of this name"),
+            _ => bail!(NO_SERVICE),
         };
         // Without an answer, a client could close its connection before its change has been made.
         ensure!(

@@ -1,0 +1,303 @@
+//! The table of operations: everything that a client can ask of a node, and the rights that it needs.
+//!
+//! Gateways look up the subject, route or tool of each request here, and refuse it if it has no row.
+//! The rights that concern no topic
+//! are [checked at once](crate::Node::may_begin). The session checks the others when it knows the topic.
+//! `docs/reference/rights.md` is generated from the table.
+
+use super::rights::Right::{
+    self, Describe, Operate, Publish, Submitter, Subscribe, ViewEverything, ViewScope, Work,
+};
+
+/// A row of the table of operations. In its subjects and routes, a name in braces is a placeholder.
+#[derive(Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Operation {
+    /// The operation in words.
+    pub name: &'static str,
+    /// The caller needs one right from each of these groups.
+    pub needs: &'static [&'static [Right]],
+    /// Whether the caller needs no identity.
+    pub is_public: bool,
+    /// Its subjects in the NATS protocol.
+    pub nats: &'static [&'static str],
+    /// Whether a NATS client also needs permission for the subject itself.
+    pub needs_subject: bool,
+    /// Its HTTP routes. A path without a method stands for all methods.
+    pub http: &'static [&'static str],
+    /// Its MCP tools and resources.
+    pub mcp: &'static [&'static str],
+}
+
+impl Operation {
+    /// All operations. If a request matches several, a lookup returns the first.
+    pub const ALL: &[Self] = &[
+        PUBLISH,
+        SUBSCRIBE,
+        CONTINUE,
+        MANAGE_SUBSCRIPTIONS,
+        SUBMIT_JOB,
+        WORK,
+        ATTACH,
+        COUNT_JOBS,
+        SEE_JOB,
+        WITHDRAW_JOB,
+        RETRY_JOB,
+        WRITE_STREAM,
+        READ_STREAM,
+        SEE_CLUSTER,
+        DESCRIBE,
+        MONITOR,
+        WATCH_DRAIN,
+        DRAIN,
+        PUBLIC,
+    ];
+
+    /// Looks up a subject that begins with `$TIDINGS.`.
+    pub fn of_subject(subject: &str) -> Option<&'static Self> {
+        let matches = |template: &&str| match template.split_once('{') {
+            Some((prefix, _)) => subject.starts_with(prefix),
+            None => subject == *template,
+        };
+        Self::ALL.iter().find(|row| row.nats.iter().any(matches))
+    }
+
+    /// Looks up an HTTP request.
+    pub fn of_route(method: &str, path: &str) -> Option<&'static Self> {
+        let method = if method == "HEAD" { "GET" } else { method };
+        let matches = |route: &&str| {
+            let (expected, template) = route.split_once(' ').unwrap_or((method, route));
+            expected == method && path_matches(template, path)
+        };
+        Self::ALL.iter().find(|row| row.http.iter().any(matches))
+    }
+
+    /// Looks up an MCP tool.
+    pub fn of_tool(name: &str) -> Option<&'static Self> {
+        Self::ALL.iter().find(|row| row.mcp.contains(&name))
+    }
+
+    const fn new(name: &'static str, needs: &'static [&'static [Right]]) -> Self {
+        Self {
+            name,
+            needs,
+            is_public: false,
+            nats: &[],
+            needs_subject: false,
+            http: &[],
+            mcp: &[],
+        }
+    }
+}
+
+fn path_matches(template: &str, path: &str) -> bool {
+    let mut segments = path.split('/');
+    let all_match = template.split('/').all(|expected| {
+        let segment = segments.next();
+        segment.is_some_and(|segment| expected.starts_with('{') || segment == expected)
+    });
+    all_match && segments.next().is_none()
+}
+
+const PUBLISH: Operation = Operation {
+    nats: &["$TIDINGS.publish.{topic}"],
+    http: &["POST /v1/topics/{topic}"],
+    mcp: &["publish", "request"],
+    ..Operation::new("Publish, or send a request", &[&[Publish]])
+};
+
+const SUBSCRIBE: Operation = Operation {
+    nats: &["$TIDINGS.mcp.changed"],
+    needs_subject: true,
+    http: &["GET /v1/topics/{topic}/messages"],
+    mcp: &["subscribe", "tidings://topics/{topic}"],
+    ..Operation::new("Receive messages", &[&[Subscribe]])
+};
+
+const CONTINUE: Operation = Operation {
+    nats: &[
+        "$TIDINGS.ack.{number}",
+        "$TIDINGS.credit.{number}",
+        "$TIDINGS.job.attempt.{number}",
+        "$TIDINGS.job.stops",
+        "$TIDINGS.info",
+        "$TIDINGS.refusals",
+        "$TIDINGS.senders",
+    ],
+    http: &["POST /v1/attempts/{token}/{report}", "/mcp"],
+    mcp: &["receive", "unsubscribe", "report_job"],
+    ..Operation::new("Use one's own connection, inbox or taken job", &[])
+};
+
+const MANAGE_SUBSCRIPTIONS: Operation = Operation {
+    nats: &[
+        "$TIDINGS.barrier",
+        "$TIDINGS.presence.{topic}",
+        "$TIDINGS.gaps",
+    ],
+    needs_subject: true,
+    ..Operation::new("Manage one's own subscriptions", &[])
+};
+
+const SUBMIT_JOB: Operation = Operation {
+    nats: &[
+        "$TIDINGS.job.submit.{topic}",
+        "$TIDINGS.job.schedule.{topic}",
+    ],
+    http: &[
+        "POST /v1/topics/{topic}/jobs",
+        "POST /v1/topics/{topic}/jobs/schedule",
+    ],
+    mcp: &["submit_job"],
+    ..Operation::new("Submit a job", &[&[Publish]])
+};
+
+pub(crate) const WORK: Operation = Operation {
+    nats: &["$TIDINGS.job.work.{slots}.{topic}"],
+    http: &["POST /v1/topics/{topic}/workers"],
+    mcp: &["take_job"],
+    ..Operation::new("Take jobs", &[&[Work]])
+};
+
+const ATTACH: Operation = Operation {
+    http: &["POST /v1/mcp/agents"],
+    ..Operation::new("Attach an MCP agent", &[&[Subscribe], &[Work]])
+};
+
+pub(crate) const COUNT_JOBS: Operation = Operation {
+    nats: &["$TIDINGS.job.topics"],
+    http: &["GET /v1/jobs/topics"],
+    ..Operation::new("Count the jobs of a topic", &[&[Publish, Subscribe, Work]])
+};
+
+pub(crate) const SEE_JOB: Operation = Operation {
+    nats: &[
+        "$TIDINGS.job.get.{job}",
+        "$TIDINGS.job.wait.{job}",
+        "$TIDINGS.job.stream.{job}",
+        "$TIDINGS.job.list",
+    ],
+    http: &["GET /v1/jobs", "GET /v1/jobs/{job}"],
+    mcp: &["get_job", "list_jobs"],
+    ..Operation::new("See a job", &[&[Subscribe, Work, Submitter]])
+};
+
+pub(crate) const WITHDRAW_JOB: Operation = Operation {
+    nats: &[
+        "$TIDINGS.job.cancel.{job}",
+        "$TIDINGS.job.delete.{job}",
+        "$TIDINGS.job.change",
+    ],
+    http: &[
+        "POST /v1/jobs/{job}/cancel",
+        "POST /v1/jobs/{job}/delete",
+        "POST /v1/jobs/cancel",
+        "POST /v1/jobs/delete",
+    ],
+    mcp: &["change_job"],
+    ..Operation::new(
+        "Cancel or delete a job",
+        &[&[Subscribe, Work, Submitter], &[Publish, Submitter]],
+    )
+};
+
+pub(crate) const RETRY_JOB: Operation = Operation {
+    nats: &["$TIDINGS.job.retry.{job}", "$TIDINGS.job.change"],
+    http: &["POST /v1/jobs/{job}/retry", "POST /v1/jobs/retry"],
+    mcp: &["change_job"],
+    ..Operation::new("Retry a job", &[&[Subscribe, Work, Submitter], &[Publish]])
+};
+
+const WRITE_STREAM: Operation = Operation {
+    nats: &[
+        "$TIDINGS.stream.open",
+        "$TIDINGS.stream.push.{stream}",
+        "$TIDINGS.stream.finish.{stream}",
+        "$TIDINGS.stream.fail.{stream}",
+    ],
+    needs_subject: true,
+    http: &["POST /v1/streams"],
+    ..Operation::new("Write a stream", &[&[Publish]])
+};
+
+const READ_STREAM: Operation = Operation {
+    nats: &["$TIDINGS.stream.{stream}"],
+    needs_subject: true,
+    http: &["GET /v1/streams/{stream}"],
+    mcp: &["tidings://streams/{stream}"],
+    ..Operation::new("Read a stream", &[&[Subscribe]])
+};
+
+const SEE_CLUSTER: Operation = Operation {
+    nats: &[
+        "$TIDINGS.nodes",
+        "$TIDINGS.agents",
+        "$TIDINGS.topics",
+        "$TIDINGS.members.{topic}",
+        "$TIDINGS.watch.{topic}",
+    ],
+    needs_subject: true,
+    http: &[
+        "GET /v1/nodes",
+        "GET /v1/agents",
+        "GET /v1/topics",
+        "GET /v1/topics/{topic}",
+        "GET /v1/topics/{topic}/members",
+        "GET /v1/topics/{topic}/explain",
+        "GET /v1/watch",
+        "GET /v1/overview",
+    ],
+    mcp: &[
+        "nodes",
+        "agents",
+        "topics",
+        "members",
+        "tidings://nodes",
+        "tidings://topics",
+        "tidings://topics/{topic}/members",
+    ],
+    ..Operation::new("See nodes, agents, topics and members", &[&[ViewScope]])
+};
+
+const DESCRIBE: Operation = Operation {
+    http: &["PUT /v1/topics/{topic}"],
+    ..Operation::new("Describe a topic", &[&[Describe], &[Publish], &[ViewScope]])
+};
+
+const MONITOR: Operation = Operation {
+    http: &[
+        "GET /metrics",
+        "GET /varz",
+        "GET /connz",
+        "GET /subsz",
+        "GET /subscriptionsz",
+        "GET /routez",
+        "GET /v1/policy",
+        "POST /v1/checkup",
+    ],
+    ..Operation::new("Monitor the node", &[&[ViewEverything]])
+};
+
+const WATCH_DRAIN: Operation = Operation {
+    http: &["GET /v1/drain", "GET /v1/drain/events"],
+    ..Operation::new("See the progress of a drain", &[&[Operate, ViewEverything]])
+};
+
+const DRAIN: Operation = Operation {
+    http: &["POST /v1/drain"],
+    ..Operation::new("Drain the node", &[&[Operate]])
+};
+
+const PUBLIC: Operation = Operation {
+    is_public: true,
+    http: &[
+        "GET /livez",
+        "GET /readyz",
+        "GET /healthz",
+        "GET /v1/openapi.json",
+        "GET /",
+        "GET /page/{file}",
+        "GET /nats",
+    ],
+    ..Operation::new("Check health, load the dashboard, or connect", &[])
+};

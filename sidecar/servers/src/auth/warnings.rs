@@ -1,0 +1,114 @@
+//! Finds roles that allow more than their author probably meant.
+
+use tidings::Pattern;
+use tidings::access::Rules;
+
+use super::config::{IdentitiesConfig, Policy, RoleConfig};
+
+impl IdentitiesConfig {
+    /// Describes each way in which a role can do more than it seems, with the line that prevents it.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (name, role) in self.roles.iter().filter(|(_, role)| looks_read_only(role)) {
+            let rights = role.rights();
+            if role.work.is_none() && allows_a_topic(&rights.work_rules()) {
+                warnings.push(format!(
+                    "role {name:?} may not publish, but can take and answer the jobs and mail of the topics \
+                     that it may read; add `work = []` to the role, or list the topics of its jobs there"
+                ));
+            }
+            if role.operate.is_none() && rights.may_operate() {
+                warnings.push(format!(
+                    "role {name:?} may not publish, but can stop the node; add `operate = false` to the \
+                     role, or `operate = true` if you mean that"
+                ));
+            }
+        }
+        for (name, _) in self.roles.iter().filter(|(_, role)| can_ask_itself(role)) {
+            warnings.push(format!(
+                "role {name:?} can publish on any topic, by naming it as the reply subject of a request to \
+                 itself; replace `allow_responses` with \"_INBOX.>\" in `publish`"
+            ));
+        }
+        warnings
+    }
+}
+
+impl Policy {
+    /// Returns the [warnings](IdentitiesConfig::warnings) about its roles, and one if it needs new nodes.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.access.warnings();
+        let is_new = |role: &RoleConfig| role.work.is_some() || role.operate.is_some();
+        if self.access.roles.values().any(is_new) {
+            warnings.push(
+                "`work` and `operate` need version 0.4 on every node. An older node applies none of this \
+                 policy's identities and roles: it keeps its former ones, and refuses all clients once it restarts"
+                    .to_owned(),
+            );
+        }
+        warnings
+    }
+}
+
+fn looks_read_only(role: &RoleConfig) -> bool {
+    !allows_a_topic(&role.permissions().publish)
+}
+
+/// The NATS server has the same gap, and its configurations rely on replies to any subject.
+fn can_ask_itself(role: &RoleConfig) -> bool {
+    let receives = |pattern: &Pattern| {
+        let allowed = role.subscribe.allow.as_ref();
+        !pattern.as_str().starts_with("$TIDINGS.")
+            && allowed.is_none_or(|rules| rules.iter().any(|rule| rule.pattern.overlaps(pattern)))
+    };
+    role.allow_responses.is_some() && role.publish.allow.iter().flatten().any(receives)
+}
+
+/// Whether the rules allow anything besides reply inboxes and requests to the node.
+fn allows_a_topic(rules: &Rules<Pattern>) -> bool {
+    let everything = [Pattern::parse(">").expect("it is a pattern")];
+    let allowed = rules.allow.as_deref().unwrap_or(&everything);
+    allowed.iter().any(|pattern| {
+        !pattern.as_str().starts_with("_INBOX")
+            && !pattern.as_str().starts_with("$TIDINGS.")
+            && !rules.deny.iter().any(|denied| denied.covers(pattern))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_role_that_can_do_more_than_it_seems_gets_a_warning() {
+        for (role, lines) in [
+            ("", &[][..]),
+            ("publish = 'a'\nview = 'everything'", &[]),
+            (
+                "publish = 'a'\nallow_responses = true",
+                &["allow_responses"],
+            ),
+            (
+                "publish = 'a'\nsubscribe = 'b'\nallow_responses = true",
+                &[],
+            ),
+            ("publish = []", &["work = []"]),
+            ("publish.deny = ['>']\nsubscribe = 'a'", &["work = []"]),
+            ("publish = ['$TIDINGS.>', '_INBOX.>']", &["work = []"]),
+            ("publish = []\nsubscribe = ['_INBOX.>', 'a group']", &[]),
+            (
+                "publish = []\nview = 'everything'",
+                &["work = []", "operate = false"],
+            ),
+            (
+                "publish = []\nview = 'everything'\nwork = 'a'\noperate = true",
+                &[],
+            ),
+        ] {
+            let config: IdentitiesConfig = toml::from_str(&format!("[roles.r]\n{role}")).unwrap();
+            let warnings = config.warnings();
+            let advised = warnings.iter().filter_map(|text| text.split('`').nth(1));
+            assert_eq!(advised.collect::<Vec<_>>(), lines, "{role}");
+        }
+    }
+}
