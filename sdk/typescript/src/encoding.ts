@@ -33,8 +33,8 @@ export function toJson(payload: unknown): string {
 function isPlain(value: unknown, depth: number): boolean {
   if (typeof value !== "object" || value === null) return typeof value !== "bigint";
   if (depth > PLAIN_DEPTH_MAX || "toJSON" in value || Symbol.asyncIterator in value) return false;
-  const parts = Array.isArray(value) ? value : Object.getPrototypeOf(value) === Object.prototype && Object.values(value);
-  return parts && parts.every((part) => isPlain(part, depth + 1));
+  if (Array.isArray(value)) return value.every((part) => isPlain(part, depth + 1));
+  return Object.getPrototypeOf(value) === Object.prototype && isPlain(Object.values(value), depth);
 }
 
 /** `JSON.stringify` calls this for each value, after that value's own `toJSON`. */
