@@ -74,7 +74,7 @@ export async function askAll(
       requestOptions(connection, options, "answered"),
       (answer) => {
         const from = headersOf(answer)?.last("Tidings-From");
-        if (from) answers.set(from, new Message(answer, connection));
+        if (from) answers.set(from, answers.get(from) ?? new Message(answer, connection));
         else if (isListOfOutcomes(answer.string())) outcomes = outcomesOf(topic, parseAnswer(answer)).members;
         // An answer may arrive after the report of its acknowledgement.
         return (

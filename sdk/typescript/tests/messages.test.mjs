@@ -95,6 +95,18 @@ test("a question goes to one member or to all, and names the silent ones", async
   await assert.rejects(alice.ask("nobody"), NoRespondersError);
 });
 
+test("a later answer does not replace a member's first", async (t) => {
+  const [alice, bob] = await pair(t);
+  const members = [await bob.join("poll"), await bob.join("poll")];
+  const inboxes = alice.nats.subscribe("_INBOX.*.*", { max: 1 });
+  const asked = alice.askAll("poll", "", PATIENCE);
+  await (await members[0].receive(PATIENCE)).reply("first");
+  for await (const { subject, headers } of inboxes)
+    await alice.publish(subject, "second", { headers: { "Tidings-From": headers.get("Tidings-From") } });
+  await (await members[1].receive(PATIENCE)).reply("first");
+  assert.deepEqual((await asked).answers.map(String), ["first", "first"]);
+});
+
 test("an assured message reports the acknowledgement of each member", async (t) => {
   const [alice, bob] = await pair(t);
   void (await bob.join("keys")).receive().then((message) => message.ack());
