@@ -52,6 +52,7 @@ async def test_uvx_runs_a_cluster_without_rust():
 
 
 def test_first_examples_start_a_node_that_later_programs_share(tmp_path, monkeypatch):
+    monkeypatch.setitem(WITHOUT_RUST, "HOME", str(tmp_path))
     monkeypatch.setitem(WITHOUT_RUST, "XDG_STATE_HOME", str(tmp_path))
     server = f"127.0.0.1:{free_port()}"
     in_readme = [block for block in python_blocks(ROOT / "README.md") if "tidings.connect" in block][:1]
