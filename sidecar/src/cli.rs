@@ -35,6 +35,7 @@ use cluster::{agents, doctor, drain, explain, members, nodes, ready, top, topics
 use config::ConfigCommand;
 use jobs::JobCommand;
 use logging::LoggingArgs;
+use mcp::sharing;
 use messages::{notify, process_one, publish, reply, request, stream, subscribe};
 use run::background::Background;
 use run::dev;
@@ -83,7 +84,7 @@ pub(crate) enum Command {
     Doctor(doctor::DoctorArgs),
     Ready(ready::ReadyArgs),
     Drain(drain::DrainArgs),
-    /// Serve an agent in an MCP host, or act on behalf of an MCP server
+    /// Serve an agent in an MCP host, share MCP servers between machines, or act on behalf of one
     #[command(subcommand)]
     Mcp(McpCommand),
     Passwd(passwd::PasswdArgs),
@@ -106,6 +107,9 @@ pub(crate) enum McpCommand {
     Serve(mcp::serve::ServeArgs),
     Notices(mcp::notices::NoticesArgs),
     Notify(notify::NotifyArgs),
+    Share(sharing::sharer::ShareArgs),
+    Use(sharing::caller::UseArgs),
+    List(sharing::list::ListArgs),
 }
 
 impl Cli {
@@ -160,6 +164,7 @@ impl Command {
             Self::Subscribe(_)
             | Self::Reply(_)
             | Self::Watch(_)
+            | Self::Mcp(McpCommand::Share(_))
             | Self::Job(JobCommand::Work(_))
                 if std::process::id() == 1 =>
             {
@@ -196,6 +201,15 @@ impl Command {
             Self::Mcp(McpCommand::Notices(args)) => block_on(client(), mcp::notices::notices(args)),
             Self::Mcp(McpCommand::Notify(args)) => {
                 block_on(client(), notify::notify(args)).map(done)
+            }
+            Self::Mcp(McpCommand::Share(args)) => {
+                block_on(client(), sharing::sharer::share(args)).map(done)
+            }
+            Self::Mcp(McpCommand::Use(args)) => {
+                block_on(client(), sharing::caller::use_server(args)).map(done)
+            }
+            Self::Mcp(McpCommand::List(args)) => {
+                block_on(client(), sharing::list::list(&args)).map(done)
             }
             Self::Passwd(args) => passwd::passwd(&args).map(done),
             Self::Tls(command) => command.execute().map(done),

@@ -1,6 +1,7 @@
 """Usage: mail.py TIDINGS NODE_MODULES
 
-Codex and Claude Code exchange mail through two nodes. `tests/hosts/run` runs this without a network.
+Codex and Claude Code exchange mail through two nodes, and Claude Code uses a shared MCP server.
+`tests/hosts/run` runs this without a network.
 """
 
 import contextlib
@@ -18,6 +19,7 @@ from pathlib import Path
 from mock_model import PATIENCE_SECONDS, Json, MockModel
 
 GUIDE = Path(__file__).parents[2] / "docs/guides/mcp-waking.md"
+PUPPET = Path(__file__).parents[1] / "sharing/puppet.py"
 
 
 class Program:
@@ -82,8 +84,8 @@ def codex(home: Path, model: MockModel, http: str) -> Iterator[Program]:
 
 
 @contextlib.contextmanager
-def claude_code(home: Path, model: MockModel, http: str) -> Iterator[Program]:
-    servers = {"mcpServers": {"tidings": {"command": "tidings", "args": serve_arguments(http)}}}
+def claude_code(home: Path, model: MockModel, arguments: list[str]) -> Iterator[Program]:
+    servers = {"mcpServers": {"tidings": {"command": "tidings", "args": arguments}}}
     hooks = re.findall(r"```json\n(.*?)```", GUIDE.read_text(), re.DOTALL)[0]
     with running(
         home,
@@ -126,7 +128,7 @@ def exchange_mail(home: Path, nodes: list[Json]) -> None:
         gpt.end_turn()
         first_host.read(lambda message: message.get("method") == "turn/completed")
 
-        with claude_code(home, claude, nodes[1]["http"]) as second_host:
+        with claude_code(home, claude, serve_arguments(nodes[1]["http"])) as second_host:
             sender = read_mail(claude, "Is the report ready?", "Yes.")
             assert (sender["agent"], sender["node"]) == ("codex-shop", nodes[0]["node"]), sender
             print("Claude Code has read the mail that was sent before it started")
@@ -147,7 +149,7 @@ def exchange_mail(home: Path, nodes: list[Json]) -> None:
                 second_host.read(lambda message: message["type"] == "result" and message["is_error"])
 
             twin = MockModel()
-            with claude_code(home, twin, nodes[1]["http"]):
+            with claude_code(home, twin, serve_arguments(nodes[1]["http"])):
                 twin.await_request()
                 address = re.findall(r"Mail on (\S+) reaches only you", claude.conversation)[0]
                 assert address in json.dumps(twin.call("agents"))
@@ -167,6 +169,22 @@ def exchange_mail(home: Path, nodes: list[Json]) -> None:
             print("the agents have ended with their hosts")
 
 
+def use_shared_server(home: Path, nodes: list[Json]) -> None:
+    share = ["tidings", "mcp", "share", "puppet", "--allow-unverified", "--server", nodes[0]["client"]]
+    model = MockModel("mcp__tidings__echo")
+    with claude_code(home, model, ["mcp", "use", "puppet", "--server", nodes[1]["client"]]) as host:
+        host.read(lambda message: message["type"] == "result")
+        with running(home, *share, "--", sys.executable, str(PUPPET)):
+            while True:
+                time.sleep(1)
+                host.send({"type": "user", "message": {"role": "user", "content": "And now?"}})
+                if model.tool in host.read(lambda message: message.get("subtype") == "init")["tools"]:
+                    break
+            model.await_request()
+            assert model.call("echo", text='{"a": 1}') == {"a": 1}
+    print("Claude Code has called a server that was shared on another node after its start")
+
+
 def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("out of time"))
     tidings, modules = map(Path, sys.argv[1:])
@@ -183,7 +201,9 @@ def main() -> None:
             (home / "bin" / name).symlink_to(program)
         with running(home, "tidings", "dev", "--nodes", "2", "--json") as cluster:
             assert cluster.process.stdout
-            exchange_mail(home, json.loads(cluster.process.stdout.readline()))
+            nodes = json.loads(cluster.process.stdout.readline())
+            use_shared_server(home, nodes)
+            exchange_mail(home, nodes)
 
 
 if __name__ == "__main__":

@@ -18,9 +18,10 @@ NOTICE = "Tidings: mail or jobs from other agents are waiting"
 
 
 class MockModel:
-    """Serves one host on a free port of loopback."""
+    """Serves one host on a free port of loopback. The test sees only the requests that offer `tool`."""
 
-    def __init__(self) -> None:
+    def __init__(self, tool: str = "take_job") -> None:
+        self.tool = tool
         self._requests: queue.Queue[Json] = queue.Queue()
         self._answers: queue.Queue[ToolCall | HTTPStatus | None] = queue.Queue()
         self._notices = 0
@@ -53,7 +54,7 @@ class MockModel:
         if self._is_failing:
             return HTTPStatus.BAD_REQUEST
         # Hosts also ask for things such as the title of a session.
-        if "take_job" not in json.dumps(request.get("tools")):
+        if self.tool not in json.dumps(request.get("tools")):
             return None
         self._requests.put(request)
         return self._answers.get()

@@ -218,6 +218,11 @@ async function agents(page, requests) {
   await shows(page, "#agent-list .selected", "kb:>");
   await auditor.close();
   await shows(page, "#agent-count", "0 of 3");
+  const sharer = await cluster.agent(1, {}, ["mcp-share.files.sharer.7"]);
+  sharer.publish("$TIDINGS.presence.mcp-share.files.sharer.7", '{"sessions":1,"sessions_max":32,"shared":false}');
+  await search(page, "files");
+  await shows(page, "#sharer-list tr", "filesn1unverifieddefault1 of 32per session");
+  await page.keyboard.press("Enter");
   await page.keyboard.press("2");
   await shows(page, "#topic-list .row", /^kb\.a1/);
 }

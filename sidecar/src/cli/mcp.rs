@@ -2,6 +2,7 @@
 //!
 //! `serve` passes the host's messages on to the node's MCP server, which defines and runs the tools.
 //! It keeps only what must outlast the node: the agent's name, subscriptions and cursor.
+//! [`sharing`] has the commands for other MCP servers.
 
 mod agent;
 mod ancestors;
@@ -9,5 +10,6 @@ mod listen;
 mod name;
 pub(crate) mod notices;
 pub(crate) mod serve;
+pub(crate) mod sharing;
 mod starter;
 mod waking;

@@ -2,10 +2,12 @@
 //! can be killed together with its children. Children that start another group are out of reach.
 
 use std::io::{self, PipeWriter, Write};
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
+use tokio::time::sleep;
 
 /// A running program. If this is dropped before the program has exited, the whole group is killed.
 pub(crate) struct ProcessGroup {
@@ -39,16 +41,41 @@ impl ProcessGroup {
         group.watchdog = Some(watchdog);
         Ok(group)
     }
+
+    /// Waits for the program to exit, and then kills the rest of its group. Once `stop` is done,
+    /// the program has one second until SIGTERM, and two more until SIGKILL.
+    pub(crate) async fn run_until(
+        mut self,
+        stop: impl Future<Output = ()>,
+    ) -> io::Result<ExitStatus> {
+        let group = self.leader.id();
+        let overdue = async {
+            stop.await;
+            sleep(Duration::from_secs(1)).await;
+        };
+        tokio::select! {
+            _ = self.leader.wait() => {}
+            () = overdue => {
+                // A wrapper such as `npx` may exit before its children have cleaned up.
+                signal_group(group, Signal::TERM);
+                sleep(Duration::from_secs(2)).await;
+            }
+        }
+        signal_group(group, Signal::KILL);
+        self.leader.wait().await
+    }
 }
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        if let Some(id) = self.leader.id()
-            && let Some(leader) = id.try_into().ok().and_then(Pid::from_raw)
-        {
-            // The group may have ended just now.
-            let _ = kill_process_group(leader, Signal::KILL);
-        }
+        signal_group(self.leader.id(), Signal::KILL);
+    }
+}
+
+fn signal_group(leader: Option<u32>, signal: Signal) {
+    if let Some(leader) = leader.and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
+        // The group may have ended just now.
+        let _ = kill_process_group(leader, signal);
     }
 }
 

@@ -6,6 +6,7 @@ mod first_hour;
 mod joining;
 mod kubernetes;
 mod mcp_serve;
+mod mcp_share;
 mod process;
 mod reference;
 mod running;

@@ -52,6 +52,7 @@ pub(crate) struct Client {
 pub(super) struct Info {
     /// The largest payload that the node accepts.
     max_payload: usize,
+    auth_required: bool,
     tidings_senders: bool,
     tidings_jobs: bool,
     tidings_job_times: bool,
@@ -218,6 +219,11 @@ impl Client {
         self.info.tidings_job_times
     }
 
+    /// Whether the node requires credentials.
+    pub(crate) fn has_identities(&self) -> bool {
+        self.info.auth_required
+    }
+
     /// Fails unless the node serves jobs.
     pub(crate) fn require_jobs(&self) -> anyhow::Result<()> {
         ensure!(
@@ -228,7 +234,7 @@ impl Client {
     }
 
     /// Makes the headers of all further messages name their senders.
-    pub(super) async fn ask_for_senders(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn ask_for_senders(&mut self) -> anyhow::Result<()> {
         ensure!(
             self.info.tidings_senders,
             "this server does not name the senders of messages: connect to a Tidings node"
@@ -243,6 +249,12 @@ impl Client {
         let inbox = Topic::parse(&inbox).expect("it has letters, digits and dots");
         self.subscribe(&Pattern::from(&inbox), None).await?;
         Ok(inbox)
+    }
+
+    /// Asks the node to send the members of the matching topics to `inbox`, and then their changes.
+    pub(crate) async fn watch(&mut self, pattern: &Pattern, inbox: &Topic) -> anyhow::Result<()> {
+        self.write(format!("PUB $TIDINGS.watch.{pattern} {inbox} 0\r\n\r\n"))
+            .await
     }
 
     /// Sets the metadata of all this client's subscriptions to this topic or
@@ -473,6 +485,12 @@ pub(super) fn is_line_too_long(error: &anyhow::Error) -> bool {
 pub(crate) fn is_denial(error: &anyhow::Error) -> bool {
     let refusal = error.downcast_ref();
     refusal.is_some_and(|Refusal(reason)| reason.starts_with("Permissions Violation for Publish"))
+}
+
+/// Whether the client's role is the cause of [a denial](is_denial). The node explains all other causes.
+pub(crate) fn is_forbidden(denial: &anyhow::Error) -> bool {
+    let refusal = denial.downcast_ref();
+    refusal.is_some_and(|Refusal(reason)| !reason.contains(": "))
 }
 
 /// Whether this message is the status 503, which means

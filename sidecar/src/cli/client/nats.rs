@@ -4,6 +4,7 @@
 //! everything, which takes an explicit PING. They print messages in order over all topics,
 //! which takes one queue for all subscriptions. Applications should use a regular NATS client.
 
+use std::net::SocketAddr;
 use std::sync::Once;
 
 use anyhow::{Context, ensure};
@@ -18,7 +19,8 @@ use crate::cli::client::connection::{ANSWER_TIMEOUT, Client, silent};
 use crate::cli::client::credentials::CredentialsArgs;
 use crate::cli::client::greeting::foreign_node_warning;
 use crate::cli::client::retry::{not_connected, temporary};
-use crate::cli::client::servers::Servers;
+use crate::cli::client::selected::Selected;
+use crate::cli::client::servers::{CLIENT_RULES, Servers};
 use crate::cli::output;
 
 /// The node to connect to, and the identity to use.
@@ -46,6 +48,23 @@ pub(crate) struct ClientArgs {
 }
 
 impl ClientArgs {
+    /// Whether the node is the one of `tidings start`.
+    pub(crate) fn is_local(&self) -> anyhow::Result<bool> {
+        let local = match Selected::read()? {
+            Selected::Nothing => Address::parse(CLIENT_RULES.example, &CLIENT_RULES)?,
+            Selected::Local(_, address) => address,
+            Selected::Other(_) => return Ok(false),
+        };
+        Ok(self.server.single() == Some(&local))
+    }
+
+    /// Takes the address that `tidings start` has reported, unless the user has named one.
+    pub(crate) fn move_to(&mut self, node: SocketAddr) {
+        if matches!(Selected::read(), Ok(Selected::Nothing)) {
+            self.server = Servers::one(node, None);
+        }
+    }
+
     /// Connects to the first node that works.
     pub(crate) async fn connect(&self) -> anyhow::Result<Client> {
         let connect = async |server: &Address| {

@@ -98,6 +98,14 @@ impl Servers {
         Self(servers.map_err(|error| format!("{source}: {error}")))
     }
 
+    /// Returns the address if the list has exactly one.
+    pub(super) fn single(&self) -> Option<&Address> {
+        match self.0.as_deref() {
+            Ok([server]) => Some(&server.address),
+            _ => None,
+        }
+    }
+
     /// Whether the list names more than one node.
     pub(super) fn are_several(&self) -> bool {
         self.0.as_ref().is_ok_and(|servers| servers.len() > 1)

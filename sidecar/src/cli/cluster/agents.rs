@@ -17,10 +17,19 @@ pub(crate) struct AgentsArgs {
     #[arg(long, value_name = "SCOPE")]
     scope: Option<Scope>,
     #[command(flatten)]
-    http: HttpArgs,
+    pub(crate) http: HttpArgs,
 }
 
 pub(crate) async fn agents(args: &AgentsArgs) -> anyhow::Result<()> {
+    let list = all(args).await?;
+    output::write_stdout(match args.http.json {
+        true => serde_json::to_string(&list)? + "\n",
+        false => table(&HEADING, &list.agents, cells),
+    })
+}
+
+/// Loads all pages, and warns of nodes that have not answered.
+pub(crate) async fn all(args: &AgentsArgs) -> anyhow::Result<AgentPageAnswer> {
     let mut list = AgentPageAnswer::default();
     loop {
         let page = next_page(args, &list).await?;
@@ -39,10 +48,7 @@ pub(crate) async fn agents(args: &AgentsArgs) -> anyhow::Result<()> {
              so only its subscribers are listed, without identities"
         ));
     }
-    output::write_stdout(match args.http.json {
-        true => serde_json::to_string(&list)? + "\n",
-        false => table(&HEADING, &list.agents, cells),
-    })
+    Ok(list)
 }
 
 async fn next_page(args: &AgentsArgs, list: &AgentPageAnswer) -> anyhow::Result<AgentPageAnswer> {

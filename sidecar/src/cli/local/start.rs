@@ -42,7 +42,7 @@ pub(crate) struct StartArgs {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Outcome {
     started: bool,
-    client: SocketAddr,
+    pub(crate) client: SocketAddr,
     pub(crate) http: Option<SocketAddr>,
     pub(crate) pid: Option<u32>,
     /// The address of a private node with its token.

@@ -61,7 +61,7 @@ impl Agent {
     ) -> anyhow::Result<Infallible> {
         let starter = Starter::new();
         let mut local = match node.is_local()? {
-            true => Some(starter.start(false).await?),
+            true => Some(starter.start_with_http(false).await?),
             false => None,
         };
         let mut retry = Retry::default();
@@ -90,7 +90,7 @@ impl Agent {
                 .as_ref()
                 .is_some_and(|local| local.pid.is_some() || local.warning.is_some());
             if is_unsupervised && (is_needed || starter::is_crashed_or_running().await) {
-                match starter.start(!is_needed).await {
+                match starter.start_with_http(!is_needed).await {
                     Ok(started) => local = Some(started),
                     Err(error) => retry.failed(temporary(error))?,
                 }

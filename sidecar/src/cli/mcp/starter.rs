@@ -35,9 +35,15 @@ impl Starter {
         start.args(only_if_crashed.then_some("--if-crashed"));
         let ended = start.output().await.context("cannot run `tidings start`")?;
         let said = String::from_utf8_lossy(&ended.stderr);
-        let mut node: Outcome = serde_json::from_slice(&ended.stdout)
+        let node = serde_json::from_slice(&ended.stdout)
             .map_err(|_| anyhow!("{}", said.trim().trim_start_matches("error: ")))?;
         said.lines().for_each(output::write_stderr);
+        Ok(node)
+    }
+
+    /// Like [`start`](Self::start), but fails unless the node has an HTTP address.
+    pub(super) async fn start_with_http(&self, only_if_crashed: bool) -> anyhow::Result<Outcome> {
+        let mut node = self.start(only_if_crashed).await?;
         if node.pid.is_none() && node.http.is_none() {
             // A node of release 0.3 does not name its HTTP address.
             node.http = LocalArgs::default().find()?.config()?.http;

@@ -9,7 +9,7 @@ use super::probe::{Attempt, Probe};
 use super::*;
 
 /// The claims of the manual: a role can (`+`) or cannot (`-`) do something, on the topic after the colon.
-const CLAIMS: [(&str, &str); 9] = [
+const CLAIMS: [(&str, &str); 11] = [
     (
         "access.md kb",
         "+publish:kb.a +subscribe:kb.a +work:kb.a -publish:a -subscribe:a -work:a -drain",
@@ -41,6 +41,14 @@ const CLAIMS: [(&str, &str); 9] = [
     (
         "policy.md workers",
         "+publish:a +work:orders.a -publish:orders.a -submit:orders.a -work:mail.a -drain",
+    ),
+    (
+        "mcp-sharing.md sharers",
+        "+subscribe:mcp-share.files.sharer.1 +publish:mcp-share.files.caller.1 -publish:mcp-share.files.sharer.1 -subscribe:mcp-share.db.sharer.1 -drain",
+    ),
+    (
+        "mcp-sharing.md callers",
+        "+subscribe:mcp-share.files.caller.1 +publish:mcp-share.files.sharer.1 -subscribe:mcp-share.files.sharer.1 -publish:mcp-share.db.sharer.1 -drain",
     ),
     (
         "example agents",

@@ -66,6 +66,9 @@ export class AgentsView {
     const selected = this.#shown.findIndex(({ id }) => id === this.#selected);
     const rows = this.#shown.map((agent, index) => cells(agent, index === selected ? Infinity : LINES_MAX));
     fillTable(byId("agent-list"), rows, selected);
+    const sharers = found.flatMap(sharerRows).slice(0, this.#rowsMax);
+    fillTable(byId("sharer-list"), sharers);
+    byId("sharers").hidden = sharers.length === 0;
     setText(byId("agent-count"), query ? `${count(found.length)} of ${count(all.length)}` : count(all.length));
     const nothing = query ? `No agent matches “${cut(query, 80)}”.` : "No agent is connected.";
     setText(byId("no-agents"), this.#list ? nothing : "Loading …");
@@ -124,6 +127,16 @@ function cells(agent, linesMax) {
     lines(agent.topics, agent.topics_total, topicLine),
     lines(agent.workers, agent.workers_total, workerLine),
   ];
+}
+
+/** Returns a row for each MCP server that the agent offers with `tidings mcp share`. */
+function sharerRows({ topics, node, identity, scope }) {
+  return topics.flatMap(({ topic, metadata }) => {
+    const name = /^mcp-share\.([\w-]+)\.sharer\.\d+$/.exec(topic)?.[1];
+    const numbers = [metadata?.sessions, metadata?.sessions_max];
+    if (!name || !numbers.every(Number.isInteger)) return [];
+    return [[name, node, identity ?? "–", scope, numbers.join(" of "), metadata.shared ? "shared" : "per session"]];
+  });
 }
 
 function topicLine({ topic, queue, metadata }) {

@@ -1,0 +1,349 @@
+//! The connection of a sharer or a caller to its node, which it restores when it is lost.
+//!
+//! A frame with data is addressed to one member, so other subscribers of the topic cannot read it.
+//! Other frames go to the topic, and so tell a peer the new member id after a reconnect.
+
+use std::collections::HashSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use futures::FutureExt;
+use futures::future::LocalBoxFuture;
+use memchr::memchr;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tidings::{Headers, Message, Metadata, Pattern, Topic};
+use tidings_servers::api::ErrorAnswer;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::channel::{Channel, Frame, Kind};
+use super::roster::{CALLER, Change, Load, PeerId, Roster, SHARER, topic};
+use crate::cli::client::connection::{Client, is_denial, is_forbidden};
+use crate::cli::client::failover::Failover;
+use crate::cli::client::nats::ClientArgs;
+use crate::cli::client::retry::{RetryArgs, temporary};
+use crate::cli::mcp::starter::{self, Starter};
+use crate::cli::output;
+
+pub(super) struct Endpoint {
+    pub(super) roster: Roster,
+    /// `None` without a connection.
+    pub(super) node: Option<NodeInfo>,
+    /// Only a sharer has a load.
+    pub(super) load: watch::Sender<Option<Load>>,
+    connection: LocalBoxFuture<'static, anyhow::Result<()>>,
+    /// While the queue is full, data waits in its channel, and other frames are dropped.
+    outgoing: mpsc::Sender<(Remote, Frame)>,
+    /// A full queue pauses the reading from the node.
+    incoming: mpsc::Receiver<Incoming>,
+    tick_at: Instant,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NodeInfo {
+    pub(super) has_identities: bool,
+    data_bytes_max: usize,
+}
+
+/// The other end of a session. The nodes vouch for `identity` and `node`.
+#[derive(Debug, Clone)]
+pub(super) struct Remote {
+    pub(super) id: PeerId,
+    pub(super) member: String,
+    pub(super) identity: String,
+    pub(super) node: String,
+}
+
+pub(super) enum Event {
+    Frame(Remote, Frame),
+    /// Comes regularly, with the members that have ended since the last time.
+    Tick(Vec<String>),
+    /// The roster or the connection has changed.
+    Changed,
+}
+
+enum Incoming {
+    Node(Option<NodeInfo>),
+    Change(Change),
+    Frame(Remote, Frame),
+}
+
+/// The first line of a message. The frame's data follows it.
+#[derive(Serialize, Deserialize)]
+struct Head {
+    from: PeerId,
+    member: String,
+    frame: Frame,
+}
+
+struct Connection {
+    name: String,
+    id: PeerId,
+    own_side: &'static str,
+    other_side: &'static str,
+    needs_identities: bool,
+    load: watch::Receiver<Option<Load>>,
+    outgoing: mpsc::Receiver<(Remote, Frame)>,
+    incoming: mpsc::Sender<Incoming>,
+}
+
+impl Endpoint {
+    pub(super) fn new(
+        args: ClientArgs,
+        name: String,
+        load: Option<Load>,
+        needs_identities: bool,
+    ) -> Self {
+        let (own_side, other_side) = load.map_or((CALLER, SHARER), |_| (SHARER, CALLER));
+        let load = watch::Sender::new(load);
+        let (outgoing, to_send) = mpsc::channel(8192);
+        let (received, incoming) = mpsc::channel(64);
+        let connection = Connection {
+            name,
+            id: rand::random(),
+            own_side,
+            other_side,
+            needs_identities,
+            load: load.subscribe(),
+            outgoing: to_send,
+            incoming: received,
+        };
+        Self {
+            roster: Roster::default(),
+            node: None,
+            load,
+            connection: connection.run(args).fuse().boxed_local(),
+            outgoing,
+            incoming,
+            tick_at: Instant::now(),
+        }
+    }
+
+    /// Drives the connection. Dropping the future loses nothing. An error is final.
+    pub(super) async fn next(&mut self) -> anyhow::Result<Event> {
+        let incoming = tokio::select! {
+            Err(error) = &mut self.connection => {
+                self.node = None;
+                return Err(error);
+            }
+            Some(incoming) = self.incoming.recv() => incoming,
+            () = sleep_until(self.tick_at) => {
+                // The scheduled time, so that a pause of this process does not count as waiting.
+                let ended = self.roster.take_ended(self.tick_at);
+                self.tick_at = Instant::now() + TICK;
+                return Ok(Event::Tick(ended));
+            }
+        };
+        match incoming {
+            Incoming::Frame(remote, frame) => return Ok(Event::Frame(remote, frame)),
+            Incoming::Change(change) => self.roster.apply(change, Instant::now()),
+            Incoming::Node(node) => {
+                self.node = node;
+                self.roster = Roster::default();
+            }
+        }
+        Ok(Event::Changed)
+    }
+
+    pub(super) fn reaches(&self, remote: &Remote) -> bool {
+        let peer = self.roster.present.get(&remote.member);
+        peer.is_some_and(|peer| peer.id == remote.id)
+    }
+
+    pub(super) fn control(&self, to: &Remote, session: u64, kind: Kind) {
+        let _ = self
+            .outgoing
+            .try_send((to.clone(), Frame::control(session, kind)));
+    }
+
+    /// Sends the frames that are due.
+    pub(super) fn transmit(&self, to: &Remote, channel: &mut Channel, now: Instant) {
+        let Some(node) = self.node else { return };
+        let bytes_max = if self.reaches(to) {
+            node.data_bytes_max
+        } else {
+            0
+        };
+        while let Ok(permit) = self.outgoing.try_reserve()
+            && let Some(frame) = channel.next_frame(bytes_max, now)
+        {
+            permit.send((to.clone(), frame));
+        }
+    }
+
+    /// Sends the remaining frames, and leaves.
+    pub(super) async fn close(self) {
+        drop((self.outgoing, self.incoming));
+        if self.node.is_some() {
+            let _ = timeout(Duration::from_secs(1), self.connection).await;
+        }
+    }
+}
+
+impl Connection {
+    async fn run(mut self, mut args: ClientArgs) -> anyhow::Result<()> {
+        let starter = args.is_local()?.then(Starter::new);
+        if let Some(starter) = &starter {
+            args.move_to(starter.start(false).await?.client);
+        }
+        let mut failover = Failover::new(args, RetryArgs::default());
+        let verb = if self.own_side == SHARER {
+            "share"
+        } else {
+            "use"
+        };
+        let failure = format!("cannot {verb} `{}`", self.name);
+        loop {
+            let (server, mut client, member) = tokio::select! {
+                joined = failover.connect(async |client| self.join(client).await) => joined.context(failure.clone())?,
+                never = restart_after_crash(starter.as_ref()) => match never {},
+            };
+            let Err(error) = self.exchange(&mut client, &member).await else {
+                return Ok(());
+            };
+            let _ = self.incoming.send(Incoming::Node(None)).await;
+            failover
+                .lose(&server, &client, error)
+                .context(failure.clone())?;
+        }
+    }
+
+    fn own_topic(&self) -> anyhow::Result<Pattern> {
+        Ok(topic(&self.name, self.own_side, self.id).parse()?)
+    }
+
+    /// Subscribes, begins to watch the other side, and returns the own member id.
+    async fn join(&self, client: &mut Client) -> anyhow::Result<String> {
+        client.flush().await?;
+        ensure!(
+            client.has_identities() || !self.needs_identities,
+            "the node admits clients without credentials, so {EVERYBODY}; \
+             set up identities, or pass --allow-unverified"
+        );
+        client.ask_for_senders().await?;
+        let own = self.own_topic()?;
+        let inbox = client.open_inbox().await?;
+        let before = members(client, &own, &inbox).await?;
+        client.subscribe(&own, None).await?;
+        let after = members(client, &own, &inbox).await?;
+        let [member] = after.difference(&before).collect::<Vec<_>>()[..] else {
+            return Err(temporary(anyhow!("another client has subscribed to {own}")));
+        };
+        let others = topic(&self.name, self.other_side, "*").parse()?;
+        client.watch(&others, &inbox).await?;
+        client.flush().await?;
+        Ok(member.clone())
+    }
+
+    /// Passes frames until the endpoint closes or the connection fails.
+    async fn exchange(&mut self, client: &mut Client, member: &str) -> anyhow::Result<()> {
+        let node = NodeInfo {
+            has_identities: client.has_identities(),
+            data_bytes_max: client
+                .payload_bytes_max()
+                .saturating_sub(HEAD_BYTES_MAX)
+                .clamp(1, 64 << 10),
+        };
+        let _ = self.incoming.send(Incoming::Node(Some(node))).await;
+        self.load.mark_changed();
+        loop {
+            tokio::select! {
+                received = client.next() => match received {
+                    Ok(message) => if let Some(incoming) = decode(&message)? {
+                        let _ = self.incoming.send(incoming).await;
+                    },
+                    // For example, the member has just left. A channel repairs such a loss.
+                    Err(error) if is_denial(&error) && !is_forbidden(&error) => tracing::warn!("{error:#}"),
+                    Err(error) => return Err(error),
+                },
+                outgoing = self.outgoing.recv() => match outgoing {
+                    Some((to, frame)) => client.publish(&self.encode(member, &to, frame)?).await?,
+                    None => return client.flush().await,
+                },
+                Ok(()) = self.load.changed() => {
+                    let load = *self.load.borrow();
+                    if let Some(load) = load {
+                        let metadata = Metadata::parse(&serde_json::to_string(&load)?)?;
+                        client.update(&self.own_topic()?, &metadata).await?;
+                    }
+                }
+            }
+            if self.outgoing.is_empty() {
+                client.send().await?;
+            }
+        }
+    }
+
+    fn encode(&self, member: &str, to: &Remote, frame: Frame) -> anyhow::Result<Message> {
+        let head = Head {
+            from: self.id,
+            member: member.to_owned(),
+            frame,
+        };
+        let data = &head.frame.data[..];
+        let payload = [&serde_json::to_vec(&head)?[..], b"\n", data].concat();
+        let mut message = Message::new(topic(&self.name, self.other_side, to.id).parse()?, payload);
+        if !data.is_empty() {
+            message.headers = Headers::default().with("Tidings-Member", &to.member)?;
+        }
+        Ok(message)
+    }
+}
+
+/// Ignores what it does not understand. Fails if the node has ended the watch.
+fn decode(message: &Message) -> anyhow::Result<Option<Incoming>> {
+    let payload = &message.payload;
+    if message.topic.as_str().starts_with("_INBOX.") {
+        if let Ok(ErrorAnswer { error }) = serde_json::from_slice(payload) {
+            return Err(temporary(anyhow!(error)));
+        }
+        return Ok(serde_json::from_slice(payload).ok().map(Incoming::Change));
+    }
+    Ok(memchr(b'\n', payload).and_then(|end| {
+        let mut head: Head = serde_json::from_slice(&payload[..end]).ok()?;
+        head.frame.data = payload.slice(end + 1..);
+        let remote = Remote {
+            id: head.from,
+            member: head.member,
+            identity: message.headers.get("Tidings-Identity")?.to_owned(),
+            node: message.headers.get("Tidings-Node")?.to_owned(),
+        };
+        (end <= HEAD_BYTES_MAX).then_some(Incoming::Frame(remote, head.frame))
+    }))
+}
+
+async fn members(
+    client: &mut Client,
+    topic: &Pattern,
+    inbox: &Topic,
+) -> anyhow::Result<HashSet<String>> {
+    let request = Message::new(format!("$TIDINGS.members.{topic}").parse()?, "");
+    let answer: Value = client.ask(request, inbox, Duration::ZERO).await?;
+    let Some(members) = answer["members"].as_array() else {
+        bail!("the node does not list the members of {topic}");
+    };
+    let ids = members.iter().filter_map(|one| one["member"].as_str());
+    Ok(ids.map(str::to_owned).collect())
+}
+
+async fn restart_after_crash(starter: Option<&Starter>) -> Infallible {
+    loop {
+        sleep(Duration::from_secs(2)).await;
+        if let Some(starter) = starter
+            && starter::is_crashed_or_running().await
+            && let Err(error) = starter.start(true).await
+        {
+            output::write_stderr(format_args!("{error:#}"));
+        }
+    }
+}
+
+/// The identity of a client whose node has no identities.
+pub(super) const UNVERIFIED: &str = "unverified";
+pub(super) const EVERYBODY: &str = "every user of the cluster's machines, and whoever else reaches \
+    the client port or HTTP port of a node, could call this server with your rights";
+/// Includes the headers of the message.
+const HEAD_BYTES_MAX: usize = 1024;
+const TICK: Duration = Duration::from_millis(100);

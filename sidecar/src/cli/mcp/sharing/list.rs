@@ -1,0 +1,70 @@
+//! `tidings mcp list`.
+
+use clap::Args;
+use serde::Serialize;
+use tidings::{NodeId, Scope};
+use tidings_servers::api::AgentAnswer;
+
+use super::roster::{Load, SHARER, parse_topic};
+use crate::cli::cluster::agents::{self, AgentsArgs};
+use crate::cli::output::{self, or_dash, table};
+
+/// List the shared MCP servers, with the node, identity and sessions of each sharer
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    agents: AgentsArgs,
+}
+
+#[derive(Serialize)]
+struct Sharer<'a> {
+    name: &'a str,
+    node: &'a NodeId,
+    identity: Option<&'a str>,
+    scope: &'a Scope,
+    #[serde(flatten)]
+    load: Load,
+}
+
+pub(crate) async fn list(args: &ListArgs) -> anyhow::Result<()> {
+    let all = agents::all(&args.agents).await?;
+    let mut sharers: Vec<_> = all.agents.iter().flat_map(sharers_of).collect();
+    sharers.sort_by_key(|sharer| (sharer.name, sharer.node));
+    output::write_stdout(match args.agents.http.json {
+        true => serde_json::to_string(&sharers)? + "\n",
+        false => table(&HEADING, &sharers, cells),
+    })
+}
+
+fn sharers_of(agent: &AgentAnswer) -> impl Iterator<Item = Sharer<'_>> {
+    agent.topics.iter().filter_map(|subscription| {
+        let (name, SHARER, _) = parse_topic(subscription.topic.as_str())? else {
+            return None;
+        };
+        Some(Sharer {
+            name,
+            node: &agent.node,
+            identity: agent.identity.as_deref(),
+            scope: &agent.scope,
+            load: serde_json::from_str(subscription.metadata.as_json()).ok()?,
+        })
+    })
+}
+
+fn cells(sharer: &Sharer<'_>) -> Vec<String> {
+    let Load {
+        sessions,
+        sessions_max,
+        shared,
+    } = sharer.load;
+    vec![
+        sharer.name.to_owned(),
+        sharer.node.to_string(),
+        or_dash(sharer.identity),
+        sharer.scope.to_string(),
+        format!("{sessions}/{sessions_max}"),
+        if shared { "shared" } else { "per session" }.to_owned(),
+    ]
+}
+
+const HEADING: [&str; 6] = ["NAME", "NODE", "IDENTITY", "SCOPE", "SESSIONS", "PROCESS"];

@@ -1,0 +1,128 @@
+//! The topics of sharers and callers, and who is on them.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::time::Instant;
+
+/// A random number that identifies a sharer or a caller for as long as its process runs.
+pub(super) type PeerId = u64;
+
+pub(super) const SHARER: &str = "sharer";
+pub(super) const CALLER: &str = "caller";
+
+/// Returns the topic on which a sharer or a caller receives. Roles refer to these topics.
+pub(super) fn topic(name: &str, side: &str, peer: impl std::fmt::Display) -> String {
+    format!("mcp-share.{name}.{side}.{peer}")
+}
+
+/// The reverse of [`topic`].
+pub(super) fn parse_topic(topic: &str) -> Option<(&str, &str, PeerId)> {
+    match topic.split('.').collect::<Vec<_>>()[..] {
+        ["mcp-share", name, side, peer] => Some((name, side, peer.parse().ok()?)),
+        _ => None,
+    }
+}
+
+/// The metadata of a sharer's membership.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Load {
+    pub(super) sessions: usize,
+    pub(super) sessions_max: usize,
+    pub(super) shared: bool,
+}
+
+/// The events of a watch, as far as the roster needs them.
+#[derive(Debug, Deserialize)]
+#[serde(tag = "event", rename_all = "kebab-case")]
+pub(super) enum Change {
+    Snapshot {
+        members: Vec<Membership>,
+    },
+    #[serde(alias = "updated")]
+    Joined(Membership),
+    Left(Membership),
+    NodeDown {
+        node: String,
+    },
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Membership {
+    topic: String,
+    node: String,
+    member: String,
+    #[serde(default)]
+    metadata: Value,
+}
+
+#[derive(Debug)]
+pub(super) struct Peer {
+    pub(super) id: PeerId,
+    pub(super) node: String,
+    pub(super) load: Option<Load>,
+}
+
+/// The members of the other side, by their member ids. The cluster's memberships bound it.
+#[derive(Debug, Default)]
+pub(super) struct Roster {
+    pub(super) present: HashMap<String, Peer>,
+    /// The node of each member that has just left, and the time.
+    leaving: HashMap<String, (String, Instant)>,
+}
+
+impl Roster {
+    pub(super) fn apply(&mut self, change: Change, now: Instant) {
+        match change {
+            Change::Snapshot { members } => members.into_iter().for_each(|one| self.add(one)),
+            Change::Joined(membership) => self.add(membership),
+            Change::Left(Membership { member, node, .. }) => {
+                self.present.remove(&member);
+                self.leaving.insert(member, (node, now));
+            }
+            Change::NodeDown { node } => self.leaving.retain(|_, (of, _)| *of != node),
+        }
+    }
+
+    /// Returns the members that have left a live node. Those of a node that is down may return.
+    pub(super) fn take_ended(&mut self, now: Instant) -> Vec<String> {
+        let ended = self
+            .leaving
+            .extract_if(|_, (_, at)| now - *at >= NODE_DOWN_LAG);
+        ended.map(|(member, _)| member).collect()
+    }
+
+    fn add(&mut self, membership: Membership) {
+        if let Some((_, _, id)) = parse_topic(&membership.topic) {
+            let load = serde_json::from_value(membership.metadata).ok();
+            let node = membership.node;
+            self.leaving.remove(&membership.member);
+            self.present
+                .insert(membership.member, Peer { id, node, load });
+        }
+    }
+}
+
+/// A watch reports that members have left before it reports that their node is down.
+const NODE_DOWN_LAG: Duration = Duration::from_millis(250);
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn member_of_a_node_that_is_down_has_not_ended() {
+        let mut roster = Roster::default();
+        let now = Instant::now();
+        for (event, node) in [("left", "n1"), ("left", "n2"), ("node-down", "n1")] {
+            let event = json!({ "event": event, "node": node, "member": node, "topic": "t" });
+            roster.apply(serde_json::from_value(event).unwrap(), now);
+            assert!(roster.take_ended(now).is_empty());
+        }
+        assert_eq!(roster.take_ended(now + NODE_DOWN_LAG), ["n2"]);
+    }
+}
