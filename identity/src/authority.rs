@@ -14,6 +14,8 @@ use rustls_pki_types::pem::PemObject;
 
 /// The organizational unit in the subject of a certificate that its authority may renew.
 pub(crate) const RENEWABLE_UNIT: &str = "renewable";
+/// The start of the organizational unit of a leased name. The seconds of the lease follow.
+pub(crate) const LEASE_UNIT: &str = "lease ";
 
 /// The certificate authority of one cluster. The holder of its key decides which nodes may join.
 ///
@@ -222,6 +224,22 @@ impl Authority {
     ) -> Result<String, AuthorityError> {
         let key = Ed25519PublicKey(public_key);
         self.sign_certificate(node, &key, validity, Some(RENEWABLE_UNIT))
+    }
+
+    /// Like [`issue_renewable`](Self::issue_renewable), for a node whose name is free again once its
+    /// last certificate has expired. Each of its certificates lasts for `lease`.
+    ///
+    /// # Errors
+    /// [`AuthorityError::Create`], which no input is known to cause.
+    pub fn issue_leased(
+        &self,
+        node: &NodeId,
+        public_key: [u8; 32],
+        validity: Validity,
+        lease: Duration,
+    ) -> Result<String, AuthorityError> {
+        let unit = format!("{LEASE_UNIT}{}", lease.as_secs());
+        self.sign_certificate(node, &Ed25519PublicKey(public_key), validity, Some(&unit))
     }
 
     fn certify(

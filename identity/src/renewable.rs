@@ -3,14 +3,16 @@
 //! So an authority that has lost its records can tell them from those that were made by hand, whose
 //! end must stay their end.
 
+use std::time::Duration;
+
 use rustls::pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::authority::{Authority, RENEWABLE_UNIT};
+use crate::authority::{Authority, LEASE_UNIT, RENEWABLE_UNIT};
 use crate::{AuthorityKey, NodeId, Subject, Validity};
 
-/// The content of a certificate from [`Authority::issue_renewable`].
+/// The content of a certificate from [`Authority::issue_renewable`] or [`Authority::issue_leased`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Renewable {
@@ -20,6 +22,8 @@ pub struct Renewable {
     pub public_key: [u8; 32],
     /// The period in which the certificate is valid.
     pub validity: Validity,
+    /// How long each certificate lasts, if the name is leased.
+    pub lease: Option<Duration>,
 }
 
 impl Authority {
@@ -29,11 +33,15 @@ impl Authority {
         let (_, certificate) = X509Certificate::from_der(&der).ok()?;
         let (signed, signature) = (&certificate.tbs_certificate, &certificate.signature_value);
         let mut units = certificate.subject().iter_organizational_unit();
-        let is_renewable = units.any(|unit| unit.as_str() == Ok(RENEWABLE_UNIT));
-        if !is_renewable
-            || !self
-                .public_key()?
-                .has_signed(signed.as_ref(), &signature.data)
+        let lease = match units.next()?.as_str().ok()? {
+            RENEWABLE_UNIT => None,
+            unit => Some(Duration::from_secs(
+                unit.strip_prefix(LEASE_UNIT)?.parse().ok()?,
+            )),
+        };
+        if !self
+            .public_key()?
+            .has_signed(signed.as_ref(), &signature.data)
         {
             return None;
         }
@@ -42,6 +50,7 @@ impl Authority {
             node: subject.node,
             public_key: *AuthorityKey::of_certificate(&der)?.as_bytes(),
             validity,
+            lease,
         })
     }
 }
@@ -57,6 +66,12 @@ mod tests {
         let read = ours.read_renewable(renewable.as_bytes()).unwrap();
         assert_eq!((&read.node, read.public_key), (&node, [7; 32]));
         assert_eq!(authority("c").read_renewable(renewable.as_bytes()), None);
+        let lease = std::time::Duration::from_secs(60);
+        let leased = ours
+            .issue_leased(&node, [7; 32], validity(), lease)
+            .unwrap();
+        let leased = ours.read_renewable(leased.as_bytes()).unwrap();
+        assert_eq!((read.lease, leased.lease), (None, Some(lease)));
         let by_hand = ours.issue(&node, validity()).unwrap().certificate_pem;
         assert_eq!(ours.read_renewable(by_hand.as_bytes()), None);
     }

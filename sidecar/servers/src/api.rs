@@ -18,7 +18,9 @@ use serde::{Deserialize, Serialize};
 
 pub use agents::{AgentAnswer, AgentPageAnswer};
 pub(crate) use checkup::jobs_lacking_copies;
-pub use checkup::{CertificateAnswer, CheckupAnswer, PeerCheckupAnswer};
+pub use checkup::{
+    AuthorityAnswer, CertificateAnswer, CheckupAnswer, PeerCheckupAnswer, RenewalAnswer,
+};
 pub use drain::{DrainAnswer, DrainJobs, DrainProgress};
 pub use explain::{
     DifferenceAnswer, ExplainAnswer, NodeExplanation, ObservedMembers, PeerView, ViewComparison,

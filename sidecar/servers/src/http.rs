@@ -42,6 +42,7 @@ use crate::gateway::{Clients, Gateway};
 use crate::listeners::acceptor::{self, Acceptor};
 use crate::listeners::descriptors;
 use crate::mcp::Mcp;
+use crate::tls::status::CertificateStatus;
 pub use config::{HttpConfig, MetricsConfig};
 use error::Error;
 use feeds::Feeds;
@@ -57,7 +58,14 @@ use tidings::Node;
 /// `clients` are the clients that it reports. Like the client gateway, HTTP keeps the node running:
 /// it ends with [`Node::leave`] or when its token is cancelled.
 pub fn serve(node: &Node, listener: TcpListener, config: HttpConfig, clients: &Clients) {
-    serve_all(node, listener, config, clients, None);
+    serve_all(
+        node,
+        listener,
+        config,
+        clients,
+        None,
+        CertificateStatus::default(),
+    );
 }
 
 /// Serves HTTP like [`serve`], and lets clients of this gateway connect by WebSocket under `/nats`.
@@ -69,15 +77,23 @@ pub fn serve_with_gateway(
     gateway: &Gateway,
 ) {
     let clients = gateway.clients();
-    serve_all(node, listener, config, clients, Some(gateway.clone()));
+    serve_all(
+        node,
+        listener,
+        config,
+        clients,
+        Some(gateway.clone()),
+        CertificateStatus::default(),
+    );
 }
 
-fn serve_all(
+pub(crate) fn serve_all(
     node: &Node,
     listener: TcpListener,
     config: HttpConfig,
     clients: &Clients,
     gateway: Option<Gateway>,
+    certificate: CertificateStatus,
 ) {
     let listens = listener.local_addr().ok();
     let ip = listens.map(|addr| addr.ip());
@@ -95,7 +111,8 @@ fn serve_all(
     let state = HttpState {
         node: node.clone(),
         mcp: Mcp::new(node, config.mcp, &publishers, &watchers, &builder),
-        overviews: Overviews::start(node, clients, &builder),
+        overviews: Overviews::start(node, clients, &certificate, &builder),
+        certificate,
         builder,
         explainer: LongAnswerPool::new(),
         publishers,

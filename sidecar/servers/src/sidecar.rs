@@ -15,6 +15,7 @@ use crate::gateway::{self, Clients, Gateway, GatewayConfig, TlsError, UnixSocket
 use crate::http::HttpConfig;
 use crate::listeners::PortTaken;
 use crate::tls::reload::{self, ReloadError};
+use crate::tls::status::CertificateStatus;
 use crate::{Config, departure, http, join, listeners, otlp, policy, schedule_guard};
 
 /// A node with its listeners for clients: the client
@@ -28,6 +29,7 @@ pub struct Sidecar {
     http_addr: Option<SocketAddr>,
     identities: Identities,
     tls_dir: Option<PathBuf>,
+    certificate: CertificateStatus,
     clients: Clients,
     gateway: Option<Gateway>,
 }
@@ -65,8 +67,10 @@ impl Sidecar {
         let mut sidecar = listeners.open(node, &config, identities).await?;
         if let Some(dir) = config.tls_dir.clone() {
             let node = &sidecar.node;
-            join::start(node, &dir, joins);
-            node.spawn(reload::reload_on_change(dir, node.clone()));
+            let status = &sidecar.certificate;
+            join::start(node, &dir, joins, status);
+            status.read_authority(&dir).await;
+            node.spawn(reload::reload_on_change(dir, node.clone(), status.clone()));
         }
         sidecar.tls_dir = config.tls_dir;
         Ok(sidecar)
@@ -207,16 +211,21 @@ impl BoundListeners {
             Some(gateway) => gateway.clients().clone(),
             None => Clients::new(&node, gateway_config, None),
         };
+        let certificate = CertificateStatus::default();
         if let Some(listener) = self.http {
             let http = HttpConfig {
                 identities: identities.clone(),
                 scope: config.gateway.scope.clone(),
                 ..config.http_server.clone()
             };
-            match &gateway {
-                Some(gateway) => http::serve_with_gateway(&node, listener, http, gateway),
-                None => http::serve(&node, listener, http, &clients),
-            }
+            http::serve_all(
+                &node,
+                listener,
+                http,
+                &clients,
+                gateway.clone(),
+                certificate.clone(),
+            );
         }
         Ok(Sidecar {
             node,
@@ -224,6 +233,7 @@ impl BoundListeners {
             http_addr,
             identities,
             tls_dir: None,
+            certificate,
             clients,
             gateway,
         })

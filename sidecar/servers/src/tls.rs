@@ -7,3 +7,4 @@
 pub mod client;
 pub mod files;
 pub(crate) mod reload;
+pub(crate) mod status;

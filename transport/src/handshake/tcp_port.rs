@@ -14,6 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
+use tokio_util::io::InspectReader;
 use tracing::debug;
 
 use crate::auth::tls::TUNNEL_ALPN;
@@ -28,6 +29,8 @@ pub struct Guest {
     pub handshake: StartHandshake<TcpStream>,
     /// The client's address.
     pub addr: SocketAddr,
+    /// The bytes that were read from the client, up to 8 KiB, so that another server can do the handshake.
+    pub hello: Vec<u8>,
 }
 
 #[derive(Debug, Default)]
@@ -101,14 +104,23 @@ async fn accept(
     addr: SocketAddr,
     mut guests: Guests,
 ) -> io::Result<()> {
-    let handshake = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+    let mut hello = Vec::new();
+    let stream = InspectReader::new(stream, |read| {
+        hello.extend(read.iter().take(HELLO_BYTES_MAX - hello.len()));
+    });
+    let started = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+    let handshake = StartHandshake::from_parts(started.accepted, started.io.into_inner());
     let is_tunnel = (handshake.client_hello().alpn())
         .is_some_and(|mut protocols| protocols.any(|protocol| protocol == TUNNEL_ALPN));
     if !is_tunnel {
         // The service may just be starting.
         let service = guests.wait_for(Option::is_some).await;
         if let Some(service) = service.ok().and_then(|service| service.clone()) {
-            let _ = service.try_send(Guest { handshake, addr });
+            let _ = service.try_send(Guest {
+                handshake,
+                addr,
+                hello,
+            });
         }
     } else if links.config.tcp {
         let stream = handshake
@@ -121,5 +133,6 @@ async fn accept(
 
 /// The guests that may wait for the service. A further one is closed.
 const GUESTS_MAX: usize = 64;
+const HELLO_BYTES_MAX: usize = 8 << 10;
 /// The wait after a failed `accept`, which mostly means that the process is out of file descriptors.
 const RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -32,6 +32,12 @@ pub struct CheckupAnswer {
     /// Its unfinished jobs that have no second copy on a reachable node. 0 if it was always alone.
     #[serde(default)]
     pub jobs_lacking_copies: u64,
+    /// Its last attempt to renew its certificate, or `None` if it has made none or renewal is off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renewal: Option<RenewalAnswer>,
+    /// The authority of its certificate, if it has a TLS directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authority: Option<AuthorityAnswer>,
 }
 
 /// The state of a node's certificate.
@@ -44,6 +50,26 @@ pub struct CertificateAnswer {
     pub not_after_unix: u64,
     /// Whether the node knows that it is revoked.
     pub revoked: bool,
+}
+
+/// The result of a node's attempt to renew its certificate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RenewalAnswer {
+    /// The node that last offered a certificate, if any has since the start.
+    pub issuer: Option<NodeId>,
+    /// Why the attempt failed, or `None` if it succeeded.
+    pub problem: Option<String>,
+}
+
+/// The certificate of a node's authority: the intermediate that expires first, or else the root.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AuthorityAnswer {
+    /// The end of its validity, in seconds since the Unix epoch.
+    pub not_after_unix: u64,
+    /// Whether it is an intermediate. Nodes refuse an expired intermediate, but ignore the dates of a root.
+    pub intermediate: bool,
 }
 
 /// The results for one peer. The fields are those of [`PeerCheckup`].
@@ -63,7 +89,7 @@ pub struct PeerCheckupAnswer {
 }
 
 impl CheckupAnswer {
-    /// Tests this node.
+    /// Tests this node. Only its sidecar knows `renewal` and `authority`, so both are `None`.
     pub async fn of(node: &Node) -> Self {
         let checkup = node.check_up().await;
         let certificate = node.certificate().zip(node.revocations());
@@ -86,6 +112,8 @@ impl CheckupAnswer {
                 .and_then(|checkup| checkup.socket_buffer_bytes),
             peers: checkup.as_ref().map(peers).unwrap_or_default(),
             jobs_lacking_copies: jobs_lacking_copies(node),
+            renewal: None,
+            authority: None,
         }
     }
 }

@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 use tidings::view::Incarnation;
 use tidings::{NodeId, Scope, Topic};
 
+use super::checkup::{AuthorityAnswer, RenewalAnswer};
+
 /// The nodes, links and busiest topics of the cluster at one moment, as far as the caller may see
 /// them. Rates are means over the last five seconds.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -82,6 +84,12 @@ pub struct NodeMetrics {
     /// Its unfinished jobs that have no second copy on a reachable node. 0 if it was always alone.
     #[serde(default)]
     pub jobs_lacking_copies: u64,
+    /// Its last attempt to renew its certificate, or `None` if it has made none or renewal is off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renewal: Option<RenewalAnswer>,
+    /// The authority of its certificate, if it has a TLS directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authority: Option<AuthorityAnswer>,
 }
 
 /// One direction of a link.

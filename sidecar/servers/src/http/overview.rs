@@ -23,6 +23,7 @@ use self::reporter::Reporter;
 use crate::api::{NodeOverview, NodeState, OverviewAnswer};
 use crate::common::long_answers::LongAnswerPool;
 use crate::gateway::Clients;
+use crate::tls::status::CertificateStatus;
 
 /// The newest overview; none while nobody looks.
 pub(super) type Latest = Option<Arc<OverviewAnswer>>;
@@ -36,9 +37,14 @@ pub(super) struct Overviews {
 
 impl Overviews {
     /// Lets the node answer the questions of others, and collect overviews for its own viewers.
-    pub(super) fn start(node: &Node, clients: &Clients, builder: &LongAnswerPool) -> Arc<Self> {
+    pub(super) fn start(
+        node: &Node,
+        clients: &Clients,
+        certificate: &CertificateStatus,
+        builder: &LongAnswerPool,
+    ) -> Arc<Self> {
         let overviews = Arc::<Self>::default();
-        let reporter = Reporter::start(node, clients);
+        let reporter = Reporter::start(node, clients, certificate);
         let (shared, builder) = (Arc::clone(&overviews), builder.clone());
         node.spawn(async move {
             loop {

@@ -14,11 +14,13 @@ use crate::common::long_requests::LongRequestSlots;
 use crate::common::publishers::PublisherSessions;
 use crate::gateway::{Clients, Gateway};
 use crate::mcp::Mcp;
+use crate::tls::status::CertificateStatus;
 
 /// The state that all requests share.
 #[derive(Debug, Clone)]
 pub(super) struct HttpState {
     pub(super) node: Node,
+    pub(super) certificate: CertificateStatus,
     pub(super) builder: LongAnswerPool,
     /// For explanations, which wait for other nodes.
     pub(super) explainer: LongAnswerPool,

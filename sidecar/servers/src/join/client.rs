@@ -18,7 +18,7 @@ use crate::address::Address;
 pub enum RequestError {
     /// The issuer cannot be reached.
     #[error(
-        "cannot connect; name the node on which `tidings init` ran, start it, and let TCP and UDP \
+        "cannot connect; name a running node of the cluster, and let TCP and UDP \
          through to its port; if this network needs a proxy, name it with --proxy"
     )]
     Connect(#[source] io::Error),
@@ -33,8 +33,8 @@ pub enum RequestError {
     OtherAuthority,
     /// The handshake failed for another reason.
     #[error(
-        "the server takes no tokens: it is another program, another node than the one on which \
-         `tidings init` ran, or a node whose authority's key is offline"
+        "the server takes no tokens: it is another program, it cannot pass them on to the node \
+         on which `tidings init` ran, or the authority's key is offline"
     )]
     Handshake(#[source] io::Error),
     /// The request cannot be sent.
@@ -75,7 +75,24 @@ pub async fn request_through(
     token: &Token,
     request: &Request,
 ) -> Result<(Welcome, SocketAddr), RequestError> {
-    let (stream, addr) = connect(proxy, issuer)
+    // A load balancer may choose a node that cannot forward the request, such as one that is starting.
+    for attempt in 0..RETRIES {
+        match request_once(proxy, issuer, token, request, attempt).await {
+            Err(RequestError::Handshake(_)) => sleep(RETRY_DELAY).await,
+            result => return result,
+        }
+    }
+    request_once(proxy, issuer, token, request, RETRIES).await
+}
+
+async fn request_once(
+    proxy: Option<&Proxy>,
+    issuer: &Address,
+    token: &Token,
+    request: &Request,
+    attempt: usize,
+) -> Result<(Welcome, SocketAddr), RequestError> {
+    let (stream, addr) = connect(proxy, issuer, attempt)
         .await
         .map_err(RequestError::Connect)?;
     let exchange = async {
@@ -115,14 +132,19 @@ pub async fn answers_over_udp(addr: SocketAddr) -> bool {
     false
 }
 
-/// Tries each address of the host. Tries again for a while, because the issuer may just be starting.
-async fn connect(proxy: Option<&Proxy>, issuer: &Address) -> io::Result<(TcpStream, SocketAddr)> {
+/// Tries each address of the host, beginning with another one in each attempt. Tries again for a while,
+/// because the issuer may just be starting.
+async fn connect(
+    proxy: Option<&Proxy>,
+    issuer: &Address,
+    attempt: usize,
+) -> io::Result<(TcpStream, SocketAddr)> {
     let origin = proxy.map_or(TcpOrigin::Any, TcpOrigin::Proxy);
     let addrs: Vec<_> = lookup_host((&*issuer.host, issuer.port)).await?.collect();
     let deadline = Instant::now() + CONNECT_MAX;
     loop {
         let mut error = ErrorKind::TimedOut.into();
-        for &addr in &addrs {
+        for &addr in addrs.iter().cycle().skip(attempt).take(addrs.len()) {
             match timeout(CONNECT_MAX, SystemNet.connect_tcp(addr, origin)).await {
                 Ok(Ok(stream)) => return Ok((stream, addr)),
                 Ok(Err(failed)) => error = failed,
@@ -147,6 +169,7 @@ const NO_ANSWER: &str =
     "there is no answer; run the command again, which costs no use of the token";
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+const RETRIES: usize = 7;
 const UDP_ATTEMPTS: usize = 10;
 /// Long enough to wait behind other connections.
 const ANSWER_MAX: Duration = Duration::from_secs(60);

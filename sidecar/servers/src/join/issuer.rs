@@ -1,16 +1,19 @@
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustls::pki_types::pem;
 use tidings::config::{Net, SystemNet};
-use tidings::identity::{Authority, AuthorityError, RevocationList, Validity, ValidityError};
+use tidings::identity::{
+    Authority, AuthorityError, RevocationList, Revocations, Validity, ValidityError,
+};
 use tidings::{Node, NodeId};
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use super::hex::{Hex, PublicKey};
-use super::ledger::{Facts, Ledger, Offer};
+use super::ledger::{Facts, Lease, Ledger, Offer};
 use super::messages::{Refusal, Request, Welcome};
 use super::node_key::NodeKey;
 use super::token::Token;
@@ -94,6 +97,23 @@ impl Issuer {
         Ok(token)
     }
 
+    /// Makes a token for up to `nodes_max` short-lived machines at a time. Their certificates last for
+    /// `lease`, and a name is free again when its last certificate has expired.
+    pub fn ephemeral_token(
+        &mut self,
+        nodes_max: usize,
+        lease: Duration,
+        valid_for: Duration,
+    ) -> Result<Token, IssuerError> {
+        let token = Token::create(self.authority.certificate_pem())?;
+        let seconds = valid_for.as_secs();
+        self.decide(|ledger, facts| {
+            ledger.add_ephemeral_token(token.secret, nodes_max, lease.as_secs(), seconds, facts);
+        })?;
+        self.store()?;
+        Ok(token)
+    }
+
     /// Ends all tokens.
     pub fn cancel_tokens(&mut self) -> Result<(), IssuerError> {
         self.ledger.cancel_tokens();
@@ -115,7 +135,7 @@ impl Issuer {
     /// Records a certificate that was made by hand, so that no token takes its name.
     pub fn reserve(&mut self, node: &NodeId, validity: Validity) -> Result<(), IssuerError> {
         let not_before = validity.not_before().as_secs();
-        self.ledger.assign(node, None, not_before);
+        self.decide(|ledger, _| ledger.assign(node, None, not_before))?;
         self.store()
     }
 
@@ -124,7 +144,12 @@ impl Issuer {
         let (node, not_before) = self.decide(|ledger, facts| ledger.admit(request, facts))??;
         let mut live: Vec<_> = self.node.iter().flat_map(Node::nodes).collect();
         live.retain(|summary| summary.live);
-        live.sort_by_key(|summary| !summary.is_self);
+        live.sort_by_key(|summary| {
+            (
+                !summary.is_self,
+                self.ledger.lease(&summary.run.node).is_some(),
+            )
+        });
         let revoked = self.revoked.as_ref().map(RevocationList::as_bytes);
         let welcome = Welcome {
             ca: self.authority.certificate_pem().to_owned(),
@@ -145,11 +170,20 @@ impl Issuer {
             && !shown.validity.is_over(SystemNet.unix_time())
         {
             let not_before = shown.validity.not_before().as_secs();
-            if self.ledger.adopt(node, Hex(shown.public_key), not_before) {
+            let lease = shown.lease.map(|lease| Lease {
+                seconds: lease.as_secs(),
+                ends: shown.validity.not_after().as_secs(),
+            });
+            let key = Hex(shown.public_key);
+            if self.decide(|ledger, _| ledger.adopt(node, key, not_before, lease))? {
                 self.store()?;
             }
         }
+        let lease = self.ledger.lease(node);
         let (key, not_before) = self.decide(|ledger, facts| ledger.renew(node, facts))??;
+        if self.ledger.lease(node) != lease {
+            self.store()?;
+        }
         Ok(self.sign(node, key, not_before)?)
     }
 
@@ -180,30 +214,38 @@ impl Issuer {
         decide: impl FnOnce(&mut Ledger, &Facts) -> T,
     ) -> Result<T, IssuerError> {
         let now = SystemNet.unix_time();
-        let revoked_at = |name: &NodeId| {
-            let listed = self.revoked.as_ref().and_then(|list| list.revoked_at(name));
-            let heard = self.node.as_ref().and_then(Node::revocations);
-            let heard = heard.and_then(|revocations| revocations.revoked_at(name));
-            listed.max(heard).map(|at| at.as_secs())
-        };
-        let is_member = |name: &NodeId| {
-            let mut nodes = self.node.iter().flat_map(Node::nodes);
-            nodes.any(|summary| summary.run.node == *name)
-        };
+        let heard = self.node.as_ref().and_then(Node::revocations);
+        let heard = heard.map(Revocations::lists).unwrap_or_default();
+        let lists = self.revoked.iter().chain(&heard);
+        let mut revoked = BTreeMap::new();
+        for (node, at) in lists.flat_map(RevocationList::entries) {
+            let latest = revoked.entry(node.clone()).or_default();
+            *latest = at.as_secs().max(*latest);
+        }
+        let members = self.node.iter().flat_map(Node::nodes);
         let not_before = Validity::starting(now, Duration::ZERO)?.not_before();
         let facts = Facts {
             now: now.as_secs(),
             not_before: not_before.as_secs(),
-            revoked_at: &revoked_at,
-            is_member: &is_member,
+            revoked,
+            members: members
+                .map(|member| (member.run.node, member.live))
+                .collect(),
         };
+        self.ledger.apply_revocations(&facts);
         Ok(decide(&mut self.ledger, &facts))
     }
 
     fn sign(&self, node: &NodeId, key: PublicKey, not_before: u64) -> Result<String, IssuerError> {
+        let not_before = Duration::from_secs(not_before);
+        if let Some(Lease { seconds, ends }) = self.ledger.lease(node) {
+            let validity = Validity::between(not_before, Duration::from_secs(ends))?;
+            let lease = Duration::from_secs(seconds);
+            return Ok(self.authority.issue_leased(node, key.0, validity, lease)?);
+        }
         let valid_for = Duration::from_secs(self.ledger.valid_seconds);
         let not_after = SystemNet.unix_time().saturating_add(valid_for);
-        let validity = Validity::between(Duration::from_secs(not_before), not_after)?;
+        let validity = Validity::between(not_before, not_after)?;
         Ok(self.authority.issue_renewable(node, key.0, validity)?)
     }
 

@@ -1,9 +1,13 @@
 //! Decides who gets a certificate. It has no files, clock or keys of its own. Times are seconds
 //! since the Unix epoch.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use tidings::NodeId;
 
@@ -11,13 +15,17 @@ use super::hex::{Hex, PublicKey};
 use super::messages::{Refusal, Request};
 use super::token::{Secret, sha256};
 
-/// The tokens and names that an authority has given out. Only the operator's tokens make it grow.
+/// The tokens and names that an authority has given out. Only the operator's tokens make it grow,
+/// each by at most the number of nodes that it admits, plus the departed nodes that gossip remembers.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Ledger {
     /// How long certificates last.
     pub(super) valid_seconds: u64,
     /// By the hash of the secret, so that a reader of the ledger cannot join.
     tokens: BTreeMap<Hex<32>, Grant>,
+    /// Separate from `tokens`, so that release 0.3 does not take them for ordinary ones.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    ephemeral_tokens: BTreeMap<Hex<32>, EphemeralGrant>,
     nodes: BTreeMap<NodeId, Holder>,
 }
 
@@ -41,6 +49,20 @@ struct Grant {
     used_by: BTreeSet<NodeId>,
 }
 
+/// A token that leases names to short-lived machines.
+#[derive(Serialize, Deserialize)]
+struct EphemeralGrant {
+    /// How many of its nodes may hold a name at a time.
+    nodes_max: usize,
+    lease_seconds: u64,
+    expires: u64,
+    /// The revocations that preceded the token, and so do not end it.
+    revoked_before: BTreeMap<NodeId, u64>,
+    is_known_to_revoked: bool,
+    /// Its nodes that still hold their names.
+    used_by: BTreeSet<NodeId>,
+}
+
 /// The newest holder of a name.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct Holder {
@@ -49,16 +71,28 @@ struct Holder {
     /// The beginning of all its certificates. Renewal keeps it, so every later revocation of the
     /// name covers all of them, even one that the issuer has not heard of.
     not_before: u64,
+    /// None if it holds the name permanently.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    lease: Option<Lease>,
+}
+
+/// The time for which an ephemeral node holds its name.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Lease {
+    /// How long each certificate lasts.
+    pub(super) seconds: u64,
+    /// No certificate of the holder is valid after this time.
+    pub(super) ends: u64,
 }
 
 /// The facts outside the ledger on which a decision depends.
-pub(super) struct Facts<'a> {
+pub(super) struct Facts {
     pub(super) now: u64,
     /// The beginning of a new certificate.
     pub(super) not_before: u64,
-    pub(super) revoked_at: &'a dyn Fn(&NodeId) -> Option<u64>,
-    /// Whether the cluster has a node of this name, whoever has certified it.
-    pub(super) is_member: &'a dyn Fn(&NodeId) -> bool,
+    pub(super) revoked: BTreeMap<NodeId, u64>,
+    /// The nodes that the cluster knows, whoever has certified them, and whether each is live.
+    pub(super) members: BTreeMap<NodeId, bool>,
 }
 
 impl Ledger {
@@ -66,16 +100,16 @@ impl Ledger {
         Self {
             valid_seconds: valid_for.as_secs(),
             tokens: BTreeMap::new(),
+            ephemeral_tokens: BTreeMap::new(),
             nodes: BTreeMap::new(),
         }
     }
 
     pub(super) fn add_token(&mut self, secret: Secret, offer: Offer, seconds: u64, facts: &Facts) {
-        let is_recent = |grant: &Grant| facts.now.saturating_sub(grant.expires) < EXPIRED_KEPT;
-        self.tokens.retain(|_, grant| is_recent(grant));
+        self.forget_old_tokens(facts.now);
         let grant = Grant {
             after_revocation: match &offer {
-                Offer::Node(node) => (facts.revoked_at)(node),
+                Offer::Node(node) => facts.revoked_at(node),
                 Offer::Count(_) => None,
             },
             offer,
@@ -86,22 +120,87 @@ impl Ledger {
         self.tokens.insert(Hex(sha256(&secret.0)), grant);
     }
 
+    pub(super) fn add_ephemeral_token(
+        &mut self,
+        secret: Secret,
+        nodes_max: usize,
+        lease_seconds: u64,
+        seconds: u64,
+        facts: &Facts,
+    ) {
+        self.forget_old_tokens(facts.now);
+        let grant = EphemeralGrant {
+            nodes_max,
+            lease_seconds: lease_seconds.min(self.valid_seconds),
+            expires: facts.now.saturating_add(seconds),
+            revoked_before: facts.revoked.clone(),
+            is_known_to_revoked: false,
+            used_by: BTreeSet::new(),
+        };
+        self.ephemeral_tokens.insert(Hex(sha256(&secret.0)), grant);
+    }
+
+    fn forget_old_tokens(&mut self, now: u64) {
+        let is_recent = |expires| now.saturating_sub(expires) < EXPIRED_KEPT;
+        self.tokens.retain(|_, grant| is_recent(grant.expires));
+        self.ephemeral_tokens
+            .retain(|_, grant| is_recent(grant.expires));
+    }
+
+    /// Ends the ephemeral tokens that a revoked node may know. The ledger forgets who has used them, so
+    /// only a permanent node is above suspicion. Call this before each change, because the revoked name
+    /// may get a permanent holder.
+    pub(super) fn apply_revocations(&mut self, facts: &Facts) {
+        for (node, at) in &facts.revoked {
+            let is_permanent = self
+                .nodes
+                .get(node)
+                .is_some_and(|holder| holder.lease.is_none());
+            for grant in self.ephemeral_tokens.values_mut() {
+                let is_new = grant.revoked_before.get(node) < Some(at);
+                grant.is_known_to_revoked |=
+                    is_new && (!is_permanent || grant.used_by.contains(node));
+            }
+        }
+    }
+
     pub(super) fn cancel_tokens(&mut self) {
+        self.ephemeral_tokens.clear();
         self.tokens.clear();
     }
 
     /// Gives a name to a holder that the operator has chosen.
     pub(super) fn assign(&mut self, node: &NodeId, key: Option<PublicKey>, not_before: u64) {
-        self.nodes.insert(node.clone(), Holder { key, not_before });
+        self.nodes.insert(
+            node.clone(),
+            Holder {
+                key,
+                not_before,
+                lease: None,
+            },
+        );
     }
 
     /// Records a holder that the ledger has missed, unless it knows one that is as new. Returns
     /// whether the ledger has changed.
-    pub(super) fn adopt(&mut self, node: &NodeId, key: PublicKey, not_before: u64) -> bool {
+    pub(super) fn adopt(
+        &mut self,
+        node: &NodeId,
+        key: PublicKey,
+        not_before: u64,
+        lease: Option<Lease>,
+    ) -> bool {
         let known = self.nodes.get(node);
         let is_newer = known.is_none_or(|known| known.not_before < not_before);
         if is_newer {
-            self.assign(node, Some(key), not_before);
+            self.nodes.insert(
+                node.clone(),
+                Holder {
+                    key: Some(key),
+                    not_before,
+                    lease,
+                },
+            );
         }
         is_newer
     }
@@ -113,12 +212,16 @@ impl Ledger {
         request: &Request,
         facts: &Facts,
     ) -> Result<(NodeId, u64), Refusal> {
-        let grant = self.tokens.get_mut(&Hex(sha256(&request.secret.0)));
-        let grant = grant.ok_or(Refusal::UnknownToken)?;
+        self.release_names(facts);
+        let hash = Hex(sha256(&request.secret.0));
+        if let Some(grant) = self.ephemeral_tokens.get_mut(&hash) {
+            return grant.admit(request, &mut self.nodes, facts);
+        }
+        let grant = self.tokens.get_mut(&hash).ok_or(Refusal::UnknownToken)?;
         if facts.now > grant.expires {
             return Err(Refusal::Expired);
         }
-        let is_revoked_since = |node| (facts.revoked_at)(node) >= Some(grant.created);
+        let is_revoked_since = |node| facts.revoked_at(node) >= Some(grant.created);
         let (node, uses_max) = match &grant.offer {
             Offer::Node(node) if request.is_chosen && request.node != *node => {
                 return Err(Refusal::OtherName(node.clone()));
@@ -135,156 +238,152 @@ impl Ledger {
         if !is_repeated && grant.used_by.len() >= uses_max {
             return Err(Refusal::UsedUp);
         }
-        let revoked_at = (facts.revoked_at)(&node);
-        let holder = holder.filter(|holder| !holder.is_revoked(revoked_at));
-        let not_before = match (holder, revoked_at) {
-            (Some(holder), _) if is_same_key => holder.not_before,
-            (Some(_), _) => return Err(Refusal::Taken(node)),
-            (None, None) if (facts.is_member)(&node) => return Err(Refusal::Taken(node)),
-            (None, Some(_)) if grant.after_revocation != revoked_at => {
-                return Err(Refusal::Revoked(node));
-            }
-            (None, Some(_)) if is_same_key => return Err(Refusal::RevokedKey),
-            (None, _) => facts.beginning(&node),
-        };
+        let not_before = claim(&node, request.key, holder, grant.after_revocation, facts)?;
         grant.used_by.insert(node.clone());
         self.assign(&node, Some(request.key), not_before);
         Ok((node, not_before))
     }
 
-    /// Returns the key and the beginning of the next certificate of a member.
-    pub(super) fn renew(&self, node: &NodeId, facts: &Facts) -> Result<(PublicKey, u64), Refusal> {
-        let holder = self.nodes.get(node).ok_or(Refusal::NotByToken)?;
-        if holder.is_revoked((facts.revoked_at)(node)) {
+    /// Frees the places of lapsed holders in their tokens, and forgets the holders. One that the cluster
+    /// still remembers stays, because a member without a record counts as permanent. A revoked one
+    /// stays so that its key cannot return.
+    fn release_names(&mut self, facts: &Facts) {
+        self.nodes.retain(|node, holder| {
+            if !holder.has_lapsed(node, facts) {
+                return true;
+            }
+            for grant in self.ephemeral_tokens.values_mut() {
+                grant.used_by.remove(node);
+            }
+            facts.members.contains_key(node) || facts.revoked.contains_key(node)
+        });
+    }
+
+    /// Returns the key and the beginning of the next certificate of a member, and extends its lease.
+    pub(super) fn renew(
+        &mut self,
+        node: &NodeId,
+        facts: &Facts,
+    ) -> Result<(PublicKey, u64), Refusal> {
+        let holder = self.nodes.get_mut(node).ok_or(Refusal::NotByToken)?;
+        if holder.is_revoked(facts.revoked_at(node)) {
             return Err(Refusal::Revoked(node.clone()));
         }
+        holder.lease = holder.lease.map(|lease| lease.extended(facts.now));
         Ok((holder.key.ok_or(Refusal::NotByToken)?, holder.not_before))
+    }
+
+    pub(super) fn lease(&self, node: &NodeId) -> Option<Lease> {
+        self.nodes.get(node)?.lease
+    }
+}
+
+impl EphemeralGrant {
+    fn admit(
+        &mut self,
+        request: &Request,
+        nodes: &mut BTreeMap<NodeId, Holder>,
+        facts: &Facts,
+    ) -> Result<(NodeId, u64), Refusal> {
+        if facts.now > self.expires {
+            return Err(Refusal::Expired);
+        }
+        if self.is_known_to_revoked {
+            return Err(Refusal::KnownToRevoked);
+        }
+        let key = Some(request.key);
+        let own_record = |node: &NodeId| nodes.get(node).filter(|holder| holder.key == key);
+        let claim = |node: &NodeId| claim(node, request.key, nodes.get(node), None, facts);
+        let is_unavailable = own_record(&request.node).is_none() && claim(&request.node).is_err();
+        let node = with_suffix(&request.node, request.key)
+            .filter(|suffixed| {
+                !request.is_chosen && (is_unavailable || own_record(suffixed).is_some())
+            })
+            .unwrap_or_else(|| request.node.clone());
+        let not_before = claim(&node)?;
+        if !self.used_by.contains(&node) && self.used_by.len() >= self.nodes_max {
+            return Err(Refusal::UsedUp);
+        }
+        // Keys are public, so a request must never shorten the time for which a key holds its name.
+        let first = Lease {
+            seconds: self.lease_seconds,
+            ends: 0,
+        };
+        let lease = own_record(&node).map_or(Some(first), |holder| holder.lease);
+        let lease = lease.map(|lease| lease.extended(facts.now));
+        nodes.insert(
+            node.clone(),
+            Holder {
+                key,
+                not_before,
+                lease,
+            },
+        );
+        self.used_by.insert(node.clone());
+        Ok((node, not_before))
+    }
+}
+
+/// Returns the beginning of a certificate for this name and key, if the key may have the name.
+fn claim(
+    node: &NodeId,
+    key: PublicKey,
+    holder: Option<&Holder>,
+    after_revocation: Option<u64>,
+    facts: &Facts,
+) -> Result<u64, Refusal> {
+    let is_same_key = holder.is_some_and(|holder| holder.key == Some(key));
+    let revoked_at = facts.revoked_at(node);
+    match (
+        holder.filter(|holder| !holder.is_revoked(revoked_at)),
+        revoked_at,
+    ) {
+        (Some(holder), _) if is_same_key => Ok(holder.not_before),
+        (Some(holder), _) if !holder.has_lapsed(node, facts) => Err(Refusal::Taken(node.clone())),
+        (None, None) if facts.members.contains_key(node) => Err(Refusal::Taken(node.clone())),
+        (None, Some(_)) if after_revocation != revoked_at => Err(Refusal::Revoked(node.clone())),
+        (None, Some(_)) if is_same_key => Err(Refusal::RevokedKey),
+        _ => Ok(facts.beginning(node)),
     }
 }
 
 impl Holder {
+    /// A live node keeps its name, because a restored ledger may have missed its renewals.
+    fn has_lapsed(&self, node: &NodeId, facts: &Facts) -> bool {
+        self.lease.is_some_and(|lease| lease.ends < facts.now)
+            && facts.members.get(node) != Some(&true)
+    }
+
     fn is_revoked(&self, revoked_at: Option<u64>) -> bool {
         revoked_at.is_some_and(|at| self.not_before <= at)
     }
 }
 
-impl Facts<'_> {
+impl Lease {
+    fn extended(self, now: u64) -> Self {
+        let ends = self.ends.max(now.saturating_add(self.seconds));
+        Self { ends, ..self }
+    }
+}
+
+/// Returns a name with a suffix from the key, so that a repeated request gets the same one.
+fn with_suffix(node: &NodeId, key: PublicKey) -> Option<NodeId> {
+    let suffix = HEXLOWER.encode(&key.0[..4]);
+    // A name has at most 63 characters.
+    format!("{:.54}-{suffix}", node.as_str()).parse().ok()
+}
+
+impl Facts {
+    fn revoked_at(&self, node: &NodeId) -> Option<u64> {
+        self.revoked.get(node).copied()
+    }
+
     /// Returns the beginning of a new certificate that no past revocation covers.
     pub(super) fn beginning(&self, node: &NodeId) -> u64 {
-        let after = (self.revoked_at)(node).map_or(0, |at| at.saturating_add(1));
+        let after = self.revoked_at(node).map_or(0, |at| at.saturating_add(1));
         self.not_before.max(after)
     }
 }
 
 /// How long the ledger remembers an expired token, to name the reason of its refusal.
 const EXPIRED_KEPT: u64 = 86_400;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A ledger in a cluster whose only other member is `old`. Bytes stand for secrets and keys.
-    struct World {
-        ledger: Ledger,
-        now: u64,
-        revoked: BTreeMap<NodeId, u64>,
-    }
-
-    fn id(name: &str) -> NodeId {
-        name.parse().unwrap()
-    }
-
-    impl World {
-        fn new() -> Self {
-            Self {
-                ledger: Ledger::new(Duration::ZERO),
-                now: 1_000,
-                revoked: BTreeMap::new(),
-            }
-        }
-
-        fn with<T>(&mut self, step: impl FnOnce(&mut Ledger, &Facts) -> T) -> T {
-            let facts = Facts {
-                now: self.now,
-                not_before: self.now - 100,
-                revoked_at: &|node| self.revoked.get(node).copied(),
-                is_member: &|node| node.as_str() == "old",
-            };
-            step(&mut self.ledger, &facts)
-        }
-
-        fn token(&mut self, secret: u8, offer: Offer) {
-            self.with(|ledger, facts| ledger.add_token(Hex([secret; 16]), offer, 60, facts));
-        }
-
-        fn join(&mut self, secret: u8, node: &str, key: u8) -> Result<u64, Refusal> {
-            let request = Request {
-                secret: Hex([secret; 16]),
-                key: Hex([key; 32]),
-                node: id(node),
-                is_chosen: true,
-            };
-            self.with(|ledger, facts| Ok(ledger.admit(&request, facts)?.1))
-        }
-
-        fn renew(&mut self, node: &str) -> Result<u64, Refusal> {
-            self.with(|ledger, facts| Ok(ledger.renew(&id(node), facts)?.1))
-        }
-    }
-
-    #[test]
-    fn refusals_and_repeated_requests_spend_no_use() {
-        let mut world = World::new();
-        world.token(1, Offer::Count(2));
-        assert_eq!(world.join(9, "a", 1), Err(Refusal::UnknownToken));
-        assert_eq!(world.join(1, "a", 1), Ok(900));
-        world.now += 5;
-        assert_eq!(world.join(1, "a", 2), Err(Refusal::Taken(id("a"))));
-        assert_eq!(world.join(1, "old", 2), Err(Refusal::Taken(id("old"))));
-        assert_eq!(world.join(1, "b", 2), Ok(905));
-        assert_eq!(world.join(1, "c", 3), Err(Refusal::UsedUp));
-        assert_eq!(world.join(1, "a", 1), Ok(900));
-        world.now += 56;
-        assert_eq!(world.join(1, "a", 1), Err(Refusal::Expired));
-    }
-
-    #[test]
-    fn only_a_later_token_for_its_name_lets_a_revoked_node_return() {
-        let mut world = World::new();
-        world.token(1, Offer::Count(9));
-        world.token(2, Offer::Node(id("a")));
-        world.join(1, "a", 1).unwrap();
-        world.revoked.insert(id("a"), world.now);
-        world.token(3, Offer::Count(9));
-        world.token(4, Offer::Node(id("a")));
-        assert_eq!(world.join(1, "b", 2), Err(Refusal::KnownToRevoked));
-        assert_eq!(world.join(2, "a", 2), Err(Refusal::Revoked(id("a"))));
-        assert_eq!(world.join(3, "a", 2), Err(Refusal::Revoked(id("a"))));
-        assert_eq!(world.join(4, "a", 1), Err(Refusal::RevokedKey));
-        assert_eq!(world.join(4, "a", 2), Ok(1_001));
-        assert_eq!(world.renew("a"), Ok(1_001));
-    }
-
-    #[test]
-    fn renewal_never_escapes_a_revocation() {
-        let mut world = World::new();
-        world.token(1, Offer::Count(1));
-        world.join(1, "a", 1).unwrap();
-        world.now = 9_000;
-        assert_eq!(world.renew("a"), Ok(900), "the beginning stays");
-        world.revoked.insert(id("a"), 2_000);
-        assert_eq!(world.renew("a"), Err(Refusal::Revoked(id("a"))));
-        assert_eq!(world.renew("old"), Err(Refusal::NotByToken));
-    }
-
-    #[test]
-    fn the_ledger_holds_no_secret_and_forgets_old_tokens() {
-        let mut world = World::new();
-        world.token(0xab, Offer::Count(1));
-        let stored = serde_json::to_string(&world.ledger).unwrap();
-        assert!(!stored.contains("abababab"), "{stored}");
-        world.now += 60 + EXPIRED_KEPT;
-        world.token(2, Offer::Count(1));
-        assert_eq!(world.ledger.tokens.len(), 1);
-    }
-}

@@ -59,7 +59,8 @@ pub enum Refusal {
     /// Another key has this name.
     #[error(
         "another node has the name `{0}`; choose one with --node, or replace that node: run \
-         `tidings tls revoke --node {0}` and `tidings token --node {0}` on the first node"
+         `tidings tls revoke --node {0}` and `tidings token --node {0}` on the first node, which \
+         ends the tokens that it knows; machines that come and go need `tidings token --ephemeral`"
     )]
     Taken(NodeId),
     /// The name is revoked.

@@ -6,6 +6,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
@@ -20,7 +21,9 @@ use tracing::{info, warn};
 
 use super::issuer::Issuer;
 use super::messages::Refusal;
+use crate::api::RenewalAnswer;
 use crate::tls::files::{self, CA, FileError, NODE, NODE_KEY, PUBLIC};
+use crate::tls::status::Renewer;
 
 /// Marks a TLS directory, so that its node renews its certificate.
 ///
@@ -29,6 +32,10 @@ use crate::tls::files::{self, CA, FileError, NODE, NODE_KEY, PUBLIC};
 pub fn enable_renewal(tls_dir: &Path) -> Result<(), FileError> {
     let text = b"While this file exists, the node renews node.pem by itself.\n";
     files::write(tls_dir, &[(MARKER, text, PUBLIC)], true)
+}
+
+pub(super) fn is_enabled(tls_dir: &Path) -> bool {
+    tls_dir.join(MARKER).exists()
 }
 
 /// A member's call for its next certificate. The body is the present one, as PEM.
@@ -64,25 +71,37 @@ async fn issue(node: &Node, dir: &Path, member: NodeId, present: Bytes) -> Resul
 }
 
 /// Replaces the certificate's file in time. The node reads it as it reads any changed file.
-pub(super) async fn keep_renewed(node: Node, dir: PathBuf) {
+pub(super) async fn keep_renewed(node: Node, dir: PathBuf, renewer: Arc<Renewer>) {
     let (mut issuer, mut has_failed, mut delay_max) = (None, false, FIRST_DELAY);
     while let Some(validity) = node.certificate() {
-        let left = time_left(validity.not_after());
-        sleep((left / 8).clamp(DELAY_MIN, delay_max)).await;
-        delay_max = DELAY_MAX;
+        let delay = (time_left(validity.not_after()) / 8).min(delay_max);
+        sleep(DELAY_MIN).await;
+        let _ = timeout(delay.saturating_sub(DELAY_MIN), renewer.wanted.notified()).await;
         let renewed = renew(&node, &dir, &mut issuer).await;
         if let (Err(error), false) = (&renewed, has_failed) {
             warn!("cannot renew the node's certificate, trying again later: {error:#}");
         }
         has_failed = renewed.is_err();
+        delay_max = if has_failed { RETRY_DELAY } else { DELAY_MAX };
+        let is_on = !matches!(renewed, Ok(false));
+        renewer.result.send_replace(is_on.then(|| RenewalAnswer {
+            issuer: issuer.clone(),
+            problem: renewed.err().map(|error| {
+                format!("{error:#}")
+                    .chars()
+                    .take(PROBLEM_CHARS_MAX)
+                    .collect()
+            }),
+        }));
     }
 }
 
-/// Asks the nodes in turn, beginning with the last `issuer`, until one has a later certificate.
-async fn renew(node: &Node, dir: &Path, issuer: &mut Option<NodeId>) -> anyhow::Result<()> {
+/// Asks the nodes in turn, beginning with the last `issuer`, until one has a later certificate. Returns
+/// false if renewal is off.
+async fn renew(node: &Node, dir: &Path, issuer: &mut Option<NodeId>) -> anyhow::Result<bool> {
     let owned = dir.to_owned();
     let Some(present) = spawn_blocking(move || Present::read(&owned)).await?? else {
-        return Ok(());
+        return Ok(false);
     };
     let mut nodes = node.nodes();
     nodes.retain(|asked| asked.live && (present.is_issuer || !asked.is_self));
@@ -104,11 +123,13 @@ async fn renew(node: &Node, dir: &Path, issuer: &mut Option<NodeId>) -> anyhow::
                     let expires_unix = not_after.as_secs();
                     info!(expires_unix, "renewed the node's certificate");
                 }
-                return Ok(());
+                return Ok(true);
             }
             // Every member can repeat an old certificate or invent a refusal, so ask the others too.
             Ok(_) => {
                 let name = asked.run.node;
+                // The true issuer also answers so after the operator has shortened the lifetime.
+                issuer.get_or_insert_with(|| name.clone());
                 problem =
                     anyhow!("{name} offers a certificate that ends no later than the present one");
             }
@@ -157,7 +178,7 @@ struct Present {
 impl Present {
     /// Returns none if the node does not renew its certificate.
     fn read(dir: &Path) -> anyhow::Result<Option<Self>> {
-        if !dir.join(MARKER).exists() {
+        if !is_enabled(dir) {
             return Ok(None);
         }
         let identity = Identity::load_despite_damage(dir)?;
@@ -192,5 +213,9 @@ const MARKER: &str = "renew";
 const FIRST_DELAY: Duration = Duration::from_secs(30);
 const DELAY_MIN: Duration = Duration::from_secs(1);
 const DELAY_MAX: Duration = Duration::from_secs(3_600);
+/// The longest time after a failure, so that an alert ends soon after its cause.
+const RETRY_DELAY: Duration = Duration::from_secs(300);
+/// A problem may quote the answer of a peer.
+const PROBLEM_CHARS_MAX: usize = 200;
 /// How long one node may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(5);

@@ -1,9 +1,11 @@
-//! The issuer's service on the node's TCP port: one request and one answer on each connection.
+//! The service on the node's TCP port: one request and one answer on each connection.
 
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::ServerConfig;
 use tidings::Node;
 use tidings::gateway::Guest;
 use tokio::sync::mpsc;
@@ -12,18 +14,27 @@ use tokio::time::timeout;
 use tracing::info;
 
 use super::issuer::{Issuer, read_authority};
-use super::messages::{self, REQUEST_BYTES_MAX, Request};
+use super::messages::{self, REQUEST_BYTES_MAX, Refusal, Request, Welcome};
 use super::tls;
 use crate::listeners::acceptor;
 
-pub(super) async fn serve(node: Node, dir: PathBuf, mut guests: mpsc::Receiver<Guest>) {
-    let slots = acceptor::slots(CONNECTIONS_MAX);
+/// Serves this many guests at a time. Others wait in their queue.
+pub(super) async fn serve<F>(
+    node: Node,
+    mut guests: mpsc::Receiver<Guest>,
+    connections_max: usize,
+    serve_one: impl Fn(Node, Guest) -> F,
+) where
+    F: Future<Output = anyhow::Result<()>> + Send + 'static,
+{
+    let slots = acceptor::slots(connections_max);
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await
         && let Some(guest) = guests.recv().await
     {
-        let (issuer, dir, peer) = (node.clone(), dir.clone(), guest.addr);
+        let peer = guest.addr;
+        let served = serve_one(node.clone(), guest);
         node.spawn(async move {
-            if let Err(error) = answer(&issuer, &dir, guest).await {
+            if let Err(error) = served.await {
                 info!(%peer, "an attempt to join has failed: {error:#}");
             }
             drop(slot);
@@ -31,27 +42,40 @@ pub(super) async fn serve(node: Node, dir: PathBuf, mut guests: mpsc::Receiver<G
     }
 }
 
-async fn answer(node: &Node, dir: &Path, guest: Guest) -> anyhow::Result<()> {
-    let peer = guest.addr;
-    let of_authority = dir.to_owned();
-    let config = spawn_blocking(move || tls::server(&read_authority(&of_authority)?.0));
-    let config = config.await??;
+/// Answers a guest of the issuer.
+pub(super) async fn answer(node: Node, dir: PathBuf, guest: Guest) -> anyhow::Result<()> {
+    let config = tls_config(&dir).await?;
     let receive = async {
         let mut stream = guest.handshake.into_stream(config).await?;
         let request: Request = messages::receive(&mut stream, REQUEST_BYTES_MAX).await?;
         anyhow::Ok((stream, request))
     };
     let (mut stream, request) = timeout(PEER_WAIT_MAX, receive).await??;
+    let answer = admit(&node, &dir, request, guest.addr).await;
+    Ok(timeout(PEER_WAIT_MAX, messages::send(&mut stream, &answer)).await??)
+}
+
+pub(super) async fn tls_config(dir: &Path) -> anyhow::Result<Arc<ServerConfig>> {
+    let dir = dir.to_owned();
+    spawn_blocking(move || tls::server(&read_authority(&dir)?.0)).await?
+}
+
+/// Decides on a request, and logs the decision.
+pub(super) async fn admit(
+    node: &Node,
+    dir: &Path,
+    request: Request,
+    peer: impl Display,
+) -> Result<Welcome, Refusal> {
     let answer = Issuer::run(node, dir, move |issuer| issuer.admit(&request)).await;
     match &answer {
         Ok((node, _)) => info!(%peer, %node, "certified a joining node"),
         Err(refusal) => info!(%peer, "refused a joining node: {refusal}"),
     }
-    let answer = answer.map(|(_, welcome)| welcome);
-    Ok(timeout(PEER_WAIT_MAX, messages::send(&mut stream, &answer)).await??)
+    answer.map(|(_, welcome)| welcome)
 }
 
-/// How many connections are served at a time. Others wait in the queue of guests.
-const CONNECTIONS_MAX: usize = 16;
+/// How many connections the issuer serves at a time.
+pub(super) const CONNECTIONS_MAX: usize = 16;
 /// The time that a peer has for handshake and request, and again to take the answer.
-const PEER_WAIT_MAX: Duration = Duration::from_secs(5);
+pub(super) const PEER_WAIT_MAX: Duration = Duration::from_secs(5);

@@ -91,4 +91,4 @@ impl ServerCertVerifier for PinnedAuthority {
     }
 }
 
-const ALPN: &[u8] = b"tidings-join/1";
+pub(super) const ALPN: &[u8] = b"tidings-join/1";

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use tracing::{error, info};
 
 use super::files::{CA, NODE, NODE_KEY, REVOKED};
+use super::status::CertificateStatus;
 use crate::log::with_cause;
 
 /// Why the files were not reloaded, or not all. The node keeps what it has in their place.
@@ -67,7 +68,7 @@ pub(crate) async fn reload(dir: &Path, node: &Node) -> Result<(), ReloadError> {
 
 /// Reads the files again after each change. A new certificate comes as
 /// several files, so this waits until they are unchanged for one [`CHECK_INTERVAL`].
-pub(crate) async fn reload_on_change(dir: PathBuf, node: Node) {
+pub(crate) async fn reload_on_change(dir: PathBuf, node: Node, status: CertificateStatus) {
     let mut read = stamps(&dir).await;
     let mut before = read;
     loop {
@@ -75,7 +76,11 @@ pub(crate) async fn reload_on_change(dir: PathBuf, node: Node) {
         let now = stamps(&dir).await;
         if now == before && now != read {
             read = now;
-            report(&reload(&dir, &node).await);
+            let reloaded = reload(&dir, &node).await;
+            if !matches!(reloaded, Err(ReloadError::Read(_) | ReloadError::Renew(_))) {
+                status.read_authority(&dir).await;
+            }
+            report(&reloaded);
         }
         before = now;
     }

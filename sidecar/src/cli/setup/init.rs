@@ -11,7 +11,7 @@ use tidings_servers::tls::files::{self, CA, CA_KEY, NODE, PRIVATE, PUBLIC};
 
 use super::node_args::NodeArgs;
 use super::place::Place;
-use super::validity::ValidityArgs;
+use super::validity::{VALID_MIN, ValidityArgs};
 use super::{addresses, token};
 use crate::cli::output;
 
@@ -115,4 +115,3 @@ fn settings(args: &InitArgs, place: &Place) -> anyhow::Result<toml::Table> {
 
 /// Nothing renews the authority, so it outlasts the cluster.
 const AUTHORITY_VALID_FOR: Duration = Duration::from_secs(100 * 365 * 86_400);
-const VALID_MIN: Duration = Duration::from_secs(20);

@@ -20,7 +20,7 @@ use crate::cli::output;
 /// the node.
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
-    /// The node on which `tidings init` ran; the port is 7946 unless given
+    /// A node of the cluster, or a load balancer in front of the nodes; the port is 7946 unless given
     #[arg(value_name = "HOST:PORT")]
     issuer: String,
     /// The token, which is required
@@ -105,7 +105,14 @@ async fn enrol(
     let request = Request::new(token, key, name, is_chosen);
     let (welcome, reached) =
         join::request_through(parsed.as_ref(), issuer, token, &request).await?;
-    if !join::answers_over_udp(reached).await {
+    // A load balancer may pass only TCP although the nodes themselves answer.
+    let first = welcome.seeds.first().copied().unwrap_or(reached);
+    let has_udp = tokio::select! {
+        true = join::answers_over_udp(reached) => true,
+        true = join::answers_over_udp(first) => true,
+        else => false,
+    };
+    if !has_udp {
         output::write_stderr(format_args!(
             "{issuer} does not answer over UDP, so the node falls back to TCP, which is slower."
         ));

@@ -6,6 +6,8 @@ use tidings::config::{Net, SystemNet};
 use tidings::identity::Validity;
 
 pub(crate) const NO_VALIDITY: &str = "cannot compute the validity period";
+/// The shortest lifetime that leaves time for renewal.
+pub(super) const VALID_MIN: Duration = Duration::from_secs(20);
 
 /// The validity period of a certificate.
 #[derive(Debug, Args)]

@@ -1,5 +1,6 @@
 //! `tidings init`, `join` and `token`.
 
+mod autoscaling;
 mod damage;
 mod impostors;
 mod renewal;

@@ -43,10 +43,7 @@ impl Collector for HttpState {
 
         let help = "When the node started, since the Unix epoch";
         to.time("start_time", help, self.node.started_unix())?;
-        if let Some(certificate) = self.node.certificate() {
-            let help = "When the node's certificate runs out, since the Unix epoch";
-            to.time("certificate_expiry", help, certificate.not_after())?;
-        }
+        to.certificate(self)?;
 
         let help = "Open sessions, clients included";
         to.gauge("sessions", help, stats.sessions)?;
@@ -235,6 +232,30 @@ impl Writer<'_> {
     ) -> fmt::Result {
         let kind = metric.metric_type();
         metric.encode(self.0.encode_descriptor(name, help, unit, kind)?)
+    }
+
+    fn certificate(&mut self, state: &HttpState) -> fmt::Result {
+        if let Some(certificate) = state.node.certificate() {
+            let help = "When the node's certificate runs out, since the Unix epoch";
+            self.time("certificate_expiry", help, certificate.not_after())?;
+        }
+        if let Some(renewal) = state.certificate.renewal() {
+            let help = "1 if the last attempt to renew the node's certificate failed, otherwise 0";
+            self.gauge(
+                "certificate_renewal_failing",
+                help,
+                i64::from(renewal.problem.is_some()),
+            )?;
+        }
+        if let Some(authority) = state.certificate.authority() {
+            let help = "When the certificate of the node's authority expires, since the Unix epoch";
+            self.time(
+                "authority_expiry",
+                help,
+                Duration::from_secs(authority.not_after_unix),
+            )?;
+        }
+        Ok(())
     }
 
     fn gauge(&mut self, name: &str, help: &str, value: impl TryInto<i64>) -> fmt::Result {

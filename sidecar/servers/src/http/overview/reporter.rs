@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use super::report::{Question, Report};
 use super::sampler::Sampler;
 use crate::gateway::Clients;
+use crate::tls::status::CertificateStatus;
 
 type LocalQuestion = (Question, oneshot::Sender<Report>);
 
@@ -23,12 +24,13 @@ pub(super) struct Reporter {
 }
 
 impl Reporter {
-    pub(super) fn start(node: &Node, clients: &Clients) -> Self {
+    pub(super) fn start(node: &Node, clients: &Clients, certificate: &CertificateStatus) -> Self {
         let (local, local_questions) = mpsc::channel(1);
         let peers = node.calls();
         node.spawn(answer(
             node.clone(),
             clients.clone(),
+            certificate.clone(),
             local_questions,
             peers,
         ));
@@ -54,19 +56,26 @@ impl Reporter {
 async fn answer(
     node: Node,
     clients: Clients,
+    certificate: CertificateStatus,
     mut local: mpsc::Receiver<LocalQuestion>,
     mut peers: Calls<Question>,
 ) {
     let mut sampler: Option<Sampler> = None;
     let start = || Sampler::start(&node, &clients);
+    let report = |sampler: &mut Option<Sampler>, question| {
+        let mut report = sampler.get_or_insert_with(start).report(question);
+        report.metrics.renewal = certificate.renewal();
+        report.metrics.authority = certificate.authority();
+        report
+    };
     loop {
         tokio::select! {
             Some((question, answer)) = local.recv() => {
                 // The collector may have given up.
-                let _ = answer.send(sampler.get_or_insert_with(start).report(question));
+                let _ = answer.send(report(&mut sampler, question));
             }
             Some((question, caller)) = peers.next() => {
-                caller.answer(&sampler.get_or_insert_with(start).report(question));
+                caller.answer(&report(&mut sampler, question));
             }
             () = sleep(IDLE_MAX), if sampler.is_some() => sampler = None,
             else => return,

@@ -85,6 +85,8 @@ impl Sample {
             published_per_s: rate(old.stats.broadcasts, stats.broadcasts, time),
             delivered_per_s: rate(old.stats.delivered, stats.delivered, time),
             jobs_lacking_copies: jobs_lacking_copies(node),
+            renewal: None,
+            authority: None,
             dropped: dropped.map(|(why, count)| (why.into(), count)).collect(),
         };
         Report {

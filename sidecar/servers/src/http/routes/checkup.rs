@@ -7,5 +7,11 @@ use crate::http::state::HttpState;
 
 /// Tests the node against its peers.
 pub(super) async fn check(_: Caller, State(state): State<HttpState>) -> Json<CheckupAnswer> {
-    Json(CheckupAnswer::of(&state.node).await)
+    let certificate = &state.certificate;
+    let (checkup, ()) = tokio::join!(CheckupAnswer::of(&state.node), certificate.check_renewal());
+    Json(CheckupAnswer {
+        renewal: certificate.renewal(),
+        authority: certificate.authority(),
+        ..checkup
+    })
 }

@@ -36,7 +36,9 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     findings.extend(mtu(checkup));
     findings.extend(checkup.socket_buffer_bytes.map(buffers));
     findings.extend(clock(checkup));
-    findings.push(validity(certificate, checkup.now_unix));
+    findings.push(validity(certificate, checkup));
+    findings.extend(renewal(certificate, checkup));
+    findings.extend(authority(checkup));
     findings.extend(job_store(checkup));
     findings.extend(job_copies(checkup.jobs_lacking_copies));
     findings
@@ -181,27 +183,69 @@ fn clock(checkup: &CheckupAnswer) -> Option<Finding> {
     })
 }
 
-fn validity(certificate: CertificateAnswer, now: u64) -> Finding {
+fn validity(certificate: CertificateAnswer, checkup: &CheckupAnswer) -> Finding {
     const RENEW: &str = "Get a new one with `tidings join` or `tidings tls cert create`.";
     let (start, end) = (certificate.not_before_unix, certificate.not_after_unix);
+    let now = checkup.now_unix;
     let left = end.saturating_sub(now);
     let finding = |fact: &str| fine("certificate", fact);
-    let lasting = match left / DAY_SECONDS {
-        0 | 1 => format!("It is valid for another {} minutes.", left / 60),
-        days => format!("It is valid for another {days} days."),
-    };
+    let lasting = format!("It is valid for another {}.", period(left));
     if certificate.revoked {
         finding("It is revoked.").fail(RENEW)
     } else if now < start {
         finding("It is not valid yet.").fail("Set the clock of this machine.")
     } else if left == 0 {
         finding("It has expired.").fail(RENEW)
-    } else if left < (end.saturating_sub(start) / 4).min(30 * DAY_SECONDS) {
+    } else if checkup.renewal.is_none()
+        && left < (end.saturating_sub(start) / 4).min(30 * DAY_SECONDS)
+    {
         let remedy =
             format!("If it should renew itself, check the link to the issuing node. {RENEW}");
         finding(&lasting).advise(remedy)
     } else {
         finding(&lasting)
+    }
+}
+
+/// A failure is only advice at first, because the authority's key may be offline on purpose.
+fn renewal(certificate: CertificateAnswer, checkup: &CheckupAnswer) -> Option<Finding> {
+    let renewal = checkup.renewal.as_ref()?;
+    let Some(problem) = &renewal.problem else {
+        let fact = format!("{} renews the certificate.", renewal.issuer.as_ref()?);
+        return Some(fine("renewal", fact));
+    };
+    let left = certificate.not_after_unix.saturating_sub(checkup.now_unix);
+    let finding = fine("renewal", format!("It fails: {problem}."));
+    let remedy = "The node loses its links when its certificate expires. Start the node on which \
+                  `tidings init` ran, with its ca-key.pem, or restore it from a backup.";
+    Some(match left < 90 * DAY_SECONDS {
+        true => finding.fail(remedy),
+        false => finding.advise(remedy),
+    })
+}
+
+fn authority(checkup: &CheckupAnswer) -> Option<Finding> {
+    let authority = checkup.authority?;
+    let fact = match authority.not_after_unix.saturating_sub(checkup.now_unix) {
+        0 => "Its certificate has expired.".to_owned(),
+        left if left < 30 * DAY_SECONDS => format!("Its certificate expires in {}.", period(left)),
+        _ => return None,
+    };
+    let finding = fine("authority", fact);
+    Some(match authority.intermediate {
+        true => {
+            finding.fail("Peers refuse an expired intermediate. Put a new chain into node.pem.")
+        }
+        false => {
+            finding.advise("Nodes keep trusting it. Replace it if other software checks its dates.")
+        }
+    })
+}
+
+fn period(seconds: u64) -> String {
+    match seconds / DAY_SECONDS {
+        0 | 1 => format!("{} minutes", seconds / 60),
+        days => format!("{days} days"),
     }
 }
 
@@ -290,7 +334,7 @@ mod tests {
             "nodes": [node("n1", true, Value::Null), node("n2", false, link)],
             "certificate": { "not_before_unix": 1_000, "not_after_unix": 9_000, "revoked": false },
             "now_unix": 2_000, "listens_on_tcp": true, "socket_buffer_bytes": SOCKET_BUFFER_BYTES,
-            "jobs_lacking_copies": 0,
+            "jobs_lacking_copies": 0, "renewal": null, "authority": null,
             "peers": [{
                 "node": "n2", "packet_bytes_max": 1_452, "seen_as": "10.0.0.1:7946", "clock_ahead_ms": 0,
                 "open_ports": { "udp": true, "tcp": true },
@@ -309,6 +353,7 @@ mod tests {
         use Severity::{Advice, Problem};
         assert_eq!(complaints("/now_unix", json!(3_000)), []);
         let missing = json!({ "seconds": 9, "cause": "silence" });
+        let authority = |intermediate| json!({ "not_after_unix": 9, "intermediate": intermediate });
         for (pointer, value, severity, fact) in [
             (
                 "/peers/0/open_ports/udp",
@@ -363,6 +408,9 @@ mod tests {
             ("/now_unix", json!(500), Problem, "not valid yet"),
             ("/now_unix", json!(8_400), Advice, "another 10 minutes"),
             ("/now_unix", json!(9_000), Problem, "expired"),
+            ("/renewal", json!({ "problem": "x" }), Problem, "fails: x"),
+            ("/authority", authority(false), Advice, "expired"),
+            ("/authority", authority(true), Problem, "expired"),
             ("/certificate/revoked", json!(true), Problem, "revoked"),
             ("/certificate", Value::Null, Advice, "runs alone"),
         ] {

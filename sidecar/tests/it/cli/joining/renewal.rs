@@ -6,8 +6,8 @@ use tidings::config::{Net, SystemNet};
 use tidings::{Config, Identity};
 
 use super::{Machines, set_up, stop};
-use crate::cli::certificates::{expiry, has_links};
-use crate::cli::process::Node;
+use crate::cli::certificates::{expiry, has_links, metric};
+use crate::cli::process::{Node, output, printed, text, until};
 
 fn not_after(machines: &Machines, number: u16) -> Duration {
     let identity = Identity::load(&machines.tls(number, "")).unwrap();
@@ -63,4 +63,38 @@ async fn member_that_repeats_the_old_certificate_does_not_silence_the_warning() 
     second.args(["--seed", &machines.addr(3)]);
     let warning = Node::of(second).running.says("cannot renew");
     assert!(warning.contains("n3 offers a certificate"), "{warning}");
+}
+
+#[test]
+fn doctor_and_metrics_show_failing_renewal_and_an_expiring_authority() {
+    let machines = Machines::new();
+    let tls = machines.dir(1) + "/tls";
+    printed(&[
+        "tls",
+        "ca",
+        "create",
+        "--cluster",
+        "c",
+        "--dir",
+        &tls,
+        "--valid-days",
+        "10",
+    ]);
+    let first = machines.init(&["--valid-days", "20"]);
+    let second = Node::of(machines.join(2, &machines.token(&[])));
+    let doctor_says = |line: &str| {
+        until(line, || {
+            text(&output(&["doctor", "--http", &second.http]).stdout).contains(line)
+        });
+    };
+    let is_failing = || metric(&second, "tidings_certificate_renewal_failing") > 0.0;
+    doctor_says("advice   authority    Its certificate expires in 9 days.");
+    assert!(metric(&second, "tidings_authority_expiry_seconds") < expiry(&second));
+
+    stop(first);
+    doctor_says("PROBLEM  renewal      It fails: no live node has the authority's key.");
+    assert!(is_failing());
+    let _first = Node::of(machines.run(1));
+    doctor_says("n1 renews the certificate.");
+    assert!(!is_failing());
 }

@@ -7,8 +7,9 @@ import { renderGraph } from "./graph.js";
 import { renderIncidents } from "./incident_list.js";
 import { Plot } from "./plot.js";
 
-/** A certificate that ends sooner gets a warning. */
+/** A certificate that ends sooner gets a warning, unless it renews itself. */
 const SOON_MS = 7 * 86_400_000;
+const AUTHORITY_SOON_MS = 30 * 86_400_000;
 
 export class ClusterView {
   #plots = [
@@ -85,7 +86,7 @@ function nodeCells(node, overview) {
     { text: node.node, href: place("cluster", node.node), title: node.addr ?? "" },
     { text: `${sign} ${text}${node.node === overview.node ? ", this node" : silent}`, className },
     metrics?.version ?? "–",
-    certificateCell(metrics?.certificate_end_unix_ms, overview.unix_ms),
+    certificateCell(metrics, overview.unix_ms),
     count(metrics?.clients),
     { text: count(metrics?.jobs_lacking_copies), className: metrics?.jobs_lacking_copies ? "bad" : "" },
     rate(metrics?.published_per_s),
@@ -94,11 +95,19 @@ function nodeCells(node, overview) {
   ];
 }
 
-function certificateCell(end, now) {
+function certificateCell(metrics, now) {
+  const { certificate_end_unix_ms: end, renewal, authority } = metrics ?? {};
   if (end == null) return "–";
+  const when = (time) => (time > now ? `in ${duration(time - now)}` : "expired");
+  const authorityEnd = authority ? authority.not_after_unix * 1000 : Infinity;
+  const warnings = [
+    renewal?.problem && "renewal fails",
+    authorityEnd - now < AUTHORITY_SOON_MS && `authority ${when(authorityEnd)}`,
+  ].filter(Boolean);
   const title = new Date(end).toUTCString();
-  const text = end > now ? `in ${duration(end - now)}` : "expired";
-  return end - now < SOON_MS ? { text: `▲ ${text}`, className: "bad", title } : { text, title };
+  const text = [when(end), ...warnings].join(", ");
+  const isBad = warnings.length > 0 || end - now < (renewal ? 0 : SOON_MS);
+  return isBad ? { text: `▲ ${text}`, className: "bad", title } : { text, title };
 }
 
 function dropReasons(metrics) {
@@ -110,6 +119,7 @@ function renderLinks({ overview, history }, { node, addr, metrics, reported }) {
     addr,
     metrics && `${bytes(metrics.waiting_bytes)} waiting`,
     dropReasons(metrics) && `dropped for ${dropReasons(metrics)}`,
+    metrics?.renewal?.problem && `renewal fails: ${metrics.renewal.problem}`,
     !reported && "this node does not report",
   ];
   setText(byId("selected-node"), node);
