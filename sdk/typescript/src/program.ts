@@ -1,11 +1,24 @@
 /** Finds the program `tidings`, which npm has installed as the package for this platform. */
 
+import { existsSync, statSync } from "node:fs";
 import { createRequire } from "node:module";
+import { delimiter, isAbsolute, join } from "node:path";
 import { UnavailableError } from "./errors.js";
 
-/** Returns the path of the program `tidings`: the one that `TIDINGS_BIN` names, or else the packaged one. */
+/** Returns the path of the program `tidings`: `TIDINGS_BIN`, or else the packaged one, or else the one on `PATH`. */
 export function findProgram(): string {
-  return process.env.TIDINGS_BIN || packagedProgram();
+  try {
+    return process.env.TIDINGS_BIN || packagedProgram();
+  } catch (error) {
+    const found = (process.env.PATH ?? "")
+      .split(delimiter)
+      // npm puts this package's launcher on the path, which would miss the program too.
+      .filter((directory) => isAbsolute(directory) && !directory.endsWith(join("node_modules", ".bin")))
+      .map((directory) => join(directory, "tidings"))
+      .find((file) => existsSync(file) && statSync(file).isFile());
+    if (!found) throw error;
+    return found;
+  }
 }
 
 export function packagedProgram(): string {

@@ -1,6 +1,7 @@
 /** Ends a program that works on jobs when it gets a signal, without using up their attempts. */
 
-import { invalid } from "./errors.js";
+import { setTimeout as sleep } from "node:timers/promises";
+import { invalid, warn } from "./errors.js";
 import { TIMER_MAX_MS } from "./waiting.js";
 
 export interface RunOptions {
@@ -13,6 +14,8 @@ export interface RunOptions {
 
 const SIGNALS = ["SIGTERM", "SIGINT"] as const;
 const GRACE_MS = 5_000;
+/** How long closing waits for the node. Together, the three periods stay below the 10 s of Docker. */
+const CLOSE_MS = 1_500;
 /** The time for the program's own cleanup. A handler that ignores its abort signal must not keep the process alive. */
 const CLEANUP_MS = 3_000;
 
@@ -43,7 +46,9 @@ export async function runUntilSignal(
       clearTimeout(timer);
       for (const signal of SIGNALS) process.off(signal, onSignal);
     });
-    if (timer) await agent.close();
+    if (!timer) return;
+    const isLate = await Promise.race([agent.close(), sleep(CLOSE_MS, true, { ref: false })]);
+    if (isLate) warn("the node has not confirmed the agent's last messages, so they may be lost");
   } finally {
     listeners.delete(onSignal);
     if (mustExit && listeners.size === 0) setTimeout(() => process.exit(), CLEANUP_MS).unref();

@@ -125,6 +125,7 @@ export class RunningJobs implements Observer {
   readonly #connection: Connection;
   readonly #jobs = new Map<string, Job>();
   #isListening = false;
+  #isFinishing = false;
   #isClosing = false;
 
   constructor(connection: Connection) {
@@ -158,7 +159,8 @@ export class RunningJobs implements Observer {
       answerResult(job, result);
     } catch (error) {
       if (error instanceof RetryAfter) await job.postpone(error.delay);
-      else answerFailure(job, error);
+      // systemd and terminals also send their signal to the handler's child processes.
+      else answerFailure(job, error, this.#isFinishing ? ".release" : ".fail");
     } finally {
       if (this.#jobs.get(key) === job) this.#jobs.delete(key);
     }
@@ -166,6 +168,7 @@ export class RunningJobs implements Observer {
 
   /** Takes no more jobs, and returns when the running ones have ended. */
   async finish(): Promise<void> {
+    this.#isFinishing = true;
     await Promise.all(this.#workers.map((worker) => worker.stop()));
   }
 
@@ -214,17 +217,17 @@ function answerResult(job: Job, result: unknown): void {
   }
 }
 
-function answerFailure(job: Job, error: unknown): void {
+function answerFailure(job: Job, error: unknown, retry: ".fail" | ".release" = ".fail"): void {
   const isRejected = error instanceof Reject;
   if (!isRejected && !job.signal.aborted) {
     const cause = (error instanceof Error && error.stack) || describe(error);
     warn(`attempt ${job.attempt} at the job ${job.id} on ${job.topic} has failed: ${cause}`);
   }
   try {
-    job.answer(isRejected ? ".reject" : ".fail", describe(error).slice(0, TEXT_LENGTH_MAX));
+    job.answer(isRejected ? ".reject" : retry, describe(error).slice(0, TEXT_LENGTH_MAX));
   } catch {
     // The node's payload limit is smaller than the text.
-    job.answer(isRejected ? ".reject" : ".fail", "");
+    job.answer(isRejected ? ".reject" : retry, "");
   }
 }
 

@@ -106,6 +106,16 @@ test("the command names the package that is missing", async () => {
   await assert.rejects(run(process.execPath, [`${cwd}/tidings/dist/launcher.js`]), { code: 1, stderr });
 });
 
+test("without the package of the program, the SDK finds the program on PATH", async () => {
+  const cwd = newDirectory();
+  cpSync("node_modules/tidings", `${cwd}/tidings`, { recursive: true });
+  const PATH = newDirectory();
+  symlinkSync(PROGRAM, `${PATH}/tidings`);
+  const code = 'require("./tidings/dist/program.js").findProgram()';
+  const { stdout } = await run(process.execPath, ["--print", code], { cwd, env: { PATH: `${cwd}:${PATH}` } });
+  assert.equal(stdout.trim(), `${PATH}/tidings`);
+});
+
 test("a program ends after close, although its node is gone and calls are open", async () => {
   const node = await NodeProcess.alone();
   const program = `

@@ -145,6 +145,36 @@ for (const [event, grace, signals] of [
   });
 }
 
+test("after SIGTERM, a worker exits although its node is frozen", async (t) => {
+  const node = await NodeProcess.alone();
+  const code = `await agent.worker("work", () => {});
+    setImmediate(console.log, "running");
+    await agent.runForever({ grace: 10 });`;
+  const child = startWorker(code, { servers: node.address, timeout: 3_600_000, pingInterval: 3_600_000 });
+  await within(once(child.stdout, "data"));
+  node.signal("SIGSTOP");
+  t.after(() => node.signal("SIGCONT"));
+  child.kill("SIGTERM");
+  assert.deepEqual(await within(once(child, "exit")), [0, null]);
+});
+
+test("a handler that fails during the grace period uses up no attempt", async (t) => {
+  const agent = await agentFor(t, address);
+  const child = startWorker(`
+    void agent.worker("interrupted", async (job) => {
+      job.progress("begun");
+      await once(process, "SIGTERM");
+      throw new Error("the signal has also ended a child process");
+    });
+    await agent.runForever({ grace: Infinity });`);
+  const job = await agent.submit("interrupted", "", { attempts: 1 });
+  await reports(job, "begun");
+  child.kill("SIGTERM");
+  await within(once(child, "exit"));
+  await agent.worker("interrupted", () => "taken over");
+  assert.equal((await job.result(PATIENCE)).text(), "taken over");
+});
+
 test("replace stops the workers of a cell that ran before, and no others", async (t) => {
   const warnings = t.mock.method(process, "emitWarning", () => {}).mock;
   const [before, again, other] = await Promise.all(["me", "me", "other"].map((name) => agentFor(t, address, { name })));
