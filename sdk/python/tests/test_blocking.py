@@ -36,6 +36,15 @@ def test_threads_share_an_agent(agent):
     assert [responder.result() for responder in responders] == [None, None]
 
 
+def test_threads_that_share_a_stream_reader_get_each_chunk_once(agent):
+    with agent.stream() as stream:
+        for number in range(50):
+            stream.write(number)
+    with ThreadPoolExecutor(10) as pool:
+        chunks = pool.map(agent.follow(stream.id).next, 50 * [PATIENCE])
+        assert sorted(chunk.json() for chunk in chunks) == [*range(50)]
+
+
 def test_blocking_handlers_may_use_their_agent(agent):
     @agent.worker("work")
     def work(job):
@@ -82,16 +91,17 @@ def test_stopped_thread_keeps_its_slot_and_its_result_is_ignored(agent):
 def test_agent_works_on_both_sides_of_a_fork_and_flushes_at_exit(agent):
     code = """
         import tidings.blocking
-        agent = tidings.blocking.connect()
+        async def on_closed():
+            print("closed")
+        agent = tidings.blocking.connect(closed_cb=on_closed)
         if child := os.fork():
             os.wait()
-        for _ in range(20):
-            agent.publish("nobody", bytes(500_000), confirm=False)
         agent.publish("a", "parent" if child else "child", confirm=False)
     """
     with agent.join("a") as messages, python(code) as program:
         assert [messages.next(PATIENCE).text() for _ in range(2)] == ["child", "parent"]
         assert program.wait(PATIENCE) == 0
+        assert program.stdout.read() == 2 * "closed\n"
 
 
 async def test_asynchronous_agent_refuses_a_foreign_or_closed_loop_before_it_sends(tidings_node):

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import nats
 import pytest
-from nodes import cluster, free_port, python, run, until
+from nodes import PATIENCE, cluster, free_port, python, run, until
 
 import tidings
 
@@ -53,6 +53,22 @@ async def test_agent_leaves_a_frozen_node_that_has_not_read_its_messages(tmp_pat
             await agent.close()
 
 
+async def test_agent_that_closes_while_its_node_is_frozen_does_not_stay_a_member(tmp_path):
+    with cluster(tmp_path) as (node,):
+        agent = await tidings.connect(node.client)
+        await agent.join("a")
+        node.process.send_signal(signal.SIGSTOP)
+        while agent.nats.pending_data_size < 500_000:
+            await agent.publish("nobody", bytes(100_000), confirm=False)
+            await asyncio.sleep(0.001)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(agent.close(), 0.1)
+        node.process.send_signal(signal.SIGCONT)
+        async with tidings.connect(node.client) as observer, asyncio.timeout(PATIENCE):
+            while await observer.members("a"):
+                await asyncio.sleep(0.01)
+
+
 async def test_member_that_leaves_a_queue_group_loses_no_message(tidings_node):
     async with tidings.connect() as agent:
         members = [await agent.join("a", queue="q") for _ in range(5)]
@@ -82,4 +98,4 @@ async def test_throwaway_node_does_not_outlive_killed_tests():
         agent = await tidings.connect(tests.stdout.readline(), allow_reconnect=False)
         tests.kill()
         with pytest.raises(tidings.DisconnectedError):
-            await agent.run_forever()
+            await asyncio.wait_for(agent.run_forever(), PATIENCE)

@@ -115,6 +115,32 @@ async def test_sigterm_finishes_or_gives_back_the_jobs_of_process_one(tidings_no
         assert (await endless.result()).text() == "taken over"
 
 
+@pytest.mark.parametrize("sent", [signal.SIGTERM, signal.SIGINT], ids=["SIGTERM", "SIGINT"])
+async def test_signal_that_also_ends_the_pool_of_a_worker_uses_up_no_attempt(tidings_node, sent):
+    code = """
+        import concurrent.futures, multiprocessing, signal, tidings.blocking
+        signal.signal(signal.SIGINT, signal.default_int_handler)  # A shell ignores it in background jobs.
+        pool = concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context("fork"))
+        agent = tidings.blocking.connect()
+        def compute():
+            print(os.getpid())
+            time.sleep(600)
+        agent.worker("work")(lambda _: pool.submit(compute).result())
+        agent.run_forever(grace=600)
+    """
+    async with tidings.connect() as agent, asyncio.timeout(PATIENCE):
+        job = await agent.submit("work", attempts=1)
+        with python(code) as worker:
+            child = int(worker.stdout.readline())
+            worker.send_signal(sent)
+            while any(one.workers for one in await agent.agents()):
+                await asyncio.sleep(0.01)
+            os.kill(child, sent)
+            worker.wait(PATIENCE)
+        agent.worker("work")(lambda _: asyncio.sleep(0, "taken over"))
+        assert (await job.result()).text() == "taken over"
+
+
 async def test_child_of_a_pool_does_not_keep_the_job_of_its_dead_parent(tidings_node):
     code = """
         import concurrent.futures, multiprocessing

@@ -187,6 +187,8 @@ class Worker(Observer):
             if was_interrupted:
                 return job._answer(".release", b"")
             logger.warning("attempt %d at the job %s has failed", job.attempt, job.id, exc_info=error)
+            if self._workers.is_finishing:  # systemd also sends its signal to the handler's child processes.
+                return job._answer(".release", b"")
             job._answer(".fail", _shortened(f"{type(error).__name__}: {error}".removesuffix(": ")))
 
     def _other_tasks(self) -> list[asyncio.Task[bytes]]:
@@ -217,6 +219,7 @@ class Workers:
         self.connection = connection
         self.failure: asyncio.Future[TidingsError] = connection.loop.create_future()
         """The first refusal of a worker."""
+        self.is_finishing = False
         self.is_closing = False
         self._stops_lock = asyncio.Lock()
         self._hears_stops = False
@@ -229,6 +232,7 @@ class Workers:
 
     async def finish_jobs(self, timeout: float) -> None:
         """Takes no more jobs, and waits for the running ones."""
+        self.is_finishing = True
         stopped = asyncio.gather(*(worker.stop() for worker in self._all()), return_exceptions=True)
         ends: list[asyncio.Future[Any]] = [stopped, self.connection.ended]
         await asyncio.wait(ends, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)

@@ -81,11 +81,15 @@ class Link:
             await self.session.end()
         if not self.client.is_closed:
             self.client.set_server_pool([])  # An attempt to reconnect can miss its cancellation.
-        with contextlib.suppress(OSError):
-            await asyncio.wait_for(self.client.close(), CLOSE_SECONDS)
+        # A cancelled close would leave the socket open, and the agent would stay a member once the node reads again.
+        await asyncio.wait([self._owner.spawn(self._close_client())], timeout=CLOSE_SECONDS)
         _links.discard(self)
         if was_open and (callback := self._dialer.options.get("closed_cb")):
             await callback()
+
+    async def _close_client(self) -> None:
+        with contextlib.suppress(OSError):
+            await self.client.close()
 
     def _new_client(self) -> NatsClient:
         async def flush(timeout: int) -> None:

@@ -71,10 +71,16 @@ class Agent(Closing):
         """Waits until the agent is closed. Raises the error if the node refuses a worker.
 
         On SIGTERM, running jobs get `grace` seconds to finish. The others are given back, and `SystemExit` is raised.
+        Ctrl-C gives the jobs back at once, and closes the agent.
         """
         self._connect_after_fork()
         with _sigterm.handling(self._loop.events, self._inner._wind_down, grace):
-            self._run(tidings.Agent._wait_for_end)
+            try:
+                self._run(tidings.Agent._wait_for_end)
+            except KeyboardInterrupt as interrupt:
+                # Python shuts executors down before `atexit`, so the jobs that use one would fail until then.
+                self.__exit__(KeyboardInterrupt, interrupt, None)
+                raise
             if self._loop.run(_sigterm.has_wound_down):
                 raise SystemExit(0)
 
