@@ -202,7 +202,7 @@ pub enum Denied {
     #[error("this identity may not subscribe to this topic or pattern")]
     Subscribe,
     /// Seeing that part of the cluster.
-    #[error("this identity may not see this part of the cluster")]
+    #[error("this identity may not see this part of the cluster with its `view`")]
     See,
     /// Describing a topic.
     #[error("this identity may not describe this topic")]

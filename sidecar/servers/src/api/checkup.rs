@@ -17,6 +17,9 @@ pub struct CheckupAnswer {
     pub certificate: Option<CertificateAnswer>,
     /// Its wall clock, in seconds since the Unix epoch.
     pub now_unix: u64,
+    /// Its peers whose version cannot apply the identities and roles of the policy.
+    #[serde(default)]
+    pub too_old_for_policy: Vec<NodeId>,
     /// Whether it listens for peers on TCP.
     pub listens_on_tcp: bool,
     /// Whether its store of jobs is damaged.
@@ -96,6 +99,7 @@ impl CheckupAnswer {
         let peers = |checkup: &Checkup| checkup.peers.iter().map(Into::into).collect();
         Self {
             nodes: NodeAnswer::all(node),
+            too_old_for_policy: crate::policy::peers_too_old(node),
             certificate: certificate.map(|(validity, revocations)| CertificateAnswer {
                 not_before_unix: validity.not_before().as_secs(),
                 not_after_unix: validity.not_after().as_secs(),

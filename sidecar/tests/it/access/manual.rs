@@ -9,22 +9,26 @@ use super::probe::{Attempt, Probe};
 use super::*;
 
 /// The claims of the manual: a role can (`+`) or cannot (`-`) do something, on the topic after the colon.
-const CLAIMS: [(&str, &str); 11] = [
+const CLAIMS: &[(&str, &str)] = &[
     (
         "access.md kb",
-        "+publish:kb.a +subscribe:kb.a +work:kb.a -publish:a -subscribe:a -work:a -drain",
+        "+publish:kb.a +subscribe:kb.a +work:kb.a +queue:kb.a -publish:a -subscribe:a -work:a -drain",
     ),
     (
         "access.md agents",
-        "+publish:kb.a +subscribe:kb.a +request:kb.a +submit:jobs.a +members -publish:kb.admin.a -publish:a -subscribe:jobs.a -work:kb.a -work:jobs.a -metrics -drain",
+        "+publish:kb.a +subscribe:kb.a +request:kb.a +queue:jobs.a +follow +members -publish:kb.admin.a -publish:a -subscribe:jobs.a -work:kb.a -work:jobs.a -metrics -drain",
     ),
     (
         "access.md workers",
         "+work:jobs.a -work:kb.a -submit:jobs.a -subscribe:jobs.a -cancel:jobs.a -nodes -drain",
     ),
     (
+        "access.md reviewer",
+        "+submit:mail.a +subscribe:agent.reviewer +work:mail.reviewer +work:mail.reviewer.1 -work:mail.a -see:mail.a",
+    ),
+    (
         "access.md auditors",
-        "+subscribe:a +see:mail.a -work:mail.a -publish:a -cancel:mail.a -drain",
+        "+subscribe:a +see:mail.a +follow -work:mail.a -publish:a -cancel:mail.a -drain",
     ),
     (
         "access.md watchers",
@@ -59,6 +63,8 @@ const CLAIMS: [(&str, &str); 11] = [
 fn request_for(verb: &str) -> &str {
     match verb {
         "work" => "$TIDINGS.job.work.{slots}.{topic}",
+        "queue" => "$TIDINGS.job.submit.{topic}",
+        "follow" => "$TIDINGS.stream.{stream}",
         "members" => "$TIDINGS.members.{topic}",
         "submit" => "POST /v1/topics/{topic}/jobs",
         "see" => "GET /v1/jobs/{job}",
@@ -96,9 +102,9 @@ fn documented_roles() -> BTreeMap<String, RoleConfig> {
 #[tokio::test]
 async fn every_role_in_the_manual_can_do_what_its_text_says_and_no_more() {
     let roles = documented_roles();
-    let claimed = BTreeSet::from(CLAIMS.map(|(name, _)| name));
+    let claimed: BTreeSet<_> = CLAIMS.iter().map(|(name, _)| *name).collect();
     assert_eq!(claimed, roles.keys().map(String::as_str).collect());
-    for (name, claims) in CLAIMS {
+    for &(name, claims) in CLAIMS {
         let role = &roles[name];
         assert!(role.work.is_some() && role.operate.is_some(), "{name}");
         let probe = Probe::start().await;

@@ -4,6 +4,7 @@
 //! job's topic.
 
 use bytes::Bytes;
+use tidings::access::Denied;
 use tidings::jobs::JobError;
 use tidings::{Headers, Pattern};
 
@@ -15,6 +16,7 @@ use super::{Client, is_dry_run, reply_to};
 use crate::common::job_times::JobTimes;
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::Publication;
+use crate::gateway::protocol::refusal::{Operation, Refusal};
 use crate::gateway::protocol::reply;
 
 impl Client {
@@ -94,28 +96,40 @@ impl Client {
             return Some(Ok(()));
         }
         let work = subject.strip_prefix(WORK_PREFIX)?;
-        Some(self.start_worker(work, sid).map_err(|error| match error {
-            None => ClientError::subscribe_denied(subject, queue),
-            Some(reason) => ClientError::subscribe(subject, queue, reason),
-        }))
+        Some(self.start_worker(subject, work, queue, sid))
     }
 
-    /// Starts a worker for `<slots>.<pattern>`. A refusal has a reason, unless the role forbids it.
-    fn start_worker(&mut self, work: &str, sid: &str) -> Result<(), Option<String>> {
+    /// Starts a worker for `work`, which is `<slots>.<pattern>`.
+    fn start_worker(
+        &mut self,
+        subject: &str,
+        work: &str,
+        queue: Option<&str>,
+        sid: &str,
+    ) -> Result<(), ClientError> {
+        let invalid = |reason: String| ClientError::subscribe(subject, queue, reason);
         let parts = work.split_once('.');
         let parts = parts.and_then(|(slots, pattern)| Some((slots.parse().ok()?, pattern)));
-        let (slots, pattern) = parts
-            .ok_or_else(|| format!("the subject of a worker is {WORK_PREFIX}<slots>.<pattern>"))?;
-        let pattern = Pattern::parse(pattern).map_err(|error| error.to_string())?;
+        let (slots, pattern) = parts.ok_or_else(|| {
+            invalid(format!(
+                "the subject of a worker is {WORK_PREFIX}<slots>.<pattern>"
+            ))
+        })?;
+        let pattern = Pattern::parse(pattern).map_err(|error| invalid(error.to_string()))?;
         let worker = match self.session.work(&pattern, slots) {
             Ok(worker) => worker,
             // The inbox reports why the session ended.
             Err(JobError::Ended) => return Ok(()),
-            Err(JobError::Denied(_)) => return Err(None),
-            Err(error) => return Err(Some(error.to_string())),
+            Err(JobError::Denied(denied @ Denied::Work)) => {
+                return Err(
+                    Refusal::new(Operation::subscribe(queue), subject, "denied", denied).into(),
+                );
+            }
+            Err(JobError::Denied(_)) => return Err(ClientError::subscribe_denied(subject, queue)),
+            Err(error) => return Err(invalid(error.to_string())),
         };
         let workers = &mut self.jobs.parts(&self.session).workers;
-        workers.add(worker, format!("{WORK_PREFIX}{work}"), sid);
+        workers.add(worker, subject.to_owned(), sid);
         self.end_workers_if_draining();
         Ok(())
     }
