@@ -203,7 +203,9 @@ impl Client {
         if let Some(questions) = &self.questions {
             headers = questions.mark_stranger(message, &self.session).or(headers);
         }
-        if !self.senders.is_empty() {
+        // Plain NATS clients get the headers byte for byte, as they do from the NATS server.
+        let needs_repair = self.refusals.is_some() && may_stop_a_reader(&message.headers);
+        if !self.senders.is_empty() || needs_repair {
             let others = headers.as_ref().unwrap_or(&message.headers);
             headers = Some(others.with_sender(message.sender()));
         }
@@ -318,6 +320,13 @@ const SENDERS: &str = "$TIDINGS.senders";
 const REFUSALS: &str = "$TIDINGS.refusals";
 /// A request to this prefix and a topic publishes on the topic, and is answered with the receipt.
 const PUBLISH_PREFIX: &str = "$TIDINGS.publish.";
+
+/// Whether the first line of the headers is so unusual that nats-py could stop reading its connection.
+fn may_stop_a_reader(headers: &Headers) -> bool {
+    let block = headers.as_block();
+    let has_plain_status = block.starts_with(b"NATS/1.0 ") && block.is_ascii();
+    !(block.is_empty() || block.starts_with(b"NATS/1.0\r\n") || has_plain_status)
+}
 
 /// Whether a message only tests its route, as `nats trace` does. These are the NATS server's values.
 fn is_dry_run(headers: &Headers) -> bool {

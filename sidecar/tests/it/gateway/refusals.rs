@@ -174,3 +174,13 @@ async fn watch_stops_counting_when_its_inbox_is_unsubscribed() {
         agent.client.send("UNSUB 1\r\n").await;
     }
 }
+
+#[tokio::test]
+async fn subscriber_of_refusals_gets_headers_that_its_library_can_read() {
+    let gateway = start().await;
+    let mut client = gateway.client(QUIET).await;
+    client.tell("SUB $TIDINGS.refusals 1\r\nSUB a 2\r\n").await;
+    client.send("HPUB a 1 1\r\nx\r\n").await;
+    client.until("HMSG").await;
+    client.expect(&["NATS/1.0"]).await;
+}
