@@ -186,6 +186,9 @@ fn failures_of_a_shared_server_name_their_cause() {
     let mut missing = mcp(&node, "share");
     missing.args([OPEN, "--", "no-such-server"]);
     assert!(complaint(missing).contains("no-such-server"));
+    let broken = share(mcp(&node, "share"), &[OPEN, "--", "false"]);
+    Host::greeting(mcp(&node, "use")).fails_with("exit status: 1");
+    drop(broken);
     let sharer = share(mcp(&node, "share"), &[OPEN]);
     let host = Host::start(&node);
     let group = host.call("child", "").result();

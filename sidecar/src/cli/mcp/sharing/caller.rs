@@ -43,8 +43,8 @@ struct Caller {
     host: Pipe<Stdin, Stdout>,
     conversation: Conversation,
     session: Option<Session>,
-    /// When and why the last session with each sharer ended, for [`RETRY_PAUSE`].
-    failures: HashMap<PeerId, (Instant, String)>,
+    /// The last failed session with each sharer, for [`RETRY_PAUSE`].
+    failures: HashMap<PeerId, Failure>,
     started_at: Instant,
     has_reported_absence: bool,
 }
@@ -52,7 +52,14 @@ struct Caller {
 struct Session {
     sharer: Remote,
     channel: Channel,
+    opened_at: Instant,
     is_accepted: bool,
+}
+
+struct Failure {
+    opened_at: Instant,
+    ended_at: Instant,
+    reason: String,
 }
 
 pub(crate) async fn use_server(args: UseArgs) -> anyhow::Result<()> {
@@ -157,12 +164,13 @@ impl Caller {
     }
 
     fn on_tick(&mut self, ended: &[String], now: Instant) {
-        self.failures.retain(|_, (at, _)| now - *at < RETRY_PAUSE);
+        self.failures
+            .retain(|_, failure| now - failure.ended_at < RETRY_PAUSE);
         let Some(session) = &self.session else { return };
         let silence = session.channel.silence(now);
         let should_move = silence >= FAILOVER_AFTER
             && self.conversation.awaits_answers()
-            && self.choose().is_some();
+            && (!session.is_accepted || self.choose().is_some());
         if ended.contains(&session.sharer.member) {
             self.fail("the sharer has ended", now);
         } else if should_move || silence >= SILENCE_MAX {
@@ -176,10 +184,10 @@ impl Caller {
         }
     }
 
-    /// Returns the least busy other sharer. One that has failed comes last, and only for a new request.
+    /// Returns the least busy other sharer. One that has failed comes last, and is tried once for a request.
     fn choose(&self) -> Option<Remote> {
         let current = self.session.as_ref().map(|session| session.sharer.id);
-        let asked_at = self.conversation.last_request_at();
+        let asked_at = self.conversation.first_request_at();
         let ranked = self
             .endpoint
             .roster
@@ -187,14 +195,14 @@ impl Caller {
             .iter()
             .filter_map(|(member, peer)| {
                 let load = peer.load.filter(|_| Some(peer.id) != current)?;
-                let failed_at = self.failures.get(&peer.id).map(|(at, _)| *at);
+                let tried_at = self.failures.get(&peer.id).map(|failure| failure.opened_at);
                 let rank = (
-                    failed_at,
+                    tried_at,
                     load.sessions >= load.sessions_max,
                     load.sessions,
                     rand::random::<u32>(),
                 );
-                (failed_at <= asked_at).then_some((rank, member, peer))
+                (tried_at <= asked_at).then_some((rank, member, peer))
             });
         let (_, member, peer) = ranked.min_by_key(|(rank, ..)| *rank)?;
         Some(Remote {
@@ -214,30 +222,43 @@ impl Caller {
             self.session = Some(Session {
                 sharer,
                 channel,
+                opened_at: now,
                 is_accepted: false,
             });
             self.has_reported_absence = false;
-        } else if let Some((_, reason)) =
-            sharers.filter_map(|peer| self.failures.get(&peer.id)).max()
+        } else if let Some(Failure { reason, .. }) = sharers
+            .filter_map(|peer| self.failures.get(&peer.id))
+            .max_by_key(|failure| failure.ended_at)
         {
             self.conversation.refuse(reason, Duration::ZERO, now);
-        } else if now - self.started_at >= STAND_IN_AFTER {
-            let reason = match self.endpoint.node {
-                Some(_) => format!(
-                    "nobody shares `{}` at the moment; see `tidings mcp list`",
-                    self.name
-                ),
-                None => format!(
-                    "cannot reach `{}`, because the Tidings node does not answer",
-                    self.name
-                ),
-            };
-            if !std::mem::replace(&mut self.has_reported_absence, true) {
-                output::write_stderr(&reason);
-            }
-            self.conversation.stand_in(&self.name);
-            self.conversation.refuse(&reason, PATIENCE, now);
+        } else if self.endpoint.node.is_some() {
+            self.do_without(
+                "nobody shares it; see `tidings mcp list`",
+                STAND_IN_AFTER,
+                PATIENCE,
+                now,
+            );
+        } else {
+            self.do_without(
+                "the Tidings node does not answer",
+                2 * STAND_IN_AFTER,
+                FAILOVER_AFTER,
+                now,
+            );
         }
+    }
+
+    /// Answers the host without a sharer, once this process has run for `delay`.
+    fn do_without(&mut self, cause: &str, delay: Duration, patience: Duration, now: Instant) {
+        if now - self.started_at < delay {
+            return;
+        }
+        let reason = format!("`{}` is not available, because {cause}", self.name);
+        if !std::mem::replace(&mut self.has_reported_absence, true) {
+            output::write_stderr(&reason);
+        }
+        self.conversation.stand_in(&self.name);
+        self.conversation.refuse(&reason, patience, now);
     }
 
     /// Takes the server's messages from the session.
@@ -258,7 +279,8 @@ impl Caller {
 
     fn send(&mut self, now: Instant) {
         if let Some(session) = self.session.as_mut().filter(|session| session.is_accepted) {
-            if self.endpoint.reaches(&session.sharer) {
+            if self.endpoint.reaches(&session.sharer) && session.channel.silence(now) < DOUBT_AFTER
+            {
                 self.conversation.forward();
             }
             for message in self.conversation.to_server.drain(..) {
@@ -275,10 +297,20 @@ impl Caller {
     fn fail(&mut self, reason: &str, now: Instant) {
         // The answers that have arrived still count.
         let _ = self.consume();
-        if let Some(Session { sharer, .. }) = &self.session {
+        if let Some(Session {
+            sharer, opened_at, ..
+        }) = &self.session
+        {
             let reason = format!("`{}` on node {}: {reason}", self.name, sharer.node);
             output::write_stderr(&reason);
-            self.failures.insert(sharer.id, (now, reason.clone()));
+            self.failures.insert(
+                sharer.id,
+                Failure {
+                    opened_at: *opened_at,
+                    ended_at: now,
+                    reason: reason.clone(),
+                },
+            );
             self.leave(&reason);
         }
     }
@@ -299,7 +331,9 @@ impl Caller {
 const STAND_IN_AFTER: Duration = Duration::from_secs(3);
 /// How long a request waits for a sharer to appear, which covers a restart.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How long a request waits for a silent sharer if there is another one.
+/// After this silence, new calls are held back, so that another session can still take them.
+const DOUBT_AFTER: Duration = Duration::from_secs(3);
+/// How long a request waits for the node, for a session to be accepted, or for one of several sharers.
 const FAILOVER_AFTER: Duration = Duration::from_secs(15);
 /// The pause before an idle host returns to a sharer that has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);

@@ -176,7 +176,8 @@ impl Conversation {
 
     /// Hands the waiting messages to the session, from where a call cannot be taken back.
     pub(super) fn forward(&mut self) {
-        while !self.is_restoring
+        while !self.waiting.is_empty()
+            && !self.awaits_handshake()
             && let Some((since, message)) = self.waiting.pop_front()
         {
             if let Some(id) = message.request_id() {
@@ -186,6 +187,12 @@ impl Conversation {
             }
             self.to_server.push(message);
         }
+    }
+
+    /// Calls wait for the handshake, so that a server which cannot start does not take them with it.
+    fn awaits_handshake(&self) -> bool {
+        let mut repeatable = self.pending.values().flatten();
+        self.is_restoring || repeatable.any(|(_, request)| request.is("initialize"))
     }
 
     /// Ends a session.
@@ -266,17 +273,17 @@ impl Conversation {
         })
     }
 
-    /// Returns when the newest request arrived that no server has seen.
-    pub(super) fn last_request_at(&self) -> Option<Instant> {
+    /// Returns when the oldest request arrived that no server has seen.
+    pub(super) fn first_request_at(&self) -> Option<Instant> {
         let request = self
             .waiting
             .iter()
-            .rfind(|(_, message)| message.id.is_some());
+            .find(|(_, message)| message.id.is_some());
         request.map(|(since, _)| *since)
     }
 
     pub(super) fn awaits_answers(&self) -> bool {
-        !self.pending.is_empty() || self.last_request_at().is_some()
+        !self.pending.is_empty() || self.first_request_at().is_some()
     }
 
     pub(super) fn needs_session(&self) -> bool {
@@ -335,7 +342,9 @@ mod tests {
             ask(&mut conversation, method, json!({ "uri": "a" }));
         }
         conversation.forward();
+        assert_eq!(methods(&mut conversation.to_server), ["initialize"]);
         answer(&mut conversation, "initialize");
+        conversation.forward();
         answer(&mut conversation, "resources/subscribe");
         ask(&mut conversation, "prompts/get", json!({}));
         ask(&mut conversation, "regretted", json!({}));

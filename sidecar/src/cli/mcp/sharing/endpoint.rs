@@ -29,7 +29,7 @@ use crate::cli::output;
 
 pub(super) struct Endpoint {
     pub(super) roster: Roster,
-    /// `None` without a connection.
+    /// `None` until there is a connection, and the roster is complete.
     pub(super) node: Option<NodeInfo>,
     /// Only a sharer has a load.
     pub(super) load: watch::Sender<Option<Load>>,
@@ -65,7 +65,8 @@ pub(super) enum Event {
 }
 
 enum Incoming {
-    Node(Option<NodeInfo>),
+    Connected(NodeInfo),
+    Lost,
     Change(Change),
     Frame(Remote, Frame),
 }
@@ -137,10 +138,12 @@ impl Endpoint {
             }
         };
         match incoming {
+            Incoming::Frame(..) if self.node.is_none() => {}
             Incoming::Frame(remote, frame) => return Ok(Event::Frame(remote, frame)),
             Incoming::Change(change) => self.roster.apply(change, Instant::now()),
-            Incoming::Node(node) => {
-                self.node = node;
+            Incoming::Connected(node) => self.node = Some(node),
+            Incoming::Lost => {
+                self.node = None;
                 self.roster = Roster::default();
             }
         }
@@ -203,7 +206,7 @@ impl Connection {
             let Err(error) = self.exchange(&mut client, &member).await else {
                 return Ok(());
             };
-            let _ = self.incoming.send(Incoming::Node(None)).await;
+            let _ = self.incoming.send(Incoming::Lost).await;
             failover
                 .lose(&server, &client, error)
                 .context(failure.clone())?;
@@ -246,13 +249,16 @@ impl Connection {
                 .saturating_sub(HEAD_BYTES_MAX)
                 .clamp(1, 64 << 10),
         };
-        let _ = self.incoming.send(Incoming::Node(Some(node))).await;
         self.load.mark_changed();
         loop {
             tokio::select! {
                 received = client.next() => match received {
                     Ok(message) => if let Some(incoming) = decode(&message)? {
+                        let is_complete = matches!(incoming, Incoming::Change(Change::Snapshot { more: false, .. }));
                         let _ = self.incoming.send(incoming).await;
+                        if is_complete {
+                            let _ = self.incoming.send(Incoming::Connected(node)).await;
+                        }
                     },
                     // For example, the member has just left. A channel repairs such a loss.
                     Err(error) if is_denial(&error) && !is_forbidden(&error) => tracing::warn!("{error:#}"),
@@ -320,7 +326,15 @@ async fn members(
     inbox: &Topic,
 ) -> anyhow::Result<HashSet<String>> {
     let request = Message::new(format!("$TIDINGS.members.{topic}").parse()?, "");
-    let answer: Value = client.ask(request, inbox, Duration::ZERO).await?;
+    let answer = client.ask(request, inbox, Duration::ZERO).await;
+    let answer: Value = answer.map_err(|error| {
+        // These answers have no code that would tell them from a missing permission.
+        let text = error.to_string();
+        match text.starts_with("too many requests") || text.ends_with("is stopping") {
+            true => temporary(error),
+            false => error,
+        }
+    })?;
     let Some(members) = answer["members"].as_array() else {
         bail!("the node does not list the members of {topic}");
     };

@@ -40,6 +40,7 @@ pub(super) struct Load {
 pub(super) enum Change {
     Snapshot {
         members: Vec<Membership>,
+        more: bool,
     },
     #[serde(alias = "updated")]
     Joined(Membership),
@@ -76,7 +77,7 @@ pub(super) struct Roster {
 impl Roster {
     pub(super) fn apply(&mut self, change: Change, now: Instant) {
         match change {
-            Change::Snapshot { members } => members.into_iter().for_each(|one| self.add(one)),
+            Change::Snapshot { members, .. } => members.into_iter().for_each(|one| self.add(one)),
             Change::Joined(membership) => self.add(membership),
             Change::Left(Membership { member, node, .. }) => {
                 self.present.remove(&member);
