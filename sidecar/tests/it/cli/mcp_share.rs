@@ -146,6 +146,15 @@ fn each_session_has_a_process_group_that_ends_with_its_caller_or_sharer() {
 }
 
 #[test]
+fn server_can_still_write_while_it_shuts_down() {
+    let node = Node::start(&[]);
+    let script = r#"trap '' TERM; "$@"; echo bye && echo saved >&2"#;
+    let sharer = share(mcp(&node, "share"), &[OPEN, "--", "sh", "-c", script]);
+    drop(Host::start(&node));
+    sharer.says("saved");
+}
+
+#[test]
 fn early_host_gets_its_tools_and_outlives_its_sharer_without_a_repeated_call() {
     let node = Node::start(&[]);
     let host = Host::start(&node);

@@ -1,4 +1,3 @@
-
 use super::*;
 
 /// A ledger in a cluster that begins with the member `old`. Bytes stand for secrets and keys.

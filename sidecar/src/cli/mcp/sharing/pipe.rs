@@ -85,6 +85,14 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Pipe<R, W> {
         poll_fn(|context| self.poll_flush(context)).await
     }
 
+    /// Closes the output, and discards the rest of the input, so that the other process can still write.
+    pub(super) async fn close(self) {
+        drop(self.writer);
+        if let Some(mut reader) = self.reader {
+            let _ = tokio::io::copy_buf(&mut reader, &mut tokio::io::sink()).await;
+        }
+    }
+
     fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.unwritten.is_empty() {
             let (bytes, _) = self.unwritten.as_slices();

@@ -86,10 +86,12 @@ impl Process {
     /// Ends the server as MCP prescribes: first by closing its input, and then with signals.
     pub(super) async fn stop(mut self) {
         let _ = timeout(LAST_BYTES, self.pipe.flush()).await;
-        drop(self.pipe);
         self.stop.cancel();
         if !self.end.is_terminated() {
-            self.end.await;
+            tokio::select! {
+                _ = &mut self.end => {}
+                () = self.pipe.close() => drop(self.end.await),
+            }
         }
     }
 }

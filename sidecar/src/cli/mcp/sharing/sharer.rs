@@ -355,6 +355,11 @@ impl Sharer {
             .extend(session.process.map(|process| process.stop().boxed_local()));
         if let Some((_, multiplexer)) = &mut self.common {
             multiplexer.end(id);
+            if !multiplexer.is_ready() {
+                log(
+                    "the server has not answered its handshake yet; if it hangs, restart the sharer",
+                );
+            }
         }
         self.announce_load();
     }
