@@ -449,6 +449,27 @@ mod tests {
     }
 
     #[test]
+    fn late_heartbeats_do_not_bring_a_peer_down_while_its_first_link_may_come_up() {
+        for (is_linked, down_after_s) in [(true, 1), (false, 20)] {
+            let (mut peers, start) = (peers(), Instant::now());
+            peers.observe(vec![observed_node("n1", 1, 2)], start);
+            if is_linked {
+                peers.record_packets(vec![(run("n1", 1, 2), start)]);
+            }
+            let mut silences = (1..100).map(|round| Duration::from_millis(250) * round);
+            let down_after = silences.find(|silence| {
+                let silent = ObservedNode {
+                    detected: false,
+                    ..observed_node("n1", 1, 2)
+                };
+                peers.observe(vec![silent], start + *silence);
+                peers.live().is_empty()
+            });
+            assert_eq!(down_after, Some(Duration::from_secs(down_after_s)));
+        }
+    }
+
+    #[test]
     fn this_node_is_never_its_own_peer() {
         let mut peers = peers();
         for incarnation in [4, 5, 6] {
@@ -621,6 +642,7 @@ mod tests {
         let (mut peers, mut now) = (peers(), Instant::now());
         peers.hold = Duration::from_secs(10);
         peers.observe(vec![observed_node("n1", 1, 2)], now);
+        peers.record_packets(vec![(run("n1", 1, 2), now)]);
         assert!(!peers.observe(vec![], now).changed);
         for _ in 0..8 {
             now += ROUND;

@@ -86,7 +86,7 @@ impl Handshake {
     /// done, and repeat them.
     pub(crate) fn step_max(&self, taken: Duration) -> Duration {
         let usual = self.links.config.handshake_timeout.get();
-        (usual * self.links.leniency()).max(usual.min(taken) * LENIENCY_MAX)
+        (taken * STEP_ROUND_TRIPS).clamp(usual * self.links.leniency(), usual * LENIENCY_MAX)
     }
 
     /// Performs the handshake on a connection that this node dialled. On success the link is up.
@@ -310,6 +310,9 @@ fn authenticated_peer(connection: &Connection) -> Result<(NodeId, Validity), Han
 const HEAD_START_MIN: Duration = Duration::from_millis(300);
 const FEW_LINKS: usize = 16;
 const HANDSHAKE_ROUND_TRIPS: u32 = 3;
+/// TLS may take a single round trip. If a Hello is lost, QUIC needs four more to repeat it on a new
+/// connection, and a path with a short queue loses it in every attempt.
+const STEP_ROUND_TRIPS: u32 = 10;
 /// Lanes have priority 0.
 const CONTROL_PRIORITY: i32 = 1;
 /// The reason text for a suspended peer. The remaining milliseconds follow.

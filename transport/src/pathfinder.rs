@@ -114,7 +114,7 @@ impl Pathfinder {
             links.decide(|mesh| mesh.replace(peer, *id));
         }
         let initiated = self.handshake.initiate(&connection, None);
-        match timeout(links.config.handshake_timeout.get(), initiated).await {
+        match timeout(self.handshake.step_max(connection.rtt()), initiated).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => drop(self.handshake.close_failed(&connection, &error)),
             Err(_) => CloseCode::HandshakeTimeout.close(&connection),

@@ -23,6 +23,8 @@ pub(crate) struct Liveness {
     /// When the heartbeat last advanced, or the node itself last sent a packet.
     advanced: Instant,
     live: bool,
+    /// Set while the node is known only through others. It does not go down before this time.
+    first_link_due: Option<Instant>,
 }
 
 impl Liveness {
@@ -31,11 +33,19 @@ impl Liveness {
             heartbeat,
             advanced: now,
             live: detected,
+            first_link_due: None,
         }
+    }
+
+    /// Gives the first link time to come up. Until then, no packets can make up for late heartbeats.
+    pub(crate) fn awaiting_link(mut self) -> Self {
+        self.first_link_due = Some(self.advanced + FIRST_LINK_WAIT);
+        self
     }
 
     /// Records a message that came directly from the node.
     pub(crate) fn record_message(&mut self, at: Instant) {
+        self.first_link_due = None;
         if at > self.advanced {
             self.advanced = at;
             self.live = true;
@@ -44,6 +54,7 @@ impl Liveness {
 
     /// Records a packet of the node. It ends a silence, but only gossip brings a node up.
     pub(crate) fn record_packet(&mut self, at: Instant) {
+        self.first_link_due = None;
         if self.live {
             self.advanced = self.advanced.max(at);
         }
@@ -68,7 +79,9 @@ impl Liveness {
         }
         if detected {
             self.live = true;
-        } else if now.duration_since(self.advanced) >= silence_min {
+        } else if now.duration_since(self.advanced) >= silence_min
+            && self.first_link_due.is_none_or(|due| due <= now)
+        {
             self.live = false;
         }
         self.live
@@ -88,6 +101,9 @@ impl Liveness {
         self.advanced = now;
     }
 }
+
+/// Outlasts the slowest handshake that the default settings allow, 15 s, and the wait for its dial.
+const FIRST_LINK_WAIT: Duration = Duration::from_secs(20);
 
 #[cfg(test)]
 mod tests {

@@ -86,7 +86,7 @@ impl Peer {
         let liveness = match seen.last_heard.is_some_and(is_recent) {
             // Its next heartbeats may take some rounds to arrive through others.
             true => Liveness::new(seen.heartbeat, true, now + silence_min),
-            false => Liveness::new(seen.heartbeat, seen.detected, now),
+            false => Liveness::new(seen.heartbeat, seen.detected, now).awaiting_link(),
         };
         Self {
             run: seen.run.clone(),
