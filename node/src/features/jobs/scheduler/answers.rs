@@ -234,7 +234,7 @@ fn replace(
     }
     // Making room may have evicted a schedule that had stopped.
     if let Some(old) = ledger.tables.row(id)? {
-        schedules::replace(ledger, old, job)?;
+        schedules::replace(ledger, limits, old, job)?;
     }
     describe(ledger, dispatch, id)
 }

@@ -89,6 +89,8 @@ pub(super) fn run(ledger: &mut Ledger<'_>, limits: &Limits, old: Row) -> Result<
     let mut new = old.clone();
     let record = &mut new.record;
     let due_ms = record.status.due_ms().unwrap_or_default();
+    // The schedule may have been replaced on another holder.
+    cancel_outdated_run(ledger, record)?;
     match ledger.tables.last_run(record.id)? {
         // A run that no worker has taken stands for this time too, so its TTL begins again.
         Some(last) if last.is_queued() => {
@@ -149,7 +151,12 @@ fn create_run(
 }
 
 /// Replaces a schedule. Like a retry, this outranks the owner's changes, so any holder can do it.
-pub(super) fn replace(ledger: &mut Ledger<'_>, old: Row, job: NewJob) -> Result<()> {
+pub(super) fn replace(
+    ledger: &mut Ledger<'_>,
+    limits: &Limits,
+    old: Row,
+    job: NewJob,
+) -> Result<()> {
     let mut new = old.clone();
     let record = &mut new.record;
     record.spec = job.spec;
@@ -166,5 +173,34 @@ pub(super) fn replace(ledger: &mut Ledger<'_>, old: Row, job: NewJob) -> Result<
     ledger
         .tables
         .write_content(&mut new, Content::Task(job.task))?;
+    if new.is_owned
+        && let Some(run) = cancel_outdated_run(ledger, &new.record)?
+    {
+        create_run(ledger, limits, &mut new.record, run.run_ms() + 1)?;
+    }
     ledger.decide(Some(old), new)
+}
+
+/// Cancels the last run if no worker has had it and it differs from its schedule. Returns its id.
+fn cancel_outdated_run(ledger: &mut Ledger<'_>, schedule: &Record) -> Result<Option<JobId>> {
+    let is_untried = |run: &Row| run.is_queued() && run.record.status.attempt == 0;
+    let Some(old) = ledger.tables.last_run(schedule.id)?.filter(is_untried) else {
+        return Ok(None);
+    };
+    let id = old.record.id;
+    let message = |id| -> Result<_> {
+        let content = ledger.tables.content(id)?;
+        Ok(content
+            .task()
+            .map(|task| (task.headers.clone(), task.payload.clone())))
+    };
+    if old.record.spec == schedule.spec && message(id)? == message(schedule.id)? {
+        return Ok(None);
+    }
+    let mut new = old.clone();
+    ledger
+        .time
+        .enter(&mut new.record.status, JobState::Cancelled);
+    ledger.decide(Some(old), new)?;
+    Ok(Some(id))
 }

@@ -53,6 +53,29 @@ fn a_replacement_keeps_an_unchanged_time_and_survives_its_owner() {
 }
 
 #[test]
+fn a_run_that_no_worker_has_had_is_replaced_with_its_schedule() {
+    for (node, wait, payload, cancelled) in [
+        (0, MINUTE, "old", 0),
+        (0, MINUTE, "new", 1),
+        (1, HOUR, "new", 1),
+    ] {
+        let mut cluster = Cluster::new(2);
+        cluster.receipt(0, hourly("old"), Some(SCHEDULE));
+        cluster.pass(HOUR + MINUTE);
+        let replace = Query::Replace(SCHEDULE, hourly(payload).into());
+        cluster.tell(node, JobMessage::Query(1, replace));
+        cluster.pass(wait);
+        cluster.add_worker(0, 8);
+        assert_eq!(cluster.answer(0, done()).task.payload, payload);
+        assert!(cluster.offers.is_empty());
+        assert_eq!(
+            cluster.nodes[0].stats.ended.of(JobState::Cancelled),
+            cancelled
+        );
+    }
+}
+
+#[test]
 fn a_cancellation_pauses_a_schedule_and_a_retry_resumes_it() {
     let mut cluster = Cluster::new(1);
     cluster.add_worker(0, 8);
