@@ -1,21 +1,72 @@
 //! Reads the time at which a job is due, as people and programs write it.
 
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
 use jiff::civil::{Date, DateTime, Time, Weekday};
 use jiff::fmt::strtime;
 use jiff::fmt::temporal::DateTimeParser;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
+use serde::Deserialize;
 use tidings::config;
 
 /// The delay of a job: up to ten years.
-pub type Delay = config::Time<0, TEN_YEARS_MS>;
+pub type Delay = Span<0>;
 /// The interval of a schedule: from a second to ten years.
-pub type Interval = config::Time<1_000, TEN_YEARS_MS>;
+pub type Interval = Span<1_000>;
 
 const TEN_YEARS_MS: u64 = 3_653 * 86_400_000;
 
-/// A time or a time zone cannot be read.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+/// A duration of up to ten years. It refuses the unit `M`, which is easily meant as minutes but would
+/// be read as months.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Span<const MIN_MS: u64>(config::Time<MIN_MS, TEN_YEARS_MS>);
+
+impl<const MIN_MS: u64> Span<MIN_MS> {
+    /// Returns the duration.
+    pub fn get(self) -> Duration {
+        self.0.get()
+    }
+}
+
+impl<const MIN_MS: u64> FromStr for Span<MIN_MS> {
+    type Err = DueTimeError;
+
+    fn from_str(text: &str) -> Result<Self, DueTimeError> {
+        if text.contains('M') && humantime::parse_duration(text).is_ok() {
+            return Err(DueTimeError::AmbiguousUnit(text.into()));
+        }
+        Ok(Self(text.parse()?))
+    }
+}
+
+impl<const MIN_MS: u64> TryFrom<String> for Span<MIN_MS> {
+    type Error = DueTimeError;
+
+    fn try_from(text: String) -> Result<Self, DueTimeError> {
+        text.parse()
+    }
+}
+
+impl<const MIN_MS: u64> TryFrom<Duration> for Span<MIN_MS> {
+    type Error = config::TimeError;
+
+    fn try_from(duration: Duration) -> Result<Self, Self::Error> {
+        duration.try_into().map(Self)
+    }
+}
+
+impl<const MIN_MS: u64> fmt::Display for Span<MIN_MS> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// A time, a duration or a time zone cannot be read.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DueTimeError {
     /// The text has none of the known forms, or names a day that does not exist.
@@ -32,6 +83,12 @@ pub enum DueTimeError {
     /// No time zone has this name.
     #[error("{0:.80} is not a time zone; use a name such as Europe/Berlin or UTC")]
     Zone(String),
+    /// A duration has the unit `M`.
+    #[error("the M in {0:.80} is ambiguous; write `m` for minutes, or `months`")]
+    AmbiguousUnit(String),
+    /// A duration is malformed or out of bounds.
+    #[error(transparent)]
+    Span(#[from] config::TimeError),
 }
 
 /// Returns the time zone with this IANA name.
@@ -208,6 +265,20 @@ mod tests {
                 .to_string()
                 .contains("%2B")
         );
+    }
+
+    #[test]
+    fn a_capital_m_is_neither_minutes_nor_months() {
+        for text in ["10M", "1h30M", "500 M"] {
+            assert_eq!(
+                text.parse::<Delay>(),
+                Err(DueTimeError::AmbiguousUnit(text.into()))
+            );
+            assert!(serde_json::from_value::<Interval>(text.into()).is_err());
+        }
+        for text in ["10m", "10months"] {
+            assert_eq!(text.parse::<Delay>().unwrap().to_string(), text);
+        }
     }
 
     proptest! {
