@@ -216,6 +216,8 @@ pub struct HandOverReport {
     pub pending: u64,
     /// The number of unfinished jobs that no staying node is known to have.
     pub remaining: u64,
+    /// The same for finished jobs.
+    pub remaining_finished: u64,
 }
 
 impl From<JobHandOver> for HandOverReport {
@@ -223,6 +225,7 @@ impl From<JobHandOver> for HandOverReport {
         Self {
             pending: hand_over.pending,
             remaining: hand_over.remaining,
+            remaining_finished: hand_over.remaining_finished,
         }
     }
 }

@@ -193,6 +193,7 @@ impl Service {
         let _ = timeout(2 * limit, self.closed.wait()).await;
         let JobHandOver {
             remaining,
+            remaining_finished,
             is_on_disk,
             ..
         } = self.hand_over_progress();
@@ -200,6 +201,12 @@ impl Service {
             warn!(
                 jobs = remaining,
                 is_on_disk, "no other node has taken some unfinished jobs"
+            );
+        }
+        if remaining_finished > 0 && !is_on_disk {
+            warn!(
+                jobs = remaining_finished,
+                "no other node has taken some finished jobs, so their results are lost"
             );
         }
     }

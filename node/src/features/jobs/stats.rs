@@ -44,6 +44,8 @@ pub struct JobHandOver {
     pub pending: u64,
     /// The unfinished jobs that no staying node is known to have. At least 1 if the store is not open.
     pub remaining: u64,
+    /// The finished jobs, with their results or errors, that no staying node is known to have.
+    pub remaining_finished: u64,
     /// Whether the remaining jobs are in the node's data directory. Otherwise they end with the node.
     pub is_on_disk: bool,
 }
@@ -55,6 +57,7 @@ impl JobStats {
         JobHandOver {
             pending: 0,
             remaining: unfinished.max(1),
+            remaining_finished: self.owned.total() - unfinished,
             is_on_disk,
         }
     }

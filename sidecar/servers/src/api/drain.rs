@@ -36,6 +36,8 @@ pub struct DrainJobs {
     pub pending: u64,
     /// The unfinished jobs that no staying node is known to have. 0 until the hand-over begins.
     pub remaining: u64,
+    /// The same for finished jobs, with their results or errors.
+    pub remaining_finished: u64,
     /// Whether the node keeps its jobs in a data directory.
     pub on_disk: bool,
 }
@@ -48,11 +50,27 @@ impl DrainJobs {
             running: node.running_attempts(),
             pending: hand_over.as_ref().map_or(0, |jobs| jobs.pending),
             remaining: hand_over.as_ref().map_or(0, |jobs| jobs.remaining),
+            remaining_finished: hand_over.as_ref().map_or(0, |jobs| jobs.remaining_finished),
             on_disk: node.config().data_dir.is_some(),
         }
     }
 
-    /// Says how many jobs remain with a node that has ended, and what to do. `None` if none remain.
+    /// Says how many finished jobs remain with a node that has ended. They do not fail a drain, because
+    /// the last node of a cluster nearly always has some.
+    pub fn warning(&self) -> Option<String> {
+        let results = match self.remaining_finished {
+            0 => return None,
+            1 => "1 finished job, so its result is".to_owned(),
+            count => format!("{count} finished jobs, so their results are"),
+        };
+        let fate = match self.on_disk {
+            true => "only in this node's data directory",
+            false => "lost",
+        };
+        Some(format!("no other node has taken {results} {fate}"))
+    }
+
+    /// Says how many unfinished jobs remain with a node that has ended, and what to do. `None` if none remain.
     pub fn problem(&self) -> Option<String> {
         let jobs = match self.remaining {
             0 => return None,

@@ -51,14 +51,17 @@ pub(crate) async fn drain(args: &DrainArgs) -> anyhow::Result<()> {
         return Ok(());
     }
     let end = async {
-        let problem = match events {
-            Some(events) => show_progress(events).await?.problem(),
+        let jobs = match events {
+            Some(events) => Some(show_progress(events).await?),
             None => None,
         };
+        if let Some(warning) = jobs.and_then(|jobs| jobs.warning()) {
+            output::write_stderr(format_args!("warning: {warning}"));
+        }
         while http.is_there(&answer.node).await? {
             sleep(CHECK_INTERVAL).await;
         }
-        match problem {
+        match jobs.and_then(|jobs| jobs.problem()) {
             Some(problem) => bail!("the node has stopped, but {problem}"),
             None => Ok(()),
         }

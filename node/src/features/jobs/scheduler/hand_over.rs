@@ -202,14 +202,17 @@ impl HandOver {
                 .iter()
                 .any(|goal| self.stores.misses(*goal, placed))
         };
-        let unplaced = summary
-            .count_placed(|placed| placed.is_open && self.stores.holders(placed).count() == 0);
+        let is_unplaced = |placed: &Placement| self.stores.holders(placed).count() == 0;
+        let unplaced = summary.count_placed(is_unplaced);
+        let unplaced_open = summary.count_placed(|placed| placed.is_open && is_unplaced(placed));
         let under_way = replicator.count_under_way(ledger);
         let is_secured = self.secured_at == Some(ledger.stats.submitted);
         let unconfirmed = if is_secured { 0 } else { under_way.max(1) };
         let progress = JobHandOver {
             pending: (summary.count_placed(moves) + under_way).min(summary.all.jobs),
-            remaining: (unplaced + unconfirmed).min(summary.open.jobs),
+            remaining: (unplaced_open + unconfirmed).min(summary.open.jobs),
+            remaining_finished: (unplaced - unplaced_open + unconfirmed)
+                .min(summary.all.jobs - summary.open.jobs),
             is_on_disk: ledger.me.is_on_disk,
         };
         let is_idle = is_secured
@@ -217,8 +220,7 @@ impl HandOver {
             && self.missed_goals(ledger).next().is_none()
             && replicator.has_delivered(ledger);
         let expects_help = ledger.peers.awaits_greeting(ledger.moment.now)
-            || summary.count_placed(|placed| self.stores.holders(placed).count() == 0) > 0
-                && (ledger.moment.awaits_links || ledger.peers.expects_store(ledger.moment.now));
+            || unplaced > 0 && expects_taker(ledger);
         ledger.effects.is_handed_over =
             summary.all.jobs == 0 && ledger.effects.is_replicated || is_idle && !expects_help;
         ledger.stats.hand_over = Some(progress);
@@ -267,6 +269,15 @@ impl Stores {
             Goal::NewOwner => placed.is_open && is_mine && holding > 0,
         }
     }
+}
+
+/// Whether a store may soon appear. A peer that has left may just as well stay away, so only a node
+/// whose jobs would end with it waits for such a peer.
+fn expects_taker(ledger: &Ledger<'_>) -> bool {
+    let now = ledger.moment.now;
+    ledger.moment.awaits_links
+        || ledger.peers.expects_store(now)
+        || !ledger.me.is_on_disk && ledger.peers.awaits_restart(now)
 }
 
 /// Sends the record to the staying holders. One that lacks the job asks for its content.

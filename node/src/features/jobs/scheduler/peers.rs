@@ -205,6 +205,12 @@ impl Peers {
         })
     }
 
+    /// Whether a peer has gone so recently that it, or its replacement, may be starting.
+    pub(super) fn awaits_restart(&self, now: Instant) -> bool {
+        let mut departures = self.by_name.values().filter_map(|peer| peer.disconnected);
+        !self.is_closing && departures.any(|since| now < since + GREETING_WAIT)
+    }
+
     /// Returns the best store for a further copy. One in memory is chosen only if no disk is in sight.
     pub(super) fn choose(&self, record: &Record, now: Instant) -> Option<Holder> {
         let candidates = self.by_name.iter().filter_map(|(node, peer)| {

@@ -107,6 +107,22 @@ fn drain_fails_if_jobs_remain_and_sigterm_only_says_so() {
     assert_eq!(node.running.end().0, Some(0));
 }
 
+#[test]
+fn drain_warns_of_lost_results_and_succeeds() {
+    let node = Node::start(&[]);
+    let id = job(&node, &["submit", "a", "1"]);
+    job(&node, &["cancel", id.trim()]);
+    let drain = Running::start(tidings(&["drain", "--wait", "--http", &node.http]));
+    for process in [drain, node.running] {
+        let (code, said) = process.end();
+        assert_eq!(code, Some(0), "{said}");
+        assert!(
+            said.contains(" finished job") && said.contains("lost"),
+            "{said}"
+        );
+    }
+}
+
 #[tokio::test]
 async fn drain_fails_if_the_node_is_killed_meanwhile() {
     let file = settings("1h", "1h");

@@ -77,7 +77,7 @@ pub(super) enum Saved {
 
 impl From<HandOverReport> for Saved {
     fn from(report: HandOverReport) -> Self {
-        match (report.remaining, report.pending) {
+        match (report.remaining, report.pending + report.remaining_finished) {
             (0, 0) => Self::All,
             (0, _) => Self::Unfinished,
             _ => Self::Nothing,
@@ -213,17 +213,8 @@ impl Faults {
                 self.has_had_hand_over = true;
             }
             JobEvent::Left { host, report } => {
-                // A report does not count the ended jobs that no node could take.
-                let has_taker = !self.is_cut
-                    && (0..self.hosts)
-                        .any(|peer| self.is_staying(peer, truth) && self.is_healthy(peer, truth));
-                let at_most = if has_taker {
-                    Saved::All
-                } else {
-                    Saved::Unfinished
-                };
                 let ending = self.endings.iter_mut().rfind(|ending| ending.host == host);
-                ending.expect("the node has begun to leave").saved = at_most.min(report.into());
+                ending.expect("the node has begun to leave").saved = report.into();
                 if !self.has_disk(host) {
                     self.lose_store(host, now);
                 }

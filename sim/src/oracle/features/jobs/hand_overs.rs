@@ -75,10 +75,10 @@ impl HandOvers {
                 event: JobEvent::HandedOver { host, report } | JobEvent::Left { host, report },
             } => {
                 let takers = self.takers.remove(&host).unwrap_or_default();
-                if report.remaining > 0 && !takers.is_empty() {
+                let remaining = report.remaining + report.remaining_finished;
+                if remaining > 0 && !takers.is_empty() {
                     return Err(format!(
-                        "{} jobs remain on host {host}, although hosts {takers:?} can take them",
-                        report.remaining
+                        "{remaining} jobs remain on host {host}, although hosts {takers:?} can take them"
                     ));
                 }
             }

@@ -57,6 +57,7 @@ fn a_node_with_a_large_store_on_disk_copies_nothing_that_has_a_holder() {
     cluster.link(0..3);
     cluster.submit(job());
     cluster.nodes[0].store.summary.open.jobs += 1_000_000;
+    cluster.nodes[0].store.summary.all.jobs += 1_000_000;
     assert_eq!(hand_over(&mut cluster, [0]), [0]);
     assert_eq!(
         cluster.count_sent(|message| matches!(message, Replication::Copy(_))),
@@ -160,4 +161,28 @@ fn a_result_is_worth_waiting_for_a_peer_that_may_come_back() {
     cluster.link([0, 1]);
     assert!(cluster.step(0).is_handed_over);
     assert_eq!(cluster.state(1, id), Some(JobState::Done));
+}
+
+#[test]
+fn a_node_without_a_disk_waits_for_a_peer_that_has_just_left_and_reports_lost_results() {
+    for comes_back in [true, false] {
+        let mut cluster = Cluster::new(2);
+        hand_over(&mut cluster, [1]);
+        cluster.suspend(1);
+        cluster.add_worker(0, 1);
+        let id = cluster.submit(job());
+        cluster.answer(0, done());
+        cluster.nodes[0].phase = Phase::HandingOver;
+        assert!(!cluster.step(0).is_handed_over);
+        cluster.nodes[1] = Cluster::unlinked(2).nodes.remove(1);
+        if comes_back {
+            cluster.link([0, 1]);
+        } else {
+            cluster.pass(peers::GREETING_WAIT);
+        }
+        assert_eq!(hand_over(&mut cluster, [0]), [0]);
+        let report = cluster.nodes[0].stats.hand_over.unwrap();
+        assert_eq!(report.remaining_finished, u64::from(!comes_back));
+        assert_eq!(cluster.state(1, id), comes_back.then_some(JobState::Done));
+    }
 }
