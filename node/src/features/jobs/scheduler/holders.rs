@@ -85,6 +85,9 @@ pub(super) fn load(ledger: &mut Ledger<'_>) {
 pub(super) fn review(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
     let status = &old.record.status;
     if !old.is_owned {
+        if is_restored(ledger, status) {
+            return announce_copy(ledger, old);
+        }
         if !is_orphan(ledger, status) {
             return Ok(());
         }
@@ -105,6 +108,26 @@ pub(super) fn review(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
         ledger.decide(Some(old), new)?;
     }
     Ok(())
+}
+
+/// Whether an unfinished job knows this store only by the id that it had before a restore or a repair.
+fn is_restored(ledger: &Ledger<'_>, status: &Status) -> bool {
+    let mut holders = status.holders.iter();
+    !status.state.has_ended()
+        && !status.holders.contains(&ledger.me)
+        && holders.any(|holder| holder.node == ledger.me.node)
+}
+
+/// Makes this store a holder again. Otherwise it would never hear of the job's end.
+fn announce_copy(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
+    let id = old.record.id;
+    let mut new = old.clone();
+    ledger.add_holder(&mut new.record.status, ledger.me.clone());
+    for holder in &new.record.status.holders {
+        ledger.owe(holder, id, false)?;
+    }
+    ledger.save(Some(old), new)?;
+    review(ledger, ledger.tables.indexed_row(id)?)
 }
 
 /// Whether the owner of a job is gone, or has lost the job and has no room to take it back.

@@ -90,3 +90,17 @@ fn the_owner_tells_its_worker_that_a_job_which_another_holder_has_deleted_is_can
     });
     assert_eq!(reason, Some(StopReason::Cancelled));
 }
+
+#[test]
+fn a_copy_in_a_restored_store_ends_with_its_job() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link([0, 1]);
+    let id = cluster.submit(job());
+    cluster.suspend(1);
+    cluster.link([0, 2]);
+    cluster.pass(HOLD);
+    cluster.nodes[1].store.summary.become_another(&name(1));
+    cluster.link(0..3);
+    cluster.change(0, id, JobAction::Delete);
+    assert_eq!(cluster.state(1, id), None);
+}
