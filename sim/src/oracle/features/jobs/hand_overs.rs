@@ -7,6 +7,7 @@ use super::faults::{Faults, SETTLE};
 use crate::journal::job_event::JobEvent;
 use crate::journal::{GroundTruth, TraceEvent};
 use crate::plan::Plan;
+use crate::plan::event::PlanEvent;
 
 #[derive(Debug)]
 pub(super) struct HandOvers {
@@ -18,18 +19,23 @@ pub(super) struct HandOvers {
     started: Vec<Duration>,
     /// Whether two nodes may lose each other without a fault, through a relay or a certificate.
     has_fragile_links: bool,
-    /// With slow disks, the short time that a node takes to leave may not suffice.
-    has_slow_disks: bool,
+    /// Whether the half second that jobs get while a node leaves may not suffice: a disk is slow, or
+    /// large jobs cross a network that reorders packets.
+    is_slow: bool,
 }
 
 impl HandOvers {
     pub(super) fn new(plan: &Plan) -> Self {
+        let has_large_jobs = plan
+            .event
+            .iter()
+            .any(|timed| matches!(&timed.event, PlanEvent::Submit(jobs) if jobs.bytes > 10_000));
         Self {
             takers: BTreeMap::new(),
             recovered: vec![Duration::ZERO; plan.nodes],
             started: vec![Duration::ZERO; plan.nodes],
             has_fragile_links: !plan.topology.is_whole() || !plan.expiring.is_empty(),
-            has_slow_disks: !plan.slow_disks.is_empty(),
+            is_slow: !plan.slow_disks.is_empty() || has_large_jobs && plan.network.jitter_ms > 0.0,
         }
     }
 
@@ -55,7 +61,7 @@ impl HandOvers {
             takers.retain(|peer| can_take(*host, *peer));
         }
         match *event {
-            TraceEvent::Leaving { host } if self.has_slow_disks => _ = self.takers.remove(&host),
+            TraceEvent::Leaving { host } if self.is_slow => _ = self.takers.remove(&host),
             TraceEvent::Leaving { host }
             | TraceEvent::Job {
                 event: JobEvent::HandingOver { host },
