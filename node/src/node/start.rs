@@ -3,6 +3,7 @@
 use std::net::Ipv6Addr;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tidings_identity::{ClusterName, Identity, NodeRun};
 use tidings_membership::{Credentials, EventSink, Membership, Pipe};
@@ -56,7 +57,7 @@ impl Node {
     ) -> Result<Self, StartError> {
         let disk = data_disk(&config);
         let (node, stored, queues) =
-            Self::assemble(config, identity, Arc::new(SystemNet), disk).await?;
+            Self::assemble_boxed(config, identity, Arc::new(SystemNet), disk).await?;
         node.inner.jobs.require_guard();
         node.spawn_tasks(stored, queues);
         Ok(node)
@@ -89,9 +90,20 @@ impl Node {
         net: Arc<dyn Net>,
         disk: Option<Arc<dyn Disk>>,
     ) -> Result<Self, StartError> {
-        let (node, stored, queues) = Self::assemble(config, identity, net, disk).await?;
+        let (node, stored, queues) = Self::assemble_boxed(config, identity, net, disk).await?;
         node.spawn_tasks(stored, queues);
         Ok(node)
+    }
+
+    /// The box makes this crate compile the future, with all tasks that it spawns. Otherwise each
+    /// program that starts a node would compile them again.
+    fn assemble_boxed(
+        config: Config,
+        identity: Option<Identity>,
+        net: Arc<dyn Net>,
+        disk: Option<Arc<dyn Disk>>,
+    ) -> BoxFuture<'static, Result<(Self, Stored, Queues), StartError>> {
+        Box::pin(Self::assemble(config, identity, net, disk))
     }
 
     /// Returns a node whose own tasks do not run yet, and the inputs of those tasks.
