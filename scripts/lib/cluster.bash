@@ -129,10 +129,19 @@ with_namespaces() {
 
 # Sets `bin` to the static program that the packages ship.
 build_static() { # TRIPLE
-    need cc make musl-gcc
+    local python options=(--locked --manifest-path "$root/Cargo.toml" --profile dist --features jemalloc --bin tidings --target "$1")
+    need cc make
     add_rust_targets "$1" || die "needs Rust's target $1; install Rust with rustup, or name a program that is built already"
-    env "CC_${1//-/_}=musl-gcc" cargo build --locked --manifest-path "$root/Cargo.toml" \
-        --profile dist --features jemalloc --bin tidings --target "$1" >&2
+    if [[ $1 == aarch64-* ]]; then
+        # Zig compiles for Arm on either processor, whereas Ubuntu's musl-gcc for Arm cannot build jemalloc.
+        need venv
+        python=$("$root/tests/python/venv" arm)
+        # Kernels for Arm have pages of up to 64 KiB, and jemalloc aborts if it was built for smaller ones.
+        PATH=${python%/*}:$PATH JEMALLOC_SYS_WITH_LG_PAGE=16 CARGO_PROFILE_DIST_STRIP=symbols cargo zigbuild "${options[@]}" >&2
+    else
+        need musl-gcc
+        env "CC_${1//-/_}=musl-gcc" cargo build "${options[@]}" >&2
+    fi
     bin=${CARGO_TARGET_DIR:-$root/target}/$1/dist/tidings
 }
 

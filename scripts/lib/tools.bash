@@ -21,6 +21,7 @@ packages_with() {
         libnats) echo libnats-dev ;;
         musl-gcc) echo musl-tools ;;
         nft) echo nftables ;;
+        qemu-*) echo qemu-user ;;
         strip) echo binutils ;;
         systemd-nspawn) echo systemd-container ;;
         venv) echo python3 python3-venv ;;

@@ -1,0 +1,88 @@
+# shellcheck shell=bash disable=SC2154 # scripts/lib/cluster.bash sets `script`
+# Runs checks under headings, also in the background, and times them. Sourced after cluster.bash, never run.
+
+current='' note=''
+begun=$(now_ms)
+logs=$(mktemp -d)
+background=() # the process ids of the checks that `in_background` has started
+
+# Runs a check under a heading and records how long it takes. A failure anywhere within the
+# check ends the script.
+section() { # TITLE COMMAND...
+    local since seconds
+    current=$1
+    shift
+    since=$(now_ms)
+    printf '\n=== %s\n' "$current"
+    "$@"
+    seconds=$((($(now_ms) - since + 500) / 1000))
+    printf '%5d s  %s\n' "$seconds" "$current$note" >>"$logs/times"
+    printf '=== %s: ok, %d s\n' "$current" "$seconds"
+    current=''
+    collect_finished
+}
+
+# Starts sections at the lowest priority, so that they use the processors while others wait. Their
+# output appears when they have finished.
+# shellcheck disable=SC2030,SC2031 # the job has its own, empty list of jobs
+in_background() { # COMMAND...
+    set -m # gives the job a process group, so that `finish` can end all of its processes
+    (
+        background=()
+        note=' (in the background)'
+        trap name_failure EXIT
+        job=$BASHPID
+        exec &>"$logs/$job"
+        renice -n 19 -p "$job" >/dev/null
+        "$@"
+    ) </dev/null &
+    set +m
+    background+=($!)
+}
+
+# Waits for a background job and prints its output. Ends the script if the job has failed.
+collect() { # INDEX
+    local job=${background[$1]} status=0
+    wait "$job" || status=$?
+    unset "background[$1]"
+    cat "$logs/$job"
+    ((status == 0)) || exit "$status"
+}
+
+collect_finished() {
+    local index
+    for index in "${!background[@]}"; do
+        kill -0 "${background[index]}" 2>/dev/null || collect "$index"
+    done
+}
+
+collect_all() {
+    local index
+    ((${#background[@]} == 0)) || printf '\nWaiting for the checks in the background.\n'
+    for index in "${!background[@]}"; do
+        collect "$index"
+    done
+}
+
+summarise() {
+    collect_all
+    printf '\n'
+    cat "$logs/times"
+    printf '%s: all checks passed in %d s.\n' "$script" $((($(now_ms) - begun) / 1000))
+}
+
+name_failure() {
+    [[ -z $current ]] || echo "$script: failed: $current" >&2
+}
+
+finish() {
+    local job
+    name_failure
+    for job in "${background[@]}"; do
+        kill -- "-$job" 2>/dev/null || true
+    done
+    rm -rf "$logs"
+}
+trap finish EXIT
+trap 'exit 130' INT
+trap 'exit 143' TERM
