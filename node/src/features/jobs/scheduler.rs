@@ -257,7 +257,7 @@ impl Parts {
         }
         self.spread(ledger)?;
         self.dispatch.advance(ledger)?;
-        if !self.replicator.is_rejoining(ledger) {
+        if !self.replicator.is_rejoining(ledger) && !holders::awaits_heir(ledger) {
             self.repair.advance(ledger)?;
         }
         // Until this node has caught up, another may have finished the jobs that seem to be due.

@@ -124,6 +124,11 @@ impl Peers {
         self.by_name.get(node).is_some_and(|peer| peer.has_greeted)
     }
 
+    /// Whether the node has not appeared since this one started, and still has time to do so.
+    pub(super) fn is_awaited(&self, node: &NodeId, now: Instant) -> bool {
+        *node != self.this_node && !self.by_name.contains_key(node) && !self.is_gone(node, now)
+    }
+
     /// Whether the node has been without a channel for the whole hold.
     pub(super) fn is_gone(&self, node: &NodeId, now: Instant) -> bool {
         let since = self

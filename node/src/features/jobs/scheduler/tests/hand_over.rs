@@ -186,3 +186,26 @@ fn a_node_without_a_disk_waits_for_a_peer_that_has_just_left_and_reports_lost_re
         assert_eq!(cluster.state(1, id), comes_back.then_some(JobState::Done));
     }
 }
+
+#[test]
+fn a_restarted_node_waits_for_the_heir_of_a_replaced_owner() {
+    let mut cluster = Cluster::unlinked(3);
+    for owner in [1, 2] {
+        cluster.link([0, owner]);
+        cluster.receipt(owner, job(), None);
+    }
+    for number in [0, 1] {
+        cluster.suspend(number);
+    }
+    cluster.nodes[1].store = Store::open(None, &name(1)).unwrap();
+    for node in &mut cluster.nodes[..2] {
+        node.scheduler = Scheduler::new(&node.store, JobsConfig::default(), HOLD, cluster.now);
+        node.inputs.clear();
+    }
+    cluster.links.clear();
+    cluster.link([0, 1]);
+    cluster.pass(HOLD / 2);
+    assert_eq!(cluster.nodes[0].stats.taken_over, 0);
+    cluster.pass(HOLD);
+    assert_eq!(cluster.nodes[0].stats.taken_over, 2);
+}
