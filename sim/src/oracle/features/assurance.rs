@@ -46,6 +46,8 @@ struct Message {
     delivered: BTreeSet<MemberId>,
     acknowledged: BTreeSet<MemberId>,
     reported: Option<BTreeMap<MemberId, Outcome>>,
+    /// Whether the outcomes came while the publisher's node was leaving. The trace no longer has its view then.
+    is_resolved_while_leaving: bool,
 }
 
 impl Oracle for Assurance {
@@ -85,6 +87,7 @@ impl Oracle for Assurance {
                     delivered: BTreeSet::new(),
                     acknowledged: BTreeSet::new(),
                     reported: None,
+                    is_resolved_while_leaving: false,
                 };
                 self.messages.insert((*session, *number), message);
             }
@@ -210,6 +213,9 @@ impl Assurance {
                 message.timeout_ms
             ));
         }
+        let session = &truth.sessions[from];
+        message.is_resolved_while_leaving =
+            truth.hosts[session.host].running != Some(session.incarnation);
         message.reported = Some(reported);
         Ok(())
     }
@@ -247,7 +253,7 @@ impl Assurance {
             Outcome::NodeLost | Outcome::TimedOut if message.phase == Phase::Quiet && is_open => {
                 Err("nothing went wrong")
             }
-            Outcome::NodeLost => {
+            Outcome::NodeLost if !message.is_resolved_while_leaving => {
                 let run = (publisher.host, receiver.host, receiver.incarnation);
                 match self.down.contains(&run) {
                     true => Ok(()),
