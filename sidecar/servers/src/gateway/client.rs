@@ -52,8 +52,8 @@ use tidings::{Audience, BroadcastOptions, Delivery, Headers, Message, Receipt, S
 pub(super) struct Client {
     pub(super) session: Session,
     options: ConnectOptions,
-    /// `None` for a Unix socket.
-    peer: Option<SocketAddr>,
+    /// `None` for a Unix socket. The boxes in this struct keep an idle connection small.
+    peer: Option<Box<SocketAddr>>,
     /// Subscriptions by tag, which comes back with every delivery. No tag is used twice. So a late
     /// delivery for an ended subscription does not count for a new one with the same `sid`.
     pub(super) subscriptions: FxHashMap<u64, Subscription>,
@@ -74,7 +74,7 @@ pub(super) struct Client {
     /// The streams that the client writes and follows.
     pub(super) streams: ClientStreams,
     /// Messages that the client has not acknowledged yet.
-    acks: PendingAcks,
+    acks: Box<PendingAcks>,
     /// The questions that the client has sent to all members of a topic, if any.
     questions: Option<Box<Questions>>,
     /// The `sid` of the subscription to gap reports, if there is one.
@@ -103,7 +103,7 @@ impl Client {
         Self {
             session,
             options,
-            peer,
+            peer: peer.map(Box::new),
             subscriptions: FxHashMap::default(),
             tags: HashMap::new(),
             last_tag: 0,
@@ -113,7 +113,7 @@ impl Client {
             requests: PendingRequests::default(),
             jobs: ClientJobs::default(),
             streams: ClientStreams::default(),
-            acks: PendingAcks::default(),
+            acks: Box::default(),
             questions: None,
             gaps: None,
             refusals: None,

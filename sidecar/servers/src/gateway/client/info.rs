@@ -9,7 +9,11 @@ use crate::gateway::protocol::reply;
 impl Client {
     /// Answers on the reply subject, or else on the subscription to refusals, which every role may have.
     pub(super) fn send_info(&mut self, reply_to: Option<Topic>) {
-        let mut info = json!(self.context.clients.info(None, self.peer, 0));
+        let mut info = json!(
+            self.context
+                .clients
+                .info(None, self.peer.as_deref().copied(), 0)
+        );
         if let Value::Object(fields) = &mut info {
             fields.retain(|name, _| name.starts_with("tidings") || name.starts_with("server_"));
         }
