@@ -35,6 +35,8 @@ pub struct Assurance {
     newest: BTreeMap<(SessionNumber, SessionNumber), u64>,
     /// The step at which each host was last frozen or resumed.
     frozen: BTreeMap<usize, u64>,
+    /// The hosts that have begun to leave, and have not started again.
+    leaving: BTreeSet<usize>,
 }
 
 #[derive(Debug)]
@@ -69,6 +71,8 @@ impl Oracle for Assurance {
             } => {
                 self.down.insert((*on, *host, *incarnation));
             }
+            TraceEvent::Leaving { host } => _ = self.leaving.insert(*host),
+            TraceEvent::Started { host, .. } => _ = self.leaving.remove(host),
             TraceEvent::Frozen { host, .. } => {
                 self.frozen.insert(*host, truth.step);
             }
@@ -213,9 +217,7 @@ impl Assurance {
                 message.timeout_ms
             ));
         }
-        let session = &truth.sessions[from];
-        message.is_resolved_while_leaving =
-            truth.hosts[session.host].running != Some(session.incarnation);
+        message.is_resolved_while_leaving = self.leaving.contains(&host);
         message.reported = Some(reported);
         Ok(())
     }
