@@ -16,7 +16,7 @@ use crate::features::jobs::protocol::{Copied, JobCopy, JobMessage, Replication};
 use crate::features::jobs::record::{Commit, Content, Holder, Tombstone};
 use crate::features::jobs::scheduler::holders;
 use crate::features::jobs::scheduler::ledger::{Debt, Ledger};
-use crate::features::jobs::scheduler::step::BATCH_MAX;
+use crate::features::jobs::scheduler::step::{BATCH_MAX, Phase};
 use crate::features::jobs::store::error::Result;
 
 /// The progress of sending to one connected holder.
@@ -120,6 +120,11 @@ impl Outbox {
             for tombstone in tombstones {
                 self.send_tombstone(ledger, tombstone);
             }
+        }
+        // A job with an outdated copy under way is sent again later. Other jobs must not reach their new owner before it.
+        if ledger.moment.phase != Phase::Staying && self.sent.values().any(|sent| sent.is_outdated)
+        {
+            return Ok(());
         }
         let mut copies = Vec::new();
         while let Some(id) = self.next_to_send(ledger)? {
