@@ -27,7 +27,8 @@ pub(crate) struct JoinArgs {
     #[arg(long, value_name = "TOKEN", env = TOKEN_VARIABLE, hide_env_values = true)]
     token: Option<String>,
     /// An HTTP proxy for a network that allows no other connections to the outside, as in
-    /// `http://user:password@proxy.example:3128`; the node keeps it as the setting `links.proxy`
+    /// `http://user:password@proxy.example:3128`; the node keeps it as the setting `links.proxy`.
+    /// The former variable `TIDINGS_LINKS_PROXY` works too
     #[arg(
         long,
         value_name = "URL",
