@@ -44,15 +44,9 @@ impl Outcomes {
         self.forget_old(since);
     }
 
-    /// A former owner settles only for itself. It may have been replaced, and know nothing of the job.
-    pub(super) fn settle(&mut self, from: &NodeId, id: JobId, attempt: u32) {
-        if self.of(id, attempt).is_some()
-            && let Some(Retained { schedulers, .. }) = self.by_job.get_mut(&id)
-        {
-            match schedulers.iter().position(|(node, _)| node == from) {
-                Some(index) if index + 1 < schedulers.len() => _ = schedulers.remove(index),
-                _ => self.forget(id),
-            }
+    pub(super) fn settle(&mut self, id: JobId, attempt: u32) {
+        if self.of(id, attempt).is_some() {
+            self.forget(id);
         }
     }
 
@@ -111,25 +105,3 @@ impl Retained {
 
 const BYTES_MAX: usize = 128 << 20;
 const KEPT: Duration = Duration::from_secs(86_400);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_result_stays_until_the_newest_owner_has_settled_it() {
-        let owners = ["former", "newest"].map(|name| NodeId::parse(name).unwrap());
-        let schedulers = owners.iter().map(|node| (node.clone(), 1)).collect();
-        let mut outcomes = Outcomes::default();
-        outcomes.retain(
-            JobId(1),
-            schedulers,
-            Outcome::Done("x".into()),
-            Instant::now(),
-        );
-        for (owner, stays) in owners.iter().zip([true, false]) {
-            outcomes.settle(owner, JobId(1), 1);
-            assert_eq!(outcomes.result(JobId(1)).is_some(), stays);
-        }
-    }
-}

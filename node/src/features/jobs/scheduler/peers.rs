@@ -124,9 +124,15 @@ impl Peers {
         self.by_name.get(node).is_some_and(|peer| peer.has_greeted)
     }
 
+    pub(super) fn is_within_first_hold(&self, now: Instant) -> bool {
+        now < self.started + self.hold
+    }
+
     /// Whether the node has not appeared since this one started, and still has time to do so.
     pub(super) fn is_awaited(&self, node: &NodeId, now: Instant) -> bool {
-        *node != self.this_node && !self.by_name.contains_key(node) && !self.is_gone(node, now)
+        *node != self.this_node
+            && !self.by_name.contains_key(node)
+            && self.is_within_first_hold(now)
     }
 
     /// Whether the node has been without a channel for the whole hold.

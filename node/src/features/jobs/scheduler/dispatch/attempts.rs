@@ -143,14 +143,17 @@ impl Attempts {
 
     pub(super) fn settle_passed_on(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
         for (node, id, number) in std::mem::take(&mut self.passed_on) {
-            match ledger.tables.row(id)?.map(|row| row.record.status.owner) {
-                Some(owner)
-                    if ledger.peers.is_present(&owner)
-                        && ledger.tables.owed(owner.store, id)?.is_some() =>
-                {
-                    self.passed_on.push((node, id, number));
+            let is_needed = match ledger.tables.row(id)?.map(|row| row.record.status.owner) {
+                Some(owner) => {
+                    ledger.peers.is_present(&owner)
+                        && ledger.tables.owed(owner.store, id)?.is_some()
                 }
-                _ => ledger.send(&node, Order::Settled(id, number)),
+                // This node may have replaced the job's former owner, whose heir has yet to claim it.
+                None => ledger.peers.is_within_first_hold(ledger.moment.now),
+            };
+            match is_needed {
+                true => self.passed_on.push((node, id, number)),
+                false => ledger.send(&node, Order::Settled(id, number)),
             }
         }
         Ok(())

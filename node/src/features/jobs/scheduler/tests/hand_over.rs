@@ -209,3 +209,14 @@ fn a_restarted_node_waits_for_the_heir_of_a_replaced_owner() {
     cluster.pass(HOLD);
     assert_eq!(cluster.nodes[0].stats.taken_over, 2);
 }
+
+#[test]
+fn a_new_node_leaves_the_result_of_an_unknown_job_to_its_heir_for_the_hold() {
+    let mut cluster = Cluster::new(1);
+    cluster.tell(0, Report::Ended(JobId(7), 1, done()).into());
+    let is_settled =
+        |message: &JobMessage| matches!(message, JobMessage::Order(Order::Settled(..)));
+    assert!(!cluster.sent.iter().any(is_settled));
+    cluster.pass(HOLD);
+    assert!(cluster.sent.iter().any(is_settled));
+}
