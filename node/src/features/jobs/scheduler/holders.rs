@@ -74,12 +74,15 @@ impl Repair {
     }
 }
 
-/// Whether a store was replaced while this node was down, and a node that may have inherited its jobs has
-/// yet to appear. A takeover could then run finished jobs again.
+/// Whether a store was replaced, and a node that may have inherited its jobs is absent, but not gone.
+/// A takeover could then run finished jobs again.
 pub(super) fn awaits_heir(ledger: &Ledger<'_>) -> bool {
     let holders = || ledger.tables.summary.holders.keys();
-    holders().any(|holder| ledger.peers.is_awaited(&holder.node, ledger.moment.now))
-        && holders().any(|holder| holder.node != ledger.me.node && ledger.is_replaced(holder))
+    let mut nodes = holders()
+        .map(|holder| &holder.node)
+        .chain(ledger.peers.known());
+    holders().any(|holder| holder.node != ledger.me.node && ledger.is_replaced(holder))
+        && nodes.any(|node| ledger.peers.is_awaited(node, ledger.moment.now))
 }
 
 /// Notices the missing copies of a sweep that a restart has interrupted.

@@ -111,6 +111,10 @@ impl Peers {
         }
     }
 
+    pub(super) fn known(&self) -> impl Iterator<Item = &NodeId> {
+        self.by_name.keys()
+    }
+
     pub(super) fn connected(&self) -> impl Iterator<Item = &NodeId> {
         let peers = self.by_name.iter();
         peers.filter_map(|(node, peer)| peer.disconnected.is_none().then_some(node))
@@ -128,11 +132,12 @@ impl Peers {
         now < self.started + self.hold
     }
 
-    /// Whether the node has not appeared since this one started, and still has time to do so.
+    /// Whether the node is absent without having left, and still has time to appear.
     pub(super) fn is_awaited(&self, node: &NodeId, now: Instant) -> bool {
+        let is_absent = |peer: &Peer| peer.disconnected.is_some() && !peer.is_leaving;
         *node != self.this_node
-            && !self.by_name.contains_key(node)
-            && self.is_within_first_hold(now)
+            && self.by_name.get(node).is_none_or(is_absent)
+            && !self.is_gone(node, now)
     }
 
     /// Whether the node has been without a channel for the whole hold.

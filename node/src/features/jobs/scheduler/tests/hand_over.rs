@@ -213,7 +213,7 @@ fn a_restarted_node_waits_for_the_heir_of_a_replaced_owner() {
 #[test]
 fn a_new_node_leaves_the_result_of_an_unknown_job_to_its_heir_for_the_hold() {
     let mut cluster = Cluster::new(1);
-    cluster.tell(0, Report::Ended(JobId(7), 1, done()).into());
+    cluster.tell(0, JobMessage::Report(Report::Ended(JobId(7), 1, done())));
     let is_settled =
         |message: &JobMessage| matches!(message, JobMessage::Order(Order::Settled(..)));
     assert!(!cluster.sent.iter().any(is_settled));
