@@ -50,7 +50,9 @@ pub use handshake::tcp_port::Guest;
 pub use lane::queue::{Headroom, LaneProgress, SendError};
 pub use lane::window::PathWindow;
 pub use mesh::effect::Gossiped;
-pub use net::{Connecting, Net, SOCKET_BUFFER_BYTES, SystemNet, Task, TcpOrigin};
+pub use net::{
+    ByteStream, Connecting, Net, SOCKET_BUFFER_BYTES, StreamListener, SystemNet, Task, TcpOrigin,
+};
 pub use peer::Peer;
 pub use peer::gap::{Direction, Gap};
 pub use peer::link_info::{Carried, LinkInfo, LinkPath, LinkUp, MissingLink};

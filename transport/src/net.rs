@@ -1,14 +1,17 @@
+use std::any::Any;
 use std::fmt::Debug;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
 use quinn::udp::UdpSocketState;
 use quinn::{AsyncUdpSocket, EndpointConfig, Runtime, TimeSource, TokioRuntime};
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use crate::Proxy;
@@ -38,6 +41,25 @@ pub trait Net: Debug + Send + Sync + 'static {
     fn connect_tcp<'a>(&'a self, target: SocketAddr, origin: TcpOrigin<'a>) -> Connecting<'a> {
         let _ = (target, origin);
         Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
+    }
+
+    /// Listens for the connections that carry tunnels, by default with [`listen_tcp`](Self::listen_tcp).
+    /// A network without the system's sockets implements this method instead.
+    ///
+    /// # Errors
+    /// Returns an error if the address cannot be bound.
+    fn listen_streams(&self, listen: SocketAddr) -> io::Result<Box<dyn StreamListener>> {
+        Ok(Box::new(self.listen_tcp(listen)?))
+    }
+
+    /// Opens a connection for a tunnel, by default with [`connect_tcp`](Self::connect_tcp). A network
+    /// without the system's sockets implements this method instead.
+    fn connect_stream<'a>(
+        &'a self,
+        target: SocketAddr,
+        origin: TcpOrigin<'a>,
+    ) -> Connecting<'a, Box<dyn ByteStream>> {
+        Box::pin(async move { self.connect_tcp(target, origin).await.map(byte_stream) })
     }
 
     /// Returns the size of the receive buffer that an [opened](Self::open) socket gets, if it is known.
@@ -96,8 +118,38 @@ pub enum TcpOrigin<'a> {
 /// A task that a [`Net`] runs.
 pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The future that [`Net::connect_tcp`] returns.
-pub type Connecting<'a> = Pin<Box<dyn Future<Output = io::Result<TcpStream>> + Send + 'a>>;
+/// The future that [`Net::connect_tcp`] and [`Net::connect_stream`] return.
+pub type Connecting<'a, S = TcpStream> = Pin<Box<dyn Future<Output = io::Result<S>> + Send + 'a>>;
+
+/// A TCP connection, real or simulated.
+pub trait ByteStream: AsyncRead + AsyncWrite + Any + Debug + Send + Sync + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Any + Debug + Send + Sync + Unpin> ByteStream for S {}
+
+/// An open TCP port, real or simulated.
+pub trait StreamListener: Debug + Send {
+    /// Polls for the next connection and the address from which it comes.
+    fn poll_accept(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<(Box<dyn ByteStream>, SocketAddr)>>;
+}
+
+impl StreamListener for TcpListener {
+    fn poll_accept(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<(Box<dyn ByteStream>, SocketAddr)>> {
+        Self::poll_accept(self, cx).map_ok(|(stream, addr)| (byte_stream(stream), addr))
+    }
+}
+
+/// Prepares a connection for packets, which must not wait for further bytes.
+pub(crate) fn byte_stream(stream: TcpStream) -> Box<dyn ByteStream> {
+    // This fails only on a broken connection, which the first read reports.
+    let _ = stream.set_nodelay(true);
+    Box::new(stream)
+}
 
 /// The real network: the sockets of the operating system, tokio's timers and the system clock.
 #[derive(Debug, Clone, Copy, Default)]

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use quinn::AsyncUdpSocket;
 use tidings_bounds::{Count, CountError};
 use tidings_identity::{Identity, Incarnation, NodeId, NodeRun, Policies, Revocations, Validity};
-use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -31,7 +30,7 @@ use crate::socket::Socket;
 use crate::wire::control::KIND_BYTES;
 use crate::{
     AskError, CloseCode, Config, ConfigError, Gap, GossipReceiver, Gossiped, LinkInfo, Local, Net,
-    Peer, Receive, Stats, quic,
+    Peer, Receive, Stats, StreamListener, quic,
 };
 
 /// A node's end of all its links.
@@ -447,17 +446,15 @@ impl fmt::Debug for Transport {
     }
 }
 
+type Ports = (Arc<dyn AsyncUdpSocket>, Option<Box<dyn StreamListener>>);
+
 /// Opens the UDP port, and if possible the TCP port with the same number.
-fn open_ports(
-    net: &dyn Net,
-    listen: SocketAddr,
-    with_tcp: bool,
-) -> io::Result<(Arc<dyn AsyncUdpSocket>, Option<TcpListener>)> {
+fn open_ports(net: &dyn Net, listen: SocketAddr, with_tcp: bool) -> io::Result<Ports> {
     let mut retries = if listen.port() == 0 { PORT_RETRIES } else { 0 };
     loop {
         let socket = net.open(listen)?;
         let addr = socket.local_addr()?;
-        match with_tcp.then(|| net.listen_tcp(addr)).transpose() {
+        match with_tcp.then(|| net.listen_streams(addr)).transpose() {
             Ok(listener) => return Ok((socket, listener)),
             Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok((socket, None)),
             Err(_) if retries > 0 => retries -= 1,

@@ -12,7 +12,6 @@ use quinn::udp::RecvMeta;
 use rustls::pki_types::ServerName;
 use tidings_identity::NodeId;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::task::consume_budget;
 use tokio::time::sleep;
 use tokio_rustls::{TlsConnector, TlsStream};
@@ -23,11 +22,13 @@ use crate::link::links::Links;
 use crate::socket::Socket;
 use crate::socket::route::Route;
 use crate::socket::tunnels::Tunnel;
-use crate::{CloseCode, TcpOrigin};
+use crate::{ByteStream, CloseCode, TcpOrigin};
+
+type Secured = TlsStream<Box<dyn ByteStream>>;
 
 /// Opens a TCP connection, through the proxy if the settings name one. Otherwise it comes from the same
 /// address as the node's UDP packets if it can, so that the same routes and firewall rules apply.
-pub(crate) async fn connect(links: &Links, addr: SocketAddr) -> io::Result<TcpStream> {
+pub(crate) async fn connect(links: &Links, addr: SocketAddr) -> io::Result<Box<dyn ByteStream>> {
     let ip = links.local.listen.ip();
     let can_reach = ip.is_ipv4() == addr.is_ipv4() && ip.is_loopback() == addr.ip().is_loopback();
     let origin = match &links.config.proxy {
@@ -35,11 +36,11 @@ pub(crate) async fn connect(links: &Links, addr: SocketAddr) -> io::Result<TcpSt
         None if can_reach && !ip.is_unspecified() => TcpOrigin::Address(ip),
         None => TcpOrigin::Any,
     };
-    links.tasks.net().connect_tcp(addr, origin).await
+    links.tasks.net().connect_stream(addr, origin).await
 }
 
 /// Performs the TLS handshake as the dialler. Any node of the cluster may answer.
-pub(crate) async fn secure(links: &Links, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+pub(crate) async fn secure(links: &Links, stream: Box<dyn ByteStream>) -> io::Result<Secured> {
     let name = ServerName::try_from(links.credentials.cluster.any_node());
     let connector = TlsConnector::from(links.credentials.tunnel().client);
     let connecting = connector.connect(name.map_err(io::Error::other)?, stream);
@@ -47,17 +48,16 @@ pub(crate) async fn secure(links: &Links, stream: TcpStream) -> io::Result<TlsSt
 }
 
 /// Returns the node at the other end.
-pub(crate) fn peer(stream: &TlsStream<TcpStream>) -> Option<NodeId> {
+pub(crate) fn peer(stream: &Secured) -> Option<NodeId> {
     tls::subject(stream.get_ref().1.peer_certificates()?).map(|(node, _)| node)
 }
 
 /// Starts to carry packets. Returns the address under which QUIC reaches the other end.
 pub(crate) fn start(
     links: &Arc<Links>,
-    stream: TlsStream<TcpStream>,
+    stream: Secured,
     remote: SocketAddr,
 ) -> io::Result<SocketAddr> {
-    stream.get_ref().0.set_nodelay(true)?;
     let tunnel = peer(&stream).and_then(|peer| links.socket.tunnels.open(peer, remote));
     let tunnel = tunnel.ok_or_else(|| io::Error::other("the peer has too many tunnels"))?;
     let addr = links.socket.address(Route::Tunnel(tunnel.id));
@@ -67,12 +67,7 @@ pub(crate) fn start(
     Ok(addr)
 }
 
-async fn carry(
-    links: Arc<Links>,
-    stream: TlsStream<TcpStream>,
-    tunnel: Arc<Tunnel>,
-    addr: SocketAddr,
-) {
+async fn carry(links: Arc<Links>, stream: Secured, tunnel: Arc<Tunnel>, addr: SocketAddr) {
     let link = || {
         let mut all = links.links_up().into_iter();
         all.find(|link| link.connection.remote_address() == addr)

@@ -3,6 +3,8 @@
 //! Peers open tunnels there. Another service of the node may share the port: it gets the TLS clients
 //! that ask for a different protocol.
 
+use std::any::Any;
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustls::server::Acceptor;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
@@ -20,7 +22,7 @@ use tracing::debug;
 use crate::auth::tls::TUNNEL_ALPN;
 use crate::handshake::admission::{Admission, HandshakeSlots, SlotGuard};
 use crate::link::links::Links;
-use crate::tunnel;
+use crate::{ByteStream, StreamListener, tunnel};
 
 /// A TLS client on the node's TCP port that does not ask for a tunnel. It has sent its first message.
 #[non_exhaustive]
@@ -45,7 +47,7 @@ impl TcpPort {
     }
 
     /// Accepts connections until the node begins to leave.
-    pub(crate) fn serve(&self, links: &Arc<Links>, listener: TcpListener) {
+    pub(crate) fn serve(&self, links: &Arc<Links>, listener: Box<dyn StreamListener>) {
         *self.is_open.lock() = true;
         let guests = self.guests.subscribe();
         links
@@ -56,7 +58,7 @@ impl TcpPort {
     /// See [`Transport::guests`](crate::Transport::guests).
     pub(crate) fn guests(&self, links: &Arc<Links>) -> io::Result<mpsc::Receiver<Guest>> {
         if !self.is_open() {
-            self.serve(links, links.tasks.net().listen_tcp(links.local.listen)?);
+            self.serve(links, links.tasks.net().listen_streams(links.local.listen)?);
         }
         let (guests, receiver) = mpsc::channel(GUESTS_MAX);
         self.guests.send_replace(Some(guests));
@@ -67,10 +69,14 @@ impl TcpPort {
 type Guests = watch::Receiver<Option<mpsc::Sender<Guest>>>;
 
 /// Handshakes need a slot, as over UDP. A connection that gets none is closed.
-async fn accept_connections(links: Arc<Links>, listener: TcpListener, guests: Guests) {
+async fn accept_connections(
+    links: Arc<Links>,
+    mut listener: Box<dyn StreamListener>,
+    guests: Guests,
+) {
     let slots = Arc::<Mutex<HandshakeSlots>>::default();
     loop {
-        let (stream, addr) = match listener.accept().await {
+        let (stream, addr) = match poll_fn(|cx| listener.poll_accept(cx)).await {
             Ok(accepted) => accepted,
             Err(error) => {
                 debug!(%error, "cannot accept a TCP connection");
@@ -100,7 +106,7 @@ async fn accept_connections(links: Arc<Links>, listener: TcpListener, guests: Gu
 
 async fn accept(
     links: &Arc<Links>,
-    stream: TcpStream,
+    stream: Box<dyn ByteStream>,
     addr: SocketAddr,
     mut guests: Guests,
 ) -> io::Result<()> {
@@ -113,6 +119,9 @@ async fn accept(
     let is_tunnel = (handshake.client_hello().alpn())
         .is_some_and(|mut protocols| protocols.any(|protocol| protocol == TUNNEL_ALPN));
     if !is_tunnel {
+        let stream: Box<dyn Any + Send> = handshake.io;
+        let stream = stream.downcast().map_err(|_| io::ErrorKind::Unsupported)?;
+        let handshake = StartHandshake::from_parts(handshake.accepted, *stream);
         // The service may just be starting.
         let service = guests.wait_for(Option::is_some).await;
         if let Some(service) = service.ok().and_then(|service| service.clone()) {
