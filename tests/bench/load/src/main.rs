@@ -1,7 +1,7 @@
 //! The benchmark: Tidings beside nats-server, zenoh and Erlang pg, and beside bare transports.
 //!
 //! It is not a test. Its figures depend on the machine and on other load there. Within one run the
-//! contenders take turns and get the same work. docs/reference/performance.md describes the method.
+//! contenders take turns and get the same work. docs/benchmarks.md describes the method.
 
 mod addresses;
 mod arguments;
