@@ -57,7 +57,8 @@ pub(super) struct Status {
     pub(super) owner: Holder,
     /// Every store that has or should have the job, including the owner's.
     pub(super) holders: Vec<Holder>,
-    /// How often somebody has retried the job after its end.
+    /// How often somebody has retried the job after its end. For a schedule, the time of the last change by a
+    /// user, in seconds.
     pub(super) round: u32,
     /// How often the owner has changed.
     pub(super) term: u32,

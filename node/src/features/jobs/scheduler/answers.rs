@@ -166,6 +166,9 @@ fn change(
             .time
             .enter(&mut new.record.status, JobState::Cancelled),
     }
+    if id.is_schedule() {
+        schedules::begin_round(ledger.time, &mut new.record.status);
+    }
     // The owner, which would stop the worker, may never come back.
     if let Some(node) = old.record.status.running_on().filter(|_| !old.is_owned) {
         ledger.send(node, Order::Stop(id, StopReason::Cancelled));

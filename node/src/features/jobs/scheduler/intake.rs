@@ -64,7 +64,12 @@ impl Intake {
     ) -> Result<()> {
         match *message {
             Replication::Seek(id) => self.searches.answer(ledger, node, id)?,
-            Replication::Sought(id, found) => self.searches.record_answer(node, id, found),
+            Replication::Sought(id, found) => {
+                self.searches.record_answer(node, id, found);
+                if id.is_schedule() && found.is_some() {
+                    schedules::merge_twin(ledger, node, id)?;
+                }
+            }
             Replication::Hello(_) => self.to_check.extend(self.unconfirmed.keys()),
             Replication::Copied(id, ..) if self.unconfirmed.contains_key(&id) => {
                 _ = self.to_check.insert(id)
@@ -227,9 +232,11 @@ fn store(
         spec: job.spec,
         status,
     };
-    match id.is_schedule() {
-        true => schedules::start(ledger.time, &mut record, job.task.schedule(), job.due),
-        false => ledger.time.requeue(&mut record, job.due),
+    if id.is_schedule() {
+        schedules::begin_round(ledger.time, &mut record.status);
+        schedules::start(ledger.time, &mut record, job.task.schedule(), job.due);
+    } else {
+        ledger.time.requeue(&mut record, job.due);
     }
     let content = Content::Task(job.task);
     if let Some(refusal) = limits.make_room(ledger, Row::bytes_with(&record, content.bytes()))? {

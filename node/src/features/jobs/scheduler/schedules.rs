@@ -1,8 +1,12 @@
 //! Recurring jobs. A schedule is a delayed job that never goes to a worker. When it is due, it creates
 //! a run and delays itself again, in one commit. It is copied and taken over like any other job.
+//!
+//! Users can change a schedule on both sides of a partition, and the later change wins. A side without a
+//! holder creates a *twin*, which the owners look for, because it would otherwise run for ever.
 
 use std::time::Duration;
 
+use tidings_identity::NodeId;
 use tracing::warn;
 
 use super::clock::Time;
@@ -13,14 +17,20 @@ use crate::features::jobs::guard::ScheduledRun;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::options::Due;
-use crate::features::jobs::protocol::NewJob;
-use crate::features::jobs::record::{Content, Record, Status, Task, shorten};
+use crate::features::jobs::protocol::{NewJob, Replication};
+use crate::features::jobs::record::{Content, Holder, Record, Status, Task, shorten};
 use crate::features::jobs::schedule::Schedule;
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
 
 pub(super) fn read(ledger: &Ledger<'_>, id: JobId) -> Result<Option<Schedule>> {
     Ok(ledger.tables.content(id)?.task().and_then(Task::schedule))
+}
+
+/// Lets a user's change outrank all that this holder knows of, and the earlier ones that it has missed.
+pub(super) fn begin_round(time: Time, status: &mut Status) {
+    let seconds = u32::try_from(time.earliest_ms / 1_000).unwrap_or(0);
+    status.round = status.round.saturating_add(1).max(seconds);
 }
 
 /// Lets a schedule wait for its first time, which is not before `due`.
@@ -89,6 +99,9 @@ pub(super) fn run(ledger: &mut Ledger<'_>, limits: &Limits, old: Row) -> Result<
     let mut new = old.clone();
     let record = &mut new.record;
     let due_ms = record.status.due_ms().unwrap_or_default();
+    if record.status.changed_ms / TWIN_SEARCH_MS != time.earliest_ms / TWIN_SEARCH_MS {
+        seek_twins(ledger, record);
+    }
     // The schedule may have been replaced on another holder.
     cancel_outdated_run(ledger, record)?;
     match ledger.tables.last_run(record.id)? {
@@ -111,6 +124,36 @@ pub(super) fn run(ledger: &mut Ledger<'_>, limits: &Limits, old: Row) -> Result<
         read(ledger, record.id)?.and_then(|schedule| schedule.next_ms(due_ms, time.earliest_ms));
     wait(time, record, next_ms.map(at));
     ledger.decide(Some(old), new)
+}
+
+fn seek_twins(ledger: &mut Ledger<'_>, schedule: &Record) {
+    let nodes = ledger.peers.connected();
+    let stores: Vec<_> = nodes
+        .filter_map(|node| other_store(ledger, schedule, node))
+        .collect();
+    for store in stores {
+        ledger.send(&store.node, Replication::Seek(schedule.id));
+    }
+}
+
+/// Makes a node that has a schedule with the same id a holder, so that the two records merge.
+pub(super) fn merge_twin(ledger: &mut Ledger<'_>, node: &NodeId, id: JobId) -> Result<()> {
+    if let Some(old) = ledger.tables.row(id)?.filter(|row| row.is_owned)
+        && let Some(store) = other_store(ledger, &old.record, node)
+    {
+        let mut new = old.clone();
+        ledger.add_holder(&mut new.record.status, store);
+        ledger.decide(Some(old), new)?;
+    }
+    Ok(())
+}
+
+/// Returns the store of a peer that could hold the schedule, but is not known to.
+fn other_store(ledger: &Ledger<'_>, schedule: &Record, node: &NodeId) -> Option<Holder> {
+    let peers = &ledger.peers;
+    peers.holder(node).filter(|store| {
+        peers.is_staying(store) && !peers.is_old(node) && !schedule.status.holders.contains(store)
+    })
 }
 
 fn create_run(
@@ -160,7 +203,7 @@ pub(super) fn replace(
     let mut new = old.clone();
     let record = &mut new.record;
     record.spec = job.spec;
-    record.status.round = record.status.round.saturating_add(1);
+    begin_round(ledger.time, &mut record.status);
     let schedule = job.task.schedule();
     // A program may submit its schedules at every start, so a delay counts only with new times.
     let has_start = matches!(job.due, Some(Due::At(_)));
@@ -204,3 +247,6 @@ fn cancel_outdated_run(ledger: &mut Ledger<'_>, schedule: &Record) -> Result<Opt
     ledger.decide(Some(old), new)?;
     Ok(Some(id))
 }
+
+/// An owner looks for twins with the first run in each period of this length.
+const TWIN_SEARCH_MS: u64 = 60_000;

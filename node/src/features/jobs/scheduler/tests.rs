@@ -135,6 +135,10 @@ impl Cluster {
     /// Stops a node until it is linked again.
     fn suspend(&mut self, node: usize) {
         self.nodes[node].is_suspended = true;
+        self.isolate(node);
+    }
+
+    fn isolate(&mut self, node: usize) {
         for (from, to) in self
             .links
             .extract_if(.., |(from, to)| (*from == node) != (*to == node))

@@ -29,7 +29,7 @@ const ROUNDING: Duration = Duration::from_millis(2);
 pub(super) struct Faults {
     hosts: usize,
     hold: Duration,
-    clock_skew: Duration,
+    pub(super) clock_skew: Duration,
     diskless: Vec<usize>,
     /// By the observing host and the absent one, the time at which the absence becomes an outage. It
     /// is none once that has happened.

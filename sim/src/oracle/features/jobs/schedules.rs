@@ -216,10 +216,17 @@ impl Schedule {
     ) -> Option<String> {
         let now = truth.at;
         let confirmed = self.version(version).confirmed.unwrap_or(now);
+        // Holders that are apart order their versions by the clock, and each version takes a second.
+        let precision = faults.clock_skew + Duration::from_secs(self.versions.len() as u64);
         let has_replaced = |later: &Version| {
             later.submitted > confirmed
                 && later.confirmed.is_some_and(|at| {
-                    faults.has_settled(at..now) && !faults.may_hide(later.submitted..at)
+                    let is_ordered = later.submitted > confirmed + precision
+                        || faults.was_calm(confirmed..at)
+                        || faults.has_settled(confirmed..later.submitted);
+                    is_ordered
+                        && faults.has_settled(at..now)
+                        && !faults.may_hide(later.submitted..at)
                 })
         };
         if self.versions.iter().any(has_replaced) {

@@ -220,3 +220,42 @@ fn a_new_node_leaves_the_result_of_an_unknown_job_to_its_heir_for_the_hold() {
     cluster.pass(HOLD);
     assert!(cluster.sent.iter().any(is_settled));
 }
+
+#[test]
+fn a_holder_waits_for_any_absent_peer_before_it_succeeds_a_replaced_owner() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link([0, 1]);
+    cluster.receipt(1, job(), None);
+    cluster.link(0..3);
+    cluster.pass(2 * HOLD);
+    cluster.suspend(1);
+    cluster.suspend(2);
+    let owner = &mut cluster.nodes[1];
+    owner.store = Store::open(None, &name(1)).unwrap();
+    owner.scheduler = Scheduler::new(&owner.store, JobsConfig::default(), HOLD, cluster.now);
+    cluster.link([0, 1]);
+    cluster.pass(HOLD / 2);
+    assert_eq!(cluster.nodes[0].stats.taken_over, 0);
+    cluster.link(0..3);
+    assert_eq!(cluster.nodes[0].stats.taken_over, 1);
+}
+
+#[test]
+fn a_leaving_node_sends_no_job_ahead_of_one_whose_copy_is_outdated() {
+    let mut cluster = Cluster::new(2);
+    let ids = [(); 2].map(|()| cluster.submit(job()));
+    // The holder stays connected, but confirms nothing.
+    cluster.nodes[1].is_suspended = true;
+    cluster.change(0, ids[0], JobAction::Cancel);
+    cluster.change(0, ids[0], JobAction::Retry);
+    cluster.sent.clear();
+    cluster.nodes[0].phase = Phase::HandingOver;
+    cluster.change(0, ids[1], JobAction::Cancel);
+    cluster.nodes[1].is_suspended = false;
+    cluster.run();
+    let copied = cluster.sent.iter().filter_map(|message| match message {
+        JobMessage::Replication(Replication::Copy(copy)) => Some(copy.record.id),
+        _ => None,
+    });
+    assert_eq!(copied.take(2).collect::<Vec<_>>(), ids);
+}

@@ -136,3 +136,61 @@ fn a_delayed_job_keeps_its_time_when_its_cancellation_is_undone() {
     cluster.pass(3 * MINUTE);
     assert_eq!(cluster.answer(0, done()).id, id);
 }
+
+#[test]
+fn the_later_change_wins_after_a_partition() {
+    let replace = |payload| Query::Replace(SCHEDULE, hourly(payload).into());
+    let change = |action| Query::Change(SCHEDULE, action, None);
+    for (first, second) in [(0, 1), (1, 0)] {
+        for (earlier, later, payload) in [
+            (replace("earlier"), replace("later"), Some("later")),
+            (change(JobAction::Cancel), replace("later"), Some("later")),
+            (change(JobAction::Delete), replace("later"), Some("later")),
+            (replace("earlier"), change(JobAction::Cancel), None),
+            (replace("earlier"), change(JobAction::Delete), None),
+        ] {
+            let mut cluster = Cluster::new(2);
+            cluster.receipt(0, hourly("original"), Some(SCHEDULE));
+            cluster.isolate(0);
+            for (node, query) in [
+                (first, replace("earliest")),
+                (first, earlier),
+                (second, later),
+            ] {
+                cluster.pass(HOLD / 10);
+                cluster.tell(node, JobMessage::Query(1, query));
+            }
+            cluster.link(0..2);
+            (0..2).for_each(|node| cluster.add_worker(node, 8));
+            cluster.pass(HOUR + MINUTE);
+            assert_eq!(offered(&cluster), payload.as_slice());
+        }
+    }
+}
+
+#[test]
+fn schedules_of_one_name_without_a_common_holder_become_one() {
+    for (first, second) in [(0, 2), (2, 0)] {
+        let mut cluster = Cluster::unlinked(4);
+        for (node, payload) in [(first, "earlier"), (second, "later")] {
+            cluster.link([node, node + 1]);
+            cluster.receipt(node, hourly(payload), Some(SCHEDULE));
+            cluster.pass(10 * MINUTE);
+        }
+        cluster.link(0..4);
+        (0..4).for_each(|node| cluster.add_worker(node, 8));
+        cluster.pass(41 * MINUTE);
+        cluster.answer(first, done());
+        cluster.pass(2 * HOUR);
+        assert_eq!(offered(&cluster), ["later"]);
+        cluster.change(first, SCHEDULE, JobAction::Delete);
+        assert!((0..4).all(|node| cluster.state(node, SCHEDULE).is_none()));
+    }
+}
+
+fn offered(cluster: &Cluster) -> Vec<&str> {
+    let offers = cluster.offers.iter();
+    offers
+        .map(|(offer, _)| str::from_utf8(&offer.task.payload).unwrap())
+        .collect()
+}
