@@ -33,27 +33,26 @@ pub const BUCKETS_MAX: usize = 1_024;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// How often a node gossips with a few random peers when nothing changes, or in a large cluster
-    /// probes one. It also sets the pace of failure detection: a dead node is gone after about eight intervals. Default 250 ms, 10 ms
-    /// to 10 s. A shorter interval finds failures sooner and costs traffic.
+    /// How often a node probes a peer. It sets the pace of failure detection: a dead node is gone
+    /// after about eight intervals. Default 250 ms, 10 ms to 10 s. A shorter interval finds failures
+    /// sooner and costs traffic.
     pub interval: Time<10, 10_000>,
     /// How long a node gathers further changes after it has sent one to its peers. Default 1 ms, up
     /// to 1 s. A longer time costs less when many agents come and go, but peers learn of changes
     /// later. While a bucket keeps changing, the time doubles with each update, up to `interval`.
     pub coalesce: Time<0, 1_000>,
     /// How long a node must be silent before it can count as down. Default 1 s, from
-    /// `interval` to 1 min. Less than a few intervals can declare a busy node dead; a longer
-    /// time delays the detection of failures. It counts twice in a cluster of more than 64 nodes.
+    /// `interval` to 1 min, but a node always gets five intervals. Choose more than the longest pause
+    /// of a healthy node. Beyond 32 nodes, the time grows with the square root of their number.
     pub silence_min: Time<0, 60_000>,
-    /// The largest cluster in which nodes gossip heartbeats. Default 16, 1 to 1,024. A node then
-    /// counts as live while any peer hears it, at a cost that grows with the cluster. In a larger
-    /// cluster nodes probe each other, at a constant cost, and each needs a link to count another as live.
+    /// The largest cluster in which a node gossips heartbeats in every interval for its peers that run
+    /// 0.3. Default 16, 1 to 1,024. Use the same value as those peers. Without such peers it has no effect.
     pub heartbeat_nodes_max: Count<1, 1_024>,
     /// How long gossip remembers a dead node. Default 10 min, at most 1 day, at least 1 s, eight
     /// intervals and `silence_min`. Each dead node adds 41 bytes and its name to every gossip
     /// message. Afterwards only the address book remembers it.
     pub dead_node_grace: Time<1_000, 86_400_000>,
-    /// How often a node contacts a peer or seed that is not live. Default 1 s, 10 ms
+    /// How often a node contacts a seed and two peers that are not live. Default 1 s, 10 ms
     /// to 10 min. This heals partitions that last longer than `dead_node_grace`; a
     /// longer interval heals them later.
     pub rejoin_interval: Time<10, 600_000>,

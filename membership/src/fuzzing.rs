@@ -11,6 +11,7 @@ use crate::bucket::packed;
 use crate::config::BUCKET_BYTES_MAX;
 use crate::gossip::test_node::{TestNode, guard_without_heartbeat, node, prove_sound, run};
 use crate::pipe::GOSSIP_BYTES_MAX;
+use crate::wire::indirect_probe::IndirectProbe;
 use crate::wire::probe::Probe;
 
 #[cfg(test)]
@@ -50,6 +51,9 @@ pub fn guard(input: &[u8]) {
     }
     for message in messages(input) {
         if let Some(Ok(probe)) = Probe::read(message) {
+            assert_eq!(probe.write(), message);
+        }
+        if let Some(Ok(probe)) = IndirectProbe::read(message) {
             assert_eq!(probe.write(), message);
         }
         let Ok(mut message) = guard.read(message) else {

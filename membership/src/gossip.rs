@@ -16,9 +16,6 @@ mod long_answers;
 pub(crate) mod message_builder;
 pub(crate) mod publish_schedule;
 pub(crate) mod record_signer;
-mod repair_schedule;
-pub(crate) mod rounds;
-mod seed_pauses;
 pub(crate) mod shared;
 pub(crate) mod sink_feed;
 pub(crate) mod socket;
@@ -36,7 +33,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chitchat::{Chitchat, ChitchatHandle};
-use tidings_identity::{NodeRun, Revocations};
+use rand::seq::SliceRandom;
+use tidings_identity::Revocations;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::error;
@@ -47,7 +45,6 @@ use crate::contact::Contact;
 use crate::gossip::chitchat_starter::ChitchatStarter;
 use crate::gossip::publish_schedule::PublishSchedule;
 use crate::gossip::record_signer::{RecordSigner, log_unsigned};
-use crate::gossip::rounds::{Contacts, Round, Rounds};
 use crate::gossip::shared::GossipShared;
 use crate::gossip::sink_feed::SinkFeed;
 use crate::gossip::update_size::{UPDATE_BYTES_MAX, texts_in_update};
@@ -57,7 +54,8 @@ use crate::gossip::written_state::WrittenState;
 use crate::links::Links;
 use crate::peers::Peers;
 use crate::peers::observe::observe_nodes;
-use crate::pipe::Outbound;
+use crate::pipe::{Handover, Outbound};
+use crate::rounds::{Outgoing, Round, Rounds};
 use crate::view::View;
 use crate::view::node_view::NodeView;
 use crate::view::store::ViewStore;
@@ -122,7 +120,6 @@ impl Gossip {
                 Ok(handle) => {
                     self.handle = Arc::new(handle);
                     self.handles.send_replace(self.handle.clone());
-                    self.peers.restart(Instant::now());
                     self.gossip_with(
                         self.peers
                             .book
@@ -148,16 +145,16 @@ impl Gossip {
         changed.mark_changed();
         let mut requested = self.write_barrier.watch();
         requested.mark_changed();
-        self.peers.book.set_seeds(&seeds.borrow_and_update());
+        self.set_seeds(&seeds.borrow_and_update());
         self.write_texts(peers_max).await;
         let mut is_aligned = false;
         loop {
             tokio::select! {
-                () = self.shared.news.notified() => self.rounds.request_pull(self.peers.tolerance()),
+                () = self.shared.news.notified() => self.rounds.request_pull(),
                 () = at(self.rounds.pull_at) => self.pull().await,
                 () = self.shared.probed.notified() => {
-                    let contacts = self.round().await.take_probes();
-                    self.contact(contacts);
+                    let probes = self.shared.take_probes().into_iter();
+                    self.step(|round| probes.for_each(|(from, probe)| round.receive(from, probe))).await;
                 }
                 () = changed_in(&mut revoked) => self.pull().await,
                 () = self.shared.renewed.notified() => self.rewrite_all(peers_max).await,
@@ -168,17 +165,10 @@ impl Gossip {
                         align(&mut rejoin, origin);
                         is_aligned = true;
                     }
-                    if !self.rounds.is_probing {
-                        self.peers.record_packets(links.map(|links| links.heard()).unwrap_or_default());
-                        // Detects silent peers when no other event triggers a pull.
-                        self.pull().await;
-                    }
-                    let contacts = self.round().await.run();
-                    self.contact(contacts);
-                    self.contact_seeds();
+                    self.step(|round| round.tick()).await;
                     self.renew_heartbeat_anchors().await;
                 }
-                _ = rejoin.tick() => self.contact_rejoin_candidate().await,
+                _ = rejoin.tick() => self.step(|round| round.rejoin()).await,
                 Ok(()) = changed.changed() => {
                     // Borrows the view instead of cloning it. While a clone exists, every
                     // change copies its bucket.
@@ -192,10 +182,7 @@ impl Gossip {
                     self.write(peers_max).await;
                     self.serve().await;
                 }
-                Ok(()) = seeds.changed() => {
-                    self.peers.book.set_seeds(&seeds.borrow_and_update());
-                    self.contact_seeds();
-                }
+                Ok(()) = seeds.changed() => self.set_seeds(&seeds.borrow_and_update()),
             }
         }
     }
@@ -293,7 +280,6 @@ impl Gossip {
             if let Some(delta) = delta.await {
                 self.shared.counters.eager_rounds.fetch_add(1, Relaxed);
                 self.sent_version = delta.version;
-                self.rounds.updated_at = Instant::now();
                 let peers = self.peers.book.sample_live(peers_max, &mut rand::rng());
                 self.send_update(vec![delta], peers);
             }
@@ -334,17 +320,19 @@ impl Gossip {
 
     /// Reads the changes of the gossip state into the view.
     async fn pull(&mut self) {
-        let (peers, revoked, heard) = (&self.peers, self.revoked.as_ref(), self.shared.heard());
-        let observe = |c: &mut Chitchat| observe_nodes(c, peers, revoked, &heard);
-        let mut nodes = self.handle.with_chitchat(observe).await;
-        self.gossip_with(self.rounds.forgotten(heard, &nodes));
-        self.round().await.detect(&mut nodes);
+        let observe = |c: &mut Chitchat| observe_nodes(c, &self.peers, self.revoked.as_ref());
+        let mut heard: Vec<_> = self.shared.heard().into_values().collect();
+        let nodes = self.handle.with_chitchat(observe).await;
         let truncated = self.shared.truncated.lock().take();
         let unfinished = std::mem::take(&mut *self.shared.unfinished.lock());
         self.gossip_with(unfinished);
-        let links = self.shared.links.get().map(Box::as_ref);
+        let shared = Arc::clone(&self.shared);
+        let links = shared.links.get().map(Box::as_ref);
+        if let Some(links) = links.filter(|links| !links.all_take_probes()) {
+            heard.extend(links.heard());
+        }
         self.peers.hold = links.map_or(Duration::ZERO, Links::hold);
-        let observed = self.peers.observe(nodes, Instant::now());
+        let mut observed = self.step(|round| round.observe(nodes, &heard)).await;
         let malformed = &self.shared.counters.values_malformed;
         malformed.fetch_add(observed.malformed, Relaxed);
         if let Some(later) = observed.outdated_by {
@@ -353,7 +341,6 @@ impl Gossip {
         if !observed.changed {
             return;
         }
-        self.rounds.set_summary(self.peers.summary());
         let (remote, gone) = (Arc::new(self.peers.live()), Arc::new(self.peers.gone()));
         let before = self.views.snapshot();
         let newer: Vec<_> = remote
@@ -373,36 +360,39 @@ impl Gossip {
         // Replaces only the remote part, because local joins may have happened meanwhile.
         self.views.set_peers(remote, gone);
         self.views.adopt(&newer);
-        let met = self.rounds.to_greet(observed.met);
         // Only after progress; otherwise two nodes without news would ask each other forever.
-        self.gossip_with(truncated.map(|sender| self.rounds.source_of_rest(sender, &met)));
-        self.greet(met).await;
-        if observed.has_returned {
-            let down = self.round().await.search();
-            self.knock(down);
-        }
+        self.gossip_with(truncated);
+        // The transport dials in this order, and not all nodes should begin with the same peer.
+        observed.met.shuffle(&mut rand::rng());
+        self.greet(observed.met).await;
     }
 
-    async fn round(&mut self) -> Round<'_> {
+    /// Runs one step of the rounds, and sends its messages.
+    async fn step<T>(&mut self, work: impl FnOnce(&mut Round<'_>) -> T) -> T {
         let version = |c: &mut Chitchat| c.self_node_state().max_version();
-        Round {
+        let links = self.shared.links.get().map(Box::as_ref);
+        let mut round = Round {
             version: self.handle.with_chitchat(version).await,
             rounds: &mut self.rounds,
             peers: &mut self.peers,
-            shared: &self.shared,
+            links: links.filter(|links| links.all_take_probes()),
+            now: Instant::now(),
+            outgoing: Vec::new(),
+        };
+        let result = work(&mut round);
+        for message in round.outgoing {
+            match message {
+                Outgoing::Digest(to) => self.gossip_with([to]),
+                Outgoing::Knock(to, probe) => _ = self.shared.send(&*self.outbound, &to, probe),
+                Outgoing::Probe(to, probe) => {
+                    if let Some(links) = links {
+                        self.shared.count(probe.len(), Handover::Sent);
+                        links.probe(&to, probe);
+                    }
+                }
+            }
         }
-    }
-
-    fn contact(&self, contacts: Contacts) {
-        self.gossip_with(contacts.partners);
-        self.knock(contacts.sought);
-    }
-
-    /// Sends an empty update, so that each of these peers is dialled, and hears from this node.
-    fn knock(&self, peers: Vec<NodeRun>) {
-        if !peers.is_empty() {
-            self.send_update(Vec::new(), peers);
-        }
+        result
     }
 
     /// Sends the whole state of this node to peers that it has just met, because they may not know
@@ -427,26 +417,15 @@ impl Gossip {
         }
     }
 
-    fn contact_seeds(&self) {
-        if self.peers.book.live().next().is_none() {
-            self.gossip_with(self.peers.book.sample_seeds(&mut rand::rng()));
-        }
-    }
-
-    async fn contact_rejoin_candidate(&mut self) {
-        let candidate = self.peers.book.rejoin_candidate(&mut rand::rng());
-        match self.rounds.is_probing {
-            // A digest is long here, and probes soon show whether the two nodes need one.
-            true => self.greet(Vec::from_iter(candidate)).await,
-            false => self.gossip_with(candidate),
-        }
+    fn set_seeds(&mut self, seeds: &[SocketAddr]) {
+        self.peers.book.set_seeds(seeds);
+        self.gossip_with(self.peers.book.seeds_if_alone(&mut rand::rng()));
     }
 
     /// Starts a gossip round with each of these peers. Ignores errors:
     /// `run` notices when gossip ends.
     fn gossip_with(&self, peers: impl IntoIterator<Item: Into<Contact>>) {
-        let peers = peers.into_iter().map(Into::into);
-        for peer in peers.filter(|peer| !self.shared.is_pausing(peer)) {
+        for peer in peers.into_iter().map(Into::into) {
             let _ = self.handle.gossip(self.shared.address(peer));
         }
     }

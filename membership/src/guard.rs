@@ -27,7 +27,8 @@ use crate::credentials::Keyring;
 use crate::fault::Fault;
 use crate::pipe::GOSSIP_BYTES_MAX;
 use crate::wire::gossip_message::GossipMessage;
-use crate::wire::heartbeat::HeartbeatSource;
+use crate::wire::heartbeat::{HeartbeatCheck, HeartbeatSource};
+use crate::wire::indirect_probe::IndirectProbe;
 use crate::wire::message_error::MessageError;
 use crate::wire::outgoing;
 use origin_verifier::{FilterOutcome, OriginVerifier};
@@ -89,6 +90,17 @@ impl Guard {
         outcome.dropped[Fault::Itself as usize] = about_self;
         outcome.dropped[Fault::Room as usize] = self.budget.filter(message, local_id, states);
         Ok(outcome)
+    }
+
+    /// Checks the heartbeat of an indirect probe, and replaces it with the newest verified one. An
+    /// old heartbeat is not checked, so a witness that passed it on could be blamed for a forgery.
+    pub(crate) fn verify_probe(&mut self, probe: &mut IndirectProbe) -> HeartbeatCheck {
+        let Some(heartbeats) = self.origin_verifier.heartbeats_of(&probe.origin) else {
+            return HeartbeatCheck::Unknown;
+        };
+        let check = heartbeats.take(probe.heartbeat);
+        probe.heartbeat = heartbeats.last();
+        check
     }
 
     /// Drops the parts of a delta that describe this node, because only this node writes its state,

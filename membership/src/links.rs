@@ -20,7 +20,7 @@ pub trait Links: Debug + Send + Sync {
     fn hold(&self) -> Duration;
 
     /// Returns when each linked peer last sent a packet of any kind, or a later time if its round
-    /// trip explains a pause. A peer whose packets arrive is not down, even if its heartbeats are late.
+    /// trip explains a pause. It is needed only if the links [carry no probes](Self::all_take_probes).
     fn heard(&self) -> Vec<(NodeRun, Instant)>;
 
     /// Sends gossip to a peer by its name, whichever other nodes advertise the same address. Returns
@@ -29,8 +29,8 @@ pub trait Links: Debug + Send + Sync {
         None
     }
 
-    /// Returns whether these links carry probes. Otherwise the node gossips heartbeats,
-    /// however large its cluster is, and the next three methods may do nothing.
+    /// Returns whether these links carry probes. Otherwise the node gossips heartbeats in every
+    /// interval, and the next three methods may do nothing.
     fn all_take_probes(&self) -> bool {
         false
     }

@@ -7,6 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use chitchat::ChitchatHandle;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use tidings_identity::{ClusterName, Incarnation, NodeId, NodeRun};
 use tokio::sync::{OnceCell, watch};
 use tokio::task::yield_now;
@@ -25,7 +27,6 @@ use crate::gossip::chitchat_starter::ChitchatStarter;
 use crate::gossip::leave_tracker::LeaveTracker;
 use crate::gossip::publish_schedule::PublishSchedule;
 use crate::gossip::record_signer::RecordSigner;
-use crate::gossip::rounds::Rounds;
 use crate::gossip::shared::GossipShared;
 use crate::gossip::sink_feed::SinkFeed;
 use crate::gossip::write_barrier::WriteBarrier;
@@ -35,6 +36,7 @@ use crate::names::client_listeners::ClientListeners;
 use crate::names::topic_info::TopicRecord;
 use crate::peers::Peers;
 use crate::pipe::Pipe;
+use crate::rounds::Rounds;
 use crate::stats::Stats;
 use crate::view::View;
 use crate::view::store::ViewStore;
@@ -138,12 +140,14 @@ impl Membership {
             token: token.clone(),
             _stop: token.clone().drop_guard(),
         });
+        let heartbeat = starter.record_signer.heartbeat.clone();
+        let rng = StdRng::from_rng(&mut rand::rng());
         let gossip = Gossip {
             handle,
             handles,
             shared: gossip_shared,
             views,
-            peers: Peers::new(&config, local_run),
+            peers: Peers::new(&config, local_run.clone()),
             feed: SinkFeed::new(events),
             record_signer: starter.record_signer.clone(),
             revoked,
@@ -152,7 +156,7 @@ impl Membership {
             write_barrier,
             pending_barrier: None,
             schedule: PublishSchedule::new(&config, Instant::now()),
-            rounds: Rounds::new(&config, Instant::now()),
+            rounds: Rounds::new(&config, local_run, heartbeat, rng, Instant::now()),
             outbound,
             sent_version: 0,
         };

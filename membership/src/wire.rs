@@ -8,6 +8,7 @@ pub(crate) mod blocks;
 pub(crate) mod delegation;
 pub(crate) mod gossip_message;
 pub(crate) mod heartbeat;
+pub(crate) mod indirect_probe;
 pub(crate) mod keys;
 pub(crate) mod message_error;
 pub(crate) mod outgoing;

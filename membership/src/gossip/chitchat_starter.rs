@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
+use chitchat::{ChitchatConfig, ChitchatHandle, FailureDetectorConfig, spawn_chitchat};
 use tidings_identity::{ClusterName, NodeRun};
 use tokio::sync::{SetOnce, mpsc};
 use tokio::time::timeout;
@@ -15,7 +15,9 @@ use crate::gossip::record_signer::RecordSigner;
 use crate::gossip::shared::GossipShared;
 use crate::gossip::socket::PipeTransport;
 use crate::guard::Guard;
+use crate::peers::observe::chitchat_id;
 use crate::pipe::Pipe;
+use crate::wire::keys::WITNESS_KEY;
 
 /// Starts chitchat for one incarnation of this node.
 pub(crate) struct ChitchatStarter {
@@ -80,8 +82,7 @@ impl ChitchatStarter {
             self.keyring.clone(),
         );
         let (shared, back) = (self.shared.clone(), self.back.clone());
-        let interval = self.config.interval.get();
-        let transport = PipeTransport::new(pipe, back, shared, guard, state.clone(), interval);
+        let transport = PipeTransport::new(pipe, back, shared, guard, state.clone());
         let config = gossip_config(&self.config, &self.local_run, &self.cluster);
         let handle = spawn_chitchat(config, Vec::new(), &transport)
             .await
@@ -100,7 +101,10 @@ impl ChitchatStarter {
             handle.with_chitchat(restore).await;
         }
         let (record_signer, buckets) = (&self.record_signer, self.config.buckets.get());
-        let begun = handle.with_chitchat(|c| record_signer.begin(c.self_node_state(), buckets));
+        let begun = handle.with_chitchat(|c| {
+            record_signer.begin(c.self_node_state(), buckets)?;
+            record_signer.write(c.self_node_state(), WITNESS_KEY, "1")
+        });
         begun.await.inspect_err(|_| handle.abort())?;
         // Only this call sets it.
         let _ = state.set(handle.chitchat());
@@ -142,10 +146,6 @@ pub(crate) fn gossip_config(
         // Membership has no watcher.
         extra_liveness_predicate: Some(Box::new(|_| false)),
     }
-}
-
-fn chitchat_id(run: &NodeRun) -> ChitchatId {
-    ChitchatId::new(run.node.as_str(), run.incarnation.get(), run.addr)
 }
 
 /// chitchat's own rounds within `dead_node_grace`. It stops passing on a node whose heartbeat has

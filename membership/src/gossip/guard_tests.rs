@@ -3,6 +3,7 @@
 mod delegation;
 mod forgery;
 mod honest;
+mod indirect_probes;
 mod malformed;
 mod random;
 

@@ -13,12 +13,10 @@ use tokio::time::Instant;
 use crate::contact::Contact;
 use crate::gossip::aliases::Aliases;
 use crate::gossip::leave_tracker::LeaveTracker;
-use crate::gossip::seed_pauses::SeedPauses;
 use crate::links::Links;
-use crate::peers::detector::Detector;
 use crate::pipe::{Handover, Outbound};
+use crate::rounds::Incoming;
 use crate::stats::Counters;
-use crate::wire::probe::Probe;
 
 /// State that the gossip socket shares with the rest of membership.
 #[derive(Debug, Default)]
@@ -29,9 +27,8 @@ pub(crate) struct GossipShared {
     /// chitchat has applied a delta, or a peer was heard for the first time. So the view may have
     /// to change.
     pub(crate) news: Notify,
-    pub(crate) detector: Mutex<Detector>,
     /// The probes that have arrived, up to [`PROBES_MAX`]. Further ones are dropped: probes repeat.
-    probes: Mutex<Vec<(NodeRun, Probe)>>,
+    probes: Mutex<Vec<(NodeRun, Incoming)>>,
     pub(crate) probed: Notify,
     /// This node's certificate was renewed.
     pub(crate) renewed: Notify,
@@ -49,7 +46,6 @@ pub(crate) struct GossipShared {
     /// The peers that have sent a part of a state and have more of it.
     pub(crate) unfinished: Mutex<BTreeSet<NodeRun>>,
     aliases: Mutex<Aliases>,
-    seed_pauses: Mutex<SeedPauses>,
 }
 
 impl GossipShared {
@@ -107,15 +103,16 @@ impl GossipShared {
         self.heard.lock().clone()
     }
 
-    pub(crate) fn add_probe(&self, from: NodeRun, probe: Probe) {
+    pub(crate) fn add_probe(&self, from: &NodeRun, probe: Incoming) {
+        self.set_heard(from.clone());
         let mut probes = self.probes.lock();
         if probes.len() < PROBES_MAX {
-            probes.push((from, probe));
+            probes.push((from.clone(), probe));
         }
         self.probed.notify_one();
     }
 
-    pub(crate) fn take_probes(&self) -> Vec<(NodeRun, Probe)> {
+    pub(crate) fn take_probes(&self) -> Vec<(NodeRun, Incoming)> {
         std::mem::take(&mut self.probes.lock())
     }
 
@@ -130,18 +127,8 @@ impl GossipShared {
         }
     }
 
-    /// Returns whether this contact is a seed that should get no Syn now.
-    pub(crate) fn is_pausing(&self, contact: &Contact) -> bool {
-        let pauses = self.seed_pauses.lock();
-        matches!(contact, Contact::Address(seed) if pauses.is_pausing(*seed, Instant::now()))
-    }
-
     /// Records a message that chitchat built, and the outcome of sending it.
     pub(crate) fn record(&self, to: &Contact, is_syn: bool, bytes: usize, handover: Handover) {
-        if is_syn && let Contact::Address(seed) = to {
-            let mut pauses = self.seed_pauses.lock();
-            pauses.record(*seed, handover, Instant::now());
-        }
         if let Some(tracker) = self.leave_tracker.lock().as_mut() {
             tracker.record(to.name(), is_syn, bytes, handover);
             if tracker.is_complete() {

@@ -21,7 +21,10 @@ use crate::gossip::long_answers::LongAnswers;
 use crate::gossip::shared::GossipShared;
 use crate::guard::Guard;
 use crate::pipe::{Handover, Pipe};
+use crate::rounds::Incoming;
 use crate::wire::gossip_message::{GossipMessage, MessageKind};
+use crate::wire::heartbeat::HeartbeatCheck;
+use crate::wire::indirect_probe::IndirectProbe;
 use crate::wire::message_error::MessageError;
 use crate::wire::probe::Probe;
 
@@ -45,7 +48,6 @@ impl PipeTransport {
         shared: Arc<GossipShared>,
         guard: Guard,
         state: State,
-        interval: Duration,
     ) -> Self {
         Self(Mutex::new(Some(PipeSocket {
             pipe: Some(pipe),
@@ -53,7 +55,6 @@ impl PipeTransport {
             shared,
             guard,
             state,
-            interval,
             waiting: None,
             has_news: false,
             has_worked_hard: false,
@@ -92,14 +93,12 @@ struct PipeSocket {
     shared: Arc<GossipShared>,
     guard: Guard,
     state: State,
-    /// The interval of gossip.
-    interval: Duration,
     /// A parsed message that waits for the lock of the gossip state, and its sender.
     waiting: Option<(NodeRun, GossipMessage)>,
     /// Whether the view may have to change for the last returned message. chitchat has applied it
     /// when it asks for the next one.
     has_news: bool,
-    /// Whether chitchat has compared many states for the last returned message.
+    /// Whether chitchat has compared all states for the last returned message.
     has_worked_hard: bool,
     long_answers: LongAnswers,
     warned: Option<Instant>,
@@ -138,25 +137,23 @@ impl PipeSocket {
     }
 
     /// Passes on a probe, or lets one of chitchat's messages wait for the gossip state.
-    fn read(&mut self, from: NodeRun, bytes: &[u8]) {
-        match Probe::read(bytes) {
-            Some(Ok(probe)) => {
-                self.shared.set_heard(from.clone());
-                self.shared.add_probe(from, probe);
-            }
-            Some(Err(error)) => self.reject(&from, error),
-            None => match self.guard.read(bytes) {
-                Ok(message) => self.waiting = Some((from, message)),
-                Err(error) => self.reject(&from, error),
-            },
+    fn read(&mut self, from: &NodeRun, bytes: &[u8]) -> Result<(), MessageError> {
+        if let Some(probe) = Probe::read(bytes) {
+            self.shared.add_probe(from, Incoming::Direct(probe?));
+        } else if let Some(probe) = IndirectProbe::read(bytes) {
+            let mut probe = probe?;
+            let is_new = match self.guard.verify_probe(&mut probe) {
+                HeartbeatCheck::New => true,
+                HeartbeatCheck::Old => false,
+                HeartbeatCheck::Unknown => return Ok(()),
+                HeartbeatCheck::Forged => return Err(MessageError::Heartbeat),
+            };
+            self.shared
+                .add_probe(from, Incoming::Indirect { probe, is_new });
+        } else {
+            self.waiting = Some((from.clone(), self.guard.read(bytes)?));
         }
-    }
-
-    fn record_heartbeats(&self, message: &GossipMessage) {
-        let (mut detector, now) = (self.shared.detector.lock(), Instant::now());
-        for entry in &message.digest {
-            detector.record(&entry.node, entry.heartbeat.count, self.interval, now);
-        }
+        Ok(())
     }
 
     async fn next(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
@@ -180,7 +177,9 @@ impl PipeSocket {
                 let counters = &self.shared.counters;
                 counters.messages_in.fetch_add(1, Relaxed);
                 counters.bytes_in.fetch_add(bytes.len() as u64, Relaxed);
-                self.read(from, &bytes);
+                if let Err(error) = self.read(&from, &bytes) {
+                    self.reject(&from, error);
+                }
                 continue;
             }
             // The message stays in `waiting` during this wait, which may be cancelled. The
@@ -191,8 +190,7 @@ impl PipeSocket {
                 continue;
             };
             let filtered = self.guard.filter(&from, &mut message, state.node_states());
-            self.has_worked_hard =
-                message.kind != MessageKind::Ack && state.node_states().len() > FEW_STATES;
+            self.has_worked_hard = message.kind != MessageKind::Ack;
             drop(state);
             let outcome = match filtered {
                 Ok(outcome) => outcome,
@@ -202,7 +200,6 @@ impl PipeSocket {
                 }
             };
             self.note(&from, outcome.dropped);
-            self.record_heartbeats(&message);
             let is_first = self.shared.set_heard(from.clone());
             if outcome.is_unfinished {
                 self.shared.unfinished.lock().insert(from.clone());
@@ -277,7 +274,5 @@ impl Drop for PipeSocket {
     }
 }
 
-/// With more states than this, answering a digest can take a millisecond.
-const FEW_STATES: usize = 16;
 /// The least time between two warnings about dropped parts.
 const WARN_INTERVAL: Duration = Duration::from_secs(10);

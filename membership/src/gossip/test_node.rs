@@ -33,7 +33,7 @@ pub(crate) struct TestNode {
     pub(crate) handle: ChitchatHandle,
     pub(crate) run: NodeRun,
     pub(crate) record_signer: RecordSigner,
-    shared: Arc<GossipShared>,
+    pub(crate) shared: Arc<GossipShared>,
     inbound: mpsc::Sender<(NodeRun, Bytes)>,
     outbound: mpsc::UnboundedReceiver<(SocketAddr, Bytes)>,
 }
@@ -72,7 +72,6 @@ impl TestNode {
             shared.clone(),
             guard,
             state.clone(),
-            config.interval.get(),
         );
         let handle = spawn_chitchat(gossip, Vec::new(), &transport).await;
         let handle = handle.expect("the pipe is not in use");

@@ -134,6 +134,16 @@ impl OriginVerifier {
         entry.version = states.version_to_request(to, &entry.node, entry.version, now);
     }
 
+    /// Returns the verifier for the heartbeats of an incarnation whose certificate is still valid.
+    pub(crate) fn heartbeats_of(&mut self, node: &ChitchatId) -> Option<&mut HeartbeatVerifier> {
+        let verifier = self.incarnations.get_mut(node)?;
+        let is_good = self
+            .keyring
+            .credentials()?
+            .is_good(verifier.certified.as_ref()?);
+        is_good.then_some(&mut verifier.heartbeats)
+    }
+
     fn verify_delta(
         &mut self,
         credentials: &Credentials,

@@ -2,8 +2,9 @@
 //!
 //! Gossip forgets a dead node after a grace period. Two sides of a longer partition have forgotten
 //! each other. If all seeds are on one side, neither side would try again. So each node remembers
-//! every peer it has met and regularly tries one that is not live.
+//! every peer it has met and regularly tries some that are not live.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -95,7 +96,8 @@ impl AddressBook {
     }
 
     pub(crate) fn live(&self) -> impl Iterator<Item = &NodeRun> {
-        self.with_state(PeerState::Live)
+        let live = self.peers.values().filter(|e| e.state == PeerState::Live);
+        live.map(|entry| &entry.run)
     }
 
     /// Returns up to `max` live peers, chosen at random.
@@ -103,37 +105,44 @@ impl AddressBook {
         self.live().sample(rng, max).into_iter().cloned().collect()
     }
 
-    /// Returns some seeds, for a node that has no live peer.
-    pub(crate) fn sample_seeds(&self, rng: &mut impl Rng) -> Vec<SocketAddr> {
-        self.seeds.sample(rng, SEEDS_TRIED_MAX).copied().collect()
-    }
-
-    /// Returns a random seed or peer that is not live. Peers that left are excluded.
-    pub(crate) fn rejoin_candidate(&self, rng: &mut impl Rng) -> Option<Contact> {
-        let mut seeds = BTreeSet::from_iter(&self.seeds);
-        for run in self.live() {
-            seeds.remove(&run.addr);
+    /// Returns some seeds, unless a peer is live.
+    pub(crate) fn seeds_if_alone(&self, rng: &mut impl Rng) -> Vec<SocketAddr> {
+        match self.live().next() {
+            Some(_) => Vec::new(),
+            None => self.seeds.sample(rng, SEEDS_TRIED_MAX).copied().collect(),
         }
-        let seeds = seeds.into_iter().copied().map(Contact::Address);
-        let down = self.with_state(PeerState::Down).cloned().map(Contact::Peer);
-        seeds.chain(down).choose(rng)
     }
 
-    fn with_state(&self, state: PeerState) -> impl Iterator<Item = &NodeRun> {
-        let peers = self.peers.values();
-        let with_state = peers.filter(move |entry| entry.state == state);
-        with_state.map(|entry| &entry.run)
+    /// Returns a seed that is not live, a recently lost peer, and a peer that was lost earlier. The
+    /// members of each group take turns, so that old addresses never delay the likely ones.
+    pub(crate) fn rejoin_candidates(&self, turn: usize) -> Vec<Contact> {
+        let is_live = |seed: &SocketAddr| self.live().any(|run| run.addr == *seed);
+        let seeds: Vec<_> = self.seeds.iter().filter(|seed| !is_live(seed)).collect();
+        let down = self.peers.values().filter(|e| e.state == PeerState::Down);
+        let mut down: Vec<_> = down.collect();
+        down.sort_unstable_by_key(|entry| Reverse(entry.since));
+        let (recent, old) = down.split_at(RECENT_MAX.min(down.len()));
+        let seed = in_turn(&seeds, turn).map(|seed| Contact::Address(*seed));
+        let peers = [recent, old]
+            .into_iter()
+            .filter_map(|group| in_turn(group, turn));
+        let peers = peers.map(|entry| Contact::Peer(entry.run.clone()));
+        seed.into_iter().chain(peers).collect()
     }
 }
 
+fn in_turn<T: Copy>(group: &[T], turn: usize) -> Option<T> {
+    Some(group[turn.checked_rem(group.len())?])
+}
+
+/// The number of lost peers that count as recent.
+const RECENT_MAX: usize = 4;
 /// The number of seeds that a node without live peers tries in one round.
 const SEEDS_TRIED_MAX: usize = 8;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rand::SeedableRng;
-    use rand::rngs::StdRng;
 
     /// Incarnation `incarnation` of node `n`, at an address of its own.
     fn run(n: u16, incarnation: u64) -> NodeRun {
@@ -150,9 +159,8 @@ mod tests {
     }
 
     fn candidates(book: &AddressBook) -> BTreeSet<SocketAddr> {
-        let mut rng = StdRng::seed_from_u64(1);
         (0..200)
-            .filter_map(|_| book.rejoin_candidate(&mut rng))
+            .flat_map(|turn| book.rejoin_candidates(turn))
             .map(|contact| match contact {
                 Contact::Peer(run) => run.addr,
                 Contact::Address(addr) => addr,
@@ -170,6 +178,22 @@ mod tests {
         assert!(book.record(&run(4, 7), PeerState::Left));
         assert_eq!(candidates(&book), [addr(2), addr(3)].into());
         assert_eq!(live(&book), [addr(1)]);
+    }
+
+    #[test]
+    fn many_old_addresses_delay_neither_a_seed_nor_a_recently_lost_peer() {
+        let mut book = AddressBook::new(addr(0), 1_024);
+        book.set_seeds(&[addr(500)]);
+        for n in (1..=150).rev() {
+            book.record(&run(n, 1), PeerState::Down);
+        }
+        for first in 0..200 {
+            assert!(book.rejoin_candidates(first).contains(&addr(500).into()));
+            let mut tried =
+                (first..first + RECENT_MAX).flat_map(|turn| book.rejoin_candidates(turn));
+            assert!(tried.any(|contact| contact == run(1, 1).into()));
+        }
+        assert_eq!(candidates(&book).len(), 151);
     }
 
     #[test]
@@ -207,7 +231,7 @@ mod tests {
     fn full_address_book_still_records_live_nodes() {
         let mut book = AddressBook::new(addr(0), 3);
         for n in 1..=5 {
-            // A node is down until its heartbeats count.
+            // A node is down until it has a link.
             book.record(&run(n, 1), PeerState::Down);
             book.record(&run(n, 1), PeerState::Live);
         }

@@ -1,22 +1,18 @@
 //! Reads the gossip state of other nodes.
 
-use std::collections::BTreeMap;
-
 use chitchat::{Chitchat, ChitchatId, NodeState};
 use tidings_identity::{Incarnation, NodeId, NodeRun, Revocations};
-use tokio::time::Instant;
 
 use crate::peers::Peers;
 use crate::peers::peer::{ObservedNode, Peer};
 use crate::wire::keys::CERTIFICATE_KEY;
 use crate::wire::signed_record::{shown_validity, text};
 
-/// Returns the newest incarnation of each other node in the gossip state. None is detected yet.
+/// Returns the newest incarnation of each other node in the gossip state.
 pub(crate) fn observe_nodes(
     chitchat: &Chitchat,
     peers: &Peers,
     revoked: Option<&Revocations>,
-    heard: &BTreeMap<NodeId, (NodeRun, Instant)>,
 ) -> Vec<ObservedNode> {
     let local_id = chitchat.self_chitchat_id();
     let mut newest: Vec<(&ChitchatId, &NodeState)> = Vec::new();
@@ -35,19 +31,20 @@ pub(crate) fn observe_nodes(
         let known = peers.get(&id.node_id);
         let run = node_run(id, known)?;
         let known = known.filter(|peer| peer.run == run);
-        let heard = heard.get(&run.node).filter(|(of, _)| *of == run);
         let is_revoked = revoked.is_some_and(|revoked| is_revoked(revoked, &run.node, state));
         Some(ObservedNode {
             is_revoked,
-            last_heard: heard.map(|(_, at)| *at),
             run,
             heartbeat: state.heartbeat().into(),
-            detected: false,
             version: state.max_version(),
             changes: changes(state, known.map_or(0, |peer| peer.version)),
         })
     };
     newest.into_iter().filter_map(observe).collect()
+}
+
+pub(crate) fn chitchat_id(run: &NodeRun) -> ChitchatId {
+    ChitchatId::new(run.node.as_str(), run.incarnation.get(), run.addr)
 }
 
 /// Converts a chitchat id. Returns `None` if the name is no valid node name: such a node cannot

@@ -13,12 +13,11 @@ use crate::bucket::packed::{UnpackError, unpack};
 use crate::config::{BUCKET_BYTES_MAX, BUCKETS_MAX};
 use crate::names::client_listeners::{ClientListeners, ClientListenersError};
 use crate::peers::address_book::PeerState;
-use crate::peers::liveness::Liveness;
 use crate::view::node_view::NodeView;
 use crate::view::topic_records;
 use crate::view::topic_records::{RECORDS_MAX, RecordError};
 use crate::wire::keys::{
-    BUCKET_PREFIX, BUCKETS_KEY, CLIENTS_KEY, LEFT_KEY, NAMES_PREFIX, RECORD_PREFIX,
+    BUCKET_PREFIX, BUCKETS_KEY, CLIENTS_KEY, LEFT_KEY, NAMES_PREFIX, RECORD_PREFIX, WITNESS_KEY,
 };
 
 /// The newest incarnation of another node.
@@ -27,11 +26,12 @@ pub(crate) struct Peer {
     pub(crate) run: NodeRun,
     /// The version up to which its state was read.
     pub(crate) version: u64,
-    pub(crate) liveness: Liveness,
     pub(crate) state: PeerState,
     pub(crate) has_been_live: bool,
-    /// The beginning of the silence for which it was last called down.
-    pub(crate) fell_silent: Option<Instant>,
+    /// When this node learnt of it, or when it last went up or down.
+    pub(crate) turned_at: Instant,
+    /// Whether it takes indirect probes, which nodes of 0.3 do not.
+    pub(crate) is_witness: bool,
     /// Set while it is down and [held](crate::Links).
     pub(crate) held_until: Option<Instant>,
     /// `None` until the number of buckets is known.
@@ -49,12 +49,8 @@ pub(crate) struct Peer {
 pub(crate) struct ObservedNode {
     pub(crate) run: NodeRun,
     pub(crate) heartbeat: u64,
-    /// Whether it seems to run, from its heartbeats or from a new link.
-    pub(crate) detected: bool,
     /// Whether its certificate is revoked.
     pub(crate) is_revoked: bool,
-    /// When it last sent a message itself.
-    pub(crate) last_heard: Option<Instant>,
     /// The version of its state.
     pub(crate) version: u64,
     /// The keys and values that have changed since the last observed version.
@@ -81,20 +77,14 @@ enum ValueError {
 }
 
 impl Peer {
-    pub(crate) fn new(seen: &ObservedNode, now: Instant, silence_min: Duration) -> Self {
-        let is_recent = |at| now.duration_since(at) < silence_min;
-        let liveness = match seen.last_heard.is_some_and(is_recent) {
-            // Its next heartbeats may take some rounds to arrive through others.
-            true => Liveness::new(seen.heartbeat, true, now + silence_min),
-            false => Liveness::new(seen.heartbeat, seen.detected, now).awaiting_link(),
-        };
+    pub(crate) fn new(run: NodeRun, now: Instant) -> Self {
         Self {
-            run: seen.run.clone(),
+            run,
             version: 0,
-            liveness,
             state: PeerState::Down,
             has_been_live: false,
-            fell_silent: None,
+            turned_at: now,
+            is_witness: false,
             held_until: None,
             view: None,
             names: NameTable::default(),
@@ -103,24 +93,16 @@ impl Peer {
         }
     }
 
-    /// Updates its liveness. Returns whether it went up or down. A peer that left stays so.
-    pub(crate) fn update_liveness(
-        &mut self,
-        seen: &ObservedNode,
-        now: Instant,
-        silence_min: Duration,
-    ) -> bool {
-        if let Some(at) = seen.last_heard {
-            self.liveness.record_message(at);
-        }
-        let (heartbeat, detected) = (seen.heartbeat, seen.detected);
-        let is_up = self.liveness.observe(heartbeat, detected, now, silence_min);
-        let state = match self.state {
-            PeerState::Left => PeerState::Left,
-            _ if is_up && !seen.is_revoked => PeerState::Live,
-            _ => PeerState::Down,
+    /// Returns whether it goes up or down. A peer that has left stays so, and one that goes down is held.
+    pub(crate) fn set_live(&mut self, is_live: bool, hold: Duration, now: Instant) -> bool {
+        self.state = match self.state {
+            PeerState::Down if is_live => PeerState::Live,
+            PeerState::Live if !is_live => PeerState::Down,
+            _ => return false,
         };
-        std::mem::replace(&mut self.state, state) != state
+        self.turned_at = now;
+        self.held_until = (!is_live).then_some(now + hold);
+        true
     }
 
     /// The client listeners that it announced last.
@@ -177,6 +159,8 @@ impl Peer {
         let index = |text: &str| usize::from_str_radix(text, 16).unwrap_or(usize::MAX);
         if key == LEFT_KEY && value == "1" {
             self.state = PeerState::Left;
+        } else if key == WITNESS_KEY {
+            self.is_witness = true;
         } else if key == BUCKETS_KEY {
             let buckets = value.parse().ok().filter(|n| (1..=BUCKETS_MAX).contains(n));
             let fits = |view: &Arc<NodeView>| buckets == Some(view.buckets().len());

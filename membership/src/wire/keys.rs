@@ -105,6 +105,9 @@ pub(crate) const BUCKETS_KEY: &str = "buckets";
 pub(crate) const CLIENTS_KEY: &str = "clients";
 /// The key that a node sets to `1` when it leaves.
 pub(crate) const LEFT_KEY: &str = "left";
+/// The key that a node has if it takes indirect probes. It counts as [`KeyKind::Other`], because nodes
+/// of 0.3 forward it under those limits.
+pub(crate) const WITNESS_KEY: &str = "witness";
 pub(crate) const BUCKET_PREFIX: &str = "b/";
 pub(crate) const RECORD_PREFIX: &str = "t/";
 pub(crate) const NAMES_PREFIX: &str = "a/";

@@ -1,4 +1,4 @@
-//! The message with which nodes of a large cluster check on each other.
+//! The message with which nodes check on each other.
 
 use chitchat::Serializable;
 use ring::digest::{SHA256, digest};
@@ -42,7 +42,7 @@ impl Probe {
     /// The most suspects in one probe.
     pub(crate) const SUSPECTS_MAX: usize = 255;
 
-    /// Parses a message. Returns `None` if it is one of chitchat's.
+    /// Parses a message. Returns `None` if it is of another kind.
     pub(crate) fn read(bytes: &[u8]) -> Option<Result<Self, MessageError>> {
         Some(Self::read_body(Reader::new(bytes.strip_prefix(&HEAD)?)))
     }

@@ -115,7 +115,13 @@ pub(crate) async fn explain(
     let links = transport.as_ref().map(Transport::links);
     let links = links.unwrap_or_default().into_iter();
     let mut links: BTreeMap<_, _> = links.map(|link| (link.peer.clone(), link)).collect();
-    let (view, heard, now) = (membership.view(), membership.heard(), Instant::now());
+    // Idle peers exchange little gossip, so any packet counts.
+    let mut heard: BTreeMap<_, _> = membership.heard().into_values().collect();
+    for (run, at) in transport.iter().flat_map(Transport::heard) {
+        let last = heard.entry(run).or_insert(at);
+        *last = at.max(*last);
+    }
+    let (view, now) = (membership.view(), Instant::now());
     let mut members: BTreeMap<NodeId, Vec<Member>> = BTreeMap::new();
     for member in view.members(&scope, &pattern) {
         let of_node = members.entry(member.node.clone()).or_default();
@@ -124,7 +130,7 @@ pub(crate) async fn explain(
     let explained = |node: NodeSummary| {
         let name = &node.run.node;
         let known = view.known(name);
-        let heard = heard.get(name).filter(|(run, _)| *run == node.run);
+        let heard = heard.get(&node.run);
         ExplainedNode {
             members: members.remove(name).unwrap_or_default(),
             version: match node.is_self {
@@ -132,7 +138,7 @@ pub(crate) async fn explain(
                 false => known.as_ref().map(|known| known.version),
             },
             age: known.map(|known| now.duration_since(known.since)),
-            heard: heard.map(|(_, at)| now.duration_since(*at)),
+            heard: heard.map(|at| now.duration_since(*at)),
             link: links.remove(name),
             node,
         }

@@ -1,0 +1,406 @@
+//! Turns what a node hears into evidence for [`Health`], and the decisions of `Health` into messages.
+//!
+//! Probes also carry a summary of the sender's view. Two nodes exchange digests, which grow with the
+//! cluster, only if their summaries differ. Nothing here reads the clock or sends a message: the gossip
+//! task passes the time in, and sends what a [`Round`] returns.
+
+mod heartbeat_gossip;
+mod repair_schedule;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rand::RngExt;
+use rand::rngs::StdRng;
+use rand::seq::{IteratorRandom, SliceRandom};
+use tidings_identity::{NodeId, NodeRun};
+use tokio::time::Instant;
+
+use crate::config::Config;
+use crate::contact::Contact;
+use crate::health::{Health, PROBES_MAX, Status};
+use crate::links::Links;
+use crate::peers::address_book::PeerState;
+use crate::peers::observe::chitchat_id;
+use crate::peers::peer::ObservedNode;
+use crate::peers::{Observed, Peers};
+use crate::rounds::heartbeat_gossip::HeartbeatGossip;
+use crate::rounds::repair_schedule::RepairSchedule;
+use crate::wire::heartbeat::HeartbeatSource;
+use crate::wire::indirect_probe::IndirectProbe;
+use crate::wire::probe::{Probe, Summary};
+
+/// The state that a node keeps from round to round.
+#[derive(Debug)]
+pub(crate) struct Rounds {
+    interval: Duration,
+    health: Health,
+    /// The heartbeat of this node. `None` without credentials.
+    heartbeat: Option<HeartbeatSource>,
+    heartbeat_gossip: HeartbeatGossip,
+    rng: StdRng,
+    /// The summary of the peers in the view.
+    summary: Summary,
+    repairs: RepairSchedule,
+    /// The intervals since the last probe of the neighbour. A large cluster probes more rarely.
+    ticks: u32,
+    /// Counts from a random number, so that not all nodes look for the same peer.
+    rejoins: usize,
+    started_at: Instant,
+    pulled_at: Instant,
+    /// When to read the gossip state next.
+    pub(crate) pull_at: Option<Instant>,
+    /// The time from which on the node may look for all peers that are down.
+    next_search: Instant,
+}
+
+/// A probe that has arrived.
+#[derive(Debug)]
+pub(crate) enum Incoming {
+    Direct(Probe),
+    /// Its heartbeat is verified. `is_new` says whether this node sees that heartbeat for the first time.
+    Indirect {
+        probe: IndirectProbe,
+        is_new: bool,
+    },
+}
+
+/// A message to send.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Outgoing {
+    /// The digest with which an exchange of gossip begins.
+    Digest(Contact),
+    /// A probe that is dropped unless the peer has a link.
+    Probe(NodeRun, Bytes),
+    /// A probe for which the contact is dialled.
+    Knock(Contact, Bytes),
+}
+
+impl Rounds {
+    pub(crate) fn new(
+        config: &Config,
+        local_run: NodeRun,
+        heartbeat: Option<HeartbeatSource>,
+        mut rng: StdRng,
+        now: Instant,
+    ) -> Self {
+        Self {
+            interval: config.interval.get(),
+            health: Health::new(config, local_run, now),
+            heartbeat,
+            heartbeat_gossip: HeartbeatGossip::new(config),
+            summary: Summary::default(),
+            repairs: RepairSchedule::new(now),
+            ticks: 0,
+            rejoins: rng.random::<u16>().into(),
+            rng,
+            started_at: now,
+            pulled_at: now,
+            pull_at: None,
+            next_search: now,
+        }
+    }
+
+    /// Asks for the gossip state to be read. That takes time in proportion to the cluster, so it
+    /// waits for more news if it has just been read, and longer while the node is slow.
+    pub(crate) fn request_pull(&mut self) {
+        let tolerance = &self.health.tolerance;
+        let pause = (PULL_PAUSE_PER_NODE * tolerance.nodes).mul_f64(tolerance.slowness());
+        self.pull_at.get_or_insert(self.pulled_at + pause);
+    }
+}
+
+/// One step of the rounds, with everything that it works on.
+pub(crate) struct Round<'a> {
+    pub(crate) rounds: &'a mut Rounds,
+    pub(crate) peers: &'a mut Peers,
+    /// `None` unless the node has links that carry probes.
+    pub(crate) links: Option<&'a dyn Links>,
+    /// The version of this node's state.
+    pub(crate) version: u64,
+    pub(crate) now: Instant,
+    pub(crate) outgoing: Vec<Outgoing>,
+}
+
+impl Round<'_> {
+    /// Does the work of one interval.
+    pub(crate) fn tick(&mut self) {
+        self.review();
+        let rounds = &mut *self.rounds;
+        let is_linked = |run| self.links.is_some_and(|links| links.is_linked(run));
+        let needs_heartbeats = self.links.is_none() || rounds.heartbeat_gossip.is_needed;
+        if needs_heartbeats {
+            let partners = HeartbeatGossip::partners(self.peers, &mut rounds.rng);
+            let digests = partners.into_iter().map(|run| Outgoing::Digest(run.into()));
+            self.outgoing.extend(digests);
+        }
+        if needs_heartbeats
+            || self.now >= rounds.pulled_at + PULL_PAUSE_MAX
+            || self.peers.needs_observing(self.now)
+            || self
+                .peers
+                .in_state(PeerState::Down)
+                .any(|peer| is_linked(&peer.run))
+        {
+            rounds.request_pull();
+        }
+        let seeds = self.peers.book.seeds_if_alone(&mut rounds.rng);
+        self.knock(seeds);
+    }
+
+    /// Looks for a few seeds and peers that are not live.
+    pub(crate) fn rejoin(&mut self) {
+        self.rounds.rejoins = self.rounds.rejoins.wrapping_add(1);
+        self.knock(self.peers.book.rejoin_candidates(self.rounds.rejoins));
+    }
+
+    /// Takes in the `nodes` in gossip, which are sorted by name, and when peers were last `heard`.
+    pub(crate) fn observe(
+        &mut self,
+        nodes: Vec<ObservedNode>,
+        heard: &[(NodeRun, Instant)],
+    ) -> Observed {
+        self.ask_strangers(&nodes, heard);
+        self.find_running(&nodes, heard);
+        let rounds = &mut *self.rounds;
+        let is_live = |run: &NodeRun| rounds.health.status(run) != Status::Down;
+        let observed = self.peers.observe(nodes, is_live, self.now);
+        rounds.health.retain(|run| self.peers.is_shown(run));
+        let nodes = u32::try_from(1 + self.peers.recent(self.now).count()).unwrap_or(u32::MAX);
+        rounds.health.tolerance.nodes = nodes;
+        rounds.repairs.pause = rounds.interval * nodes / REPAIRING_NODES;
+        rounds.heartbeat_gossip.check_need(self.peers, self.now);
+        rounds.pulled_at = self.now;
+        rounds.pull_at = None;
+        if observed.changed {
+            let before = std::mem::replace(&mut rounds.summary, self.peers.summary());
+            if before.nodes != rounds.summary.nodes {
+                rounds.repairs.unsettle(self.now);
+            }
+        }
+        if observed.has_returned {
+            self.search();
+        }
+        observed
+    }
+
+    pub(crate) fn receive(&mut self, from: NodeRun, message: Incoming) {
+        let is_shown = self.peers.is_shown(&from);
+        if !is_shown {
+            self.rounds.request_pull();
+        }
+        match message {
+            Incoming::Direct(probe) if probe.suspects.is_empty() => {
+                self.compare(from, probe.summary);
+            }
+            // The message has probably waited in a link throughout a split.
+            _ if !is_shown => {}
+            Incoming::Direct(Probe { suspects, .. }) => {
+                let known = suspects
+                    .iter()
+                    .filter_map(|name| self.peers.get(name.as_str()));
+                let news = known.filter(|peer| self.rounds.health.reported(&peer.run));
+                let news: Vec<_> = news.map(|peer| peer.run.clone()).collect();
+                self.probe(news, Vec::new());
+            }
+            Incoming::Indirect { probe, is_new } => self.receive_indirect(&from, &probe, is_new),
+        }
+    }
+
+    /// Lets `Health` judge the peers, and sends the probes that it asks for.
+    fn review(&mut self) {
+        let rounds = &mut *self.rounds;
+        let unanswered = self
+            .links
+            .map(|links| BTreeMap::from_iter(links.unanswered()));
+        let owed_since = |run: &NodeRun| {
+            let asked_at = match &unanswered {
+                Some(unanswered) => *unanswered.get(&run.node)?,
+                // A bare pipe acknowledges nothing, so its peers owe heartbeats all the time.
+                None => rounds.started_at,
+            };
+            Some(asked_at).max(rounds.heartbeat_gossip.silent_from(run))
+        };
+        let review = rounds.health.review(owed_since, self.now);
+        if !review.down.is_empty() {
+            rounds.pull_at = Some(self.now);
+        }
+        if !review.probes.is_empty() {
+            rounds.repairs.unsettle(self.now);
+        }
+        if self.links.is_none() {
+            return self.knock(review.probes.into_iter().map(|(suspect, _)| suspect));
+        }
+        rounds.ticks += 1;
+        if f64::from(rounds.ticks + 1) > rounds.health.tolerance.scale() {
+            rounds.ticks = 0;
+            self.probe(review.neighbour, Vec::new());
+        }
+        if !review.reports.is_empty() {
+            let live = self.peers.book.live();
+            let others = live.filter(|run| self.rounds.health.status(run) == Status::Up);
+            let others: Vec<_> = others.cloned().collect();
+            self.probe(
+                others,
+                review.reports.into_iter().map(|run| run.node).collect(),
+            );
+        }
+        for (suspect, witnesses) in review.probes {
+            for witness in witnesses {
+                self.probe_through(&witness.node, &suspect.node, false);
+            }
+            self.probe([suspect], Vec::new());
+        }
+    }
+
+    /// Sends a digest to each node that was heard since the last pull, but is not in gossip. chitchat
+    /// takes a node that it has forgotten back only with a new heartbeat.
+    fn ask_strangers(&mut self, nodes: &[ObservedNode], heard: &[(NodeRun, Instant)]) {
+        for (run, _) in heard.iter().filter(|(_, at)| *at > self.rounds.pulled_at) {
+            let position = nodes.binary_search_by(|node| node.run.node.cmp(&run.node));
+            if !position.is_ok_and(|index| nodes[index].run.incarnation >= run.incarnation) {
+                self.outgoing.push(Outgoing::Digest(run.clone().into()));
+            }
+        }
+    }
+
+    /// Tells `Health` which of the nodes outside the view are running.
+    fn find_running(&mut self, nodes: &[ObservedNode], heard: &[(NodeRun, Instant)]) {
+        let heartbeats = &mut self.rounds.heartbeat_gossip;
+        let is_needed = self.links.is_none() || heartbeats.is_needed;
+        heartbeats.observe(if is_needed { nodes } else { &[] }, self.now);
+        if self.links.is_none() {
+            heard
+                .iter()
+                .for_each(|(run, at)| heartbeats.heard(run, *at));
+        }
+        let with_state = nodes.iter().filter(|node| node.version > 0);
+        for node in with_state.filter(|node| !self.peers.is_shown(&node.run)) {
+            if self.links.is_some_and(|links| links.is_linked(&node.run))
+                || heartbeats.shows_life(&node.run, self.now)
+            {
+                self.rounds.health.reached(&node.run, self.now);
+            }
+        }
+    }
+
+    /// Passes an indirect probe on as its witness, or takes it as its target.
+    fn receive_indirect(&mut self, from: &NodeRun, probe: &IndirectProbe, is_new: bool) {
+        let origin = self
+            .peers
+            .get(&probe.origin.node_id)
+            .map(|peer| peer.run.clone());
+        let Some(origin) = origin.filter(|run| chitchat_id(run) == probe.origin) else {
+            return;
+        };
+        if origin == *from {
+            self.send_indirect(&probe.target, probe);
+        } else if probe.target == self.peers.local_run().node {
+            if is_new {
+                self.rounds
+                    .health
+                    .witnessed(&origin, from.clone(), self.now);
+            }
+            if !self.peers.is_shown(&origin) {
+                self.rounds.request_pull();
+            }
+            if !probe.is_answer {
+                self.probe_through(&from.node, &origin.node, true);
+            }
+        }
+    }
+
+    /// Repairs the view if it differs from a peer's.
+    fn compare(&mut self, from: NodeRun, theirs: Summary) {
+        let ours = self.summary();
+        if !self.rounds.repairs.compare(ours == theirs, self.now) {
+            return;
+        }
+        // Only neighbours compare their views. With a random peer, news also spreads beyond them.
+        let mut partners = self.peers.book.sample_live(1, &mut self.rounds.rng);
+        partners.retain(|run| run.node != from.node);
+        partners.push(from.clone());
+        let digests = partners.into_iter().map(|run| Outgoing::Digest(run.into()));
+        self.outgoing.extend(digests);
+        if theirs.nodes < ours.nodes {
+            // A node that few peers reach may be nobody's neighbour, and would not notice what it lacks.
+            self.probe([from], Vec::new());
+        } else if theirs.nodes > ours.nodes {
+            self.search();
+            let down = self.peers.in_state(PeerState::Down);
+            let down = down.map(|peer| peer.run.node.clone());
+            for name in down.sample(&mut self.rounds.rng, PROBES_MAX) {
+                self.probe_through(&from.node, &name, false);
+            }
+        }
+    }
+
+    /// Dials all peers that are down, because some of them seem to run.
+    fn search(&mut self) {
+        if self.now >= self.rounds.next_search {
+            self.rounds.next_search = self.now + SEARCH_PAUSE;
+            let down = self.peers.in_state(PeerState::Down);
+            let mut down: Vec<_> = down.map(|peer| peer.run.clone()).collect();
+            down.shuffle(&mut self.rounds.rng);
+            self.knock(down);
+        }
+    }
+
+    fn summary(&self) -> Summary {
+        let local_run = self.peers.local_run();
+        self.rounds.summary.with(local_run, self.version)
+    }
+
+    fn probe_message(&self, suspects: Vec<NodeId>) -> Bytes {
+        let summary = self.summary();
+        Probe { summary, suspects }.write().into()
+    }
+
+    fn probe(&mut self, peers: impl IntoIterator<Item = NodeRun>, suspects: Vec<NodeId>) {
+        let message = self.probe_message(suspects);
+        let probes = peers
+            .into_iter()
+            .map(|run| Outgoing::Probe(run, message.clone()));
+        self.outgoing.extend(probes);
+    }
+
+    /// Makes these contacts hear from this node. On a bare pipe, only a digest gets an answer.
+    fn knock(&mut self, contacts: impl IntoIterator<Item: Into<Contact>>) {
+        for contact in contacts.into_iter().map(Into::into) {
+            self.outgoing.push(match self.links {
+                Some(_) => Outgoing::Knock(contact, self.probe_message(Vec::new())),
+                None => Outgoing::Digest(contact),
+            });
+        }
+    }
+
+    fn probe_through(&mut self, witness: &NodeId, target: &NodeId, is_answer: bool) {
+        if let Some(heartbeat) = &mut self.rounds.heartbeat {
+            let probe = IndirectProbe {
+                origin: chitchat_id(self.peers.local_run()),
+                heartbeat: heartbeat.next(self.now),
+                target: target.clone(),
+                is_answer,
+            };
+            self.send_indirect(witness, &probe);
+        }
+    }
+
+    fn send_indirect(&mut self, to: &NodeId, probe: &IndirectProbe) {
+        if let Some(peer) = self.peers.get(to.as_str()).filter(|peer| peer.is_witness) {
+            let message = probe.write().into();
+            self.outgoing
+                .push(Outgoing::Probe(peer.run.clone(), message));
+        }
+    }
+}
+
+/// While views differ, about this many nodes of the cluster begin a repair in each interval.
+const REPAIRING_NODES: u32 = 4;
+const SEARCH_PAUSE: Duration = Duration::from_secs(5);
+const PULL_PAUSE_PER_NODE: Duration = Duration::from_micros(250);
+/// Nothing else tells a node that gossip has forgotten a peer.
+const PULL_PAUSE_MAX: Duration = Duration::from_secs(5);

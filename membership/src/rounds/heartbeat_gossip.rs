@@ -1,0 +1,106 @@
+//! Gossips heartbeats in every interval, where probes are not enough.
+//!
+//! That is so beside nodes of 0.3 in a small cluster: they take no indirect probes, and learn only from
+//! heartbeats that a peer without a link is running. It is also so on a bare [`Pipe`](crate::Pipe), which
+//! acknowledges no probe. Heartbeats are only evidence, and [`Health`](crate::health::Health) still decides.
+//! At other times they do not count, because one may arrive long after its node has died.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use rand::seq::IteratorRandom;
+use rand::{Rng, RngExt};
+use tidings_identity::NodeRun;
+use tokio::time::Instant;
+
+use crate::config::Config;
+use crate::peers::Peers;
+use crate::peers::address_book::PeerState;
+use crate::peers::peer::ObservedNode;
+
+#[derive(Debug)]
+pub(super) struct HeartbeatGossip {
+    interval: Duration,
+    nodes_max: usize,
+    /// Whether some peer of 0.3 needs heartbeats.
+    pub(super) is_needed: bool,
+    /// The nodes in gossip. Empty while heartbeats are not gossiped.
+    nodes: BTreeMap<NodeRun, Signs>,
+}
+
+/// The signs of life of one node.
+#[derive(Debug, Default)]
+struct Signs {
+    heartbeat: u64,
+    last_at: Option<Instant>,
+    /// Whether the last sign shows that the node was running then. A single heartbeat may be of any age.
+    is_fresh: bool,
+}
+
+impl HeartbeatGossip {
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            interval: config.interval.get(),
+            nodes_max: config.heartbeat_nodes_max.get(),
+            is_needed: false,
+            nodes: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn check_need(&mut self, peers: &Peers, now: Instant) {
+        let mut known = peers.recent(now).filter(|peer| peer.version > 0);
+        self.is_needed =
+            peers.recent(now).count() < self.nodes_max && known.any(|peer| !peer.is_witness);
+    }
+
+    /// Takes in the heartbeats of these nodes, and forgets all other nodes.
+    pub(super) fn observe(&mut self, nodes: &[ObservedNode], now: Instant) {
+        let mut known = std::mem::take(&mut self.nodes);
+        for node in nodes {
+            let mut signs = known.remove(&node.run).unwrap_or_default();
+            if signs.heartbeat > 0 && node.heartbeat > signs.heartbeat {
+                signs.is_fresh = self.next_due(&signs).is_some_and(|due| now <= due);
+                signs.last_at = Some(now);
+            }
+            signs.heartbeat = signs.heartbeat.max(node.heartbeat);
+            self.nodes.insert(node.run.clone(), signs);
+        }
+    }
+
+    /// Takes in that a node itself has sent something at this time.
+    pub(super) fn heard(&mut self, run: &NodeRun, at: Instant) {
+        if let Some(signs) = self.nodes.get_mut(run) {
+            signs.is_fresh |= signs.last_at <= Some(at + self.interval);
+            signs.last_at = signs.last_at.max(Some(at));
+        }
+    }
+
+    /// Returns whether a node that is down should come up.
+    pub(super) fn shows_life(&self, run: &NodeRun, now: Instant) -> bool {
+        let signs = self.nodes.get(run).filter(|signs| signs.is_fresh);
+        signs.and_then(|signs| self.next_due(signs)) >= Some(now)
+    }
+
+    /// Returns the time from which on a node owes its next sign of life.
+    pub(super) fn silent_from(&self, run: &NodeRun) -> Option<Instant> {
+        self.next_due(self.nodes.get(run)?)
+    }
+
+    /// Returns the peers that get a digest in this interval: a few live ones, and now and then one that is down.
+    pub(super) fn partners(peers: &Peers, rng: &mut impl Rng) -> Vec<NodeRun> {
+        let runs = |state| peers.in_state(state).map(|peer| peer.run.clone());
+        let down_wanted = match runs(PeerState::Live).count() {
+            0 => PARTNERS,
+            live => usize::from(rng.random_range(0..=live) < runs(PeerState::Down).count()),
+        };
+        let mut partners = runs(PeerState::Live).sample(rng, PARTNERS);
+        partners.extend(runs(PeerState::Down).sample(rng, down_wanted));
+        partners
+    }
+
+    fn next_due(&self, signs: &Signs) -> Option<Instant> {
+        Some(signs.last_at? + 2 * self.interval)
+    }
+}
+
+const PARTNERS: usize = 3;

@@ -1,0 +1,197 @@
+use rand::SeedableRng;
+
+use super::*;
+use crate::gossip::test_node::{record_signer, run};
+use crate::wire::keys::{BUCKETS_KEY, WITNESS_KEY};
+
+/// Nodes that know each other's states, and whose probes arrive at once if they have a link.
+struct Cluster {
+    nodes: Vec<(Rounds, Peers, FixedLinks)>,
+    /// The node that runs 0.3.
+    old: Option<u8>,
+    now: Instant,
+    /// Each message with the number of its sender.
+    sent: Vec<(u8, Outgoing)>,
+}
+
+/// The peers without a link, each with the time at which it was lost.
+#[derive(Debug, Default)]
+struct FixedLinks(BTreeMap<NodeId, Instant>);
+
+impl Links for FixedLinks {
+    fn hold(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn heard(&self) -> Vec<(NodeRun, Instant)> {
+        Vec::new()
+    }
+
+    fn unanswered(&self) -> Vec<(NodeId, Instant)> {
+        self.0.clone().into_iter().collect()
+    }
+
+    fn is_linked(&self, run: &NodeRun) -> bool {
+        !self.0.contains_key(&run.node)
+    }
+
+    fn held(&self, _: &NodeRun) {}
+
+    fn returned(&self, _: &NodeRun) {}
+}
+
+const NODES: std::ops::RangeInclusive<u8> = 1..=5;
+
+impl Cluster {
+    fn new() -> Self {
+        let config = Config::default();
+        let now = Instant::now();
+        let node = |n| {
+            let heartbeat = record_signer(n, 1).heartbeat;
+            let rng = StdRng::seed_from_u64(1);
+            let mut rounds = Rounds::new(&config, run(n, 1), heartbeat, rng, now);
+            rounds.request_pull();
+            (
+                rounds,
+                Peers::new(&config, run(n, 1)),
+                FixedLinks::default(),
+            )
+        };
+        Self {
+            nodes: NODES.map(node).collect(),
+            old: None,
+            now,
+            sent: Vec::new(),
+        }
+    }
+
+    fn node(&mut self, n: u8) -> &mut (Rounds, Peers, FixedLinks) {
+        &mut self.nodes[usize::from(n - 1)]
+    }
+
+    fn cut(&mut self, is_cut: impl Fn(u8, u8) -> bool) {
+        let now = self.now;
+        for a in NODES {
+            let lost = NODES.filter(|&b| is_cut(a, b) || is_cut(b, a));
+            self.node(a).2 = FixedLinks(lost.map(|b| (run(b, 1).node, now)).collect());
+        }
+    }
+
+    fn state(&self, n: u8) -> ObservedNode {
+        let keys = [
+            Some(BUCKETS_KEY),
+            (self.old != Some(n)).then_some(WITNESS_KEY),
+        ];
+        ObservedNode {
+            run: run(n, 1),
+            heartbeat: 0,
+            is_revoked: false,
+            version: 1,
+            changes: keys
+                .into_iter()
+                .flatten()
+                .map(|key| (key.into(), "1".into()))
+                .collect(),
+        }
+    }
+
+    /// Lets a node take a step, and delivers its probes.
+    fn step(&mut self, n: u8, work: impl FnOnce(&mut Round<'_>)) {
+        let others = NODES.filter(|other| *other != n);
+        let states = others.map(|other| self.state(other)).collect();
+        let now = self.now;
+        let (rounds, peers, links) = self.node(n);
+        let mut round = Round {
+            rounds,
+            peers,
+            links: Some(links),
+            version: 1,
+            now,
+            outgoing: Vec::new(),
+        };
+        work(&mut round);
+        if round.rounds.pull_at.is_some() {
+            round.observe(states, &[]);
+        }
+        for message in round.outgoing {
+            if let Outgoing::Probe(to, bytes) = &message {
+                self.deliver(n, to, bytes);
+            }
+            self.sent.push((n, message));
+        }
+    }
+
+    fn deliver(&mut self, from: u8, to: &NodeRun, bytes: &[u8]) {
+        let receiver = NODES.into_iter().find(|n| run(*n, 1) == *to).unwrap();
+        let message = match IndirectProbe::read(bytes) {
+            Some(probe) => {
+                assert_ne!(self.old, Some(receiver), "0.3 would suspend the sender");
+                Incoming::Indirect {
+                    probe: probe.unwrap(),
+                    is_new: true,
+                }
+            }
+            None => Incoming::Direct(Probe::read(bytes).unwrap().unwrap()),
+        };
+        if self.node(from).2.is_linked(to) {
+            self.step(receiver, |round| round.receive(run(from, 1), message));
+        }
+    }
+
+    /// Runs for so many intervals, and returns how many peers each node then shows.
+    fn run(&mut self, intervals: u32) -> Vec<usize> {
+        self.sent.clear();
+        for _ in 0..intervals {
+            self.now += Config::default().interval.get();
+            NODES.for_each(|n| self.step(n, |round| round.tick()));
+        }
+        self.nodes.iter().map(|node| node.1.live().len()).collect()
+    }
+}
+
+#[test]
+fn idle_node_sends_one_probe_in_each_interval_and_nothing_else() {
+    let mut cluster = Cluster::new();
+    assert_eq!(cluster.run(4), [4; 5]);
+    cluster.run(1);
+    assert_eq!(cluster.sent.len(), 5);
+    for (n, message) in cluster.sent {
+        assert!(matches!(message, Outgoing::Probe(to, _) if to == run(n % 5 + 1, 1)));
+    }
+}
+
+#[test]
+fn node_that_only_one_peer_reaches_stays_in_every_view_until_it_dies() {
+    let mut cluster = Cluster::new();
+    cluster.run(4);
+    cluster.cut(|a, b| a == 1 && b != 3);
+    for _ in 0..100 {
+        assert_eq!(cluster.run(1), [4; 5]);
+    }
+    cluster.cut(|a, _| a == 1);
+    assert_eq!(cluster.run(12), [0, 3, 3, 3, 3]);
+}
+
+#[test]
+fn nodes_that_have_only_ever_reached_a_hub_see_each_other() {
+    for hub in NODES {
+        let mut cluster = Cluster::new();
+        cluster.cut(|a, b| a != hub && b != hub);
+        assert_eq!(cluster.run(12), [4; 5]);
+    }
+}
+
+#[test]
+fn peer_of_the_previous_release_gets_heartbeats_and_no_indirect_probe() {
+    let mut cluster = Cluster::new();
+    cluster.old = Some(2);
+    cluster.run(4);
+    cluster.run(4);
+    assert!(
+        cluster
+            .sent
+            .contains(&(1, Outgoing::Digest(run(2, 1).into())))
+    );
+    cluster.cut(|a, b| a == 1 && b != 2);
+    cluster.run(12);
+}
