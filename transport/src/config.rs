@@ -35,20 +35,20 @@ pub struct Config {
 
     /// A link on which nothing arrives for this long, although the peer owes an answer, is lost: 100
     /// ms to 5 min, default 5 s. A shorter time notices a dead peer earlier, but gives up sooner in a
-    /// short disturbance. A node with 32 peers or more waits up to four times as long.
+    /// short disturbance. A node waits at least 75 ms for each of its peers, up to 15 s.
     pub idle_timeout: Time<100, 300_000>,
 
     /// The interval of the packets that keep an otherwise silent link alive: 10 ms to 150 s and at
     /// most half of `idle_timeout`, default 1 s. A longer interval saves packets, but fewer of them
     /// may get lost before the link counts as lost. With more than 8 links the interval grows in
-    /// proportion to their number, up to 25 times, so that an idle node's cost stays the same.
+    /// proportion to their number, up to 25 s, so that an idle node's cost stays the same.
     pub keep_alive: Time<10, 150_000>,
 
     /// The time for each of the two steps of a handshake, TLS and the nodes' introductions: 50 ms
     /// to 1 min, default 3 s. A step takes one or two round trips. A shorter time dials again sooner,
     /// but never reaches a peer that is further away. A stranger's failed handshake keeps its slot,
     /// one of 256 for incoming handshakes, until this time is over. The second step may take up to
-    /// four times as long if the first was slow, or the node has 32 peers or more.
+    /// four times as long if the first was slow, or the node has many peers.
     pub handshake_timeout: Time<50, 60_000>,
 
     /// The wait after the first failed dial: 1 ms to 1 h, default 50 ms. It doubles with each
@@ -57,7 +57,8 @@ pub struct Config {
     pub redial_min: Time<1, 3_600_000>,
 
     /// The longest wait between two dials: 1 ms to 1 h and at least `redial_min`, default 1 s. It
-    /// bounds how long a link may take to come back after a partition.
+    /// bounds how long a link may take to come back after a partition. For a peer that has been down
+    /// for long, the wait grows to eight times as much.
     pub redial_max: Time<1, 3_600_000>,
 
     /// The bytes that a peer may send on one stream before this node has read them: 64 KiB to 1

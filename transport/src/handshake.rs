@@ -1,14 +1,11 @@
 //! The handshake of a link, after TLS has authenticated both nodes.
 //!
 //! The dialler opens the control stream with its Hello, the acceptor answers with its own, and the
-//! dialler ends with Ready. The files of this folder dial, accept and refuse peers. They never
-//! decide which connections become links, or which addresses to dial: the `mesh` module does.
+//! dialler ends with Ready. The files of this folder accept and refuse peers. They never
+//! decide which connections become links: the `mesh` module does.
 
 pub(crate) mod acceptor;
 mod admission;
-pub(crate) mod dial_pacer;
-pub(crate) mod dialler;
-mod fallback;
 pub(crate) mod tcp_port;
 
 use std::net::SocketAddr;
@@ -21,8 +18,7 @@ use tidings_identity::{NodeId, Validity};
 use tracing::debug;
 
 use crate::auth::tls;
-use crate::handshake::dial_pacer::DialPacer;
-use crate::link::links::{ConnectionGuard, LENIENCY_MAX, Links};
+use crate::link::links::{ConnectionGuard, Links};
 use crate::link::refusal::Refusal;
 use crate::link::suspensions::SUSPENSION_MAX;
 use crate::link::{Link, namesake};
@@ -37,7 +33,6 @@ pub(crate) struct Handshake {
     /// Gets what arrives on the links. It may own a clone of the transport, so the transport itself
     /// must not own it.
     pub(crate) receiver: Arc<dyn Receive>,
-    pub(crate) dial_pacer: DialPacer,
 }
 
 /// Why a handshake did not bring up a link.
@@ -67,26 +62,10 @@ impl Handshake {
     pub(crate) fn limits_for(&self, peer: SocketAddr) -> Arc<TransportConfig> {
         let mut limits = quic::limits_for(&self.links.config, peer);
         if self.links.count() >= FEW_LINKS {
-            quic::repeat_later(
-                &mut limits,
-                self.dial_pacer.slowest() / HANDSHAKE_ROUND_TRIPS,
-            );
+            let lag = self.links.dialling(|dialling, now| dialling.pace.lag(now));
+            quic::repeat_later(&mut limits, lag / HANDSHAKE_ROUND_TRIPS);
         }
         Arc::new(limits)
-    }
-
-    /// Returns how long a direct path is tried before a detour. An overloaded cluster answers late, and
-    /// detours would add to its load.
-    pub(crate) fn head_start(&self) -> Duration {
-        HEAD_START_MIN.max(2 * self.dial_pacer.slowest()) * self.links.slowness()
-    }
-
-    /// Returns how long the next step may take with a peer that has answered, after the time that the
-    /// handshake has `taken`. An overloaded cluster would otherwise give up handshakes that are nearly
-    /// done, and repeat them.
-    pub(crate) fn step_max(&self, taken: Duration) -> Duration {
-        let usual = self.links.config.handshake_timeout.get();
-        (taken * STEP_ROUND_TRIPS).clamp(usual * self.links.leniency(), usual * LENIENCY_MAX)
     }
 
     /// Performs the handshake on a connection that this node dialled. On success the link is up.
@@ -307,12 +286,8 @@ fn authenticated_peer(connection: &Connection) -> Result<(NodeId, Validity), Han
     tls::peer(connection).ok_or(HandshakeError::Refused(CloseCode::Unauthenticated))
 }
 
-const HEAD_START_MIN: Duration = Duration::from_millis(300);
 const FEW_LINKS: usize = 16;
-const HANDSHAKE_ROUND_TRIPS: u32 = 3;
-/// TLS may take a single round trip. If a Hello is lost, QUIC needs four more to repeat it on a new
-/// connection, and a path with a short queue loses it in every attempt.
-const STEP_ROUND_TRIPS: u32 = 10;
+pub(crate) const HANDSHAKE_ROUND_TRIPS: u32 = 3;
 /// Lanes have priority 0.
 const CONTROL_PRIORITY: i32 = 1;
 /// The reason text for a suspended peer. The remaining milliseconds follow.

@@ -18,6 +18,8 @@ mod checkup;
 mod config;
 mod congestion;
 mod control;
+mod dialler;
+mod dialling;
 mod former_names;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
@@ -27,7 +29,6 @@ mod link;
 mod link_io;
 mod mesh;
 mod net;
-mod pathfinder;
 mod peer;
 mod proxy;
 mod quic;

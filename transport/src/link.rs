@@ -7,12 +7,11 @@
 
 pub(crate) mod busy_peers;
 pub(crate) mod connector;
+pub(crate) mod failures;
 pub(crate) mod links;
 pub(crate) mod monitor;
 pub(crate) mod namesake;
 pub(crate) mod refusal;
-pub(crate) mod retries;
-pub(crate) mod searches;
 pub(crate) mod suspensions;
 pub(crate) mod tasks;
 

@@ -1,5 +1,5 @@
-//! The decisions of one node about its links: which connections become links, which addresses to
-//! dial and for how long, and where gossip goes.
+//! The decisions of one node about its links: which connections become links, which peers and
+//! addresses need one, and where gossip goes.
 //!
 //! A peer that is *kept* has a link, or the node dials it. Gossip for an address goes over the link
 //! of the peer that is reached there, or waits for a dial. The [`Pair`] chooses which connection
@@ -11,12 +11,12 @@
 //! introduced with [`offer`](Mesh::offer), [`answer`](Mesh::answer) or [`answered`](Mesh::answered)
 //! and have not [`ended`](Mesh::ended).
 
-mod dial;
 pub(crate) mod effect;
+mod errand;
 pub(crate) mod pair;
 mod peer_record;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -24,12 +24,12 @@ use tidings_identity::{Incarnation, NodeId, NodeRun};
 
 use crate::wire::control::Hello;
 use crate::{CloseCode, Gossiped, LinkNumber};
-use dial::Dial;
+use errand::{Errand, MESSAGES_MAX};
 use pair::Pair;
 use peer_record::{DesiredPeer, PeerRecord, peer_record};
 
-pub(crate) use dial::{DialOutcome, DialStep, Target};
 pub(crate) use effect::Effect;
+pub(crate) use errand::{Sought, Target};
 
 /// The peers and links of one node.
 #[derive(Debug)]
@@ -42,9 +42,8 @@ pub(crate) struct Mesh<C> {
     peers: BTreeMap<NodeId, PeerRecord<C>>,
     /// The peers whose links lead to an address.
     routes: BTreeMap<SocketAddr, AddressOwner>,
-    /// The addresses that are being dialled, up to [`DIALS_MAX`]. Gossip for a further one is
-    /// refused, and a kept peer waits until membership reports it again.
-    dials: BTreeMap<SocketAddr, Dial>,
+    /// Up to [`DIALS_MAX`]. Gossip for a further target is refused.
+    errands: BTreeMap<Target, Errand>,
     /// The node wants no new links.
     draining: bool,
     effects: Vec<Effect<C>>,
@@ -67,7 +66,7 @@ impl<C: Copy + Eq> Mesh<C> {
             local_addrs: [run.addr, local].into(),
             peers: BTreeMap::new(),
             routes: BTreeMap::new(),
-            dials: BTreeMap::new(),
+            errands: BTreeMap::new(),
             draining: false,
             effects: Vec::new(),
         }
@@ -95,21 +94,34 @@ impl<C: Copy + Eq> Mesh<C> {
         self.peers.get(peer)?.link()
     }
 
+    pub(crate) fn is_local(&self, addr: SocketAddr) -> bool {
+        self.local_addrs.contains(&addr)
+    }
+
     /// Returns the address of a kept peer.
     pub(crate) fn kept_at(&self, peer: &NodeId) -> Option<SocketAddr> {
         Some(self.peers.get(peer)?.desired?.addr)
     }
 
-    /// Returns whether a connection to a peer is its link, or is becoming it.
-    pub(crate) fn is_connecting(&self, peer: &NodeId) -> bool {
-        self.peers
-            .get(peer)
-            .is_some_and(|record| record.pair.slot().is_some())
-    }
-
-    /// Returns whether an address is being dialled, and has not failed yet.
-    pub(crate) fn is_first_dial(&self, addr: SocketAddr) -> bool {
-        self.dials.get(&addr).is_some_and(|dial| dial.failures == 0)
+    /// Returns where to look for a target that is kept or has gossip waiting, unless a connection to it
+    /// is its link or is becoming it.
+    pub(crate) fn sought(&self, target: &Target) -> Option<Sought> {
+        let record = target.peer().and_then(|peer| self.peers.get(peer));
+        if self.draining || record.is_some_and(|record| record.pair.slot().is_some()) {
+            return None;
+        }
+        let kept = record
+            .and_then(|record| record.desired)
+            .map(|desired| Sought {
+                addr: desired.addr,
+                incarnation: Some(desired.incarnation),
+                dials_addr: !self.is_local(desired.addr),
+            });
+        let errand = self.errands.get(target).map(|errand| errand.sought);
+        errand
+            .into_iter()
+            .chain(kept)
+            .max_by_key(|sought| sought.incarnation)
     }
 
     /// Closes this link to a peer, because a connection on a better path is about to be offered.
@@ -134,15 +146,7 @@ impl<C: Copy + Eq> Mesh<C> {
         if record.pair.go_back_to(incarnation) {
             self.effects.push(Effect::RenumberLinks(peer.clone()));
         }
-        let is_elsewhere = self.local_addrs.contains(&addr)
-            || record.desired.is_some_and(|desired| {
-                desired.is_elsewhere && (desired.incarnation, desired.addr) == (incarnation, addr)
-            });
-        let before = record.desired.replace(DesiredPeer {
-            incarnation,
-            addr,
-            is_elsewhere,
-        });
+        record.desired = Some(DesiredPeer { incarnation, addr });
         self.effects.push(Effect::ReviveLanes(peer.clone()));
         let held = record.pair.slot().and_then(|slot| slot.incarnation);
         if held.is_some_and(|held| held < incarnation) {
@@ -152,14 +156,10 @@ impl<C: Copy + Eq> Mesh<C> {
         if record.incarnation < Some(incarnation) {
             self.effects.extend(record.expect_run(peer, incarnation));
         }
-        let link = record.link();
-        if let Some(before) = before.filter(|before| before.addr != addr) {
-            self.wake_dial(before.addr);
-        }
-        if let Some(link) = link {
+        if let Some(link) = record.link() {
             self.claim_address(addr, peer, link);
         }
-        self.dial_if_missing(peer, false);
+        self.review(peer);
     }
 
     /// Closes the link to a peer if membership calls this incarnation dead, and drops its frames.
@@ -210,8 +210,11 @@ impl<C: Copy + Eq> Mesh<C> {
         let record = self.peers.get_mut(peer);
         let run = record.as_ref().and_then(|record| record.incarnation);
         let is_over = |desired: &mut DesiredPeer| desired.incarnation <= incarnation;
-        if let Some(desired) = record.and_then(|record| record.desired.take_if(is_over)) {
-            self.wake_dial(desired.addr);
+        if record
+            .and_then(|record| record.desired.take_if(is_over))
+            .is_some()
+        {
+            self.review(peer);
         }
         let peer = peer.clone();
         if run.is_none_or(|run| run <= incarnation) {
@@ -227,8 +230,8 @@ impl<C: Copy + Eq> Mesh<C> {
     /// Stops dialling, and accepts no new links.
     pub(crate) fn drain(&mut self) {
         self.draining = true;
-        for dial in std::mem::take(&mut self.dials).into_values() {
-            self.count_lost_gossip(dial.waiting());
+        for errand in std::mem::take(&mut self.errands).into_values() {
+            self.count_lost_gossip(errand.messages.len());
         }
     }
 
@@ -237,16 +240,23 @@ impl<C: Copy + Eq> Mesh<C> {
         self.peers.get(&self.routes.get(&addr)?.peer)?.link()
     }
 
-    /// Dials an address to which no link leads, for a message that waits until one does.
-    pub(crate) fn wait_for_dial(&mut self, to: SocketAddr, message: Bytes) -> Gossiped {
-        if self.local_addrs.contains(&to) {
-            return Gossiped::Dropped;
-        }
-        let Some(dial) = self.dial(to, false) else {
+    /// Asks for a link to a `peer`, or without one to any node at `addr`, for a message that waits until
+    /// there is one.
+    pub(crate) fn wait_for_dial(
+        &mut self,
+        peer: Option<&NodeRun>,
+        addr: SocketAddr,
+        message: Bytes,
+    ) -> Gossiped {
+        let errand = self.errand(peer, addr, self.link_to(addr).is_none());
+        let Some(errand) = errand.filter(|errand| errand.sought.dials_addr) else {
             return Gossiped::Dropped;
         };
-        let lost = dial.wait(message);
-        self.count_lost_gossip(lost);
+        errand.messages.push_back(message);
+        if errand.messages.len() > MESSAGES_MAX {
+            errand.messages.pop_front();
+            self.count_lost_gossip(1);
+        }
         Gossiped::Waiting
     }
 
@@ -263,6 +273,8 @@ impl<C: Copy + Eq> Mesh<C> {
             return None;
         }
         let record = peer_record(&mut self.peers, &self.node, self.incarnation, peer);
+        self.effects
+            .push(Effect::Review(Target::Peer(peer.clone())));
         record.pair.offer(connection)
     }
 
@@ -309,6 +321,7 @@ impl<C: Copy + Eq> Mesh<C> {
         // Membership may know the peer at another address than the one in its Hello.
         let desired = record.desired.map(|desired| desired.addr);
         self.routes.retain(|_, to| to.peer != *peer);
+        self.deliver(Target::Peer(peer.clone()), connection);
         if let Some(addr) = dialled {
             self.add_route(addr, peer, connection, true);
         }
@@ -330,55 +343,40 @@ impl<C: Copy + Eq> Mesh<C> {
         if record.desired.is_none() && record.pair.slot().is_none() {
             self.effects.push(Effect::DropFrames(peer.clone()));
         }
-        self.dial_if_missing(peer, true);
+        self.review(peer);
     }
 
-    /// Returns the next step for an address from [`Effect::StartDial`]. The caller asks until the
-    /// answer is [`DialStep::End`].
-    pub(crate) fn next_dial(&mut self, addr: SocketAddr) -> DialStep {
-        let target = self.target(addr);
-        let Some(dial) = self.dials.get_mut(&addr) else {
-            return DialStep::End;
-        };
-        let step = dial.next(target);
-        if step == DialStep::End
-            && let Some(dial) = self.dials.remove(&addr)
+    /// Handles a dial of `addr` that has led to a peer, which may have had a link already.
+    pub(crate) fn found(&mut self, target: &Target, addr: SocketAddr, peer: &NodeId) {
+        if let Some(link) = self.link(peer) {
+            self.add_route(addr, peer, link, true);
+            // A node that has taken over a lost peer's address may be the only way back to the cluster.
+            self.end_dial(target, addr, Some(link));
+        }
+    }
+
+    /// Sends the gossip that has waited for the dial of `addr` over a link, or drops it.
+    pub(crate) fn end_dial(&mut self, target: &Target, addr: SocketAddr, link: Option<C>) {
+        if let Some(errand) = self
+            .errands
+            .get_mut(target)
+            .filter(|errand| errand.sought.addr == addr)
         {
-            self.count_lost_gossip(dial.waiting());
-        }
-        step
-    }
-
-    /// Handles the end of an attempt to dial `addr`.
-    pub(crate) fn dial_ended(&mut self, addr: SocketAddr, outcome: DialOutcome) {
-        let failed = match outcome {
-            DialOutcome::Up => false,
-            DialOutcome::Superseded(peer) => {
-                if let Some(link) = self.peers.get(&peer).and_then(PeerRecord::link) {
-                    self.add_route(addr, &peer, link, true);
-                }
-                self.target(addr).is_some()
+            errand.sought.dials_addr = false;
+            let messages = std::mem::take(&mut errand.messages);
+            match link {
+                Some(link) => self.send(messages, link),
+                None => self.count_lost_gossip(messages.len()),
             }
-            DialOutcome::Elsewhere(peer) => {
-                let record = self.peers.get_mut(&peer);
-                let desired = record.and_then(|record| record.desired.as_mut());
-                if let Some(desired) = desired.filter(|desired| desired.addr == addr) {
-                    desired.is_elsewhere = true;
-                }
-                true
-            }
-            DialOutcome::Failed => true,
-        };
-        if let Some(dial) = self.dials.get_mut(&addr) {
-            let lost = dial.ended(failed);
-            self.count_lost_gossip(lost);
+            self.end_errand_if_done(target);
         }
     }
 
-    /// Records that nothing has needed `addr` for a while.
-    pub(crate) fn lingered(&mut self, addr: SocketAddr) {
-        if let Some(dial) = self.dials.get_mut(&addr) {
-            dial.lingered = true;
+    /// Records whether the search for a target has leads left to try.
+    pub(crate) fn searched(&mut self, target: &Target, has_leads: bool) {
+        if let Some(errand) = self.errands.get_mut(target) {
+            errand.needs_search = has_leads;
+            self.end_errand_if_done(target);
         }
     }
 
@@ -399,6 +397,8 @@ impl<C: Copy + Eq> Mesh<C> {
             self.effects
                 .push(Effect::Close(replaced, CloseCode::Replaced));
         }
+        self.effects
+            .push(Effect::Review(Target::Peer(peer.clone())));
         Ok(record.pair.latest)
     }
 
@@ -409,9 +409,7 @@ impl<C: Copy + Eq> Mesh<C> {
             Some(to) if to.peer == *peer || to.is_confirmed => {}
             Some(_) => {
                 self.routes.remove(&addr);
-                if let Some(dial) = self.dial(addr, false) {
-                    dial.probe = true;
-                }
+                self.errand(None, addr, true);
             }
             None => self.add_route(addr, peer, connection, false),
         }
@@ -423,79 +421,74 @@ impl<C: Copy + Eq> Mesh<C> {
         let peer = peer.clone();
         self.routes
             .insert(addr, AddressOwner { peer, is_confirmed });
-        if let Some(dial) = self.dials.get_mut(&addr) {
-            let waiting = dial.take_waiting();
-            let sent = waiting.map(|message| Effect::Gossip(connection, message));
-            self.effects.extend(sent);
-        }
+        self.deliver(Target::Address(addr), connection);
     }
 
-    /// Dials a kept peer that has neither a link nor a connection that may become one.
-    fn dial_if_missing(&mut self, peer: &NodeId, backoff: bool) {
-        if let Some(record) = self.peers.get(peer)
-            && let (Some(desired), None) = (record.desired, record.pair.slot())
-            && !desired.is_elsewhere
-        {
-            self.dial(desired.addr, backoff);
+    fn deliver(&mut self, target: Target, link: C) {
+        if let Some(errand) = self.errands.remove(&target) {
+            self.send(errand.messages, link);
         }
+        self.effects.push(Effect::Review(target));
     }
 
-    /// Wakes the dial of `addr`, and returns it. Starts one if there is none, which begins with a
-    /// wait if `backoff` is set.
-    fn dial(&mut self, addr: SocketAddr, backoff: bool) -> Option<&mut Dial> {
-        if self.draining {
-            return None;
-        }
-        if !self.dials.contains_key(&addr) {
-            if self.dials.len() >= DIALS_MAX {
-                self.effects.push(Effect::TooManyDials(addr));
-                return None;
-            }
-            self.effects.push(Effect::StartDial(addr));
-            self.dials.insert(addr, Dial::new(backoff));
-        }
-        self.effects.push(Effect::WakeDial(addr));
-        self.dials.get_mut(&addr)
+    fn send(&mut self, messages: VecDeque<Bytes>, link: C) {
+        let messages = messages.into_iter();
+        self.effects
+            .extend(messages.map(|message| Effect::Gossip(link, message)));
     }
 
-    /// Wakes the dial of an address at which a peer is no longer kept. Any node that answers there
-    /// may get the gossip that waits.
-    fn wake_dial(&mut self, addr: SocketAddr) {
-        if self.dials.contains_key(&addr) {
-            self.effects.push(Effect::WakeDial(addr));
-        }
-    }
-
-    /// Returns the node to dial at `addr`, or `None` if nothing needs the address now.
-    pub(crate) fn target(&self, addr: SocketAddr) -> Option<Target> {
-        let at_addr = |(_, record): &(&NodeId, &PeerRecord<C>)| {
-            let desired = record.desired.filter(|desired| desired.addr == addr);
-            desired.is_some_and(|desired| !desired.is_elsewhere)
+    /// Begins or renews an errand. `is_vacant` says that no other peer is linked at the address.
+    fn errand(
+        &mut self,
+        peer: Option<&NodeRun>,
+        addr: SocketAddr,
+        is_vacant: bool,
+    ) -> Option<&mut Errand> {
+        let target = peer.map_or(Target::Address(addr), |run| Target::Peer(run.node.clone()));
+        let sought = Sought {
+            addr,
+            incarnation: peer.map(|run| run.incarnation),
+            dials_addr: is_vacant && !self.is_local(addr),
         };
-        let mut desired = self.peers.iter().filter(at_addr);
-        if let Some((peer, _)) = desired
-            .clone()
-            .find(|(_, record)| record.pair.slot().is_none())
-        {
-            return Some(Target::Peer(peer.clone()));
-        }
-        // A connection in the slot carries the gossip as soon as it is up.
-        if desired.any(|(_, record)| record.link().is_none()) {
+        if self.draining || !(sought.dials_addr || peer.is_some()) {
             return None;
         }
-        let is_for_anyone = self.dials.get(&addr)?.is_for_anyone();
-        (is_for_anyone && !self.local_addrs.contains(&addr)).then_some(Target::Anyone)
+        let earlier = self.errands.remove(&target);
+        if self.errands.len() >= DIALS_MAX {
+            self.effects.push(Effect::TooManyDials(addr));
+            return None;
+        }
+        self.effects.push(Effect::Review(target.clone()));
+        Some(self.errands.entry(target).or_insert(Errand {
+            sought,
+            needs_search: peer.is_some(),
+            messages: earlier.map(|errand| errand.messages).unwrap_or_default(),
+        }))
     }
 
-    fn count_lost_gossip(&mut self, messages: u64) {
+    fn end_errand_if_done(&mut self, target: &Target) {
+        if let Some(errand) = self.errands.get(target)
+            && !(errand.sought.dials_addr || errand.needs_search)
+        {
+            self.count_lost_gossip(errand.messages.len());
+            self.errands.remove(target);
+        }
+        self.effects.push(Effect::Review(target.clone()));
+    }
+
+    fn review(&mut self, peer: &NodeId) {
+        self.effects
+            .push(Effect::Review(Target::Peer(peer.clone())));
+    }
+
+    fn count_lost_gossip(&mut self, messages: usize) {
         if messages > 0 {
-            self.effects.push(Effect::GossipLost(messages));
+            self.effects.push(Effect::GossipLost(messages as u64));
         }
     }
 }
 
-/// The number of addresses that may be dialled at a time. Gossip to further addresses is dropped,
-/// and a kept peer waits until membership reports it again.
+/// The number of targets for which gossip may wait at a time.
 pub(crate) const DIALS_MAX: usize = 1024;
 
 #[cfg(test)]

@@ -17,15 +17,13 @@ use tracing::warn;
 use crate::auth::credentials::{Credentials, RenewError};
 use crate::auth::tls::TlsError;
 use crate::checkup::{self, Checkup};
+use crate::dialler;
 use crate::handshake::Handshake;
 use crate::handshake::acceptor::accept_connections;
-use crate::handshake::dial_pacer::DialPacer;
-use crate::handshake::dialler::dial_requested;
 use crate::handshake::tcp_port::{Guest, TcpPort};
 use crate::link::links::Links;
 use crate::link::monitor::{monitor_certificates, monitor_paths};
 use crate::link::tasks::Tasks;
-use crate::pathfinder::search_requested;
 use crate::socket::Socket;
 use crate::wire::control::KIND_BYTES;
 use crate::{
@@ -119,21 +117,18 @@ impl Transport {
         let local = Local { listen, ..local };
         let token = token.child_token();
         let tasks = Tasks::new(net, tasks, token.clone());
-        let (links, dials, searches) =
-            Links::new(run, config, local, (endpoint, socket), credentials, tasks);
+        let links = Links::new(run, config, local, (endpoint, socket), credentials, tasks);
         let links = Arc::new(links);
         let gossip = GossipReceiver::new(links.gossip_inbox.clone(), token.clone());
         let handshake = Arc::new(Handshake {
             links: links.clone(),
             receiver,
-            dial_pacer: DialPacer::default(),
         });
         let tasks = &links.tasks;
         tasks.spawn(monitor_certificates(links.clone()));
         tasks.spawn(monitor_paths(links.clone()));
         tasks.spawn(accept_connections(handshake.clone()));
-        tasks.spawn(search_requested(handshake.clone(), searches));
-        tasks.spawn(dial_requested(handshake, dials));
+        tasks.spawn_dial(dialler::run(handshake));
         let tcp_port = Arc::<TcpPort>::default();
         if let Some(listener) = listener {
             tcp_port.serve(&links, listener);
@@ -338,7 +333,7 @@ impl Transport {
 
     /// Returns the address of the last dial that brought up no link, and the reason.
     pub fn last_dial_failure(&self) -> Option<String> {
-        self.links.dial_failure.lock().clone()
+        self.links.failures.latest()
     }
 
     /// Tests the node's ports, paths and clock against its peers. It takes a few seconds at most.

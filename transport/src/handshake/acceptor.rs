@@ -8,8 +8,11 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tracing::debug;
 
 use crate::CloseCode;
+use crate::dialling::want::TcpUse;
 use crate::handshake::Handshake;
 use crate::handshake::admission::{Admission, HandshakeSlots, SlotGuard};
+use crate::net::canonical;
+use crate::socket::route::Route;
 
 /// Accepts the connections that peers dial, until the endpoint is closed.
 ///
@@ -19,6 +22,12 @@ pub(crate) async fn accept_connections(handshake: Arc<Handshake>) {
     let links = &handshake.links;
     let slots = Arc::<Mutex<HandshakeSlots>>::default();
     while let Some(incoming) = links.endpoint.accept().await {
+        if links.tcp_use() == TcpUse::Only && Route::of(incoming.remote_address()).is_none() {
+            // The peer would otherwise move the link to UDP.
+            incoming.ignore();
+            consume_budget().await;
+            continue;
+        }
         let is_validated = incoming.remote_address_validated();
         let admission = slots.lock().admit(incoming.remote_address(), is_validated);
         let count = match admission {
@@ -50,7 +59,8 @@ async fn accept(handshake: Arc<Handshake>, incoming: Incoming, _slot: SlotGuard)
     let began = Instant::now();
     let deadline = began + handshake.links.config.handshake_timeout.get();
     let remote = incoming.remote_address();
-    let _answering = handshake.dial_pacer.answering(remote);
+    let links = &handshake.links;
+    links.dialling(|dialling, now| dialling.answering(canonical(remote), now));
     let mut server = handshake.links.credentials.server();
     server.transport_config(handshake.limits_for(remote));
     let connecting = async { incoming.accept_with(Arc::new(server))?.await };
@@ -63,7 +73,7 @@ async fn accept(handshake: Arc<Handshake>, incoming: Incoming, _slot: SlotGuard)
         }
         Err(_) => return debug!(%remote, "an incoming handshake took too long"),
     };
-    let step_max = handshake.step_max(began.elapsed());
+    let step_max = links.dialling(|dialling, now| dialling.pace.hellos_max(now - began, now));
     match timeout(step_max, handshake.respond(&connection)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {

@@ -1,5 +1,5 @@
 mod dormancy;
-mod lack;
+mod wants;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -11,28 +11,28 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quinn::{Connection, Endpoint};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use tidings_identity::{Incarnation, NodeId, NodeRun};
-use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 use tracing::warn;
 
 use crate::auth::credentials::Credentials;
 use crate::control::gossip_inbox::GossipInbox;
+use crate::dialling::Dialling;
 use crate::link::Link;
 use crate::link::busy_peers::BusyPeers;
+use crate::link::failures::DialFailures;
 use crate::link::refusal::RefusalLog;
-use crate::link::retries::Retries;
-use crate::link::searches::{SearchRequest, Searches};
 use crate::link::suspensions::Suspensions;
 use crate::link::tasks::Tasks;
-use crate::mesh::{DIALS_MAX, DialStep, Effect, Mesh};
+use crate::mesh::{DIALS_MAX, Effect, Mesh, Target};
 use crate::peer::gap::Gaps;
 use crate::socket::Socket;
 use crate::stats::Counters;
 use crate::wire::control::KIND_BYTES;
-use crate::{CloseCode, Config, Gossiped, Local, Peer};
-
-pub(crate) use self::lack::{LENIENCY_MAX, Lack};
+use crate::{CloseCode, Config, Gossiped, LinkPath, Local, Peer};
 
 /// The peers and links of a node, and the state that their tasks share. Performs the effects of
 /// the [`Mesh`].
@@ -55,20 +55,15 @@ pub(crate) struct Links {
     pub(crate) gossip_inbox: Arc<GossipInbox>,
     pub(crate) refusals: RefusalLog,
     pub(crate) busy: BusyPeers,
-    pub(crate) searches: Searches,
+    /// Notifies all waiters when [`Dialling`] has had an input.
+    pub(crate) dialling_changed: Notify,
     /// Limits how many peers this node dials at a time to test their ports. Others get no answer.
     pub(crate) dial_backs: Arc<Semaphore>,
-    /// The address of the last dial that failed, and the reason.
-    pub(crate) dial_failure: Mutex<Option<String>>,
+    pub(crate) failures: DialFailures,
     /// A later incarnation of this node, if a peer has reported one.
     pub(crate) outdated_by: watch::Sender<Option<Incarnation>>,
-    retries: Retries,
-    dials: mpsc::Sender<DialRequest>,
     state: Mutex<State>,
 }
-
-/// An address to dial, and the notifier that wakes its task when the address is needed again.
-pub(crate) type DialRequest = (SocketAddr, Arc<Notify>);
 
 /// Identifies a connection in the mesh, which does not know QUIC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,12 +78,20 @@ struct State {
     connections_registered: u64,
     /// The links that are up, by connection, including those that are just ending.
     links: BTreeMap<ConnectionId, Arc<Link>>,
-    /// Wakes the task that dials an address.
-    dials: BTreeMap<SocketAddr, Arc<Notify>>,
+    dialling: Dialling,
+    /// At most one entry for each of the `peers`.
+    lost: BTreeMap<NodeId, LostLink>,
+}
+
+/// The last link of a peer that has ended or fallen dormant.
+struct LostLink {
+    at: Instant,
+    path: LinkPath,
+    was_at_advertised: bool,
 }
 
 impl Links {
-    /// Creates the links of `run`. The receivers get the addresses to dial and the peers to search for.
+    /// Creates the links of `run`.
     pub(crate) fn new(
         run: NodeRun,
         config: Config,
@@ -96,13 +99,7 @@ impl Links {
         (endpoint, socket): (Endpoint, Arc<Socket>),
         credentials: Credentials,
         tasks: Tasks,
-    ) -> (
-        Self,
-        mpsc::Receiver<DialRequest>,
-        mpsc::Receiver<SearchRequest>,
-    ) {
-        let (searches, sought) = Searches::new();
-        let (dials, requests) = mpsc::channel(DIALS_MAX);
+    ) -> Self {
         let state = State {
             mesh: Mesh::new(&run, local.listen),
             suspensions: Suspensions::default(),
@@ -110,9 +107,10 @@ impl Links {
             connections: BTreeMap::new(),
             connections_registered: 0,
             links: BTreeMap::new(),
-            dials: BTreeMap::new(),
+            dialling: Dialling::new(&config, StdRng::from_rng(&mut rand::rng()), Instant::now()),
+            lost: BTreeMap::new(),
         };
-        let links = Self {
+        Self {
             run,
             started_at: Instant::now(),
             config,
@@ -122,19 +120,16 @@ impl Links {
             tasks,
             counters: Arc::clone(&socket.counters),
             socket,
-            searches,
+            dialling_changed: Notify::new(),
             dial_backs: Arc::new(Semaphore::new(DIAL_BACKS_MAX)),
             gaps: Arc::default(),
             gossip_inbox: Arc::default(),
             refusals: RefusalLog::default(),
             busy: BusyPeers::default(),
-            dial_failure: Mutex::default(),
+            failures: DialFailures::default(),
             outdated_by: watch::Sender::new(None),
-            retries: Retries::default(),
-            dials,
             state: Mutex::new(state),
-        };
-        (links, requests, sought)
+        }
     }
 
     /// Sends gossip to a `peer`, or without one to whichever node is reached at `addr`.
@@ -156,17 +151,7 @@ impl Links {
                     false => Gossiped::Dropped,
                 };
             }
-            let gossiped = match at_addr {
-                Some(_) => Gossiped::Dropped,
-                None => state.mesh.wait_for_dial(addr, message),
-            };
-            if let Some(run) = peer {
-                self.searches.want(run);
-                if self.lack_in(state, &run.node).is_some() {
-                    self.searches.start(&run.node);
-                }
-            }
-            gossiped
+            state.mesh.wait_for_dial(peer, addr, message)
         })
     }
 
@@ -253,11 +238,10 @@ impl Links {
                 state.links.insert(id, link.clone());
                 link.hop
                     .inspect(|hop| self.socket.hops.lock().add(node, *hop));
-                self.searches.settle(node);
                 link.peer.record_link_up(link.lanes);
                 link.peer.path().record_link_up(link.connection.rtt());
                 self.counters.links_opened.fetch_add(1, Relaxed);
-                self.retries.request();
+                self.tell_linked(state, false);
                 self.busy.add(&link.peer);
             }
             up
@@ -272,6 +256,7 @@ impl Links {
             if let Some(link) = state.links.remove(&id) {
                 self.counters.links_closed.fetch_add(1, Relaxed);
                 link.hop.inspect(|hop| self.socket.hops.lock().remove(hop));
+                state.record_loss(&link);
                 link.peer.record_link_down();
                 self.busy.add(&link.peer);
                 self.count_lost_gossip(link.gossip.clear());
@@ -293,17 +278,6 @@ impl Links {
         {
             self.outdated_by.send_replace(Some(later.into()));
         }
-    }
-
-    /// See [`Mesh::next_dial`].
-    pub(crate) fn next_dial(&self, addr: SocketAddr) -> DialStep {
-        self.update(|state| {
-            let step = state.mesh.next_dial(addr);
-            if step == DialStep::End {
-                state.dials.remove(&addr);
-            }
-            step
-        })
     }
 
     /// Closes a link on which the peer broke the protocol, and suspends the peer. Links to other
@@ -336,7 +310,9 @@ impl Links {
     fn suspend(&self, run: &NodeRun, error: &dyn Display) {
         let suspension = self.update(|state| {
             state.mesh.violated(&run.node, run.incarnation);
-            state.suspensions.record(&run.node, Instant::now())
+            let suspension = state.suspensions.record(&run.node, Instant::now());
+            self.review_in(state, &Target::Peer(run.node.clone()));
+            suspension
         });
         self.count_lost_gossip(self.gossip_inbox.discard(run));
         if let Some(suspension) = suspension
@@ -375,18 +351,7 @@ impl Links {
                     code.close(connection);
                 }
             }
-            Effect::StartDial(addr) => {
-                let wake = Arc::new(Notify::new());
-                state.dials.insert(addr, wake.clone());
-                // The channel has room for every address that the mesh dials at a time. So this
-                // fails only after the transport has ended.
-                let _ = self.dials.try_send((addr, wake));
-            }
-            Effect::WakeDial(addr) => {
-                if let Some(wake) = state.dials.get(&addr) {
-                    wake.notify_one();
-                }
-            }
+            Effect::Review(target) => self.review_in(state, &target),
             Effect::TooManyDials(addr) => {
                 warn!(%addr, "not dialling: {DIALS_MAX} other addresses are being dialled");
             }

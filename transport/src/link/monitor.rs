@@ -15,8 +15,8 @@ use crate::link::links::Links;
 use crate::peer::path::Findings;
 use crate::{CloseCode, LinkPath, Path, Peer};
 
-/// Keeps each peer's [`Path`] up to date, keeps idle links alive, closes silent ones, starts searches
-/// for better paths, and warns of missing links. Runs until the transport ends.
+/// Keeps each peer's [`Path`] up to date, keeps idle links alive, closes silent ones, reports those
+/// that need a better path, and warns of missing links. Runs until the transport ends.
 ///
 /// Busy peers are inspected in every period. The others are inspected and kept alive more rarely the
 /// more peers there are, so that the cost of an idle node does not grow with its cluster.
@@ -31,47 +31,47 @@ pub(crate) async fn monitor_paths(links: Arc<Links>) {
             links.busy_peers()
         } else {
             let all = links.peers();
+            links.dialling(|dialling, _| dialling.pace.peers = all.len());
             keep_alive = stretched(links.config.keep_alive.get(), all.len());
             let periods = keep_alive.div_duration_f64(Path::INSPECTION_PERIOD) as u64;
             next_of_all = inspection + periods / INSPECTIONS_PER_KEEP_ALIVE;
             all
         };
-        for (peer, link) in peers {
-            links.busy.begin_inspection(&peer);
+        for (peer, link) in &peers {
+            links.busy.begin_inspection(peer);
             let counts = link.as_deref().map(Link::measure);
             let findings = peer.path().inspect(counts, inspection, Instant::now());
             match findings.is_idle {
-                true => links.busy.remove_unless_added(&peer),
-                false => links.busy.add(&peer),
-            }
-            let is_fine =
-                |link: &Arc<Link>| link.path == LinkPath::Direct && !peer.path().is_stalled(1);
-            if !link.as_ref().is_some_and(is_fine) && links.lack(peer.name()).is_some() {
-                links.searches.start(peer.name());
+                true => links.busy.remove_unless_added(peer),
+                false => links.busy.add(peer),
             }
             match link {
-                Some(link) if link.is_dormant() => close_if_needed(&link),
-                Some(link) => tend_link(&links, &link, findings, keep_alive),
-                None => warn_if_missing(&peer, &mut warned_at),
+                Some(link) if link.is_dormant() => close_if_needed(link),
+                Some(link) => tend_link(&links, link, findings, keep_alive),
+                None => warn_if_missing(peer, &mut warned_at),
             }
             // Many links must not hold up other tasks on this thread.
             consume_budget().await;
         }
+        links.review(peers.iter().map(|(peer, _)| peer.name()));
     }
 }
 
 /// Returns the interval of keep-alives for a node with this many peers.
 fn stretched(keep_alive: Duration, peers: usize) -> Duration {
-    keep_alive.mul_f64((peers as f64 / UNSTRETCHED_PEERS_MAX).clamp(1.0, STRETCH_MAX))
+    let stretched = keep_alive.mul_f64(peers as f64 / UNSTRETCHED_PEERS_MAX);
+    stretched.min(STRETCHED_MAX).max(keep_alive)
 }
 
 /// Asks a silent peer for a sign of life, and closes the link if none comes.
 fn tend_link(links: &Links, link: &Link, findings: Findings, keep_alive: Duration) {
     let idle_timeout = links.config.idle_timeout.get();
-    let answer_max = idle_timeout - links.config.keep_alive.get();
+    let usual = idle_timeout - links.config.keep_alive.get();
+    let grace = || links.dialling(|dialling, _| dialling.pace.grace());
     match findings.awaited {
         Some(waited)
-            if findings.silent >= idle_timeout && waited >= answer_max * links.leniency() =>
+            if findings.silent >= idle_timeout
+                && waited >= usual.max(GRACES_PER_ANSWER * grace()) =>
         {
             CloseCode::Silent.close(&link.connection);
         }
@@ -188,11 +188,25 @@ fn every(links: &Links, period: Duration) -> Interval {
 
 /// With more peers than this, the interval of keep-alives grows in proportion.
 const UNSTRETCHED_PEERS_MAX: f64 = 8.0;
-/// By default that is 25 s. Many routers forget an idle UDP flow after 30 s.
-const STRETCH_MAX: f64 = 25.0;
+/// Many routers forget an idle UDP flow after 30 s.
+const STRETCHED_MAX: Duration = Duration::from_secs(25);
+/// Longer than membership waits in an overloaded cluster, so that idle links can lie dormant.
+const GRACES_PER_ANSWER: u32 = 5;
 /// How often an idle peer is inspected within the interval of keep-alives, unless that is short.
 const INSPECTIONS_PER_KEEP_ALIVE: u64 = 8;
 /// Short enough to end a link within a second of its certificate's expiry.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The least time between two warnings about one peer.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keep_alives_are_never_stretched_beyond_what_a_nat_remembers() {
+        let seconds = |set, peers| stretched(Duration::from_secs(set), peers).as_secs();
+        assert_eq!([3, 16, 200].map(|peers| seconds(2, peers)), [2, 4, 25]);
+        assert_eq!(seconds(60, 200), 60);
+    }
+}

@@ -3,6 +3,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use tidings_identity::{Incarnation, NodeId};
 
+use super::errand::Target;
 use crate::CloseCode;
 
 /// An action that the caller of the mesh must perform.
@@ -10,10 +11,8 @@ use crate::CloseCode;
 pub(crate) enum Effect<C> {
     /// Close a connection with this code.
     Close(C, CloseCode),
-    /// Start a task for this address that asks [`next_dial`](super::Mesh::next_dial) what to do.
-    StartDial(SocketAddr),
-    /// Wake the task of this address, which may be lingering.
-    WakeDial(SocketAddr),
+    /// Look again at what this target needs, because that may have changed.
+    Review(Target),
     /// Log that an address cannot be dialled because too many others are.
     TooManyDials(SocketAddr),
     /// Send a message that waited for a dial over this link.

@@ -21,8 +21,6 @@ pub(super) struct PeerRecord<C> {
 pub(super) struct DesiredPeer {
     pub(super) incarnation: Incarnation,
     pub(super) addr: SocketAddr,
-    /// The address leads to another node, perhaps to this one. So it is not dialled.
-    pub(super) is_elsewhere: bool,
 }
 
 impl<C: Copy + Eq> PeerRecord<C> {

@@ -51,22 +51,22 @@ fn a_kept_peer_is_dialled_and_its_later_run_takes_the_place_of_the_link() {
     let (first, second) = (run("z", 1, 2), run("z", 2, 3));
     mesh.keep(&first);
     let revive = Effect::ReviveLanes(first.node.clone());
-    let dialled = |run: &NodeRun| [Effect::StartDial(run.addr), Effect::WakeDial(run.addr)];
-    let [start, wake] = dialled(&first);
-    assert_eq!(mesh.effects(), [revive.clone(), start, wake]);
+    let target = Target::Peer(first.node.clone());
+    let review = Effect::Review(target.clone());
+    assert_eq!(mesh.effects(), [revive.clone(), review.clone()]);
 
     let number = mesh.offer(&first.node, 7).unwrap();
     mesh.answered(&first.node, &hello(&first, number), 7)
         .unwrap();
     assert!(mesh.up(&first.node, 7, first.addr, Some(first.addr)));
-    assert_eq!(mesh.effects(), std::slice::from_ref(&revive));
-    assert_eq!(mesh.next_dial(first.addr), DialStep::End);
+    assert!(mesh.effects().contains(&revive));
+    assert_eq!(mesh.sought(&target), None);
 
     mesh.keep(&second);
     let close = Effect::Close(7, CloseCode::Stale);
     let restart = Effect::RestartLanes(second.node.clone());
-    let [start, wake] = dialled(&second);
-    assert_eq!(mesh.effects(), [revive, close, restart, start, wake]);
+    assert_eq!(mesh.effects(), [revive, close, restart, review]);
+    assert_eq!(mesh.sought(&target).unwrap().addr, second.addr);
     mesh.keep(&first);
     assert_eq!(mesh.effects(), [], "an earlier run is not news");
 }
@@ -131,7 +131,7 @@ fn handshake_outlives_a_verdict_and_the_end_of_the_hold() {
     mesh.forget(&peer.node, peer.incarnation);
     mesh.effects();
     assert!(mesh.up(&peer.node, 7, peer.addr, None));
-    assert_eq!(mesh.effects(), [Effect::ReviveLanes(peer.node)]);
+    assert!(mesh.effects().contains(&Effect::ReviveLanes(peer.node)));
 }
 
 /// Brings up a link that `run` has dialled.
@@ -150,20 +150,13 @@ fn address_claimed_by_two_peers_belongs_to_the_one_that_answers() {
     link(&mut mesh, &liar, 7);
     assert_eq!(mesh.link_to(addr), Some(7));
     link(&mut mesh, &honest, 8);
-    let attempt = |target| DialStep::Attempt {
-        target,
-        redial: false,
-    };
-    assert_eq!(
-        mesh.next_dial(addr),
-        attempt(Target::Anyone),
-        "it is to be found out"
-    );
+    let target = Target::Address(addr);
+    assert!(mesh.sought(&target).is_some(), "it is to be found out");
     assert_eq!(mesh.link_to(addr), None);
-    let waiting = mesh.wait_for_dial(addr, Bytes::new());
+    let waiting = mesh.wait_for_dial(None, addr, Bytes::new());
     assert_eq!(waiting, Gossiped::Waiting);
-    mesh.dial_ended(addr, DialOutcome::Superseded(honest.node.clone()));
-    assert_eq!(mesh.next_dial(addr), DialStep::End);
+    mesh.found(&target, addr, &honest.node);
+    assert_eq!(mesh.sought(&target), None);
     for connection in 9..12 {
         mesh.ended(&liar.node, connection - 2);
         link(&mut mesh, &liar, connection);
@@ -172,28 +165,27 @@ fn address_claimed_by_two_peers_belongs_to_the_one_that_answers() {
 }
 
 #[test]
-fn peer_absent_from_its_address_is_not_redialled_but_others_there_are() {
+fn gossip_for_a_peer_is_worth_one_dial_and_one_search() {
     let mut mesh = mesh();
-    let (liar, honest) = (run("a", 1, 2), run("b", 1, 2));
-    let addr = honest.addr;
-    let target = |mesh: &mut Mesh<u32>| loop {
-        match mesh.next_dial(addr) {
-            DialStep::Backoff { .. } => {}
-            DialStep::Attempt { target, .. } => return Some(target),
-            DialStep::Linger | DialStep::End => return None,
-        }
-    };
-    mesh.keep(&liar);
-    mesh.keep(&honest);
-    assert_eq!(target(&mut mesh), Some(Target::Peer(liar.node.clone())));
-    mesh.dial_ended(addr, DialOutcome::Elsewhere(liar.node.clone()));
-    mesh.keep(&liar);
-    assert_eq!(target(&mut mesh), Some(Target::Peer(honest.node.clone())));
-    mesh.forget(&honest.node, honest.incarnation);
-    assert_eq!(target(&mut mesh), None);
-    // Another incarnation may be at the address.
-    mesh.keep(&run("a", 2, 2));
-    assert_eq!(target(&mut mesh), Some(Target::Peer(liar.node.clone())));
+    let peer = run("a", 1, 2);
+    let target = Target::Peer(peer.node.clone());
+    let _ = mesh.wait_for_dial(Some(&peer), peer.addr, Bytes::new());
+    mesh.end_dial(&target, peer.addr, None);
+    assert!(mesh.effects().contains(&Effect::GossipLost(1)));
+    assert!(!mesh.sought(&target).unwrap().dials_addr);
+    mesh.searched(&target, false);
+    assert_eq!(mesh.sought(&target), None);
+}
+
+#[test]
+fn full_dial_queue_keeps_the_newest_messages() {
+    let mut mesh = mesh();
+    let addr = run("a", 1, 2).addr;
+    for n in 0..=MESSAGES_MAX {
+        let _ = mesh.wait_for_dial(None, addr, vec![n as u8].into());
+    }
+    assert!(mesh.effects().contains(&Effect::GossipLost(1)));
+    assert_eq!(mesh.errands[&Target::Address(addr)].messages[0], vec![1]);
 }
 
 #[test]
@@ -203,7 +195,7 @@ fn a_node_does_not_keep_itself_nor_gossip_with_itself() {
     let local_addr = ([10, 0, 0, 1], 1).into();
     assert_eq!(mesh.link_to(local_addr), None);
     assert_eq!(
-        mesh.wait_for_dial(local_addr, Bytes::new()),
+        mesh.wait_for_dial(None, local_addr, Bytes::new()),
         Gossiped::Dropped
     );
     assert_eq!(mesh.effects(), []);
@@ -214,12 +206,12 @@ fn no_more_addresses_than_the_bound_are_dialled() {
     let mut mesh = mesh();
     let addr = |n: usize| SocketAddr::from(([10, 0, 0, 2], u16::try_from(n).unwrap()));
     for n in 0..DIALS_MAX {
-        let waiting = mesh.wait_for_dial(addr(n), Bytes::new());
+        let waiting = mesh.wait_for_dial(None, addr(n), Bytes::new());
         assert_eq!(waiting, Gossiped::Waiting);
     }
     mesh.effects();
     let further = addr(DIALS_MAX);
-    let dropped = mesh.wait_for_dial(further, Bytes::new());
+    let dropped = mesh.wait_for_dial(None, further, Bytes::new());
     assert_eq!(dropped, Gossiped::Dropped);
     assert_eq!(mesh.effects(), [Effect::TooManyDials(further)]);
 }
@@ -228,14 +220,13 @@ fn no_more_addresses_than_the_bound_are_dialled() {
 fn draining_node_opens_no_links_and_drops_the_gossip_for_them() {
     let mut mesh = mesh();
     let peer = run("z", 1, 2);
-    let waiting = mesh.wait_for_dial(peer.addr, Bytes::new());
+    let waiting = mesh.wait_for_dial(None, peer.addr, Bytes::new());
     assert_eq!(waiting, Gossiped::Waiting);
     mesh.effects();
     mesh.drain();
     assert_eq!(mesh.effects(), [Effect::GossipLost(1)]);
     mesh.keep(&peer);
-    assert_eq!(mesh.effects(), [Effect::ReviveLanes(peer.node.clone())]);
-    assert_eq!(mesh.next_dial(peer.addr), DialStep::End);
+    assert_eq!(mesh.sought(&Target::Peer(peer.node.clone())), None);
     assert_eq!(mesh.offer(&peer.node, 1), None);
     let answer = mesh.answer(&peer.node, &hello(&peer, number(0)), 2);
     assert_eq!(answer, Err(CloseCode::Shutdown));

@@ -118,9 +118,9 @@ impl Path {
         self.history.lock().losses
     }
 
-    /// Returns whether the peer has acknowledged nothing for `slowness` times the usual wait.
-    pub(crate) fn is_stalled(&self, slowness: u32) -> bool {
-        self.history.lock().unanswered > slowness * STALLED_AFTER + 2 * self.round_trip()
+    /// Returns whether the peer has acknowledged nothing for the usual time, and for `at_least`.
+    pub(crate) fn is_stalled(&self, at_least: Duration) -> bool {
+        self.history.lock().unanswered > STALLED_AFTER.max(at_least) + 2 * self.round_trip()
     }
 
     pub(crate) fn record_down(&self) {
@@ -170,11 +170,6 @@ impl Path {
     ) -> Findings {
         let mut history = self.history.lock();
         let is_unchanged = history.last == counts;
-        if self.is_dormant() {
-            // Such a link is inspected rarely, but owes an answer all the time.
-            let skipped = inspection.saturating_sub(history.inspection + 1);
-            history.unanswered += Self::INSPECTION_PERIOD * u32::try_from(skipped).unwrap_or(0);
-        }
         history.add(counts, inspection, now);
         history.update_wait(counts, now);
         let round_trip = self.round_trip();

@@ -194,6 +194,18 @@ async fn node_without_udp_links_over_tcp_is_relayed_and_returns_to_udp() {
     send_until(&a.node, &seed, sent, |path| path == LinkPath::Direct).await;
 }
 
+#[tokio::test]
+async fn relayed_link_moves_to_tcp() {
+    let cluster = Cluster::new("c");
+    let a = Guarded::start(&cluster, "a", Config::default());
+    let [b, relay] = ["b", "relay"].map(|node| cluster.start(node));
+    keep_all(&[&a.node, &b, &relay]);
+    let sent = &mut 0;
+    send_until(&a.node, &b, sent, |path| path == LinkPath::Direct).await;
+    a.block(&b);
+    send_until(&a.node, &b, sent, |path| path == LinkPath::Tcp).await;
+}
+
 // Other systems lack the address 127.0.0.2.
 #[cfg(target_os = "linux")]
 #[tokio::test]

@@ -274,6 +274,10 @@ async fn node_with_many_peers_waits_longer_for_a_hello() {
         a.transport.keep(&NodeRun::new(peer, INCARNATION, addr));
     }
     let raw = Raw::new(&cluster, Some(&cluster.certificate("b")), "tidings/1");
+    eventually("the peers are counted", || {
+        a.transport.unanswered().len() == 48
+    })
+    .await;
     let began = Instant::now();
     let code = raw.send(&a, &[0, 0]).await;
     assert_eq!(code, Some(CloseCode::HandshakeTimeout));

@@ -3,7 +3,7 @@
 //!
 //! Such a link is *dormant*: it counts as missing and carries nothing new, until the peer answers a
 //! question on it. About eight links of each node, and eight to each peer, are closed instead. Their
-//! dials find out when the network is back, and the node then tries its dormant links.
+//! dials find out when the network is back, and `dialling` then pings the dormant links.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,12 +11,11 @@ use std::time::Duration;
 
 use rand::RngExt;
 use tidings_identity::NodeRun;
-use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::{ConnectionId, Links, State};
 use crate::link::Link;
-use crate::link::retries::TURN_MAX;
+use crate::mesh::Target;
 use crate::wire::inquiry::Inquiry;
 use crate::{AskError, CloseCode, LinkPath};
 
@@ -26,13 +25,13 @@ impl Links {
         self.update(|state| {
             let count = state.links.len();
             let is_spared = || count > CLOSED && rand::rng().random_range(0..count) >= CLOSED;
-            match state.link_of(run) {
-                Some(link) if may_lie_dormant(link) && is_spared() => {
+            match state.link_of(run).cloned() {
+                Some(link) if may_lie_dormant(&link) && is_spared() => {
                     link.peer.path().record_dormant();
-                    self.await_answer(link);
-                    let requests = self.retries.subscribe();
-                    let task = self.clone().wake_on_answer(link.clone(), requests);
-                    self.tasks.spawn(task);
+                    self.await_answer(&link);
+                    state.record_loss(&link);
+                    self.review_in(state, &Target::Peer(run.node.clone()));
+                    self.tasks.spawn(self.clone().wake_on_answer(link));
                 }
                 _ => state.mesh.hold(&run.node, run.incarnation),
             }
@@ -50,10 +49,10 @@ impl Links {
     }
 
     /// An acknowledgement would not prove that packets get there, because QUIC repeats old ones.
-    async fn wake_on_answer(self: Arc<Self>, link: Arc<Link>, requests: watch::Receiver<()>) {
+    async fn wake_on_answer(self: Arc<Self>, link: Arc<Link>) {
         let has_answered = tokio::select! {
             answer = link.questions.ask(Inquiry::Reflect.encode()) => answer != Err(AskError::NoLink),
-            _ = timeout(DORMANCY_MAX, self.retries.run(requests, &link)) => false,
+            () = sleep(DORMANCY_MAX) => false,
             () = self.tasks.draining().cancelled() => false,
         };
         match (link.is_dormant(), has_answered) {
@@ -62,16 +61,10 @@ impl Links {
             (true, true) => {
                 link.peer.revive();
                 link.peer.path().start_anew();
-                self.searches.settle(link.peer.name());
-                self.retries.request();
+                self.review([link.peer.name()]);
+                self.tell_linked(&mut self.state.lock(), true);
             }
         }
-    }
-
-    /// Tries the dormant links, and waits until each may have had its turn.
-    pub(crate) async fn retry_dormant(&self) {
-        self.retries.request();
-        sleep(TURN_MAX * self.dormant() as u32).await;
     }
 
     /// Returns the number of links that lie dormant.

@@ -3,7 +3,6 @@ use std::net::SocketAddr;
 
 use tidings_identity::{NodeId, NodeRun};
 
-use crate::mesh::DialOutcome;
 use crate::{CloseCode, LinkNumber};
 
 /// A connection, which side 0 has dialled. Messages keep their order in each direction only.
@@ -110,4 +109,12 @@ pub(super) fn outcome(code: Option<CloseCode>, peer: &NodeId) -> DialOutcome {
         }
         _ => DialOutcome::Failed,
     }
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum DialOutcome {
+    Up,
+    /// The address leads to this peer, but another connection is the link to it or is about to be.
+    Superseded(NodeId),
+    Failed,
 }

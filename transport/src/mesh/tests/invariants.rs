@@ -10,7 +10,7 @@ impl World {
     pub(super) fn assert_at_rest(&self) {
         for (n, node) in self.nodes.iter().enumerate() {
             assert_eq!(node.waiting, 0, "nothing waits for ever");
-            assert!(node.dials.is_empty() && node.mesh.dials.is_empty());
+            assert!(node.dials.is_empty() && node.mesh.errands.is_empty());
             for peer in 0..n {
                 let other = &self.nodes[peer];
                 let [link, other_link] = [self.links(n, peer), self.links(peer, n)];
@@ -37,14 +37,6 @@ impl World {
         let open = |c: &&Connection| c.sides.iter().any(|side| side.open);
         for connection in self.connections.iter().filter(open) {
             assert!(connection.sides.iter().all(|side| side.open && side.up));
-        }
-    }
-
-    pub(super) fn assert_nobody_waits_for_lingering(&self) {
-        for node in &self.nodes {
-            for addr in node.dials.keys() {
-                assert_eq!(node.mesh.target(*addr), None);
-            }
         }
     }
 

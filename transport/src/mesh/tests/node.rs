@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use tidings_identity::{Incarnation, NodeId, NodeRun};
 
 use crate::LinkNumber;
-use crate::mesh::Mesh;
+use crate::mesh::{Mesh, Target};
 use crate::wire::control::{Hello, VERSION};
 
 /// A node: its mesh, and the state that the code around the mesh would hold.
@@ -14,7 +14,7 @@ pub(super) struct Node {
     pub(super) kept: BTreeMap<usize, NodeRun>,
     /// Every peer that the node has ever kept or found, with the address.
     pub(super) believed: BTreeSet<(usize, SocketAddr)>,
-    pub(super) dials: BTreeMap<SocketAddr, Dialling>,
+    pub(super) dials: BTreeMap<Target, Dialling>,
     pub(super) lanes: BTreeMap<NodeId, Lanes>,
     /// Messages that wait for a dial.
     pub(super) waiting: u64,
@@ -24,7 +24,6 @@ pub(super) struct Node {
 pub(super) enum Dialling {
     Asking,
     Attempting(usize),
-    Lingering,
 }
 
 /// The state of the lanes to a peer.

@@ -3,11 +3,10 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use tidings_identity::{Incarnation, NodeId, NodeRun};
 
-use super::connection::{Connection, Message, Side, outcome};
+use super::connection::{Connection, DialOutcome, Message, Side, outcome};
 use super::node::{self, Dialling, Node, addr_of, place_of};
 use super::step::Step;
-use crate::mesh::dial::Dial;
-use crate::mesh::{DialOutcome, DialStep, Effect, Mesh, Target};
+use crate::mesh::{Effect, Mesh, Target};
 use crate::{CloseCode, Gossiped, LinkNumber};
 
 /// Some nodes and the network between them. Each step checks the promises of the mesh.
@@ -21,10 +20,10 @@ pub(super) struct World {
 }
 
 /// Work that can continue.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 enum Due {
     Message { connection: usize, side: usize },
-    Dial { node: usize, addr: SocketAddr },
+    Dial { node: usize, target: Target },
 }
 
 impl World {
@@ -61,9 +60,9 @@ impl World {
             Step::Break { .. } => {}
             Step::Restart(pick) => self.restart(pick % n, pick / n),
             Step::Go(pick) => {
-                let due = self.due(false);
+                let due = self.due();
                 if !due.is_empty() {
-                    self.go(due[pick % due.len()]);
+                    self.go(due[pick % due.len()].clone());
                 }
             }
         }
@@ -77,16 +76,12 @@ impl World {
             }
         }
         for turn in 0..20_000 {
-            let mut due = self.due(false);
-            if due.is_empty() {
-                self.assert_nobody_waits_for_lingering();
-                due = self.due(true);
-            }
+            let due = self.due();
             match due.len() {
                 0 => return,
                 // Taking the first one every other time keeps work from being put off for ever.
-                _ if turn % 2 == 0 => self.go(due[0]),
-                n => self.go(due[pick() % n]),
+                _ if turn % 2 == 0 => self.go(due[0].clone()),
+                n => self.go(due[pick() % n].clone()),
             }
         }
         panic!("the mesh does not come to rest");
@@ -138,7 +133,7 @@ impl World {
         let this = &mut self.nodes[node];
         if let Some(connection) = this.mesh.link_to(addr_of(place)) {
             self.carry(node, connection, &message);
-        } else if this.mesh.wait_for_dial(addr_of(place), message) == Gossiped::Waiting {
+        } else if this.mesh.wait_for_dial(None, addr_of(place), message) == Gossiped::Waiting {
             this.waiting += 1;
         } else {
             assert_eq!(self.places[place], Some(node), "somebody is there");
@@ -167,7 +162,7 @@ impl World {
         self.earlier[node] = earlier.run;
     }
 
-    fn due(&self, lingering: bool) -> Vec<Due> {
+    fn due(&self) -> Vec<Due> {
         let mut due = Vec::new();
         for (connection, c) in self.connections.iter().enumerate() {
             let has_mail = |side: &usize| !c.sides[*side].inbox.is_empty();
@@ -175,13 +170,14 @@ impl World {
             due.extend(mail.map(|side| Due::Message { connection, side }));
         }
         for (node, n) in self.nodes.iter().enumerate() {
-            let ready = |state: &Dialling| match state {
-                Dialling::Asking => true,
-                Dialling::Lingering => lingering,
-                Dialling::Attempting(_) => false,
-            };
-            let ready = n.dials.iter().filter(|(_, state)| ready(state));
-            due.extend(ready.map(|(addr, _)| Due::Dial { node, addr: *addr }));
+            let ready = n
+                .dials
+                .iter()
+                .filter(|(_, state)| **state == Dialling::Asking);
+            due.extend(ready.map(|(target, _)| Due::Dial {
+                node,
+                target: target.clone(),
+            }));
         }
         due
     }
@@ -189,35 +185,25 @@ impl World {
     fn go(&mut self, due: Due) {
         match due {
             Due::Message { connection, side } => self.deliver(connection, side),
-            Due::Dial { node, addr } => self.dial(node, addr),
+            Due::Dial { node, target } => self.dial(node, target),
         }
     }
 
-    fn dial(&mut self, node: usize, addr: SocketAddr) {
-        if self.nodes[node].dials[&addr] == Dialling::Lingering {
-            self.nodes[node].mesh.lingered(addr);
+    fn dial(&mut self, node: usize, target: Target) {
+        let sought = self.nodes[node].mesh.sought(&target);
+        if let Some(sought) = sought.filter(|sought| sought.dials_addr) {
+            let state = self.attempt(node, sought.addr, &target);
+            self.nodes[node].dials.insert(target, state);
+        } else {
+            self.nodes[node].dials.remove(&target);
         }
-        let state = match self.nodes[node].mesh.next_dial(addr) {
-            DialStep::Backoff { .. } => Some(Dialling::Asking),
-            DialStep::Linger => Some(Dialling::Lingering),
-            DialStep::End => None,
-            DialStep::Attempt { target, .. } => Some(self.attempt(node, addr, target)),
-        };
-        match state {
-            Some(state) => self.nodes[node].dials.insert(addr, state),
-            None => self.nodes[node].dials.remove(&addr),
-        };
         self.perform(node);
     }
 
-    fn attempt(&mut self, node: usize, addr: SocketAddr, target: Target) -> Dialling {
+    fn attempt(&mut self, node: usize, addr: SocketAddr, target: &Target) -> Dialling {
         let dialler = &self.nodes[node];
-        let found = match (&target, self.places[place_of(addr)]) {
-            (Target::Anyone, found) => {
-                let is_probing = dialler.mesh.dials[&addr].probe;
-                assert!(dialler.waiting > 0 || is_probing, "dialled for nobody");
-                found
-            }
+        let found = match (target, self.places[place_of(addr)]) {
+            (Target::Address(_), found) => found,
             (Target::Peer(peer), found) => {
                 let peer = usize::from(peer.as_str().as_bytes()[0] - b'a');
                 let kept = dialler.kept.get(&peer);
@@ -229,24 +215,20 @@ impl World {
                 found.filter(|found| *found == peer)
             }
         };
-        let outcome = match found {
-            None => DialOutcome::Failed,
-            Some(found) if found == node => DialOutcome::Failed,
-            Some(found) => {
-                self.nodes[node].believed.insert((found, addr));
-                let mut sides = [node, found].map(Side::new);
-                sides[0].inbox.push_back(Message::Connected);
-                let is_abrupt = self.connections.len().is_multiple_of(2);
-                let connection = Connection {
-                    addr,
-                    is_abrupt,
-                    sides,
-                };
-                self.connections.push(connection);
-                return Dialling::Attempting(self.connections.len() - 1);
-            }
-        };
-        self.nodes[node].mesh.dial_ended(addr, outcome);
+        if let Some(found) = found.filter(|found| *found != node) {
+            self.nodes[node].believed.insert((found, addr));
+            let mut sides = [node, found].map(Side::new);
+            sides[0].inbox.push_back(Message::Connected);
+            let is_abrupt = self.connections.len().is_multiple_of(2);
+            let connection = Connection {
+                addr,
+                is_abrupt,
+                sides,
+            };
+            self.connections.push(connection);
+            return Dialling::Attempting(self.connections.len() - 1);
+        }
+        self.nodes[node].mesh.end_dial(target, addr, None);
         Dialling::Asking
     }
 
@@ -337,17 +319,24 @@ impl World {
         );
         lanes.number = side.number;
         if near == 0 {
-            assert_eq!(this.mesh.dials.get(&addr).map_or(0, Dial::waiting), 0);
+            assert_eq!(this.mesh.sought(&Target::Address(addr)), None);
             self.attempted(node, addr, connection, DialOutcome::Up);
         }
     }
 
     /// Ends the attempt that made the connection, if it was this node's and has not ended before.
     fn attempted(&mut self, node: usize, addr: SocketAddr, connection: usize, how: DialOutcome) {
-        let dialling = self.nodes[node].dials.get_mut(&addr);
-        if let Some(state) = dialling.filter(|s| **s == Dialling::Attempting(connection)) {
+        let Node { dials, mesh, .. } = &mut self.nodes[node];
+        if let Some((target, state)) = dials
+            .iter_mut()
+            .find(|(_, state)| **state == Dialling::Attempting(connection))
+        {
             *state = Dialling::Asking;
-            self.nodes[node].mesh.dial_ended(addr, how);
+            match how {
+                DialOutcome::Up => {}
+                DialOutcome::Superseded(peer) => mesh.found(target, addr, &peer),
+                DialOutcome::Failed => mesh.end_dial(target, addr, None),
+            }
         }
         self.perform(node);
     }
@@ -365,15 +354,8 @@ impl World {
                     side.up = false;
                     self.connections[connection].close(near, Some(code), DialOutcome::Failed);
                 }
-                Effect::StartDial(addr) => {
-                    let before = this.dials.insert(addr, Dialling::Asking);
-                    assert_eq!(before, None, "an address is dialled once at a time");
-                }
-                Effect::WakeDial(addr) => {
-                    let state = this.dials.get_mut(&addr).unwrap();
-                    if *state == Dialling::Lingering {
-                        *state = Dialling::Asking;
-                    }
+                Effect::Review(target) => {
+                    this.dials.entry(target).or_insert(Dialling::Asking);
                 }
                 Effect::TooManyDials(_) => panic!("there are not so many addresses"),
                 Effect::Gossip(connection, message) => {
