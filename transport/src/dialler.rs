@@ -19,6 +19,7 @@ use crate::dialling::want::{Attempt, Need, Outcome, Plan};
 use crate::handshake::{HANDSHAKE_ROUND_TRIPS, Handshake};
 use crate::link::Link;
 use crate::link::links::{ConnectionId, Links};
+use crate::link::refusal::Refusal;
 use connect::Failure;
 use inquirer::Inquirer;
 
@@ -178,7 +179,14 @@ async fn exchange_hellos(
                     &code,
                 ));
             }
-            None => return Err("the connection broke".into()),
+            None => {
+                // TLS refuses a client's certificate only after the client has finished its part.
+                let refusal = connection
+                    .close_reason()
+                    .as_ref()
+                    .and_then(Refusal::from_error);
+                return Err(refusal.map_or_else(|| "the connection broke".into(), Failure::from));
+            }
         },
         Err(_) => {
             CloseCode::HandshakeTimeout.close(connection);
