@@ -77,7 +77,10 @@ impl ByzantineHost {
             budget: Arc::new(Budget::new(FRAME_BYTES_MAX)),
         };
         let (transport, gossip) = Transport::start(
-            LinksConfig::default(),
+            LinksConfig {
+                tcp: env.plan.tcp,
+                ..LinksConfig::default()
+            },
             local,
             identity,
             Arc::new(net),

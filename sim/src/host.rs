@@ -6,6 +6,7 @@
 pub mod disk;
 pub mod entropy;
 pub mod sim_net;
+mod tcp;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use anyhow::Context;
+use rand::Rng;
 use tidings::config::{Count, GossipConfig, Limits, LinksConfig, MailboxConfig, Net, Time};
 use tidings::identity::{Authority, Validity};
 use tidings::jobs::JobsConfig;
@@ -30,7 +32,7 @@ use crate::journal::job_event::JobEvent;
 use crate::journal::watch_replay::WatchReplay;
 use crate::journal::{Journal, TraceEvent};
 use crate::network::Network;
-use crate::plan::Plan;
+use crate::plan::{Plan, SEEDS};
 use crate::task_group::TaskGroup;
 use crate::{name, seed};
 
@@ -38,8 +40,8 @@ use crate::{name, seed};
 const LONG: Duration = Duration::from_secs(5 * 86_400);
 /// An ECDSA key with P-384.
 const SLOW_KEY: &str = include_str!("../../identity/tests/files/p384-key.pem");
-/// The number of seed nodes, which are on the first hosts.
-const SEEDS: usize = 3;
+/// The longest time for which a starved node runs, in milliseconds.
+const SLICE_MS_MAX: u64 = 10;
 
 /// A simulated machine, which runs one node at a time.
 #[derive(Debug)]
@@ -73,6 +75,14 @@ pub struct NodeInstance {
     pub tasks: TaskGroup,
     /// The nodes that this node showed when its host was frozen.
     seen_before: Vec<NodeSummary>,
+    starvation: Option<Starvation>,
+}
+
+#[derive(Debug)]
+struct Starvation {
+    pause_ms_max: u64,
+    /// The time when the node next gets or loses the processor.
+    next_switch: Instant,
 }
 
 /// The state that all hosts of a simulation share.
@@ -124,6 +134,7 @@ impl Environment {
                     .try_into()
                     .expect("plans have a hold of some seconds at most"),
                 relay_bytes_per_second_max: within(plan.relay_bytes_per_second_max),
+                tcp: plan.tcp,
                 ..LinksConfig::default()
             },
             limits: Limits {
@@ -226,6 +237,7 @@ impl Host {
             expires,
             tasks,
             seen_before: Vec::new(),
+            starvation: None,
         });
         Ok(())
     }
@@ -271,12 +283,40 @@ impl Host {
         });
     }
 
-    /// Freezes the host, or resumes it. Records a violation
+    /// Begins to starve the node, or gives a starved one its next pause or time slice.
+    pub fn starve(&mut self, env: &Environment, pause_ms_max: u64, random: &mut impl Rng) {
+        let pauses = !self.is_frozen();
+        self.freeze(env, pauses);
+        let ms_max = if pauses {
+            pause_ms_max.max(1)
+        } else {
+            SLICE_MS_MAX
+        };
+        let next_switch = Instant::now() + Duration::from_millis(random.random_range(1..=ms_max));
+        if let Some(instance) = &mut self.instance {
+            instance.starvation = Some(Starvation {
+                pause_ms_max,
+                next_switch,
+            });
+        }
+    }
+
+    /// Pauses or resumes a starved node if that is due. Returns when it is due next.
+    pub fn keep_starving(&mut self, env: &Environment, random: &mut impl Rng) -> Option<Instant> {
+        let starvation = self.instance()?.starvation.as_ref()?;
+        if starvation.next_switch <= Instant::now() {
+            self.starve(env, starvation.pause_ms_max, random);
+        }
+        Some(self.instance()?.starvation.as_ref()?.next_switch)
+    }
+
+    /// Freezes the host, or resumes it. Either ends its starvation. Records a violation
     /// if the node's view changed while it was frozen.
     pub fn freeze(&mut self, env: &Environment, frozen: bool) {
         let Some(instance) = &mut self.instance else {
             return;
         };
+        instance.starvation = None;
         if instance.tasks.gate.is_shut() == frozen {
             return;
         }

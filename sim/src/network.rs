@@ -1,6 +1,6 @@
 //! The simulated network between all hosts: delay, loss, bandwidth, NATs, splits and cuts.
 //!
-//! It carries the datagrams of the hosts, and never creates one or changes its content.
+//! It carries the datagrams and TCP segments of the hosts, and never creates one or changes its content.
 
 /// The conditions of network paths.
 pub mod conditions;
@@ -18,7 +18,8 @@ use std::task::Waker;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
+use tokio::io::DuplexStream;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 
 use crate::network::conditions::Conditions;
@@ -32,6 +33,8 @@ const PORT: u16 = 7946;
 /// The number of bytes that may wait for a host that does
 /// not read. More is lost, as in the kernel of a real host.
 const RECEIVE_BYTES_MAX: usize = 4 << 20;
+/// The number of TCP connections that may wait for a host. Further ones are refused.
+const BACKLOG: usize = 128;
 
 /// The simulated network between all hosts: one queue of packets,
 /// ordered by the time of arrival and then by the order of sending.
@@ -72,12 +75,13 @@ struct State {
 }
 
 /// The cuts that keep hosts from reaching each other.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 struct Cuts {
     /// The side of each host, while the network is split. Hosts in no group share one side.
     sides: BTreeMap<usize, usize>,
     isolated: BTreeSet<usize>,
     one_way: BTreeSet<(usize, usize)>,
+    without_udp: BTreeSet<usize>,
 }
 
 /// The receiving end of one incarnation of a host.
@@ -87,6 +91,7 @@ struct Port {
     waiting: VecDeque<(SocketAddr, Vec<u8>)>,
     waiting_bytes: usize,
     reader: Option<Waker>,
+    listener: Option<mpsc::Sender<(DuplexStream, SocketAddr)>>,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -188,6 +193,7 @@ impl Network {
             waiting,
             waiting_bytes,
             reader,
+            listener: None,
         });
         number
     }
@@ -226,6 +232,61 @@ impl Network {
             None => open.reader = Some(waker.clone()),
         }
         next
+    }
+
+    /// Returns the number of a host's port, if it is plugged in.
+    pub(crate) fn port(&self, host: usize) -> Option<u64> {
+        Some(self.state.lock().ports.get(host)?.as_ref()?.number)
+    }
+
+    /// Returns the TCP connections that reach a host, until it is unplugged.
+    pub(crate) fn listen(&self, host: usize) -> mpsc::Receiver<(DuplexStream, SocketAddr)> {
+        let (listener, connections) = mpsc::channel(BACKLOG);
+        if let Some(port) = &mut self.state.lock().ports[host] {
+            port.listener = Some(listener);
+        }
+        connections
+    }
+
+    /// Passes a new TCP connection to a host. Returns none if the host refuses it.
+    pub(crate) fn accept(&self, from: usize, to: usize, stream: DuplexStream) -> Option<()> {
+        let state = self.state.lock();
+        let source = SocketAddr::new(Self::addr(from).ip(), state.traffic.packets as u16 | 0x8000);
+        let listener = state.ports[to].as_ref()?.listener.as_ref()?;
+        listener.try_send((stream, source)).ok()
+    }
+
+    /// Returns when a TCP segment arrives, unless it is lost. It needs the way back for its acknowledgement.
+    pub(crate) fn send_segment(&self, from: usize, to: usize, bytes: usize) -> Option<Instant> {
+        let mut state = self.state.lock();
+        let is_blocked = state.blocks(from, to) || state.blocks(to, from);
+        match state.transmit((from, to), bytes, is_blocked) {
+            PacketOutcome::Arrives(at, _) => Some(at),
+            PacketOutcome::Lost => None,
+        }
+    }
+
+    pub(crate) fn congested_until(&self, from: usize, to: usize) -> Option<Instant> {
+        self.state
+            .lock()
+            .path(from, to)
+            .congested_until(Instant::now())
+    }
+
+    /// Returns the paths that are cut, missing or not in their `usual` conditions.
+    pub(crate) fn impaired_paths(&self, usual: &Conditions) -> BTreeSet<(usize, usize)> {
+        let state = self.state.lock();
+        let paths = state.paths.iter();
+        let impaired = paths
+            .filter(|((from, to), path)| state.blocks(*from, *to) || path.conditions != *usual);
+        impaired.map(|(ends, _)| *ends).collect()
+    }
+
+    pub(crate) fn hosts_without_udp(&self) -> BTreeSet<usize> {
+        let state = self.state.lock();
+        (0..state.ports.len())
+            .filter(|host| state.lacks_udp(*host))
+            .collect()
     }
 
     /// Sets the conditions of all paths, of those from and
@@ -279,9 +340,16 @@ impl Network {
         }
     }
 
-    /// Undoes [`isolate`](Self::isolate).
+    /// Drops all datagrams from and to a host.
+    pub fn block_udp(&self, host: usize) {
+        self.state.lock().cuts.without_udp.insert(host);
+    }
+
+    /// Undoes [`isolate`](Self::isolate) and [`block_udp`](Self::block_udp).
     pub fn rejoin(&self, host: usize) {
-        self.state.lock().cuts.isolated.remove(&host);
+        let cuts = &mut self.state.lock().cuts;
+        cuts.isolated.remove(&host);
+        cuts.without_udp.remove(&host);
     }
 
     /// Blocks packets from one host to another. The way back stays open.
@@ -296,8 +364,7 @@ impl Network {
 
     /// Returns whether there is a split or a cut.
     pub fn is_cut(&self) -> bool {
-        let cuts = &self.state.lock().cuts;
-        !(cuts.sides.is_empty() && cuts.isolated.is_empty() && cuts.one_way.is_empty())
+        self.state.lock().cuts != Cuts::default()
     }
 
     /// Returns the counters so far.
@@ -329,12 +396,8 @@ impl State {
             source.set_port(nat.translate(target, now));
         }
         let is_cut = self.cuts.between(from, to);
-        let is_missing = self.topology.missing.contains(&[from, to]);
-        let outcome = match self.path(from, to).send(bytes.len(), now) {
-            _ if is_cut || is_missing => PacketOutcome::Lost,
-            outcome => outcome,
-        };
-        self.count(now, (from, to), bytes.len(), outcome);
+        let is_blocked = self.blocks(from, to) || self.lacks_udp(from) || self.lacks_udp(to);
+        let outcome = self.transmit((from, to), bytes.len(), is_blocked);
         self.handshakes
             .observe((from, to), bytes, now, outcome, is_cut);
         let PacketOutcome::Arrives(at, twin) = outcome else {
@@ -354,6 +417,29 @@ impl State {
             self.in_flight.push(Reverse(packet));
         }
         before.is_none_or(|before| at < before)
+    }
+
+    fn transmit(
+        &mut self,
+        (from, to): (usize, usize),
+        bytes: usize,
+        is_blocked: bool,
+    ) -> PacketOutcome {
+        let now = Instant::now();
+        let outcome = match self.path(from, to).send(bytes, now) {
+            _ if is_blocked => PacketOutcome::Lost,
+            outcome => outcome,
+        };
+        self.count(now, (from, to), bytes, outcome);
+        outcome
+    }
+
+    fn blocks(&self, from: usize, to: usize) -> bool {
+        self.cuts.between(from, to) || self.topology.missing.contains(&[from, to])
+    }
+
+    fn lacks_udp(&self, host: usize) -> bool {
+        self.cuts.without_udp.contains(&host) || self.topology.without_udp.contains(&host)
     }
 
     /// Delivers the packets that are due, and returns the wakers of their readers.

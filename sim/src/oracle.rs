@@ -3,8 +3,8 @@
 //! change what happens.
 //!
 //! - At any time they check [`order`], [`members_only`], [`mailbox`], [`accounting`],
-//!   [`needless_loss`], [`gossip`], [`barrier`], [`assurance`], [`questions`], [`streams`] and
-//!   [`jobs`].
+//!   [`needless_loss`], [`gossip`], [`barrier`], [`assurance`], [`questions`], [`streams`],
+//!   [`reach`] and [`jobs`].
 //! - Once the network is whole, they check [`views`](cluster::views), [`detection`] and [`links`].
 //! - At the end they check [`delivery`], [`gaps`], [`monitor`], [`changes`], [`kept`] and [`progress`],
 //!   and once more [`accounting`], [`assurance`], [`barrier`], [`questions`], [`streams`] and [`jobs`].
@@ -36,7 +36,7 @@ mod scene;
 
 use crate::journal::Oracle;
 use crate::plan::Plan;
-use cluster::{detection, gossip, links, monitor};
+use cluster::{detection, gossip, links, monitor, reach};
 use features::{assurance, changes, jobs, kept, questions, streams};
 
 /// Returns the oracles that observe a running simulation.
@@ -61,6 +61,9 @@ pub(crate) fn all(plan: &Plan) -> Vec<Box<dyn Oracle>> {
         Box::<streams::Streams>::default(),
         Box::<progress::Progress>::default(),
     ];
+    if plan.network.is_sound() {
+        oracles.push(Box::new(reach::Reach::new(plan)));
+    }
     if plan.has_jobs() {
         oracles.push(Box::new(jobs::Jobs::new(plan)));
     }

@@ -50,6 +50,8 @@ pub struct Plan {
     pub network: Conditions,
     /// The NATs and missing paths, which last for the whole run.
     pub topology: Topology,
+    /// Whether nodes fall back to TCP.
+    pub tcp: bool,
     /// The bytes a second that each node relays for others; 0 for none.
     pub relay_bytes_per_second_max: usize,
     /// The length of the chaos phase, in seconds. All events happen in it.
@@ -139,6 +141,7 @@ impl Default for Plan {
             batch: 1,
             network: Conditions::default(),
             topology: Topology::default(),
+            tcp: false,
             relay_bytes_per_second_max: LinksConfig::default().relay_bytes_per_second_max.get(),
             chaos_s: 10.0,
             quiet_s: 3.0,
@@ -321,6 +324,8 @@ impl Plan {
     }
 }
 
+/// The number of seed nodes, which are on the first hosts.
+pub const SEEDS: usize = 3;
 /// The number of resources of the MCP server. A client listens for all of them.
 pub const RESOURCES: u32 = 8;
 /// The number of resources that change in drawn plans.

@@ -160,6 +160,7 @@ impl Simulation {
     /// Starts all hosts, and waits until they have found each other.
     async fn boot(&mut self) -> anyhow::Result<()> {
         self.begin_phase(Phase::Boot);
+        self.record_paths();
         for host in 0..self.hosts.len() {
             self.start(host).await?;
             let pause = self.random.random_range(0..20);
@@ -203,6 +204,7 @@ impl Simulation {
             .for_each(|(host, _)| host.stop_gossip());
         self.env.network.heal();
         self.env.network.restore(&self.env.plan.network);
+        self.record_paths();
         for host in 0..self.hosts.len() {
             self.apply_to_jobs(&PlanEvent::FreeDisk { host });
             let is_down = self.env.plan.down.contains(&host);
@@ -255,6 +257,8 @@ impl Simulation {
         if self.has_failed() || self.env.plan.lossy_quiet {
             return;
         }
+        // These are the links that must hold from now on.
+        self.check_links();
         self.begin_phase(Phase::Quiet);
         self.check_links();
         self.send_requests_everywhere();
@@ -338,13 +342,16 @@ impl Simulation {
                 .unwrap_or(until)
                 .min(Instant::now() + CHECK_INTERVAL)
                 .min(until);
-            sleep_until(next).await;
+            let hosts = self.hosts.iter_mut();
+            let switches = hosts.filter_map(|host| host.keep_starving(&self.env, &mut self.random));
+            sleep_until(switches.fold(next, Instant::min)).await;
             let now = Instant::now();
             if now >= until {
                 return;
             }
             if self.next_check <= now {
                 self.check_counters();
+                self.check_links();
                 self.explain_random_topic();
                 self.next_check = now + CHECK_INTERVAL;
             }

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
-use tidings_transport::Net;
+use tidings_transport::{ByteStream, Connecting, Net, StreamListener, TcpOrigin};
 use tokio::time::Instant;
 
+use crate::host::tcp;
 use crate::network::Network;
 use crate::task_group::TaskGroup;
 
@@ -59,6 +60,18 @@ impl Net for SimNet {
             host: self.host,
             port,
         }))
+    }
+
+    fn listen_streams(&self, _: SocketAddr) -> io::Result<Box<dyn StreamListener>> {
+        Ok(Box::new(tcp::Listener(self.network.listen(self.host))))
+    }
+
+    fn connect_stream<'a>(
+        &'a self,
+        target: SocketAddr,
+        _: TcpOrigin<'a>,
+    ) -> Connecting<'a, Box<dyn ByteStream>> {
+        Box::pin(tcp::connect(self.network.clone(), self.host, target))
     }
 
     fn runtime(&self) -> Arc<dyn Runtime> {

@@ -1,3 +1,5 @@
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use tidings::assured::Outcome;
 use tidings::view::Incarnation;
@@ -27,6 +29,13 @@ pub enum TraceEvent {
         cut: bool,
         /// Whether the network now loses packets for another reason than load.
         lossy: bool,
+    },
+    /// The paths of the network may have changed.
+    Paths {
+        /// The paths that are cut, missing or not in their usual conditions, by sender and receiver.
+        impaired: BTreeSet<(usize, usize)>,
+        /// The hosts whose UDP is blocked.
+        without_udp: BTreeSet<usize>,
     },
     /// A host has started a node.
     Started {

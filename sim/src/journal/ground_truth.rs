@@ -106,6 +106,8 @@ pub struct SessionState {
     pub scope: Scope,
     /// The incarnation of its node.
     pub incarnation: Incarnation,
+    /// The step at which it was opened.
+    pub opened: u64,
     /// Whether it is open.
     pub open: bool,
     /// Whether its agent has stopped reading. It then does not learn that it has been cut off.
@@ -293,6 +295,7 @@ impl GroundTruth {
                 host: *host,
                 scope: scope.clone(),
                 incarnation: self.hosts[*host].running.unwrap_or_default(),
+                opened: self.step,
                 open: true,
                 is_paused: false,
                 flooding: false,
@@ -473,6 +476,7 @@ impl GroundTruth {
             | TraceEvent::AssuredDelivered { .. }
             | TraceEvent::Acknowledged { .. }
             | TraceEvent::Blamed { .. }
+            | TraceEvent::Paths { .. }
             | TraceEvent::StreamPushed { .. }
             | TraceEvent::StreamFinished { .. }
             | TraceEvent::View { .. }

@@ -43,6 +43,12 @@ impl Path {
         }
     }
 
+    /// Returns when the queue will be half empty, if it is fuller now.
+    pub(crate) fn congested_until(&self, now: Instant) -> Option<Instant> {
+        let half = Duration::from_secs_f64(self.conditions.queue_ms / 2e3);
+        (self.free_at > now + half).then(|| self.free_at - half)
+    }
+
     /// Decides what happens to a packet that is sent now.
     pub(crate) fn send(&mut self, bytes: usize, now: Instant) -> PacketOutcome {
         // Always draw the same number of values for a packet. Then conditions

@@ -1,6 +1,6 @@
 use serde::{Deserialize, Serialize};
 
-/// The limits of a network that last for a whole run: NATs, and pairs of hosts without a path.
+/// The limits of a network that last for a whole run: NATs, blocked UDP, and pairs of hosts without a path.
 ///
 /// Host 0 is the *hub*: every other host can dial it. So each two hosts have a path of one hop, and
 /// the oracles owe delivery as in a whole network.
@@ -15,6 +15,8 @@ pub struct Topology {
     pub twins: bool,
     /// The pairs of hosts in which no packet gets from the first to the second.
     pub missing: Vec<[usize; 2]>,
+    /// The hosts that can neither send nor receive UDP. The plan needs `tcp` for them.
+    pub without_udp: Vec<usize>,
 }
 
 impl Topology {
@@ -29,13 +31,17 @@ impl Topology {
     /// Returns the hosts that it limits.
     pub(crate) fn hosts(&self) -> impl Iterator<Item = usize> {
         let hidden = self.behind_nat.iter().chain(&self.behind_symmetric_nat);
-        hidden.chain(self.missing.as_flattened()).copied()
+        hidden
+            .chain(&self.without_udp)
+            .chain(self.missing.as_flattened())
+            .copied()
     }
 
     /// Removes the limits of a host.
     pub(crate) fn remove(&mut self, host: usize) {
         self.behind_nat.retain(|other| *other != host);
         self.behind_symmetric_nat.retain(|other| *other != host);
+        self.without_udp.retain(|other| *other != host);
         self.missing.retain(|pair| !pair.contains(&host));
     }
 
@@ -43,10 +49,17 @@ impl Topology {
         self.behind_nat.contains(&host) || self.behind_symmetric_nat.contains(&host)
     }
 
-    /// Returns whether two hosts can have a direct link.
+    /// Returns whether one of two hosts can dial the other, at least over TCP.
+    pub(crate) fn allows_dial(&self, a: usize, b: usize) -> bool {
+        let is_missing = self.missing.contains(&[a, b]) || self.missing.contains(&[b, a]);
+        !(is_missing || self.is_hidden(a) && self.is_hidden(b))
+    }
+
+    /// Returns whether two hosts can have a direct link over UDP.
     pub(crate) fn allows_direct(&self, a: usize, b: usize) -> bool {
         let blocks = |a, b| {
             self.missing.contains(&[a, b])
+                || self.without_udp.contains(&a)
                 || self.behind_symmetric_nat.contains(&a) && self.is_hidden(b)
         };
         !blocks(a, b) && !blocks(b, a)

@@ -1,4 +1,4 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use tidings::MemberId;
 use tidings::monitoring::Stats;
@@ -12,8 +12,8 @@ use crate::plan::event::Reach;
 /// check that messages to shown members arrive, or that their loss is reported.)
 ///
 /// A node is excused if it has declared the member's node dead since the barrier began. A
-/// session that does not read, or whose host is frozen, may have been disconnected. It learns that only
-/// when it reads on.
+/// session that does not read, or whose host is frozen, learns of a disconnection only when it reads on. So it is
+/// excused if its node has disconnected a slow session since this one was opened.
 #[derive(Debug, Default)]
 pub struct Barrier {
     /// The members that an incarnation of a host must show.
@@ -23,8 +23,8 @@ pub struct Barrier {
     down: BTreeMap<(usize, usize), u64>,
     /// The messages that a host published without showing a confirmed member.
     suspicions: Vec<Suspicion>,
-    /// The sessions that do not read their inboxes.
-    paused: BTreeSet<SessionNumber>,
+    /// The messages that each host has dropped with slow sessions, and the step at which that last changed.
+    cut_off: BTreeMap<(usize, Incarnation), (u64, u64)>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -43,6 +43,8 @@ struct Suspicion {
     session: SessionNumber,
     /// Whether there was time for that to be recorded.
     is_old: bool,
+    /// False once the counters of the session's node rule that out.
+    may_be_cut_off: bool,
     text: String,
 }
 
@@ -56,15 +58,6 @@ impl Oracle for Barrier {
             }
             TraceEvent::Ended { session, .. } => {
                 self.suspicions.retain(|one| one.session != *session);
-            }
-            TraceEvent::Reading {
-                session, reading, ..
-            } => {
-                if *reading {
-                    self.paused.remove(session);
-                } else {
-                    self.paused.insert(*session);
-                }
             }
             TraceEvent::Everywhere {
                 session,
@@ -90,13 +83,25 @@ impl Oracle for Barrier {
     fn check_counters(
         &mut self,
         host: usize,
-        _: &Stats,
+        stats: &Stats,
         truth: &GroundTruth,
     ) -> Result<(), String> {
-        let suspicions = self.suspicions.iter_mut();
-        let reads =
-            |one: &Suspicion| !self.paused.contains(&one.session) && !truth.hosts[one.host].frozen;
-        for suspicion in suspicions.filter(|one| one.on == host && reads(one)) {
+        let dropped = stats.dropped_slow_subscriber;
+        if let Some(run) = truth.run(host)
+            && dropped > self.cut_off.get(&run).map_or(0, |(count, _)| *count)
+        {
+            self.cut_off.insert(run, (dropped, truth.step));
+        }
+        for suspicion in &mut self.suspicions {
+            let session = &truth.sessions[suspicion.session];
+            if truth.run(host) == Some(session.run()) {
+                let last = self.cut_off.get(&session.run());
+                suspicion.may_be_cut_off &= last.is_some_and(|(_, step)| *step >= session.opened);
+            }
+            let reads = !session.is_paused && !truth.hosts[session.host].frozen;
+            if suspicion.on != host || suspicion.may_be_cut_off && !reads {
+                continue;
+            }
             if suspicion.is_old {
                 return Err(suspicion.text.clone());
             }
@@ -105,10 +110,11 @@ impl Oracle for Barrier {
         Ok(())
     }
 
-    fn finish(&mut self, _: &GroundTruth) -> Result<(), String> {
+    fn finish(&mut self, truth: &GroundTruth) -> Result<(), String> {
         // If its host has crashed, a session that did not read never learns whether it was disconnected.
-        let has_read = |one: &&Suspicion| !self.paused.contains(&one.session);
-        match self.suspicions.iter().find(has_read) {
+        let is_certain =
+            |one: &&Suspicion| !(one.may_be_cut_off && truth.sessions[one.session].is_paused);
+        match self.suspicions.iter().find(is_certain) {
             Some(suspicion) => Err(suspicion.text.clone()),
             None => Ok(()),
         }
@@ -152,6 +158,7 @@ impl Barrier {
                 host,
                 session: *session,
                 is_old: false,
+                may_be_cut_off: true,
                 text: format!(
                     "barrier: message {number} of session {from} on {topic}, published on host {on}, is not \
                      meant for session {session} on host {host}, though host {on} had confirmed the \
@@ -281,6 +288,26 @@ mod tests {
             cut_off: true,
         });
         assert!(scene.holds());
+    }
+
+    #[test]
+    fn paused_session_is_excused_only_if_its_node_has_disconnected_one() {
+        for disconnected in [0, 1] {
+            let mut scene = Scene::with_member();
+            scene.confirm(5, 7);
+            scene.record(TraceEvent::Reading {
+                session: 1,
+                reading: false,
+            });
+            scene.publish("a", &[]);
+            let mut stats = Stats::default();
+            stats.dropped_slow_subscriber = disconnected;
+            scene
+                .oracle
+                .check_counters(1, &stats, &scene.truth)
+                .unwrap();
+            assert_eq!(scene.holds(), disconnected > 0);
+        }
     }
 
     #[test]

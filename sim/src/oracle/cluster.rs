@@ -9,5 +9,7 @@ pub mod gossip;
 pub mod links;
 /// Watches report everything exactly once.
 pub mod monitor;
+/// Nodes with a working path find it, and stay in each other's views.
+pub mod reach;
 /// Views match the ground truth.
 pub mod views;

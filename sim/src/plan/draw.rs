@@ -6,6 +6,7 @@ mod byzantine;
 mod clients;
 mod faults;
 mod jobs;
+mod lasting_faults;
 mod memberships;
 mod outages;
 mod slow_links;
@@ -21,6 +22,7 @@ pub use byzantine::with_liars;
 use clients::{with_kept, with_listeners, with_services, with_streams};
 use faults::with_faults;
 pub use jobs::with_jobs;
+use lasting_faults::with_lasting_faults;
 use memberships::{with_barriers, with_conversations, with_updates};
 use outages::with_flooded_outage;
 use slow_links::with_slow_links;
@@ -71,6 +73,7 @@ pub fn plan(number: u64, nodes: usize) -> Plan {
     if nodes > 1 && seed::stream(number, "slow", &[]).random_bool(0.25) {
         plan = with_slow_links(plan);
     }
+    plan.tcp = seed::stream(number, "tcp", &[]).random_bool(0.8);
     if seed::stream(number, "nat", &[]).random_bool(0.3) {
         plan = with_topology(plan);
     }
@@ -95,6 +98,9 @@ pub fn plan(number: u64, nodes: usize) -> Plan {
     plan.event.sort_by(|a, b| a.at.total_cmp(&b.at));
     if seed::stream(number, "jobs", &[]).random_bool(0.25) {
         plan = with_jobs(plan);
+    }
+    if seed::stream(number, "lasting", &[]).random_bool(0.3) {
+        plan = with_lasting_faults(plan);
     }
     let liars = seed::stream(number, "liars", &[]).random_bool(0.3);
     if liars { with_liars(plan) } else { plan }

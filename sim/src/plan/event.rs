@@ -23,7 +23,12 @@ pub enum PlanEvent {
         /// The host.
         host: usize,
     },
-    /// Undoes [`PlanEvent::Isolate`] for a host.
+    /// Blocks UDP from and to a host. TCP still passes.
+    BlockUdp {
+        /// The host.
+        host: usize,
+    },
+    /// Undoes [`PlanEvent::Isolate`] and [`PlanEvent::BlockUdp`] for a host.
     Rejoin {
         /// The host.
         host: usize,
@@ -77,7 +82,14 @@ pub enum PlanEvent {
         /// The host.
         host: usize,
     },
-    /// Resumes a frozen host.
+    /// Starves a host's node of processor time: it runs for a few milliseconds between random pauses.
+    Starve {
+        /// The host.
+        host: usize,
+        /// The longest pause, in milliseconds.
+        pause_ms: u64,
+    },
+    /// Lets a frozen or starved host run normally.
     Thaw {
         /// The host.
         host: usize,
@@ -643,6 +655,7 @@ impl PlanEvent {
                 | Self::Leave { .. }
                 | Self::Drain { .. }
                 | Self::Freeze { .. }
+                | Self::Starve { .. }
                 | Self::Thaw { .. }
         );
         is_of_host || self.is_of_network()
@@ -655,6 +668,7 @@ impl PlanEvent {
             self,
             Self::Split { .. }
                 | Self::Isolate { .. }
+                | Self::BlockUdp { .. }
                 | Self::Rejoin { .. }
                 | Self::OneWay { .. }
                 | Self::Heal
@@ -708,11 +722,13 @@ impl PlanEvent {
                 ..
             } => vec![*host, *to],
             Self::Isolate { host }
+            | Self::BlockUdp { host }
             | Self::Rejoin { host }
             | Self::Crash { host }
             | Self::Start { host }
             | Self::Leave { host }
             | Self::Freeze { host }
+            | Self::Starve { host, .. }
             | Self::Thaw { host }
             | Self::Subscribe { host, .. }
             | Self::Update { host, .. }

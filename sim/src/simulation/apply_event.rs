@@ -23,6 +23,9 @@ impl Simulation {
             // Record the traffic first, because a node that dies takes its counters with it.
             self.check_links();
             self.apply_fault(event).await?;
+            if event.is_of_network() {
+                self.record_paths();
+            }
             let is_unsound =
                 matches!(event, PlanEvent::Path { conditions, .. } if !conditions.is_sound());
             let event = toml::to_string(event)?.trim_end().replace('\n', ", ");
@@ -50,6 +53,7 @@ impl Simulation {
         match event {
             PlanEvent::Split { groups } => env.network.split(groups),
             PlanEvent::Isolate { host } => env.network.isolate(*host),
+            PlanEvent::BlockUdp { host } => env.network.block_udp(*host),
             PlanEvent::Rejoin { host } => env.network.rejoin(*host),
             PlanEvent::OneWay { from, to } => env.network.cut_one_way(*from, *to),
             PlanEvent::Heal => env.network.heal(),
@@ -72,6 +76,9 @@ impl Simulation {
                 only_leaves,
             } => self.drain(hosts, *then, *only_leaves).await?,
             PlanEvent::Freeze { host } => hosts[*host].freeze(env, true),
+            PlanEvent::Starve { host, pause_ms } => {
+                hosts[*host].starve(env, *pause_ms, &mut self.random)
+            }
             PlanEvent::Thaw { host } => hosts[*host].freeze(env, false),
             PlanEvent::Start { host } => self.start(*host).await?,
             _ => {}

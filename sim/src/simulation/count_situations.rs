@@ -1,7 +1,7 @@
 //! Recognises the rare situations that `SituationCounts` counts.
 
 use tidings::assured::Outcome;
-use tidings::monitoring::GossipFault;
+use tidings::monitoring::{GossipFault, LinkPath};
 
 use crate::journal::GroundTruth;
 use crate::name;
@@ -33,6 +33,7 @@ impl Simulation {
             {
                 occurred.push("host frozen beyond detection");
             }
+            PlanEvent::Starve { host, .. } if runs(host) => occurred.push("host starved"),
             _ => {}
         }
         occurred
@@ -53,6 +54,12 @@ impl Simulation {
             .hosts
             .iter()
             .filter_map(|host| Some(&host.instance()?.node));
+        let links = nodes
+            .clone()
+            .flat_map(|node| node.links())
+            .filter_map(|link| link.up);
+        let tunnels = links.filter(|link| link.path == LinkPath::Tcp);
+        self.situations.add("link over TCP", tunnels.count() as u64);
         let relayed = nodes.filter_map(|node| Some(node.stats().transport?.relay_bytes_forwarded));
         self.situations.add(
             "packets relayed",

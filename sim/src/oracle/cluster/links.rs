@@ -1,24 +1,32 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
-use tidings::monitoring::LinkNumber;
+use tidings::monitoring::Stats;
 
-use crate::journal::{GroundTruth, LinkEnd, Oracle, Phase, TraceEvent};
+use crate::journal::{GroundTruth, LinkEnd, Oracle, Phase};
 
 /// In a quiet network each two nodes have a link, which holds and is the same at both ends.
 ///
-/// A link that a Byzantine member relays is exempt. It has to move as soon as one of its ends catches
-/// that member lying, which may happen at any time.
+/// A link that a Byzantine member relays has to move once one of its ends has caught a liar. `reach`
+/// bounds the time for that, and the next link must hold again.
 #[derive(Debug, Default)]
 pub struct Links {
-    /// The link of each pair of hosts, with the lower number first.
-    pairs: BTreeMap<(usize, usize), LinkNumber>,
-    exempt: BTreeSet<(usize, usize)>,
+    /// The last link that a host had to another, and when it was first seen.
+    ends: BTreeMap<(usize, usize), (LinkEnd, Duration)>,
+    /// The number of violations that each host has caught, and when it last changed.
+    caught: BTreeMap<usize, (u64, Duration)>,
 }
 
 impl Oracle for Links {
-    fn check_event(&mut self, event: &TraceEvent, _: &GroundTruth) -> Result<(), String> {
-        if matches!(event, TraceEvent::Phase { .. }) {
-            *self = Self::default();
+    fn check_counters(
+        &mut self,
+        host: usize,
+        stats: &Stats,
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
+        let violations = stats.transport.map_or(0, |transport| transport.violations);
+        if violations != self.caught.get(&host).map_or(0, |(count, _)| *count) {
+            self.caught.insert(host, (violations, truth.at));
         }
         Ok(())
     }
@@ -29,36 +37,42 @@ impl Oracle for Links {
         links: &[LinkEnd],
         truth: &GroundTruth,
     ) -> Result<(), String> {
-        if truth.phase != Phase::Quiet {
-            return Ok(());
-        }
-        let links: BTreeMap<usize, &LinkEnd> = links.iter().map(|link| (link.to, link)).collect();
         for (other, run) in truth.running().filter(|(other, _)| *other != host) {
-            let link = links.get(&other).filter(|link| link.incarnation == run);
-            let pair = (host.min(other), host.max(other));
-            if link.is_some_and(|link| link.is_via_liar) {
-                self.exempt.insert(pair);
+            let link = links
+                .iter()
+                .find(|link| (link.to, link.incarnation) == (other, run));
+            let known = [(host, other), (other, host)].map(|end| self.ends.get(&end).copied());
+            let mut ends = known.iter().flatten();
+            if truth.phase == Phase::Quiet && !ends.clone().any(|end| self.may_move(end)) {
+                let Some(link) = link else {
+                    return Err(format!("links: host {host} has no link to host {other}"));
+                };
+                if ends.any(|(end, _)| end.number != link.number) {
+                    return Err(format!(
+                        "links: the link of host {host} to host {other} has changed, or is not the one that \
+                         host {other} has"
+                    ));
+                }
             }
-            if self.exempt.contains(&pair) {
-                continue;
-            }
-            let Some(link) = link else {
-                return Err(format!("links: host {host} has no link to host {other}"));
-            };
-            if *self.pairs.entry(pair).or_insert(link.number) != link.number {
-                return Err(format!(
-                    "links: the link of host {host} to host {other} has changed, or is not the one that \
-                     host {other} has"
-                ));
+            if let Some(link) = link.filter(|link| known[0].is_none_or(|(end, _)| end != **link)) {
+                self.ends.insert((host, other), (*link, truth.at));
             }
         }
         Ok(())
     }
 }
 
+impl Links {
+    fn may_move(&self, (link, since): &(LinkEnd, Duration)) -> bool {
+        let has_caught = |host| self.caught.get(&host).is_some_and(|(_, at)| at >= since);
+        link.is_via_liar && (has_caught(link.on) || has_caught(link.to))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::journal::TraceEvent;
 
     #[test]
     fn missing_or_mismatched_link_is_found_in_the_quiet_phase() {
@@ -80,7 +94,7 @@ mod tests {
             (Phase::Quiet, [vec![link(1, 3)], vec![link(0, 3)]], true),
             (Phase::Quiet, [vec![link(1, 3)], vec![link(0, 2)]], false),
             (Phase::Quiet, [vec![link(1, 3)], vec![]], false),
-            (Phase::Quiet, [vec![via_liar], vec![link(0, 2)]], true),
+            (Phase::Quiet, [vec![via_liar], vec![link(0, 2)]], false),
             (Phase::Healing, [vec![link(1, 3)], vec![]], true),
         ] {
             let (mut truth, mut links) = (GroundTruth::new(2), Links::default());
@@ -94,6 +108,12 @@ mod tests {
             truth.apply(&TraceEvent::Phase { phase });
             let found = (0..2).find_map(|host| links.check_links(host, &ends[host], &truth).err());
             assert_eq!(found.is_none(), holds, "{found:?}");
+            if ends[0] == [via_liar] {
+                links.caught.insert(1, (1, truth.at));
+                assert!(links.check_links(0, &[], &truth).is_ok());
+                assert!(links.check_links(0, &[link(1, 4)], &truth).is_ok());
+                assert!(links.check_links(0, &[link(1, 5)], &truth).is_err());
+            }
         }
     }
 }

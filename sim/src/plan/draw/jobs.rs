@@ -67,6 +67,7 @@ impl Draw {
             seed: plan.seed,
             nodes: plan.nodes,
             network: plan.network,
+            tcp: plan.tcp,
             chaos_s: plan.chaos_s,
             clocks_off_s: plan.clocks_off_s,
             hold_s: plan.hold_s,

@@ -4,7 +4,7 @@ use crate::network::topology::Topology;
 use crate::plan::Plan;
 use crate::seed;
 
-/// Puts some hosts behind NATs, and takes away the paths between some others.
+/// Puts some hosts behind NATs, blocks the UDP of some, and takes away the paths between some others.
 pub(super) fn with_topology(mut plan: Plan) -> Plan {
     let random = &mut seed::stream(plan.seed, "topology", &[]);
     let [hidden, symmetric, missing] = [(); 3].map(|()| [0.0, 0.3, 0.9][random.random_range(0..3)]);
@@ -22,6 +22,10 @@ pub(super) fn with_topology(mut plan: Plan) -> Plan {
         topology
             .missing
             .extend(unreachable.map(|other| [host, other]));
+    }
+    // A short certificate could expire before a boot over TCP is complete.
+    if plan.tcp && plan.expiring.is_empty() && random.random() {
+        topology.without_udp = hosts.filter(|_| random.random_bool(0.4)).collect();
     }
     plan.down.retain(|host| *host != Topology::HUB);
     plan
