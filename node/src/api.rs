@@ -53,7 +53,8 @@ pub mod config {
     pub use tidings_bounds::{Count, CountError, Time, TimeError};
     pub use tidings_membership::Config as GossipConfig;
     pub use tidings_transport::{
-        Config as LinksConfig, CongestionControl, Connecting, Net, Proxy, SystemNet, TcpOrigin,
+        Config as LinksConfig, CongestionControl, Connecting, LinkOptions, Net, Proxy, SystemNet,
+        TcpOrigin,
     };
 
     pub use crate::core::limits::Limits;
@@ -103,7 +104,7 @@ pub mod gateway {
     pub use tidings_membership::{
         CLIENT_ADDRS_MAX, ClientAddr, ClientListeners, ClientListenersError, ListenerWatch,
     };
-    pub use tidings_transport::{BudgetShare, Guest};
+    pub use tidings_transport::{BudgetShare, Guest, TcpPath};
 
     pub use crate::core::atomic_file::replace_file;
     pub use crate::core::broker::parcels::Burst;
@@ -160,14 +161,15 @@ pub mod kept {
 pub mod monitoring {
     pub use tidings_membership::Fault as GossipFault;
     pub use tidings_transport::{
-        Carried, Checkup, LinkInfo, LinkNumber, LinkPath, LinkUp, MissingLink, OpenPorts,
-        PeerCheckup, SOCKET_BUFFER_BYTES,
+        Carried, Checkup, Diagnosis, LinkInfo, LinkNumber, LinkPath, LinkUp, MissingLink,
+        OpenPorts, PeerCheckup, SOCKET_BUFFER_BYTES, Verdict,
     };
 
     pub use crate::core::stats::Stats;
     pub use crate::core::stats::histogram::Distribution;
     pub use crate::core::stats::usage::{Published, Usage};
     pub use crate::features::spans::{Span, Spans, Step, TRACEPARENT_HEADER, TRACESTATE_HEADER};
+    pub use crate::node::reachability::{LostPeer, Reachability, TestedSeed};
     pub use crate::node::telemetry::UsageMeter;
 }
 

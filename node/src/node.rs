@@ -14,6 +14,7 @@ mod expiry;
 mod known_peers;
 mod last_values;
 pub(crate) mod policy;
+pub(crate) mod reachability;
 mod receiving;
 mod recovery;
 mod search;
@@ -35,7 +36,7 @@ use tidings_membership::{
     TopicSummary, View, Watch, WatchFilter,
 };
 use tidings_transport::{Checkup, LinkInfo, Net, Transport};
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -92,6 +93,8 @@ struct Inner {
     incarnation: Incarnation,
     sessions: Arc<Sessions>,
     search: Arc<Search>,
+    /// Limits how many addresses are diagnosed at a time.
+    diagnoses: Semaphore,
     /// None without a data directory.
     kept_file: Option<Arc<KeptFile>>,
     jobs: Arc<Service>,

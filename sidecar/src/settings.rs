@@ -27,7 +27,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value as Json};
 use tidings::Identity;
-use tidings::config::ConfigError;
+use tidings::config::{ConfigError, LinkOptions};
 use tidings_servers::{Config, gateway};
 
 use convert::convert;
@@ -89,6 +89,8 @@ pub(crate) struct SettingsArgs {
 pub(crate) struct Settings {
     /// The configuration, already checked.
     pub(crate) config: Config,
+    /// The keys of `[links]` that `config` does not have.
+    pub(crate) link_options: LinkOptions,
     /// The node's identity, if the configuration names a TLS directory.
     pub(crate) identity: Option<Identity>,
     /// Variables that begin with `TIDINGS_` and set nothing, each with the one that was
@@ -139,10 +141,11 @@ impl SettingsArgs {
         let mut layers: Vec<_> = layers.collect();
         layers.splice(..0, open_telemetry::read(&environment, &layers));
         host_names::resolve(&mut layers, host_names::system_lookup)?;
-        let (mut config, identity) = combine(layers)?;
+        let (mut config, link_options, identity) = combine(layers)?;
         config.access = access.unwrap_or_default();
         Ok(Settings {
             config,
+            link_options,
             identity,
             unknown_variables,
         })
@@ -163,7 +166,7 @@ impl SettingsArgs {
 
 /// Combines the layers one at a time, so that an error names the layer that
 /// caused it. An invalid value is ignored if a later layer replaces it.
-fn combine(layers: Vec<Layer>) -> anyhow::Result<(Config, Option<Identity>)> {
+fn combine(layers: Vec<Layer>) -> anyhow::Result<(Config, LinkOptions, Option<Identity>)> {
     let mut merged = known::defaults();
     let (mut result, mut from) = (evaluate(&merged), "the defaults".to_owned());
     for Layer { source, values } in layers {
@@ -179,8 +182,11 @@ fn combine(layers: Vec<Layer>) -> anyhow::Result<(Config, Option<Identity>)> {
 
 /// Builds and checks the configuration from merged values, and loads its identity. `tidings run`
 /// and `tidings config check` share this function, so they accept the same settings.
-fn evaluate(merged: &Json) -> Result<(Config, Option<Identity>), String> {
-    let config = deserialize(merged)?;
+fn evaluate(merged: &Json) -> Result<(Config, LinkOptions, Option<Identity>), String> {
+    let (config, link_options) = deserialize(merged)?;
+    link_options
+        .check(&config.node.links)
+        .map_err(|error| format!("links.{error}"))?;
     let with_cause = |error: &dyn Error| match error.source() {
         Some(cause) => format!("{error}: {cause}"),
         None => error.to_string(),
@@ -196,17 +202,21 @@ fn evaluate(merged: &Json) -> Result<(Config, Option<Identity>), String> {
             ConfigError::NoCertificates => format!("{error}; {MAKE_CERTIFICATES}"),
             error => error.to_string(),
         })?;
-    Ok((config, identity))
+    Ok((config, link_options, identity))
 }
 
 /// Builds the configuration. The flattened parts of [`Config`] are read on
 /// their own: through Serde's `flatten`, errors would not name the key.
-fn deserialize(merged: &Json) -> Result<Config, String> {
+fn deserialize(merged: &Json) -> Result<(Config, LinkOptions), String> {
     fn part<T: DeserializeOwned>(values: &Json) -> Result<T, String> {
         let read = serde_path_to_error::deserialize(values);
         read.map_err(|error| format!("{}: {}", error.path(), error.inner()))
     }
-    let values = convert("", merged, &known::defaults())?;
+    let mut values = convert("", merged, &known::defaults())?;
+    let link_options = part(&values["links"]).map_err(|error| format!("links.{error}"))?;
+    if let Some(links) = values["links"].as_object_mut() {
+        links.remove("udp");
+    }
     let of_node = serde_json::to_value(tidings::Config::default()).unwrap_or_default();
     let values = values.as_object().cloned().unwrap_or_default().into_iter();
     let (node, rest): (Map<_, _>, Map<_, _>) =
@@ -214,11 +224,12 @@ fn deserialize(merged: &Json) -> Result<Config, String> {
     let rest = rest.into();
     let (node, http_server) = (part(&node.into())?, part(&rest)?);
     let config: Config = part(&rest)?;
-    Ok(Config {
+    let config = Config {
         node,
         http_server,
         ..config
-    })
+    };
+    Ok((config, link_options))
 }
 
 #[cfg(test)]
@@ -543,7 +554,7 @@ mod tests {
                 .certified();
             let environment = variables.iter().map(|(name, value)| (name.into(), value.into()));
             given.environment = environment.collect();
-            let Settings { config, identity, unknown_variables } = match given.load() {
+            let Settings { config, identity, unknown_variables, .. } = match given.load() {
                 Ok(settings) => settings,
                 Err(error) => {
                     let told = error.to_string();

@@ -1,9 +1,8 @@
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use crate::{Cluster, Http, Program, binary, tidings};
+use crate::{Cluster, Http, Program, binary, isolated, tidings};
 
 /// An additional node that shares the network namespace of a cluster's node. It has its own ports,
 /// name and certificate.
@@ -29,12 +28,10 @@ impl ExtraNode {
     ) -> Result<Self> {
         let host = cluster.node(host)?;
         let at = |port: u16| host.cluster.replace(":7946", &format!(":{}", port + slot));
-        let mut command = Command::new("nsenter");
+        let mut command = isolated("nsenter");
         command
             .arg(format!("--net=/run/netns/{}", host.ns))
             .arg(binary())
-            .env_remove("TIDINGS_BIN")
-            .env_remove("TIDINGS_PREVIOUS_BIN")
             .args(["run", "--name", name, "--cluster", cluster.name()])
             .args(["--listen", &at(7950), "--client", &at(4250)])
             .args(["--http", &at(8250)])

@@ -102,14 +102,26 @@ pub fn previous_binary() -> Result<PathBuf> {
     installed("../scripts/previous")
 }
 
-/// Returns the program with these arguments, without our own `TIDINGS_…` variables.
-pub fn tidings<S: AsRef<std::ffi::OsStr>>(arguments: impl IntoIterator<Item = S>) -> Command {
-    let mut command = Command::new(binary());
+/// Returns a command that inherits neither our own `TIDINGS_…` variables nor this machine's proxy.
+pub fn isolated(program: impl AsRef<std::ffi::OsStr>) -> Command {
+    let mut command = Command::new(program);
+    for name in [
+        "TIDINGS_BIN",
+        "TIDINGS_PREVIOUS_BIN",
+        "HTTPS_PROXY",
+        "https_proxy",
+        "NO_PROXY",
+        "no_proxy",
+    ] {
+        command.env_remove(name);
+    }
     command
-        .args(arguments)
-        .env_remove("TIDINGS_BIN")
-        .env_remove("TIDINGS_PREVIOUS_BIN")
-        .stdin(Stdio::null());
+}
+
+/// Returns the [`isolated`] program with these arguments.
+pub fn tidings<S: AsRef<std::ffi::OsStr>>(arguments: impl IntoIterator<Item = S>) -> Command {
+    let mut command = isolated(binary());
+    command.args(arguments).stdin(Stdio::null());
     command
 }
 

@@ -1,3 +1,5 @@
+pub(crate) mod diagnosis;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +18,8 @@ use crate::wire::inquiry::{Inquiry, OpenPorts, Reflection};
 pub struct Checkup {
     /// Whether the node listens on its TCP port.
     pub listens_on_tcp: bool,
+    /// Whether the settings forbid links over UDP.
+    pub is_udp_off: bool,
     /// The size of a UDP socket's receive buffer that the system grants, if it is known.
     pub socket_buffer_bytes: Option<usize>,
     /// One entry for each link.
@@ -52,6 +56,7 @@ pub(crate) async fn check(links: &Links, listens_on_tcp: bool) -> Checkup {
     };
     Checkup {
         listens_on_tcp,
+        is_udp_off: !links.options.udp,
         socket_buffer_bytes: links.tasks.net().socket_buffer_bytes(),
         peers: join_all(all.iter().map(check)).await,
     }

@@ -96,10 +96,44 @@ pub struct Config {
     /// on the TCP port with the number of its UDP port. Turn it off if another program needs that port.
     pub tcp: bool,
 
-    /// The HTTP proxy for links over TCP, as in `http://user:password@proxy.example:3128`; none by
-    /// default. Set it if the network allows no other connections to the outside. The proxy must allow
-    /// `CONNECT` to the ports of the peers.
+    /// The HTTP proxy for links over TCP, as in `http://user:password@proxy.example:3128`. Set it if
+    /// the network allows no other connections to the outside. The proxy must allow `CONNECT` to the
+    /// ports of the peers. Where it fails, the node tries plain TCP. By default the program `tidings`
+    /// follows `HTTPS_PROXY` and `NO_PROXY` once plain TCP has failed.
     pub proxy: Option<Proxy>,
+}
+
+/// Further settings of a node's links, which stand in the same table as those of [`Config`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct LinkOptions {
+    /// Whether links may run over UDP, default true. Turn it off in a network that throttles UDP, so
+    /// that all links of this node run over TCP.
+    pub udp: bool,
+}
+
+impl LinkOptions {
+    /// Checks that the options fit the other settings.
+    ///
+    /// # Errors
+    /// Both UDP and TCP are off.
+    pub fn check(&self, config: &Config) -> Result<(), ConfigError> {
+        if self.udp || config.tcp {
+            return Ok(());
+        }
+        let problem = "it cannot be off while tcp is off too".to_owned();
+        Err(ConfigError {
+            field: "udp",
+            problem,
+        })
+    }
+}
+
+impl Default for LinkOptions {
+    fn default() -> Self {
+        Self { udp: true }
+    }
 }
 
 /// The facts about its node that a transport needs besides the settings.

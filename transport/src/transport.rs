@@ -16,6 +16,7 @@ use tracing::warn;
 
 use crate::auth::credentials::{Credentials, RenewError};
 use crate::auth::tls::TlsError;
+use crate::checkup::diagnosis::{self, Diagnosis};
 use crate::checkup::{self, Checkup};
 use crate::dialler;
 use crate::handshake::Handshake;
@@ -27,8 +28,8 @@ use crate::link::tasks::Tasks;
 use crate::socket::Socket;
 use crate::wire::control::KIND_BYTES;
 use crate::{
-    AskError, CloseCode, Config, ConfigError, Gap, GossipReceiver, Gossiped, LinkInfo, Local, Net,
-    Peer, Receive, Stats, StreamListener, quic,
+    AskError, CloseCode, Config, ConfigError, Gap, GossipReceiver, Gossiped, LinkInfo, LinkOptions,
+    LinkPath, Local, Net, Peer, Receive, Stats, StreamListener, quic,
 };
 
 /// A node's end of all its links.
@@ -92,6 +93,24 @@ impl Transport {
         tasks: TaskTracker,
         token: CancellationToken,
     ) -> Result<(Self, GossipReceiver), StartError> {
+        let settings = (config, LinkOptions::default());
+        Self::start_with(settings, local, identity, net, receiver, tasks, token)
+    }
+
+    /// Like [`start`](Self::start), with further options.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    pub fn start_with(
+        (config, options): (Config, LinkOptions),
+        local: Local,
+        identity: Identity,
+        net: Arc<dyn Net>,
+        receiver: Arc<dyn Receive>,
+        tasks: TaskTracker,
+        token: CancellationToken,
+    ) -> Result<(Self, GossipReceiver), StartError> {
+        options.check(&config)?;
         Count::<1, FRAME_BYTES_MAX>::try_from(local.frame_bytes_max).map_err(StartError::Frame)?;
         config.check(local.frame_bytes_max)?;
         let credentials = Credentials::new(&config, &identity, net.clone())?;
@@ -117,7 +136,15 @@ impl Transport {
         let local = Local { listen, ..local };
         let token = token.child_token();
         let tasks = Tasks::new(net, tasks, token.clone());
-        let links = Links::new(run, config, local, (endpoint, socket), credentials, tasks);
+        let links = Links::new(
+            run,
+            config,
+            options,
+            local,
+            (endpoint, socket),
+            credentials,
+            tasks,
+        );
         let links = Arc::new(links);
         let gossip = GossipReceiver::new(links.gossip_inbox.clone(), token.clone());
         let handshake = Arc::new(Handshake {
@@ -336,9 +363,36 @@ impl Transport {
         self.links.failures.latest()
     }
 
+    /// Returns the reason for the last failed dial of an address.
+    pub fn dial_failure(&self, addr: SocketAddr) -> Option<String> {
+        self.links.failures.of(addr)
+    }
+
+    /// Returns the path of the last link to a peer that was lost.
+    pub fn last_path(&self, peer: &NodeId) -> Option<LinkPath> {
+        self.links.last_path(peer)
+    }
+
     /// Tests the node's ports, paths and clock against its peers. It takes a few seconds at most.
     pub async fn check_up(&self) -> Checkup {
         checkup::check(&self.links, self.tcp_port.is_open()).await
+    }
+
+    /// Tries UDP, TCP and the proxy to find out which node answers at an address, or why none does.
+    /// It takes a few seconds, and changes no link.
+    pub async fn diagnose(&self, addr: SocketAddr) -> Diagnosis {
+        diagnosis::diagnose(&self.links, addr).await
+    }
+
+    /// Records the addresses of a seed's `host:port`, so that the proxy is asked for the name. If the
+    /// proxy may resolve the name, returns a stand-in address under which to [`gossip`](Self::gossip) to it.
+    pub fn name_seed(&self, name: &str, addrs: &[SocketAddr]) -> Option<SocketAddr> {
+        let Config { proxy, tcp, .. } = &self.links.config;
+        let is_served = proxy.as_ref()?.serves(name) && *tcp;
+        self.links
+            .seed_names
+            .record(name, addrs)
+            .filter(|_| is_served)
     }
 
     /// Shares the node's TCP port with another TLS service, and opens the port if necessary. The

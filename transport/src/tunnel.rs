@@ -7,13 +7,14 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quinn::udp::RecvMeta;
 use rustls::pki_types::ServerName;
 use tidings_identity::NodeId;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::consume_budget;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::{TlsConnector, TlsStream};
 use tracing::debug;
 
@@ -22,25 +23,57 @@ use crate::link::links::Links;
 use crate::socket::Socket;
 use crate::socket::route::Route;
 use crate::socket::tunnels::Tunnel;
-use crate::{ByteStream, CloseCode, TcpOrigin};
+use crate::{ByteStream, CloseCode, TcpOrigin, TcpPath};
 
 type Secured = TlsStream<Box<dyn ByteStream>>;
 
-/// Opens a TCP connection, through the proxy if the settings name one. Otherwise it comes from the same
-/// address as the node's UDP packets if it can, so that the same routes and firewall rules apply.
-pub(crate) async fn connect(links: &Links, addr: SocketAddr) -> io::Result<Box<dyn ByteStream>> {
+/// Opens a connection that has passed TLS, on the first path that works. TLS is part of the race,
+/// because some firewalls accept every connection and then drop it.
+pub(crate) async fn connect(links: &Links, addr: SocketAddr) -> io::Result<Secured> {
+    let connected = try_paths(links, addr, links.config.handshake_timeout.get()).await;
+    connected.map_err(TcpPath::combine)
+}
+
+/// Like [`connect`], but returns the failure of each path. TCP and TLS may each take `step_max`.
+pub(crate) async fn try_paths(
+    links: &Links,
+    addr: SocketAddr,
+    step_max: Duration,
+) -> Result<Secured, Vec<(TcpPath, io::Error)>> {
+    let advertised = |peer: &NodeId| links.decide(|mesh| mesh.kept_at(peer));
+    let paths = links
+        .seed_names
+        .paths(addr, links.config.proxy.as_ref(), advertised);
+    let deadline = Instant::now() + step_max;
+    let attempt = |path: TcpPath| async move {
+        let connecting = links.tasks.net().connect_stream(addr, origin(links, &path));
+        let stream = timeout_at(deadline, connecting)
+            .await
+            .map_err(|_| path.timed_out())??;
+        let secured = timeout(step_max, secure(links, stream)).await;
+        secured.map_err(|_| path.error(io::ErrorKind::NotConnected, STALLED))?
+    };
+    let (_, stream) = TcpPath::race(paths, step_max / HEAD_STARTS_PER_STEP, attempt).await?;
+    if let Some(node) = peer(&stream) {
+        links.seed_names.record_answer(addr, &node);
+    }
+    Ok(stream)
+}
+
+/// A direct connection comes from the same address as the node's UDP packets if it can, so that the
+/// same routes and firewall rules apply.
+fn origin<'a>(links: &Links, TcpPath { addr, proxy }: &'a TcpPath) -> TcpOrigin<'a> {
     let ip = links.local.listen.ip();
     let can_reach = ip.is_ipv4() == addr.is_ipv4() && ip.is_loopback() == addr.ip().is_loopback();
-    let origin = match &links.config.proxy {
+    match proxy {
         Some(proxy) => TcpOrigin::Proxy(proxy),
         None if can_reach && !ip.is_unspecified() => TcpOrigin::Address(ip),
         None => TcpOrigin::Any,
-    };
-    links.tasks.net().connect_stream(addr, origin).await
+    }
 }
 
 /// Performs the TLS handshake as the dialler. Any node of the cluster may answer.
-pub(crate) async fn secure(links: &Links, stream: Box<dyn ByteStream>) -> io::Result<Secured> {
+async fn secure(links: &Links, stream: Box<dyn ByteStream>) -> io::Result<Secured> {
     let name = ServerName::try_from(links.credentials.cluster.any_node());
     let connector = TlsConnector::from(links.credentials.tunnel().client);
     let connecting = connector.connect(name.map_err(io::Error::other)?, stream);
@@ -124,4 +157,7 @@ async fn write(mut stream: impl AsyncWrite + Unpin, tunnel: &Tunnel) -> io::Resu
     }
 }
 
-const LAST_PACKETS_WAIT: std::time::Duration = std::time::Duration::from_millis(100);
+const STALLED: &str = "the connection opens, but nothing answers on it";
+/// The last of three paths still has two thirds of the time.
+const HEAD_STARTS_PER_STEP: u32 = 6;
+const LAST_PACKETS_WAIT: Duration = Duration::from_millis(100);

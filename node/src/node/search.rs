@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -16,7 +17,7 @@ use tidings_membership::Membership;
 use tidings_transport::{Net, Transport};
 use tokio::net::lookup_host;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::seeds::Seed;
@@ -42,9 +43,11 @@ pub(crate) struct Search {
 struct Sought {
     seed: Seed,
     /// The addresses of other nodes from its last successful lookup. A failed lookup keeps them.
+    /// Until then, a name that the proxy may resolve has a stand-in address.
     addrs: Vec<SocketAddr>,
     /// The problem with the last lookup.
     problem: Option<String>,
+    is_looked_up: bool,
     /// Whether it is the address of a peer in an earlier run, and not from the settings.
     is_remembered: bool,
 }
@@ -67,6 +70,7 @@ impl Sought {
         };
         let is_news = self.problem != problem;
         self.problem = problem;
+        self.is_looked_up = true;
         is_news
     }
 }
@@ -96,6 +100,7 @@ impl Search {
         let others = all.filter(|(_, seed)| !is_own(seed));
         let sought = others.map(|(index, seed)| Sought {
             seed,
+            is_looked_up: false,
             is_remembered: index >= seeds.len(),
             addrs: Vec::new(),
             problem: None,
@@ -112,6 +117,21 @@ impl Search {
     /// Returns the addresses found so far, and later ones.
     pub(crate) fn addrs(&self) -> watch::Receiver<Vec<SocketAddr>> {
         self.addrs.subscribe()
+    }
+
+    /// Returns the addresses of a seed, or why it has none. A seed that leads only to this node has
+    /// an empty list.
+    pub(crate) fn addrs_of(&self, seed: &Seed) -> Result<Vec<SocketAddr>, String> {
+        let all = self.sought.lock();
+        let Some(sought) = all.iter().find(|sought| sought.seed == *seed) else {
+            return Ok(Vec::new());
+        };
+        match &sought.problem {
+            _ if !sought.addrs.is_empty() => Ok(sought.addrs.clone()),
+            Some(problem) => Err(problem.clone()),
+            None if sought.is_looked_up => Ok(Vec::new()),
+            None => Err("the name server has not answered yet".to_owned()),
+        }
     }
 
     /// Returns whether the search has [finished](Self::finish), or has found no peer for long
@@ -148,14 +168,17 @@ impl Search {
                  {everywhere}:{port}"
             ));
         }
-        let transport = self.transport.as_ref();
-        let dial = transport.and_then(Transport::last_dial_failure);
+        let dial_failure = |addr: &SocketAddr| self.transport.as_ref()?.dial_failure(*addr);
         let sought = self.sought.lock();
-        let lookups = sought.iter().filter_map(|sought| {
-            let problem = sought.problem.as_ref()?;
+        let problems = sought.iter().filter_map(|sought| {
+            let problem = sought
+                .addrs
+                .iter()
+                .find_map(dial_failure)
+                .or_else(|| sought.problem.clone())?;
             Some(format!("{}: {problem}", sought.seed))
         });
-        let problems: Vec<_> = dial.into_iter().chain(lookups).take(PROBLEMS_MAX).collect();
+        let problems: Vec<_> = problems.take(PROBLEMS_MAX).collect();
         Some(match problems.is_empty() {
             false => problems.join("; "),
             true if self.addrs.borrow().is_empty() => "the seeds lead to no other node".to_owned(),
@@ -176,7 +199,13 @@ impl Search {
             let (has_peer, look_up) = (&has_peer, &look_up);
             async move {
                 loop {
-                    let found = look_up(seed.clone()).await;
+                    let mut lookup = pin!(look_up(seed.clone()));
+                    let found = if let Ok(found) = timeout(RETRY, &mut lookup).await {
+                        found
+                    } else {
+                        self.record_delay(index);
+                        lookup.await
+                    };
                     self.record(index, found.map_err(|error| error.to_string()));
                     let looked_up = Instant::now();
                     sleep(RETRY).await;
@@ -214,13 +243,37 @@ impl Search {
         let mut all = self.sought.lock();
         let sought = &mut all[index];
         let is_news = sought.update(found);
+        self.tell_transport(sought);
         let Sought { seed, addrs, .. } = &*sought;
         match &sought.problem {
+            Some(problem) if is_news && addrs.iter().any(|addr| addr.ip().is_unspecified()) => {
+                info!(%seed, %problem, "the proxy has to resolve a seed");
+            }
             Some(problem) if is_news => warn!(%seed, %problem, "cannot use a seed"),
             None if is_news => info!(%seed, ?addrs, "a seed can be used again"),
             _ => {}
         }
         self.publish(&all);
+    }
+
+    /// Records that a lookup is slow. Without outside DNS, it may take half a minute to fail.
+    fn record_delay(&self, index: usize) {
+        let mut all = self.sought.lock();
+        self.tell_transport(&mut all[index]);
+        self.publish(&all);
+    }
+
+    /// Gives the transport a seed's name for the proxy.
+    fn tell_transport(&self, sought: &mut Sought) {
+        if let Some(transport) = &self.transport
+            && sought.seed.addr().is_none()
+        {
+            let stand_in = transport.name_seed(sought.seed.as_str(), &sought.addrs);
+            let is_resolved = sought.is_looked_up && sought.problem.is_none();
+            if !is_resolved && sought.addrs.is_empty() {
+                sought.addrs.extend(stand_in);
+            }
+        }
     }
 
     fn publish(&self, all: &[Sought]) {
@@ -282,7 +335,6 @@ mod tests {
     use std::future::pending;
 
     use tidings_transport::SystemNet;
-    use tokio::time::timeout;
 
     use super::*;
 
@@ -340,6 +392,7 @@ mod tests {
     fn a_problem_is_reported_once_and_again_when_it_changes() {
         let mut sought = Sought {
             seed: "n2:1".parse().unwrap(),
+            is_looked_up: false,
             is_remembered: false,
             addrs: Vec::new(),
             problem: None,

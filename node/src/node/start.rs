@@ -1,14 +1,14 @@
 //! Starts the parts of a node, and connects them.
 
-use std::net::Ipv6Addr;
+use std::net::{Ipv6Addr, ToSocketAddrs};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tidings_identity::{ClusterName, Identity, NodeRun};
 use tidings_membership::{Credentials, EventSink, Membership, Pipe};
-use tidings_transport::{Budget, Local, Net, SystemNet, Transport};
-use tokio::sync::{OnceCell, mpsc};
+use tidings_transport::{Budget, LinkOptions, Local, Net, SystemNet, Transport};
+use tokio::sync::{OnceCell, Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -16,6 +16,7 @@ use tracing::warn;
 
 use super::config::Config;
 use super::error::StartError;
+use super::reachability::DIAGNOSES_MAX;
 use super::receiving::Receiver;
 use super::search::Search;
 use super::stored::Stored;
@@ -55,9 +56,21 @@ impl Node {
         config: Config,
         identity: Option<Identity>,
     ) -> Result<Self, StartError> {
+        Self::start_guarded_with(config, LinkOptions::default(), identity).await
+    }
+
+    /// Like [`start_guarded`](Self::start_guarded), with further options for the links.
+    ///
+    /// # Errors
+    /// As [`start_on`](Self::start_on).
+    pub async fn start_guarded_with(
+        config: Config,
+        options: LinkOptions,
+        identity: Option<Identity>,
+    ) -> Result<Self, StartError> {
         let disk = data_disk(&config);
         let (node, stored, queues) =
-            Self::assemble_boxed(config, identity, Arc::new(SystemNet), disk).await?;
+            Self::assemble_boxed(config, options, identity, Arc::new(SystemNet), disk).await?;
         node.inner.jobs.require_guard();
         node.spawn_tasks(stored, queues);
         Ok(node)
@@ -90,7 +103,8 @@ impl Node {
         net: Arc<dyn Net>,
         disk: Option<Arc<dyn Disk>>,
     ) -> Result<Self, StartError> {
-        let (node, stored, queues) = Self::assemble_boxed(config, identity, net, disk).await?;
+        let (node, stored, queues) =
+            Self::assemble_boxed(config, LinkOptions::default(), identity, net, disk).await?;
         node.spawn_tasks(stored, queues);
         Ok(node)
     }
@@ -99,16 +113,18 @@ impl Node {
     /// program that starts a node would compile them again.
     fn assemble_boxed(
         config: Config,
+        options: LinkOptions,
         identity: Option<Identity>,
         net: Arc<dyn Net>,
         disk: Option<Arc<dyn Disk>>,
     ) -> BoxFuture<'static, Result<(Self, Stored, Queues), StartError>> {
-        Box::pin(Self::assemble(config, identity, net, disk))
+        Box::pin(Self::assemble(config, options, identity, net, disk))
     }
 
     /// Returns a node whose own tasks do not run yet, and the inputs of those tasks.
     async fn assemble(
         config: Config,
+        options: LinkOptions,
         identity: Option<Identity>,
         net: Arc<dyn Net>,
         disk: Option<Arc<dyn Disk>>,
@@ -147,6 +163,7 @@ impl Node {
         let (to_answer, questions) = mpsc::unbounded_channel();
         let network = Network {
             config: &config,
+            options,
             cluster: &cluster,
             stored: &stored,
             net: &net,
@@ -196,6 +213,7 @@ impl Node {
                 incarnation,
                 sessions: Arc::new(sessions),
                 search: Arc::new(search),
+                diagnoses: Semaphore::new(DIAGNOSES_MAX),
                 kept_file,
                 jobs,
                 net,
@@ -225,6 +243,7 @@ fn data_disk(config: &Config) -> Option<Arc<dyn Disk>> {
 /// The parts of a starting node that its links and its membership need.
 struct Network<'a> {
     config: &'a Config,
+    options: LinkOptions,
     cluster: &'a ClusterName,
     stored: &'a Stored,
     net: &'a Arc<dyn Net>,
@@ -301,7 +320,13 @@ impl Network<'_> {
         }
         let has_ipv6 = net.has_addr((Ipv6Addr::UNSPECIFIED, 0).into());
         let source_addr = |target| net.source_addr(target).ok();
-        let (listen, advertise) = config.own_addrs(source_addr, has_ipv6)?;
+        let (listen, advertise) = config.own_addrs(source_addr, has_ipv6).or_else(|_| {
+            // A closed network may have a route only to its proxy.
+            let proxy = config.links.proxy.as_ref();
+            let addrs = proxy.and_then(|proxy| proxy.host_and_port().to_socket_addrs().ok());
+            let source = addrs.and_then(|mut addrs| addrs.find_map(source_addr));
+            config.own_addrs(|_| source, has_ipv6)
+        })?;
         let local = Local {
             listen,
             advertise,
@@ -310,8 +335,8 @@ impl Network<'_> {
             budget: Arc::clone(self.budget),
         };
         let (signer, trust) = (identity.signer(), identity.trust()?);
-        let (transport, inbound) = Transport::start(
-            config.links.clone(),
+        let (transport, inbound) = Transport::start_with(
+            (config.links.clone(), self.options),
             local,
             identity,
             net.clone(),

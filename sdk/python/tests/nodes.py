@@ -77,8 +77,9 @@ class Node:
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
+        env = {name: value for name, value in os.environ.items() if not name.upper().endswith("_PROXY")}
         with (self.directory / "log").open("a") as log:
-            self.process = subprocess.Popen([self.program, "run", *self.arguments], stdout=log, stderr=log)
+            self.process = subprocess.Popen([self.program, "run", *self.arguments], stdout=log, stderr=log, env=env)
 
     def wait_for_nodes(self, count: int) -> None:
         deadline = time.monotonic() + PATIENCE

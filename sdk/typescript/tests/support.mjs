@@ -33,7 +33,8 @@ export function newDirectory() {
 
 /** Starts a process that does not keep the tests from ending. */
 export function start(command, args, options) {
-  const child = spawn(command, args, { stdio: ["ignore", "pipe", "ignore"], ...options });
+  const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !/_proxy$/i.test(name)));
+  const child = spawn(command, args, { env, stdio: ["ignore", "pipe", "ignore"], ...options });
   children.add(child);
   child.unref();
   child.stdout.unref();

@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 
 use crate::tls::status::CertificateStatus;
 
-pub use client::{RequestError, answers_over_udp, request, request_through};
+pub use client::{RequestError, answers_over_udp, request, request_through, request_with_path};
 pub use issuer::{Issuer, IssuerError};
 pub use ledger::Offer;
 pub use messages::{Refusal, Request, Welcome};

@@ -2,7 +2,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use tidings::config::ConfigError;
+use tidings::config::{ConfigError, LinkOptions};
 use tidings::errors::StartError;
 use tidings::gateway::Guest;
 use tidings::{Identity, Node};
@@ -57,12 +57,24 @@ impl Sidecar {
     /// # Errors
     /// See [`SidecarError`]. Nothing is left running then.
     pub async fn start(config: Config, identity: Option<Identity>) -> Result<Self, SidecarError> {
+        Self::start_with(config, LinkOptions::default(), identity).await
+    }
+
+    /// Like [`start`](Self::start), with further options for the links.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start).
+    pub async fn start_with(
+        config: Config,
+        options: LinkOptions,
+        identity: Option<Identity>,
+    ) -> Result<Self, SidecarError> {
         config.check(identity.as_ref())?;
         let identities = Identities::new(&config.access)?;
         let listeners = BoundListeners::bind(&config).await?;
         // Find a bad certificate before other nodes know of this one.
         gateway::check_tls(&config.gateway)?;
-        let node = Node::start_guarded(config.node.clone(), identity).await?;
+        let node = Node::start_guarded_with(config.node.clone(), options, identity).await?;
         let joins = joins(&config, &node)?;
         let mut sidecar = listeners.open(node, &config, identities).await?;
         if let Some(dir) = config.tls_dir.clone() {

@@ -37,7 +37,11 @@ pub(crate) fn check(args: &CheckArgs) -> anyhow::Result<()> {
     for warning in settings.config.access.warnings() {
         output::write_stderr(format_args!("warning: {warning}"));
     }
-    output::write_stdout(toml::Table::try_from(&settings.config)?.to_string())
+    let mut all = toml::Table::try_from(&settings.config)?;
+    if let Some(toml::Value::Table(links)) = all.get_mut("links") {
+        links.extend(toml::Table::try_from(settings.link_options)?);
+    }
+    output::write_stdout(all.to_string())
 }
 
 /// Prints a settings file with all settings as comments.

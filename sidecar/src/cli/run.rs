@@ -14,6 +14,7 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use clap::Args;
+use tidings::config::Proxy;
 use tidings::view::Incarnation;
 use tidings_servers::api::Owner;
 use tidings_servers::listeners::{PortTaken, descriptors};
@@ -101,6 +102,7 @@ async fn run_once(
     let mut drains = signals::listen(SignalKind::user_defined2())?;
     let Settings {
         mut config,
+        link_options,
         identity,
         unknown_variables,
     } = args.settings.load()?;
@@ -110,12 +112,18 @@ async fn run_once(
     for variable in unknown_variables {
         warn!(%variable, "environment variable matches no setting");
     }
+    if identity.is_some() && config.node.links.proxy.is_none() {
+        match Proxy::from_environment() {
+            Ok(proxy) => config.node.links.proxy = proxy,
+            Err(error) => warn!(%error, "ignoring HTTPS_PROXY"),
+        }
+    }
     let owner = args.background.is_some().then(this_user);
     let raised = descriptors::raise();
     let clients_wanted = config.node.limits.sessions_max.get();
     let listen = config.node.listen;
     let sidecar = tokio::select! {
-        started = Sidecar::start(config, identity) => match started {
+        started = Sidecar::start_with(config, link_options, identity) => match started {
             Err(SidecarError::Node(error)) if PortTaken::is_cause_of(&error) => {
                 return Err(PortTaken::udp(listen).into());
             }

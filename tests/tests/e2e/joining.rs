@@ -3,23 +3,20 @@
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, Result};
-use tidings_tests::{Cluster, Program, binary};
+use tidings_tests::{Cluster, Program, binary, isolated};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 /// Runs `tidings` in the network of a node.
 fn run_on(cluster: &Cluster, number: usize, dir: &Path, line: &str) -> Result<Program> {
-    let mut command = Command::new("nsenter");
+    let mut command = isolated("nsenter");
     command
         .arg(format!("--net=/run/netns/{}", cluster.node(number)?.ns))
         .arg(binary())
         .args(line.split(' '))
-        .env_remove("TIDINGS_BIN")
-        .env_remove("TIDINGS_PREVIOUS_BIN")
         .current_dir(dir);
     Program::start(command)
 }

@@ -127,9 +127,7 @@ async fn open_tunnel(
     addr: SocketAddr,
     expected: Option<&NodeId>,
 ) -> io::Result<SocketAddr> {
-    let step_max = links.config.handshake_timeout.get();
-    let stream = timeout(step_max, tunnel::connect(links, addr)).await??;
-    let stream = timeout(step_max, tunnel::secure(links, stream)).await??;
+    let stream = tunnel::connect(links, addr).await?;
     if expected.is_some() && tunnel::peer(&stream).as_ref() != expected {
         return Err(io::Error::other("another node answers"));
     }

@@ -29,10 +29,11 @@ use crate::link::suspensions::Suspensions;
 use crate::link::tasks::Tasks;
 use crate::mesh::{DIALS_MAX, Effect, Mesh, Target};
 use crate::peer::gap::Gaps;
+use crate::seed_names::SeedNames;
 use crate::socket::Socket;
 use crate::stats::Counters;
 use crate::wire::control::KIND_BYTES;
-use crate::{CloseCode, Config, Gossiped, LinkPath, Local, Peer};
+use crate::{CloseCode, Config, Gossiped, LinkOptions, LinkPath, Local, Peer};
 
 /// The peers and links of a node, and the state that their tasks share. Performs the effects of
 /// the [`Mesh`].
@@ -43,11 +44,13 @@ pub(crate) struct Links {
     pub(crate) run: NodeRun,
     pub(crate) started_at: Instant,
     pub(crate) config: Config,
+    pub(crate) options: LinkOptions,
     /// `listen` is the address to which the socket is bound.
     pub(crate) local: Local,
     pub(crate) endpoint: Endpoint,
     pub(crate) socket: Arc<Socket>,
     pub(crate) credentials: Credentials,
+    pub(crate) seed_names: SeedNames,
     pub(crate) tasks: Tasks,
     pub(crate) counters: Arc<Counters>,
     pub(crate) gaps: Arc<Gaps>,
@@ -95,6 +98,7 @@ impl Links {
     pub(crate) fn new(
         run: NodeRun,
         config: Config,
+        options: LinkOptions,
         local: Local,
         (endpoint, socket): (Endpoint, Arc<Socket>),
         credentials: Credentials,
@@ -114,9 +118,11 @@ impl Links {
             run,
             started_at: Instant::now(),
             config,
+            options,
             local,
             endpoint,
             credentials,
+            seed_names: SeedNames::default(),
             tasks,
             counters: Arc::clone(&socket.counters),
             socket,

@@ -58,6 +58,25 @@ impl Refusal {
         Some(Self { cause, by_peer })
     }
 
+    /// Returns the refusal that ended TLS over TCP, if one did.
+    pub(crate) fn from_tls(error: &std::io::Error) -> Option<Self> {
+        let (alert, by_peer) = match error.get_ref()?.downcast_ref()? {
+            rustls::Error::AlertReceived(alert) => (*alert, true),
+            rustls::Error::InvalidCertificate(error) => (error.clone().into(), false),
+            _ => return None,
+        };
+        let cause = Cause::Alert(alert.into());
+        Some(Self { cause, by_peer })
+    }
+
+    /// Returns the alert of a refusal by TLS, and whether the peer has sent it.
+    pub(crate) fn alert(self) -> Option<(AlertDescription, bool)> {
+        match self.cause {
+            Cause::Alert(alert) => Some((alert.into(), self.by_peer)),
+            Cause::Code(_) => None,
+        }
+    }
+
     /// Returns whether a connection ended because another node answered than the one
     /// that was dialled.
     pub(crate) fn is_wrong_name(error: &ConnectionError) -> bool {

@@ -52,10 +52,7 @@ async fn dial_back(links: &Links, link: &Link) -> OpenPorts {
         CloseCode::Abandoned.close(&connection);
         Some(())
     };
-    let tcp = async {
-        let stream = tunnel::connect(links, addr).await.ok()?;
-        tunnel::peer(&tunnel::secure(links, stream).await.ok()?)
-    };
+    let tcp = async { tunnel::peer(&tunnel::connect(links, addr).await.ok()?) };
     let (udp, tcp) = tokio::join!(udp, timeout(links.config.handshake_timeout.get(), tcp));
     OpenPorts {
         udp: udp.is_some(),

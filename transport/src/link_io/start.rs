@@ -24,7 +24,7 @@ pub(crate) fn start_link_tasks(
     spawn_writer(tasks, &link, open_lanes(link.clone(), links.clone()));
     tasks.spawn(reader.clone().read_control(receive));
     tasks.spawn(accept_lanes(reader));
-    tasks.spawn(supervise(link, guard));
+    tasks.spawn(supervise(link, guard, links.options.udp));
 }
 
 fn spawn_writer(tasks: &Tasks, link: &Arc<Link>, task: impl Future<Output = ()> + Send + 'static) {
@@ -54,10 +54,10 @@ async fn accept_lanes(reader: LinkReader) {
 }
 
 /// Holds the guard for as long as its connection lasts.
-async fn supervise(link: Arc<Link>, guard: ConnectionGuard) {
+async fn supervise(link: Arc<Link>, guard: ConnectionGuard, wants_udp: bool) {
     let (peer, incarnation, addr) = (&link.run.node, link.run.incarnation, link.run.addr);
     info!(%peer, %incarnation, %addr, path = %link.path, "link up");
-    if link.path == LinkPath::Tcp && link.connection.side().is_client() {
+    if wants_udp && link.path == LinkPath::Tcp && link.connection.side().is_client() {
         warn!(
             %peer, addr = %link.remote,
             "UDP gets no answer, so the link runs over TCP, which is slower; `tidings doctor` tells more"

@@ -2,7 +2,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use tidings::config::{Net, SystemNet};
-use tidings::monitoring::{Checkup, OpenPorts, PeerCheckup};
+use tidings::monitoring::{Checkup, OpenPorts, PeerCheckup, Reachability};
 use tidings::{Node, NodeId};
 
 use super::nodes::NodeAnswer;
@@ -22,6 +22,9 @@ pub struct CheckupAnswer {
     pub too_old_for_policy: Vec<NodeId>,
     /// Whether it listens for peers on TCP.
     pub listens_on_tcp: bool,
+    /// Whether its settings forbid links over UDP.
+    #[serde(default)]
+    pub udp_off: bool,
     /// Whether its store of jobs is damaged.
     #[serde(default)]
     pub job_store_damaged: bool,
@@ -32,6 +35,9 @@ pub struct CheckupAnswer {
     pub socket_buffer_bytes: Option<usize>,
     /// One entry for each link.
     pub peers: Vec<PeerCheckupAnswer>,
+    /// Whether it reaches its seeds and lost peers.
+    #[serde(default)]
+    pub reachability: Reachability,
     /// Its unfinished jobs that have no second copy on a reachable node. 0 if it was always alone.
     #[serde(default)]
     pub jobs_lacking_copies: u64,
@@ -94,7 +100,7 @@ pub struct PeerCheckupAnswer {
 impl CheckupAnswer {
     /// Tests this node. Only its sidecar knows `renewal` and `authority`, so both are `None`.
     pub async fn of(node: &Node) -> Self {
-        let checkup = node.check_up().await;
+        let (checkup, reachability) = tokio::join!(node.check_up(), node.reachability());
         let certificate = node.certificate().zip(node.revocations());
         let peers = |checkup: &Checkup| checkup.peers.iter().map(Into::into).collect();
         Self {
@@ -108,6 +114,7 @@ impl CheckupAnswer {
             now_unix: SystemNet.unix_time().as_secs(),
             job_store_damaged: node.job_stats().is_store_damaged,
             job_store_failing: node.job_stats().is_store_failing,
+            udp_off: checkup.as_ref().is_some_and(|checkup| checkup.is_udp_off),
             listens_on_tcp: checkup
                 .as_ref()
                 .is_some_and(|checkup| checkup.listens_on_tcp),
@@ -116,6 +123,7 @@ impl CheckupAnswer {
                 .and_then(|checkup| checkup.socket_buffer_bytes),
             peers: checkup.as_ref().map(peers).unwrap_or_default(),
             jobs_lacking_copies: jobs_lacking_copies(node),
+            reachability,
             renewal: None,
             authority: None,
         }

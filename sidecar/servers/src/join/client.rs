@@ -1,11 +1,15 @@
-use std::io::{self, ErrorKind};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::pin::pin;
 use std::time::Duration;
 
 use tidings::config::{Net, Proxy, SystemNet, TcpOrigin};
+use tidings::gateway::TcpPath;
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 use super::messages::{self, ANSWER_BYTES_MAX, Refusal, Request, Welcome};
 use super::tls;
@@ -65,7 +69,8 @@ pub async fn request(
     request_through(None, issuer, token, request).await
 }
 
-/// Works like [`request`], through a proxy if there is one.
+/// Works like [`request`], but also tries this proxy. The address is unspecified if only the proxy
+/// can resolve the issuer's name.
 ///
 /// # Errors
 /// As [`request`].
@@ -75,29 +80,23 @@ pub async fn request_through(
     token: &Token,
     request: &Request,
 ) -> Result<(Welcome, SocketAddr), RequestError> {
-    // A load balancer may choose a node that cannot forward the request, such as one that is starting.
-    for attempt in 0..RETRIES {
-        match request_once(proxy, issuer, token, request, attempt).await {
-            Err(RequestError::Handshake(_)) => sleep(RETRY_DELAY).await,
-            result => return result,
-        }
-    }
-    request_once(proxy, issuer, token, request, RETRIES).await
+    let (welcome, path) = request_with_path(proxy, issuer, token, request).await?;
+    Ok((welcome, path.addr))
 }
 
-async fn request_once(
+/// Works like [`request_through`], and returns the path that has worked.
+///
+/// # Errors
+/// As [`request`].
+pub async fn request_with_path(
     proxy: Option<&Proxy>,
     issuer: &Address,
     token: &Token,
     request: &Request,
-    attempt: usize,
-) -> Result<(Welcome, SocketAddr), RequestError> {
-    let (stream, addr) = connect(proxy, issuer, attempt)
-        .await
-        .map_err(RequestError::Connect)?;
+) -> Result<(Welcome, TcpPath), RequestError> {
+    let connector = tls::connector(token.authority)?;
+    let (path, mut stream) = connect(proxy, issuer, &connector).await?;
     let exchange = async {
-        let handshake = tls::connector(token.authority)?.connect(addr.ip().into(), stream);
-        let mut stream = handshake.await.map_err(explain_handshake)?;
         messages::send(&mut stream, request)
             .await
             .map_err(RequestError::Send)?;
@@ -105,7 +104,7 @@ async fn request_once(
         Ok::<_, RequestError>(answer.await.map_err(RequestError::Receive)??)
     };
     let welcome = timeout(ANSWER_MAX, exchange).await??;
-    Ok((welcome, addr))
+    Ok((welcome, path))
 }
 
 /// Returns whether the node at this address answers over UDP, within two seconds.
@@ -132,30 +131,72 @@ pub async fn answers_over_udp(addr: SocketAddr) -> bool {
     false
 }
 
-/// Tries each address of the host, beginning with another one in each attempt. Tries again for a while,
-/// because the issuer may just be starting.
-async fn connect(
-    proxy: Option<&Proxy>,
-    issuer: &Address,
-    attempt: usize,
-) -> io::Result<(TcpStream, SocketAddr)> {
-    let origin = proxy.map_or(TcpOrigin::Any, TcpOrigin::Proxy);
-    let addrs: Vec<_> = lookup_host((&*issuer.host, issuer.port)).await?.collect();
+type Connected = Result<(TcpPath, TlsStream<TcpStream>), RequestError>;
+
+/// Looks the issuer up and connects to it. The proxy resolves the name if the lookup fails or is slow.
+async fn connect(proxy: Option<&Proxy>, issuer: &Address, connector: &TlsConnector) -> Connected {
+    let name = issuer.host_and_port();
+    let name = issuer.host.parse::<IpAddr>().is_err().then_some(&*name);
+    let paths_to = |addr| TcpPath::all(addr, name, proxy);
+    let by_name = paths_to((Ipv4Addr::UNSPECIFIED, issuer.port).into());
+    let mut lookup = pin!(lookup_host((&*issuer.host, issuer.port)));
+    let addrs = match timeout(HEAD_START, &mut lookup).await {
+        Ok(Ok(addrs)) => addrs,
+        Ok(Err(error)) if by_name.is_empty() => return Err(RequestError::Connect(error)),
+        Ok(Err(_)) => return try_paths(by_name, connector).await,
+        Err(_) if by_name.is_empty() => lookup.await.map_err(RequestError::Connect)?,
+        Err(_) => tokio::select! {
+            Ok(addrs) = lookup => addrs,
+            connected = try_paths(by_name, connector) => return connected,
+        },
+    };
+    try_paths(addrs.flat_map(paths_to).collect(), connector).await
+}
+
+/// Tries again for a while, because the issuer may just be starting, and a load balancer may choose a
+/// node that cannot forward the request.
+async fn try_paths(mut paths: Vec<TcpPath>, connector: &TlsConnector) -> Connected {
     let deadline = Instant::now() + CONNECT_MAX;
+    let mut retries = 0..RETRIES;
     loop {
-        let mut error = ErrorKind::TimedOut.into();
-        for &addr in addrs.iter().cycle().skip(attempt).take(addrs.len()) {
-            match timeout(CONNECT_MAX, SystemNet.connect_tcp(addr, origin)).await {
-                Ok(Ok(stream)) => return Ok((stream, addr)),
-                Ok(Err(failed)) => error = failed,
-                Err(_) => {}
+        let attempt = |path| try_path(path, connector);
+        let failures = match TcpPath::race(paths.clone(), HEAD_START, attempt).await {
+            Ok(connected) => return Ok(connected),
+            Err(failures) => failures,
+        };
+        let mut unreached = Vec::new();
+        let mut reached = Vec::new();
+        for (path, error) in failures {
+            match error {
+                RequestError::Connect(error) => unreached.push((path, error)),
+                RequestError::Handshake(_) if !retries.is_empty() => reached.push(path),
+                error => return Err(error),
             }
         }
-        if Instant::now() >= deadline {
-            return Err(error);
+        if !reached.is_empty() {
+            retries.next();
+            paths = reached;
+        } else if Instant::now() >= deadline {
+            return Err(RequestError::Connect(TcpPath::combine(unreached)));
         }
         sleep(RETRY_DELAY).await;
     }
+}
+
+async fn try_path(
+    path: TcpPath,
+    connector: &TlsConnector,
+) -> Result<TlsStream<TcpStream>, RequestError> {
+    let origin = path.proxy.as_ref().map_or(TcpOrigin::Any, TcpOrigin::Proxy);
+    let stream = timeout(CONNECT_MAX, SystemNet.connect_tcp(path.addr, origin)).await;
+    let stream = stream.unwrap_or_else(|_| Err(path.timed_out()));
+    let handshake = connector.connect(
+        path.addr.ip().into(),
+        stream.map_err(RequestError::Connect)?,
+    );
+    timeout(ANSWER_MAX, handshake)
+        .await?
+        .map_err(explain_handshake)
 }
 
 fn explain_handshake(error: io::Error) -> RequestError {
@@ -168,6 +209,8 @@ fn explain_handshake(error: io::Error) -> RequestError {
 const NO_ANSWER: &str =
     "there is no answer; run the command again, which costs no use of the token";
 const CONNECT_MAX: Duration = Duration::from_secs(10);
+/// How long a path, or the name server, is tried alone.
+const HEAD_START: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const RETRIES: usize = 7;
 const UDP_ATTEMPTS: usize = 10;

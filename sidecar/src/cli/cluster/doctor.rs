@@ -1,4 +1,6 @@
+mod finding;
 mod findings;
+mod reachability;
 
 use anyhow::ensure;
 use clap::Args;
@@ -6,12 +8,13 @@ use reqwest::Method;
 use tidings_servers::api::CheckupAnswer;
 
 use crate::cli::client::http::HttpArgs;
-use findings::{Finding, Severity, findings};
+use finding::{Finding, Severity};
+use findings::findings;
 
-/// Test a node's ports, paths, MTU, socket buffers, clock, certificate and jobs, and say what to change
+/// Test a node's ports, seeds, paths, MTU, socket buffers, clock, certificate and jobs, and say what to change
 ///
-/// The node asks its peers what they see. The command exits with 1 if it finds a problem, and with 0
-/// if it only has advice.
+/// The node asks its peers what they see, and tries each seed and each lost peer. The command exits
+/// with 1 if it finds a problem, and with 0 if it only has advice.
 #[derive(Debug, Args)]
 pub(crate) struct DoctorArgs {
     #[command(flatten)]

@@ -79,9 +79,11 @@ fn is_for_node(variable: &str) -> bool {
 }
 
 /// The variables, other than settings, that the node or its libraries read.
-const KEPT: [&str; 11] = [
+const KEPT: [&str; 15] = [
+    "HTTPS_PROXY",
     "LD_LIBRARY_PATH",
     "MALLOC_CONF",
+    "NO_PROXY",
     "PATH",
     "RUST_BACKTRACE",
     "SSL_CERT_DIR",
@@ -91,4 +93,6 @@ const KEPT: [&str; 11] = [
     "TOKIO_WORKER_THREADS",
     "TZ",
     "TZDIR",
+    "https_proxy",
+    "no_proxy",
 ];

@@ -4,11 +4,12 @@ use clap::Args;
 use serde_json::json;
 
 use super::node::LocalArgs;
+use super::private;
 use crate::cli::output;
 
 /// Show the state of the node in the background, and exit with 1 unless it is running
 ///
-/// The command also says if the node is shared, belongs to another user, or is older than this program.
+/// The command also says if the node is shared or private, belongs to another user, or is older than this program.
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
@@ -42,6 +43,9 @@ pub(crate) async fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
         json = json!(running);
         json["outdated"] = running.is_outdated().into();
         text += &format!("{}Version:     {}\n", running.addresses(), running.version);
+        let is_private = running.pid.is_some() && !running.shared && private::url(&node).is_ok();
+        json["private"] = is_private.into();
+        text.extend(is_private.then_some("Access:      private\n"));
         text.extend(running.pid.map(|pid| format!("Process:     {pid}\n")));
     }
     if running.as_ref().is_none_or(|running| running.pid.is_some()) {

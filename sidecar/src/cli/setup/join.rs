@@ -28,6 +28,7 @@ pub(crate) struct JoinArgs {
     token: Option<String>,
     /// An HTTP proxy for a network that allows no other connections to the outside, as in
     /// `http://user:password@proxy.example:3128`; the node keeps it as the setting `links.proxy`.
+    /// Without it, `HTTPS_PROXY` is used if no direct connection works.
     /// The former variable `TIDINGS_LINKS_PROXY` works too
     #[arg(
         long,
@@ -96,21 +97,36 @@ async fn enrol(
         .map(str::parse::<Proxy>)
         .transpose()
         .context("--proxy")?;
-    if let Some(proxy) = proxy {
-        let links = toml::Table::from_iter([("proxy".into(), proxy.into())]);
-        settings.insert("links".into(), links.into());
-    }
+    let parsed = parsed.or_else(|| {
+        let warn = |error: &_| {
+            output::write_stderr(format_args!("warning: ignoring HTTPS_PROXY: {error}"))
+        };
+        Proxy::from_environment().inspect_err(warn).ok()?
+    });
     place.prepare()?;
     let key = NodeKey::read_or_create(&place.tls)?;
     place.hand_over()?;
     let request = Request::new(token, key, name, is_chosen);
-    let (welcome, reached) =
-        join::request_through(parsed.as_ref(), issuer, token, &request).await?;
+    let (welcome, path) = join::request_with_path(parsed.as_ref(), issuer, token, &request).await?;
+    // A service does not get the variables of this shell.
+    let needed = path.proxy.filter(|_| place.is_of_service());
+    if let Some(url) = proxy
+        .map(str::to_owned)
+        .or_else(|| Some(needed?.url_with_password()))
+    {
+        let links = toml::Table::from_iter([("proxy".into(), url.into())]);
+        settings.insert("links".into(), links.into());
+    }
+    let mut addrs = [&[path.addr], &welcome.seeds[..]].concat();
+    addrs.retain(|addr| !addr.ip().is_unspecified());
     // A load balancer may pass only TCP although the nodes themselves answer.
-    let first = welcome.seeds.first().copied().unwrap_or(reached);
+    let answers = async |index: usize| match addrs.get(index) {
+        Some(addr) => join::answers_over_udp(*addr).await,
+        None => false,
+    };
     let has_udp = tokio::select! {
-        true = join::answers_over_udp(reached) => true,
-        true = join::answers_over_udp(first) => true,
+        true = answers(0) => true,
+        true = answers(1) => true,
         else => false,
     };
     if !has_udp {
@@ -120,7 +136,6 @@ async fn enrol(
     }
 
     // The node announces its address on the route to the first seed that is an IP address.
-    let addrs = [&[reached], &welcome.seeds[..]].concat();
     let mut seeds = vec![issuer.host_and_port()];
     for seed in addrs.iter().map(SocketAddr::to_string) {
         if !seeds.contains(&seed) {
@@ -128,7 +143,10 @@ async fn enrol(
         }
     }
     settings.insert("seeds".into(), seeds.into());
-    if args.listen.is_none() && addrs.iter().all(|addr| addr.ip().is_loopback()) {
+    if args.listen.is_none()
+        && addrs.iter().all(|addr| addr.ip().is_loopback())
+        && let Some(reached) = addrs.first()
+    {
         let listen = SocketAddr::new(reached.ip(), PORT);
         settings.insert("listen".into(), listen.to_string().into());
     }

@@ -2,7 +2,9 @@
 
 mod autoscaling;
 mod damage;
+mod doctor;
 mod impostors;
+mod proxies;
 mod renewal;
 mod restores;
 
@@ -19,7 +21,9 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::certificates::has_links;
-use super::process::{Node, Running, complaint, own_ip, path, printed, text, tidings};
+use super::process::{
+    Node, Running, complaint, output, own_ip, path, printed, text, tidings, until,
+};
 use crate::DEADLINE;
 
 /// Machines `n1`, `n2` and so on, each with a directory and a port on one IP address.
@@ -111,6 +115,25 @@ fn is_refused(mut command: Command, reason: &str) {
     let output = command.output().unwrap();
     let said = text(&output.stderr);
     assert!(!output.status.success() && said.contains(reason), "{said}");
+}
+
+/// Waits until `doctor` prints all these texts, and returns whether it succeeds.
+#[track_caller]
+fn doctor_says(node: &Node, texts: &[&str]) -> bool {
+    let mut succeeds = false;
+    until(&texts.join(", "), || {
+        let output = output(&["doctor", "--http", &node.http]);
+        let report = text(&output.stdout);
+        println!("{report}");
+        succeeds = output.status.success();
+        texts.iter().all(|text| report.contains(text))
+    });
+    succeeds
+}
+
+/// Returns an address whose lookup fails without a query, because DNS allows no label this long.
+fn unresolvable() -> String {
+    format!("{}.invalid:443", "x".repeat(64))
 }
 
 fn stop(node: Node) {

@@ -24,6 +24,9 @@ pub(crate) fn tidings(arguments: &[&str]) -> Command {
             command.env_remove(name);
         }
     }
+    for name in ["HTTPS_PROXY", "https_proxy", "NO_PROXY", "no_proxy"] {
+        command.env_remove(name);
+    }
     command.args(arguments).stdin(Stdio::null());
     command
 }

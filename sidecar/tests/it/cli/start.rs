@@ -237,6 +237,12 @@ fn second_user_learns_whose_node_it_is_and_gets_a_private_one() {
             arguments,
         ));
     }
+    let status = said(&mut as_second(
+        started["server"].as_str().unwrap(),
+        &["status"],
+    ));
+    assert!(status.contains("Access:      private"), "{status}");
+    assert_eq!(first.status()["private"], false);
     for arguments in [&["agents"][..], &["job", "list"]] {
         let mut command = first.tidings(arguments);
         command.env("TIDINGS_SERVER", &client);

@@ -20,9 +20,13 @@ impl Links {
     }
 
     pub(crate) fn tcp_use(&self) -> TcpUse {
+        let proxy = self.config.proxy.as_ref();
         match self.config.tcp {
             false => TcpUse::Never,
-            true if self.config.proxy.is_some() || !self.socket.tunnels.is_empty() => {
+            true if !self.options.udp => TcpUse::Only,
+            true if proxy.is_some_and(|proxy| !proxy.is_last_resort())
+                || !self.socket.tunnels.is_empty() =>
+            {
                 TcpUse::Always
             }
             true => TcpUse::AfterFailure,
@@ -57,7 +61,6 @@ impl Links {
     }
 
     /// Returns the path of the last link to a peer that was lost.
-    #[allow(dead_code)]
     pub(crate) fn last_path(&self, peer: &NodeId) -> Option<LinkPath> {
         Some(self.state.lock().lost.get(peer)?.path.clone())
     }

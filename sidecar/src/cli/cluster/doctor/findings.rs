@@ -1,27 +1,13 @@
 //! Judges the results of a node's checkup.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
 use std::net::SocketAddr;
 
 use tidings::monitoring::{LinkPath, OpenPorts, SOCKET_BUFFER_BYTES};
-use tidings_servers::api::{CertificateAnswer, CheckupAnswer, NodeAnswer};
+use tidings_servers::api::{CertificateAnswer, CheckupAnswer};
 
-#[derive(Debug)]
-pub(super) struct Finding {
-    pub(super) severity: Severity,
-    pub(super) subject: &'static str,
-    pub(super) fact: String,
-    pub(super) remedy: Option<String>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Severity {
-    Fine,
-    /// The cluster works, but could work better.
-    Advice,
-    Problem,
-}
+use super::finding::{Finding, fine, list};
+use super::reachability::{is_refused_as_revoked, reachability};
 
 pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     let this = checkup.nodes.iter().find(|node| node.is_self);
@@ -32,7 +18,8 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
         return [alone].into_iter().chain(job_store(checkup)).collect();
     };
     let mut findings = ports(checkup, addr);
-    findings.extend(paths(&checkup.nodes));
+    findings.extend(reachability(checkup));
+    findings.extend(paths(checkup));
     findings.extend(policy(checkup));
     findings.extend(mtu(checkup));
     findings.extend(checkup.socket_buffer_bytes.map(buffers));
@@ -96,7 +83,7 @@ fn ports(checkup: &CheckupAnswer, addr: SocketAddr) -> Vec<Finding> {
             }
         }
     };
-    findings.extend(tested("UDP", |ports| ports.udp));
+    findings.extend(tested("UDP", |ports| ports.udp).filter(|_| !checkup.udp_off));
     if checkup.listens_on_tcp {
         findings.extend(tested("TCP", |ports| ports.tcp));
     } else {
@@ -107,13 +94,9 @@ fn ports(checkup: &CheckupAnswer, addr: SocketAddr) -> Vec<Finding> {
     findings
 }
 
-fn paths(nodes: &[NodeAnswer]) -> Vec<Finding> {
+fn paths(checkup: &CheckupAnswer) -> Vec<Finding> {
     let (mut findings, mut by_path) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
-    for node in nodes {
-        if let Some(reason) = &node.alone {
-            let remedy = "Check `seeds`. If this network needs a proxy, set `links.proxy`.";
-            findings.push(fine("paths", format!("The node is alone: {reason}")).fail(remedy));
-        }
+    for node in &checkup.nodes {
         let Some(link) = &node.link else { continue };
         if let Some(missing) = &link.missing {
             let fact = format!(
@@ -129,13 +112,17 @@ fn paths(nodes: &[NodeAnswer]) -> Vec<Finding> {
     }
     for (path, peers) in by_path {
         let finding = fine("paths", format!("{path}: {}.", list(peers)));
-        findings.push(if *path == LinkPath::Direct.to_string() {
-            finding
-        } else if *path == LinkPath::Tcp.to_string() {
-            finding.advise("UDP is blocked, and TCP is slower. Let UDP through on both sides.")
-        } else {
-            finding.advise("For a direct link, open the UDP port of one of the two nodes.")
-        });
+        findings.push(
+            if checkup.udp_off || *path == LinkPath::Direct.to_string() {
+                finding
+            } else if *path == LinkPath::Tcp.to_string() {
+                finding.advise(
+                    "UDP is blocked or off, and TCP is slower. Let UDP through on both sides.",
+                )
+            } else {
+                finding.advise("For a direct link, open the UDP port of one of the two nodes.")
+            },
+        );
     }
     findings
 }
@@ -201,7 +188,7 @@ fn validity(certificate: CertificateAnswer, checkup: &CheckupAnswer) -> Finding 
     let left = end.saturating_sub(now);
     let finding = |fact: &str| fine("certificate", fact);
     let lasting = format!("It is valid for another {}.", period(left));
-    if certificate.revoked {
+    if certificate.revoked || is_refused_as_revoked(checkup) {
         finding("It is revoked.").fail(RENEW)
     } else if now < start {
         finding("It is not valid yet.").fail("Set the clock of this machine.")
@@ -280,47 +267,6 @@ fn job_store(checkup: &CheckupAnswer) -> Option<Finding> {
         .then(|| fine("jobs", fact).fail(remedy))
 }
 
-fn fine(subject: &'static str, fact: impl Into<String>) -> Finding {
-    Finding {
-        severity: Severity::Fine,
-        subject,
-        fact: fact.into(),
-        remedy: None,
-    }
-}
-
-impl Finding {
-    fn advise(self, remedy: impl Into<String>) -> Self {
-        Self {
-            severity: Severity::Advice,
-            remedy: Some(remedy.into()),
-            ..self
-        }
-    }
-
-    fn fail(self, remedy: impl Into<String>) -> Self {
-        Self {
-            severity: Severity::Problem,
-            ..self.advise(remedy)
-        }
-    }
-}
-
-/// Names the first few items, and counts the others.
-fn list(items: impl IntoIterator<Item: Display>) -> String {
-    let mut items = items.into_iter();
-    let first: Vec<_> = items
-        .by_ref()
-        .take(NAMED_MAX)
-        .map(|item| item.to_string())
-        .collect();
-    match items.count() {
-        0 => first.join(", "),
-        more => format!("{} and {more} more", first.join(", ")),
-    }
-}
-
-const NAMED_MAX: usize = 8;
 /// Ethernet carries 1,472 bytes, and usual VPNs more than this.
 const PACKET_BYTES_MIN: u16 = 1_300;
 const CLOCK_OFF_MS: u64 = 2_000;
@@ -331,6 +277,7 @@ const DAY_SECONDS: u64 = 86_400;
 mod tests {
     use serde_json::{Value, json};
 
+    use super::super::finding::Severity;
     use super::*;
 
     /// Returns the findings that are not fine, after one value of a healthy checkup has changed.

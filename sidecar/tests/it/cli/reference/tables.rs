@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::fs;
 
 use serde_json::Value;
+use tidings::config::LinkOptions;
 use tidings_sidecar::Config;
 
 use super::doc_comments::{self, Item, Member};
@@ -45,6 +46,7 @@ const SOURCES: &[(&str, &str, &str)] = &[
     ("[jobs]", "node/src/features/jobs/config.rs", "JobsConfig"),
     ("[gossip]", "membership/src/config.rs", "Config"),
     ("[links]", "transport/src/config.rs", "Config"),
+    ("[links]", "transport/src/config.rs", "LinkOptions"),
     ("[[identities]]", AUTH, "IdentityConfig"),
     ("[roles.agents]", AUTH, "RoleConfig"),
     ("[[rates]]", "node/src/features/rates.rs", "RateRule"),
@@ -119,7 +121,9 @@ pub(super) enum Shown {
 
 /// Returns the defaults in the form of a settings file. A setting without one is `null`.
 pub(super) fn defaults() -> Value {
-    serde_json::to_value(Config::default()).unwrap()
+    let mut defaults = serde_json::to_value(Config::default()).unwrap();
+    defaults["links"]["udp"] = LinkOptions::default().udp.into();
+    defaults
 }
 
 pub(super) fn tables() -> Vec<Table> {

@@ -142,7 +142,8 @@ impl ServerProgram {
 fn without_settings(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (key, _) in std::env::vars_os() {
-        if key.to_string_lossy().starts_with("TIDINGS_") {
+        let name = key.to_string_lossy().to_uppercase();
+        if name.starts_with("TIDINGS_") || name.ends_with("_PROXY") {
             command.env_remove(key);
         }
     }
