@@ -103,10 +103,13 @@ fn close_if_needed(dormant: &Link) {
     }
 }
 
-/// Finds out whether a relayed link is silent because of its relay. That is not held against the peer,
-/// or the death of a relay would take the nodes behind it out of the view before their links have moved.
+/// Finds out whether a relayed link is silent because of its relay. That is not held against the peer
+/// until the relay is down, so that the link has time to move.
 fn check_relay(links: &Links, link: &Link, relay: &NodeId) {
     let now = Instant::now();
+    if links.peer(relay).path().is_down() {
+        return;
+    }
     let Some(hop) = links.link(relay) else {
         return link.peer.path().excuse_silence(now);
     };
