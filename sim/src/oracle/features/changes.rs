@@ -1,4 +1,5 @@
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tidings::view::Incarnation;
 
@@ -6,7 +7,7 @@ use crate::journal::{GroundTruth, Oracle, TraceEvent};
 use crate::plan::RESOURCES;
 
 /// Once the network is whole, each listener has been notified of all
-/// changes since its acknowledgement. While no node dies or leaves,
+/// changes since its acknowledgement. While no node dies, leaves or is unreachable for 30 s,
 /// no listener is notified of a resource that never changed.
 ///
 /// A change is excused if its host runs no node any more, because then nobody may know of it.
@@ -17,6 +18,8 @@ pub struct Changes {
     /// incarnation of the host where that was published.
     changed: BTreeMap<(u32, usize, Incarnation), u64>,
     any_gone: bool,
+    /// Since when the first host has shown the second as down.
+    down_since: BTreeMap<(usize, usize), Duration>,
 }
 
 #[derive(Debug)]
@@ -29,9 +32,18 @@ struct Listener {
     notified: BTreeMap<u32, u64>,
 }
 
+/// How long a replica waits for an unreachable node before it notifies its listeners of everything.
+const ABSENCE_MAX: Duration = Duration::from_secs(30);
+
 impl Oracle for Changes {
     fn check_event(&mut self, event: &TraceEvent, truth: &GroundTruth) -> Result<(), String> {
+        let is_given_up = |since: &Duration| *since + ABSENCE_MAX <= truth.at;
+        self.any_gone |= self.down_since.values().any(is_given_up);
         match event {
+            TraceEvent::NodeDown { on, host, .. } => {
+                _ = self.down_since.insert((*on, *host), truth.at)
+            }
+            TraceEvent::NodeUp { on, host, .. } => _ = self.down_since.remove(&(*on, *host)),
             TraceEvent::Listening { listener, host } => {
                 if let Some(incarnation) = truth.hosts[*host].running {
                     let state = Listener {

@@ -186,7 +186,15 @@ impl Oracle for Streams {
                     .filter(|stream| stream.host == *host);
                 on_host.for_each(|stream| stream.gone = stream.gone.or(Some(truth.at)));
             }
-            TraceEvent::Frozen { host, .. } => self.restart_waiting(*host, truth.at, false),
+            TraceEvent::Frozen { host, frozen } => {
+                self.restart_waiting(*host, truth.at, false);
+                if !frozen {
+                    // Whenever a starved writer or relay runs, it may pass on an empty answer and no chunk.
+                    self.open
+                        .values_mut()
+                        .for_each(|waiting| waiting.since = truth.at);
+                }
+            }
             TraceEvent::StreamBegun { host, .. } => self.streams.push(Stream {
                 host: *host,
                 // A writer may get its first turn when its node is already leaving.

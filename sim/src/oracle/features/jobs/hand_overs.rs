@@ -75,6 +75,10 @@ impl HandOvers {
                     .filter(|peer| can_take(host, *peer) && faults.reaches(*peer, host));
                 self.takers.entry(host).or_insert_with(|| takers.collect());
             }
+            // A hand-over waits for a starved peer that still answers, so its time may run out.
+            TraceEvent::Frozen { frozen: false, .. } => {
+                self.takers.values_mut().for_each(BTreeSet::clear)
+            }
             TraceEvent::Started { host, .. } => self.started[host] = truth.at,
             TraceEvent::Crashed { host } => _ = self.takers.remove(&host),
             TraceEvent::Job {
