@@ -124,6 +124,15 @@ impl HandOver {
             staying: ledger.peers.staying(ledger.moment.now),
         };
         if stores != self.stores {
+            // A further store takes nothing away from copies that others have confirmed.
+            let is_unplaced = |placed: &Placement| self.stores.holders(placed).count() == 0;
+            let stays_verified = self.secured_at.is_some()
+                && self
+                    .stores
+                    .staying
+                    .keys()
+                    .all(|store| stores.staying.contains_key(store))
+                && ledger.tables.summary.count_placed(is_unplaced) == 0;
             self.stores = stores;
             self.pass = None;
             self.last_goal = None;
@@ -133,7 +142,11 @@ impl HandOver {
                     .iter()
                     .any(|store| self.stores.staying.contains_key(store))
             };
-            if !self.secured_by.iter().all(has_holder) || self.count(ledger, Goal::Verified) > 0 {
+            if stays_verified {
+                self.exhausted.insert(Goal::Verified);
+            } else if !self.secured_by.iter().all(has_holder)
+                || self.count(ledger, Goal::Verified) > 0
+            {
                 self.secured_at = None;
             }
             replicator.ask_for_round_trips();
