@@ -1,4 +1,5 @@
 use super::*;
+use crate::features::jobs::protocol::Greeting;
 
 /// Lets nodes hand over at the same time. Returns the number of jobs that remain with each.
 fn hand_over<const N: usize>(cluster: &mut Cluster, nodes: [usize; N]) -> [u64; N] {
@@ -95,6 +96,31 @@ fn a_job_that_goes_away_does_not_make_a_hand_over_send_the_others_again() {
         cluster.count_sent(|message| matches!(message, Replication::Copy(_))),
         0
     );
+}
+
+#[test]
+fn a_store_that_appears_late_does_not_undo_a_confirmed_hand_over() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link([0, 1]);
+    cluster.submit(job());
+    cluster.suspend(0);
+    cluster.link([1, 2]);
+    assert_eq!(hand_over(&mut cluster, [1]), [0]);
+    let hello = Replication::Hello(Some(Greeting {
+        store: 7,
+        is_on_disk: true,
+        takes_copies: true,
+    }));
+    cluster.nodes[1].inputs.extend([
+        Input::Connected {
+            node: name(3),
+            is_old: false,
+            start: 0,
+        },
+        Input::Messages(name(3), vec![JobMessage::Replication(hello)]),
+    ]);
+    cluster.step(1);
+    assert_eq!(cluster.nodes[1].stats.hand_over.unwrap().remaining, 0);
 }
 
 #[test]
