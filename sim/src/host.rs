@@ -122,7 +122,6 @@ impl Environment {
                 dead_node_grace: Duration::from_secs_f64(plan.dead_node_grace_s)
                     .try_into()
                     .expect("plans have a grace of some seconds"),
-                heartbeat_nodes_max: within(plan.heartbeat_nodes_max),
                 ..GossipConfig::default()
             },
             links: LinksConfig {

@@ -11,7 +11,7 @@ pub mod job_event;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tidings::config::{GossipConfig, LinksConfig, Overflow};
+use tidings::config::{LinksConfig, Overflow};
 use tidings::jobs::JobsConfig;
 use tidings::{Metadata, Pattern, QueueGroup, Scope, Topic};
 
@@ -85,8 +85,6 @@ pub struct Plan {
     pub waiting_bytes_max: usize,
     /// The time that nodes remember dead ones, in seconds.
     pub dead_node_grace_s: f64,
-    /// The largest cluster whose nodes gossip heartbeats. Those of a larger one send probes.
-    pub heartbeat_nodes_max: usize,
     /// The time that nodes hold messages for a peer that is down, in seconds; 0 for none.
     pub hold_s: f64,
     /// The hosts without a disk, whose nodes keep jobs in memory.
@@ -157,7 +155,6 @@ impl Default for Plan {
             payload_bytes_max: 1 << 20,
             waiting_bytes_max: 256 << 20,
             dead_node_grace_s: 600.0,
-            heartbeat_nodes_max: GossipConfig::default().heartbeat_nodes_max.get(),
             hold_s: LinksConfig::default().hold.get().as_secs_f64(),
             diskless: Vec::new(),
             slow_disks: Vec::new(),

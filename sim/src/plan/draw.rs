@@ -88,12 +88,6 @@ pub fn plan(number: u64, nodes: usize) -> Plan {
         1 | 2 => f64::from(hold.random_range(1..=6)),
         _ => plan.hold_s,
     };
-    plan.heartbeat_nodes_max = match seed::stream(number, "probes", &[]).random_range(0..10) {
-        0..4 => 1,
-        // The cluster changes between heartbeats and probes as nodes come and go.
-        4 => (nodes - 1).max(1),
-        _ => plan.heartbeat_nodes_max,
-    };
     // The sort is stable, so events of the same moment keep their order.
     plan.event.sort_by(|a, b| a.at.total_cmp(&b.at));
     if seed::stream(number, "jobs", &[]).random_bool(0.25) {

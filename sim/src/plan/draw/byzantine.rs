@@ -13,7 +13,7 @@ pub fn with_liars(mut plan: Plan) -> Plan {
     plan.liar = (0..random.random_range(1..=2))
         .map(|_| liar(random))
         .collect();
-    if plan.heartbeat_nodes_max < plan.nodes {
+    if seed::stream(plan.seed, "probes", &[]).random_range(0..10) < 5 {
         plan.liar[0].lies.push(Lie::Suspect);
     }
     for timed in &mut plan.event {
