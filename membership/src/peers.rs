@@ -78,6 +78,15 @@ impl Peers {
         peer.is_some_and(|peer| peer.run == *run && peer.live_view().is_some())
     }
 
+    /// Records the heartbeat of an indirect probe. Returns false if such a probe has brought it before.
+    /// Digests do not count, because they may overtake the probe with the same heartbeat.
+    pub(crate) fn record_witnessed(&mut self, name: &NodeId, heartbeat: u64) -> bool {
+        let peer = self.peers.get_mut(name);
+        peer.is_some_and(|peer| {
+            std::mem::replace(&mut peer.witnessed_heartbeat, heartbeat) < heartbeat
+        })
+    }
+
     pub(crate) fn in_state(&self, state: PeerState) -> impl Iterator<Item = &Peer> {
         self.peers.values().filter(move |peer| peer.state == state)
     }

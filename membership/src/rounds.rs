@@ -61,11 +61,8 @@ pub(crate) struct Rounds {
 #[derive(Debug)]
 pub(crate) enum Incoming {
     Direct(Probe),
-    /// Its heartbeat is verified. `is_new` says whether this node sees that heartbeat for the first time.
-    Indirect {
-        probe: IndirectProbe,
-        is_new: bool,
-    },
+    /// It carries the newest verified heartbeat of its origin.
+    Indirect(IndirectProbe),
 }
 
 /// A message to send.
@@ -206,7 +203,7 @@ impl Round<'_> {
                 let news: Vec<_> = news.map(|peer| peer.run.clone()).collect();
                 self.probe(news, Vec::new());
             }
-            Incoming::Indirect { probe, is_new } => self.receive_indirect(&from, &probe, is_new),
+            Incoming::Indirect(probe) => self.receive_indirect(&from, &probe),
         }
     }
 
@@ -288,7 +285,7 @@ impl Round<'_> {
     }
 
     /// Passes an indirect probe on as its witness, or takes it as its target.
-    fn receive_indirect(&mut self, from: &NodeRun, probe: &IndirectProbe, is_new: bool) {
+    fn receive_indirect(&mut self, from: &NodeRun, probe: &IndirectProbe) {
         let origin = self
             .peers
             .get(&probe.origin.node_id)
@@ -299,7 +296,10 @@ impl Round<'_> {
         if origin == *from {
             self.send_indirect(&probe.target, probe);
         } else if probe.target == self.peers.local_run().node {
-            if is_new {
+            if self
+                .peers
+                .record_witnessed(&origin.node, probe.heartbeat.count)
+            {
                 self.rounds
                     .health
                     .witnessed(&origin, from.clone(), self.now);

@@ -142,14 +142,13 @@ impl PipeSocket {
             self.shared.add_probe(from, Incoming::Direct(probe?));
         } else if let Some(probe) = IndirectProbe::read(bytes) {
             let mut probe = probe?;
-            let is_new = match self.guard.verify_probe(&mut probe) {
-                HeartbeatCheck::New => true,
-                HeartbeatCheck::Old => false,
-                HeartbeatCheck::Unknown => return Ok(()),
+            match self.guard.verify_probe(&mut probe) {
+                HeartbeatCheck::New | HeartbeatCheck::Old => {
+                    self.shared.add_probe(from, Incoming::Indirect(probe));
+                }
+                HeartbeatCheck::Unknown => {}
                 HeartbeatCheck::Forged => return Err(MessageError::Heartbeat),
-            };
-            self.shared
-                .add_probe(from, Incoming::Indirect { probe, is_new });
+            }
         } else {
             self.waiting = Some((from.clone(), self.guard.read(bytes)?));
         }

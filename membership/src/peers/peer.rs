@@ -32,6 +32,8 @@ pub(crate) struct Peer {
     pub(crate) turned_at: Instant,
     /// Whether it takes indirect probes, which nodes of 0.3 do not.
     pub(crate) is_witness: bool,
+    /// The heartbeat in its last indirect probe to this node.
+    pub(crate) witnessed_heartbeat: u64,
     /// Set while it is down and [held](crate::Links).
     pub(crate) held_until: Option<Instant>,
     /// `None` until the number of buckets is known.
@@ -85,6 +87,7 @@ impl Peer {
             has_been_live: false,
             turned_at: now,
             is_witness: false,
+            witnessed_heartbeat: 0,
             held_until: None,
             view: None,
             names: NameTable::default(),

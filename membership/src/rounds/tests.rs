@@ -2,6 +2,7 @@ use rand::SeedableRng;
 
 use super::*;
 use crate::gossip::test_node::{record_signer, run};
+use crate::wire::heartbeat::Heartbeat;
 use crate::wire::keys::{BUCKETS_KEY, WITNESS_KEY};
 
 /// Nodes that know each other's states, and whose probes arrive at once if they have a link.
@@ -126,10 +127,7 @@ impl Cluster {
         let message = match IndirectProbe::read(bytes) {
             Some(probe) => {
                 assert_ne!(self.old, Some(receiver), "0.3 would suspend the sender");
-                Incoming::Indirect {
-                    probe: probe.unwrap(),
-                    is_new: true,
-                }
+                Incoming::Indirect(probe.unwrap())
             }
             None => Incoming::Direct(Probe::read(bytes).unwrap().unwrap()),
         };
@@ -194,4 +192,22 @@ fn peer_of_the_previous_release_gets_heartbeats_and_no_indirect_probe() {
     );
     cluster.cut(|a, b| a == 1 && b != 2);
     cluster.run(12);
+}
+
+#[test]
+fn witness_cannot_keep_a_dead_node_alive_by_repeating_its_probe() {
+    let mut cluster = Cluster::new();
+    cluster.run(4);
+    let probe = IndirectProbe {
+        origin: chitchat_id(&run(1, 1)),
+        heartbeat: Heartbeat { count: 9, token: 9 },
+        target: run(2, 1).node,
+        is_answer: true,
+    };
+    cluster.cut(|a, _| a == 1);
+    for _ in 0..12 {
+        cluster.deliver(3, &run(2, 1), &probe.write());
+        cluster.run(1);
+    }
+    assert_eq!(cluster.run(1), [0, 3, 3, 3, 3]);
 }

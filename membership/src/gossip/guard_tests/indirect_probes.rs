@@ -9,7 +9,7 @@ use crate::wire::heartbeat::Heartbeat;
 use crate::wire::indirect_probe::IndirectProbe;
 
 #[tokio::test(start_paused = true)]
-async fn witness_can_neither_forge_nor_repeat_a_sign_of_life() {
+async fn witness_cannot_forge_a_sign_of_life() {
     let mut tested = TestNode::start(1, 1).await;
     let mut origin = TestNode::start(2, 1).await;
     let syn = origin.gossip(tested.run.addr).await.remove(0).1;
@@ -33,10 +33,9 @@ async fn witness_can_neither_forge_nor_repeat_a_sign_of_life() {
 
     let accepted = tested.shared.take_probes().into_iter();
     let accepted = accepted.map(|(_, message)| match message {
-        Incoming::Indirect { probe, is_new } => (probe.heartbeat, is_new),
+        Incoming::Indirect(probe) => probe.heartbeat,
         Incoming::Direct(probe) => panic!("{probe:?} was not sent"),
     });
-    let expected = [(genuine, true), (genuine, false), (genuine, false)];
-    assert_eq!(accepted.collect::<Vec<_>>(), expected);
+    assert_eq!(accepted.collect::<Vec<_>>(), [genuine; 3]);
     assert_eq!(tested.faults().of(Fault::Beat), 1);
 }

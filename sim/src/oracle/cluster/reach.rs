@@ -56,6 +56,10 @@ impl Oracle for Reach {
             TraceEvent::Fault { .. } => self.lacking.clear(),
             TraceEvent::Crashed { host } | TraceEvent::Leaving { host } => {
                 self.hops.retain(|(a, b), _| *a != host && *b != host);
+                if matches!(event, TraceEvent::Leaving { .. }) {
+                    // Nobody dials a node that has left, so its next run has to reach a seed.
+                    self.seen.retain(|(_, peer), _| *peer != host);
+                }
             }
             TraceEvent::Started { host, .. } => self.seen.retain(|(on, _), _| *on != host),
             TraceEvent::Frozen { host, frozen } => {
@@ -79,10 +83,9 @@ impl Oracle for Reach {
                 incarnation,
                 ..
             } => {
-                self.seen
-                    .entry((on, host))
-                    .or_default()
-                    .take_if(|live| *live == incarnation);
+                if let Some(seen) = self.seen.get_mut(&(on, host)) {
+                    seen.take_if(|live| *live == incarnation);
+                }
                 if truth.hosts[host].running == Some(incarnation)
                     && let Some(next) = self.next_hop(on, host, now, truth)
                 {
