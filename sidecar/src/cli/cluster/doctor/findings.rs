@@ -68,7 +68,7 @@ fn ports(checkup: &CheckupAnswer, addr: SocketAddr) -> Vec<Finding> {
             ),
             false => format!(
                 "If others should dial this node, forward {protocol} port {port} to it, and set \
-                 `advertise` to the public address."
+                 `advertise` to the public address. If the machine has a new address, restart the node instead."
             ),
         };
         match (open.is_empty(), closed.is_empty()) {
@@ -77,7 +77,19 @@ fn ports(checkup: &CheckupAnswer, addr: SocketAddr) -> Vec<Finding> {
                 "ports",
                 format!("{protocol} {addr} answers {}.", names(&open)),
             )),
-            _ => {
+            (false, false) => {
+                let fact = format!(
+                    "{protocol} {addr} does not answer {}, but answers {}.",
+                    names(&closed),
+                    names(&open)
+                );
+                let remedy = format!(
+                    "The port is open, so check the network and the firewalls on the way from {}.",
+                    names(&closed)
+                );
+                Some(fine("ports", fact).advise(remedy))
+            }
+            (true, false) => {
                 let fact = format!("{protocol} {addr} does not answer {}.", names(&closed));
                 Some(fine("ports", fact).advise(remedy))
             }
@@ -104,7 +116,8 @@ fn paths(checkup: &CheckupAnswer) -> Vec<Finding> {
                 node.node, missing.seconds, missing.cause
             );
             let remedy = "Both nodes need a link to a third one whose \
-                          `links.relay_bytes_per_second_max` is above 0, or one needs an open port.";
+                          `links.relay_bytes_per_second_max` is above 0, or one needs an open port \
+                          with no firewall between them in either direction.";
             findings.push(fine("paths", fact).fail(remedy));
         } else if let Some(path) = &link.path {
             by_path.entry(path).or_default().push(&node.node);
@@ -304,6 +317,14 @@ mod tests {
         complaints
             .map(|finding| (finding.severity, finding.fact))
             .collect()
+    }
+
+    #[test]
+    fn port_that_only_one_peer_misses_is_not_called_closed() {
+        let peer = |name, udp| json!({ "node": name, "packet_bytes_max": 1_452, "open_ports": { "udp": udp, "tcp": true } });
+        let found = complaints("/peers", json!([peer("n2", true), peer("office", false)]));
+        let fact = "UDP 10.0.0.1:7946 does not answer office, but answers n2.";
+        assert_eq!(found, [(Severity::Advice, fact.to_owned())]);
     }
 
     #[test]
