@@ -21,8 +21,9 @@ const STACK_BYTES: usize = 16 << 20;
 /// node knows all others. Growth without bound would still exceed it soon.
 const MEMORY_BYTES_MAX: u64 = 128 << 20;
 const MEMORY_BYTES_MAX_PER_NODE: u64 = 20 << 20;
-/// The real time after which a run counts as stuck: a base, and more for each node.
-const REAL_TIME_MAX: Duration = Duration::from_secs(120);
+/// The real time after which a run counts as stuck: a base, and more for each node. It is far more
+/// than a run needs, because the tests give the simulator the lowest priority.
+const REAL_TIME_MAX: Duration = Duration::from_secs(900);
 const REAL_TIME_MAX_PER_NODE: Duration = Duration::from_secs(10);
 
 /// The result of a run, and its cost.
