@@ -357,7 +357,7 @@ impl LocalWorkers {
                     self.stop(ticket, reason, Outcome::Lost, now);
                 }
             }
-            Order::Settled(id, number) => self.outcomes.settle(id, number),
+            Order::Settled(id, number) => self.outcomes.settle(from, id, number),
         }
     }
 

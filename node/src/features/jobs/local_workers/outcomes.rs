@@ -18,7 +18,7 @@ pub(crate) struct Outcomes {
 
 #[derive(Debug)]
 struct Retained {
-    /// Each scheduler that waited for the attempt, with its number for it.
+    /// Each scheduler that waited for the attempt, with its number for it, in the order of their claims.
     schedulers: Vec<(NodeId, u32)>,
     outcome: Outcome,
     since: Instant,
@@ -44,8 +44,19 @@ impl Outcomes {
         self.forget_old(since);
     }
 
-    pub(super) fn settle(&mut self, id: JobId, attempt: u32) {
-        if self.of(id, attempt).is_some() {
+    /// Takes in that a scheduler no longer needs an outcome. Any holder stores a result, but only the
+    /// owner stores a failure. So a failure stays if a later owner has claimed the attempt.
+    pub(super) fn settle(&mut self, scheduler: &NodeId, id: JobId, attempt: u32) {
+        let Some(outcome) = self.of(id, attempt) else {
+            return;
+        };
+        if !matches!(outcome, Outcome::Done(_))
+            && let Some(Retained { schedulers, .. }) = self.by_job.get_mut(&id)
+            && let Some(index) = schedulers.iter().position(|(node, _)| node == scheduler)
+            && index + 1 < schedulers.len()
+        {
+            schedulers.remove(index);
+        } else {
             self.forget(id);
         }
     }

@@ -166,3 +166,26 @@ fn paused_worker_gives_untaken_jobs_back_and_cannot_resume_during_a_drain() {
     workers.end(taken);
     assert_eq!(workers.outcome(1), Some(Outcome::Released));
 }
+
+#[test]
+fn a_failure_is_kept_until_the_new_owner_has_stored_it() {
+    let mut workers = LocalWorkers::default();
+    let worker = workers.open(1);
+    let heir: NodeId = "heir".parse().unwrap();
+    workers.offer(Order::Offer, worker, 1);
+    let ticket = workers.next(worker).unwrap();
+    workers.receive(&heir, Order::Claim(id(1), 1), Instant::now());
+    workers.end(ticket);
+
+    let mut outcome_after_confirmation = |scheduler: &NodeId| {
+        workers.receive(scheduler, Order::Settled(id(1), 1), Instant::now());
+        workers.reports.clear();
+        workers.connect(&heir);
+        workers.outcome(1)
+    };
+    assert_eq!(
+        outcome_after_confirmation(&owner()),
+        Some(Outcome::Abandoned)
+    );
+    assert_eq!(outcome_after_confirmation(&heir), None);
+}
