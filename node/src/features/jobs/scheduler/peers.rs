@@ -140,6 +140,12 @@ impl Peers {
             && !self.is_gone(node, now)
     }
 
+    /// Whether the node has left in order, too recently to have come back and taken jobs over.
+    pub(super) fn has_just_left(&self, node: &NodeId, now: Instant) -> bool {
+        let has_left = |peer: &Peer| peer.disconnected.is_some() && peer.is_leaving;
+        self.by_name.get(node).is_some_and(has_left) && !self.is_gone(node, now)
+    }
+
     /// Whether the node has been without a channel for the whole hold.
     pub(super) fn is_gone(&self, node: &NodeId, now: Instant) -> bool {
         let since = self

@@ -80,7 +80,7 @@ impl Replicator {
         self.links.insert(node.clone(), link);
         if was_gone {
             ledger.send(node, Replication::WasGone);
-            self.catch_up(ledger);
+            self.catch_up_with(ledger, |holder| !ledger.peers.has_just_left(holder, now));
         }
     }
 
@@ -96,8 +96,13 @@ impl Replicator {
 
     /// Begins to wait for all nodes that could have taken over or finished jobs of this one.
     pub(super) fn catch_up(&mut self, ledger: &Ledger<'_>) {
+        self.catch_up_with(ledger, |_| true);
+    }
+
+    fn catch_up_with(&mut self, ledger: &Ledger<'_>, is_wanted: impl Fn(&NodeId) -> bool) {
         for (holder, shared) in &ledger.tables.summary.holders {
-            if shared.open_and_owned > 0 && holder.node != ledger.me.node {
+            if shared.open_and_owned > 0 && holder.node != ledger.me.node && is_wanted(&holder.node)
+            {
                 self.catching_up.wait_for(&holder.node, ledger.moment.now);
                 if let Some(link) = self.links.get_mut(&holder.node) {
                     link.round_trip.request();
