@@ -72,17 +72,24 @@ async fn issue(node: &Node, dir: &Path, member: NodeId, present: Bytes) -> Resul
 
 /// Replaces the certificate's file in time. The node reads it as it reads any changed file.
 pub(super) async fn keep_renewed(node: Node, dir: PathBuf, renewer: Arc<Renewer>) {
-    let (mut issuer, mut has_failed, mut delay_max) = (None, false, FIRST_DELAY);
+    let mut issuer = None;
+    let mut failures = 0_u32;
+    let mut delay_max = FIRST_DELAY;
     while let Some(validity) = node.certificate() {
         let delay = (time_left(validity.not_after()) / 8).min(delay_max);
         sleep(DELAY_MIN).await;
         let _ = timeout(delay.saturating_sub(DELAY_MIN), renewer.wanted.notified()).await;
         let renewed = renew(&node, &dir, &mut issuer).await;
-        if let (Err(error), false) = (&renewed, has_failed) {
+        failures = if renewed.is_err() { failures + 1 } else { 0 };
+        // A machine that has just woken fails once, because its links are not back yet.
+        if let (Err(error), 2) = (&renewed, failures) {
             warn!("cannot renew the node's certificate, trying again later: {error:#}");
         }
-        has_failed = renewed.is_err();
-        delay_max = if has_failed { RETRY_DELAY } else { DELAY_MAX };
+        delay_max = match failures {
+            0 => DELAY_MAX,
+            1 => FIRST_DELAY,
+            _ => RETRY_DELAY,
+        };
         let is_on = !matches!(renewed, Ok(false));
         renewer.result.send_replace(is_on.then(|| RenewalAnswer {
             issuer: issuer.clone(),
@@ -209,11 +216,12 @@ fn time_left(not_after: Duration) -> Duration {
 
 /// The name of the file that turns renewal on.
 const MARKER: &str = "renew";
-/// The longest time from the start to the first call, so that short runs renew too.
+/// The longest time from the start to the first call, so that short runs renew too, and from a first
+/// failure to the next call.
 const FIRST_DELAY: Duration = Duration::from_secs(30);
 const DELAY_MIN: Duration = Duration::from_secs(1);
 const DELAY_MAX: Duration = Duration::from_secs(3_600);
-/// The longest time after a failure, so that an alert ends soon after its cause.
+/// The longest time after further failures, so that an alert ends soon after its cause.
 const RETRY_DELAY: Duration = Duration::from_secs(300);
 /// A problem may quote the answer of a peer.
 const PROBLEM_CHARS_MAX: usize = 200;
