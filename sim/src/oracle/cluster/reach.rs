@@ -8,6 +8,8 @@ use crate::plan::{Plan, SEEDS};
 
 /// The time in which two nodes with a route have a link, and are in each other's views.
 const LINK_BOUND: Duration = Duration::from_secs(15);
+/// The boot may end with a relayed link while UDP is still being tried. TCP follows within this time.
+const FIRST_TCP: Duration = Duration::from_secs(4);
 /// A longer pause may cost a node its links.
 const PAUSE_MAX: Duration = Duration::from_millis(3_100);
 
@@ -43,7 +45,12 @@ impl Oracle for Reach {
         match *event {
             TraceEvent::Phase {
                 phase: Phase::Chaos,
-            } => self.update_hops(now, truth),
+            } => {
+                self.update_hops(now, truth);
+                for hop in self.hops.values_mut().filter(|hop| !hop.has_udp) {
+                    hop.steady_from += FIRST_TCP;
+                }
+            }
             TraceEvent::Paths {
                 ref impaired,
                 ref without_udp,
