@@ -69,10 +69,7 @@ impl Shrinking {
                 size /= 2;
             }
             for liar in without_a_lie(&self.best.plan.liar) {
-                let plan = Plan {
-                    liar,
-                    ..self.best.plan.clone()
-                };
+                let plan = with_liars(&self.best.plan, liar);
                 if self.runs < runs_max && self.accept(plan) {
                     smaller(&self.best.plan, self.runs);
                     break;
@@ -122,6 +119,24 @@ fn without_a_lie(liars: &[ByzantineConfig]) -> Vec<Vec<ByzantineConfig>> {
         }
     }
     fewer
+}
+
+/// Replaces the Byzantine members, and removes those that have gone from the faults of the network.
+fn with_liars(plan: &Plan, liar: Vec<ByzantineConfig>) -> Plan {
+    let hosts = plan.nodes + liar.len();
+    let mut plan = Plan {
+        liar,
+        ..plan.clone()
+    };
+    plan.event.retain_mut(|timed| {
+        if let PlanEvent::Split { groups } = &mut timed.event {
+            for group in groups {
+                group.retain(|host| *host < hosts);
+            }
+        }
+        timed.event.hosts().iter().all(|host| *host < hosts)
+    });
+    plan
 }
 
 fn without_last_node(plan: &Plan) -> Plan {
