@@ -40,7 +40,7 @@ pub struct Config {
 
     /// The interval of the packets that keep an otherwise silent link alive: 10 ms to 150 s and at
     /// most half of `idle_timeout`, default 1 s. A longer interval saves packets, but fewer of them
-    /// may get lost before the link counts as lost. With more than 8 links the interval grows in
+    /// may get lost before the link counts as lost. With more than two links the interval grows in
     /// proportion to their number, up to 25 s, so that an idle node's cost stays the same.
     pub keep_alive: Time<10, 150_000>,
 

@@ -150,7 +150,7 @@ pub(crate) fn gossip_config(
 
 /// chitchat's own rounds within `dead_node_grace`. It stops passing on a node whose heartbeat has
 /// stood still for half of them.
-const TICKS_IN_GRACE: u32 = 16;
+const TICKS_IN_GRACE: u32 = 12;
 
 /// The most heartbeats per gossip interval.
 const BEATS: u32 = 10;

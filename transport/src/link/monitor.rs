@@ -189,8 +189,9 @@ fn every(links: &Links, period: Duration) -> Interval {
     ticks
 }
 
-/// With more peers than this, the interval of keep-alives grows in proportion.
-const UNSTRETCHED_PEERS_MAX: f64 = 8.0;
+/// With more peers than this, the interval of keep-alives grows in proportion. Membership does not need
+/// keep-alives to notice a death, because it sends probes.
+const UNSTRETCHED_PEERS_MAX: f64 = 2.0;
 /// Many routers forget an idle UDP flow after 30 s.
 const STRETCHED_MAX: Duration = Duration::from_secs(25);
 /// Longer than membership waits in an overloaded cluster, so that idle links can lie dormant.
@@ -209,7 +210,7 @@ mod tests {
     #[test]
     fn keep_alives_are_never_stretched_beyond_what_a_nat_remembers() {
         let seconds = |set, peers| stretched(Duration::from_secs(set), peers).as_secs();
-        assert_eq!([3, 16, 200].map(|peers| seconds(2, peers)), [2, 4, 25]);
+        assert_eq!([1, 4, 200].map(|peers| seconds(2, peers)), [2, 4, 25]);
         assert_eq!(seconds(60, 200), 60);
     }
 }
