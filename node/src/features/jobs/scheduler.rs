@@ -24,8 +24,9 @@ mod schedules;
 mod step;
 #[cfg(test)]
 mod tests;
+mod twins;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use tidings_identity::NodeId;
@@ -45,6 +46,7 @@ use self::replication::Replicator;
 use self::retention::Retention;
 use self::retention::limits::Limits;
 pub(super) use self::step::{Effects, Input, Moment, Output, Phase, Reply, Submission};
+use self::twins::Twins;
 use super::config::JobsConfig;
 use super::id::JobId;
 use super::protocol::JobMessage;
@@ -71,6 +73,7 @@ struct Parts {
     dispatch: Dispatch,
     replicator: Replicator,
     repair: Repair,
+    twins: Twins,
     /// None while the node stays.
     hand_over: Option<HandOver>,
     retention: Retention,
@@ -92,6 +95,7 @@ impl Scheduler {
                 dispatch: Dispatch::default(),
                 replicator: Replicator::new(now),
                 repair: Repair::default(),
+                twins: Twins::default(),
                 hand_over: None,
                 retention: Retention::new(now),
                 answers: Answers::default(),
@@ -129,7 +133,7 @@ impl Scheduler {
             sealer,
             stats,
             effects,
-            changes: Vec::new(),
+            changes: VecDeque::new(),
             debts: Vec::new(),
         };
         if !std::mem::replace(&mut self.is_loaded, true) {
@@ -231,6 +235,7 @@ impl Parts {
             JobMessage::Report(report) => self.dispatch.receive(ledger, node, report),
             JobMessage::Replication(message) => {
                 self.intake.receive(ledger, node, &message)?;
+                self.twins.receive(ledger, node, &message)?;
                 self.replicator.receive(ledger, limits, node, message)
             }
             JobMessage::Query(number, query) => self.answers.receive(
@@ -288,9 +293,10 @@ impl Parts {
 
     /// Shows the parts what has changed in the ledger since the last call.
     fn spread(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
-        for change in &std::mem::take(&mut ledger.changes) {
+        while let Some(change) = &ledger.changes.pop_front() {
             self.dispatch.follow(ledger, change)?;
             self.repair.follow(change);
+            self.twins.follow(ledger, change);
             self.answers.follow(ledger, &self.dispatch, change)?;
             if let Some(hand_over) = &mut self.hand_over {
                 hand_over.follow(ledger, change)?;
@@ -298,6 +304,7 @@ impl Parts {
             if let Some(row) = &change.new {
                 self.delays.follow(ledger, row);
             }
+            schedules::follow(ledger, change)?;
         }
         self.replicator.follow(ledger);
         Ok(())

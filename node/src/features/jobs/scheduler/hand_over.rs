@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::dispatch::Dispatch;
+use super::holders;
 use super::ledger::{Change, Ledger};
 use super::replication::Replicator;
 use super::step::BATCH_MAX;
@@ -304,19 +305,10 @@ fn verify(ledger: &mut Ledger<'_>, row: &Row) -> Result<()> {
 }
 
 fn add_copy(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
-    let Some(holder) = ledger.peers.choose(&old.record, ledger.moment.now) else {
-        return Ok(());
-    };
-    let mut new = old.clone();
-    ledger.add_holder(&mut new.record.status, holder.clone());
-    if new.is_owned {
-        return ledger.decide(Some(old), new);
+    match ledger.peers.choose(&old.record, ledger.moment.now) {
+        Some(holder) => holders::copy_to(ledger, old, &holder),
+        None => Ok(()),
     }
-    // Only the owner may raise the version. It adds the holders that others tell it of.
-    for other in &new.record.status.holders {
-        ledger.owe(other, new.record.id, *other == holder)?;
-    }
-    ledger.save(Some(old), new)
 }
 
 /// Makes a staying holder the owner.

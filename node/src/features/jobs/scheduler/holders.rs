@@ -171,6 +171,20 @@ pub(super) fn add_missing(ledger: &mut Ledger<'_>, record: &mut Record) {
     }
 }
 
+/// Adds a holder to a job, whether or not this node owns the job.
+pub(super) fn copy_to(ledger: &mut Ledger<'_>, old: Row, holder: &Holder) -> Result<()> {
+    let mut new = old.clone();
+    ledger.add_holder(&mut new.record.status, holder.clone());
+    if new.is_owned {
+        return ledger.decide(Some(old), new);
+    }
+    // Only the owner may raise the version. It adds the holders that others tell it of.
+    for other in &new.record.status.holders {
+        ledger.owe(other, new.record.id, other == holder)?;
+    }
+    ledger.save(Some(old), new)
+}
+
 /// Drops a holder that has no room for a job, and finds another.
 pub(super) fn replace(ledger: &mut Ledger<'_>, holder: &Holder, id: JobId) -> Result<()> {
     ledger.peers.set_full(&holder.node);

@@ -64,12 +64,7 @@ impl Intake {
     ) -> Result<()> {
         match *message {
             Replication::Seek(id) => self.searches.answer(ledger, node, id)?,
-            Replication::Sought(id, found) => {
-                self.searches.record_answer(node, id, found);
-                if id.is_schedule() && found.is_some() {
-                    schedules::merge_twin(ledger, node, id)?;
-                }
-            }
+            Replication::Sought(id, found) => self.searches.record_answer(node, id, found),
             Replication::Hello(_) => self.to_check.extend(self.unconfirmed.keys()),
             Replication::Copied(id, ..) if self.unconfirmed.contains_key(&id) => {
                 _ = self.to_check.insert(id)
@@ -265,7 +260,5 @@ fn expects_copy(ledger: &mut Ledger<'_>, old: Row) -> Result<bool> {
     else {
         return Ok(ledger.peers.awaits_greeting(now));
     };
-    let mut new = old.clone();
-    ledger.add_holder(&mut new.record.status, holder);
-    ledger.decide(Some(old), new).map(|()| true)
+    holders::copy_to(ledger, old, &holder).map(|()| true)
 }

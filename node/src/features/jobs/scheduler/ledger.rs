@@ -1,5 +1,7 @@
 //! The one way in which a job changes.
 
+use std::collections::VecDeque;
+
 use tidings_identity::NodeId;
 use tokio::time::Instant;
 use tracing::trace;
@@ -32,7 +34,7 @@ pub(crate) struct Ledger<'a> {
     pub(super) stats: &'a mut JobStats,
     pub(super) effects: &'a mut Effects,
     /// The changes and the debts that the parts have not seen yet.
-    pub(super) changes: Vec<Change>,
+    pub(super) changes: VecDeque<Change>,
     pub(super) debts: Vec<(Holder, Debt)>,
 }
 
@@ -114,7 +116,7 @@ impl Ledger<'_> {
                 self.tables.set_owed(holder.store, old.record.id, None)?;
             }
         }
-        self.changes.push(Change { old, new });
+        self.changes.push_back(Change { old, new });
         Ok(())
     }
 

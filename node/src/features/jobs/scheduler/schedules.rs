@@ -2,23 +2,22 @@
 //! a run and delays itself again, in one commit. It is copied and taken over like any other job.
 //!
 //! Users can change a schedule on both sides of a partition, and the later change wins. A side without a
-//! holder creates a *twin*, which the owners look for, because it would otherwise run for ever.
+//! holder creates a [twin](twins), which the owners look for, because it would otherwise run for ever.
 
 use std::time::Duration;
 
-use tidings_identity::NodeId;
 use tracing::warn;
 
 use super::clock::Time;
-use super::holders;
-use super::ledger::Ledger;
+use super::ledger::{Change, Ledger};
 use super::retention::limits::Limits;
+use super::{holders, twins};
 use crate::features::jobs::guard::ScheduledRun;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::options::Due;
-use crate::features::jobs::protocol::{NewJob, Replication};
-use crate::features::jobs::record::{Content, Holder, Record, Status, Task, shorten};
+use crate::features::jobs::protocol::NewJob;
+use crate::features::jobs::record::{Content, Record, Status, Task, shorten};
 use crate::features::jobs::schedule::Schedule;
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
@@ -100,7 +99,7 @@ pub(super) fn run(ledger: &mut Ledger<'_>, limits: &Limits, old: Row) -> Result<
     let record = &mut new.record;
     let due_ms = record.status.due_ms().unwrap_or_default();
     if record.status.changed_ms / TWIN_SEARCH_MS != time.earliest_ms / TWIN_SEARCH_MS {
-        seek_twins(ledger, record);
+        twins::seek(ledger, record);
     }
     // The schedule may have been replaced on another holder.
     cancel_outdated_run(ledger, record)?;
@@ -126,34 +125,25 @@ pub(super) fn run(ledger: &mut Ledger<'_>, limits: &Limits, old: Row) -> Result<
     ledger.decide(Some(old), new)
 }
 
-fn seek_twins(ledger: &mut Ledger<'_>, schedule: &Record) {
-    let nodes = ledger.peers.connected();
-    let stores: Vec<_> = nodes
-        .filter_map(|node| other_store(ledger, schedule, node))
-        .collect();
-    for store in stores {
-        ledger.send(&store.node, Replication::Seek(schedule.id));
+/// Gives each new holder of a schedule its last run. If that holder takes over, it must know whether the
+/// run has ended, and must give the next run a greater id.
+pub(super) fn follow(ledger: &mut Ledger<'_>, change: &Change) -> Result<()> {
+    let (Some(old), Some(new)) = (&change.old, &change.new) else {
+        return Ok(());
+    };
+    if !new.is_owned || !new.record.id.is_schedule() {
+        return Ok(());
     }
-}
-
-/// Makes a node that has a schedule with the same id a holder, so that the two records merge.
-pub(super) fn merge_twin(ledger: &mut Ledger<'_>, node: &NodeId, id: JobId) -> Result<()> {
-    if let Some(old) = ledger.tables.row(id)?.filter(|row| row.is_owned)
-        && let Some(store) = other_store(ledger, &old.record, node)
-    {
-        let mut new = old.clone();
-        ledger.add_holder(&mut new.record.status, store);
-        ledger.decide(Some(old), new)?;
+    for holder in &new.record.status.holders {
+        if !old.record.status.holders.contains(holder)
+            && ledger.peers.is_staying(holder)
+            && let Some(run) = ledger.tables.last_run(new.record.id)?
+            && !run.record.status.holders.contains(holder)
+        {
+            holders::copy_to(ledger, run, holder)?;
+        }
     }
     Ok(())
-}
-
-/// Returns the store of a peer that could hold the schedule, but is not known to.
-fn other_store(ledger: &Ledger<'_>, schedule: &Record, node: &NodeId) -> Option<Holder> {
-    let peers = &ledger.peers;
-    peers.holder(node).filter(|store| {
-        peers.is_staying(store) && !peers.is_old(node) && !schedule.status.holders.contains(store)
-    })
 }
 
 fn create_run(

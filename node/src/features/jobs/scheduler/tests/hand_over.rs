@@ -285,3 +285,22 @@ fn a_leaving_node_sends_no_job_ahead_of_one_whose_copy_is_outdated() {
     });
     assert_eq!(copied.take(2).collect::<Vec<_>>(), ids);
 }
+
+#[test]
+fn a_job_whose_holders_leave_on_two_sides_of_a_partition_is_one_job_afterwards() {
+    let mut cluster = Cluster::unlinked(4);
+    cluster.link([0, 1]);
+    let id = cluster.submit(job());
+    cluster.isolate(0);
+    cluster.link([0, 2]);
+    cluster.link([1, 3]);
+    for node in [0, 1] {
+        cluster.nodes[node].phase = Phase::HandingOver;
+        cluster.run();
+        cluster.suspend(node);
+    }
+    cluster.pass(HOLD);
+    cluster.link([2, 3]);
+    cluster.change(2, id, JobAction::Cancel);
+    assert_eq!(cluster.state(3, id), Some(JobState::Cancelled));
+}

@@ -194,3 +194,18 @@ fn offered(cluster: &Cluster) -> Vec<&str> {
         .map(|(offer, _)| str::from_utf8(&offer.task.payload).unwrap())
         .collect()
 }
+
+#[test]
+fn a_new_holder_of_a_schedule_gets_its_last_run() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link([0, 1]);
+    cluster.add_worker(0, 1);
+    cluster.receipt(0, hourly(""), Some(SCHEDULE));
+    cluster.pass(HOUR + MINUTE);
+    let run = cluster.answer(0, done()).id;
+    cluster.link(0..3);
+    cluster.nodes[0].phase = Phase::HandingOver;
+    cluster.run();
+    assert_eq!(cluster.status(2, SCHEDULE).unwrap().owner.node, name(2));
+    assert_eq!(cluster.state(2, run), Some(JobState::Done));
+}
