@@ -130,10 +130,17 @@ impl Ledger<'_> {
         self.write(Some(row), None)
     }
 
-    /// Forgets a job, and passes its tombstone to all holders.
+    /// Forgets a job, and passes its tombstone to all holders. If a worker may still have the job, this
+    /// store keeps the tombstone too, because the worker's node may have missed the order to stop.
     pub(super) fn bury(&mut self, row: Row, tombstone: Tombstone) -> Result<()> {
         for holder in &row.record.status.holders {
             self.owe_tombstone(holder, tombstone)?;
+        }
+        let Status { state, worker, .. } = &row.record.status;
+        let may_run = worker.is_some() && matches!(state, JobState::Running | JobState::Cancelled);
+        if tombstone.is_deletion && may_run {
+            let tombstones = &mut self.tables.tombstones;
+            tombstones.add(self.me.store, tombstone, self.time.latest_ms)?;
         }
         self.write(Some(row), None)
     }
