@@ -48,6 +48,15 @@ struct Suspicion {
     text: String,
 }
 
+impl Suspicion {
+    /// Returns whether the session may have been disconnected, and has had no chance to learn of it.
+    fn is_excused(&self, truth: &GroundTruth) -> bool {
+        let session = &truth.sessions[self.session];
+        let has_ended = truth.run(session.host) != Some(session.run());
+        self.may_be_cut_off && (session.is_paused || truth.hosts[session.host].frozen || has_ended)
+    }
+}
+
 impl Oracle for Barrier {
     fn check_event(&mut self, event: &TraceEvent, truth: &GroundTruth) -> Result<(), String> {
         match event {
@@ -98,8 +107,7 @@ impl Oracle for Barrier {
                 let last = self.cut_off.get(&session.run());
                 suspicion.may_be_cut_off &= last.is_some_and(|(_, step)| *step >= session.opened);
             }
-            let reads = !session.is_paused && !truth.hosts[session.host].frozen;
-            if suspicion.on != host || suspicion.may_be_cut_off && !reads {
+            if suspicion.on != host || suspicion.is_excused(truth) {
                 continue;
             }
             if suspicion.is_old {
@@ -111,10 +119,7 @@ impl Oracle for Barrier {
     }
 
     fn finish(&mut self, truth: &GroundTruth) -> Result<(), String> {
-        // If its host has crashed, a session that did not read never learns whether it was disconnected.
-        let is_certain =
-            |one: &&Suspicion| !(one.may_be_cut_off && truth.sessions[one.session].is_paused);
-        match self.suspicions.iter().find(is_certain) {
+        match self.suspicions.iter().find(|one| !one.is_excused(truth)) {
             Some(suspicion) => Err(suspicion.text.clone()),
             None => Ok(()),
         }

@@ -36,7 +36,8 @@ pub(super) struct Faults {
     absences: BTreeMap<(usize, usize), Option<Duration>>,
     /// The same for each host whose store is failing.
     failing: BTreeMap<usize, Option<Duration>>,
-    /// The same for stores that work again, while that news may be stuck on a slow path.
+    /// The same for stores that no longer fail, while peers may not know: the news is stuck on a slow
+    /// path, or the node has ended.
     recovered: Vec<Duration>,
     full: BTreeSet<usize>,
     is_cut: bool,
@@ -154,7 +155,7 @@ impl Faults {
                 self.has_had_hand_over |= !is_crash;
                 self.draining.remove(&host);
                 self.absences.retain(|(on, _), _| *on != host);
-                self.failing.remove(&host);
+                self.recovered.extend(self.failing.remove(&host).flatten());
                 if is_crash && !self.has_disk(host) {
                     self.lose_store(host, now);
                 }

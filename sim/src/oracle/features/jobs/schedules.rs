@@ -81,9 +81,15 @@ impl Schedules {
                 .clone()
                 .map(|version| version.plan.every_ms + version.plan.work_ms);
             let cycle = Duration::from_millis(cycles.max().unwrap_or_default());
-            let changes = versions.map(|version| version.submitted);
+            let changes = versions.clone().map(|version| version.submitted);
             let since = changes.fold(calm_since.max(schedule.last_tick()), Duration::max);
-            if since + cycle + 2 * SETTLE + faults.clock_error() < truth.at
+            // While the owner is absent, another holder sets the next time by its own clock.
+            let mut replacements = versions.filter(|version| version.is_duplicate);
+            let clock_error = match replacements.any(|one| one.was_disturbed(faults, truth)) {
+                true => faults.clock_skew.max(faults.clock_error()),
+                false => faults.clock_error(),
+            };
+            if since + cycle + 2 * SETTLE + clock_error < truth.at
                 && schedule.has_survived(faults, truth)
             {
                 return Err(format!("jobs: schedule {number} is overdue"));
@@ -187,6 +193,13 @@ impl Schedules {
     }
 }
 
+impl Version {
+    /// Returns whether the submitter's node may have missed a holder of the schedule.
+    fn was_disturbed(&self, faults: &Faults, truth: &GroundTruth) -> bool {
+        faults.may_miss_key(self.submitted..self.confirmed.unwrap_or(truth.at))
+    }
+}
+
 impl Schedule {
     /// Returns the earlier tick because of which this job must not run now.
     fn find_repetition(&self, id: JobId, faults: &Faults, now: Duration) -> Option<String> {
@@ -247,9 +260,7 @@ impl Schedule {
     /// Returns whether the schedule may exist twice, because a node could not find its name.
     fn may_have_twin(&self, faults: &Faults, truth: &GroundTruth) -> bool {
         let mut new = self.versions.iter().filter(|version| !version.is_duplicate);
-        let was_disturbed = |version: &Version| {
-            faults.may_miss_key(version.submitted..version.confirmed.unwrap_or(truth.at))
-        };
+        let was_disturbed = |version: &Version| version.was_disturbed(faults, truth);
         new.clone().count() > 1
             && (new.any(was_disturbed) || faults.has_lost_store(self.versions[0].submitted, truth))
     }
