@@ -75,6 +75,9 @@ fn tend_link(links: &Links, link: &Link, findings: Findings, keep_alive: Duratio
         {
             CloseCode::Silent.close(&link.connection);
         }
+        // The unanswered packet may be a probe of the MTU, which a working path can drop. QUIC would find
+        // that out only after seconds if the round trip has varied much.
+        Some(Duration::ZERO) => link.peer.ping(),
         // The last packet may have come a whole period before an inspection found it.
         None if findings.silent + Path::INSPECTION_PERIOD >= keep_alive => {
             links.await_answer(link);
