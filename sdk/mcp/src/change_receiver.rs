@@ -1,4 +1,4 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,14 +43,11 @@ pub(crate) struct ChangeReceiver {
     overtaken_until: Option<Instant>,
     /// How long to wait for an unreachable node.
     absence_max: Duration,
-    /// Until when unreachable incarnations may return with their changes.
-    missing_until: Option<Instant>,
-    /// Whether the current query has found such an incarnation.
-    is_missing_any: bool,
     /// Nodes with a gap of unknown size that have not answered completely since.
     nodes_with_gaps: BTreeSet<NodeId>,
-    /// Unreachable incarnations that are not waited for.
-    absent: BTreeSet<(NodeId, Incarnation)>,
+    /// The unreachable incarnations, each with the time until which it may return with its changes. That is
+    /// none once it is not waited for.
+    absent: BTreeMap<(NodeId, Incarnation), Option<Instant>>,
     /// Nodes that left properly and are not asked any more.
     left: BTreeSet<NodeId>,
     /// The earliest time of the next warning about a malformed message.
@@ -80,10 +77,8 @@ impl ChangeReceiver {
             earliest_query_at: Instant::now(),
             overtaken_until: None,
             absence_max,
-            missing_until: None,
-            is_missing_any: false,
             nodes_with_gaps: BTreeSet::new(),
-            absent: BTreeSet::new(),
+            absent: BTreeMap::new(),
             left: BTreeSet::new(),
             next_warning_at: None,
         }
@@ -235,7 +230,6 @@ impl ChangeReceiver {
         self.state.hub.lock().counters.recalls += 1;
         self.earliest_query_at = Instant::now() + QUERIES_PAUSE;
         (self.query_at, self.overtaken_until) = (None, None);
-        self.is_missing_any = false;
         let (topic, since) = (Change::prefix(&self.server), Some(&self.position));
         self.recall = Some(self.session.recall(&topic, since, ANSWER_MAX));
     }
@@ -278,28 +272,22 @@ impl ChangeReceiver {
                 self.report_loss();
             }
             Some(Recalled::Missing { node, incarnation }) => {
-                let is_waited_for = self.position.has(&node, incarnation)
-                    && !self.absent.contains(&(node.clone(), incarnation));
-                if !is_waited_for {
+                if !self.position.has(&node, incarnation) {
                     return self.stop_waiting_for(node, incarnation);
                 }
-                let until = *self.missing_until.get_or_insert(now + self.absence_max);
-                if now < until {
-                    self.is_missing_any = true;
-                    self.schedule_query_by(until);
-                } else {
-                    self.stop_waiting_for(node, incarnation);
-                    self.report_loss();
+                let until = self.absent.entry((node.clone(), incarnation));
+                match *until.or_insert(Some(now + self.absence_max)) {
+                    Some(until) if now < until => self.schedule_query_by(until),
+                    Some(_) => {
+                        self.stop_waiting_for(node, incarnation);
+                        self.report_loss();
+                    }
+                    None => {}
                 }
             }
             Some(Recalled::Silent { .. }) => self.schedule_query_by(self.earliest_query_at),
             Some(_) => {}
-            None => {
-                self.recall = None;
-                if !self.is_missing_any {
-                    self.missing_until = None;
-                }
-            }
+            None => self.recall = None,
         }
     }
 
@@ -309,7 +297,7 @@ impl ChangeReceiver {
     /// returns, and reports it as gone if the node has restarted.
     fn stop_waiting_for(&mut self, node: NodeId, incarnation: Incarnation) {
         self.position.advance(&node, incarnation, 0);
-        self.absent.insert((node, incarnation));
+        self.absent.insert((node, incarnation), None);
     }
 
     /// Notifies all listeners of everything that they listen for.
