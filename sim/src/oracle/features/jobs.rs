@@ -300,6 +300,7 @@ impl Jobs {
         }
         let may_lack_copy = receipt.is_duplicate
             || job.is_delete_requested
+            || truth.run(owner).is_none()
             || !(0..truth.hosts.len())
                 .any(|host| host != owner && self.faults.is_staying(host, truth))
             || self.faults.has_disk_been_full

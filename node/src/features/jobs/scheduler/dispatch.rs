@@ -323,7 +323,7 @@ impl Dispatch {
 /// Handles the report that an attempt is running, which this node has given up.
 fn adopt(ledger: &mut Ledger<'_>, node: &NodeId, id: JobId, number: u32) -> Result<()> {
     let Some(old) = ledger.tables.row(id)? else {
-        if ledger.tables.tombstones.get(ledger.me.store, id)?.is_some() {
+        if ledger.deletion(id)?.is_some() {
             ledger.send(node, Order::Stop(id, StopReason::Cancelled));
         }
         return Ok(());

@@ -130,22 +130,31 @@ impl Ledger<'_> {
         self.write(Some(row), None)
     }
 
-    /// Forgets a job, and passes its tombstone to all holders. If a worker may still have the job, this
-    /// store keeps the tombstone too, because the worker's node may have missed the order to stop.
+    /// Forgets a job, and passes its tombstone to all holders.
+    ///
+    /// This store keeps the tombstone of a deletion too if others may speak of the job again: a worker's node
+    /// that has missed the order to stop, or a node to which an absent owner has handed the job.
     pub(super) fn bury(&mut self, row: Row, tombstone: Tombstone) -> Result<()> {
-        for holder in &row.record.status.holders {
+        let status = &row.record.status;
+        for holder in &status.holders {
             self.owe_tombstone(holder, tombstone)?;
         }
-        let Status { state, worker, .. } = &row.record.status;
-        let may_run = worker.is_some() && matches!(state, JobState::Running | JobState::Cancelled);
-        if tombstone.is_deletion && may_run {
+        let may_run = status.worker.is_some()
+            && matches!(status.state, JobState::Running | JobState::Cancelled);
+        let may_have_moved = !row.is_owned && !self.peers.is_present(&status.owner);
+        if tombstone.is_deletion && (may_run || may_have_moved) {
             let tombstones = &mut self.tables.tombstones;
             tombstones.add(self.me.store, tombstone, self.time.latest_ms)?;
         }
         self.write(Some(row), None)
     }
 
-    fn owe_tombstone(&mut self, holder: &Holder, tombstone: Tombstone) -> Result<()> {
+    /// Returns the tombstone that this store has [kept](Self::bury) of a job.
+    pub(super) fn deletion(&self, id: JobId) -> Result<Option<Tombstone>> {
+        self.tables.tombstones.get(self.me.store, id)
+    }
+
+    pub(super) fn owe_tombstone(&mut self, holder: &Holder, tombstone: Tombstone) -> Result<()> {
         if holder.node == self.me.node {
             return Ok(());
         }

@@ -157,14 +157,17 @@ impl Peers {
 
     /// Whether the holder's node has another store, or has had none for the whole hold.
     pub(super) fn is_holder_gone(&self, holder: &Holder, now: Instant) -> bool {
-        match self
-            .by_name
-            .get(&holder.node)
-            .map_or(Err(self.started), |peer| peer.store)
-        {
-            Ok(greeting) => greeting.store != holder.store,
-            Err(since) => since + self.hold <= now,
-        }
+        self.has_lacked_store(&holder.node, now)
+            || self
+                .store_of(&holder.node)
+                .is_some_and(|store| store != holder.store)
+    }
+
+    /// Whether no store of the node has been known for the whole hold, with or without a channel.
+    pub(super) fn has_lacked_store(&self, node: &NodeId, now: Instant) -> bool {
+        let peer = self.by_name.get(node);
+        let since = peer.map_or(Some(self.started), |peer| peer.store.err());
+        since.is_some_and(|since| since + self.hold <= now)
     }
 
     /// Returns the store that a connected peer has now.

@@ -69,7 +69,7 @@ impl Replicator {
             return;
         }
         let now = ledger.moment.now;
-        let was_gone = ledger.peers.is_gone(node, now);
+        let was_gone = ledger.peers.has_lacked_store(node, now);
         ledger.peers.connect(node, is_old, now);
         if self.links.is_empty() {
             self.catching_up.rejoin(now);

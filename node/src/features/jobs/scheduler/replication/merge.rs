@@ -29,6 +29,10 @@ pub(super) fn store_copy(
     {
         return Ok(Copied::NoRoom);
     }
+    if let Some(deletion) = ledger.deletion(id)?.filter(|one| one.covers(&record)) {
+        ledger.effects.commits = true;
+        ledger.owe_tombstone(from, deletion)?;
+    }
     let tombstone = ledger.tables.tombstones.get(from.store, id)?;
     if tombstone.is_some_and(|tombstone| tombstone.covers(&record)) {
         // Release 0.3 gets no tombstones, but forgets a job that its owner refuses.

@@ -304,3 +304,18 @@ fn a_job_whose_holders_leave_on_two_sides_of_a_partition_is_one_job_afterwards()
     cluster.change(2, id, JobAction::Cancel);
     assert_eq!(cluster.state(3, id), Some(JobState::Cancelled));
 }
+
+#[test]
+fn a_deletion_on_a_holder_that_has_missed_a_hand_over_reaches_the_new_owner() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link([0, 1]);
+    let id = cluster.submit(job());
+    cluster.isolate(1);
+    cluster.link([0, 2]);
+    cluster.nodes[0].phase = Phase::HandingOver;
+    cluster.run();
+    cluster.suspend(0);
+    cluster.change(1, id, JobAction::Delete);
+    cluster.link([1, 2]);
+    assert_eq!([1, 2].map(|node| cluster.state(node, id)), [None, None]);
+}
