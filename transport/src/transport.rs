@@ -245,9 +245,11 @@ impl Transport {
     }
 
     /// Asks this incarnation of a peer for a sign of life, if there is a link to it. The message
-    /// arrives as gossip.
+    /// arrives as gossip. A link to a later incarnation carries it too, because a peer that has restarted
+    /// without seeds hears of the cluster in no other way.
     pub fn probe(&self, run: &NodeRun, message: Bytes) {
-        let Some(link) = self.links.link_to(&run.node, run.incarnation) else {
+        let link = self.links.link(&run.node);
+        let Some(link) = link.filter(|link| link.run.incarnation >= run.incarnation) else {
             return;
         };
         self.links.await_answer(&link);

@@ -1,12 +1,13 @@
 //! How nodes find their cluster, and what they say while they are alone.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::time::Duration;
 
 use tidings::config::Seed;
 use tidings::identity::Authority;
 use tidings::{Config, Node};
 
-use crate::support::{hour, identity, until};
+use crate::support::{hour, identity, loopback, until};
 
 struct Nodes(Authority);
 
@@ -69,4 +70,43 @@ async fn node_whose_only_seed_is_itself_is_ready_at_once() {
     drop(socket);
     let node = nodes.start("n1", addr, &[addr]).await;
     assert!(node.is_ready());
+}
+
+#[tokio::test]
+async fn only_seed_that_restarts_at_once_is_found_by_probes() {
+    let nodes = Nodes::new();
+    let (socket, [addr]) = silent();
+    drop(socket);
+    let seed = nodes.start("n1", addr, &[]).await;
+    let mut config = Config {
+        listen: loopback(),
+        seeds: vec![addr.into()],
+        ..Config::default()
+    };
+    // Otherwise the seed would count as down, or gossip's own rare rounds would reach it.
+    config.gossip.silence_min = Duration::from_secs(60).try_into().unwrap();
+    config.gossip.dead_node_grace = Duration::from_secs(3_600).try_into().unwrap();
+    let other = Node::start(config, Some(identity(&nodes.0, "n2")));
+    let other = other.await.unwrap();
+    let shows = |node: &Node, peer: &Node| {
+        let mut nodes = node.nodes().into_iter();
+        nodes.any(|one| {
+            one.live && (&one.run.node, one.run.incarnation) == (peer.name(), peer.incarnation())
+        })
+    };
+    until("the nodes have met", || {
+        shows(&other, &seed) && shows(&seed, &other)
+    })
+    .await;
+
+    drop(seed);
+    until("the port is free", || {
+        UdpSocket::bind(addr).is_ok() && TcpListener::bind(addr).is_ok()
+    })
+    .await;
+    let seed = nodes.start("n1", addr, &[]).await;
+    until("the nodes have met again", || {
+        shows(&other, &seed) && shows(&seed, &other)
+    })
+    .await;
 }
