@@ -111,8 +111,8 @@ impl Replicator {
         }
     }
 
-    /// Whether this node has just come back, and has yet to hear from a peer. It must not take jobs over
-    /// before that, because their owner may have handed them to any node meanwhile.
+    /// Whether this node has just come back or found a holder replaced, and has yet to hear from a peer. It
+    /// must not take jobs over before that, because their owner may have handed them to any node meanwhile.
     pub(super) fn is_rejoining(&self, ledger: &Ledger<'_>) -> bool {
         self.catching_up.has_just_rejoined(ledger.moment.now)
             && (ledger.moment.awaits_links
@@ -148,7 +148,15 @@ impl Replicator {
         }
         let is_early = matches!(message, Replication::EarlyCopy(_));
         match (message, &mut link.outbox) {
-            (Replication::Hello(greeting), _) => link.receive_greeting(ledger, node, greeting),
+            (Replication::Hello(greeting), _) => {
+                link.receive_greeting(ledger, node, greeting);
+                // The peer's former store may have handed its jobs to any node, unknown to this one.
+                let mut holders = ledger.tables.summary.holders.keys();
+                if holders.any(|holder| holder.node == *node && ledger.is_replaced(holder)) {
+                    self.catching_up.rejoin(ledger.moment.now);
+                    self.ask_for_round_trips();
+                }
+            }
             (Replication::Knows(commit), _) if !ledger.tables.summary.has_made(commit) => {
                 warn!(peer = %node, "the store of jobs is older than a peer knows it; repairing it");
                 ledger.tables.summary.become_another(&ledger.me.node);

@@ -16,7 +16,7 @@ use crate::features::jobs::scheduler::peers::GREETING_WAIT;
 pub(super) struct CatchingUp {
     awaited: BTreeSet<NodeId>,
     began: Instant,
-    /// When this node last started, or found a peer after it had been alone.
+    /// When this node last started, found a peer after it had been alone, or found a holder replaced.
     rejoined: Instant,
 }
 
