@@ -118,7 +118,17 @@ impl Streams {
         match item {
             StreamItem::Chunk { .. } => {
                 if let Some(waiting) = self.open.get_mut(&number) {
-                    (waiting.since, waiting.for_more) = (truth.at, truth.at);
+                    waiting.for_more = truth.at;
+                }
+                // A node that sends chunks of any stream is not unreachable, however full its link is.
+                let hosts = |number: usize| {
+                    let follower = &self.followers[number];
+                    (follower.host, self.streams[follower.stream].host)
+                };
+                for (other, waiting) in &mut self.open {
+                    if hosts(*other) == hosts(number) {
+                        waiting.since = truth.at;
+                    }
                 }
             }
             StreamItem::Unreachable => {
