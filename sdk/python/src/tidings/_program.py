@@ -24,7 +24,10 @@ def find_program() -> str:
     candidates.insert(0, Path(__file__).parents[1] / "bin/tidings")
     found = next((str(path.resolve()) for path in candidates if path.is_file()), None) or shutil.which("tidings")
     if found is None:
-        raise UnavailableError("the program tidings is missing: install this package from a wheel, or set TIDINGS_BIN")
+        raise UnavailableError(
+            "the program tidings is missing: install this package from a wheel "
+            "with pip install --force-reinstall, or set TIDINGS_BIN"
+        )
     return found
 
 
