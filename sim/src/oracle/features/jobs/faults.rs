@@ -133,11 +133,15 @@ impl Faults {
         match *event {
             TraceEvent::Started { host, .. } => {
                 let due = now + self.hold - TOLERANCE;
+                // A peer that is cut off from the new node counts the absence from the old node's end.
+                let ended = self.endings.iter().rfind(|ending| ending.host == host);
+                let absent_since = ended.filter(|_| self.is_cut).map_or(now, |end| end.at);
+                let due_at_peers = now.max(absent_since + self.hold - TOLERANCE);
                 let peers = (0..self.hosts).filter(|peer| *peer != host);
                 for peer in peers {
                     self.absences.insert((host, peer), Some(due));
                     if retired.contains(&host) && truth.run(peer).is_some() {
-                        self.absences.insert((peer, host), Some(due));
+                        self.absences.insert((peer, host), Some(due_at_peers));
                     }
                 }
                 self.removed.remove(&host);
