@@ -110,9 +110,10 @@ pub(super) fn run(ledger: &mut Ledger<'_>, limits: &Limits, old: Row) -> Result<
             time.requeue(&mut renewed.record, None);
             ledger.decide(Some(last), renewed)?;
         }
-        // An owner can go down between sending a run and sending the schedule's next time.
-        Some(last)
-            if !last.record.status.state.has_ended() || last.record.id.run_ms() == due_ms => {}
+        Some(last) if !last.record.status.state.has_ended() => {}
+        // The due time can be out of date. An owner can go down between sending a run and sending the
+        // schedule's next time, and a holder that has missed runs can replace the schedule.
+        Some(last) if (due_ms..=time.earliest_ms).contains(&last.record.id.run_ms()) => {}
         last => {
             // Ids grow even if the clock has stepped back.
             let after_ms = last.map_or(0, |last| last.record.id.run_ms() + 1);

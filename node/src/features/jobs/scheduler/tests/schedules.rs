@@ -6,8 +6,13 @@ const SCHEDULE: JobId = JobId(1 << 100);
 const MINUTE: Duration = Duration::from_secs(60);
 
 fn hourly(payload: &'static str) -> NewJob {
+    recurring(HOUR, payload)
+}
+
+fn recurring(interval: Duration, payload: &'static str) -> NewJob {
     let mut headers = Headers::default();
-    Schedule::every("hourly", HOUR).unwrap().write(&mut headers);
+    let schedule = Schedule::every("report", interval).unwrap();
+    schedule.write(&mut headers);
     NewJob {
         task: Task {
             headers: headers.as_block().clone(),
@@ -50,6 +55,27 @@ fn a_replacement_keeps_an_unchanged_time_and_survives_its_owner() {
     cluster.suspend(0);
     cluster.pass(11 * MINUTE);
     assert_eq!(cluster.answer(1, done()).task.payload, "new");
+}
+
+#[test]
+fn a_replacement_by_a_holder_that_has_missed_runs_repeats_none() {
+    let interval = HOLD / 5;
+    let mut cluster = Cluster::new(2);
+    cluster.add_worker(0, 1);
+    cluster.receipt(0, recurring(interval, "old"), Some(SCHEDULE));
+    cluster.isolate(1);
+    cluster.pass(interval / 2);
+    for _ in 0..2 {
+        cluster.pass(interval);
+        cluster.answer(0, done());
+    }
+    let replace = Query::Replace(SCHEDULE, recurring(interval, "new").into());
+    cluster.tell(1, JobMessage::Query(1, replace));
+    cluster.link(0..2);
+    cluster.pass(interval / 4);
+    assert!(cluster.offers.is_empty());
+    cluster.pass(interval / 2);
+    assert_eq!(offered(&cluster), ["new"]);
 }
 
 #[test]
