@@ -3,7 +3,8 @@
 //! A peer is *silent* while it owes this node an answer. After a quarter of the
 //! [tolerance](tolerance::Tolerance) it is a *suspect*: the node probes it again and again, both
 //! directly and through other peers, the *witnesses*. The node also reports the suspect to all others,
-//! which then probe it themselves. After the whole tolerance it is down.
+//! which then probe it themselves. After the whole tolerance it is down, but not before a witness
+//! could have answered.
 //!
 //! A node believes only what comes from the peer itself. So a false report costs a packet and takes
 //! nobody out of a view, and a witness cannot keep a dead peer alive.
@@ -63,6 +64,8 @@ struct Record {
     /// That witness, until it has been asked again.
     witness: Option<NodeRun>,
     witnesses_asked: usize,
+    /// When the first witness in its present silence has had the time to answer.
+    witness_due: Option<Instant>,
     /// When it was last probed as a suspect.
     probed_at: Option<Instant>,
     /// Who has reported it first since it last answered directly.
@@ -106,6 +109,7 @@ impl Health {
         record.silence = Some(Duration::ZERO);
         record.witnessed_at = Some(now);
         record.witness = Some(witness);
+        record.witness_due = None;
     }
 
     /// Takes in that another node suspects this peer. Returns whether to probe it.
@@ -128,6 +132,7 @@ impl Health {
     pub(crate) fn review(
         &mut self,
         unanswered: impl Fn(&NodeRun) -> Option<Instant>,
+        round_trip: impl Fn(&NodeRun) -> Duration,
         now: Instant,
     ) -> Review {
         let pause = self.tolerance.tick(now);
@@ -159,6 +164,13 @@ impl Health {
         let witnesses_each = (PROBES_MAX / due.len().max(1)).clamp(1, WITNESSES_MAX);
         for (_, suspect) in due.into_iter().take(PROBES_MAX) {
             let witnesses = self.begin_probe(&suspect, witnesses_each, now);
+            if let Some(nearest) = witnesses.iter().map(&round_trip).min()
+                && let Some(record) = self.peers.get_mut(&suspect)
+            {
+                // The witness is no further from the suspect than by way of this node.
+                let due = now + 2 * nearest + round_trip(&suspect);
+                record.witness_due.get_or_insert(due);
+            }
             review.probes.push((suspect, witnesses));
         }
         review
@@ -197,6 +209,7 @@ impl Record {
             witnessed_at: None,
             witness: None,
             witnesses_asked: 0,
+            witness_due: None,
             probed_at: None,
             reporter: None,
         }
@@ -210,10 +223,12 @@ impl Record {
             None => {
                 self.reporter = None;
                 self.witness = None;
+                self.witness_due = None;
             }
             // The answer cannot be here yet, because the round trip is long.
             Some(since) if since > now => {
-                self.reporter = self.reporter.filter(|_| before.is_zero())
+                self.reporter = self.reporter.filter(|_| before.is_zero());
+                self.witness_due = None;
             }
             Some(since) => {
                 self.silent_from = now.min(self.silent_from.max(since) + pause);
@@ -236,6 +251,7 @@ impl Record {
         };
         self.silence.is_some_and(|silence| silence >= silence_max)
             && self.witnessed_at.is_none_or(|at| now >= at + 2 * tolerance)
+            && self.witness_due.is_none_or(|due| now >= due)
     }
 }
 

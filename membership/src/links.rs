@@ -30,7 +30,7 @@ pub trait Links: Debug + Send + Sync {
     }
 
     /// Returns whether these links carry probes. Otherwise the node gossips heartbeats in every
-    /// interval, and the next three methods may do nothing.
+    /// interval, and the next four methods may do nothing.
     fn all_take_probes(&self) -> bool {
         false
     }
@@ -42,6 +42,11 @@ pub trait Links: Debug + Send + Sync {
     /// silent. A live peer owes one after any message to it, and while it has no link.
     fn unanswered(&self) -> Vec<(NodeId, Instant)> {
         Vec::new()
+    }
+
+    /// Returns the shortest round trip of the present or last link to a peer.
+    fn round_trip(&self, _peer: &NodeId) -> Duration {
+        Duration::ZERO
     }
 
     /// Returns whether there is a link to this incarnation of a peer.

@@ -221,7 +221,11 @@ impl Round<'_> {
             };
             Some(asked_at).max(rounds.heartbeat_gossip.silent_from(run))
         };
-        let review = rounds.health.review(owed_since, self.now);
+        let round_trip = |run: &NodeRun| {
+            self.links
+                .map_or(Duration::ZERO, |links| links.round_trip(&run.node))
+        };
+        let review = rounds.health.review(owed_since, round_trip, self.now);
         if !review.down.is_empty() {
             rounds.pull_at = Some(self.now);
         }

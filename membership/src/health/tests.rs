@@ -12,6 +12,7 @@ const USUAL: Duration = Duration::from_millis(1_250);
 struct Observer {
     health: Health,
     unanswered: BTreeMap<NodeRun, Instant>,
+    round_trip: Duration,
     now: Instant,
 }
 
@@ -38,6 +39,7 @@ impl Observer {
         Self {
             health,
             unanswered: BTreeMap::new(),
+            round_trip: Duration::ZERO,
             now,
         }
     }
@@ -68,7 +70,8 @@ impl Observer {
     fn round(&mut self) -> Review {
         self.now += INTERVAL;
         let unanswered = |peer: &NodeRun| self.unanswered.get(peer).copied();
-        self.health.review(unanswered, self.now)
+        self.health
+            .review(unanswered, |_| self.round_trip, self.now)
     }
 
     /// Lets a peer die. Returns the time until it is down, and how often it was reported.
@@ -161,6 +164,15 @@ fn suspect_of_another_node_is_probed_once_and_not_reported_again() {
     assert!(observer.health.reported(&peer(1)));
     assert!(!observer.health.reported(&peer(1)));
     assert_eq!(observer.detect_death(1), (USUAL - INTERVAL, 0));
+}
+
+#[test]
+fn distant_witness_gets_the_time_to_answer() {
+    for (peers, time) in [(2, Duration::from_millis(3_500)), (1, USUAL)] {
+        let mut observer = Observer::with_peers(peers);
+        observer.round_trip = Duration::from_secs(1);
+        assert_eq!(observer.detect_death(1).0, time);
+    }
 }
 
 #[test]

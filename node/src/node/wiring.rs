@@ -108,6 +108,10 @@ impl Links for PeerLinks {
         self.transport.unanswered()
     }
 
+    fn round_trip(&self, peer: &NodeId) -> Duration {
+        self.transport.peer(peer).path().shortest_round_trip()
+    }
+
     fn is_linked(&self, run: &NodeRun) -> bool {
         self.transport.is_linked(run)
     }

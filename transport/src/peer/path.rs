@@ -113,6 +113,11 @@ impl Path {
         Duration::from_micros(self.round_trip_us.load(Relaxed).into())
     }
 
+    /// Returns the shortest round trip of the present or last link, which includes no queues.
+    pub fn shortest_round_trip(&self) -> Duration {
+        Duration::from_micros(self.round_trip_min_us.load(Relaxed).into())
+    }
+
     /// Returns a number that changes while the path loses full packets, as it does under load.
     pub fn losses(&self) -> u64 {
         self.history.lock().losses
@@ -211,7 +216,7 @@ impl Path {
     pub(crate) fn silent_from(&self, counts: Option<PacketCounts>) -> Option<Instant> {
         let mut history = self.history.lock();
         history.end_wait_if_heard(counts);
-        let shortest = Duration::from_micros(self.round_trip_min_us.load(Relaxed).into());
+        let shortest = self.shortest_round_trip();
         let allowance = match counts {
             Some(_) => self.round_trip() + shortest,
             None => {
