@@ -31,6 +31,10 @@ pub(super) struct Faults {
     hold: Duration,
     pub(super) clock_skew: Duration,
     diskless: Vec<usize>,
+    /// The lifetime of each certificate that expires, by host.
+    lifetimes: BTreeMap<usize, Duration>,
+    /// The times at which a certificate has expired, and nodes may not have reported the cut yet.
+    expiries: Vec<Range<Duration>>,
     /// By the observing host and the absent one, the time at which the absence becomes an outage. It
     /// is none once that has happened.
     absences: BTreeMap<(usize, usize), Option<Duration>>,
@@ -50,6 +54,8 @@ pub(super) struct Faults {
     draining: BTreeSet<usize>,
     has_had_hand_over: bool,
     removed: BTreeSet<usize>,
+    /// Whether a node has ended while another one was frozen or did not reach it.
+    has_missed_departure: bool,
     /// Whether anything else has gone wrong.
     has_other_faults: bool,
     /// The stores that were lost or replaced with a backup.
@@ -88,11 +94,14 @@ impl From<HandOverReport> for Saved {
 
 impl Faults {
     pub(super) fn new(plan: &Plan) -> Self {
+        let lifetime = Duration::from_secs_f64(plan.certificate_s);
         Self {
             hosts: plan.nodes,
             hold: plan.job_hold(),
             clock_skew: plan.clock_skew(),
             diskless: plan.diskless.clone(),
+            lifetimes: plan.expiring.iter().map(|host| (*host, lifetime)).collect(),
+            expiries: Vec::new(),
             absences: BTreeMap::new(),
             failing: BTreeMap::new(),
             recovered: Vec::new(),
@@ -106,6 +115,7 @@ impl Faults {
             draining: BTreeSet::new(),
             has_had_hand_over: false,
             removed: BTreeSet::new(),
+            has_missed_departure: false,
             has_other_faults: !plan.expiring.is_empty(),
             lost_stores: Vec::new(),
             last_restore: None,
@@ -145,6 +155,10 @@ impl Faults {
                     }
                 }
                 self.removed.remove(&host);
+                if let Some(lifetime) = self.lifetimes.get(&host) {
+                    self.expiries
+                        .push(now + *lifetime..now + *lifetime + SETTLE);
+                }
                 if !self.has_disk(host) && truth.hosts[host].runs > 0 && !retired.contains(&host) {
                     self.outages.push(now);
                 }
@@ -157,6 +171,9 @@ impl Faults {
                     saved: Saved::Nothing,
                 });
                 self.has_had_hand_over |= !is_crash;
+                self.has_missed_departure |= truth.running().any(|(on, _)| {
+                    truth.hosts[on].frozen || self.absences.contains_key(&(on, host))
+                });
                 self.draining.remove(&host);
                 self.absences.retain(|(on, _), _| *on != host);
                 self.recovered.extend(self.failing.remove(&host).flatten());
@@ -173,6 +190,7 @@ impl Faults {
                 phase: Phase::Healing,
             } => {
                 self.is_cut = false;
+                self.lifetimes.clear();
                 self.have_paths_changed = false;
                 is_fault = false;
             }
@@ -266,6 +284,7 @@ impl Faults {
     fn is_calm(&self, truth: &GroundTruth) -> bool {
         let mut hosts = (0..self.hosts).filter(|host| !self.removed.contains(host));
         self.absences.is_empty()
+            && !self.expiries.iter().any(|time| time.contains(&truth.at))
             && self.is_network_calm(truth)
             && hosts.all(|host| truth.run(host).is_some() && self.is_healthy(host, truth))
     }
@@ -297,11 +316,13 @@ impl Faults {
         self.calm_since
     }
 
-    /// Returns how long jobs that were not handed over may wait for a removed holder. Nodes cannot
-    /// know that it stays away, and it may be their successor.
+    /// Returns how long jobs may wait for a removed node. Nodes cannot know that it stays away, and it
+    /// may be the successor for jobs that were not handed over. An owner that has missed its departure
+    /// also waits for its workers.
     pub(super) fn wait_for_removed(&self) -> Duration {
         let has_orphans = self.endings.iter().any(|ending| ending.saved != Saved::All);
-        self.hold * u32::from(has_orphans && !self.removed.is_empty())
+        self.hold
+            * u32::from((has_orphans || self.has_missed_departure) && !self.removed.is_empty())
     }
 
     fn calm_periods(&self) -> impl Iterator<Item = Range<Duration>> {
