@@ -138,7 +138,7 @@ impl Broker {
     ) {
         let started = self.counters.traffic().start(batch.len());
         if matching.has_local() {
-            let arrival = Arrival::local(publisher, batch.messages());
+            let arrival = Arrival::local(publisher, batch.messages()).for_all(matching);
             let here = matching.local();
             let here = here.filter(|subscriber| !publisher.skips(subscriber.session));
             self.mailboxes.push(&arrival, here, ignore, dispatch);

@@ -123,14 +123,16 @@ impl Mailbox {
         }
     }
 
-    /// Puts a message in, or applies the overflow policy.
+    /// Puts a message in, or applies the overflow policy. It also goes to this many `siblings`.
     pub(crate) fn push(
         &self,
         source: PublisherId,
         subscriber: &Arc<Subscriber>,
         message: &Arc<Message>,
+        siblings: usize,
     ) -> PushOutcome {
         let mut state = self.state.lock();
+        state.siblings = siblings;
         if state.closed.is_some() {
             return PushOutcome::Closed;
         }
@@ -188,9 +190,11 @@ impl Mailbox {
         subscriber: &Arc<Subscriber>,
         messages: &[Arc<Message>],
         fill_max: QueueFill,
+        siblings: usize,
     ) -> Option<PushOutcome> {
         let bytes = messages.iter().map(|message| message.size_bytes()).sum();
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        state.siblings = siblings;
         let takes = state.takes(&self.config, messages.len(), bytes, fill_max);
         takes.then(|| self.put(state, source, subscriber, messages, 0))
     }
@@ -468,7 +472,7 @@ mod tests {
     fn push_from(publisher: u64, subscriber: &Arc<Subscriber>, content: &str) -> PushOutcome {
         let source = PublisherId::local(SessionId::new(publisher));
         let message = message(content);
-        subscriber.mailbox.push(source, subscriber, &message)
+        subscriber.mailbox.push(source, subscriber, &message, 0)
     }
 
     /// Returns what the subscriber gets: the contents of messages, and losses as `-n`.
@@ -507,7 +511,7 @@ mod tests {
         let push = |to: &Arc<Subscriber>| {
             let message = Message::new(Topic::parse("t").unwrap(), vec![0; 10_000]);
             let source = PublisherId::local(SessionId::new(2));
-            to.mailbox.push(source, to, &Arc::new(message))
+            to.mailbox.push(source, to, &Arc::new(message), 0)
         };
         let newest = mailbox(Overflow::DropNewest);
         let mut pushed: Vec<PushOutcome> = Vec::new();

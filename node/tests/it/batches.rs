@@ -150,7 +150,7 @@ async fn publishers_are_asked_to_wait_before_their_batches_overflow_a_mailbox() 
 
 #[tokio::test]
 async fn batches_for_many_subscribers_stay_within_the_budget_of_the_node() {
-    for count in [80, 90, 100] {
+    for count in [80, 90, 100, 1_000] {
         let mut config = Config::default();
         config.limits.waiting_bytes_max = (32_usize << 20).try_into().unwrap();
         let node = Node::start(config, None).await.unwrap();
@@ -161,6 +161,28 @@ async fn batches_for_many_subscribers_stay_within_the_budget_of_the_node() {
         let (publisher, _) = open(&node);
         while !publish_from(&publisher, 0).0.must_wait() {}
         assert_eq!(node.stats().dropped_mailbox_full, 0, "{count}");
+    }
+}
+
+#[tokio::test]
+async fn a_publisher_is_asked_to_wait_before_any_of_many_slow_subscribers_loses_a_message() {
+    for (count, bytes) in [(400, 100), (1_000, 100), (1_000, 4_000), (1_000, 50_000)] {
+        let mut config = Config::default();
+        config.limits.waiting_bytes_max = (32_usize << 20).try_into().unwrap();
+        let node = Node::start(config, None).await.unwrap();
+        let subscribers: Vec<_> = (0..count).map(|_| open(&node)).collect();
+        for (session, _) in &subscribers {
+            session.subscribe(&"a.b".parse().unwrap()).unwrap();
+        }
+        let (publisher, _) = open(&node);
+        loop {
+            let message = Message::new("a.b".parse().unwrap(), vec![0; bytes]);
+            let receipt = publisher.broadcast(message).unwrap();
+            assert_eq!(receipt.dropped, 0, "{count} subscribers, {bytes} bytes");
+            if receipt.must_wait() {
+                break;
+            }
+        }
     }
 }
 

@@ -132,7 +132,8 @@ impl Broker {
         }
         let message = Arc::new(envelope.message);
         let batch = Batch::new(&message, more);
-        let mut arrival = Arrival::remote(PublisherId::remote(from, publisher), batch.messages());
+        let source = PublisherId::remote(from, publisher);
+        let mut arrival = Arrival::remote(source, batch.messages()).for_all(matching);
         arrival.may_gather = may_gather;
         let mailboxes = &self.mailboxes;
         let (queues, times) = match envelope.recipients {

@@ -12,6 +12,7 @@ use crate::core::mailbox::publisher_id::PublisherId;
 use crate::core::mailbox::{Mailbox, PushOutcome, Subscriber};
 use crate::core::message::Message;
 use crate::core::registry::SessionId;
+use crate::core::routing::routes::Matching;
 use crate::core::stats::Counters;
 
 /// Puts messages into the mailboxes of this node, and counts the outcomes.
@@ -40,6 +41,8 @@ pub(crate) struct Arrival<'a> {
     pub(crate) messages: &'a [Arc<Message>],
     /// Whether a single message may wait in a [parcel](parcels).
     pub(super) may_gather: bool,
+    /// The number of mailboxes that get the messages, less one.
+    siblings: usize,
 }
 
 impl Mailboxes {
@@ -71,6 +74,7 @@ impl Mailboxes {
         if !arrival.may_gather || messages.len() > 1 {
             parcels::deliver_all();
         }
+        let siblings = arrival.siblings;
         let mut sent = 0;
         for subscriber in subscribers {
             let mailbox = &subscriber.mailbox;
@@ -90,12 +94,13 @@ impl Mailboxes {
                     .iter()
                     .for_each(|_| settle(mailbox.refuse(source), 1));
             } else if messages.len() > 1
-                && let Some(outcome) = mailbox.offer(source, subscriber, messages, QueueFill::High)
+                && let Some(outcome) =
+                    mailbox.offer(source, subscriber, messages, QueueFill::High, siblings)
             {
                 settle(outcome, messages.len());
             } else {
                 for message in messages {
-                    settle(mailbox.push(source, subscriber, message), 1);
+                    settle(mailbox.push(source, subscriber, message, siblings), 1);
                 }
             }
         }
@@ -121,7 +126,7 @@ impl Mailboxes {
             if !subscriber.may_receive(arrival.topic()) || arrival.drops_for(mailbox) {
                 continue;
             }
-            if let Some(outcome) = mailbox.offer(source, subscriber, messages, fill_max) {
+            if let Some(outcome) = mailbox.offer(source, subscriber, messages, fill_max, 0) {
                 self.settle(subscriber, outcome, messages.len(), dispatch);
                 let sent = &self.counters.traffic().sent_local;
                 sent.add(messages.len() as u64);
@@ -196,12 +201,13 @@ impl<'a> Arrival<'a> {
 
     /// Returns the arrival of some of the messages.
     pub(crate) fn of<'m>(&self, messages: &'m [Arc<Message>]) -> Arrival<'m> {
-        Arrival {
-            source: self.source,
-            publisher: self.publisher,
-            messages,
-            may_gather: self.may_gather,
-        }
+        Arrival { messages, ..*self }
+    }
+
+    /// Notes that the messages go to all matching subscribers, which draw on the budget together.
+    pub(crate) fn for_all(self, matching: &Matching<'_>) -> Self {
+        let siblings = matching.local().count().saturating_sub(1);
+        Self { siblings, ..self }
     }
 
     /// Whether the publisher drops the message because this mailbox applies backpressure.
@@ -216,6 +222,7 @@ impl<'a> Arrival<'a> {
             publisher: Some(publisher),
             messages,
             may_gather: publisher.may_gather,
+            siblings: 0,
         }
     }
 
@@ -225,6 +232,7 @@ impl<'a> Arrival<'a> {
             publisher: None,
             messages,
             may_gather: false,
+            siblings: 0,
         }
     }
 }

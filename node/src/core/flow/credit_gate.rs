@@ -237,7 +237,7 @@ mod tests {
         });
         let message = Arc::new(Message::new("t".parse().unwrap(), "x"));
         let source = PublisherId::local(SessionId::new(2));
-        let pushed = mailbox.push(source, &subscriber, &message);
+        let pushed = mailbox.push(source, &subscriber, &message, 0);
         assert_eq!(pushed, PushOutcome::KeptWithBackpressure);
         mailbox
     }

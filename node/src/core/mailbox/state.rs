@@ -7,7 +7,7 @@ use tidings_membership::QueueGroup;
 use tidings_transport::Budget;
 use tokio::time::Instant;
 
-use super::budget_charge::{BudgetCharge, MESSAGE_BYTES};
+use super::budget_charge::{BudgetCharge, MESSAGE_BYTES, STEP_BYTES_MAX};
 use super::config::{MailboxConfig, Overflow};
 use super::delivery::{Addressee, LastTaken, RecvError};
 use super::fair_queue::FairQueue;
@@ -34,6 +34,8 @@ pub(super) struct State {
     /// The task that waits for something to take, or for the end.
     pub(super) receiver: Option<Waker>,
     pub(super) backpressure: Backpressure,
+    /// The number of other mailboxes that the last message went to.
+    pub(super) siblings: usize,
     pub(super) last_taken: Option<LastTaken>,
 }
 
@@ -48,6 +50,7 @@ impl State {
             undelivered: Undelivered::new(),
             receiver: None,
             backpressure: Backpressure::default(),
+            siblings: 0,
             last_taken: None,
         }
     }
@@ -79,8 +82,10 @@ impl State {
     pub(super) fn fill(&self, config: &MailboxConfig) -> QueueFill {
         let messages = QueueFill::of(self.queue.len(), config.messages_max.get());
         let bytes = QueueFill::of(self.queue.bytes(), config.bytes_max.get());
-        let share = QueueFill::of(self.cost(), self.charge.budget.share(self.cost()));
-        messages.max(bytes).max(share)
+        // The next message may need memory in all siblings, so that much does not count as free.
+        let share = self.charge.budget.share(self.cost());
+        let share = share.saturating_sub(self.siblings * STEP_BYTES_MAX / 2);
+        messages.max(bytes).max(QueueFill::of(self.cost(), share))
     }
 
     pub(super) fn takes(

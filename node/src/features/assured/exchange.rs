@@ -128,12 +128,12 @@ impl AssuredMessages {
             Some((from, header)) => {
                 from.receive(Incarnation::default(), header, |ticket, pushed| {
                     let messages = [Message::clone(message).with_ticket(ticket)];
-                    let arrival = Arrival::local(publisher, &messages);
+                    let arrival = Arrival::local(publisher, &messages).for_all(&matching);
                     mailboxes.push(&arrival, here, pushed, &mut dispatch);
                 })
             }
             None => {
-                let arrival = Arrival::local(publisher, batch.messages());
+                let arrival = Arrival::local(publisher, batch.messages()).for_all(&matching);
                 mailboxes.push(&arrival, here, ignore, &mut dispatch);
             }
         }
@@ -158,7 +158,7 @@ impl AssuredMessages {
         let received = self.receiver_of(from);
         received.receive(incarnation, header, |ticket, pushed| {
             let messages = [envelope.message.with_ticket(ticket)];
-            let arrival = Arrival::remote(source, &messages);
+            let arrival = Arrival::remote(source, &messages).for_all(matching);
             self.broker.mailboxes.push(&arrival, here, pushed, dispatch);
         });
     }
