@@ -22,20 +22,15 @@ impl Simulation {
         if event.is_fault() {
             // Record the traffic first, because a node that dies takes its counters with it.
             self.check_links();
+            if matches!(event, PlanEvent::Drain { .. }) {
+                // Draining takes time, and the first host affects the others before the last is done.
+                self.record_fault(event)?;
+            }
             self.apply_fault(event).await?;
             if event.is_of_network() {
                 self.record_paths();
             }
-            let is_unsound =
-                matches!(event, PlanEvent::Path { conditions, .. } if !conditions.is_sound());
-            let event = toml::to_string(event)?.trim_end().replace('\n', ", ");
-            let cut = self.env.network.is_cut();
-            // The fault may hit a relay, and so cut the paths that lead through it.
-            let lossy = cut || is_unsound || !self.env.plan.topology.is_whole();
-            self.env
-                .journal
-                .record(TraceEvent::Fault { event, cut, lossy });
-            return Ok(());
+            return self.record_fault(event);
         }
         // No simulated time passes between events of the same
         // moment. So other nodes see their effects only later.
@@ -45,6 +40,19 @@ impl Simulation {
                 .journal
                 .record_violation(format!("expectation: {wrong}"));
         }
+        Ok(())
+    }
+
+    fn record_fault(&self, event: &PlanEvent) -> anyhow::Result<()> {
+        let is_unsound =
+            matches!(event, PlanEvent::Path { conditions, .. } if !conditions.is_sound());
+        let event = toml::to_string(event)?.trim_end().replace('\n', ", ");
+        let cut = self.env.network.is_cut();
+        // The fault may hit a relay, and so cut the paths that lead through it.
+        let lossy = cut || is_unsound || !self.env.plan.topology.is_whole();
+        self.env
+            .journal
+            .record(TraceEvent::Fault { event, cut, lossy });
         Ok(())
     }
 
