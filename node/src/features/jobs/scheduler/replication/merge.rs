@@ -65,10 +65,12 @@ pub(super) fn store_copy(
 fn insert(ledger: &mut Ledger<'_>, from: &Holder, record: Record, content: Content) -> Result<()> {
     let status = &record.status;
     // The owner may not know of a copy that a leaving holder has made. Neither do absent holders, which
-    // the leaving one can no longer tell.
+    // the leaving one can no longer tell. It passes an ended job on only if it counts on no other holder,
+    // so those may have missed the end.
     let is_from_leaver = !ledger.peers.is_staying(from);
     for holder in status.holders.iter().filter(|holder| *holder != from) {
-        if *holder == status.owner || is_from_leaver && !ledger.peers.is_present(holder) {
+        let may_lag = status.state.has_ended() || !ledger.peers.is_present(holder);
+        if *holder == status.owner || is_from_leaver && may_lag {
             ledger.owe(holder, record.id, false)?;
         }
     }

@@ -83,6 +83,21 @@ fn a_silent_peer_does_not_keep_a_closing_node_from_a_store_in_memory() {
 }
 
 #[test]
+fn the_new_holder_of_an_ended_job_tells_a_holder_that_the_leaving_owner_has_missed() {
+    let mut cluster = Cluster::unlinked(3);
+    cluster.link([0, 1]);
+    let id = cluster.submit(job());
+    cluster.add_worker(0, 1);
+    cluster.isolate(0);
+    cluster.answer(0, done());
+    cluster.link([1, 2]);
+    cluster.link([0, 2]);
+    cluster.nodes[0].phase = Phase::Closing;
+    cluster.run();
+    assert_eq!(cluster.state(1, id), Some(JobState::Done));
+}
+
+#[test]
 fn a_job_that_goes_away_does_not_make_a_hand_over_send_the_others_again() {
     let mut cluster = Cluster::unlinked(3);
     cluster.link([0, 1]);
