@@ -4,6 +4,7 @@
 //! Users can change a schedule on both sides of a partition, and the later change wins. A side without a
 //! holder creates a [twin](twins), which the owners look for, because it would otherwise run for ever.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use tracing::warn;
@@ -111,9 +112,7 @@ pub(super) fn run(ledger: &mut Ledger<'_>, limits: &Limits, old: Row) -> Result<
             ledger.decide(Some(last), renewed)?;
         }
         Some(last) if !last.record.status.state.has_ended() => {}
-        // The due time can be out of date. An owner can go down between sending a run and sending the
-        // schedule's next time, and a holder that has missed runs can replace the schedule.
-        Some(last) if (due_ms..=time.earliest_ms).contains(&last.record.id.run_ms()) => {}
+        Some(last) if has_served(&last.record, due_ms..=time.earliest_ms) => {}
         last => {
             // Ids grow even if the clock has stepped back.
             let after_ms = last.map_or(0, |last| last.record.id.run_ms() + 1);
@@ -124,6 +123,15 @@ pub(super) fn run(ledger: &mut Ledger<'_>, limits: &Limits, old: Row) -> Result<
         read(ledger, record.id)?.and_then(|schedule| schedule.next_ms(due_ms, time.earliest_ms));
     wait(time, record, next_ms.map(at));
     ledger.decide(Some(old), new)
+}
+
+/// Whether an ended run was due or at work within this time, so that a further run would repeat it.
+///
+/// A due time can be out of date: an owner can go down between sending a run and sending the schedule's
+/// next time, and a holder can replace the schedule while it is apart from the owner.
+fn has_served(run: &Record, time_ms: RangeInclusive<u64>) -> bool {
+    time_ms.contains(&run.id.run_ms())
+        || run.status.attempt > 0 && time_ms.contains(&run.status.changed_ms)
 }
 
 /// Gives each new holder of a schedule its last run. If that holder takes over, it must know whether the

@@ -79,6 +79,25 @@ fn a_replacement_by_a_holder_that_has_missed_runs_repeats_none() {
 }
 
 #[test]
+fn a_replacement_that_arrives_late_makes_up_no_time_that_a_run_has_served() {
+    let interval = HOLD / 5;
+    let mut cluster = Cluster::new(2);
+    cluster.add_worker(0, 1);
+    cluster.receipt(0, recurring(2 * interval, "old"), Some(SCHEDULE));
+    cluster.isolate(1);
+    let replace = Query::Replace(SCHEDULE, recurring(interval, "new").into());
+    cluster.tell(1, JobMessage::Query(1, replace));
+    cluster.pass(interval / 2);
+    cluster.pass(2 * interval);
+    cluster.answer(0, done());
+    cluster.link(0..2);
+    cluster.pass(interval / 4);
+    assert!(cluster.offers.is_empty());
+    cluster.pass(interval / 2);
+    assert_eq!(offered(&cluster), ["new"]);
+}
+
+#[test]
 fn a_run_that_no_worker_has_had_is_replaced_with_its_schedule() {
     for (node, wait, payload, cancelled) in [
         (0, MINUTE, "old", 0),
