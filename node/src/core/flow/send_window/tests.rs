@@ -25,6 +25,7 @@ struct LaneState {
     progress: LaneProgress,
     /// The bytes by which the lane moves between two looks at it.
     pace: u64,
+    losses: u64,
     is_backlog: bool,
 }
 
@@ -44,7 +45,7 @@ impl Lane for TestLane {
     }
 
     fn losses(&self) -> u64 {
-        0
+        self.0.lock().losses
     }
 
     fn mark_backlog(&self) {
@@ -61,6 +62,7 @@ fn with_lane(bytes_max: usize) -> (SendWindow, Arc<Mutex<LaneState>>) {
             has_frames: false,
         },
         pace: 0,
+        losses: 0,
         is_backlog: false,
     }));
     let window = SendWindow::new(bytes_max, Box::new(TestLane(Arc::clone(&lane))));
@@ -276,6 +278,20 @@ fn a_publisher_waits_for_as_long_as_its_frames_are_in_a_moving_lane() {
     }
     lane.lock().progress.has_frames = false;
     assert_eq!(wait(&window, now), now + STALL_MAX);
+}
+
+#[test]
+fn a_publisher_waits_for_as_long_as_its_lane_repeats_lost_packets() {
+    let (window, lane) = with_lane(BYTES_MAX);
+    lane.lock().progress.has_frames = true;
+    fill(&window);
+    let mut now = Instant::now();
+    for _ in 0..100 {
+        now += Duration::from_secs(3);
+        lane.lock().losses += 1;
+        assert!(window.wait(now, Duration::from_secs(5)).is_some());
+    }
+    assert!(wait(&window, now) <= now + LANE_STALL_MAX + STALL_MAX);
 }
 
 proptest! {
