@@ -133,7 +133,7 @@ impl Ledger<'_> {
     /// Forgets a job, and passes its tombstone to all holders.
     ///
     /// This store keeps the tombstone of a deletion too if others may speak of the job again: a worker's node
-    /// that has missed the order to stop, or a node to which an absent owner has handed the job.
+    /// that has missed the order to stop, or a node to which an absent or leaving holder has given the job.
     pub(super) fn bury(&mut self, row: Row, tombstone: Tombstone) -> Result<()> {
         let status = &row.record.status;
         for holder in &status.holders {
@@ -141,7 +141,8 @@ impl Ledger<'_> {
         }
         let may_run = status.worker.is_some()
             && matches!(status.state, JobState::Running | JobState::Cancelled);
-        let may_have_moved = !row.is_owned && !self.peers.is_present(&status.owner);
+        let is_away = |holder: &Holder| *holder != self.me && !self.peers.is_staying(holder);
+        let may_have_moved = is_away(&status.owner) || status.holders.iter().any(is_away);
         if tombstone.is_deletion && (may_run || may_have_moved) {
             let tombstones = &mut self.tables.tombstones;
             tombstones.add(self.me.store, tombstone, self.time.latest_ms)?;
