@@ -148,16 +148,22 @@ async fn publishers_are_asked_to_wait_before_their_batches_overflow_a_mailbox() 
     assert_eq!(node.stats().dropped_mailbox_full, 0);
 }
 
+/// Starts a node with a small memory budget, and subscribers that read nothing.
+async fn with_idle_subscribers(count: usize) -> (Node, Vec<(Session, Inbox)>) {
+    let mut config = Config::default();
+    config.limits.waiting_bytes_max = (32_usize << 20).try_into().unwrap();
+    let node = Node::start(config, None).await.unwrap();
+    let subscribers: Vec<_> = (0..count).map(|_| open(&node)).collect();
+    for (session, _) in &subscribers {
+        session.subscribe(&"a.b".parse().unwrap()).unwrap();
+    }
+    (node, subscribers)
+}
+
 #[tokio::test]
 async fn batches_for_many_subscribers_stay_within_the_budget_of_the_node() {
     for count in [80, 90, 100, 1_000] {
-        let mut config = Config::default();
-        config.limits.waiting_bytes_max = (32_usize << 20).try_into().unwrap();
-        let node = Node::start(config, None).await.unwrap();
-        let subscribers: Vec<_> = (0..count).map(|_| open(&node)).collect();
-        for (session, _) in &subscribers {
-            session.subscribe(&"a.b".parse().unwrap()).unwrap();
-        }
+        let (node, _subscribers) = with_idle_subscribers(count).await;
         let (publisher, _) = open(&node);
         while !publish_from(&publisher, 0).0.must_wait() {}
         assert_eq!(node.stats().dropped_mailbox_full, 0, "{count}");
@@ -167,13 +173,7 @@ async fn batches_for_many_subscribers_stay_within_the_budget_of_the_node() {
 #[tokio::test]
 async fn a_publisher_is_asked_to_wait_before_any_of_many_slow_subscribers_loses_a_message() {
     for (count, bytes) in [(400, 100), (1_000, 100), (1_000, 4_000), (1_000, 50_000)] {
-        let mut config = Config::default();
-        config.limits.waiting_bytes_max = (32_usize << 20).try_into().unwrap();
-        let node = Node::start(config, None).await.unwrap();
-        let subscribers: Vec<_> = (0..count).map(|_| open(&node)).collect();
-        for (session, _) in &subscribers {
-            session.subscribe(&"a.b".parse().unwrap()).unwrap();
-        }
+        let (node, _subscribers) = with_idle_subscribers(count).await;
         let (publisher, _) = open(&node);
         loop {
             let message = Message::new("a.b".parse().unwrap(), vec![0; bytes]);
