@@ -64,7 +64,7 @@ struct Record {
     /// That witness, until it has been asked again.
     witness: Option<NodeRun>,
     witnesses_asked: usize,
-    /// When the first witness in its present silence has had the time to answer.
+    /// When the answer to the first indirect probe of its present silence is due.
     witness_due: Option<Instant>,
     /// When it was last probed as a suspect.
     probed_at: Option<Instant>,
@@ -167,7 +167,7 @@ impl Health {
             if let Some(nearest) = witnesses.iter().map(&round_trip).min()
                 && let Some(record) = self.peers.get_mut(&suspect)
             {
-                // The witness is no further from the suspect than by way of this node.
+                // The witness's round trip to the suspect is unknown. The path through this node bounds it.
                 let due = now + 2 * nearest + round_trip(&suspect);
                 record.witness_due.get_or_insert(due);
             }

@@ -123,7 +123,8 @@ impl Mailbox {
         }
     }
 
-    /// Puts a message in, or applies the overflow policy. It also goes to this many `siblings`.
+    /// Puts a message in, or applies the overflow policy. `siblings` is the number of other mailboxes
+    /// that get the same message.
     pub(crate) fn push(
         &self,
         source: PublisherId,

@@ -41,7 +41,7 @@ pub(crate) struct Arrival<'a> {
     pub(crate) messages: &'a [Arc<Message>],
     /// Whether a single message may wait in a [parcel](parcels).
     pub(super) may_gather: bool,
-    /// The number of mailboxes that get the messages, less one.
+    /// For each mailbox that gets the messages, the number of other mailboxes that get them too.
     siblings: usize,
 }
 

@@ -61,7 +61,7 @@ fn split_cost(message: &Message) -> (usize, usize) {
 /// The bytes that a message counts for besides payload and headers.
 pub(crate) const MESSAGE_BYTES: usize = 128;
 const SHARED_BYTES_MIN: usize = 4 << 10;
-/// The most that one message takes of the budget for each mailbox, which takes whole pieces.
+/// The most that one message adds to a mailbox's part of the budget, which grows in steps of 4 KiB.
 pub(super) const STEP_BYTES_MAX: usize = 2 * SHARED_BYTES_MIN;
 
 #[cfg(test)]

@@ -65,8 +65,8 @@ pub(super) fn store_copy(
 fn insert(ledger: &mut Ledger<'_>, from: &Holder, record: Record, content: Content) -> Result<()> {
     let status = &record.status;
     // The owner may not know of a copy that a leaving holder has made. Neither do absent holders, which
-    // the leaving one can no longer tell. It passes an ended job on only if it counts on no other holder,
-    // so those may have missed the end.
+    // the leaving one can no longer tell. A leaving holder passes an ended job on only after it has
+    // given up on the other holders, so they may not know that the job has ended.
     let is_from_leaver = !ledger.peers.is_staying(from);
     for holder in status.holders.iter().filter(|holder| *holder != from) {
         let may_lag = status.state.has_ended() || !ledger.peers.is_present(holder);
