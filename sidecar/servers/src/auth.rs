@@ -74,6 +74,8 @@ struct Sources {
     /// The version of the last policy that the node has applied, or has failed to apply.
     policy_version: Option<u64>,
     needs_policy: bool,
+    /// The scope of roles that name none, if it is known.
+    home: Option<Scope>,
 }
 
 /// An authenticated client.
@@ -118,6 +120,13 @@ impl Identities {
     /// See [`IdentitiesError`]. Nothing has changed then.
     pub fn replace(&self, config: &IdentitiesConfig) -> Result<(), IdentitiesError> {
         self.change(|sources| sources.settings = config.clone())
+    }
+
+    /// Records the scope of roles that name none. Their sessions then continue if the role begins to
+    /// name this scope, as each role of a policy does.
+    pub(crate) fn set_home(&self, home: &Scope) {
+        // Only identities can be invalid, and they stay the same.
+        let _ = self.change(|sources| sources.home = Some(home.clone()));
     }
 
     /// Adds the identities of a policy, in place of those of the former one.
@@ -179,11 +188,12 @@ impl Identities {
         change(&mut sources);
         let before = shared.index.load_full();
         let of_settings = IdentityIndex::new(&sources.settings, &before)?;
-        let index = match &sources.policy {
+        let mut index = match &sources.policy {
             Some(policy) => merge::merge(policy, &sources.settings, &before)?,
             None if sources.needs_policy => IdentityIndex::default(),
             None => of_settings,
         };
+        index.home.clone_from(&sources.home);
         let of_policy = sources.policy.iter().map(|policy| &policy.access);
         let configs = of_policy.chain([&sources.settings]);
         let rates = configs.flat_map(IdentitiesConfig::rate_rules);
@@ -593,6 +603,23 @@ mod tests {
         assert!(admit("kept", "1").await.unwrap().access.is_same(&kept));
         assert!(admit("new", "2").await.is_ok() && admit("gone", "1").await.is_err());
         assert!(admit("changed", "1").await.is_err());
+    }
+
+    #[tokio::test]
+    async fn identity_that_moves_into_the_policy_keeps_its_access_unless_its_scope_changes() {
+        for (home, is_withdrawn) in [("default", false), ("other", true)] {
+            let rules = settings(&identity("guest", "anonymous = true"));
+            let identities = Identities::new(&rules).unwrap();
+            identities.set_home(&home.parse().unwrap());
+            let guest = identities.authenticate(ClientCredentials::Nothing, HERE);
+            let access = guest.await.unwrap().access;
+            let policy = Policy {
+                access: rules,
+                ..Policy::default()
+            };
+            identities.apply_policy(policy).unwrap();
+            assert_eq!(access.is_withdrawn(), is_withdrawn, "{home}");
+        }
     }
 
     #[test]

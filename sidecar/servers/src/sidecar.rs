@@ -200,6 +200,7 @@ impl BoundListeners {
         };
         let gateway = is_open.then(|| Gateway::new(&node, gateway_config.clone(), client_addr));
         let gateway = gateway.transpose()?;
+        identities.set_home(&config.gateway.scope);
         policy::follow(&node, &identities, config.policy).await;
         schedule_guard::start(&node, &identities, &config.gateway.scope);
         if let Some(collector) = collector {

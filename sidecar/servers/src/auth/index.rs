@@ -25,6 +25,8 @@ pub(super) struct IdentityIndex {
     /// The hash that is checked for unknown users, so
     /// that the answer takes as long as for known ones.
     pub(super) decoy: Option<PasswordSecret>,
+    /// The scope of roles that name none, if it is known.
+    pub(super) home: Option<Scope>,
 }
 
 #[derive(Debug)]
@@ -262,7 +264,10 @@ impl Identity {
         let method = AuthMethod::new(config)?;
         let rights = role.rights();
         let known = before.by_name.get(name);
-        let known = known.filter(|old| old.method == method && old.scope == role.scope);
+        let home = before.home.as_ref();
+        let scope = role.scope.as_ref().or(home);
+        let known =
+            known.filter(|old| old.method == method && old.scope.as_ref().or(home) == scope);
         let (access, verified_password_mac) = match known {
             Some(old) => (old.access.clone(), Arc::clone(&old.verified_password_mac)),
             None => {
