@@ -32,6 +32,9 @@ pub trait Receive: Send + Sync + 'static {
     /// take at least one, and may leave the others to bound its work. They come again after other
     /// tasks have run. By default it calls `frame` for each.
     ///
+    /// A frame that is [unique](Bytes::is_unique) has a buffer of its own size. Any other frame keeps
+    /// whole packets in memory, so a receiver should copy what it stores.
+    ///
     /// # Errors
     /// As [`frame`](Self::frame).
     fn frames(

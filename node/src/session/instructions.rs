@@ -57,18 +57,6 @@ impl Headers {
         let copied = INSTRUCTIONS.into_iter().filter(is_copied);
         copied.chain([APPLIED]).fold(self.clone(), Self::without)
     }
-
-    /// Returns whether `Tidings-` occurs anywhere. This spares most messages the search for each name.
-    #[inline]
-    pub fn may_concern_node(&self) -> bool {
-        let block = self.as_block();
-        let ends_prefix = |dash: usize| {
-            let name = dash.checked_sub(7).map(|start| &block[start..dash]);
-            name.is_some_and(|name| name.eq_ignore_ascii_case(b"Tidings"))
-        };
-        let may_begin = |letter| self.has_bytes_at_distance(letter, 7, b'-');
-        (may_begin(b'T') || may_begin(b't')) && memchr::memchr_iter(b'-', block).any(ends_prefix)
-    }
 }
 
 fn entry(name: &str, value: &str) -> String {

@@ -25,7 +25,7 @@ use std::future::ready;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bytes::BytesMut;
+use bytes::Buf;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::OwnedSemaphorePermit;
@@ -49,6 +49,7 @@ pub use protocol::fuzzing;
 use protocol::info::Info;
 pub(crate) use protocol::info::{NATS_VERSION, TlsOffer};
 pub(crate) use protocol::op::SERVICE_PREFIX;
+use protocol::output::Output;
 use protocol::reply;
 use tidings::Node;
 use transport::peer::{Origin, Peer};
@@ -282,7 +283,7 @@ impl Gateway {
     fn reject_full(&self, stream: &TcpStream, peer: &Peer) {
         info!(%peer, "refused a client: too many connections");
         let clients = &self.0.clients;
-        let mut out = BytesMut::new();
+        let mut out = Output::default();
         let local = stream.local_addr().ok();
         let announcement = clients.announcement();
         let mut info = Info::new(&self.0.node, local, peer.addr(), clients.next_id());
@@ -290,6 +291,6 @@ impl Gateway {
         reply::info(&mut out, &info);
         reply::error(&mut out, &ClientError::TooManyConnections);
         // A fresh socket buffers this much at once. A client that is already gone needs no answer.
-        let _ = stream.try_write(&out);
+        let _ = stream.try_write(out.chunk());
     }
 }

@@ -109,11 +109,13 @@ impl LinkReader {
         let mut decoder = FrameDecoder::new(self.links.local.frame_bytes_max);
         let mut chunks = [const { Bytes::new() }; CHUNKS_MAX];
         while let Some(count) = stream.read_chunks(&mut chunks).await? {
-            let bytes = chunks[..count].iter().map(Bytes::len).sum();
-            let mut chunks = chunks[..count].iter_mut().map(std::mem::take);
+            let received = &mut chunks[..count];
+            let bytes = received.iter().map(Bytes::len).sum();
+            // The originals stay, so that no part of a chunk looks unique to the receiver.
+            let mut unread = received.iter().cloned();
             let mut frames = Vec::new();
             loop {
-                let notice = decoder.read(&mut chunks, &mut frames);
+                let notice = decoder.read(&mut unread, &mut frames);
                 self.deliver(&mut cursor, &frames).await?;
                 frames.clear();
                 match notice? {
@@ -124,6 +126,7 @@ impl LinkReader {
                     None => break,
                 }
             }
+            received.fill(Bytes::new());
             self.links.busy.add(&self.link.peer);
             self.link.confirmations.record(lane, bytes);
             // A peer that sends without a pause must not keep other tasks from running.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use smallvec::SmallVec;
 use tidings_identity::{NameError, NodeId};
 use tidings_membership::{
@@ -21,10 +21,6 @@ use crate::core::message::Message;
 use crate::core::message::headers::Headers;
 use crate::core::message::sender::{Sender, SenderNames};
 use crate::core::routing::inbox_locations::InboxLocation;
-
-/// Payloads up to this size are copied out of the frame. A slice would keep a whole received chunk
-/// of many messages in memory while it waits in a mailbox.
-const COPIED_BYTES_MAX: usize = 16 << 10;
 
 /// The publisher of a message, as its node numbers it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,7 +130,13 @@ struct Header<'a> {
     topic: &'a str,
     #[serde(borrow)]
     reply: Reply<'a>,
+    #[serde(serialize_with = "as_bytes")]
     headers: &'a [u8],
+}
+
+/// Writes the bytes at once. serde would write the same one by one.
+fn as_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
 }
 
 /// The recipients and any request for credit, which comes first. Almost all messages need only one
@@ -161,8 +163,8 @@ enum Reply<'a> {
     At(&'a str, &'a str),
 }
 
-/// An encoded header. Most are short enough to need no allocation.
-pub(crate) type HeaderBytes = SmallVec<[u8; 96]>;
+/// An encoded header. With a few of the publisher's headers, it still needs no allocation.
+pub(crate) type HeaderBytes = SmallVec<[u8; 192]>;
 
 pub(crate) fn encode(
     origin: Origin,
@@ -233,9 +235,10 @@ pub(crate) fn decode<'a>(
     };
     let from = from.filter(|_| publisher & PASSED_ON == 0);
     let (header, payload) = postcard::take_from_bytes::<Header<'_>>(rest)?;
-    let payload = match payload.len() {
-        ..=COPIED_BYTES_MAX => Bytes::copy_from_slice(payload),
-        _ => body.slice_ref(payload),
+    // A slice of a shared body would keep many packets in memory while the message waits.
+    let payload = match body.is_unique() {
+        true => body.slice_ref(payload),
+        false => Bytes::copy_from_slice(payload),
     };
     let (reply_to, inbox_location) = match header.reply {
         Reply::None => (None, InboxLocation::Unknown),
@@ -350,7 +353,7 @@ mod tests {
     #[test]
     fn a_message_travels_whole() {
         let headers = Headers::from_block(Bytes::from_static(b"NATS/1.0 503\r\na\xff\n"));
-        for payload_bytes in [0, 5, COPIED_BYTES_MAX + 1] {
+        for payload_bytes in [0, 5, 20_000] {
             let message = Message {
                 reply_to: Some(Topic::parse("_INBOX.1").unwrap()),
                 headers: headers.clone(),
@@ -409,6 +412,22 @@ mod tests {
             };
             assert_eq!(decode(&body(&envelope), None, &mut None).unwrap(), envelope);
         }
+    }
+
+    #[test]
+    fn payload_is_copied_only_out_of_a_shared_frame() {
+        let message = Message::new("a".parse().unwrap(), "payload");
+        let (origin, scope) = (Origin::passing_on(1), Scope::default());
+        let (recipients, location) = (Recipients::Topic, InboxLocation::Unknown);
+        let header = encode_header(origin, None, &recipients, &scope, &location, &message);
+        let frame = Bytes::from([&header[..], &message.payload].concat());
+        let is_copied = || {
+            let payload = decode(&frame, None, &mut None).unwrap().message.payload;
+            !frame.as_ptr_range().contains(&payload.as_ptr())
+        };
+        assert!(!is_copied());
+        let _packets = frame.clone();
+        assert!(is_copied());
     }
 
     #[test]

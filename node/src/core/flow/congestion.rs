@@ -23,8 +23,7 @@ impl Congestion {
     /// Returns what applies to this message of a session.
     pub(crate) fn of(self, message: &Message) -> Self {
         match self {
-            setting if message.headers.is_empty() => setting,
-            Self::Ask if message.headers.get(Self::HEADER) == Some("drop") => Self::Drop,
+            Self::Ask if message.headers.get_for_node(Self::HEADER) == Some("drop") => Self::Drop,
             setting => setting,
         }
     }

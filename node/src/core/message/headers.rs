@@ -1,5 +1,7 @@
+use std::sync::Arc;
+
 use bytes::Bytes;
-use memchr::memchr;
+use memchr::{memchr, memchr_iter};
 
 /// The headers of a message: a block of bytes that subscribers get as its publisher made it.
 ///
@@ -23,22 +25,58 @@ use memchr::memchr;
 /// # Ok::<(), tidings::errors::HeadersError>(())
 /// ```
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Headers(Bytes);
+pub struct Headers(Block);
+
+/// A block is scanned once, when it is made, so that no stage of a node searches an ordinary one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Block {
+    Ordinary(Bytes),
+    /// A flag beside the bytes would make every message larger than two cache lines.
+    ForNode(Arc<Bytes>),
+}
+
+impl Default for Block {
+    fn default() -> Self {
+        Self::Ordinary(Bytes::new())
+    }
+}
 
 impl Headers {
     /// Creates headers from a block, without checking it.
     pub fn from_block(block: Bytes) -> Self {
-        Self(block)
+        let ends_prefix = |dash: usize| ends_with_node_prefix(&block[..dash]);
+        match memchr_iter(b'-', &block).any(ends_prefix) {
+            true => Self(Block::ForNode(Arc::new(block))),
+            false => Self(Block::Ordinary(block)),
+        }
     }
 
     /// Returns the whole block; empty if there are no headers.
+    #[inline]
     pub fn as_block(&self) -> &Bytes {
-        &self.0
+        match &self.0 {
+            Block::Ordinary(block) => block,
+            Block::ForNode(block) => block,
+        }
+    }
+
+    /// Returns whether `Tidings-` or `Nats-Trace-` occurs anywhere, in any spelling that a client
+    /// may accept. Otherwise the block neither instructs a node nor claims to come from one.
+    #[inline]
+    pub fn may_concern_node(&self) -> bool {
+        matches!(self.0, Block::ForNode(_))
+    }
+
+    /// Like [`get`](Self::get), for a name that begins with `Tidings-`.
+    #[inline]
+    pub(crate) fn get_for_node(&self, name: &str) -> Option<&str> {
+        debug_assert!(name.starts_with("Tidings-"));
+        self.may_concern_node().then(|| self.get(name))?
     }
 
     /// Returns whether there are no headers. A block without pairs still counts as headers.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.as_block().is_empty()
     }
 
     /// Creates headers without pairs from a status of three digits and its description,
@@ -55,7 +93,7 @@ impl Headers {
         }
         let gap = if description.is_empty() { "" } else { " " };
         let block = format!("{VERSION} {status}{gap}{description}\r\n\r\n");
-        Ok(Self(block.into()))
+        Ok(Self::from_block(block.into()))
     }
 
     /// Adds a pair at the end.
@@ -70,7 +108,7 @@ impl Headers {
         if value.chars().any(|c| c.is_control() && c != '\t') {
             return Err(HeadersError::Value(name.into()));
         }
-        let block = match &self.0[..] {
+        let block = match &self.as_block()[..] {
             [] => EMPTY,
             block => block,
         };
@@ -83,15 +121,15 @@ impl Headers {
             value.as_bytes(),
             END,
         ];
-        Ok(Self(block.concat().into()))
+        Ok(Self::from_block(block.concat().into()))
     }
 
     /// Replaces all pairs of this name by one in front, where no malformed line can hide it. The
     /// caller knows that name and value are valid.
     pub(crate) fn set(&mut self, name: &str, value: &str) {
         let others = std::mem::take(self).without(name);
-        let block = match memchr(b'\n', &others.0) {
-            Some(_) => &others.0[..],
+        let block = match memchr(b'\n', others.as_block()) {
+            Some(_) => &others.as_block()[..],
             None => EMPTY,
         };
         let (first, rest) = block.split_at(memchr(b'\n', block).map_or(0, |end| end + 1));
@@ -103,16 +141,16 @@ impl Headers {
             b"\r\n",
             rest,
         ];
-        self.0 = block.concat().into();
+        *self = Self::from_block(block.concat().into());
     }
 
     pub(crate) fn without(self, name: &str) -> Self {
         if !self.lines().any(|line| has_name(line, name)) {
             return self;
         }
-        let lines = self.0.split_inclusive(|byte| *byte == b'\n');
+        let lines = self.as_block().split_inclusive(|byte| *byte == b'\n');
         let kept: Vec<&[u8]> = lines.filter(|line| !has_name(line, name)).collect();
-        Self(kept.concat().into())
+        Self::from_block(kept.concat().into())
     }
 
     /// Returns the first value of this name that is text, without surrounding white space. Names
@@ -162,12 +200,9 @@ impl Headers {
     }
 
     /// Returns whether the block has the byte `second` at this distance after the byte `first`.
-    #[inline]
-    pub(crate) fn has_bytes_at_distance(&self, first: u8, distance: usize, second: u8) -> bool {
-        let pairs = self
-            .0
-            .iter()
-            .zip(self.0.get(distance..).unwrap_or_default());
+    fn has_bytes_at_distance(&self, first: u8, distance: usize, second: u8) -> bool {
+        let block = self.as_block();
+        let pairs = block.iter().zip(block.get(distance..).unwrap_or_default());
         // Without an early exit, the compiler compares many bytes at once.
         pairs.fold(false, |found, (a, b)| {
             found | ((*a == first) & (*b == second))
@@ -175,7 +210,7 @@ impl Headers {
     }
 
     fn status_line(&self) -> Option<(&str, &str)> {
-        let first = Lines(&self.0).next()?;
+        let first = Lines(self.as_block()).next()?;
         let line = text(first.strip_prefix(VERSION.as_bytes())?)?;
         let (status, description) = line.split_once([' ', '\t']).unwrap_or((line, ""));
         (!status.is_empty()).then_some((status, description.trim_ascii()))
@@ -183,10 +218,19 @@ impl Headers {
 
     /// Returns the lines after the first one, which has the version and the status.
     fn lines(&self) -> Lines<'_> {
-        let mut lines = Lines(&self.0);
+        let mut lines = Lines(self.as_block());
         lines.next();
         lines
     }
+}
+
+/// Returns whether the text ends with one of [`NODE_PREFIXES`], apart from bytes that a client may trim.
+fn ends_with_node_prefix(text: &[u8]) -> bool {
+    let letters = text.iter().rev().filter(|byte| byte.is_ascii_graphic());
+    NODE_PREFIXES.iter().any(|prefix| {
+        let last = letters.clone().take(prefix.len());
+        last.map(u8::to_ascii_lowercase).eq(prefix.bytes().rev())
+    })
 }
 
 /// Returns whether a line is a pair of this name, without regard to ASCII case.
@@ -236,6 +280,8 @@ pub enum HeadersError {
     Status(u16),
 }
 
+/// The names of all headers that a node acts on begin with one of these and a dash.
+const NODE_PREFIXES: [&str; 2] = ["tidings", "nats-trace"];
 /// The beginning of a block.
 pub(crate) const VERSION: &str = "NATS/1.0";
 /// The end of a block: the end of its last line, and an empty line.
@@ -262,6 +308,26 @@ mod tests {
 
     fn of(block: &'static [u8]) -> Headers {
         Headers::from_block(Bytes::from_static(block))
+    }
+
+    #[test]
+    fn only_blocks_with_a_prefix_of_the_node_concern_it() {
+        let concerns_node = |line: &str| {
+            Headers::from_block(format!("NATS/1.0\r\n{line}\r\n\r\n").into()).may_concern_node()
+        };
+        for line in [
+            "tIDINGS-Keep: 1h",
+            "Tid\0ings -Agent: a",
+            "Nats-Trace-Only: 1",
+        ] {
+            assert!(concerns_node(line), "{line}");
+        }
+        for line in ["Content-Type: a", "Tidings: a-b", "Nats-Msg-Id: 7"] {
+            assert!(!concerns_node(line), "{line}");
+        }
+        let added = Headers::default().with("Tidings-Keep", "1h").unwrap();
+        assert!(added.may_concern_node());
+        assert!(!added.without("Tidings-Keep").may_concern_node());
     }
 
     #[test]

@@ -65,9 +65,7 @@ impl Headers {
     /// Removes the lines in which a publisher claims what only a node may say.
     #[inline]
     pub(crate) fn remove_claims(&mut self) {
-        if !self.is_empty() {
-            self.remove_claimed_lines(&[AGENT, IDENTITY, ROLE, AGE, LIFE]);
-        }
+        self.remove_claimed_lines(&[AGENT, IDENTITY, ROLE, AGE, LIFE]);
     }
 
     /// Also removes [`FROM_HEADER`], which a peer may send, but a client may not.
@@ -76,6 +74,9 @@ impl Headers {
     }
 
     fn remove_claimed_lines(&mut self, reserved: &[&str]) {
+        if !self.may_concern_node() {
+            return;
+        }
         let is_claim = |line: &[u8]| claims(line, reserved);
         let mut lines = self.as_block().split_inclusive(|byte| *byte == b'\n');
         let Some(first) = lines.next() else { return };

@@ -97,13 +97,8 @@ impl Keep {
     /// Returns the request in the headers of a message.
     #[inline]
     pub(crate) fn of(message: &Message) -> Result<Option<Self>, KeepError> {
-        match message.headers.is_empty() {
-            true => Ok(None),
-            false => message
-                .headers
-                .get(KEEP_HEADER)
-                .map_or(Ok(None), Self::parse),
-        }
+        let text = message.headers.get_for_node(KEEP_HEADER);
+        text.map_or(Ok(None), Self::parse)
     }
 
     fn parse(text: &str) -> Result<Option<Self>, KeepError> {

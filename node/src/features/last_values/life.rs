@@ -21,7 +21,10 @@ impl Life {
         if headers.is_empty() {
             return None;
         }
-        let mut times = headers.get(LIFE)?.split(' ').map(|time| time.parse().ok());
+        let mut times = headers
+            .get_for_node(LIFE)?
+            .split(' ')
+            .map(|time| time.parse().ok());
         Some(Self {
             set: times.next()??,
             expires: times.next()??,

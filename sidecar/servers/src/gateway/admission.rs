@@ -17,6 +17,7 @@ use super::protocol::client_error::ClientError;
 use super::protocol::connect_options::{ConnectOptions, ShownCredentials};
 use super::protocol::info::TlsOffer;
 use super::protocol::op::Op;
+use super::protocol::output::Output;
 use super::protocol::parser::{Parsed, Parser};
 use super::registration::ClientRegistration;
 use super::transport::close_reason::CloseReason;
@@ -40,7 +41,7 @@ pub(super) struct AcceptedClient {
     pub(super) stream: Stream,
     pub(super) registration: Box<ClientRegistration>,
     /// The part of the greeting that is not sent yet.
-    pub(super) greeting: BytesMut,
+    pub(super) greeting: Output,
 }
 
 impl AcceptedClient {
@@ -141,7 +142,7 @@ impl FramedStream {
 pub(super) async fn admit(
     context: &Arc<GatewayContext>,
     framed: &mut FramedStream,
-    greeting: &mut BytesMut,
+    greeting: &mut Output,
     registration: &ClientRegistration,
 ) -> Result<(Client, Inbox), CloseReason> {
     framed.stream.write_all(greeting).await?;
@@ -174,7 +175,11 @@ pub(super) async fn admit(
     debug!(?name, ?lang, ?version, "a client identified itself");
     registration.record.set_session(&session, &options);
     let peer = registration.peer.addr();
-    let client = Client::new(session, options, peer, context, std::mem::take(greeting));
+    let mut out = std::mem::take(greeting);
+    if framed.stream.gathers_writes() {
+        out.share_payloads();
+    }
+    let client = Client::new(session, options, peer, context, out);
     Ok((client, inbox))
 }
 

@@ -22,7 +22,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -33,6 +33,7 @@ use super::context::GatewayContext;
 use super::protocol::client_error::ClientError;
 use super::protocol::connect_options::ConnectOptions;
 use super::protocol::op::{Op, Publication, SERVICE_PREFIX};
+use super::protocol::output::Output;
 use super::protocol::refusal::Refusal;
 use super::protocol::repeats::Repeats;
 use super::protocol::reply;
@@ -89,7 +90,7 @@ pub(super) struct Client {
     pub(super) has_backpressure: bool,
     /// Assured messages whose outcomes are pending, each with the subject for the answer.
     pub(super) assured: JoinSet<(Topic, Outcomes)>,
-    pub(super) out: BytesMut,
+    pub(super) out: Output,
 }
 
 impl Client {
@@ -98,7 +99,7 @@ impl Client {
         options: ConnectOptions,
         peer: Option<SocketAddr>,
         context: &Arc<GatewayContext>,
-        out: BytesMut,
+        out: Output,
     ) -> Self {
         Self {
             session,
@@ -266,6 +267,8 @@ impl Client {
                 return Err(ClientError::HeadersNotAnnounced);
             }
             message.headers = Headers::from_block(Bytes::copy_from_slice(block)).without_applied();
+        }
+        if message.headers.may_concern_node() {
             if is_dry_run(&message.headers) {
                 return Ok(0);
             }

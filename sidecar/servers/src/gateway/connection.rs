@@ -418,11 +418,10 @@ impl Connection {
         if self.bulk_bytes > 0 && self.framed.input.is_empty() {
             (self.framed.input, self.bulk_bytes) = (BytesMut::new(), 0);
         }
-        for buffer in [&mut self.framed.input, &mut self.client.out] {
-            if buffer.is_empty() && buffer.capacity() <= capacity_max {
-                *buffer = BytesMut::new();
-            }
+        if self.framed.input.is_empty() && self.framed.input.capacity() <= capacity_max {
+            self.framed.input = BytesMut::new();
         }
+        self.client.out.free(capacity_max);
     }
 
     /// Sends a PING to a silent client, or gives up on it. A client that works on a job may be too

@@ -9,6 +9,7 @@ pub(crate) mod connect_options;
 pub mod fuzzing;
 pub(crate) mod info;
 pub(crate) mod op;
+pub(crate) mod output;
 pub(crate) mod parser;
 pub(crate) mod refusal;
 pub(crate) mod repeats;

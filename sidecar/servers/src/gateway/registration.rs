@@ -2,7 +2,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use tokio::time::Instant;
 
 use super::client::Client;
@@ -11,6 +10,7 @@ use super::clients::connection_record::ConnectionRecord;
 use super::config::GatewayConfig;
 use super::protocol::info::{Announcement, Info, TlsOffer};
 use super::protocol::op::Op;
+use super::protocol::output::Output;
 use super::protocol::reply;
 use super::transport::close_reason::CloseReason;
 use super::transport::peer::Peer;
@@ -83,8 +83,8 @@ impl ClientRegistration {
     }
 
     /// Returns the INFO for a new client.
-    pub(crate) fn greeting(&self) -> BytesMut {
-        let mut greeting = BytesMut::new();
+    pub(crate) fn greeting(&self) -> Output {
+        let mut greeting = Output::default();
         reply::info(&mut greeting, &self.info(&self.clients.announcement()));
         greeting
     }

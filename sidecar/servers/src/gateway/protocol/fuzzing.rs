@@ -1,10 +1,11 @@
 //! Properties that hold for any bytes from a client. Compiled only for tests and fuzzing.
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use tidings::{Headers, Message, Topic};
 
 use super::client_error::ClientError;
 use super::op::{Op, Publication};
+use super::output::Output;
 use super::parser::{Parsed, Parser};
 use super::reply;
 
@@ -81,13 +82,13 @@ fn check_headers(block: &[u8]) {
     let headers = Headers::from_block(Bytes::copy_from_slice(block));
     let topic = Topic::parse("a").expect("a letter is a topic");
     let message = Message::new(topic, "x").with_headers(headers.clone());
-    let mut out = BytesMut::new();
+    let mut out = Output::default();
     reply::message(&mut out, "1", &message, "", true);
     let line = match block.len() {
         0 => "MSG a 1 1\r\n".to_owned(),
         bytes => format!("HMSG a 1 {bytes} {}\r\n", bytes + 1),
     };
-    assert_eq!(out, [line.as_bytes(), block, b"x\r\n"].concat());
+    assert_eq!(out.chunk(), [line.as_bytes(), block, b"x\r\n"].concat());
     let _ = (headers.status(), headers.description());
     for (name, value) in headers.iter() {
         assert!(

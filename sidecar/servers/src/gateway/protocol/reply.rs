@@ -1,32 +1,31 @@
 use std::fmt::Write as _;
 
-use bytes::BytesMut;
-
 use super::client_error::ClientError;
 use super::info::Info;
+use super::output::Output;
 use crate::api::ReceiptAnswer;
 use tidings::Message;
 
-pub(crate) fn info(out: &mut BytesMut, info: &Info<'_>) {
+pub(crate) fn info(out: &mut Output, info: &Info<'_>) {
     let json = serde_json::to_vec(info).expect("texts and numbers always serialise");
     out.extend_from_slice(b"INFO ");
     out.extend_from_slice(&json);
     out.extend_from_slice(b" \r\n");
 }
 
-pub(crate) fn receipt(out: &mut BytesMut, sum: &ReceiptAnswer) {
+pub(crate) fn receipt(out: &mut Output, sum: &ReceiptAnswer) {
     let json = serde_json::to_string(sum).expect("numbers always serialise");
     write!(out, "RECEIPT {json}\r\n").expect("a buffer in memory takes all that is written");
 }
 
-pub(crate) fn error(out: &mut BytesMut, error: &ClientError) {
+pub(crate) fn error(out: &mut Output, error: &ClientError) {
     write!(out, "-ERR '{error}'\r\n").expect("a buffer in memory takes all that is written");
 }
 
 /// Writes a message for the subscription `sid`, with this reply subject or an empty one: HMSG if it
 /// has headers and the client takes them, otherwise MSG.
 pub(crate) fn message(
-    out: &mut BytesMut,
+    out: &mut Output,
     sid: &str,
     message: &Message,
     reply_to: &str,
@@ -38,7 +37,7 @@ pub(crate) fn message(
     let has_headers = takes_headers && !headers.is_empty();
     let topic = message.topic.as_str();
     let line_bytes = topic.len() + sid.len() + reply_to.len() + FRAME_BYTES;
-    out.reserve(line_bytes + message.size_bytes());
+    out.reserve(line_bytes + headers.len(), &message.payload);
 
     out.extend_from_slice(if has_headers { b"HMSG " } else { b"MSG " });
     out.extend_from_slice(topic.as_bytes());
@@ -59,12 +58,12 @@ pub(crate) fn message(
         number(out, message.payload.len());
         out.extend_from_slice(b"\r\n");
     }
-    out.extend_from_slice(&message.payload);
+    out.push_payload(&message.payload);
     out.extend_from_slice(b"\r\n");
 }
 
 /// Writes decimal digits. This is faster than formatting, and every message needs it.
-fn number(out: &mut BytesMut, mut number: usize) {
+fn number(out: &mut Output, mut number: usize) {
     let mut digits = [0; 20];
     let mut first = digits.len();
     loop {
@@ -80,14 +79,16 @@ fn number(out: &mut BytesMut, mut number: usize) {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Buf;
+
     use super::*;
     use tidings::{Headers, Topic};
 
     fn text(message: &Message, takes_headers: bool) -> String {
-        let mut out = BytesMut::new();
+        let mut out = Output::default();
         let reply_to = message.reply_to.as_ref().map_or("", Topic::as_str);
         super::message(&mut out, "7", message, reply_to, takes_headers);
-        String::from_utf8(out.to_vec()).unwrap()
+        String::from_utf8(out.chunk().to_vec()).unwrap()
     }
 
     #[test]
@@ -110,9 +111,9 @@ mod tests {
     #[test]
     fn numbers_are_decimal() {
         for n in [0, 9, 10, 1_048_576, usize::MAX] {
-            let mut out = BytesMut::new();
+            let mut out = Output::default();
             number(&mut out, n);
-            assert_eq!(out, n.to_string());
+            assert_eq!(out.chunk(), n.to_string().as_bytes());
         }
     }
 }

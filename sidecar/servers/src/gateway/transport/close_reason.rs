@@ -1,7 +1,6 @@
 use std::io;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
 use tungstenite::protocol::frame::coding::CloseCode;
@@ -9,6 +8,7 @@ use tungstenite::protocol::frame::coding::CloseCode;
 use super::peer::Peer;
 use super::stream::Stream;
 use crate::gateway::protocol::client_error::ClientError;
+use crate::gateway::protocol::output::Output;
 use crate::gateway::protocol::reply;
 use tidings::errors::RecvError;
 
@@ -56,7 +56,7 @@ impl CloseReason {
     }
 
     /// Writes the remaining output and closes the stream, in `CLOSE_TIMEOUT` at most.
-    pub(crate) async fn close(&self, stream: &mut Stream, mut out: BytesMut) {
+    pub(crate) async fn close(&self, stream: &mut Stream, mut out: Output) {
         if let Self::Refused(error) = self {
             reply::error(&mut out, error);
         }

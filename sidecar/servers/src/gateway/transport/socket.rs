@@ -1,10 +1,13 @@
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, Write};
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use futures::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest, Ready};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::task::unconstrained;
+
+/// The most pieces in one write. They hold a usual write of the smallest shared payloads.
+const PIECES_MAX: usize = 256;
 
 /// A socket of the operating system. Callers wait until it is ready and then try. No call blocks.
 #[derive(Debug)]
@@ -29,6 +32,17 @@ impl Socket {
             Self::Unix(stream) => unconstrained(stream.read_buf(buffer)).now_or_never(),
         };
         read.unwrap_or(Err(io::ErrorKind::WouldBlock.into()))
+    }
+
+    /// Writes as much of a buffer as one system call takes.
+    pub(crate) fn try_write_buf(mut self: &Self, buffer: &impl Buf) -> io::Result<usize> {
+        let first = buffer.chunk();
+        if first.len() == buffer.remaining() {
+            return self.write(first);
+        }
+        let mut pieces = [IoSlice::new(&[]); PIECES_MAX];
+        let count = buffer.chunks_vectored(&mut pieces);
+        self.write_vectored(&pieces[..count])
     }
 
     /// Closes the sending side.

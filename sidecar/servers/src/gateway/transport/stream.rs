@@ -68,6 +68,11 @@ impl Stream {
         stream
     }
 
+    /// Whether one system call writes many pieces of a buffer. TLS and WebSocket frame each piece.
+    pub(crate) fn gathers_writes(&self) -> bool {
+        self.layers.is_none()
+    }
+
     pub(crate) fn tcp_socket(&self) -> Option<&TcpStream> {
         match &self.socket {
             Socket::Tcp(stream) => Some(stream),
@@ -121,10 +126,11 @@ impl Stream {
     /// Writes as many bytes as possible now. The caller has to offer
     /// the remaining bytes again, with or without more after them,
     /// because a frame header with their length may already be sent.
-    fn try_write(&mut self, out: &[u8]) -> io::Result<usize> {
+    fn try_write(&mut self, out: &impl Buf) -> io::Result<usize> {
         let Some(layers) = &mut self.layers else {
-            return (&self.socket).write(out);
+            return self.socket.try_write_buf(out);
         };
+        let out = out.chunk();
         let Layers { tls, codec, .. } = &mut **layers;
         let whole = [IoSlice::new(out)];
         let framed = codec.as_mut().map(|codec| codec.next(out));
@@ -162,8 +168,8 @@ impl Stream {
     }
 
     /// Writes and removes as many bytes as the socket takes now. Returns whether that was all.
-    pub(crate) fn write_some(&mut self, out: &mut BytesMut) -> io::Result<bool> {
-        while !out.is_empty() || self.has_pending_output() {
+    pub(crate) fn write_some(&mut self, out: &mut impl Buf) -> io::Result<bool> {
+        while out.has_remaining() || self.has_pending_output() {
             match self.try_write(out) {
                 Ok(written) => out.advance(written),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
@@ -174,7 +180,7 @@ impl Stream {
     }
 
     /// Writes all bytes.
-    pub(crate) async fn write_all(&mut self, out: &mut BytesMut) -> io::Result<()> {
+    pub(crate) async fn write_all(&mut self, out: &mut impl Buf) -> io::Result<()> {
         while !self.write_some(out)? {
             self.ready(Interest::WRITABLE).await?;
         }

@@ -3,7 +3,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use bytes::BytesMut;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -20,6 +19,7 @@ use super::peer::{Peer, certificate_names};
 use super::stream::{Stream, TcpConnection};
 use crate::gateway::config::TlsConfig;
 use crate::gateway::protocol::client_error::ClientError;
+use crate::gateway::protocol::output::Output;
 use crate::gateway::transport::close_reason::CloseReason;
 
 /// TLS for clients: the node's certificate, and the authorities that client certificates need.
@@ -98,7 +98,7 @@ impl Tls {
     pub(crate) async fn secure(
         &self,
         mut stream: TcpStream,
-        greeting: &mut BytesMut,
+        greeting: &mut Output,
         peer: &Peer,
     ) -> Option<TcpConnection> {
         let deadline = Instant::now() + self.config.timeout.get();
@@ -124,7 +124,7 @@ impl Tls {
                 let end = CloseReason::Refused(ClientError::TlsRequired);
                 end.log(peer);
                 let mut stream = Stream::tcp(Either::Left(stream));
-                end.close(&mut stream, BytesMut::new()).await;
+                end.close(&mut stream, Output::default()).await;
                 return None;
             }
         }

@@ -2,7 +2,7 @@ use std::convert::Infallible;
 
 use axum::http::header::CONNECTION;
 use axum::http::{HeaderValue, Request, Response, StatusCode};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -20,6 +20,7 @@ use super::stream::TcpConnection;
 use super::tls::Tls;
 use crate::common::web_origin::is_from;
 use crate::gateway::config::GatewayConfig;
+use crate::gateway::protocol::output::Output;
 
 /// A connection that has completed the WebSocket handshake.
 #[derive(Debug)]
@@ -86,7 +87,7 @@ pub(crate) async fn accept(
 ) -> Option<WebSocket> {
     let connection: TcpConnection = match tls {
         None => Either::Left(stream),
-        Some(tls) => tls.secure(stream, &mut BytesMut::new(), peer).await?,
+        Some(tls) => tls.secure(stream, &mut Output::default(), peer).await?,
     };
     let granted = Mutex::new(None);
     let service = service_fn(async |mut request: Request<Incoming>| {
