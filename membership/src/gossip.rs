@@ -380,6 +380,7 @@ impl Gossip {
             outgoing: Vec::new(),
         };
         let result = work(&mut round);
+        *self.shared.counters.last_pause.lock() = round.rounds.last_pause();
         for message in round.outgoing {
             match message {
                 Outgoing::Digest(to) => self.gossip_with([to]),

@@ -53,7 +53,7 @@ pub use names::topic_info::{
     TopicPart, TopicRecord,
 };
 pub use pipe::{Blame, GOSSIP_BYTES_MAX, Handover, Inbound, Outbound, Pipe, Receiving};
-pub use stats::Stats;
+pub use stats::{Pause, Stats};
 pub use token_bucket::TokenBucket;
 pub use view::joins::Joins;
 pub use view::topic_fingerprint::{ShownVersion, TopicFingerprint};

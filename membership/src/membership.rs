@@ -471,6 +471,7 @@ impl Membership {
             nodes_gone: view.gone.len(),
             memberships_local,
             memberships,
+            last_pause: *counters.last_pause.lock(),
         }
     }
 

@@ -29,6 +29,7 @@ use crate::peers::peer::ObservedNode;
 use crate::peers::{Observed, Peers};
 use crate::rounds::heartbeat_gossip::HeartbeatGossip;
 use crate::rounds::repair_schedule::RepairSchedule;
+use crate::stats::Pause;
 use crate::wire::heartbeat::HeartbeatSource;
 use crate::wire::indirect_probe::IndirectProbe;
 use crate::wire::probe::{Probe, Summary};
@@ -99,6 +100,10 @@ impl Rounds {
             pull_at: None,
             next_search: now,
         }
+    }
+
+    pub(crate) fn last_pause(&self) -> Option<Pause> {
+        self.health.tolerance.last_pause
     }
 
     /// Asks for the gossip state to be read. That takes time in proportion to the cluster, so it

@@ -1,5 +1,9 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::fault::{Fault, Faults};
 
@@ -33,6 +37,18 @@ pub struct Stats {
     pub memberships_local: usize,
     /// Memberships in the whole cluster.
     pub memberships: usize,
+    /// The last pause of this node that was long enough to make its peers suspect it.
+    pub last_pause: Option<Pause>,
+}
+
+/// A time in which a node was suspended or got no processor time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Pause {
+    /// How long the pause lasted.
+    pub length: Duration,
+    /// When the node ran again.
+    pub ended_at: Instant,
 }
 
 /// The counters behind [`Stats`], which `Membership::stats` copies. No counter implies anything about
@@ -48,6 +64,7 @@ pub(crate) struct Counters {
     pub(crate) values_malformed: AtomicU64,
     pub(crate) eager_rounds: AtomicU64,
     pub(crate) restarts: AtomicU64,
+    pub(crate) last_pause: Mutex<Option<Pause>>,
 }
 
 impl Counters {

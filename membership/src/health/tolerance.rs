@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use tracing::info;
 
 use crate::config::Config;
+use crate::stats::Pause;
 
 #[derive(Debug)]
 pub(crate) struct Tolerance {
@@ -21,6 +22,7 @@ pub(crate) struct Tolerance {
     pub(crate) nodes: u32,
     patience: Duration,
     ticked_at: Instant,
+    pub(crate) last_pause: Option<Pause>,
 }
 
 impl Tolerance {
@@ -32,6 +34,7 @@ impl Tolerance {
             nodes: 1,
             patience: Duration::ZERO,
             ticked_at: now,
+            last_pause: None,
         }
     }
 
@@ -61,6 +64,10 @@ impl Tolerance {
         let late = elapsed.saturating_sub(self.interval);
         if late >= self.configured / 2 {
             info!(?late, "this node was paused or had no processor time");
+            self.last_pause = Some(Pause {
+                length: late,
+                ended_at: now,
+            });
         }
         self.allow_for(late);
         late

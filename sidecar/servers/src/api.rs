@@ -19,7 +19,8 @@ use serde::{Deserialize, Serialize};
 pub use agents::{AgentAnswer, AgentPageAnswer};
 pub(crate) use checkup::jobs_lacking_copies;
 pub use checkup::{
-    AuthorityAnswer, CertificateAnswer, CheckupAnswer, PeerCheckupAnswer, RenewalAnswer,
+    AuthorityAnswer, CertificateAnswer, CheckupAnswer, PauseAnswer, PeerCheckupAnswer,
+    RenewalAnswer,
 };
 pub use drain::{DrainAnswer, DrainJobs, DrainProgress};
 pub use explain::{

@@ -47,6 +47,19 @@ pub struct CheckupAnswer {
     /// The authority of its certificate, if it has a TLS directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<AuthorityAnswer>,
+    /// Its last long pause, if it has had one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_pause: Option<PauseAnswer>,
+}
+
+/// A time in which a node was suspended or got no processor time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PauseAnswer {
+    /// How long the pause lasted.
+    pub length_ms: u64,
+    /// How long ago it ended.
+    pub seconds_ago: u64,
 }
 
 /// The state of a node's certificate.
@@ -126,6 +139,10 @@ impl CheckupAnswer {
             reachability,
             renewal: None,
             authority: None,
+            last_pause: node.stats().membership.last_pause.map(|pause| PauseAnswer {
+                length_ms: u64::try_from(pause.length.as_millis()).unwrap_or(u64::MAX),
+                seconds_ago: pause.ended_at.elapsed().as_secs(),
+            }),
         }
     }
 }

@@ -24,6 +24,7 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     findings.extend(mtu(checkup));
     findings.extend(checkup.socket_buffer_bytes.map(buffers));
     findings.extend(clock(checkup));
+    findings.extend(pause(checkup));
     findings.push(validity(certificate, checkup));
     findings.extend(renewal(certificate, checkup));
     findings.extend(authority(checkup));
@@ -194,6 +195,16 @@ fn clock(checkup: &CheckupAnswer) -> Option<Finding> {
     })
 }
 
+fn pause(checkup: &CheckupAnswer) -> Option<Finding> {
+    let pause = checkup.last_pause?;
+    let (length, ago) = (pause.length_ms as f64 / 1e3, pause.seconds_ago);
+    let fact =
+        format!("The node was paused or had no processor time for {length:.1} s, {ago} s ago.");
+    let remedy = "Peers may have called it down. If this recurs, give it more processor time, or raise \
+                  `gossip.silence_min` on all nodes.";
+    (ago < RECENT_SECONDS).then(|| fine("pauses", fact).advise(remedy))
+}
+
 fn validity(certificate: CertificateAnswer, checkup: &CheckupAnswer) -> Finding {
     const RENEW: &str = "Get a new one with `tidings join` or `tidings tls cert create`.";
     let (start, end) = (certificate.not_before_unix, certificate.not_after_unix);
@@ -284,6 +295,7 @@ fn job_store(checkup: &CheckupAnswer) -> Option<Finding> {
 const PACKET_BYTES_MIN: u16 = 1_300;
 const CLOCK_OFF_MS: u64 = 2_000;
 const CLOCK_FAR_OFF_MS: u64 = 60_000;
+const RECENT_SECONDS: u64 = 600;
 const DAY_SECONDS: u64 = 86_400;
 
 #[cfg(test)]
@@ -305,7 +317,7 @@ mod tests {
             "nodes": [node("n1", true, Value::Null), node("n2", false, link)],
             "certificate": { "not_before_unix": 1_000, "not_after_unix": 9_000, "revoked": false },
             "now_unix": 2_000, "listens_on_tcp": true, "socket_buffer_bytes": SOCKET_BUFFER_BYTES,
-            "jobs_lacking_copies": 0, "renewal": null, "authority": null,
+            "jobs_lacking_copies": 0, "renewal": null, "authority": null, "last_pause": null,
             "peers": [{
                 "node": "n2", "packet_bytes_max": 1_452, "seen_as": "10.0.0.1:7946", "clock_ahead_ms": 0,
                 "open_ports": { "udp": true, "tcp": true },
@@ -317,6 +329,19 @@ mod tests {
         complaints
             .map(|finding| (finding.severity, finding.fact))
             .collect()
+    }
+
+    #[test]
+    fn only_a_recent_pause_is_named() {
+        let found = |ago| {
+            complaints(
+                "/last_pause",
+                json!({ "length_ms": 2_500, "seconds_ago": ago }),
+            )
+        };
+        let fact = "The node was paused or had no processor time for 2.5 s, 40 s ago.";
+        assert_eq!(found(40), [(Severity::Advice, fact.to_owned())]);
+        assert_eq!(found(RECENT_SECONDS), []);
     }
 
     #[test]

@@ -9,7 +9,9 @@ use tokio::time::Instant;
 
 use crate::DEADLINE;
 
-use super::process::{Node, Running, complaint, lines, path, printed, text, tidings};
+use super::process::{
+    Node, Running, complaint, lines, output, path, printed, text, tidings, until,
+};
 
 /// Two nodes that see each other, and the directory with their files.
 struct Pair {
@@ -178,12 +180,15 @@ fn explain_shows_members_and_unresponsive_nodes() {
 }
 
 #[test]
-fn a_node_that_was_called_down_during_a_pause_logs_the_pause() {
+fn a_node_that_was_called_down_during_a_pause_reports_the_pause() {
     let pair = Pair::start("gossip.silence_min = '3s'");
     pair.second.running.signal(Signal::STOP);
     pair.first.running.says("node is down");
     pair.second.running.signal(Signal::CONT);
     pair.second.running.says("this node was paused");
+    until("doctor names the pause", || {
+        text(&output(&["doctor", "--http", &pair.second.http]).stdout).contains("was paused")
+    });
 }
 
 #[test]
