@@ -197,6 +197,8 @@ fn failures_of_a_shared_server_name_their_cause() {
     assert!(complaint(missing).contains("no-such-server"));
     let broken = share(mcp(&node, "share"), &[OPEN, "--", "false"]);
     Host::greeting(mcp(&node, "use")).fails_with("exit status: 1");
+    let is_failing = || printed(&["mcp", "list", "--http", &node.http]).contains("failing");
+    until("the list shows the failure", is_failing);
     drop(broken);
     let sharer = share(mcp(&node, "share"), &[OPEN]);
     let host = Host::start(&node);
@@ -209,6 +211,7 @@ fn failures_of_a_shared_server_name_their_cause() {
         .fails_with("64 MiB");
     let large = "ä".repeat(1 << 20);
     assert!(host.call("echo", &large).result()[1] == large);
+    until("the list shows the recovery", || !is_failing());
 }
 
 #[test]
@@ -235,12 +238,10 @@ fn roles_decide_who_shares_and_uses_and_no_caller_reads_the_results_of_another()
         command
     };
     assert!(complaint(with_puppet(by("ada", mcp(&node, "share")), &[])).contains("cannot share"));
+    let (_, refusal) = Host::greeting(by("gpu", mcp(&node, "use"))).caller.end();
     assert!(
-        Host::greeting(by("gpu", mcp(&node, "use")))
-            .caller
-            .end()
-            .1
-            .contains("cannot use")
+        refusal.contains("cannot use `files`: the name is mistyped, or your role"),
+        "{refusal}"
     );
 
     let mut eve = Running::start(by(

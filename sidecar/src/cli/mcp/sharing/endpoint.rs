@@ -200,7 +200,7 @@ impl Connection {
         let failure = format!("cannot {verb} `{}`", self.name);
         loop {
             let (server, mut client, member) = tokio::select! {
-                joined = failover.connect(async |client| self.join(client).await) => joined.context(failure.clone())?,
+                joined = failover.connect(async |client| self.join(client).await) => joined.map_err(explain_denial).context(failure.clone())?,
                 never = restart_after_crash(starter.as_ref()) => match never {},
             };
             let Err(error) = self.exchange(&mut client, &member).await else {
@@ -295,6 +295,14 @@ impl Connection {
             message.headers = Headers::default().with("Tidings-Member", &to.member)?;
         }
         Ok(message)
+    }
+}
+
+/// A role allows names, so a mistyped name shows as a denied topic.
+fn explain_denial(error: anyhow::Error) -> anyhow::Error {
+    match is_forbidden(&error) && error.to_string().contains("Permissions Violation") {
+        true => error.context("the name is mistyped, or your role does not allow this for it"),
+        false => error,
     }
 }
 

@@ -56,14 +56,17 @@ fn cells(sharer: &Sharer<'_>) -> Vec<String> {
         sessions,
         sessions_max,
         shared,
+        failing,
     } = sharer.load;
+    let process = if shared { "shared" } else { "per session" };
+    let state = if failing { ", failing" } else { "" };
     vec![
         sharer.name.to_owned(),
         sharer.node.to_string(),
         or_dash(sharer.identity),
         sharer.scope.to_string(),
         format!("{sessions}/{sessions_max}"),
-        if shared { "shared" } else { "per session" }.to_owned(),
+        format!("{process}{state}"),
     ]
 }
 

@@ -32,6 +32,9 @@ pub(super) struct Load {
     pub(super) sessions: usize,
     pub(super) sessions_max: usize,
     pub(super) shared: bool,
+    /// Whether the server has failed, and has sent no message since.
+    #[serde(default)]
+    pub(super) failing: bool,
 }
 
 /// The events of a watch, as far as the roster needs them.

@@ -100,7 +100,7 @@ pub(crate) async fn share(
         endpoint: Endpoint::new(
             client,
             name.to_string(),
-            Some(options.load(0)),
+            Some(options.idle_load()),
             !options.allow_unverified,
         ),
         options,
@@ -119,11 +119,12 @@ pub(crate) async fn share(
 }
 
 impl Options {
-    fn load(&self, sessions: usize) -> Load {
+    fn idle_load(&self) -> Load {
         Load {
-            sessions,
+            sessions: 0,
             sessions_max: self.sessions_max.into(),
             shared: self.shared,
+            failing: false,
         }
     }
 }
@@ -217,7 +218,7 @@ impl Sharer {
         };
         self.sessions.insert(id, session);
         log_session(caller, id, "begins");
-        self.announce_load();
+        self.announce(|load| load.sessions = self.sessions.len());
         Ok(())
     }
 
@@ -233,6 +234,7 @@ impl Sharer {
     fn on_output(&mut self, id: Option<u64>, output: Output) {
         match output {
             Output::Message(message) => {
+                self.announce(|load| load.failing = false);
                 if let Some((_, multiplexer)) = &mut self.common {
                     multiplexer.on_server(message);
                 } else if let Some(session) = id.and_then(|id| self.sessions.get_mut(&id)) {
@@ -265,6 +267,7 @@ impl Sharer {
 
     fn fail(&mut self, id: Option<u64>, reason: &str) {
         self.stop_common();
+        self.announce(|load| load.failing = true);
         if self.sessions.is_empty() {
             log(reason);
         }
@@ -359,9 +362,10 @@ impl Sharer {
                 log(
                     "the server has not answered its handshake yet; if it hangs, restart the sharer",
                 );
+                self.announce(|load| load.failing = true);
             }
         }
-        self.announce_load();
+        self.announce(|load| load.sessions = self.sessions.len());
     }
 
     fn stop_common(&mut self) {
@@ -370,10 +374,15 @@ impl Sharer {
         }
     }
 
-    fn announce_load(&self) {
-        self.endpoint
-            .load
-            .send_replace(Some(self.options.load(self.sessions.len())));
+    /// Changes the metadata that callers and `tidings mcp list` see.
+    fn announce(&self, change: impl FnOnce(&mut Load)) {
+        self.endpoint.load.send_if_modified(|load| {
+            let before = *load;
+            if let Some(load) = load {
+                change(load);
+            }
+            *load != before
+        });
     }
 }
 

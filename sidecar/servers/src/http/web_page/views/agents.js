@@ -135,7 +135,8 @@ function sharerRows({ topics, node, identity, scope }) {
     const name = /^mcp-share\.([\w-]+)\.sharer\.\d+$/.exec(topic)?.[1];
     const numbers = [metadata?.sessions, metadata?.sessions_max];
     if (!name || !numbers.every(Number.isInteger)) return [];
-    return [[name, node, identity ?? "–", scope, numbers.join(" of "), metadata.shared ? "shared" : "per session"]];
+    const process = (metadata.shared ? "shared" : "per session") + (metadata.failing ? ", failing" : "");
+    return [[name, node, identity ?? "–", scope, numbers.join(" of "), process]];
   });
 }
 
