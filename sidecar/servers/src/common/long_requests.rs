@@ -1,12 +1,31 @@
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use parking_lot::Mutex;
+use tidings::access::Access;
 
-/// Slots for HTTP requests that last long, because they watch
-/// or wait. There are half as many as connections, so that connections
-/// stay free for other requests. A further long request is refused.
+/// Slots for HTTP requests that last long, because they watch or wait. They may use half of the
+/// connections, so that connections stay free for other requests. Another quarter is reserved for
+/// identities that hold few slots, so that one identity cannot shut out the others. A further long
+/// request is refused.
 #[derive(Debug, Clone)]
-pub(crate) struct LongRequestSlots(Arc<Semaphore>);
+pub(crate) struct LongRequestSlots {
+    connections: usize,
+    taken: Arc<Mutex<Taken>>,
+}
+
+#[derive(Debug, Default)]
+struct Taken {
+    total: usize,
+    by_identity: HashMap<String, usize>,
+}
+
+/// A slot, which is free again when it is dropped.
+#[derive(Debug)]
+pub(crate) struct LongRequestSlot {
+    identity: String,
+    taken: Arc<Mutex<Taken>>,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -15,14 +34,54 @@ pub(crate) struct LongRequestSlots(Arc<Semaphore>);
 pub(crate) struct TooManyLongRequests;
 
 impl LongRequestSlots {
-    /// Allows long requests on half of this number of connections.
+    /// Allows long requests on a part of this number of connections.
     pub(crate) fn among(connections: usize) -> Self {
-        Self(Arc::new(Semaphore::new(connections / 2)))
+        let taken = Arc::default();
+        Self { connections, taken }
     }
 
-    /// Takes a slot. It is free again when the permit is dropped.
-    pub(crate) fn acquire(&self) -> Result<OwnedSemaphorePermit, TooManyLongRequests> {
-        let slot = Arc::clone(&self.0).try_acquire_owned();
-        slot.map_err(|_| TooManyLongRequests)
+    /// Takes a slot for the identity that has this access.
+    pub(crate) fn acquire(&self, access: &Access) -> Result<LongRequestSlot, TooManyLongRequests> {
+        let identity = access.name().to_owned();
+        let mut taken = self.taken.lock();
+        let held = taken.by_identity.get(&identity).copied().unwrap_or(0);
+        let (half, quarter) = (self.connections / 2, self.connections / 4);
+        if taken.total >= half && held >= half + quarter - taken.total {
+            return Err(TooManyLongRequests);
+        }
+        taken.total += 1;
+        taken.by_identity.insert(identity.clone(), held + 1);
+        let taken = Arc::clone(&self.taken);
+        Ok(LongRequestSlot { identity, taken })
+    }
+}
+
+impl Drop for LongRequestSlot {
+    fn drop(&mut self) {
+        let mut taken = self.taken.lock();
+        taken.total -= 1;
+        match taken.by_identity.get_mut(&self.identity) {
+            Some(held @ 2..) => *held -= 1,
+            _ => _ = taken.by_identity.remove(&self.identity),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn identity_that_takes_every_slot_does_not_shut_out_others() {
+        let slots = LongRequestSlots::among(32);
+        let take_all = |name| {
+            let access = Access::everything(name);
+            std::iter::from_fn(|| slots.acquire(&access).ok()).collect::<Vec<_>>()
+        };
+        let all = ["a", "b", "c", "d", "e", "f"].map(take_all);
+        assert_eq!(all.each_ref().map(Vec::len), [16, 4, 2, 1, 1, 0]);
+        drop(all);
+        assert!(slots.taken.lock().by_identity.is_empty());
+        assert_eq!(take_all("f").len(), 16);
     }
 }

@@ -106,7 +106,7 @@ impl ResourceUri {
             Self::Stream(id, from) => {
                 let scope = caller.publish_scope(None)?;
                 // This can take long, because the stream's node has to answer.
-                let _place = shared.long_requests.acquire()?;
+                let _place = shared.long_requests.acquire(&caller.access)?;
                 let (session, _) = caller.open_session(scope)?;
                 Ok(stream_page::read(session.follow(&id, from)?, uri).await?)
             }

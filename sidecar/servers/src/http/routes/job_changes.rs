@@ -41,7 +41,7 @@ async fn change(
     _: NoBody,
 ) -> Result<Json<JobChangesAnswer>, Error> {
     let scope = caller.publish_scope(query.scope)?;
-    let place = state.watchers.acquire()?;
+    let place = state.watchers.acquire(&caller.access)?;
     let (session, _) = caller.open_session(scope).map_err(Error::unavailable)?;
     let jobs = session.jobs();
     let _open = connection.keep_open();

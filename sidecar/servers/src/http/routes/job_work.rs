@@ -81,7 +81,7 @@ pub(super) async fn work(
         agent: query.agent,
         ..SessionOptions::default()
     };
-    let place = state.watchers.acquire()?;
+    let place = state.watchers.acquire(&caller.access)?;
     let (session, _) = state.node.session(options).map_err(Error::unavailable)?;
     // hyper notices a closed connection at once only if the request was read to its end.
     let bytes_max = state.node.config().limits.payload_bytes_max.get();

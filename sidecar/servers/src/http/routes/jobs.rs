@@ -9,12 +9,12 @@ use serde::Deserialize;
 use tidings::config::{Count, Time};
 use tidings::jobs::{JobError, JobFilter, JobId, JobInfo, JobState};
 use tidings::{Pattern, Scope, Session};
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::topic::ScopeQuery;
 use crate::api::{JobDetails, JobDetailsPage, JobTopicsAnswer};
 use crate::common::caller::Caller;
 use crate::common::job_waits;
+use crate::common::long_requests::LongRequestSlot;
 use crate::http::error::Error;
 use crate::http::extract::{NoBody, Path, Query};
 use crate::http::server::Connection;
@@ -27,7 +27,7 @@ pub(super) type WaitTime = Time<0, 600_000>;
 pub(super) struct Waiter {
     session: Session,
     wait: Duration,
-    _place: OwnedSemaphorePermit,
+    _place: LongRequestSlot,
 }
 
 #[derive(Debug, Deserialize)]
@@ -65,7 +65,7 @@ impl Waiter {
         scope: &Scope,
         wait: WaitTime,
     ) -> Result<Self, Error> {
-        let place = state.watchers.acquire()?;
+        let place = state.watchers.acquire(&caller.access)?;
         let opened = caller.open_session(scope.clone());
         Ok(Self {
             session: opened.map_err(Error::unavailable)?.0,

@@ -103,7 +103,7 @@ pub(super) async fn attach(
     if state.node.leaving().is_cancelled() {
         return Err(Error::unavailable("this node is leaving the cluster"));
     }
-    let place = state.watchers.acquire()?;
+    let place = state.watchers.acquire(&caller.access)?;
     let name = request.agent.name.clone();
     let agent = state
         .mcp

@@ -50,7 +50,7 @@ pub(super) async fn follow(
         id.ok_or_else(|| Error::bad_request("Last-Event-ID is not the ID of a message"))
     });
     let last = last.transpose()?;
-    let place = state.watchers.acquire()?;
+    let place = state.watchers.acquire(&caller.access)?;
     let resumed = last.and_then(|(id, position)| {
         let feed = state.feeds.find(id)?;
         let is_same = feed.session.access().is_same(&caller.access)

@@ -24,7 +24,7 @@ pub(super) async fn follow(
     Query(ScopeQuery { scope }): Query<ScopeQuery>,
 ) -> Result<Response, Error> {
     let scope = caller.readable_scopes(scope)?;
-    let place = state.watchers.acquire()?;
+    let place = state.watchers.acquire(&caller.access)?;
     let viewer = Viewer {
         scope,
         latest: state.overviews.watch(),

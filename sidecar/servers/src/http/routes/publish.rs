@@ -66,7 +66,9 @@ pub(super) async fn publish(
     let waits_long = assured
         .as_ref()
         .is_some_and(|options| options.timeout.get() > ANSWER_MAX);
-    let _place = waits_long.then(|| state.watchers.acquire()).transpose()?;
+    let _place = waits_long
+        .then(|| state.watchers.acquire(&caller.access))
+        .transpose()?;
     let session = state.publishers.session(&caller, &scope)?;
     let limits = &state.node.config().limits;
     let bytes_max = limits.payload_bytes_max.get();

@@ -48,7 +48,7 @@ pub(super) async fn follow(
             .ok_or_else(|| Error::bad_request("Last-Event-ID is not an event of this stream"))?,
     };
     let scope = caller.publish_scope(query.scope)?;
-    let place = state.watchers.acquire()?;
+    let place = state.watchers.acquire(&caller.access)?;
     let session = state.publishers.session(&caller, &scope)?;
     let following = session.follow(&id, from).map_err(refusal)?;
     let mut stream = StreamEvents {

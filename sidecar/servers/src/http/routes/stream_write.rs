@@ -43,7 +43,7 @@ pub(super) async fn write(
         .as_deref()
         .map_or(Ok(None), stream_options::reader_timeout);
     let reader_timeout = reader_timeout.map_err(Error::bad_request)?;
-    let place = state.watchers.acquire()?;
+    let place = state.watchers.acquire(&caller.access)?;
     let session = state.publishers.session(&caller, &scope)?;
     let writer = stream_options::open(&session, reader_timeout);
     let writer = writer.map_err(|error| match error {

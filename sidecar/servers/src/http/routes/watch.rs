@@ -47,7 +47,7 @@ pub(super) async fn watch(
             None => (WatchFilter::Everything, None),
         },
     };
-    let place = state.watchers.acquire()?;
+    let place = state.watchers.acquire(&caller.access)?;
     let feed = WatchFeed::new(&state.node, watched, state.builder);
     let events = unfold((feed, caller, scope), async |(mut feed, caller, scope)| {
         let events = next(&mut feed, &caller, scope.as_ref()).await?;

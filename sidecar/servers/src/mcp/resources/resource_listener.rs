@@ -9,12 +9,12 @@ use rmcp::service::SubscriptionSink;
 use tidings::Session;
 use tidings::access::Denied;
 use tidings::view::Watch;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep_until};
 
 use super::ResourceUri;
 use super::followed::FollowedResource;
 use crate::common::caller::Caller;
+use crate::common::long_requests::LongRequestSlot;
 use crate::common::long_requests::TooManyLongRequests;
 use crate::mcp::shared::Shared;
 
@@ -35,7 +35,7 @@ pub(crate) struct ResourceListener {
     /// The session that follows the streams, if there are any.
     session: Option<Session>,
     look_at: Instant,
-    _place: OwnedSemaphorePermit,
+    _place: LongRequestSlot,
 }
 
 impl ResourceListener {
@@ -53,7 +53,7 @@ impl ResourceListener {
             followed: Vec::new(),
             session: None,
             look_at: Instant::now(),
-            _place: shared.long_requests.acquire()?,
+            _place: shared.long_requests.acquire(&caller.access)?,
         };
         let uris: BTreeSet<_> = uris.iter().collect();
         let max = shared.config.resources_per_listener_max.get();

@@ -307,7 +307,7 @@ impl Call<'_> {
         &self,
         taking: impl Future<Output = Result<T, ToolError>>,
     ) -> Result<T, ToolError> {
-        let _place = self.shared.long_requests.acquire()?;
+        let _place = self.shared.long_requests.acquire(&self.caller.access)?;
         let pending_receives = &self.shared.pending_receives;
         let cancelled = pending_receives.begin(&self.context.id, &self.caller.access);
         let _end = cancelled.drop_guard_ref();

@@ -6,12 +6,12 @@ use std::time::Duration;
 use tidings::config::Count;
 use tidings::jobs::{Due, JobFilter, JobId, JobInfo, JobOptions, SubmitOptions};
 use tidings::{Pattern, Scope, Session};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 
 use super::calls::{Call, FoundInbox, ITEMS_MAX, WAIT_SECONDS_MAX};
 use crate::common::job_times::{JobTimes, SCHEDULE_HAS_NO_END};
 use crate::common::job_waits;
+use crate::common::long_requests::LongRequestSlot;
 use crate::mcp::format::job_arguments::{
     Change, ChangeJobArguments, GetJobArguments, ListJobsArguments, ReportJobArguments,
     SubmitJobArguments, TakeJobArguments,
@@ -246,7 +246,7 @@ impl Call<'_> {
         if seconds == 0 {
             return Ok(None);
         }
-        let place = self.shared.long_requests.acquire()?;
+        let place = self.shared.long_requests.acquire(&self.caller.access)?;
         let (session, _) = self.caller.open_session(scope.clone()).map_err(|error| {
             ToolError(format!(
                 "Nothing was done: {error}. Call again with wait_seconds 0, or try again later."
@@ -269,7 +269,7 @@ impl Call<'_> {
 struct Waiter {
     session: Session,
     wait: Duration,
-    _place: OwnedSemaphorePermit,
+    _place: LongRequestSlot,
 }
 
 impl FoundInbox<'_> {

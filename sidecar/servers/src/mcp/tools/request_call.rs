@@ -50,7 +50,7 @@ impl Call<'_> {
             return Err(ToolError::argument("scope", "name the scope of `inbox`"));
         }
         asker.show_senders();
-        let _place = self.shared.long_requests.acquire()?;
+        let _place = self.shared.long_requests.acquire(&self.caller.access)?;
         let publish = |request| async {
             match &inbox {
                 Some(FoundInbox::Elsewhere(inbox)) => publish_there(inbox, given, request).await,
