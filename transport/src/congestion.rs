@@ -2,6 +2,7 @@
 
 mod adaptive;
 mod spare_packet;
+mod with_spare;
 
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use quinn::congestion::{BbrConfig, ControllerFactory, CubicConfig, NewRenoConfig
 use serde::{Deserialize, Serialize};
 
 use adaptive::AdaptiveFactory;
+use with_spare::WithSpareFactory;
 
 /// How a link finds the speed of its path.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,17 +33,35 @@ impl CongestionControl {
     pub(crate) fn factory(self, initial_window: u64) -> Arc<dyn ControllerFactory + Send + Sync> {
         match self {
             Self::Adaptive => Arc::new(AdaptiveFactory { initial_window }),
-            Self::Cubic => Arc::new(
-                CubicConfig::default()
-                    .initial_window(initial_window)
-                    .clone(),
-            ),
-            Self::Bbr => Arc::new(BbrConfig::default().initial_window(initial_window).clone()),
-            Self::NewReno => Arc::new(
-                NewRenoConfig::default()
-                    .initial_window(initial_window)
-                    .clone(),
-            ),
+            Self::Cubic => with_spare(CubicConfig::default().initial_window(initial_window)),
+            Self::Bbr => with_spare(BbrConfig::default().initial_window(initial_window)),
+            Self::NewReno => with_spare(NewRenoConfig::default().initial_window(initial_window)),
+        }
+    }
+}
+
+fn with_spare<F: Clone>(factory: &F) -> Arc<WithSpareFactory<F>> {
+    Arc::new(WithSpareFactory(Arc::new(factory.clone())))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::time::{Instant, advance};
+
+    use super::CongestionControl::{Adaptive, Bbr, Cubic, NewReno};
+
+    #[tokio::test(start_paused = true)]
+    async fn every_controller_lets_acknowledgements_past_a_full_window() {
+        for control in [Adaptive, Cubic, Bbr, NewReno] {
+            let now = Instant::now().into_std();
+            let mut controller = control.factory(12_000).build(now, 1_200);
+            let window = controller.window();
+            controller.on_sent(now, window, 0);
+            assert_eq!(controller.window(), window, "{control:?}");
+            advance(Duration::from_secs(1)).await;
+            assert!(controller.window() > window + 1_200, "{control:?}");
         }
     }
 }
