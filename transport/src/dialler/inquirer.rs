@@ -56,13 +56,17 @@ impl Inquirer {
         links.dialling_changed.notify_waiters();
     }
 
-    /// Returns the links to ask: those that were helpful last time, and others at random.
+    /// Returns the links to ask: those that were helpful last time, and others at random. Distrusted
+    /// peers come last.
     fn choose(&self) -> Vec<Arc<Link>> {
         let mut hops = self.links.links_up();
         hops.retain(|link| link.is_working_hop());
         hops.shuffle(&mut rand::rng());
         let helpful = self.helpful.lock();
-        hops.sort_by_key(|link| !helpful.contains(&link.run.node));
+        hops.sort_by_cached_key(|link| {
+            let peer = &link.run.node;
+            (self.links.distrusts(peer), !helpful.contains(peer))
+        });
         hops.truncate(ASKED_MAX);
         hops
     }
