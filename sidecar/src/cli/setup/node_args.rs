@@ -116,6 +116,11 @@ impl NodeArgs {
         {
             StateDir::of_environment()?.remember_for(client);
         }
+        if self.dir.is_none() && place.bypasses_service() {
+            output::write_stderr(
+                "This node is your user's own. To set up the system's service, run the command as root.",
+            );
+        }
         if place.is_running() {
             output::write_stderr("The node is already running. `tidings nodes` shows the cluster.");
             return Ok(());

@@ -50,6 +50,11 @@ impl Place {
         self.service.is_some()
     }
 
+    /// Whether the package's service is installed, but will not use this place.
+    pub(super) fn bypasses_service(&self) -> bool {
+        !self.is_of_service() && is_package_installed()
+    }
+
     /// Creates the directory, for this user alone.
     pub(crate) fn create(&self) -> anyhow::Result<()> {
         DirBuilder::new()
