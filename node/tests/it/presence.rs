@@ -206,21 +206,15 @@ async fn metadata_does_not_take_the_room_of_others() {
     config.gossip.memberships_bytes_max = Count::of::<48_000>();
     let node = Node::start(config, None).await.unwrap();
     let (greedy, _inbox) = open_session(&node);
-    for _ in 0..40 {
+    for _ in 0..25 {
         greedy.subscribe(&pattern("a")).unwrap();
     }
     let refused = greedy.update_all(&pattern("a"), of_bytes(1_000));
     let Err(PresenceError::Update(refused)) = refused else {
         panic!("{refused:?}");
     };
-    assert!(
-        matches!(
-            refused,
-            UpdateError::Crowded { .. } | UpdateError::Full { .. }
-        ),
-        "{refused}"
-    );
-    assert_eq!(said(&node, "a"), vec![Metadata::default(); 40]);
+    assert!(matches!(refused, UpdateError::Crowded { .. }), "{refused}");
+    assert_eq!(said(&node, "a"), vec![Metadata::default(); 25]);
     let (innocent, _inbox) = open_session(&node);
     assert!(
         innocent
