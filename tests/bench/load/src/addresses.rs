@@ -12,11 +12,15 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
-    /// Chooses free ports on loopback for some nodes. No port occurs twice.
+    /// Chooses free ports for some nodes. No port occurs twice. They are on a loopback address that only
+    /// this process uses, so no other program takes a port before its node has started.
     pub(crate) fn free(nodes: usize) -> Result<Vec<Self>> {
+        // A process has an id of up to 22 bits.
+        let [_, a, b, c] = (std::process::id() * 4 + 3).to_be_bytes();
+        let ip = Ipv4Addr::new(127, a, b, c);
         // The kernel may offer a port again as soon as it is released.
         let mut held = Vec::new();
-        (0..nodes).map(|_| Self::reserve(&mut held)).collect()
+        (0..nodes).map(|_| Self::reserve(ip, &mut held)).collect()
     }
 
     /// Returns the addresses of a node that has a host to itself. Only peers use the host's `ip`.
@@ -28,8 +32,8 @@ impl Addresses {
         }
     }
 
-    fn reserve(held: &mut Vec<TcpListener>) -> Result<Self> {
-        let listen = || TcpListener::bind("127.0.0.1:0");
+    fn reserve(ip: Ipv4Addr, held: &mut Vec<TcpListener>) -> Result<Self> {
+        let listen = || TcpListener::bind((ip, 0));
         let (client, http) = (listen()?, listen()?);
         // Peers of Tidings connect by UDP, those of nats-server by TCP. So the port
         // must be free for both.
@@ -58,7 +62,7 @@ mod tests {
     #[test]
     fn ports_stay_taken_until_all_nodes_have_theirs() {
         let mut held = Vec::new();
-        let reserved = Addresses::reserve(&mut held).unwrap();
+        let reserved = Addresses::reserve(Ipv4Addr::LOCALHOST, &mut held).unwrap();
         for address in [reserved.client, reserved.http, reserved.peer] {
             let error = TcpListener::bind(address).unwrap_err();
             assert_eq!(error.kind(), ErrorKind::AddrInUse);

@@ -30,7 +30,7 @@ pub(crate) struct Arguments {
     /// Choose from the workloads with the traffic of agents instead: many topics, headers, requests
     #[arg(long, conflicts_with_all = ["links", "jobs"])]
     pub(crate) traffic: bool,
-    /// Choose from the workloads that stream tokens instead: on new topics, and in streams
+    /// Choose from the workloads at a fixed pace instead: requests, messages and tokens
     #[arg(long, conflicts_with_all = ["links", "jobs", "traffic"])]
     pub(crate) tokens: bool,
     /// How many jobs the workloads jobs-waiting and jobs-delayed submit
@@ -80,7 +80,7 @@ pub(crate) struct Arguments {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Child {
     #[command(hide = true)]
-    Relay { port: u16 },
+    Relay { address: SocketAddr },
     #[command(hide = true)]
     Tidings { job: String },
     #[command(hide = true)]

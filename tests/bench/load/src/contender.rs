@@ -5,6 +5,7 @@ use clap::ValueEnum;
 pub(crate) enum Contender {
     Tidings,
     NatsServer,
+    NatsServerTls,
     Zenoh,
     ZenohTls,
     Pg,
@@ -14,11 +15,16 @@ pub(crate) enum Contender {
 }
 
 impl Contender {
+    pub(crate) fn is_floor(self) -> bool {
+        matches!(self, Self::Relay | Self::Quinn | Self::Channels)
+    }
+
     /// Returns the name in reports.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Tidings => "tidings",
             Self::NatsServer => "nats-server",
+            Self::NatsServerTls => "nats-server-tls",
             Self::Zenoh => "zenoh",
             Self::ZenohTls => "zenoh-tls",
             Self::Pg => "pg",

@@ -42,7 +42,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     match &arguments.child {
-        Some(Child::Relay { port }) => return sockets::relay::serve(*port),
+        Some(Child::Relay { address }) => return sockets::relay::serve(*address),
         Some(Child::Tidings { job }) => return library::embedded::serve(job),
         Some(Child::Quinn { job }) => return library::bare_quinn::serve(job),
         Some(Child::Channels { job }) => return library::channels::serve(job),
@@ -51,7 +51,7 @@ fn main() -> Result<()> {
     }
     let rows = match part(&arguments) {
         Part::Traffic => rows::select_traffic(&arguments.workload)?,
-        Part::Tokens => rows::select_tokens(&arguments.workload)?,
+        Part::Tokens => rows::select_paced(&arguments.workload)?,
         Part::Links => rows::select_links(&arguments.workload)?,
         Part::Jobs => rows::select_jobs(&arguments.workload)?,
         Part::Loopback => rows::select(&arguments.workload, arguments.goals)?,

@@ -20,6 +20,8 @@ impl Programs {
     pub(crate) fn find(arguments: &Arguments, rows: &[Row]) -> Result<Self> {
         let mut wanted: BTreeSet<_> = rows.iter().flat_map(Row::contenders).collect();
         wanted.retain(|contender| arguments.only.is_empty() || arguments.only.contains(contender));
+        // Floors guide tuning, so a page does not show them.
+        wanted.retain(|contender| arguments.page.is_none() || !contender.is_floor());
         let needs_server = rows.iter().any(|row| !matches!(row.work, Work::Library(_)));
         let mut programs = BTreeMap::new();
         for contender in wanted {
@@ -28,7 +30,9 @@ impl Programs {
                 Contender::Tidings | Contender::Relay | Contender::Quinn | Contender::Channels => {
                     Some(std::env::current_exe()?)
                 }
-                Contender::NatsServer => arguments.nats.clone().or_else(|| in_path("nats-server")),
+                Contender::NatsServer | Contender::NatsServerTls => {
+                    arguments.nats.clone().or_else(|| in_path("nats-server"))
+                }
                 Contender::Zenoh | Contender::ZenohTls => arguments.zenoh.clone(),
                 Contender::Pg => arguments.erl.clone().or_else(|| in_path("erl")),
             };
@@ -59,9 +63,7 @@ impl Programs {
             let arguments: &[&str] = match contender {
                 Contender::Tidings | Contender::NatsServer | Contender::Zenoh => &["--version"],
                 Contender::Pg => &["-noshell", "-eval", OTP],
-                Contender::ZenohTls | Contender::Relay | Contender::Quinn | Contender::Channels => {
-                    return None;
-                }
+                _ => return None,
             };
             Some(output(Command::new(program).args(arguments)))
         };

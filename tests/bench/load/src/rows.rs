@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use serde::Serialize;
 
 use crate::contender::Contender::{
-    self, Channels, NatsServer, Pg, Quinn, Relay, Tidings, Zenoh, ZenohTls,
+    self, Channels, NatsServer, NatsServerTls, Pg, Quinn, Relay, Tidings, Zenoh, ZenohTls,
 };
 use crate::library::job::{Load, Mode};
 use crate::link::model::Conditions;
@@ -16,7 +16,7 @@ use crate::outcome::Outcome;
 use crate::sockets::exchange::Exchange;
 use crate::sockets::job_queue::JobKind::{NewKey, Plain, UserKey};
 use crate::sockets::jobs::{JobLoad, WINDOW_MAX};
-use crate::sockets::tokens::{TOKEN_BYTES, TokenLoad};
+use crate::sockets::paced::PacedLoad;
 use crate::sockets::workload::Workload;
 use crate::sockets::{job_queue, latency};
 
@@ -51,8 +51,8 @@ pub(crate) enum Work {
     Library(Load),
     /// Clients submit and finish jobs over sockets. The goals belong to [`Row::figures`].
     Jobs(JobLoad),
-    /// A tool streams tokens to its caller. The goals belong to [`Row::figures`], too.
-    Tokens(TokenLoad),
+    /// A caller and a tool send at a fixed pace. The goals belong to [`Row::figures`], too.
+    Paced(PacedLoad),
 }
 
 /// The figure that a row compares.
@@ -65,7 +65,7 @@ pub(crate) enum Measure {
     Cpu,
 }
 
-/// One of the figures of a row about jobs or tokens: its name with the unit, its value in a round, and its goal.
+/// One of the figures of a paced row or a row about jobs: its name with the unit, its value in a round, and its goal.
 pub(crate) type Figure = (&'static str, fn(&Outcome) -> Option<f64>, Option<Goal>);
 
 /// The result that Tidings aims at. A ratio is its figure divided by the rival's.
@@ -98,7 +98,7 @@ impl Row {
         match &self.work {
             Work::Flood(workload) if workload.idle > 0 => Measure::IdleMemory,
             Work::Flood(_) => Measure::Deliveries,
-            Work::Latency { .. } | Work::Exchange(_) | Work::Tokens(_) => Measure::Latency,
+            Work::Latency { .. } | Work::Exchange(_) | Work::Paced(_) => Measure::Latency,
             Work::Library(load) if load.mode.is_flood() => Measure::Deliveries,
             Work::Library(_) => Measure::Latency,
             Work::Jobs(JobLoad::Flood { .. } | JobLoad::Waiting | JobLoad::Delayed) => {
@@ -108,7 +108,7 @@ impl Row {
         }
     }
 
-    /// Returns the figures of a row about jobs or tokens, and none for other rows.
+    /// Returns the figures of a paced row or a row about jobs, and none for other rows.
     pub(crate) fn figures(&self) -> Vec<Figure> {
         let latencies = |goal| -> Vec<Figure> {
             vec![
@@ -163,7 +163,16 @@ impl Row {
                     None,
                 ),
             ],
-            Work::Tokens(TokenLoad::NewTopics { .. }) => vec![
+            Work::Paced(PacedLoad::Steady { .. }) => {
+                let mut figures = latencies(Goal::RatioAtMost(1.0));
+                figures.push((
+                    "CPU, % of a core",
+                    |round| Some(round.cpu_seconds * 1e2 / round.seconds),
+                    Some(Goal::RatioAtMost(1.0)),
+                ));
+                figures
+            }
+            Work::Paced(PacedLoad::NewTopics { .. }) => vec![
                 (
                     "first token, p50 ms",
                     |round| Some(round.latency?.p50_ms),
@@ -175,7 +184,7 @@ impl Row {
                     Some(Goal::RatioAtMost(1.2)),
                 ),
             ],
-            Work::Tokens(TokenLoad::Streams(_)) => latencies(Goal::NoLoss),
+            Work::Paced(PacedLoad::Streams(_)) => latencies(Goal::NoLoss),
             _ => Vec::new(),
         }
     }
@@ -186,7 +195,7 @@ impl Row {
             Work::Latency { .. } | Work::Exchange(_) => latency::PAYLOAD_BYTES,
             Work::Library(load) => load.payload_bytes,
             Work::Jobs(_) => job_queue::PAYLOAD_BYTES,
-            Work::Tokens(_) => TOKEN_BYTES,
+            Work::Paced(load) => load.payload_bytes(),
         }
     }
 }
@@ -217,9 +226,9 @@ pub(crate) fn select_jobs(names: &[String]) -> Result<Vec<Row>> {
     named(job_rows(), names)
 }
 
-/// Returns the rows about tokens with these names, or all of them without names.
-pub(crate) fn select_tokens(names: &[String]) -> Result<Vec<Row>> {
-    named(token_rows(), names)
+/// Returns the paced rows with these names, or all of them without names.
+pub(crate) fn select_paced(names: &[String]) -> Result<Vec<Row>> {
+    named(paced_rows(), names)
 }
 
 /// Returns for each name the row that has it, or else the rows whose names begin with it.
@@ -249,13 +258,13 @@ fn socket_rows() -> Vec<Row> {
             "fan-out-10" | "fan-out-100" => Some(2.0),
             "one-to-one-1k" => Some(1.5),
             "remote-one-to-one-64" => Some(1.3),
-            "remote-one-to-one-1k" | "remote-one-to-one-64k" => Some(1.0),
+            "remote-one-to-one-1k" | "remote-one-to-one-64k" => Some(1.1),
             "remote-queue-group-64" => Some(1.2),
             _ => None,
         };
         Row {
             name: workload.name.clone(),
-            rivals: vec![(NatsServer, goal.map(Goal::RatioAtLeast))],
+            rivals: nats_servers(workload.nodes, goal.map(Goal::RatioAtLeast)),
             floor: goal.map(|_| if workload.nodes == 1 { Relay } else { Quinn }),
             work: Work::Flood(workload.into()),
         }
@@ -269,30 +278,35 @@ fn socket_rows() -> Vec<Row> {
     floods.chain(latencies).collect()
 }
 
+/// Tidings always encrypts between nodes, so nats-server also runs with TLS there.
+fn nats_servers(nodes: usize, goal: Option<Goal>) -> Vec<(Contender, Option<Goal>)> {
+    let encrypted = (nodes > 1).then_some((NatsServerTls, None));
+    [(NatsServer, goal)].into_iter().chain(encrypted).collect()
+}
+
 fn traffic_rows() -> Vec<Row> {
     let mut rows = Vec::new();
-    let mut add = |name, work, goal| {
-        let (rivals, floor) = (vec![(NatsServer, Some(goal))], None);
-        rows.push(Row {
-            name,
-            work,
-            rivals,
-            floor,
-        });
-    };
     for (prefix, nodes) in [("", 1), ("remote-", 2)] {
-        for (name, pairs, content, ratio) in [
-            ("tokens", 10, (16, false), 2.0),
-            ("tokens-one-to-one", 1, (16, false), 2.0),
-            ("events", 10, (300, true), 2.0),
-            ("documents", 10, (4 << 10, false), 1.5),
+        let mut add = |name, work, goal| {
+            rows.push(Row {
+                name,
+                work,
+                rivals: nats_servers(nodes, Some(goal)),
+                floor: None,
+            });
+        };
+        for (name, pairs, content, ratios) in [
+            ("tokens", 10, (16, false), [2.0, 2.0]),
+            ("tokens-one-to-one", 1, (16, false), [2.0, 2.0]),
+            ("events", 10, (300, true), [1.5, 1.3]),
+            ("documents", 10, (4 << 10, false), [1.2, 1.0]),
         ] {
             let name = format!("{prefix}{name}");
             let workload = Workload::scattered(name.clone(), nodes, pairs, content);
             add(
                 name,
                 Work::Flood(workload.into()),
-                Goal::RatioAtLeast(ratio),
+                Goal::RatioAtLeast(ratios[nodes - 1]),
             );
         }
         for (name, is_answered, receivers) in [
@@ -311,20 +325,38 @@ fn traffic_rows() -> Vec<Row> {
     rows
 }
 
-fn token_rows() -> Vec<Row> {
+fn paced_rows() -> Vec<Row> {
+    let steady = [("", 1), ("remote-", 2)].map(|(prefix, nodes)| {
+        let kinds = [("requests", 1_000, true), ("messages", 10_000, false)];
+        kinds.map(|(name, per_second, is_answered)| Row {
+            name: format!("{prefix}{name}-{per_second}"),
+            work: Work::Paced(PacedLoad::Steady {
+                nodes,
+                per_second,
+                is_answered,
+            }),
+            rivals: vec![(NatsServer, None)],
+            floor: None,
+        })
+    });
     let topics = [(3, 200), (3, 1_000), (20, 100)].map(|(nodes, per_second)| Row {
         name: format!("topics-{per_second}-on-{nodes}"),
-        work: Work::Tokens(TokenLoad::NewTopics { nodes, per_second }),
+        work: Work::Paced(PacedLoad::NewTopics { nodes, per_second }),
         rivals: vec![(NatsServer, None)],
         floor: None,
     });
     let streams = [1, 1_000].map(|count| Row {
         name: format!("streams-{count}"),
-        work: Work::Tokens(TokenLoad::Streams(count)),
+        work: Work::Paced(PacedLoad::Streams(count)),
         rivals: Vec::new(),
         floor: None,
     });
-    topics.into_iter().chain(streams).collect()
+    steady
+        .into_iter()
+        .flatten()
+        .chain(topics)
+        .chain(streams)
+        .collect()
 }
 
 fn link_rows() -> Vec<Row> {

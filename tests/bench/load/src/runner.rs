@@ -76,7 +76,7 @@ impl Runner<'_> {
         let server = ServerProgram {
             contender,
             program: program.clone(),
-            tls: self.arguments.nats_tls,
+            tls: self.arguments.nats_tls || contender == Contender::NatsServerTls,
             data: None,
         };
         let servers =
@@ -103,7 +103,7 @@ impl Runner<'_> {
                 latency::run(*subscribers, &servers(1, None)?, duration)
             }
             Work::Exchange(work) => exchange::run(*work, &servers(work.nodes, None)?, duration),
-            Work::Tokens(load) => load.run(&servers(load.nodes(), None)?, duration),
+            Work::Paced(load) => load.run(&servers(load.nodes(), None)?, duration),
             Work::Library(load) => peers.run(*load, duration),
             Work::Jobs(load) => {
                 let run = JobRun {

@@ -8,6 +8,7 @@ pub(crate) mod flood;
 pub(crate) mod job_queue;
 pub(crate) mod jobs;
 pub(crate) mod latency;
+pub(crate) mod paced;
 mod parser;
 mod progress;
 mod publisher;

@@ -1,6 +1,6 @@
 //! The final tables. Their columns are aligned, so they suit both a terminal and a page.
 //!
-//! Goals and verdicts guide tuning and tell a user nothing, so only the terminal shows them.
+//! Goals, verdicts, floors and scaling guide tuning and tell a user nothing, so only the terminal shows them.
 
 use crate::contender::Contender;
 use crate::report::row_result::{Comparison, RowResult};
@@ -13,11 +13,11 @@ use crate::rows::Goal;
 const GOAL_COLUMNS: &[&str] = &["Goal", "Verdict"];
 /// The titles of the tables with several figures for each row, and the names of their rivals.
 const JOBS: (&str, &str) = ("Jobs on three nodes", "JetStream");
-const TOKENS: (&str, &str) = ("Tokens across nodes", "nats-server");
+const TOKENS: (&str, &str) = ("At a fixed pace", "nats-server");
 
 /// Returns the tables of the loopback rows for a terminal.
 pub(crate) fn verdicts(results: &[RowResult]) -> String {
-    comparisons(results, &[])
+    comparisons(results, &[]) + &floors_and_scaling(results)
 }
 
 /// Returns the table of the rows across an emulated link for a terminal.
@@ -37,6 +37,11 @@ pub(crate) fn tokens(results: &[RowResult]) -> String {
 
 /// Returns the tables of the loopback rows for a page.
 pub(crate) fn loopback_for_page(results: &[RowResult]) -> String {
+    comparisons(results, GOAL_COLUMNS)
+}
+
+/// Returns the tables of the rows with the traffic of agents for a page.
+pub(crate) fn traffic_for_page(results: &[RowResult]) -> String {
     comparisons(results, GOAL_COLUMNS) + &costs(results)
 }
 
@@ -55,19 +60,30 @@ pub(crate) fn tokens_for_page(results: &[RowResult]) -> String {
     figure_comparisons(results, TOKENS, GOAL_COLUMNS)
 }
 
-/// Returns the sections on rivals, floors and scaling, without the `hidden` columns.
+/// The first columns of a table that compares Tidings with another contender.
+const COMPARED: [&str; 6] = ["Workload", "Versus", "Unit", "Tidings", "Other", "Ratio"];
+
+/// Returns the section on rivals, without the `hidden` columns.
 fn comparisons(results: &[RowResult], hidden: &[&str]) -> String {
-    let mut rivals = Vec::new();
-    let mut floors = Vec::new();
+    let mut lines = Vec::new();
     for result in results {
+        let faults = result.faults(Contender::Tidings).unwrap_or_default();
         for comparison in result.comparisons() {
             let mut line = compared(result, &comparison);
+            line.push(short(faults as f64));
             line.push(comparison.goal.map(goal).unwrap_or_default());
             line.push(comparison.met.map(verdict).unwrap_or_default());
-            rivals.push(line);
+            lines.push(line);
         }
-        floors.extend(result.floor().map(|floor| compared(result, &floor)));
     }
+    let heads = [&COMPARED[..], &["Faults"], GOAL_COLUMNS].concat();
+    section("Compared with other systems", &heads, hidden, lines)
+}
+
+fn floors_and_scaling(results: &[RowResult]) -> String {
+    let floors = results
+        .iter()
+        .filter_map(|result| Some(compared(result, &result.floor()?)));
     let series = scaling::check(results).into_iter().map(|check| {
         let figures: Vec<_> = check.figures.into_iter().map(short).collect();
         vec![
@@ -77,42 +93,40 @@ fn comparisons(results: &[RowResult], hidden: &[&str]) -> String {
             verdict(check.met),
         ]
     });
-    let heads = [
-        "Workload", "Versus", "Unit", "Tidings", "Other", "Ratio", "Goal", "Verdict",
-    ];
     let series_heads = ["Series", "Unit", "Tidings", "Verdict"];
-    section("Compared with other systems", &heads, hidden, rivals)
-        + &section("Compared with the floor", &heads[..6], hidden, floors)
-        + &section("Scaling", &series_heads, hidden, series.collect())
+    section("Compared with the floor", &COMPARED, &[], floors.collect())
+        + &section("Scaling", &series_heads, &[], series.collect())
 }
 
-/// Returns the section on losses, resources and percentiles.
+/// Returns the section on the memory and the bystander's latency in floods, beside the first rival.
 fn costs(results: &[RowResult]) -> String {
-    let columns: [fn(&Summary) -> Option<f64>; 5] = [
-        |summary| Some(summary.lost as f64),
-        |summary| Some(summary.cpu_seconds),
+    let columns: [fn(&Summary) -> Option<f64>; 3] = [
         |summary| Some(summary.memory_peak_mib),
-        |summary| summary.p50_ms.or(summary.bystander_p50_ms),
-        |summary| summary.p99_ms.or(summary.bystander_p99_ms),
+        |summary| summary.bystander_p50_ms,
+        |summary| summary.bystander_p99_ms,
     ];
-    let line = |result: &RowResult, rival: Contender| {
-        let both = [result.summary(Contender::Tidings)?, result.summary(rival)?];
-        let mut line = vec![format!("`{}`", result.row.name), rival.name().to_owned()];
+    let line = |result: &RowResult| {
+        let (rival, _) = result.row.rivals.first()?;
+        let ours = result.summary(Contender::Tidings)?;
+        let theirs = result.summary(*rival)?;
+        let mut line = vec![format!("`{}`", result.row.name)];
         for column in columns {
-            let figures: Vec<_> = both.iter().filter_map(column).map(short).collect();
-            line.push(figures.join(" / "));
+            line.push(format!(
+                "{} / {}",
+                short(column(&ours)?),
+                short(column(&theirs)?)
+            ));
         }
         Some(line)
     };
-    let lines = results.iter().flat_map(|result| {
-        let rivals = result.row.rivals.iter();
-        rivals.filter_map(move |(rival, _)| line(result, *rival))
-    });
     let heads = [
-        "Workload", "Versus", "Lost", "CPU s", "Peak MiB", "p50 ms", "p99 ms",
+        "Workload",
+        "Peak MiB",
+        "Bystander p50 ms",
+        "Bystander p99 ms",
     ];
-    let title = "Losses and costs: Tidings / other";
-    section(title, &heads, &[], lines.collect())
+    let lines = results.iter().filter_map(line).collect();
+    section("During a flood: Tidings / nats-server", &heads, &[], lines)
 }
 
 /// Returns the section on the rows across an emulated link, without the `hidden` columns.

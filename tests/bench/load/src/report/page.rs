@@ -87,7 +87,7 @@ pub(crate) fn write(page: &Path, part: Part, setup: &str, results: &[RowResult])
             let tables = markdown::loopback_for_page(results);
             ("results.json", write_plots(&dir, results)? + &tables)
         }
-        Part::Traffic => ("traffic.json", markdown::loopback_for_page(results)),
+        Part::Traffic => ("traffic.json", markdown::traffic_for_page(results)),
         Part::Tokens => ("tokens.json", markdown::tokens_for_page(results)),
         Part::Links => ("links.json", markdown::links_for_page(results)),
         Part::Jobs => ("jobs.json", markdown::jobs_for_page(results)),

@@ -33,7 +33,7 @@ pub(crate) struct Comparison {
     pub(crate) met: Option<bool>,
 }
 
-/// The median of one figure of a row about jobs or tokens.
+/// The median of one figure of a paced row or a row about jobs.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct FigureComparison {
     pub(crate) figure: &'static str,
@@ -81,7 +81,7 @@ impl RowResult {
         self.row.rivals.iter().filter_map(compare).collect()
     }
 
-    /// Returns the figures of a row about jobs or tokens, beside those of nats-server if it has run.
+    /// Returns the figures of a paced row or a row about jobs, beside those of nats-server if it has run.
     pub(crate) fn figure_comparisons(&self) -> Vec<FigureComparison> {
         let compare = |(figure, value, goal): Figure| {
             let of = |contender| median(self.rounds.get(&contender)?.iter().filter_map(value));
@@ -185,7 +185,7 @@ impl Serialize for RowResult {
         for (contender, rounds) in &self.rounds {
             value[contender.name()] = json!({"summary": Summary::of(rounds), "rounds": rounds});
         }
-        if let Work::Jobs(_) | Work::Tokens(_) = self.row.work {
+        if let Work::Jobs(_) | Work::Paced(_) = self.row.work {
             value["comparisons"] = json!(self.figure_comparisons());
         }
         if let Some(ratios) = self.ratios() {

@@ -17,7 +17,7 @@ const ANSWER_BYTES_MAX: u64 = 16 << 20;
 pub(crate) fn ask(contender: Contender, http: SocketAddr) -> Result<Counters> {
     Ok(match contender {
         Contender::Tidings => dropped(&get(http, "/metrics")?),
-        Contender::NatsServer => slow_consumers(&get(http, "/varz")?),
+        Contender::NatsServer | Contender::NatsServerTls => slow_consumers(&get(http, "/varz")?),
         _ => Counters::new(),
     })
 }

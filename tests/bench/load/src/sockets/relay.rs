@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::RwLock;
 use std::thread;
 
@@ -18,8 +18,8 @@ const READ_BYTES: usize = 256 << 10;
 type Topics = RwLock<HashMap<String, Vec<TcpStream>>>;
 
 /// Serves clients on a port of loopback until the process is killed.
-pub(crate) fn serve(port: u16) -> Result<()> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
+pub(crate) fn serve(address: SocketAddr) -> Result<()> {
+    let listener = TcpListener::bind(address)?;
     let topics = &Topics::default();
     thread::scope(|scope| {
         loop {

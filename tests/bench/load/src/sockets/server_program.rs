@@ -62,7 +62,7 @@ impl ServerProgram {
                 }
                 Ok(command)
             }
-            Contender::NatsServer => {
+            Contender::NatsServer | Contender::NatsServerTls => {
                 let mut settings = format!(
                     "server_name: {}\nlisten: \"{}\"\nhttp: \"{}\"\n",
                     node_name(number),
@@ -115,7 +115,7 @@ impl ServerProgram {
             }
             Contender::Relay => {
                 let mut command = Command::new(&self.program);
-                command.args(["relay", &mine.client.port().to_string()]);
+                command.args(["relay", &mine.client.to_string()]);
                 Ok(command)
             }
             other => bail!("{} is not a server", other.name()),
@@ -172,7 +172,7 @@ mod tests {
     fn nats_servers_get_routes_only_in_a_cluster_and_tls_only_on_request() {
         assert!(!settings(true, 1).contains("cluster"));
         let plain = settings(false, 2);
-        assert!(plain.contains("routes: [\"nats://127.0.0.1:") && !plain.contains("tls"));
+        assert!(plain.contains("routes: [\"nats://127.") && !plain.contains("tls"));
         assert!(settings(true, 2).contains("/n2/node-key.pem\""));
     }
 }
