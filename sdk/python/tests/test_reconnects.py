@@ -152,3 +152,17 @@ async def test_agent_ends_when_its_identity_is_removed(tmp_path):
         node.reload(identity("admin", ""))
         with pytest.raises(tidings.DeniedError):
             await agent.run_forever()
+
+
+async def test_node_that_stops_while_the_agent_connects_is_skipped(servers):
+    async def stopping_node(reader, writer):
+        server.close()
+        writer.write(b'INFO {"tidings":"0.3.0","headers":true}\r\n')
+        async for line in reader:
+            if line == b"PING\r\n":
+                writer.write(b"PONG\r\n")
+        writer.close()
+
+    server = await asyncio.start_server(stopping_node, "127.0.0.1", 0)
+    async with tidings.connect([f"127.0.0.1:{server.sockets[0].getsockname()[1]}", servers[0]]) as agent:
+        assert await agent.members("nobody") == []

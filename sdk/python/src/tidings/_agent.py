@@ -28,7 +28,7 @@ from ._tracing import with_trace
 from ._watches import Watch, WatchEvent
 from ._wire import checked_headers, checked_name, duration, encode
 from ._workers import JobHandler, Worker, Workers
-from .errors import InvalidError, TidingsError
+from .errors import DisconnectedError, InvalidError, TidingsError
 
 GRACE_SECONDS = 5
 """With the time for closing, this stays below the 10 s after which Docker kills a container."""
@@ -395,7 +395,13 @@ def connect(
             raise
         return agent
 
-    return Opening(open_agent())
+    async def open_at_any_node() -> Agent:
+        try:
+            return await open_agent()
+        except DisconnectedError:
+            return await open_agent()  # The node may have stopped just now, and another one can serve.
+
+    return Opening(open_at_any_node())
 
 
 def _audience(to: Recipient | str | None) -> dict[str, str | None]:
