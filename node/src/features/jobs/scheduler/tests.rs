@@ -116,20 +116,25 @@ impl Cluster {
     fn link(&mut self, nodes: impl IntoIterator<Item = usize> + Clone) {
         for from in nodes.clone() {
             for to in nodes.clone() {
-                if self.links.insert((from, to)) {
-                    let is_old = self.nodes[to].is_old;
-                    self.nodes[from].inputs.push(Input::Connected {
-                        node: name(to),
-                        is_old,
-                        start: 0,
-                    });
-                }
+                self.connect(from, to);
             }
             if std::mem::take(&mut self.nodes[from].is_suspended) {
                 self.nodes[from].inputs.push(Input::Resumed);
             }
         }
         self.run();
+    }
+
+    /// Opens one direction of a link, and makes no step.
+    fn connect(&mut self, from: usize, to: usize) {
+        if self.links.insert((from, to)) {
+            let is_old = self.nodes[to].is_old;
+            self.nodes[from].inputs.push(Input::Connected {
+                node: name(to),
+                is_old,
+                start: 0,
+            });
+        }
     }
 
     /// Stops a node until it is linked again.

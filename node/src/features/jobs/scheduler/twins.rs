@@ -11,15 +11,15 @@ use tidings_identity::NodeId;
 use super::holders;
 use super::ledger::{Change, Ledger};
 use crate::features::jobs::id::JobId;
-use crate::features::jobs::protocol::Replication;
+use crate::features::jobs::protocol::{Copied, Replication};
 use crate::features::jobs::record::{Holder, Record};
 use crate::features::jobs::store::error::Result;
 
 #[derive(Default)]
 pub(super) struct Twins {
-    /// The copies that have arrived while their owner was absent, each with that owner's store. Beyond
+    /// The copies that have arrived while their owner was absent, each with that owner. Beyond
     /// [`SUSPECTS_MAX`], further copies rely on the owner's return.
-    suspects: BTreeMap<JobId, u64>,
+    suspects: BTreeMap<JobId, Holder>,
 }
 
 impl Twins {
@@ -28,9 +28,15 @@ impl Twins {
             (None, Some(new)) if !new.is_owned && self.suspects.len() < SUSPECTS_MAX => {
                 let owner = &new.record.status.owner;
                 if !ledger.peers.is_present(owner) {
-                    self.suspects.insert(new.record.id, owner.store);
+                    self.suspects.insert(new.record.id, owner.clone());
                     seek(ledger, &new.record);
                 }
+            }
+            // The owner may have come back just long enough to choose another heir.
+            (Some(old), Some(new))
+                if new.is_owned && !old.is_owned && self.suspects.contains_key(&new.record.id) =>
+            {
+                seek(ledger, &new.record);
             }
             (Some(old), None) => _ = self.suspects.remove(&old.record.id),
             _ => {}
@@ -45,10 +51,18 @@ impl Twins {
     ) -> Result<()> {
         match *message {
             Replication::Hello(Some(greeting)) => {
-                // An owner that returns gets the copy, and tells its own heirs.
-                self.suspects.retain(|_, owner| *owner != greeting.store);
-                for id in self.suspects.keys() {
+                let suspects = self.suspects.iter();
+                for (id, _) in suspects.filter(|(_, owner)| owner.store != greeting.store) {
                     ledger.send(node, Replication::Seek(*id));
+                }
+            }
+            // An owner that has heard of the copy, and is not leaving yet, tells its own heirs.
+            Replication::Copied(id, Copied::Stored, _) => {
+                if let Some(owner) = self.suspects.get(&id)
+                    && owner.node == *node
+                    && ledger.peers.is_staying(owner)
+                {
+                    self.suspects.remove(&id);
                 }
             }
             Replication::Sought(id, Some(_))

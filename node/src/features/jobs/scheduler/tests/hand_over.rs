@@ -335,6 +335,32 @@ fn a_job_whose_holders_leave_on_two_sides_of_a_partition_is_one_job_afterwards()
 }
 
 #[test]
+fn a_job_stays_one_job_if_its_owner_only_greets_the_heir_of_its_copy() {
+    // Each side has two heirs, so that no heir needs the other side for a second copy.
+    let mut cluster = Cluster::unlinked(6);
+    cluster.link([0, 1]);
+    let id = cluster.submit(job());
+    cluster.isolate(0);
+    cluster.link([1, 3, 5]);
+    hand_over(&mut cluster, [1]);
+    cluster.suspend(1);
+    cluster.link(2..6);
+    cluster.link([0, 2, 4]);
+    hand_over(&mut cluster, [0]);
+
+    for heir in [3, 5] {
+        cluster.connect(0, heir);
+        cluster.connect(heir, 0);
+    }
+    let greeting = cluster.step(0).after_commit;
+    cluster.deliver(0, greeting);
+    cluster.suspend(0);
+    cluster.pass(2 * HOLD);
+    let owners = [2, 3].map(|node| cluster.status(node, id).unwrap().owner);
+    assert_eq!(owners[0], owners[1]);
+}
+
+#[test]
 fn a_deletion_on_a_holder_that_has_missed_a_hand_over_reaches_the_new_owner() {
     let mut cluster = Cluster::unlinked(3);
     cluster.link([0, 1]);
