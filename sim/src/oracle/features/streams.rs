@@ -221,7 +221,10 @@ impl Oracle for Streams {
                     since: truth.at,
                     for_more: truth.at,
                 };
-                self.open.insert(self.followers.len(), waiting);
+                // A follower on a node that is already leaving ends with that node.
+                if truth.run(*host).is_some() {
+                    self.open.insert(self.followers.len(), waiting);
+                }
                 self.followers.push(Follower {
                     stream: *stream,
                     host: *host,
