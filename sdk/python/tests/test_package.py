@@ -84,6 +84,9 @@ async def test_code_of_the_guide_runs(servers, tmp_path):
             if "def test_" in block:
                 (tmp_path / "test_guide.py").write_text(block)
                 subprocess.run([sys.executable, "-m", "pytest", "--quiet"], cwd=tmp_path, check=True)
+            elif block.startswith("# conftest.py"):
+                application = "\nimport tidings.blocking\nprint(tidings.blocking.connect().jobs())"
+                assert await asyncio.to_thread(run_program, block + application, servers[0]) == "[]\n"
             elif block.startswith("import"):
                 assert await asyncio.to_thread(run_program, block, servers[0])
             else:
