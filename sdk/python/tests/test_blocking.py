@@ -104,6 +104,22 @@ def test_agent_works_on_both_sides_of_a_fork_and_flushes_at_exit(agent):
         assert program.stdout.read() == 2 * "closed\n"
 
 
+def test_under_gevent_neither_callers_nor_handlers_see_the_event_loop(tidings_node):
+    code = """
+        from gevent import monkey
+        monkey.patch_all()
+        import asyncio, tidings.blocking
+        def echo(text):
+            return asyncio.run(asyncio.sleep(0, text))  # fails beside a running loop, as Django's queries do
+        agent = tidings.blocking.connect()
+        agent.worker("echo")(lambda job: echo(job.text()))
+        print(agent.submit("echo", echo("hello"), attempts=1).result(30).text())
+    """
+    with python(code) as program:
+        assert program.wait(PATIENCE) == 0
+        assert program.stdout.read() == "hello\n"
+
+
 async def test_asynchronous_agent_refuses_a_foreign_or_closed_loop_before_it_sends(tidings_node):
     orphan = await asyncio.to_thread(asyncio.run, tidings.connect())
     async with tidings.connect() as agent, agent.join("a") as messages:

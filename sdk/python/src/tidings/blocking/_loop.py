@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Generic, TypeVar
 
 from ..errors import InvalidError
+from ._greenlets import confine_to_this_greenlet
 
 T = TypeVar("T")
 
@@ -72,7 +73,7 @@ class Loop:
         """The calls that have not begun: at most one for each thread."""
         self._is_awake = False
         self._process = os.getpid()
-        self._thread = threading.Thread(target=self.events.run_forever, name="tidings", daemon=True)
+        self._thread = threading.Thread(target=self._run_forever, name="tidings", daemon=True)
 
     @classmethod
     def current(cls) -> "Loop":
@@ -106,6 +107,10 @@ class Loop:
         finally:
             if not pending.has_ended:
                 self.events.call_soon_threadsafe(self._cancel, pending)
+
+    def _run_forever(self) -> None:
+        confine_to_this_greenlet(self.events)
+        self.events.run_forever()
 
     def _begin_calls(self) -> None:
         self._is_awake = False
