@@ -16,6 +16,8 @@ const TOLERANCE: Duration = Duration::from_millis(600);
 const LAST_OFFERS: Duration = Duration::from_millis(300);
 /// The time in which a node opens the channel to a peer that it reaches.
 const CHANNEL_DELAY: Duration = Duration::from_millis(300);
+/// How long an owner whose store has failed on a full disk waits for absent holders afterwards.
+const CATCHING_UP: Duration = Duration::from_secs(5);
 /// Nodes count time in whole milliseconds.
 const ROUNDING: Duration = Duration::from_millis(2);
 
@@ -321,8 +323,13 @@ impl Faults {
     /// also waits for its workers.
     pub(super) fn wait_for_removed(&self) -> Duration {
         let has_orphans = self.endings.iter().any(|ending| ending.saved != Saved::All);
-        self.hold
-            * u32::from((has_orphans || self.has_missed_departure) && !self.removed.is_empty())
+        if self.removed.is_empty() {
+            Duration::ZERO
+        } else if has_orphans || self.has_missed_departure {
+            self.hold
+        } else {
+            CATCHING_UP * u32::from(self.has_disk_been_full)
+        }
     }
 
     fn calm_periods(&self) -> impl Iterator<Item = Range<Duration>> {
