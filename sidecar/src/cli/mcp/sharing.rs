@@ -22,3 +22,4 @@ mod revision;
 mod roster;
 mod rpc;
 pub(crate) mod sharer;
+mod sharer_log;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fmt::Display;
 use std::future::poll_fn;
 use std::path::Path;
 use std::task::{Context, Poll};
@@ -23,8 +22,8 @@ use super::process::{self, Output, Process};
 use super::revision::CAPABILITIES;
 use super::roster::Load;
 use super::rpc::{METHOD_NOT_FOUND, Rpc};
+use super::sharer_log::{log, log_session};
 use crate::cli::client::nats::ClientArgs;
-use crate::cli::output;
 use crate::cli::signals::StopSignals;
 
 /// Offer an MCP server that speaks on standard input and output to the hosts of the whole cluster
@@ -436,20 +435,6 @@ fn without_roots(message: Rpc) -> Rpc {
         true => message.without(&["params", "capabilities", "roots"]),
         false => message.without(&["params", "_meta", CAPABILITIES, "roots"]),
     }
-}
-
-fn log_session(caller: &Remote, id: u64, what: impl Display) {
-    log(format_args!(
-        "session {:08x} of {} on {} {what}",
-        id >> 32,
-        caller.identity,
-        caller.node
-    ));
-}
-
-/// Bypasses the usual log, which leaves out repeated lines.
-fn log(line: impl Display) {
-    output::write_stderr(format_args!("{:.3} {line}", jiff::Timestamp::now()));
 }
 
 const OTHER_OUTPUT: &str = "the server wrote a line that is not JSON-RPC on its standard output; \
