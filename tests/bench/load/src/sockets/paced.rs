@@ -27,7 +27,7 @@ const SETTLE: Duration = Duration::from_secs(1);
 pub(super) const CALLER: usize = 0;
 pub(super) const TOOL: usize = 1;
 
-/// What the caller and the tool exchange.
+/// The traffic between the caller and the tool.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum PacedLoad {
     /// The caller sends messages, or requests that the tool answers.
