@@ -72,7 +72,9 @@ impl Dispatch {
         let now = ledger.moment.now;
         self.matcher.review_permissions(now);
         self.attempts.settle_passed_on(ledger)?;
-        let lost = self.attempts.on(|node| ledger.peers.is_gone(node, now));
+        let is_gone = |node: &NodeId| ledger.peers.is_gone(node, now);
+        self.attempts.forget_claims(is_gone);
+        let lost = self.attempts.on(is_gone);
         self.give_up(ledger, lost)
     }
 
@@ -190,9 +192,13 @@ impl Dispatch {
         node: &NodeId,
         report: Report,
     ) -> Result<()> {
+        self.attempts.end_claim(node, &report);
         match report {
             Report::Joined(worker, profile) => self.matcher.add_worker(node, worker, profile),
-            Report::Left(worker) => self.matcher.remove_worker(node, worker),
+            Report::Left(worker) => {
+                self.matcher.remove_worker(node, worker);
+                self.attempts.claim_worker(ledger, node, worker);
+            }
             Report::Invite(worker) => self.matcher.invite(node, worker),
             Report::Running(id, number, progress) => {
                 if !self.attempts.confirm(node, id, progress.as_deref()) {

@@ -77,6 +77,15 @@ fn job() -> NewJob {
     job_of("", "work")
 }
 
+fn worker(slots: usize) -> WorkerProfile {
+    WorkerProfile {
+        scope: Default::default(),
+        pattern: ">".parse().unwrap(),
+        slots,
+        agent: None,
+    }
+}
+
 fn done() -> Outcome {
     Outcome::Done("result".into())
 }
@@ -288,13 +297,7 @@ impl Cluster {
     }
 
     fn add_worker(&mut self, node: usize, slots: usize) {
-        let profile = WorkerProfile {
-            scope: Default::default(),
-            pattern: ">".parse().unwrap(),
-            slots,
-            agent: None,
-        };
-        self.tell(node, JobMessage::Report(Report::Joined(1, profile)));
+        self.tell(node, JobMessage::Report(Report::Joined(1, worker(slots))));
     }
 
     /// Ends the attempt of the oldest offer, and returns that offer.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidings_identity::NodeId;
 
 use crate::features::jobs::id::JobId;
-use crate::features::jobs::protocol::{Order, WorkerNumber};
+use crate::features::jobs::protocol::{Order, Outcome, Report, WorkerNumber};
 use crate::features::jobs::record::{Record, shorten};
 use crate::features::jobs::scheduler::ledger::Ledger;
 use crate::features::jobs::store::error::Result;
@@ -16,7 +16,7 @@ use crate::features::jobs::store::error::Result;
 #[derive(Default)]
 pub(super) struct Attempts {
     by_node: BTreeMap<NodeId, BTreeMap<JobId, Attempt>>,
-    /// The attempts whose claims are not answered yet.
+    /// The claims that are not answered yet.
     claimed: BTreeSet<(NodeId, JobId)>,
     /// The unsettled outcomes of jobs that may have another owner now, up to [`PASSED_ON_MAX`].
     passed_on: Vec<(NodeId, JobId, u32)>,
@@ -64,7 +64,26 @@ impl Attempts {
         for (_, attempt) in self.by_node.get_mut(node).into_iter().flatten() {
             attempt.worker = None;
         }
-        self.claim_all(ledger, |other| other == node);
+        let is_this_node = |other: &NodeId| other == node;
+        self.forget_claims(is_this_node);
+        self.claim_all(ledger, is_this_node);
+    }
+
+    /// Claims the attempts of a worker that has left, because its last offers may still be declined.
+    pub(super) fn claim_worker(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        node: &NodeId,
+        worker: WorkerNumber,
+    ) {
+        let attempts = self.by_node.get(node).into_iter().flatten();
+        let of_worker: Vec<_> = attempts
+            .filter(|(_, attempt)| attempt.worker == Some(worker))
+            .map(|(id, attempt)| (*id, attempt.number))
+            .collect();
+        for (id, number) in of_worker {
+            self.claim(ledger, node.clone(), id, number);
+        }
     }
 
     pub(super) fn claim_all(
@@ -80,6 +99,22 @@ impl Attempts {
     fn claim(&mut self, ledger: &mut Ledger<'_>, node: NodeId, id: JobId, number: u32) {
         ledger.send(&node, Order::Claim(id, number));
         self.claimed.insert((node, id));
+    }
+
+    /// Ends the claim that a report answers. A declined offer is not an answer: the next offer has the
+    /// same attempt number, so the real answer would mark that attempt as lost.
+    pub(super) fn end_claim(&mut self, node: &NodeId, report: &Report) {
+        match report {
+            Report::Ended(_, _, Outcome::Declined | Outcome::Forbidden) => {}
+            Report::Ended(id, ..) | Report::Running(id, ..) => {
+                self.claimed.remove(&(node.clone(), *id));
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn forget_claims(&mut self, cannot_answer: impl Fn(&NodeId) -> bool) {
+        self.claimed.retain(|(node, _)| !cannot_answer(node));
     }
 
     pub(super) fn claimed_nodes(&self) -> BTreeSet<NodeId> {
@@ -117,7 +152,6 @@ impl Attempts {
             return false;
         };
         attempt.progress = progress.map(shorten);
-        self.claimed.remove(&(node.clone(), id));
         true
     }
 
@@ -128,7 +162,6 @@ impl Attempts {
         if attempts.is_empty() {
             self.by_node.remove(node);
         }
-        self.claimed.remove(&(node.clone(), id));
         attempt.worker
     }
 

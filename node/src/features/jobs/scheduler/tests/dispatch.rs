@@ -24,6 +24,22 @@ fn submitters_take_turns_and_one_slot_keeps_the_order_of_each() {
 }
 
 #[test]
+fn a_worker_that_is_replaced_during_an_offer_gets_its_jobs_in_order() {
+    let mut cluster = Cluster::new(1);
+    let ids = [(); 2].map(|()| cluster.submit(job()));
+    cluster.add_worker(0, 1);
+    cluster.tell(0, JobMessage::Report(Report::Left(1)));
+    cluster.tell(0, JobMessage::Report(Report::Joined(2, worker(1))));
+    cluster.answer(0, Outcome::Declined);
+    let answer_to_claim = Report::Ended(ids[0], 1, Outcome::Lost);
+    cluster.tell(0, JobMessage::Report(answer_to_claim));
+    for id in ids {
+        let offer = cluster.answer(0, done());
+        assert_eq!((offer.id, offer.attempt), (id, 1));
+    }
+}
+
+#[test]
 fn with_more_slots_a_backlog_does_not_starve_another_topic_of_its_submitter() {
     assert_eq!(
         order(2, [("", "z"), ("", "z"), ("", "z"), ("", "a")]),
