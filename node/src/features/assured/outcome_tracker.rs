@@ -34,7 +34,7 @@ impl OutcomeTracker {
     /// Starts with these members, none of which has a report.
     pub(crate) fn new(wait_for: WaitFor, mut members: Vec<MemberOutcome>) -> Self {
         members.sort_unstable_by(|a, b| (&a.node, a.member).cmp(&(&b.node, b.member)));
-        members.dedup_by_key(|member| member.member);
+        members.dedup_by(|a, b| (&a.node, a.member) == (&b.node, b.member));
         let mut from = 0;
         let nodes = members.chunk_by(|a, b| a.node == b.node).map(|of_node| {
             let places = from..from + of_node.len();
@@ -238,6 +238,18 @@ mod tests {
             Outcome::TimedOut,
         ];
         assert_eq!(outcomes(account), expected);
+    }
+
+    #[test]
+    fn a_node_cannot_hide_a_member_of_another_node_by_using_its_id() {
+        let honest = member(1, 0);
+        let impostor = MemberOutcome {
+            member: honest.member,
+            ..member(0, 0)
+        };
+        let mut account = OutcomeTracker::new(WaitFor::Taken, vec![honest, impostor]);
+        account.record(0, id(10), DeliveryStatus::Taken);
+        assert_eq!(outcomes(account), [Outcome::Taken, Outcome::TimedOut]);
     }
 
     #[test]
