@@ -75,7 +75,9 @@ pub(crate) struct LaneHeader {
 
 /// A length above the limit. The decoder cannot be used afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("frame of {bytes} bytes, the limit is {bytes_max}")]
+#[error(
+    "frame of {bytes} bytes, the limit is {bytes_max}; give all nodes the same `limits.payload_bytes_max`"
+)]
 pub(crate) struct FrameTooLargeError {
     bytes: usize,
     bytes_max: usize,
