@@ -10,7 +10,7 @@ pub(crate) mod path;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{
-    AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize,
+    AtomicBool, AtomicU16, AtomicU64, AtomicUsize,
     Ordering::{Relaxed, SeqCst},
 };
 
@@ -59,8 +59,8 @@ pub struct Peer {
     /// How often an unknown number of frames from the peer may have been missing.
     unknown_gaps: AtomicU64,
     resets: AtomicU64,
-    /// The number of lanes that the peer opens, from its last Hello. 0 before the first one.
-    lanes: AtomicU8,
+    /// The number of lanes that each of the peer's last two incarnations opens, the latest first.
+    lanes: Mutex<[(Incarnation, u8); 2]>,
     version: AtomicU16,
     /// The number of links to the peer that are up. It exceeds one only for a moment.
     links: AtomicUsize,
@@ -110,7 +110,7 @@ impl Peer {
             lost_there_in_run: AtomicU64::new(0),
             unknown_gaps: AtomicU64::new(0),
             resets: AtomicU64::new(0),
-            lanes: AtomicU8::new(0),
+            lanes: Mutex::default(),
             version: AtomicU16::new(0),
             links: AtomicUsize::new(0),
             is_absent: AtomicBool::new(false),
@@ -361,8 +361,12 @@ impl Peer {
     }
 
     /// Records that a link to the peer has come up, on which the peer opens this many lanes.
-    pub(crate) fn record_link_up(&self, lanes: u8) {
-        self.lanes.store(lanes, SeqCst);
+    pub(crate) fn record_link_up(&self, incarnation: Incarnation, lanes: u8) {
+        let [latest, previous] = &mut *self.lanes.lock();
+        if latest.0 != incarnation {
+            *previous = *latest;
+        }
+        *latest = (incarnation, lanes);
         self.links.fetch_add(1, Relaxed);
     }
 
@@ -426,7 +430,8 @@ impl Peer {
         // A peer that did not announce that it leaves may have died with frames that it
         // was about to send.
         let is_all_read = left.is_some_and(|run| {
-            let lanes = self.lanes.load(SeqCst);
+            let known = self.lanes.lock().into_iter().find(|known| known.0 == run);
+            let lanes = known.map_or(0, |(_, lanes)| lanes);
             lanes > 0 && (0..lanes).all(|lane| !self.receive_position(lane).is_interrupted(run))
         });
         if !is_all_read {

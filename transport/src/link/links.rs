@@ -244,7 +244,7 @@ impl Links {
                 state.links.insert(id, link.clone());
                 link.hop
                     .inspect(|hop| self.socket.hops.lock().add(node, *hop));
-                link.peer.record_link_up(link.lanes);
+                link.peer.record_link_up(link.run.incarnation, link.lanes);
                 link.peer.path().record_link_up(link.connection.rtt());
                 self.counters.links_opened.fetch_add(1, Relaxed);
                 self.tell_linked(state, false);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidings_identity::Incarnation;
-use tidings_transport::{Direction, Frame, Gap, Local};
+use tidings_transport::{Config, Direction, Frame, Gap, Local};
 use tokio::time::timeout;
 
 use crate::cluster::{
@@ -223,7 +223,12 @@ async fn run_that_left_unheard_is_a_gap_even_if_the_next_run_links_first() {
         b.transport.close(DEADLINE).await;
         drop(b);
         eventually("its link ends", || a.links_up().is_empty()).await;
-        let b = cluster.start_at("b", later());
+        // The additional lanes of the next run say nothing about the first.
+        let config = Config {
+            lanes: 8_usize.try_into().unwrap(),
+            ..Config::default()
+        };
+        let b = Node::start(cluster.identity("b"), config, later());
         b.keep(&a);
         use_all_lanes(&b, INCARNATION.next(), &a).await;
         a.transport.departed_run(&first);
