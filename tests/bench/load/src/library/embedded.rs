@@ -13,7 +13,7 @@ use crate::library::job::{self, Job, Mode, Report, Role, now};
 
 /// The number of joins in a run, each of another topic.
 pub(crate) const JOINS: usize = 100;
-/// The pause before each join, which makes it the only change under way.
+/// The pause before each join. At this rate, Tidings gathers the changes.
 pub(crate) const JOIN_PAUSE: Duration = Duration::from_millis(20);
 /// How long new nodes take to reach their steady state.
 const SETTLE: Duration = Duration::from_secs(4);
