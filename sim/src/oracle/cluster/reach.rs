@@ -16,7 +16,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(3_100);
 /// Two nodes with a route link in time and stay live for each other, whatever else is broken.
 ///
 /// A *hop* is a path in its usual conditions between two running nodes, one of which can dial the other. A
-/// *route* is one hop, or two with a relay. It is *steady* once it has existed for [`LINK_BOUND`], or since the
+/// *route* is one hop, or two with a relay. It is *steady* once it has existed for `LINK_BOUND`, or since the
 /// boot. A node never calls a peer with a steady route down, even while it is starved itself.
 #[derive(Debug, Default)]
 pub struct Reach {
