@@ -39,6 +39,8 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Pipe<R, W> {
     }
 
     pub(super) fn send(&mut self, message: &Rpc) {
+        // Otherwise the newline would make the buffer grow again, which copies a large message.
+        self.unwritten.reserve(message.text().len() + 1);
         self.unwritten.extend(message.text().as_bytes());
         self.unwritten.push_back(b'\n');
     }
