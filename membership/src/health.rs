@@ -68,14 +68,8 @@ struct Record {
     witness_due: Option<Instant>,
     /// When it was last probed as a suspect.
     probed_at: Option<Instant>,
-    /// Who has reported it first since it last answered directly.
-    reporter: Option<Reporter>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reporter {
-    ThisNode,
-    Peer,
+    /// Whether any node has reported it since it last answered directly.
+    is_reported: bool,
 }
 
 impl Health {
@@ -115,11 +109,7 @@ impl Health {
     /// Takes in that another node suspects this peer. Returns whether to probe it.
     pub(crate) fn reported(&mut self, peer: &NodeRun) -> bool {
         let record = self.peers.get_mut(peer);
-        let Some(record) = record.filter(|record| record.reporter.is_none()) else {
-            return false;
-        };
-        record.reporter = Some(Reporter::Peer);
-        true
+        record.is_some_and(|record| !std::mem::replace(&mut record.is_reported, true))
     }
 
     /// Forgets the peers that have ended in another way, for example by leaving.
@@ -151,8 +141,8 @@ impl Health {
         let mut due = Vec::new();
         let records = self.peers.iter_mut();
         for (peer, record) in records.filter(|(_, record)| record.is_suspect(tolerance)) {
-            if record.reporter.is_none() && review.reports.len() < Probe::SUSPECTS_MAX {
-                record.reporter = Some(Reporter::ThisNode);
+            if !record.is_reported && review.reports.len() < Probe::SUSPECTS_MAX {
+                record.is_reported = true;
                 review.reports.push(peer.clone());
             }
             let is_due = |probed_at| now >= probed_at + tolerance / PROBES_IN_TOLERANCE;
@@ -211,7 +201,7 @@ impl Record {
             witnesses_asked: 0,
             witness_due: None,
             probed_at: None,
-            reporter: None,
+            is_reported: false,
         }
     }
 
@@ -221,13 +211,13 @@ impl Record {
         let before = self.silence.take().unwrap_or_default();
         match owed_since {
             None => {
-                self.reporter = None;
+                self.is_reported = false;
                 self.witness = None;
                 self.witness_due = None;
             }
             // The answer cannot be here yet, because the round trip is long.
             Some(since) if since > now => {
-                self.reporter = self.reporter.filter(|_| before.is_zero());
+                self.is_reported &= before.is_zero();
                 self.witness_due = None;
             }
             Some(since) => {
@@ -244,12 +234,7 @@ impl Record {
 
     /// A sign of life through a witness counts for twice as long, because the next one needs two links.
     fn is_down(&self, tolerance: Duration, now: Instant) -> bool {
-        let silence_max = match self.reporter {
-            // The reporter has already waited for a quarter.
-            Some(Reporter::Peer) => tolerance * 3 / 4,
-            _ => tolerance,
-        };
-        self.silence.is_some_and(|silence| silence >= silence_max)
+        self.silence.is_some_and(|silence| silence >= tolerance)
             && self.witnessed_at.is_none_or(|at| now >= at + 2 * tolerance)
             && self.witness_due.is_none_or(|due| now >= due)
     }

@@ -159,11 +159,11 @@ fn late_answer_of_one_peer_gives_all_peers_more_time() {
 }
 
 #[test]
-fn suspect_of_another_node_is_probed_once_and_not_reported_again() {
+fn suspect_of_another_node_gets_the_whole_tolerance_and_is_not_reported_again() {
     let mut observer = Observer::with_peers(2);
     assert!(observer.health.reported(&peer(1)));
     assert!(!observer.health.reported(&peer(1)));
-    assert_eq!(observer.detect_death(1), (USUAL - INTERVAL, 0));
+    assert_eq!(observer.detect_death(1), (USUAL, 0));
 }
 
 #[test]
