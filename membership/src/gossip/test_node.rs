@@ -226,6 +226,7 @@ pub(crate) fn credentials_of(identity: &Identity) -> Credentials {
     }
 }
 
+#[cfg(test)]
 pub(crate) fn record_signer(n: u8, incarnation: u64) -> RecordSigner {
     RecordSigner::new(cluster(), node(n, incarnation), keyring(n), TICK).expect("the key signs")
 }
