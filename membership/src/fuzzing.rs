@@ -13,10 +13,12 @@ use crate::gossip::test_node::{TestNode, guard_without_heartbeat, node, prove_so
 use crate::pipe::GOSSIP_BYTES_MAX;
 use crate::wire::indirect_probe::IndirectProbe;
 use crate::wire::probe::Probe;
+use signing_peer::SigningPeer;
 
 #[cfg(test)]
 #[path = "../../tests/fuzz/mutations.rs"]
 mod mutations;
+mod signing_peer;
 
 /// Parses the input as a bucket and as a page of names: once as text, once as the bytes behind the
 /// base64. A valid bucket must survive another round trip and know its text length.
@@ -32,13 +34,16 @@ pub fn packed(input: &[u8]) {
 pub fn gossip(input: &[u8]) {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().build().expect("it needs nothing");
-    runtime.block_on(async {
-        let mut tested = TestNode::start(1, 1).await;
-        for message in messages(input) {
-            tested.receive(&run(2, 1), message.to_vec()).await;
-        }
-        prove_sound(&mut tested).await;
-    });
+    runtime.block_on(async { prove_sound(&mut node_after(input).await).await });
+}
+
+/// Returns a node that has received the messages of this input.
+async fn node_after(input: &[u8]) -> TestNode {
+    let (mut tested, mut peer) = (TestNode::start(1, 1).await, SigningPeer::default());
+    for message in messages(input) {
+        tested.receive(&run(2, 1), peer.sign(message)).await;
+    }
+    tested
 }
 
 /// Feeds gossip messages, written as for [`gossip`], to the guard alone. chitchat and the guard
@@ -136,6 +141,13 @@ mod tests {
     #[test]
     fn gossip_survives_any_message_of_a_peer() {
         feed("gossip", 40, gossip);
+    }
+
+    #[tokio::test]
+    async fn the_records_of_the_fuzzer_reach_the_gossip_state() {
+        let input = include_bytes!("../../tests/fuzz/seeds/gossip/signed_updates");
+        let state = node_after(input).await.state_of(&node(2, 1)).await;
+        assert_eq!(state.map(|(version, _)| version), Some(6));
     }
 
     #[test]

@@ -223,8 +223,9 @@ impl HashChain {
     }
 }
 
-/// Heartbeats per epoch. To verify one takes at most this many hashes.
-const EPOCH: u64 = 4_096;
+/// Heartbeats per epoch. To verify one takes at most this many hashes. The fuzzer starts two
+/// nodes for each input, and would spend most of its time on their hash chains.
+const EPOCH: u64 = if cfg!(fuzzing) { 16 } else { 4_096 };
 
 const SECRET: &[u8] = b"tidings pulse 1\0";
 
