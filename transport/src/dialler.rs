@@ -51,6 +51,7 @@ async fn make(handshake: Arc<Handshake>, attempt: Attempt) {
     let result = try_for_link(&handshake, &attempt).await;
     match (&result, &attempt.plan) {
         _ if attempt.want.need == Need::Detour => {}
+        (_, Plan::Address { .. }) if attempt.want.need.has_link_in_use() => {}
         (Err(failure), Plan::Address { .. }) => report(links, &attempt, failure),
         (Err(_), _) => links.decide(|mesh| mesh.searched(&attempt.target, false)),
         (Ok(()), _) => {}

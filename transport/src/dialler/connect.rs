@@ -108,8 +108,7 @@ pub(super) async fn address(
         }
         dial(tunnel).await
     };
-    if attempt.want.need == Need::Detour {
-        // The search for this peer tries UDP already.
+    if attempt.want.need.has_link_in_use() {
         return tcp.await;
     }
     match select(pin!(dial(addr)), pin!(tcp)).await {

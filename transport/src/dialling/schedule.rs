@@ -88,7 +88,8 @@ impl Schedule {
         };
         let pauses = match (want.need, new.last_path(now)) {
             (Need::Detour, _) => [PAUSE_MAX / 4, new.upgrade_pause()],
-            (Need::Stalled | Need::Dormant, _) => [PAUSE_MAX, Duration::ZERO],
+            (Need::Stalled, _) => [Duration::ZERO; 2],
+            (Need::Dormant, _) => [PAUSE_MAX, Duration::ZERO],
             (_, Some(Via::Nat | Via::Relay)) => [pace.patience(now), pace.jitter(pace.redial_min)],
             (_, Some(_)) => [pace.jitter(pace.redial_min), pace.patience(now)],
             (_, None) => [Duration::ZERO, pace.patience(now)],
@@ -118,8 +119,8 @@ impl Schedule {
         let want = &self.want;
         let is_useful = match (way, want.need) {
             _ if self.unwanted_since.is_some() => false,
-            (Way::Address, Need::Detour) => want.dials_addr && tcp != TcpUse::Never,
-            (Way::Address, need) => want.dials_addr && need != Need::Stalled,
+            (Way::Address, need) if need.has_link_in_use() && tcp == TcpUse::Never => false,
+            (Way::Address, _) => want.dials_addr,
             (Way::Search, Need::Detour) => tcp != TcpUse::Only,
             // Most new peers answer at their address, however long they have waited for their turn.
             (Way::Search, _) if self.is_untried() && !want.is_live => false,
@@ -138,7 +139,7 @@ impl Schedule {
         match (way, self.want.need, self.want.lost) {
             _ if self.want.incarnation.is_none() => Queue::Seeds,
             (Way::Ping, ..) => Queue::Pings,
-            (_, Need::Detour, _) => Queue::Upgrades,
+            (_, Need::Detour, _) | (Way::Address, Need::Stalled, _) => Queue::Upgrades,
             (Way::Address, Need::Dormant, _) => Queue::Dormant,
             (Way::Address, ..) if is_bypassed() => Queue::Bypassed,
             (_, Need::Missing, None) => Queue::New {
@@ -154,7 +155,7 @@ impl Schedule {
         let is_down = self.want.lost.is_some() && !self.want.is_live;
         match way {
             _ if self.want.need == Need::Detour => true,
-            Way::Address => self.address.has_failed || is_down,
+            Way::Address => self.address.has_failed || is_down || self.want.need == Need::Stalled,
             Way::Search => self.search.has_failed,
             Way::Ping => true,
         }
@@ -181,7 +182,7 @@ impl Schedule {
                 }
                 self.address.tries = self.address.tries.saturating_add(1);
                 self.has_given_way = false;
-                let is_upgrade = self.want.need == Need::Detour;
+                let is_upgrade = self.want.need.has_link_in_use();
                 let doubts_udp =
                     is_upgrade || self.address.has_failed || last_path == Some(Via::Tcp);
                 let over = match tcp {
@@ -232,7 +233,7 @@ impl Schedule {
             (Outcome::FoundSelf | Outcome::FoundOther, ..) | (_, Need::Dormant, _) => {
                 pace.jitter(PAUSE_MAX)
             }
-            (_, Need::Detour, Way::Address) => PAUSE_MAX,
+            (_, need, Way::Address) if need.has_link_in_use() => PAUSE_MAX,
             (_, Need::Detour, _) => self.upgrade_pause(),
             (.., Way::Address) => {
                 pace.jitter(doubled(pace.redial_min, self.address.tries - 1, longest))

@@ -34,6 +34,14 @@ pub(crate) enum Need {
     Detour,
 }
 
+impl Need {
+    /// Whether the peer has a link that carries its frames, or should. The search tries UDP then, so
+    /// the address is dialled only to find a way over TCP.
+    pub(crate) fn has_link_in_use(self) -> bool {
+        matches!(self, Self::Stalled | Self::Detour)
+    }
+}
+
 /// The path of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Via {

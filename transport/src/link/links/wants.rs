@@ -118,10 +118,15 @@ impl State {
             LinkPath::Direct => return None,
             _ => Need::Detour,
         };
+        let is_worth_a_dial = match link.path {
+            LinkPath::Direct => need == Need::Dormant,
+            LinkPath::Tcp => false,
+            LinkPath::Relay(_) => true,
+        };
         let sought = Sought {
             addr: link.run.addr,
             incarnation: Some(link.run.incarnation),
-            dials_addr: link.path != LinkPath::Tcp && !self.mesh.is_local(link.run.addr),
+            dials_addr: is_worth_a_dial && !self.mesh.is_local(link.run.addr),
         };
         Some((need, sought))
     }
