@@ -49,6 +49,7 @@ pub(crate) struct GossipTakeover {
     pub(crate) transport: Transport,
     /// The gossip interval, which is the longest time for which a node gathers changes.
     pub(crate) interval: Duration,
+    pub(crate) hold: Duration,
 }
 
 impl GossipTakeover {
@@ -93,7 +94,12 @@ impl GossipTakeover {
         let (node, run) = (&routes.handle.node, routes.handle.incarnation);
         let reply = self.transport.ask(node, run, VersionQuery.encode()).await;
         if reply == Err(AskError::NoLink) {
-            return self.broker.early_routes.link_down(node, run);
+            // A new peer may come back on another link, and would not announce its subscriptions again.
+            let newest = self.membership.view().run(node);
+            let is_gone =
+                routes.handle.peer.is_forgotten() || newest.is_some_and(|(newest, _)| newest > run);
+            let hold = if is_gone { Duration::ZERO } else { self.hold };
+            return self.broker.early_routes.link_down(node, run, hold);
         }
         let Some(VersionReply(version)) = Body::decode(&reply.unwrap_or_default()) else {
             return;

@@ -102,6 +102,7 @@ impl Node {
             membership: membership.clone(),
             transport: transport.clone(),
             interval: self.config().gossip.interval.get(),
+            hold: self.config().links.hold.get(),
         };
         self.spawn(takeover.run());
         self.spawn(wiring::watch_draining(Arc::clone(sessions)));

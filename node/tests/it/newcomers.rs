@@ -10,7 +10,7 @@ use tidings::requests::RequestError;
 use tidings::{Config, Message, Node, Receipt, Topic};
 use tidings_identity::{Incarnation, NodeRun};
 use tidings_transport::{Credit, Frame, Peer, Receive, Violation};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::DEADLINE;
 use crate::clock::SteadyClock;
@@ -84,9 +84,11 @@ async fn an_answer_goes_back_over_the_link_if_the_view_does_not_show_the_asking_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn subscription_of_a_node_that_the_view_does_not_show_lasts_as_long_as_its_link() {
-    let authority = authority();
-    let node = start_node(&authority, "a", None, Config::default()).await;
+async fn subscription_of_a_node_that_the_view_does_not_show_outlasts_its_link_for_the_hold() {
+    let (authority, began) = (authority(), Instant::now());
+    let mut config = Config::default();
+    config.links.hold = "2s".parse().unwrap();
+    let node = start_node(&authority, "a", None, config.clone()).await;
     let (service, mut questions) = open_session(&node);
     service.subscribe(&"time".parse().unwrap()).unwrap();
 
@@ -114,6 +116,7 @@ async fn subscription_of_a_node_that_the_view_does_not_show_lasts_as_long_as_its
 
     drop((newcomer, gossip));
     until("the route has ended", || tick() == Receipt::default()).await;
+    assert!(began.elapsed() >= config.links.hold.get());
 }
 
 #[tokio::test]

@@ -26,6 +26,7 @@ use crate::plan::event::Reach;
 /// - Its session ended, and received no later message.
 /// - Its session had been notified of as many missed messages by then.
 /// - The publisher's node had no room for it, and counted it as dropped for the member's node.
+/// - The publisher's node had never shown its node, so it had no hold. It has reported the loss in a gap.
 /// - The hold for its node ran out. Then one of the two nodes must count the message.
 ///
 /// The oracle cannot find every loss: a publisher's last messages to
@@ -70,6 +71,8 @@ enum Route {
     Held,
     /// The member is not shown yet, but a later message of its session has arrived.
     Announced,
+    /// Like `Announced`, but the publisher's node has never shown the member's node.
+    NewPeer,
     /// The publisher's node dropped the message for the member's node.
     Refused,
 }
@@ -98,6 +101,12 @@ impl Oracle for Delivery {
                 let run = truth.hosts[*host].running.unwrap_or_default();
                 self.gone.insert((*host, run), step);
             }
+            TraceEvent::Gap {
+                on,
+                from,
+                to,
+                frames: Some(_),
+            } if on == from => self.excuse_new_peer(*from, *to, truth),
             TraceEvent::Published { .. } => return self.check_published(event, truth),
             TraceEvent::Delivered {
                 session,
@@ -208,7 +217,12 @@ impl Delivery {
                 .earlier
                 .is_owed(publisher.run(), session, member, truth)
             {
-                waiting.insert((session, member), Route::Announced);
+                let peer = truth.sessions[session].run();
+                let route = match self.earlier.has_shown(publisher.run(), peer) {
+                    true => Route::Announced,
+                    false => Route::NewPeer,
+                };
+                waiting.insert((session, member), route);
             }
         }
         for member in shown {
@@ -252,6 +266,18 @@ impl Delivery {
             self.messages.insert((*from, *number), message);
         }
         Ok(())
+    }
+
+    /// Records that a host has reported a loss, which may include its messages to a new peer.
+    fn excuse_new_peer(&mut self, from: usize, to: usize, truth: &GroundTruth) {
+        for ((publisher, _), message) in &mut self.messages {
+            for ((session, _), route) in &mut message.waiting {
+                let hosts = [publisher, session].map(|session| truth.sessions[*session].host);
+                if *route == Route::NewPeer && hosts == [from, to] {
+                    *route = Route::Refused;
+                }
+            }
+        }
     }
 
     /// Returns the members that should have this message, but do not.
@@ -301,7 +327,7 @@ impl Delivery {
         match route {
             Route::Local => return Some(message.step),
             Route::Refused => return None,
-            Route::Sent | Route::Held | Route::Announced => {}
+            Route::Sent | Route::Held | Route::Announced | Route::NewPeer => {}
         }
         let (on, peer) = (truth.sessions[from].run(), truth.sessions[session].run());
         let run_out = truth

@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidings::MemberId;
 
@@ -12,6 +12,8 @@ pub(super) struct EarlierSubscriptions {
     made: BTreeMap<MemberId, u64>,
     /// The step at which a session published the latest message that a node has delivered.
     delivered: BTreeMap<(Run, SessionNumber), u64>,
+    /// Each node with each peer that its view has shown.
+    shown: BTreeSet<(Run, Run)>,
 }
 
 impl EarlierSubscriptions {
@@ -29,8 +31,20 @@ impl EarlierSubscriptions {
                 let latest = self.delivered.entry((on, *from)).or_default();
                 *latest = message.map_or(0, |message| message.step).max(*latest);
             }
+            TraceEvent::NodeUp {
+                on,
+                host,
+                incarnation,
+            } => {
+                let peer = (*host, *incarnation);
+                self.shown.extend(truth.run(*on).map(|on| (on, peer)));
+            }
             _ => {}
         }
+    }
+
+    pub(super) fn has_shown(&self, on: Run, peer: Run) -> bool {
+        self.shown.contains(&(on, peer))
     }
 
     /// Returns whether a node must route to a member. When a hold runs out, the node forgets the

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::{MemberId, View};
 use tidings_transport::Peer;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 use super::wire::Announced;
 use crate::core::routing::peer_handle::PeerHandle;
@@ -40,6 +42,7 @@ struct PeerRoutes {
     /// Each route with the number of the announcement that brought it.
     routes: BTreeMap<MemberId, (Announced, u64)>,
     announcements: u64,
+    announced_at: Instant,
     bytes: usize,
 }
 
@@ -75,6 +78,7 @@ impl EarlyRoutes {
                 self.added.notify_one();
             }
             peer.announcements += 1;
+            peer.announced_at = Instant::now();
             for subscription in announced {
                 peer.add(&self.scopes, subscription);
             }
@@ -108,10 +112,12 @@ impl EarlyRoutes {
         self.remove_if(node, run, |_| true);
     }
 
-    /// Ends the early routes to a peer that has lost its link, unless membership knows the peer and
-    /// will report its end.
-    pub(crate) fn link_down(&self, node: &NodeId, run: Incarnation) {
-        self.remove_if(node, run, |peer| !peer.is_known);
+    /// Ends the early routes to a peer that has no link and has announced nothing for `hold`, unless
+    /// membership knows the peer and will report its end.
+    pub(crate) fn link_down(&self, node: &NodeId, run: Incarnation, hold: Duration) {
+        self.remove_if(node, run, |peer| {
+            !peer.is_known && peer.announced_at.elapsed() >= hold
+        });
     }
 
     /// Ends the early route to a member, after the routes have applied what gossip says about it.
@@ -155,6 +161,7 @@ impl EarlyRoutes {
             is_known: false,
             routes: BTreeMap::new(),
             announcements: 0,
+            announced_at: Instant::now(),
             bytes: 0,
         }))
     }
