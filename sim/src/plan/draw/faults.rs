@@ -5,7 +5,7 @@ use tidings::config::Overflow;
 
 use crate::network::conditions::Conditions;
 use crate::plan::event::{PlanEvent, Reach};
-use crate::plan::{Plan, Timed, workload_topic};
+use crate::plan::{Plan, SEEDS, Timed, workload_topic};
 use crate::seed;
 
 /// The length of the chaos phase, in seconds.
@@ -90,6 +90,10 @@ impl Draw {
         }
         if self.random.random_bool(0.2) {
             plan.down = self.some_hosts(self.nodes / 4);
+            // Simulated nodes store no addresses, so one that restarts needs a seed.
+            if (0..SEEDS).all(|seed| plan.down.contains(&seed)) {
+                plan.down.retain(|host| *host != 0);
+            }
         }
         if self.random.random_bool(0.1) {
             // Large enough to take several packets and to fill a small queue.
