@@ -1,7 +1,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::MemberId;
-use crate::names::member_id::{NUMBER_MAX, UNIX_MS_MAX};
+use crate::names::member_id::{NUMBER_MAX, RANDOM_MAX, UNIX_MS_MAX};
 
 /// The id base of a bucket: the random bits and the earliest time that most member ids share. Each
 /// id then takes only a few bytes.
@@ -58,7 +58,7 @@ impl IdCodec {
     pub(crate) fn decode(&mut self, later_ms: u64, number: u16) -> Option<MemberId> {
         let base = self.base?;
         let unix_ms = self.unix_ms.checked_add(later_ms)?;
-        if unix_ms > UNIX_MS_MAX || number > NUMBER_MAX {
+        if unix_ms > UNIX_MS_MAX || number > NUMBER_MAX || base.random > RANDOM_MAX {
             return None;
         }
         self.unix_ms = unix_ms;
@@ -99,5 +99,12 @@ mod tests {
         assert!(decode(UNIX_MS_MAX, 0).is_none());
         assert!(decode(u64::MAX, 0).is_none());
         assert!(IdCodec::new(None).decode(1, 1).is_none());
+    }
+
+    #[test]
+    fn base_with_too_many_random_bits_gives_no_member_id() {
+        let decode = |random| IdCodec::new(Some(IdBase { random, unix_ms: 0 })).decode(1, 1);
+        assert!(decode(RANDOM_MAX).is_some());
+        assert!(decode(RANDOM_MAX + 1).is_none());
     }
 }

@@ -62,7 +62,7 @@ impl MemberId {
 /// The greatest time, number and random bits in an id.
 pub(crate) const UNIX_MS_MAX: u64 = (1 << 48) - 1;
 pub(crate) const NUMBER_MAX: u16 = (1 << 12) - 1;
-const RANDOM_MAX: u64 = (1 << 62) - 1;
+pub(crate) const RANDOM_MAX: u64 = (1 << 62) - 1;
 /// The fixed bits of a UUIDv7.
 const VERSION: u128 = 7 << 76;
 const VARIANT: u128 = 0b10 << 62;
