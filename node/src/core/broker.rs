@@ -119,6 +119,13 @@ impl Broker {
         self.remotes.pin().get(node).map(Arc::clone)
     }
 
+    pub(crate) fn forget_peer(&self, node: &NodeId) {
+        let guard = self.remotes.guard();
+        self.remotes.remove(node, &guard);
+        // Otherwise the map frees its large handles only once this thread has removed 32 of them.
+        papaya::Guard::flush(&guard);
+    }
+
     pub(crate) fn forget_publisher(&self, session: SessionId) {
         self.announcer.forget(session);
         for remote in self.remotes.pin().values() {

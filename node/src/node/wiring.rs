@@ -158,7 +158,7 @@ pub(crate) fn events(
                     pending.apply(&broker);
                     let was_held = broker.remote(node).is_none();
                     broker.early_routes.node_down(node, incarnation);
-                    broker.remotes.pin().remove(node);
+                    broker.forget_peer(node);
                     assured.node_lost(node, incarnation);
                     if left {
                         info!(%node, %incarnation, "node has left");
