@@ -71,7 +71,10 @@ pub fn guard(input: &[u8]) {
                 Some(written)
             );
         }
-        if guard.filter(&run(2, 1), &mut message, &states).is_ok() {
+        if guard
+            .filter(&run(2, 1), &mut message, &states, |_| false)
+            .is_ok()
+        {
             let written = message.write();
             assert!(ChitchatMessage::deserialize(&mut &written[..]).is_ok());
         }

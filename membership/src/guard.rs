@@ -15,6 +15,7 @@
 
 pub(crate) mod origin_verifier;
 mod partial_states;
+mod receipts;
 mod state_budget;
 
 use std::collections::BTreeMap;
@@ -26,12 +27,13 @@ use tokio::time::Instant;
 use crate::credentials::Keyring;
 use crate::fault::Fault;
 use crate::pipe::GOSSIP_BYTES_MAX;
-use crate::wire::gossip_message::GossipMessage;
+use crate::wire::gossip_message::{DigestEntry, GossipMessage, MessageKind};
 use crate::wire::heartbeat::{HeartbeatCheck, HeartbeatSource};
 use crate::wire::indirect_probe::IndirectProbe;
 use crate::wire::message_error::MessageError;
 use crate::wire::outgoing;
-use origin_verifier::{FilterOutcome, OriginVerifier};
+use origin_verifier::{FilterOutcome, OriginVerifier, is_run};
+use receipts::{Receipt, Receipts};
 use state_budget::StateBudget;
 
 /// Checks and filters the gossip messages that one node receives.
@@ -42,6 +44,7 @@ pub(crate) struct Guard {
     heartbeat: Option<HeartbeatSource>,
     origin_verifier: OriginVerifier,
     budget: StateBudget,
+    receipts: Receipts,
 }
 
 impl Guard {
@@ -59,6 +62,7 @@ impl Guard {
             local_id,
             heartbeat,
             budget: StateBudget::default(),
+            receipts: Receipts::default(),
         }
     }
 
@@ -72,6 +76,7 @@ impl Guard {
     }
 
     /// Drops the parts of a peer's message that a node with these states must not accept.
+    /// `is_fading` tells which states chitchat leaves out of its digest, because it will soon forget them.
     ///
     /// # Errors
     /// When a record or heartbeat is forged.
@@ -80,16 +85,71 @@ impl Guard {
         from: &NodeRun,
         message: &mut GossipMessage,
         states: &BTreeMap<ChitchatId, NodeState>,
+        is_fading: impl Fn(&ChitchatId) -> bool,
     ) -> Result<FilterOutcome, MessageError> {
         let version = states.get(&self.local_id).map_or(0, NodeState::max_version);
         let about_self = self.drop_claims_about_self(message, version);
+        // Only a full message holds up other states, but the end of a state may come in a short one.
+        let needs_receipt = |node: &&ChitchatId| {
+            message.may_be_truncated || self.origin_verifier.has_part(from, node)
+        };
+        let sent = message.delta.iter().map(|changes| &changes.node);
+        let sent: Vec<_> = sent.filter(needs_receipt).cloned().collect();
         let local_id = &self.local_id;
         let mut outcome = self
             .origin_verifier
             .verify(from, message, local_id, states)?;
+        let without_room = self
+            .budget
+            .filter(message, local_id, states, &mut outcome.refused);
         outcome.dropped[Fault::Itself as usize] = about_self;
-        outcome.dropped[Fault::Room as usize] = self.budget.filter(message, local_id, states);
+        outcome.dropped[Fault::Room as usize] = without_room;
+        for accepted in &message.delta {
+            self.receipts.withdraw_refusals(&accepted.node);
+        }
+        for node in sent {
+            let state = states.get(&node);
+            // A peer would take a refusal of its own state for a false claim about it.
+            let is_forwarded = !is_run(&node, from);
+            let receipt = if is_forwarded && outcome.refused.contains(&node) {
+                Receipt::Refused
+            } else if is_forwarded
+                && state.is_none()
+                && self.receipts.has_accepted(&from.node, &node)
+            {
+                Receipt::Discarded
+            } else if state.is_none() || is_fading(&node) {
+                let accepted = message.delta.iter().find(|changes| changes.node == node);
+                let known = state.map_or(0, NodeState::max_version);
+                Receipt::UpTo(accepted.map_or(known, |changes| changes.version))
+            } else {
+                continue;
+            };
+            let is_news = self.receipts.add(&from.node, node, receipt, Instant::now());
+            outcome.is_unfinished |= is_news && message.may_be_truncated;
+        }
+        if message.kind != MessageKind::Ack {
+            self.withhold_replaced(&mut message.digest, states);
+        }
         Ok(outcome)
+    }
+
+    /// Adds the replaced incarnations that a peer does not know to its digest, so that chitchat does
+    /// not send them. The peer has no use for them.
+    fn withhold_replaced(
+        &self,
+        digest: &mut Vec<DigestEntry>,
+        states: &BTreeMap<ChitchatId, NodeState>,
+    ) {
+        // States are sorted by name, and then by incarnation.
+        for ((node, state), next) in states.iter().zip(states.keys().skip(1)) {
+            if next.node_id == node.node_id
+                && *node != self.local_id
+                && let Err(at) = digest.binary_search_by_key(&node, |entry| &entry.node)
+            {
+                digest.insert(at, DigestEntry::new(node, state.max_version()));
+            }
+        }
     }
 
     /// Checks the heartbeat of an indirect probe, and replaces it with the newest verified one. An
@@ -126,13 +186,22 @@ impl Guard {
     /// the newest heartbeat of each incarnation, and requests from this peer only what it may send.
     /// `to` is `None` if the name of the peer is unknown.
     pub(crate) fn send(&mut self, to: Option<&NodeId>, bytes: &mut Vec<u8>) {
-        // No node has an empty name.
-        let to = to.map_or("", NodeId::as_str);
-        let prepared = outgoing::prepare(bytes, |entry| match &mut self.heartbeat {
-            Some(source) if entry.node == self.local_id => {
-                entry.heartbeat = source.next(Instant::now());
+        let room = GOSSIP_BYTES_MAX.saturating_sub(bytes.len());
+        let prepared = outgoing::prepare(bytes, |digest| {
+            let now = Instant::now();
+            if let Some(to) = to {
+                self.receipts.write(to, digest, room, now);
             }
-            _ => self.origin_verifier.complete(to, entry),
+            // No node has an empty name.
+            let to = to.map_or("", NodeId::as_str);
+            for entry in digest {
+                match &mut self.heartbeat {
+                    Some(source) if entry.node == self.local_id => {
+                        entry.heartbeat = source.next(now)
+                    }
+                    _ => self.origin_verifier.complete(to, entry),
+                }
+            }
         });
         debug_assert!(prepared.is_ok(), "chitchat wrote a malformed message");
     }

@@ -2,6 +2,7 @@
 
 mod delegation;
 mod forgery;
+mod forwarding;
 mod honest;
 mod indirect_probes;
 mod malformed;

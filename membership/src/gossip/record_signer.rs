@@ -1,4 +1,3 @@
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -140,37 +139,28 @@ impl RecordSigner {
     /// Signs all records again, after a renewal of the certificate.
     ///
     /// The certificate comes first, because peers check all later records against it. All records
-    /// are replaced at once, because a state must not have records of two keys.
+    /// are replaced at once, because a state must not have records of two keys. Each has the checksum
+    /// of the final state, so that peers also take them all at once.
     pub(crate) async fn rewrite_all(&self, handle: &ChitchatHandle) -> Result<(), SignError> {
         let Some(credentials) = self.keyring.credentials() else {
             return Ok(());
         };
         let signing = RecordKey::choose(&self.cluster, &self.run, &credentials)?;
         loop {
-            let (mut version, mut versions, texts) = handle
-                .with_chitchat(|c| {
-                    let state = c.self_node_state();
-                    let versions: BTreeMap<_, _> = state
-                        .key_values_including_deleted()
-                        .map(|(key, value)| (key.to_owned(), value.version))
-                        .collect();
-                    let others = state
-                        .key_values()
-                        .filter(|(key, _)| *key != CERTIFICATE_KEY);
-                    let others =
-                        others.map(|(key, value)| (key.to_owned(), text(value).to_owned()));
-                    (state.max_version(), versions, others.collect::<Vec<_>>())
-                })
-                .await;
-            let first = (CERTIFICATE_KEY.to_owned(), signing.certificate.to_string());
-            let (next, mut records) = (version + 1, Vec::new());
-            for (key, text) in std::iter::once(first).chain(texts) {
-                version += 1;
-                versions.insert(key.clone(), version);
-                let sum = versions
-                    .iter()
-                    .map(|(key, version)| (key.as_str(), *version));
-                let sum = StateChecksum::of(sum);
+            let mut texts = vec![(CERTIFICATE_KEY.to_owned(), signing.certificate.to_string())];
+            let read = |c: &mut Chitchat| {
+                let state = c.self_node_state();
+                let others = state
+                    .key_values()
+                    .filter(|(key, _)| *key != CERTIFICATE_KEY);
+                texts.extend(others.map(|(key, value)| (key.to_owned(), text(value).to_owned())));
+                state.max_version() + 1
+            };
+            let next = handle.with_chitchat(read).await;
+            let sum =
+                StateChecksum::with(None, texts.iter().map(|(key, _)| key.as_str()).zip(next..));
+            let mut records = Vec::new();
+            for (version, (key, text)) in (next..).zip(texts) {
                 let record = self.record(&signing, &key, version, sum, &text)?;
                 records.push((key, record));
                 yield_now().await;

@@ -188,7 +188,9 @@ impl PipeSocket {
             let Some((from, mut message)) = self.waiting.take() else {
                 continue;
             };
-            let filtered = self.guard.filter(&from, &mut message, state.node_states());
+            let is_fading = |node: &_| state.scheduled_for_deletion_nodes().any(|id| id == node);
+            let states = state.node_states();
+            let filtered = self.guard.filter(&from, &mut message, states, is_fading);
             self.has_worked_hard = message.kind != MessageKind::Ack;
             drop(state);
             let outcome = match filtered {

@@ -63,9 +63,11 @@ impl TestNode {
         };
         let (shared, state) = (Arc::<GossipShared>::default(), Arc::new(SetOnce::new()));
         let gossip = gossip_config(&config, &run(n, incarnation), &cluster());
-        let record_signer = RecordSigner::new(cluster(), node(n, incarnation), keyring, TICK);
+        let record_signer =
+            RecordSigner::new(cluster(), node(n, incarnation), keyring.clone(), TICK);
         let record_signer = record_signer.expect("the key signs");
-        let guard = guard(n, incarnation, &record_signer);
+        let heartbeat = record_signer.heartbeat.clone();
+        let guard = Guard::new(cluster(), node(n, incarnation), heartbeat, keyring);
         let transport = PipeTransport::new(
             pipe,
             mpsc::channel(1).0,
@@ -203,6 +205,7 @@ pub(crate) fn cluster() -> ClusterName {
 }
 
 /// Creates the guard of node `n`, whose records this signer writes.
+#[cfg(test)]
 pub(crate) fn guard(n: u8, incarnation: u64, record_signer: &RecordSigner) -> Guard {
     let run = node(n, incarnation);
     Guard::new(cluster(), run, record_signer.heartbeat.clone(), keyring(n))

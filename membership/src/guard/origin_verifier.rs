@@ -10,7 +10,7 @@
 //! - A node may flood the cluster with its own incarnations. So each name has a limited number of
 //!   them, and only a newer one than all known is accepted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +56,9 @@ struct IncarnationVerifier {
 pub(crate) struct FilterOutcome {
     /// The number of dropped parts, by [`Fault`].
     pub(crate) dropped: [u64; Fault::ALL.len()],
-    /// More of a state is to come.
+    /// The states that would be dropped again if the peer sent them again soon.
+    pub(super) refused: BTreeSet<ChitchatId>,
+    /// The peer has more to send, and should be asked again.
     pub(crate) is_unfinished: bool,
 }
 
@@ -68,6 +70,8 @@ enum DeltaVerdict {
     Partial,
     /// They contain nothing new for this node.
     NothingNew,
+    /// A later incarnation of the node is known.
+    Replaced,
     /// The certificate of the node is not valid here and now, or the node changed too much or
     /// restarted too often.
     Dropped(Fault),
@@ -108,7 +112,13 @@ impl OriginVerifier {
                 DeltaVerdict::Complete => message.delta.push(changes),
                 DeltaVerdict::Partial => outcome.is_unfinished = true,
                 DeltaVerdict::NothingNew => {}
-                DeltaVerdict::Dropped(fault) => outcome.dropped[fault as usize] += 1,
+                DeltaVerdict::Replaced => _ = outcome.refused.insert(changes.node),
+                DeltaVerdict::Dropped(fault) => {
+                    outcome.dropped[fault as usize] += 1;
+                    if fault == Fault::Certificate {
+                        outcome.refused.insert(changes.node);
+                    }
+                }
             }
         }
         for mut entry in digest {
@@ -134,6 +144,12 @@ impl OriginVerifier {
         entry.version = states.version_to_request(to, &entry.node, entry.version, now);
     }
 
+    /// Whether this peer has sent the beginning of a state.
+    pub(super) fn has_part(&self, from: &NodeRun, node: &ChitchatId) -> bool {
+        let part = self.partial_states.part(from.node.as_str(), node, 0);
+        part.is_some()
+    }
+
     /// Returns the verifier for the heartbeats of an incarnation whose certificate is still valid.
     pub(crate) fn heartbeats_of(&mut self, node: &ChitchatId) -> Option<&mut HeartbeatVerifier> {
         let verifier = self.incarnations.get_mut(node)?;
@@ -154,7 +170,7 @@ impl OriginVerifier {
     ) -> Result<DeltaVerdict, MessageError> {
         let state = states.get(&changes.node);
         if state.is_none() && !is_newest(&changes.node, states) {
-            return Ok(DeltaVerdict::NothingNew);
+            return Ok(DeltaVerdict::Replaced);
         }
         let version = state.map_or(0, NodeState::max_version);
         let part = self.partial_states.part(from, &changes.node, version);
@@ -388,7 +404,7 @@ fn add_new_to_digest(message: &mut GossipMessage, states: &BTreeMap<ChitchatId, 
     }
 }
 
-fn is_run(node: &ChitchatId, run: &NodeRun) -> bool {
+pub(super) fn is_run(node: &ChitchatId, run: &NodeRun) -> bool {
     (
         &*node.node_id,
         node.generation_id,

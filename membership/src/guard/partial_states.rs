@@ -17,7 +17,7 @@ use crate::wire::reader::COUNT_MAX;
 /// source has a limited turn, so that no peer can withhold a state for long.
 ///
 /// There are at most 16 partial states, of 6 MiB each and 48 MiB together. When they are full, no
-/// other begins until one is complete or the turn of its source is over. Peers send it again later.
+/// other begins until one is complete or has expired. Peers send it again later.
 #[derive(Debug, Default)]
 pub(crate) struct PartialStates {
     parts: BTreeMap<ChitchatId, PartialState>,
@@ -134,9 +134,9 @@ impl PartialStates {
             .retain(|node, part| part.version > version(node) && is_growing(part));
     }
 
-    /// Returns the node whose source began first, among sources whose turn is over.
+    /// Returns the node whose source began first, among parts that have expired.
     fn oldest_expired(&self, now: Instant) -> Option<&ChitchatId> {
-        let over = self.parts.iter().filter(|(_, part)| part.turn_is_over(now));
+        let over = self.parts.iter().filter(|(_, part)| part.has_expired(now));
         over.min_by_key(|(_, part)| part.started)
             .map(|(node, _)| node)
     }
@@ -178,6 +178,12 @@ impl PartialState {
         }
     }
 
+    /// Whether another state may take its place. If that were possible after each turn, states that
+    /// take longer would displace each other forever.
+    fn has_expired(&self, now: Instant) -> bool {
+        now >= self.last_received + STALL_MAX || now >= self.started + TURN * (1 << DOUBLINGS_MAX)
+    }
+
     /// Each turn lasts twice as long as the one before, so that one is long enough in the end.
     fn turn_is_over(&self, now: Instant) -> bool {
         now.duration_since(self.started) >= TURN * (1 << self.turns.min(DOUBLINGS_MAX))
@@ -193,6 +199,8 @@ const TURN: Duration = Duration::from_secs(1);
 const DOUBLINGS_MAX: u32 = 6;
 /// A part is dropped if nothing arrives for this long: its node may be gone.
 const KEPT_MAX: Duration = Duration::from_secs(60);
+/// Leaves time for one message of each other part, on a link of about 1 Mbit/s.
+const STALL_MAX: Duration = Duration::from_secs(10);
 /// A source that sends nothing for this long has stopped.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -290,19 +298,31 @@ mod tests {
     }
 
     #[test]
+    fn growing_parts_keep_their_places_for_a_minute() {
+        let mut states = PartialStates::default();
+        for second in 0..=64 {
+            let ms = second * 1_000;
+            for of in (100..).take(STATES_MAX) {
+                assert!(tell(&mut states, of, of, 6 + second, 10, ms));
+            }
+            assert_eq!(tell(&mut states, 3, 3, 6, 10, ms), second == 64);
+        }
+    }
+
+    #[test]
     fn partial_states_cannot_be_blocked_for_good() {
         let mut states = PartialStates::default();
         for of in 0..STATES_MAX as u8 {
             assert!(tell(&mut states, 200, 100 + of, 6, 10, u64::from(of)));
         }
-        assert!(!tell(&mut states, 4, 3, 6, 10, 900));
-        assert_eq!(requested(&states, 4, 3, 900), None);
+        assert!(!tell(&mut states, 4, 3, 6, 10, 9_900));
+        assert_eq!(requested(&states, 4, 3, 9_900), None);
         assert!(
-            tell(&mut states, 4, 3, 6, 10, 1_000),
+            tell(&mut states, 4, 3, 6, 10, 10_000),
             "in the place of the oldest"
         );
-        assert!(!tell(&mut states, 4, 3, 7, RUN_BYTES_MAX, 1_000));
-        assert_eq!(requested(&states, 4, 3, 1_000), Some(5), "it begins again");
+        assert!(!tell(&mut states, 4, 3, 7, RUN_BYTES_MAX, 10_000));
+        assert_eq!(requested(&states, 4, 3, 10_000), Some(5), "it begins again");
         let large = RUN_BYTES_MAX - 1_000;
         let fits = (0..STATES_MAX as u8).filter(|of| {
             states.forget(
@@ -313,9 +333,9 @@ mod tests {
                         0
                     }
                 },
-                after(1_000),
+                after(10_000),
             );
-            tell(&mut states, 5, 50 + of, 6, large, 1_000)
+            tell(&mut states, 5, 50 + of, 6, large, 10_000)
         });
         assert_eq!(fits.count(), ALL_BYTES_MAX / RUN_BYTES_MAX);
     }

@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chitchat::{ChitchatId, NodeState};
@@ -26,12 +26,13 @@ struct MeasuredState {
 
 impl StateBudget {
     /// Drops the parts of a message beyond the memory limits, and returns how many there were. Also
-    /// drops changes of unknown nodes, because chitchat ignores them.
+    /// drops changes of unknown nodes, because chitchat ignores them. Adds each state without room to `refused`.
     pub(crate) fn filter(
         &mut self,
         message: &mut GossipMessage,
         local_id: &ChitchatId,
         states: &BTreeMap<ChitchatId, NodeState>,
+        refused: &mut BTreeSet<ChitchatId>,
     ) -> u64 {
         let before = message.digest.len();
         drop_unknown_nodes(&mut message.digest, states);
@@ -58,6 +59,7 @@ impl StateBudget {
                 bytes = bytes.saturating_add_signed(more);
             } else {
                 dropped += 1;
+                refused.insert(changes.node.clone());
             }
             is_accepted
         });
@@ -218,7 +220,7 @@ mod tests {
         states.insert(node(100, 1), NodeState::for_test());
         let mut fits = |of: &[(u8, usize)]| {
             let mut message = message(of);
-            let dropped = budget.filter(&mut message, &local_id, &states);
+            let dropped = budget.filter(&mut message, &local_id, &states, &mut BTreeSet::new());
             let fits = message
                 .delta
                 .iter()
@@ -238,7 +240,10 @@ mod tests {
         more.delta[1].values = (1_000..1_006)
             .map(|b| full(b, state.max_version() + 1))
             .collect();
-        assert_eq!(budget.filter(&mut more, &local_id, &states), 1);
+        assert_eq!(
+            budget.filter(&mut more, &local_id, &states, &mut BTreeSet::new()),
+            1
+        );
         assert_eq!(more.delta.len(), 2);
     }
 
@@ -256,7 +261,12 @@ mod tests {
                 version: buckets as u64,
             };
             states.insert(run.clone(), NodeState::for_test());
-            let dropped = budget.filter(&mut GossipMessage::ack(vec![changes]), &local_id, &states);
+            let dropped = budget.filter(
+                &mut GossipMessage::ack(vec![changes]),
+                &local_id,
+                &states,
+                &mut BTreeSet::new(),
+            );
             if dropped == 0 {
                 let state = states.get_mut(&run).unwrap();
                 for bucket in 0..buckets {

@@ -5,26 +5,26 @@ use crate::wire::gossip_message::{
 use crate::wire::message_error::MessageError;
 use crate::wire::reader::Reader;
 
-/// Prepares a message of this node's own chitchat for a peer: updates each entry of its digest, and
+/// Prepares a message of this node's own chitchat for a peer: updates its digest, and
 /// truncates a delta that has too many blocks. chitchat limits the packed length only, and content
 /// from some member may compress very well.
 ///
 /// The receiver accepts the part before the cut. Its next digest requests the rest.
 pub(crate) fn prepare(
     bytes: &mut Vec<u8>,
-    update: impl FnMut(&mut DigestEntry),
+    update: impl FnOnce(&mut Vec<DigestEntry>),
 ) -> Result<(), MessageError> {
     let from = &mut Reader::new(bytes);
     let kind = MessageKind::read(from)?;
     let mut end = bytes.len() - from.left();
     if kind != MessageKind::Ack {
         let mut entries = read_digest(from)?;
-        entries.iter_mut().for_each(update);
+        update(&mut entries);
         let mut digest = Vec::new();
         write_digest(&entries, &mut digest);
-        let start = end;
+        let original = end..bytes.len() - from.left();
         end += digest.len();
-        bytes[start..end].copy_from_slice(&digest);
+        bytes.splice(original, digest);
     }
     if kind != MessageKind::Syn && blocks::are_too_many(&mut Reader::new(&bytes[end..]))? {
         let (delta, _) = blocks::unpack_some(&mut Reader::new(&bytes[end..]))?;

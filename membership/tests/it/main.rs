@@ -6,6 +6,7 @@ mod churn;
 mod convergence;
 mod faults;
 mod joining;
+mod large_states;
 mod switchboard;
 mod texts;
 mod watching;

@@ -1,0 +1,115 @@
+//! States that take several messages reach a node through a peer, and hold up no other state.
+
+use rand::SeedableRng;
+use rand::distr::{Alphanumeric, SampleString};
+use rand::rngs::StdRng;
+
+use crate::credentials::Keyring;
+use crate::gossip::test_node::{TestNode, credentials, credentials_of, issue, node, revoke};
+use crate::wire::keys::bucket_key;
+
+#[tokio::test(start_paused = true)]
+async fn state_arrives_although_its_heartbeat_anchors_come_last() {
+    let (mut origin, mut seed) = (TestNode::start(1, 1).await, TestNode::start(2, 1).await);
+    fill(&mut origin).await;
+    rewrite(&origin).await;
+    fetch(&mut origin, &mut seed, ENOUGH).await;
+
+    let mut joiner = TestNode::start(3, 1).await;
+    fetch(&mut seed, &mut joiner, ENOUGH).await;
+    assert!(joiner.state_of(&node(1, 1)).await == origin.state_of(&node(1, 1)).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn peer_forwards_a_valid_state_while_it_receives_a_renewed_one() {
+    let keyring = Keyring::new(Some(credentials(1)));
+    let mut origin = TestNode::start_with(1, 1, keyring.clone()).await;
+    let mut seed = TestNode::start(2, 1).await;
+    fill(&mut origin).await;
+    fetch(&mut origin, &mut seed, ENOUGH).await;
+    keyring.renew(credentials_of(&issue(1)));
+    rewrite(&origin).await;
+
+    for _ in 0..ENOUGH {
+        fetch(&mut origin, &mut seed, 1).await;
+        let mut joiner = TestNode::start(3, 1).await;
+        fetch(&mut seed, &mut joiner, ENOUGH).await;
+        assert_eq!(joiner.faults().total(), 0, "{:?}", joiner.faults());
+        assert!(joiner.state_of(&node(1, 1)).await == seed.state_of(&node(1, 1)).await);
+        // A seed ignores a Syn that it has just answered.
+        tokio::time::advance(std::time::Duration::from_secs(3)).await;
+    }
+    assert!(seed.state_of(&node(1, 1)).await == origin.state_of(&node(1, 1)).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn state_of_a_revoked_node_holds_up_no_other() {
+    for messages_before_revocation in [0, 1] {
+        let (mut origin, mut seed) = (TestNode::start(1, 1).await, TestNode::start(2, 1).await);
+        fill(&mut origin).await;
+        fetch(&mut origin, &mut seed, ENOUGH).await;
+        let credentials = credentials(3);
+        let revocations = credentials.revocations.clone();
+        let mut joiner = TestNode::start_with(3, 1, Keyring::new(Some(credentials))).await;
+        fetch(&mut seed, &mut joiner, messages_before_revocation).await;
+        revocations.learn(&revoke(1)).unwrap();
+        fetch(&mut seed, &mut joiner, 1).await;
+
+        seed.set("b/0", "news").await;
+        fetch(&mut seed, &mut joiner, 1).await;
+        assert!(joiner.state_of(&node(2, 1)).await == seed.state_of(&node(2, 1)).await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replaced_incarnation_is_not_forwarded() {
+    let mut seed = TestNode::start(2, 1).await;
+    for incarnation in [1, 2] {
+        fetch(&mut TestNode::start(1, incarnation).await, &mut seed, 1).await;
+    }
+
+    let mut joiner = TestNode::start(3, 1).await;
+    fetch(&mut seed, &mut joiner, 1).await;
+    assert_eq!(joiner.state_of(&node(1, 1)).await, None);
+    assert!(joiner.state_of(&node(1, 2)).await.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn incarnation_that_only_the_receiver_knows_as_replaced_holds_up_no_other() {
+    let (mut old, mut seed) = (TestNode::start(1, 1).await, TestNode::start(2, 1).await);
+    fill(&mut old).await;
+    fetch(&mut old, &mut seed, ENOUGH).await;
+    let mut joiner = TestNode::start(3, 1).await;
+    fetch(&mut TestNode::start(1, 2).await, &mut joiner, 1).await;
+    fetch(&mut seed, &mut joiner, 1).await;
+
+    seed.set("b/0", "news").await;
+    fetch(&mut seed, &mut joiner, 1).await;
+    assert!(joiner.state_of(&node(2, 1)).await == seed.state_of(&node(2, 1)).await);
+}
+
+/// Gives a node a state of about four messages.
+async fn fill(node: &mut TestNode) {
+    let mut rng = StdRng::seed_from_u64(1);
+    for index in 0..30 {
+        let text = Alphanumeric.sample_string(&mut rng, 8_000);
+        node.set(&bucket_key(index), &text).await;
+    }
+}
+
+async fn rewrite(node: &TestNode) {
+    node.record_signer.rewrite_all(&node.handle).await.unwrap();
+}
+
+/// Lets node `to` ask node `of` for news this many times.
+async fn fetch(of: &mut TestNode, to: &mut TestNode, times: usize) {
+    for _ in 0..times {
+        let address = to.shared.address(of.run.clone().into());
+        let (_, syn) = to.gossip(address).await.remove(0);
+        for (_, syn_ack) in of.receive(&to.run, syn).await {
+            to.receive(&of.run, syn_ack).await;
+        }
+    }
+}
+
+const ENOUGH: usize = 6;
