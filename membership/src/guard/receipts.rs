@@ -21,7 +21,7 @@ pub(super) struct Receipts {
     by_peer: BTreeMap<NodeId, BTreeMap<ChitchatId, (Receipt, Instant)>>,
 }
 
-/// What has become of a state that a peer has sent. A greater receipt replaces a lesser one.
+/// The result of receiving a state. Only a higher version or a later variant replaces a receipt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Receipt {
     /// This node has the complete state up to this version.
