@@ -7,6 +7,7 @@
 //! [`Pipe`](crate::Pipe).
 
 mod aliases;
+mod answer_order;
 pub(crate) mod chitchat_starter;
 #[cfg(test)]
 mod guard_tests;
@@ -21,6 +22,7 @@ pub(crate) mod sink_feed;
 pub(crate) mod socket;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod test_node;
+mod transfers;
 mod update_size;
 mod waits;
 pub(crate) mod write_barrier;

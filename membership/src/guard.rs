@@ -134,6 +134,11 @@ impl Guard {
         Ok(outcome)
     }
 
+    /// Takes in which peers have a link. Others cannot send the rest of a state.
+    pub(crate) fn check_links(&mut self, is_linked: impl Fn(&NodeRun) -> bool) {
+        self.origin_verifier.partial_states.check_links(is_linked);
+    }
+
     /// Adds the replaced incarnations that a peer does not know to its digest, so that chitchat does
     /// not send them. The peer has no use for them.
     fn withhold_replaced(
@@ -170,8 +175,8 @@ impl Guard {
     fn drop_claims_about_self(&self, message: &mut GossipMessage, version: u64) -> u64 {
         let heartbeat = self.heartbeat.as_ref().map_or(0, HeartbeatSource::count);
         let ahead = message.digest.iter().filter(|entry| {
-            entry.node == self.local_id
-                && (entry.version > version || entry.heartbeat.count > heartbeat)
+            let is_newer = entry.version > version && entry.version != DigestEntry::NOTHING_WANTED;
+            entry.node == self.local_id && (is_newer || entry.heartbeat.count > heartbeat)
         });
         let mut claims = ahead.count();
         message.delta.retain(|changes| {

@@ -35,7 +35,7 @@ pub use credentials::{Credentials, UnixTime};
 pub use error::{DescribeError, GossipError, JoinError, LeaveError, StartError, UpdateError};
 pub use event::{Event, EventSink};
 pub use fault::{Fault, Faults};
-pub use links::Links;
+pub use links::{Delivery, Links};
 pub use membership::{Membership, Task};
 pub use names::agent_name::{AGENT_NAME_BYTES_MAX, AgentName, AgentNameError};
 pub use names::client_listeners::{

@@ -1,4 +1,5 @@
 use std::fmt::Debug;
+use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +27,12 @@ pub trait Links: Debug + Send + Sync {
     /// Sends gossip to a peer by its name, whichever other nodes advertise the same address. Returns
     /// `None` if the links cannot do that, as by default. The message then goes to the peer's address.
     fn gossip(&self, _to: &NodeRun, _message: &Bytes) -> Option<Handover> {
+        None
+    }
+
+    /// Returns a future that ends when all gossip sent to a peer so far has arrived, or is lost with
+    /// the link. Returns `None` if the links cannot tell, as by default. Long answers may then fill a slow link.
+    fn gossip_delivery(&self, _to: &NodeRun) -> Option<Delivery> {
         None
     }
 
@@ -66,3 +73,6 @@ pub trait Links: Debug + Send + Sync {
     /// Learns that a held peer is live again, before the view shows it.
     fn returned(&self, run: &NodeRun);
 }
+
+/// The future that [`Links::gossip_delivery`] returns.
+pub type Delivery<T = ()> = Pin<Box<dyn Future<Output = T> + Send + Sync>>;

@@ -27,6 +27,7 @@ use crate::link::monitor::{monitor_certificates, monitor_paths};
 use crate::link::tasks::Tasks;
 use crate::socket::Socket;
 use crate::wire::control::KIND_BYTES;
+use crate::wire::inquiry::Inquiry;
 use crate::{
     AskError, CloseCode, Config, ConfigError, Gap, GossipReceiver, Gossiped, LinkInfo, LinkOptions,
     LinkPath, Local, Net, Peer, Receive, Stats, StreamListener, quic,
@@ -242,6 +243,14 @@ impl Transport {
             Some((link.run.clone(), silent_from.min(now)))
         });
         heard.collect()
+    }
+
+    /// Waits until this incarnation of a peer has received all gossip that is queued on its link, or
+    /// until that link has ended.
+    pub async fn gossip_delivered(&self, peer: &NodeRun) {
+        // A question follows the queued gossip on the same stream.
+        let question = Inquiry::Reflect.encode();
+        let _ = self.ask(&peer.node, peer.incarnation, question).await;
     }
 
     /// Asks this incarnation of a peer for a sign of life, if there is a link to it. The message

@@ -41,7 +41,7 @@ impl LongAnswers {
         is_new
     }
 
-    /// Records a message that chitchat has built.
+    /// Records a SynAck that carries values.
     pub(super) fn record(&mut self, to: Option<&NodeId>, bytes: usize, now: Instant) {
         let open = self.open.take().filter(|(from, _)| Some(from) == to);
         if let Some((from, knowledge)) = open.filter(|_| bytes >= TRUNCATED_BYTES_MIN) {

@@ -43,7 +43,7 @@ pub(crate) struct GossipShared {
     pub(crate) truncated: Mutex<Option<NodeRun>>,
     /// The incarnation of each peer that sent a message last, and when.
     heard: Mutex<BTreeMap<NodeId, (NodeRun, Instant)>>,
-    /// The peers that have more to send than their last message could hold.
+    /// The peers with which there is more to exchange than the last messages could hold.
     pub(crate) unfinished: Mutex<BTreeSet<NodeRun>>,
     aliases: Mutex<Aliases>,
 }

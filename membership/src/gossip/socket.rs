@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use bytes::Bytes;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{Chitchat, ChitchatMessage, Deserializable, Serializable};
 use parking_lot::Mutex;
@@ -16,13 +17,16 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::contact::Contact;
 use crate::fault::Fault;
+use crate::gossip::answer_order::narrow_request;
 use crate::gossip::long_answers::LongAnswers;
 use crate::gossip::shared::GossipShared;
+use crate::gossip::transfers::Transfers;
 use crate::guard::Guard;
 use crate::pipe::{Handover, Pipe};
 use crate::rounds::Incoming;
-use crate::wire::gossip_message::{GossipMessage, MessageKind};
+use crate::wire::gossip_message::{GossipMessage, MessageKind, TRUNCATED_BYTES_MIN};
 use crate::wire::heartbeat::HeartbeatCheck;
 use crate::wire::indirect_probe::IndirectProbe;
 use crate::wire::message_error::MessageError;
@@ -59,6 +63,7 @@ impl PipeTransport {
             has_news: false,
             has_worked_hard: false,
             long_answers: LongAnswers::default(),
+            transfers: Transfers::default(),
             warned: None,
         })))
     }
@@ -101,6 +106,7 @@ struct PipeSocket {
     /// Whether chitchat has compared all states for the last returned message.
     has_worked_hard: bool,
     long_answers: LongAnswers,
+    transfers: Transfers,
     warned: Option<Instant>,
 }
 
@@ -150,9 +156,27 @@ impl PipeSocket {
                 HeartbeatCheck::Forged => return Err(MessageError::Heartbeat),
             }
         } else {
+            if let Some(links) = self.shared.links.get().filter(|it| it.all_take_probes()) {
+                self.guard.check_links(|run| links.is_linked(run));
+            }
             self.waiting = Some((from.clone(), self.guard.read(bytes)?));
         }
         Ok(())
+    }
+
+    /// Returns the next message from the pipe. Meanwhile it makes up for withheld answers.
+    async fn receive(&mut self) -> Option<(NodeRun, Bytes)> {
+        let inbound = &mut self.pipe.as_mut()?.inbound;
+        loop {
+            tokio::select! {
+                biased;
+                Some(peer) = self.transfers.next_unanswered() => {
+                    self.shared.unfinished.lock().insert(peer);
+                    self.shared.news.notify_one();
+                }
+                arrived = inbound.recv() => return arrived,
+            }
+        }
     }
 
     async fn next(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
@@ -166,11 +190,7 @@ impl PipeSocket {
         }
         loop {
             if self.waiting.is_none() {
-                let arrived = match &mut self.pipe {
-                    Some(pipe) => pipe.inbound.recv().await,
-                    None => None,
-                };
-                let Some((from, bytes)) = arrived else {
+                let Some((from, bytes)) = self.receive().await else {
                     return std::future::pending().await;
                 };
                 let counters = &self.shared.counters;
@@ -184,7 +204,7 @@ impl PipeSocket {
             // The message stays in `waiting` during this wait, which may be cancelled. The
             // states of other nodes cannot change between this check and its use: only the caller
             // of this method changes them.
-            let state = self.state.wait().await.lock().await;
+            let state = Arc::clone(self.state.wait().await).lock_owned().await;
             let Some((from, mut message)) = self.waiting.take() else {
                 continue;
             };
@@ -192,7 +212,6 @@ impl PipeSocket {
             let states = state.node_states();
             let filtered = self.guard.filter(&from, &mut message, states, is_fading);
             self.has_worked_hard = message.kind != MessageKind::Ack;
-            drop(state);
             let outcome = match filtered {
                 Ok(outcome) => outcome,
                 Err(error) => {
@@ -218,6 +237,10 @@ impl PipeSocket {
             {
                 continue;
             }
+            if message.kind != MessageKind::Ack {
+                narrow_request(&mut message.digest, &state);
+            }
+            drop(state);
             match ChitchatMessage::deserialize(&mut &message.write()[..]) {
                 Ok(message) => return Ok((self.shared.address(from.into()), message)),
                 Err(error) => {
@@ -249,9 +272,24 @@ impl Socket for PipeSocket {
         }
         self.guard.send(to.name(), &mut bytes);
         let len = bytes.len();
+        let long_answer_to = match &to {
+            Contact::Peer(peer) if !is_syn && len >= TRUNCATED_BYTES_MIN => Some(peer),
+            _ => None,
+        };
+        if long_answer_to.is_some_and(|peer| self.transfers.withhold(peer)) {
+            return Box::pin(ready(Ok(())));
+        }
         let send = |pipe: &Pipe| self.shared.send(&*pipe.outbound, &to, bytes.into());
         let handover = self.pipe.as_ref().map_or(Handover::Dropped, send);
-        self.long_answers.record(to.name(), len, Instant::now());
+        if let Some((peer, links)) = long_answer_to.zip(self.shared.links.get())
+            && let Some(delivery) = links.gossip_delivery(peer)
+        {
+            self.transfers.begin(peer.clone(), delivery);
+        }
+        // An empty delta has one byte. After that, the peer may repeat its Syn in order to send more.
+        if matches!(&message, ChitchatMessage::SynAck { delta, .. } if delta.serialized_len() > 1) {
+            self.long_answers.record(to.name(), len, Instant::now());
+        }
         self.shared.record(&to, is_syn, len, handover);
         Box::pin(ready(Ok(())))
     }

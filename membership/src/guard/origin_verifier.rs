@@ -36,7 +36,7 @@ pub(crate) struct OriginVerifier {
     keyring: Keyring,
     /// The known incarnations, and a few that are not in the gossip state.
     incarnations: BTreeMap<ChitchatId, IncarnationVerifier>,
-    partial_states: PartialStates,
+    pub(super) partial_states: PartialStates,
     /// Limits new incarnations, by node name. Only names with recent ones have an entry.
     new_incarnations: BTreeMap<Arc<str>, TokenBucket>,
 }
@@ -108,7 +108,7 @@ impl OriginVerifier {
             return Ok(outcome);
         };
         for mut changes in delta {
-            match self.verify_delta(&credentials, from.node.as_str(), &mut changes, states, now)? {
+            match self.verify_delta(&credentials, from, &mut changes, states, now)? {
                 DeltaVerdict::Complete => message.delta.push(changes),
                 DeltaVerdict::Partial => outcome.is_unfinished = true,
                 DeltaVerdict::NothingNew => {}
@@ -163,12 +163,12 @@ impl OriginVerifier {
     fn verify_delta(
         &mut self,
         credentials: &Credentials,
-        from: &str,
+        sender: &NodeRun,
         changes: &mut NodeDelta,
         states: &BTreeMap<ChitchatId, NodeState>,
         now: Instant,
     ) -> Result<DeltaVerdict, MessageError> {
-        let state = states.get(&changes.node);
+        let (from, state) = (sender.node.as_str(), states.get(&changes.node));
         if state.is_none() && !is_newest(&changes.node, states) {
             return Ok(DeltaVerdict::Replaced);
         }
@@ -253,7 +253,7 @@ impl OriginVerifier {
             return Ok(DeltaVerdict::Complete);
         }
         let parts = &mut self.partial_states;
-        let mut part = parts.take(from, &changes.node, version, now);
+        let mut part = parts.take(sender, &changes.node, version, now);
         part.add(changes, certificate, now);
         if is_complete {
             changes.values = part.into_values(version);
@@ -311,7 +311,7 @@ impl OriginVerifier {
     /// Drops outdated parts, verifiers and limits.
     fn forget(&mut self, states: &BTreeMap<ChitchatId, NodeState>, now: Instant) {
         let version = |node: &ChitchatId| states.get(node).map_or(0, NodeState::max_version);
-        self.partial_states.forget(version, now);
+        self.partial_states.forget(version, states.len(), now);
         if self.incarnations.len() > states.len() + UNKNOWN_MAX {
             self.incarnations
                 .retain(|node, _| states.contains_key(node));

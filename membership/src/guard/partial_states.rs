@@ -2,12 +2,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chitchat::ChitchatId;
-use tidings_identity::VerifiedCertificate;
+use tidings_identity::{NodeRun, VerifiedCertificate};
 use tokio::time::Instant;
 
 use crate::guard::state_budget::{RUN_BYTES_MAX, value_bytes};
-use crate::wire::gossip_message::{NodeDelta, Value};
-use crate::wire::reader::COUNT_MAX;
+use crate::wire::gossip_message::{DigestEntry, NodeDelta, Value};
 
 /// Partially received states, which are too long for one message.
 ///
@@ -26,8 +25,9 @@ pub(crate) struct PartialStates {
 /// The changes of a node that one source has sent, beyond the last complete state.
 #[derive(Debug)]
 pub(crate) struct PartialState {
-    /// The name of the source.
-    source: String,
+    source: NodeRun,
+    /// Whether the source has no link, so that waiting for it is pointless.
+    is_cut_off: bool,
     /// When the source sent its first and its last changes.
     started: Instant,
     last_received: Instant,
@@ -46,13 +46,13 @@ impl PartialStates {
     /// Returns the part that this peer has sent of a node, if it goes beyond a version.
     pub(crate) fn part(&self, from: &str, node: &ChitchatId, beyond: u64) -> Option<&PartialState> {
         let part = self.parts.get(node)?;
-        (part.source == from && part.version > beyond).then_some(part)
+        (part.is_from(from) && part.version > beyond).then_some(part)
     }
 
     /// Whether this node accepts a part of a state from this peer.
     pub(crate) fn accepts_from(&self, from: &str, node: &ChitchatId, now: Instant) -> bool {
         match self.parts.get(node) {
-            Some(part) if part.source == from || from == &*node.node_id => true,
+            Some(part) if part.is_from(from) || from == &*node.node_id => true,
             Some(part) => part.is_over(node, now),
             None => self.parts.len() < STATES_MAX || self.oldest_expired(now).is_some(),
         }
@@ -75,13 +75,13 @@ impl PartialStates {
         let is_wanted = || self.accepts_from(to, node, now) && !self.is_sending(to, now);
         match is_direct || is_wanted() {
             true => version,
-            false => COUNT_MAX - 1,
+            false => DigestEntry::NOTHING_WANTED,
         }
     }
 
     /// Whether this peer is sending a state in parts.
     pub(crate) fn is_sending(&self, from: &str, now: Instant) -> bool {
-        let mut of_peer = self.parts.values().filter(|part| part.source == from);
+        let mut of_peer = self.parts.values().filter(|part| part.is_from(from));
         of_peer.any(|part| now.duration_since(part.last_received) < PAUSE_MAX)
     }
 
@@ -89,16 +89,23 @@ impl PartialStates {
     /// new part if there is none.
     pub(crate) fn take(
         &mut self,
-        from: &str,
+        from: &NodeRun,
         node: &ChitchatId,
         beyond: u64,
         now: Instant,
     ) -> PartialState {
         let before = self.parts.remove(node);
         let turns = before.as_ref().map_or(0, |part| part.turns + 1);
-        let continued = before.filter(|part| part.source == from && part.version > beyond);
+        let continued =
+            before.filter(|part| part.source.node == from.node && part.version > beyond);
+        // The source may have restarted.
+        let continued = continued.map(|part| PartialState {
+            source: from.clone(),
+            ..part
+        });
         continued.unwrap_or_else(|| PartialState {
-            source: from.to_owned(),
+            source: from.clone(),
+            is_cut_off: false,
             started: now,
             last_received: now,
             turns,
@@ -127,16 +134,37 @@ impl PartialStates {
         fits
     }
 
-    /// Drops parts that are outdated, and parts that have not grown for long.
-    pub(crate) fn forget(&mut self, version: impl Fn(&ChitchatId) -> u64, now: Instant) {
-        let is_growing = |part: &PartialState| now.duration_since(part.last_received) < KEPT_MAX;
+    pub(crate) fn check_links(&mut self, is_linked: impl Fn(&NodeRun) -> bool) {
+        for part in self.parts.values_mut() {
+            part.is_cut_off = !is_linked(&part.source);
+        }
+    }
+
+    /// Drops parts that are outdated, and parts that have not grown for long. All `nodes` may be
+    /// sending at once, so each message takes longer in a large cluster.
+    pub(crate) fn forget(
+        &mut self,
+        version: impl Fn(&ChitchatId) -> u64,
+        nodes: usize,
+        now: Instant,
+    ) {
+        let kept = KEPT_MIN.max(KEPT_PER_NODE * nodes as u32);
+        let is_growing = |part: &PartialState| now < part.last_received + kept;
         self.parts
             .retain(|node, part| part.version > version(node) && is_growing(part));
     }
 
-    /// Returns the node whose source began first, among parts that have expired.
+    /// Returns the node of the oldest part that another state may displace. Each linked source may keep
+    /// one part, because states would otherwise displace each other forever on a slow link.
     fn oldest_expired(&self, now: Instant) -> Option<&ChitchatId> {
-        let over = self.parts.iter().filter(|(_, part)| part.has_expired(now));
+        let over = self.parts.iter().filter(|(_, part)| {
+            let of_source = self
+                .parts
+                .values()
+                .filter(|it| it.source.node == part.source.node);
+            let is_old = now >= part.started + TURN * (1 << DOUBLINGS_MAX);
+            part.is_cut_off || (is_old && of_source.count() > 1)
+        });
         over.min_by_key(|(_, part)| part.started)
             .map(|(node, _)| node)
     }
@@ -169,24 +197,19 @@ impl PartialState {
         values
     }
 
+    fn is_from(&self, peer: &str) -> bool {
+        self.source.node.as_str() == peer
+    }
+
     /// Whether another peer may replace the source. A node that sends its own state may continue as
-    /// long as it makes progress.
+    /// long as it makes progress. Each turn doubles both times, so that one is long enough in the end.
     fn is_over(&self, node: &ChitchatId, now: Instant) -> bool {
-        match self.source == *node.node_id {
-            true => now.duration_since(self.last_received) >= PAUSE_MAX,
-            false => self.turn_is_over(now),
+        let factor = 1 << self.turns.min(DOUBLINGS_MAX);
+        match self.is_from(&node.node_id) {
+            _ if self.is_cut_off => true,
+            true => now >= self.last_received + STALL_MAX * factor,
+            false => now >= self.started + TURN * factor,
         }
-    }
-
-    /// Whether another state may take its place. If that were possible after each turn, states that
-    /// take longer would displace each other forever.
-    fn has_expired(&self, now: Instant) -> bool {
-        now >= self.last_received + STALL_MAX || now >= self.started + TURN * (1 << DOUBLINGS_MAX)
-    }
-
-    /// Each turn lasts twice as long as the one before, so that one is long enough in the end.
-    fn turn_is_over(&self, now: Instant) -> bool {
-        now.duration_since(self.started) >= TURN * (1 << self.turns.min(DOUBLINGS_MAX))
     }
 }
 
@@ -198,16 +221,18 @@ const ALL_BYTES_MAX: usize = 8 * RUN_BYTES_MAX;
 const TURN: Duration = Duration::from_secs(1);
 const DOUBLINGS_MAX: u32 = 6;
 /// A part is dropped if nothing arrives for this long: its node may be gone.
-const KEPT_MAX: Duration = Duration::from_secs(60);
-/// Leaves time for one message of each other part, on a link of about 1 Mbit/s.
+const KEPT_MIN: Duration = Duration::from_secs(60);
+/// The time for one full message in each direction at 0.5 Mbit/s.
+const KEPT_PER_NODE: Duration = Duration::from_secs(2);
+/// A node that sends its own state may pause for this long at first, because its link may be slow.
 const STALL_MAX: Duration = Duration::from_secs(10);
-/// A source that sends nothing for this long has stopped.
+/// A source that sends nothing for this long may be asked for other states.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gossip::test_node::node;
+    use crate::gossip::test_node::{node, run};
 
     fn name(n: u8) -> String {
         node(n, 1).node_id.to_string()
@@ -227,8 +252,8 @@ mod tests {
         bytes: usize,
         ms: u64,
     ) -> bool {
-        let (from, of) = (&name(from), node(of, 1));
-        if !states.accepts_from(from, &of, after(ms)) {
+        let (from, of) = (&run(from, 1), node(of, 1));
+        if !states.accepts_from(from.node.as_str(), &of, after(ms)) {
             return false;
         }
         let mut part = states.take(from, &of, 0, after(ms));
@@ -249,7 +274,7 @@ mod tests {
 
     fn requested(states: &PartialStates, to: u8, of: u8, ms: u64) -> Option<u64> {
         let version = states.version_to_request(&name(to), &node(of, 1), 5, after(ms));
-        (version < COUNT_MAX - 1).then_some(version)
+        (version < DigestEntry::NOTHING_WANTED).then_some(version)
     }
 
     #[test]
@@ -263,12 +288,14 @@ mod tests {
         assert_eq!(requested(&states, 4, 6, 100), Some(5), "another");
         assert_eq!(requested(&states, 3, 6, 100), None, "one thing at a time");
         assert_eq!(requested(&states, 3, 6, 1_100), Some(5), "it has stopped");
-        states.forget(|_| 7, after(100));
+        states.forget(|_| 7, 5, after(100));
         assert_eq!(requested(&states, 4, 2, 100), Some(5));
         assert!(tell(&mut states, 3, 2, 8, 10, 200));
-        states.forget(|_| 7, after(60_100));
+        states.forget(|_| 7, 5, after(60_100));
         assert_eq!(requested(&states, 3, 2, 60_100), Some(8));
-        states.forget(|_| 7, after(60_200));
+        states.forget(|_| 7, 100, after(60_200));
+        assert_eq!(requested(&states, 3, 2, 60_200), Some(8), "a large cluster");
+        states.forget(|_| 7, 5, after(60_200));
         assert_eq!(requested(&states, 3, 2, 60_200), Some(5), "nobody goes on");
     }
 
@@ -277,11 +304,11 @@ mod tests {
         let mut states = PartialStates::default();
         assert!(tell(&mut states, 3, 2, 7, 10, 0));
         assert_eq!(requested(&states, 2, 2, 100), Some(5), "from the beginning");
-        for ms in [100, 1_000, 1_900, 2_800] {
+        for ms in [100, 20_000, 39_900] {
             assert!(tell(&mut states, 2, 2, 6 + ms, 10, ms));
-            assert!(!tell(&mut states, 3, 2, 8, 10, ms + 900));
+            assert!(!tell(&mut states, 3, 2, 8, 10, ms + 19_900));
         }
-        assert!(tell(&mut states, 3, 2, 8, 10, 3_800));
+        assert!(tell(&mut states, 3, 2, 8, 10, 59_900));
     }
 
     #[test]
@@ -298,15 +325,28 @@ mod tests {
     }
 
     #[test]
-    fn growing_parts_keep_their_places_for_a_minute() {
+    fn each_source_keeps_a_place_for_a_growing_part() {
         let mut states = PartialStates::default();
-        for second in 0..=64 {
+        for second in (0..200).step_by(50) {
             let ms = second * 1_000;
             for of in (100..).take(STATES_MAX) {
                 assert!(tell(&mut states, of, of, 6 + second, 10, ms));
             }
-            assert_eq!(tell(&mut states, 3, 3, 6, 10, ms), second == 64);
+            assert!(!tell(&mut states, 3, 3, 6, 10, ms + 49_000));
         }
+    }
+
+    #[test]
+    fn source_without_a_link_keeps_neither_its_turn_nor_its_place() {
+        let mut states = PartialStates::default();
+        for of in (100..).take(STATES_MAX) {
+            assert!(tell(&mut states, of, of, 6, 10, 0));
+        }
+        states.check_links(|source| ![run(100, 1), run(101, 1)].contains(source));
+        assert!(tell(&mut states, 3, 100, 6, 10, 1));
+        assert!(!tell(&mut states, 3, 102, 6, 10, 1));
+        assert!(tell(&mut states, 4, 4, 6, 10, 1));
+        assert!(!tell(&mut states, 5, 5, 6, 10, 1));
     }
 
     #[test]
@@ -315,28 +355,21 @@ mod tests {
         for of in 0..STATES_MAX as u8 {
             assert!(tell(&mut states, 200, 100 + of, 6, 10, u64::from(of)));
         }
-        assert!(!tell(&mut states, 4, 3, 6, 10, 9_900));
-        assert_eq!(requested(&states, 4, 3, 9_900), None);
+        assert!(!tell(&mut states, 4, 3, 6, 10, 63_900));
+        assert_eq!(requested(&states, 4, 3, 63_900), None);
         assert!(
-            tell(&mut states, 4, 3, 6, 10, 10_000),
+            tell(&mut states, 4, 3, 6, 10, 64_000),
             "in the place of the oldest"
         );
-        assert!(!tell(&mut states, 4, 3, 7, RUN_BYTES_MAX, 10_000));
-        assert_eq!(requested(&states, 4, 3, 10_000), Some(5), "it begins again");
+        assert!(!tell(&mut states, 4, 3, 7, RUN_BYTES_MAX, 64_000));
+        assert_eq!(requested(&states, 4, 3, 64_000), Some(5), "it begins again");
+    }
+
+    #[test]
+    fn all_parts_together_are_bounded() {
+        let mut states = PartialStates::default();
         let large = RUN_BYTES_MAX - 1_000;
-        let fits = (0..STATES_MAX as u8).filter(|of| {
-            states.forget(
-                |node| {
-                    if node.node_id.as_ref() == format!("n{}", 100 + of) {
-                        9
-                    } else {
-                        0
-                    }
-                },
-                after(10_000),
-            );
-            tell(&mut states, 5, 50 + of, 6, large, 10_000)
-        });
+        let fits = (0..STATES_MAX as u8).filter(|of| tell(&mut states, 5, 50 + of, 6, large, 0));
         assert_eq!(fits.count(), ALL_BYTES_MAX / RUN_BYTES_MAX);
     }
 }

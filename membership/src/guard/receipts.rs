@@ -6,7 +6,6 @@ use tidings_identity::NodeId;
 use tokio::time::Instant;
 
 use crate::wire::gossip_message::DigestEntry;
-use crate::wire::reader::COUNT_MAX;
 
 /// Tells each peer what it need not send again, where chitchat's digest does not.
 ///
@@ -81,7 +80,7 @@ impl Receipts {
         for (node, (receipt, _)) in self.by_peer.get(peer).into_iter().flatten() {
             let version = match receipt {
                 Receipt::UpTo(version) => *version,
-                Receipt::Discarded | Receipt::Refused => COUNT_MAX - 1,
+                Receipt::Discarded | Receipt::Refused => DigestEntry::NOTHING_WANTED,
             };
             match digest.binary_search_by_key(&node, |entry| &entry.node) {
                 Ok(at) if *receipt == Receipt::Refused => digest[at].version = version,
@@ -125,7 +124,7 @@ mod tests {
     fn refusal_overrides_a_listed_state_until_it_is_withdrawn() {
         let (mut receipts, now, peer) = (Receipts::default(), Instant::now(), &run(1, 1).node);
         receipts.add(peer, node(3, 1), Receipt::Refused, now);
-        for expected in [COUNT_MAX - 1, 5] {
+        for expected in [DigestEntry::NOTHING_WANTED, 5] {
             let mut digest = vec![DigestEntry::new(&node(3, 1), 5)];
             receipts.write(peer, &mut digest, 0, now);
             assert_eq!(digest[0].version, expected);

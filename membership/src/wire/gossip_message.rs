@@ -17,7 +17,7 @@ use crate::wire::blocks;
 use crate::wire::heartbeat::Heartbeat;
 use crate::wire::keys::KeyKind;
 use crate::wire::message_error::MessageError;
-use crate::wire::reader::Reader;
+use crate::wire::reader::{COUNT_MAX, Reader};
 
 /// A decoded gossip message that breaks no rule of the format.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -152,6 +152,9 @@ impl GossipMessage {
 }
 
 impl DigestEntry {
+    /// A version that no state reaches, so that the peer sends nothing of it.
+    pub(crate) const NOTHING_WANTED: u64 = COUNT_MAX - 1;
+
     /// Creates an entry without a heartbeat.
     pub(crate) fn new(node: &ChitchatId, version: u64) -> Self {
         Self {

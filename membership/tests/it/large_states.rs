@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
 use crate::switchboard::{Node, Switchboard, cluster, members, setup, until};
@@ -88,13 +86,10 @@ async fn restart(board: &Switchboard, n: usize, incarnation: u64) -> Node {
     Node::start_with(board, setup, &[0]).await
 }
 
-/// Joins topics with random names, which compress badly, and waits until `peer` shows them.
+/// Joins random topics, and waits until `peer` shows them.
 async fn join_many(node: &Node, peer: &Node, count: usize) {
     let before = node.view().topics().len();
-    let mut rng = StdRng::seed_from_u64(before as u64);
-    for _ in 0..count {
-        node.join(&format!("{:x}", rng.random::<u128>()));
-    }
+    node.join_random(count, before as u64);
     sleep(SOON).await;
     assert_eq!(peer.view().topics().len(), before + count);
 }

@@ -7,6 +7,7 @@ mod convergence;
 mod faults;
 mod joining;
 mod large_states;
+mod slow_link;
 mod switchboard;
 mod texts;
 mod watching;

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use tidings_identity::{Authority, ClusterName, Identity, NodeId, NodeRun, Revocations, Validity};
 use tidings_membership::{
     AgentName, Config, Credentials, Event, Handover, Member, MemberId, MemberIds, Membership,
@@ -185,6 +187,14 @@ impl Node {
 
     pub(crate) fn join(&self, topic: &str) -> MemberId {
         self.join_in(&Scope::default(), topic)
+    }
+
+    /// Joins topics with random names, which compress badly.
+    pub(crate) fn join_random(&self, count: usize, seed: u64) {
+        let mut rng = StdRng::seed_from_u64(seed);
+        for _ in 0..count {
+            self.join(&format!("{:x}", rng.random::<u128>()));
+        }
     }
 
     pub(crate) fn join_in(&self, scope: &Scope, topic: &str) -> MemberId {

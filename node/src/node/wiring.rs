@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidings_identity::{NodeId, NodeRun, Signer, Trust};
 use tidings_membership::{
-    Credentials, Event, EventSink, Handover, Inbound, Links, MemberId, Membership, Pattern, Pipe,
-    Receiving, Scope,
+    Credentials, Delivery, Event, EventSink, Handover, Inbound, Links, MemberId, Membership,
+    Pattern, Pipe, Receiving, Scope,
 };
 use tidings_transport::{Direction, GossipReceiver, Gossiped, Net, Transport};
 use tokio::sync::mpsc;
@@ -94,6 +94,12 @@ impl Links for PeerLinks {
 
     fn gossip(&self, to: &NodeRun, message: &Bytes) -> Option<Handover> {
         Some(handover(self.transport.gossip_to(to, message.clone())))
+    }
+
+    fn gossip_delivery(&self, to: &NodeRun) -> Option<Delivery> {
+        let (transport, to) = (self.transport.clone(), to.clone());
+        let delivery = async move { transport.gossip_delivered(&to).await };
+        Some(Box::pin(delivery))
     }
 
     fn all_take_probes(&self) -> bool {

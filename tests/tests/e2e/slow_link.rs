@@ -1,12 +1,13 @@
-//! A link with much less bandwidth than publishers use.
+//! A link with much less bandwidth than publishers or gossip could use.
 
+use std::hash::{BuildHasher, RandomState};
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use tidings_test_client::{Client, QUIET};
-use tidings_tests::{Cluster, Inbox, Node, attack_time};
+use tidings_tests::{Cluster, Inbox, Node, attack_time, wait_until};
 use tokio::time::{Instant, sleep};
 
 const FLOODS: usize = 4;
@@ -23,17 +24,7 @@ async fn publishers_that_flood_a_slow_link_are_slowed_and_nobody_loses_anything(
     let mut bystander = Inbox::open(&far, "bystander").await?;
     cluster.wait_members(&[1, 2], "bystander", 1).await?;
     // 5 MB/s, about a hundredth of loopback's bandwidth.
-    let shape = "qdisc add dev eth0 root tbf rate 40mbit burst 256kb latency 100ms";
-    let output = Command::new("ip")
-        .args(["netns", "exec", &near.ns, "tc"])
-        .args(shape.split(' '))
-        .output()
-        .context("run ip")?;
-    ensure!(
-        output.status.success(),
-        "tc {shape}, which needs sch_tbf in the kernel: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    limit_sending(&near, "rate 40mbit burst 256kb")?;
 
     let end = Instant::now() + attack_time();
     let flooding = try_join_all((0..FLOODS).map(|number| flood(&near, number, end)));
@@ -56,6 +47,46 @@ async fn publishers_that_flood_a_slow_link_are_slowed_and_nobody_loses_anything(
     let dropped = cluster.metric(&[1, 2], "tidings_messages_dropped_total");
     ensure!(dropped.await? == 0.0, "drops are counted");
     cluster.down()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restarted_node_learns_thousands_of_subscriptions_over_a_slow_link() -> Result<()> {
+    let cluster = Cluster::up(2)?;
+    let near = cluster.node(1)?;
+    let mut client = Client::connect(&near.client).await;
+    client.try_send(QUIET).await?;
+    // Random names compress badly.
+    let random = RandomState::new();
+    let subscribe = |id| format!("SUB {:x} {id}\r\n", random.hash_one(id));
+    client
+        .try_send(String::from_iter((0..15_000).map(subscribe)))
+        .await?;
+    let has_all = async || {
+        let members = cluster.metric(&[2], "tidings_cluster_members").await;
+        members.is_ok_and(|members| members == 15_000.0)
+    };
+    wait_until("n2 has all subscriptions", has_all).await;
+
+    cluster.kill("n2")?;
+    limit_sending(&near, "rate 500kbit burst 16kb")?;
+    cluster.start("n2")?;
+    wait_until("n2 has them again", has_all).await;
+    cluster.down()
+}
+
+fn limit_sending(node: &Node, limit: &str) -> Result<()> {
+    let shape = format!("qdisc add dev eth0 root tbf {limit} latency 100ms");
+    let output = Command::new("ip")
+        .args(["netns", "exec", &node.ns, "tc"])
+        .args(shape.split(' '))
+        .output()
+        .context("run ip")?;
+    ensure!(
+        output.status.success(),
+        "tc {shape}, which needs sch_tbf in the kernel: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(())
 }
 
 /// Publishes as fast as the node reads, and marks the last message.

@@ -64,6 +64,8 @@ async fn node_ignores_what_peers_claim_about_it() {
     tested
         .receive(&from(2), syn(&[digest_entry(&id(1), 1, 1 << 53)]))
         .await;
+    let asks_for_nothing = digest_entry(&id(1), 0, (1 << 53) - 1);
+    tested.receive(&from(2), syn(&[asks_for_nothing])).await;
     assert_eq!(
         (tested.faults().of(Fault::Itself), tested.faults().total()),
         (5, 5)

@@ -1,0 +1,145 @@
+//! A node behind a slow link learns large states in a few times the time that they take to cross it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tidings_identity::NodeRun;
+use tidings_membership::{Delivery, Handover, Links};
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::{Instant, sleep};
+use tokio_util::task::TaskTracker;
+
+use crate::switchboard::{Node, Switchboard, setup, until};
+
+#[tokio::test(start_paused = true)]
+async fn states_of_several_messages_arrive_side_by_side() {
+    // Each state takes about 4.5 s.
+    join_slowly(4, 5_000).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn peers_do_not_all_forward_the_same_states() {
+    // Each state takes about 0.9 s.
+    join_slowly(14, 450).await;
+}
+
+/// Lets node 0 join `peers` nodes, all with this many topics, and waits until all have all topics.
+async fn join_slowly(peers: usize, topics: usize) {
+    let board = Switchboard::default();
+    let directions = [(); 2].map(|()| Arc::new(Semaphore::new(1)));
+    let mut nodes = Vec::new();
+    for n in (1..=peers).chain([0]) {
+        sleep(Duration::from_secs(2)).await;
+        let node = Node::start(&board, n, &[]).await;
+        node.membership.attach_links(SlowLinks {
+            board: board.clone(),
+            local: setup(n).run,
+            direction: directions[n.min(1)].clone(),
+            streams: Mutex::default(),
+        });
+        // Once buckets have been rewritten, a state is complete only with its last message.
+        for half in 0..2 {
+            node.join_random(topics / 2, 2 * n as u64 + half);
+            sleep(Duration::from_secs(1)).await;
+        }
+        node.seeds.send_replace(vec![setup(1).run.addr]);
+        nodes.push(node);
+    }
+    let is_complete = |node: &Node| node.view().count_memberships().1 == (peers + 1) * topics;
+    let have_all = || nodes.iter().rev().all(is_complete);
+    until("all have all topics", PATIENCE, have_all).await;
+}
+
+/// The links of one node. Those to and from node 0 share 0.5 Mbit/s in each direction.
+struct SlowLinks {
+    board: Switchboard,
+    local: NodeRun,
+    /// The streams take turns with their packets.
+    direction: Arc<Semaphore>,
+    streams: Mutex<BTreeMap<NodeRun, mpsc::Sender<Queued>>>,
+}
+
+enum Queued {
+    Gossip(Bytes),
+    Confirmation(oneshot::Sender<()>),
+}
+
+impl SlowLinks {
+    fn send(&self, to: &NodeRun, item: Queued) {
+        let mut streams = self.streams.lock();
+        let stream = streams.entry(to.clone()).or_insert_with(|| self.open(to));
+        assert!(stream.try_send(item).is_ok(), "the stream overflows");
+    }
+
+    fn open(&self, to: &NodeRun) -> mpsc::Sender<Queued> {
+        let (stream, mut queue) = mpsc::channel(10_000);
+        let (board, direction) = (self.board.clone(), self.direction.clone());
+        let is_slow = [&self.local, to].contains(&&setup(0).run);
+        let (from, to) = (self.local.clone(), to.addr);
+        TaskTracker::new().spawn(async move {
+            while let Some(item) = queue.recv().await {
+                match item {
+                    Queued::Confirmation(confirm) => _ = confirm.send(()),
+                    Queued::Gossip(message) => {
+                        sleep(Duration::from_millis(1)).await;
+                        for packet in message.chunks(1_250).filter(|_| is_slow) {
+                            let _turn = direction.acquire().await;
+                            sleep(BYTE_TIME * packet.len() as u32).await;
+                        }
+                        board.deliver(from.clone(), to, message);
+                    }
+                }
+            }
+        });
+        stream
+    }
+}
+
+impl std::fmt::Debug for SlowLinks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.local.fmt(f)
+    }
+}
+
+impl Links for SlowLinks {
+    fn gossip(&self, to: &NodeRun, message: &Bytes) -> Option<Handover> {
+        self.send(to, Queued::Gossip(message.clone()));
+        Some(Handover::Sent)
+    }
+
+    fn gossip_delivery(&self, to: &NodeRun) -> Option<Delivery> {
+        let (confirm, confirmed) = oneshot::channel();
+        self.send(to, Queued::Confirmation(confirm));
+        Some(Box::pin(async { _ = confirmed.await }))
+    }
+
+    fn probe(&self, to: &NodeRun, message: Bytes) {
+        self.send(to, Queued::Gossip(message));
+    }
+
+    fn all_take_probes(&self) -> bool {
+        true
+    }
+
+    fn is_linked(&self, _: &NodeRun) -> bool {
+        true
+    }
+
+    fn hold(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn heard(&self) -> Vec<(NodeRun, Instant)> {
+        Vec::new()
+    }
+
+    fn held(&self, _: &NodeRun) {}
+
+    fn returned(&self, _: &NodeRun) {}
+}
+
+const BYTE_TIME: Duration = Duration::from_micros(16);
+const PATIENCE: Duration = Duration::from_secs(45);
