@@ -12,34 +12,43 @@ use super::holders;
 use super::ledger::{Change, Ledger};
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::protocol::{Copied, Replication};
-use crate::features::jobs::record::{Holder, Record};
+use crate::features::jobs::record::{Holder, Record, Status};
 use crate::features::jobs::store::error::Result;
 
 #[derive(Default)]
 pub(super) struct Twins {
-    /// The copies that have arrived while their owner was absent, each with that owner. Beyond
-    /// [`SUSPECTS_MAX`], further copies rely on the owner's return.
+    /// The copies that have arrived while their owner was absent, and the jobs that were inherited while a
+    /// holder was, each with the absent store. Beyond [`SUSPECTS_MAX`], further ones rely on its return.
     suspects: BTreeMap<JobId, Holder>,
 }
 
 impl Twins {
     pub(super) fn follow(&mut self, ledger: &mut Ledger<'_>, change: &Change) {
         match (&change.old, &change.new) {
-            (None, Some(new)) if !new.is_owned && self.suspects.len() < SUSPECTS_MAX => {
+            (None, Some(new)) if !new.is_owned => {
                 let owner = &new.record.status.owner;
                 if !ledger.peers.is_present(owner) {
-                    self.suspects.insert(new.record.id, owner.clone());
-                    seek(ledger, &new.record);
+                    self.suspect(ledger, &new.record, owner);
                 }
             }
-            // The owner may have come back just long enough to choose another heir.
-            (Some(old), Some(new))
-                if new.is_owned && !old.is_owned && self.suspects.contains_key(&new.record.id) =>
-            {
-                seek(ledger, &new.record);
+            (old, Some(new)) if new.is_owned && old.as_ref().is_none_or(|old| !old.is_owned) => {
+                let inherited = &old.as_ref().unwrap_or(new).record.status;
+                if self.suspects.contains_key(&new.record.id) {
+                    // The owner may have come back just long enough to choose another heir.
+                    seek(ledger, &new.record);
+                } else if let Some(holder) = cut_off_holder(ledger, inherited) {
+                    self.suspect(ledger, &new.record, holder);
+                }
             }
             (Some(old), None) => _ = self.suspects.remove(&old.record.id),
             _ => {}
+        }
+    }
+
+    fn suspect(&mut self, ledger: &mut Ledger<'_>, record: &Record, absent: &Holder) {
+        if self.suspects.len() < SUSPECTS_MAX {
+            self.suspects.insert(record.id, absent.clone());
+            seek(ledger, record);
         }
     }
 
@@ -52,15 +61,15 @@ impl Twins {
         match *message {
             Replication::Hello(Some(greeting)) => {
                 let suspects = self.suspects.iter();
-                for (id, _) in suspects.filter(|(_, owner)| owner.store != greeting.store) {
+                for (id, _) in suspects.filter(|(_, absent)| absent.store != greeting.store) {
                     ledger.send(node, Replication::Seek(*id));
                 }
             }
-            // An owner that has heard of the copy, and is not leaving yet, tells its own heirs.
+            // A holder that has heard of the copy, and is not leaving yet, tells its own heirs.
             Replication::Copied(id, Copied::Stored, _) => {
-                if let Some(owner) = self.suspects.get(&id)
-                    && owner.node == *node
-                    && ledger.peers.is_staying(owner)
+                if let Some(absent) = self.suspects.get(&id)
+                    && absent.node == *node
+                    && ledger.peers.is_staying(absent)
                 {
                     self.suspects.remove(&id);
                 }
@@ -89,6 +98,17 @@ pub(super) fn seek(ledger: &mut Ledger<'_>, record: &Record) {
     for store in stores {
         ledger.send(&store.node, Replication::Seek(record.id));
     }
+}
+
+/// Returns a holder of an unfinished job that may have passed the job on, unknown to its owner.
+fn cut_off_holder<'a>(ledger: &Ledger<'_>, status: &'a Status) -> Option<&'a Holder> {
+    let is_cut_off = |holder: &&Holder| {
+        ![&ledger.me, &status.owner].contains(holder)
+            && !ledger.peers.is_present(holder)
+            && !ledger.peers.has_just_left(&holder.node, ledger.moment.now)
+    };
+    let holder = status.holders.iter().find(is_cut_off);
+    holder.filter(|_| !status.state.has_ended())
 }
 
 /// Returns the store of a peer that could hold the job, but is not known to.
