@@ -270,6 +270,8 @@ pub struct JobTruth {
     pub stopped: u64,
     /// The number of ticks of each schedule that was confirmed or has run.
     pub ticks: BTreeMap<u32, u64>,
+    /// Whether a name has got a second schedule, because the first one was out of reach.
+    pub has_twin_schedule: bool,
     /// The number of notable events, by the name of the rare situation.
     pub situations: BTreeMap<&'static str, u64>,
 }
@@ -282,7 +284,14 @@ impl JobTruth {
                 self.ids.insert(job, id);
                 self.begun += 1;
             }
-            JobEvent::Scheduled { schedule, .. } => _ = self.ticks.entry(schedule).or_default(),
+            JobEvent::Scheduled {
+                schedule,
+                is_duplicate,
+                ..
+            } => {
+                self.has_twin_schedule |= !is_duplicate && self.ticks.contains_key(&schedule);
+                self.ticks.entry(schedule).or_default();
+            }
             JobEvent::TickBegan { schedule, .. } => *self.ticks.entry(schedule).or_default() += 1,
             JobEvent::Stopped { .. } => self.stopped += 1,
             JobEvent::Ended { act, .. } => self.finished += u64::from(act == Some(Act::Finish)),

@@ -145,6 +145,10 @@ impl Simulation {
             return;
         }
         self.record_for_jobs(JobEvent::Unscheduling);
+        self.delete_schedules().await;
+    }
+
+    async fn delete_schedules(&mut self) {
         // A partition may have left a schedule with several owners.
         for host in 0..self.hosts.len() {
             let Some(clients) = self.job_clients(host) else {
@@ -234,6 +238,10 @@ impl Simulation {
             self.advance_until(Instant::now() + PAUSE).await;
             if moved(&self.hosts) == before {
                 return;
+            }
+            // A twin has escaped the first deletion if it had no owner at that time.
+            if self.env.journal.truth(|truth| truth.jobs.has_twin_schedule) {
+                self.delete_schedules().await;
             }
             if Instant::now() >= deadline {
                 let text = "accounting: the nodes never stop sending each other frames";

@@ -23,7 +23,8 @@ pub(super) fn with_topology(mut plan: Plan) -> Plan {
             .missing
             .extend(unreachable.map(|other| [host, other]));
     }
-    // A short certificate could expire before a boot over TCP is complete.
+    // A short certificate could expire before a boot through relays or over TCP is complete.
+    plan.certificate_s = plan.certificate_s.max(5.0);
     if plan.tcp && plan.expiring.is_empty() && random.random() {
         topology.without_udp = hosts.filter(|_| random.random_bool(0.4)).collect();
     }
