@@ -141,7 +141,7 @@ async fn replace(
         let _ = timeout(patience, link.questions.idle()).await;
     }
     if new.close_reason().is_none() {
-        links.decide(|mesh| mesh.replace(&link.run.node, id));
+        links.replace(&link.run.node, id);
     }
 }
 

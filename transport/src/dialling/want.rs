@@ -20,6 +20,7 @@ pub(crate) struct Want {
     pub(crate) is_live: bool,
     /// When the last link was lost, and its path.
     pub(crate) lost: Option<(Instant, Via)>,
+    /// Nothing is tried before this time, because of a violation or because the link is moving.
     pub(crate) suspended_until: Option<Instant>,
 }
 

@@ -84,6 +84,8 @@ struct State {
     dialling: Dialling,
     /// At most one entry for each of the `peers`.
     lost: BTreeMap<NodeId, LostLink>,
+    /// The peers whose link was closed in favour of a new connection, and until when that is awaited.
+    moving: BTreeMap<NodeId, Instant>,
 }
 
 /// The last link of a peer that has ended or fallen dormant.
@@ -113,6 +115,7 @@ impl Links {
             links: BTreeMap::new(),
             dialling: Dialling::new(&config, StdRng::from_rng(&mut rand::rng()), Instant::now()),
             lost: BTreeMap::new(),
+            moving: BTreeMap::new(),
         };
         Self {
             run,
@@ -242,6 +245,7 @@ impl Links {
             let up = state.mesh.up(node, id, *addr, dialled);
             if up {
                 state.links.insert(id, link.clone());
+                state.moving.remove(node);
                 link.hop
                     .inspect(|hop| self.socket.hops.lock().add(node, *hop));
                 link.peer.record_link_up(link.run.incarnation, link.lanes);

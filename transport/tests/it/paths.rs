@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tidings_bounds::Count;
@@ -192,6 +193,44 @@ async fn node_without_udp_links_over_tcp_is_relayed_and_returns_to_udp() {
 
     a.unblock();
     send_until(&a.node, &seed, sent, |path| path == LinkPath::Direct).await;
+}
+
+async fn forward(listener: TcpListener, target: SocketAddr) {
+    let mut clients = JoinSet::new();
+    while let Ok((mut client, _)) = listener.accept().await {
+        clients.spawn(async move {
+            copy_bidirectional(&mut client, &mut TcpStream::connect(target).await?).await
+        });
+    }
+}
+
+#[tokio::test]
+async fn link_leaves_tcp_even_if_a_new_tunnel_would_be_ready_before_udp() {
+    let cluster = Cluster::new("c");
+    let firewall = Firewall {
+        delay: Duration::from_millis(500),
+        ..Firewall::default()
+    };
+    // The advertised port of b forwards only TCP, so b alone can move the link.
+    let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let forwarded = Local {
+        advertise: port.local_addr().ok(),
+        ..local()
+    };
+    let (a, net) = (cluster.start("a"), Arc::new(firewall.clone()));
+    let b = Node::start_on(net, cluster.identity("b"), Config::default(), forwarded);
+    let mut serving = JoinSet::new();
+    serving.spawn(forward(port, b.transport.local_addr()));
+    firewall
+        .blocked
+        .lock()
+        .insert(a.transport.local_addr().port());
+    keep_all(&[&a, &b]);
+    let sent = &mut 0;
+    send_until(&a, &b, sent, |path| path == LinkPath::Tcp).await;
+
+    firewall.blocked.lock().clear();
+    send_until(&a, &b, sent, |path| path == LinkPath::Direct).await;
 }
 
 #[tokio::test]

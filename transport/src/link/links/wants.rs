@@ -6,12 +6,12 @@ use tidings_identity::NodeId;
 use tokio::time::Instant;
 
 use super::{ConnectionId, Links, LostLink, State};
-use crate::LinkPath;
 use crate::dialling::Dialling;
 use crate::dialling::want::{Need, TcpUse, Via, Want};
 use crate::link::Link;
 use crate::mesh::{Sought, Target};
 use crate::net::canonical;
+use crate::{CloseCode, LinkPath};
 
 impl Links {
     /// Lends out the machine, with the present time. It does not wake the dialler.
@@ -60,6 +60,14 @@ impl Links {
         Some((id, state.links.get(&id)?.clone()))
     }
 
+    /// Closes this link to a peer, because a connection on a better path is about to be offered.
+    pub(crate) fn replace(&self, peer: &NodeId, id: ConnectionId) {
+        self.update(|state| {
+            state.mesh.replace(peer, id);
+            state.await_move(peer);
+        });
+    }
+
     /// Returns the path of the last link to a peer that was lost.
     pub(crate) fn last_path(&self, peer: &NodeId) -> Option<LinkPath> {
         Some(self.state.lock().lost.get(peer)?.path.clone())
@@ -80,6 +88,18 @@ impl State {
             was_at_advertised: canonical(link.remote) == canonical(link.run.addr),
         };
         self.lost.insert(link.run.node.clone(), lost);
+        let reason = link.connection.close_reason();
+        if reason.as_ref().and_then(CloseCode::from_error) == Some(CloseCode::Replaced) {
+            self.await_move(&link.run.node);
+        }
+    }
+
+    /// Postpones the dials of a peer. One on the old path could overtake the new connection each time.
+    fn await_move(&mut self, peer: &NodeId) {
+        if self.mesh.link(peer).is_none() {
+            let until = Instant::now() + self.dialling.pace.delay_max();
+            self.moving.insert(peer.clone(), until);
+        }
     }
 
     fn want(&self, target: &Target, now: Instant) -> Option<Want> {
@@ -99,6 +119,7 @@ impl State {
             LinkPath::Relay(_) => Via::Relay,
         };
         let suspension = peer.and_then(|peer| self.suspensions.suspended_for(peer, now));
+        let moving_until = peer.and_then(|peer| self.moving.get(peer)).copied();
         Some(Want {
             need,
             addr: sought.addr,
@@ -106,7 +127,7 @@ impl State {
             dials_addr: sought.dials_addr,
             is_live: kept.is_some_and(|peer| !peer.path().is_down()),
             lost: lost.map(|lost| (lost.at, via(lost))),
-            suspended_until: suspension.map(|left| now + left),
+            suspended_until: suspension.map(|left| now + left).max(moving_until),
         })
     }
 

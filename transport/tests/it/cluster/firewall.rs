@@ -1,4 +1,4 @@
-//! The real network behind a firewall that drops UDP packets to chosen ports.
+//! The real network behind a firewall that drops UDP packets to chosen ports, and may delay the others.
 
 use std::collections::BTreeSet;
 use std::io::{self, IoSliceMut};
@@ -13,10 +13,14 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Runtime, UdpPoller};
 use tidings_transport::{Connecting, Net, SystemNet, TcpOrigin};
 use tokio::net::TcpListener;
+use tokio::time::sleep;
+use tokio_util::task::TaskTracker;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Firewall {
     pub(crate) blocked: Arc<Mutex<BTreeSet<u16>>>,
+    pub(crate) delay: Duration,
+    pub(crate) delayed: TaskTracker,
     /// Whether TCP connections must go through a proxy.
     pub(crate) needs_proxy: bool,
 }
@@ -53,7 +57,23 @@ impl AsyncUdpSocket for Socket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         match self.1.blocked.lock().contains(&transmit.destination.port()) {
             true => Ok(()),
-            false => self.0.try_send(transmit),
+            false if self.1.delay.is_zero() => self.0.try_send(transmit),
+            false => {
+                let (socket, delay) = (self.0.clone(), self.1.delay);
+                let contents = transmit.contents.to_vec();
+                let (destination, segment_size) = (transmit.destination, transmit.segment_size);
+                self.1.delayed.spawn(async move {
+                    sleep(delay).await;
+                    socket.try_send(&Transmit {
+                        destination,
+                        segment_size,
+                        contents: &contents,
+                        ecn: None,
+                        src_ip: None,
+                    })
+                });
+                Ok(())
+            }
         }
     }
 
