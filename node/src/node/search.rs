@@ -168,6 +168,13 @@ impl Search {
                  {everywhere}:{port}"
             ));
         }
+        let mut links = self.transport.iter().flat_map(Transport::links);
+        if let Some(link) = links.find(|link| link.up.is_some()) {
+            return Some(format!(
+                "it has a link to {}, and waits for its gossip",
+                link.peer
+            ));
+        }
         let dial_failure = |addr: &SocketAddr| self.transport.as_ref()?.dial_failure(*addr);
         let sought = self.sought.lock();
         let problems = sought.iter().filter_map(|sought| {

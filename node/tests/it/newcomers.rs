@@ -1,4 +1,4 @@
-//! Requests of a node that has just started, before the others show it.
+//! A node that has just started, before it and its peers show each other.
 
 use std::sync::Arc;
 
@@ -81,6 +81,21 @@ async fn an_answer_goes_back_over_the_link_if_the_view_does_not_show_the_asking_
     until("the link is gone", || links().links == 0).await;
     assert_eq!(service.answer(&asked, "one").unwrap().dropped, 1);
     assert_eq!(links().dropped_peer_forgotten, 1);
+}
+
+#[tokio::test]
+async fn node_whose_seed_has_a_link_says_that_it_waits_for_gossip() {
+    let authority = authority();
+    let (seed, _gossip) = start_transport(identity(&authority, "seed"), Arc::<Frames>::default());
+    let config = Config {
+        listen: loopback(),
+        seeds: vec![seed.local_addr().into()],
+        ..Config::default()
+    };
+    let node = Node::start(config, Some(identity(&authority, "a"))).await;
+    let node = node.unwrap();
+    let expected = Some("it has a link to seed, and waits for its gossip");
+    until("it names the cause", || node.alone().as_deref() == expected).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
