@@ -92,6 +92,12 @@ impl Absences {
             .find(|absence| self.may_have_run_out(absence, now))
     }
 
+    /// Returns whether the hold of an absence of `peer` is due at exactly this time.
+    pub fn runs_out_at(&self, on: Run, peer: Run, at: Duration) -> bool {
+        let mut absences = self.pairs.get(&(on, peer)).into_iter().flatten();
+        absences.any(|absence| absence.since + self.hold == at)
+    }
+
     /// Returns the number of peers that came back within the hold, and of those that came later.
     pub fn count_returns(&self) -> (u64, u64) {
         let absences = self.pairs.values().flatten();

@@ -1,4 +1,5 @@
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use tidings::monitoring::Stats;
 use tidings::view::Incarnation;
@@ -54,6 +55,7 @@ pub struct Delivery {
 #[derive(Debug)]
 struct Message {
     step: u64,
+    at: Duration,
     phase: Phase,
     topic: Topic,
     /// The members that have not received it yet, and the route to each.
@@ -259,6 +261,7 @@ impl Delivery {
         if !waiting.is_empty() {
             let message = Message {
                 step: truth.step + 1,
+                at: truth.at,
                 phase: truth.phase,
                 topic: topic.clone(),
                 waiting,
@@ -361,7 +364,17 @@ impl Delivery {
                 let is_there = membership.is_some_and(|membership| membership.until.is_none());
                 // The mailbox lost nothing, so the frame itself never arrived.
                 let is_certain = is_there && truth.is_open(receiver) && receiver.missed == 0;
-                if is_certain && !matches!(route, Route::Local) && runs(publisher) {
+                let is_routed = match route {
+                    Route::Local => false,
+                    // The journal may learn of a death after a message of the same instant.
+                    Route::Announced => {
+                        !truth
+                            .absences
+                            .runs_out_at(publisher.run(), receiver.run(), message.at)
+                    }
+                    _ => true,
+                };
+                if is_certain && is_routed && runs(publisher) {
                     publishers.insert(publisher.host);
                     lost.entry(receiver.host)
                         .or_default()
@@ -426,8 +439,6 @@ fn refused_by(stats: &tidings_transport::Stats) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::oracle::scene;
     use crate::oracle::scene::member;
