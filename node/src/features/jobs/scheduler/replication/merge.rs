@@ -133,6 +133,14 @@ fn merge(
     if new.is_owned {
         return ledger.decide(Some(old), new);
     }
+    // An ended job gets no heir. If its owner is replaced, a holder that has missed the end would run it again.
+    if is_outranked && status.state.has_ended() {
+        for holder in &status.holders {
+            if ![from, &status.owner].contains(&holder) {
+                ledger.owe(holder, id, false)?;
+            }
+        }
+    }
     // The owner keeps all holders current, so it has to know them.
     if status.holders.len() > theirs.holders.len() && status.holders.contains(&status.owner) {
         ledger.owe(&status.owner, id, false)?;
