@@ -158,6 +158,7 @@ impl Parts {
     fn load(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
         self.replicator.catch_up(ledger);
         holders::load(ledger);
+        self.twins.load(ledger)?;
         self.dispatch.load(ledger)?;
         self.delays.load(ledger)
     }

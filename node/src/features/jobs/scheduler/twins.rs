@@ -23,6 +23,30 @@ pub(super) struct Twins {
 }
 
 impl Twins {
+    /// Finds the suspects again after a restart. Their absent stores are still owed a copy.
+    pub(super) fn load(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
+        let holders: Vec<_> = ledger.tables.summary.holders.keys().cloned().collect();
+        let mut reads = 0;
+        for holder in holders {
+            let mut next = Some(0);
+            while let Some(from) = next.filter(|_| reads < SUSPECTS_MAX)
+                && let Some(id) = ledger.tables.next_owed(holder.store, from)?
+            {
+                next = id.0.checked_add(1);
+                reads += 1;
+                let Some(row) = ledger.tables.row(id)? else {
+                    continue;
+                };
+                let status = &row.record.status;
+                let is_inherited = status.term > 0 && !status.state.has_ended();
+                if is_inherited || status.owner == holder {
+                    self.suspects.insert(id, holder.clone());
+                }
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn follow(&mut self, ledger: &mut Ledger<'_>, change: &Change) {
         match (&change.old, &change.new) {
             (None, Some(new)) if !new.is_owned => {
