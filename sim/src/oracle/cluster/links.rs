@@ -84,9 +84,11 @@ mod tests {
                 serde_json::json!({ "incarnation": 7, "counter": counter }),
             )
             .unwrap(),
+            is_relayed: false,
             is_via_liar: false,
         };
         let via_liar = LinkEnd {
+            is_relayed: true,
             is_via_liar: true,
             ..link(1, 3)
         };

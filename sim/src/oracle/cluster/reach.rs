@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tidings::monitoring::LinkNumber;
 use tidings::view::Incarnation;
 
 use crate::journal::{GroundTruth, LinkEnd, Oracle, Phase, TraceEvent};
@@ -37,6 +38,18 @@ pub struct Reach {
 struct Hop {
     has_udp: bool,
     steady_from: Duration,
+    /// The last relayed link between its two nodes.
+    detour: Option<LinkNumber>,
+}
+
+impl Hop {
+    /// Records a relayed link. A node waits anew before it tries TCP when its link moves to another relay.
+    fn record_detour(&mut self, link: LinkNumber, now: Duration) {
+        let has_moved = self.detour.replace(link).is_some_and(|last| last != link);
+        if has_moved && !self.has_udp && now < self.steady_from {
+            self.steady_from = self.steady_from.max(now + FIRST_TCP);
+        }
+    }
 }
 
 impl Oracle for Reach {
@@ -115,6 +128,11 @@ impl Oracle for Reach {
         if truth.phase == Phase::Boot {
             return Ok(());
         }
+        for link in links.iter().filter(|link| link.is_relayed) {
+            if let Some(hop) = self.hops.get_mut(&(host, link.to)) {
+                hop.record_detour(link.number, truth.at);
+            }
+        }
         let steady_from = truth.at + LINK_BOUND;
         for (peer, run) in truth.running().filter(|(peer, _)| *peer != host) {
             self.update_hop(host, peer, steady_from);
@@ -185,6 +203,7 @@ impl Reach {
                 Hop {
                     has_udp,
                     steady_from,
+                    detour: None,
                 },
             );
         }
@@ -219,6 +238,28 @@ impl Reach {
 mod tests {
     use super::*;
     use crate::oracle::scene::Scene;
+
+    #[test]
+    fn only_a_move_to_another_relay_during_the_wait_for_tcp_postpones_a_hop() {
+        let link = |counter: u64| {
+            let number = serde_json::json!({ "incarnation": 7, "counter": counter });
+            serde_json::from_value(number).unwrap()
+        };
+        for (has_udp, next_link, at, steady_from) in [
+            (false, link(2), 3, 7),
+            (false, link(1), 3, 4),
+            (false, link(2), 5, 4),
+            (true, link(2), 3, 4),
+        ] {
+            let mut hop = Hop {
+                has_udp,
+                steady_from: FIRST_TCP,
+                detour: Some(link(1)),
+            };
+            hop.record_detour(next_link, Duration::from_secs(at));
+            assert_eq!(hop.steady_from, Duration::from_secs(steady_from));
+        }
+    }
 
     #[test]
     fn a_link_and_liveness_are_owed_exactly_while_a_route_works() {
