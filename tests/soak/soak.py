@@ -120,7 +120,6 @@ class Soak:
             node = self.nodes[number]
             event = "upgrade"
             await upgrade(node, NEW_PROGRAM)
-            self.visitors.may_delay_jobs = node is self.nodes[-1]  # Release 0.3 refuses delayed jobs.
         else:
             # Each node gets two restarts in a row, so that it gets both signals.
             turn = number - len(self.nodes)

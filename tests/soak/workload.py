@@ -66,7 +66,6 @@ class Visitors:
 
     def __init__(self, nodes: list[Node]) -> None:
         self.nodes = nodes
-        self.may_delay_jobs = False
 
     def operations(self) -> list[tuple[str, Callable[[str], Awaitable[None]], float]]:
         """Lists the name of each operation, its function, and how many begin in a second."""
@@ -105,7 +104,7 @@ class Visitors:
 
     async def run_job(self, name: str) -> None:
         route, other_route = self.two_routes()
-        kind = random.choice(["plain", "plain", "keyed", "flaky", "delayed" if self.may_delay_jobs else "plain"])
+        kind = random.choice(["plain", "plain", "keyed", "flaky", "delayed"])
         topic = f"job.{kind}"
         payload = f"{name} {random.randbytes(500).hex()}"
         key = name if kind == "keyed" else None

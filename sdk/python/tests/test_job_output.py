@@ -93,20 +93,16 @@ async def test_output_that_is_no_longer_stored_raises_unless_the_reader_handles_
 
 async def test_jobs_are_followed_in_a_cluster_with_the_previous_release(mixed_servers):
     was_read = asyncio.Event()
+
+    async def write(job):
+        await job.write("a")
+        await was_read.wait()
+
     async with tidings.connect(mixed_servers[0]) as new, tidings.connect(mixed_servers[1]) as old:
-
-        @old.worker("old")
-        async def cannot_write(job):
-            with pytest.raises(tidings.InvalidError):
-                await job.write("a")
-
-        @new.worker("new")
-        async def write(job):
-            await job.write("a")
-            await was_read.wait()
-
-        assert await read((await new.submit("old", attempts=1)).follow()) == []
-        chunks = new.job((await old.submit("new")).id).follow()
-        assert (await anext(chunks)).text() == "a"
-        was_read.set()
-        assert await read(chunks) == []
+        for topic, writer, reader in [("old", old, new), ("new", new, old)]:
+            was_read.clear()
+            writer.worker(topic)(write)
+            chunks = (await reader.submit(topic)).follow()
+            assert (await anext(chunks)).text() == "a"
+            was_read.set()
+            assert await read(chunks) == []

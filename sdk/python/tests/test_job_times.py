@@ -43,8 +43,8 @@ async def test_schedule_is_replaced_and_has_no_result(servers):
 async def test_previous_release_runs_no_job_early(mixed_servers):
     begun = []
     async with tidings.connect(mixed_servers[1]) as agent:
-        with pytest.raises(tidings.InvalidError, match="too old"):
-            await agent.submit("early", after=3600)
+        delayed = await agent.submit("later", after=3600)
+        assert (await delayed.info()).due > datetime.now(UTC)
 
         @agent.worker("early")
         async def work(job):

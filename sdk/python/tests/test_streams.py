@@ -34,8 +34,7 @@ async def test_one_connection_writes_and_one_follows_a_thousand_streams(servers)
 async def test_streams_are_followed_at_a_node_of_the_previous_release(mixed_servers):
     async with tidings.connect(mixed_servers[0]) as new, tidings.connect(mixed_servers[1]) as old:
         await write_and_follow(new, old, 20)
-        with pytest.raises(tidings.InvalidError, match="wait_for_reader"):
-            await old.stream(wait_for_reader=True)
+        await write_and_follow(old, new, 20)
 
 
 async def test_missing_chunks_raise_unless_the_reader_handles_gaps(servers):

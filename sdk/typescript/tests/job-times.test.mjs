@@ -41,7 +41,8 @@ test("a schedule is replaced, and has no result", async (t) => {
 test("the previous release runs no job early", async (t) => {
   const [old] = await devCluster(1, process.env.PREVIOUS_PROGRAM);
   const agent = await agentFor(t, old.client);
-  await assert.rejects(agent.submit("early", "", { after: HOUR }), /too old/);
+  const delayed = await agent.submit("later", "", { after: HOUR });
+  assert.ok((await delayed.info()).due > new Date());
   const begun = [];
   await agent.worker("early", (job) => {
     begun.push(performance.now());

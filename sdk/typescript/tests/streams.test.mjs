@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { EventEmitter, once } from "node:events";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { InvalidError, JobFailedError, MissingChunksError, StreamFailedError } from "tidings";
+import { JobFailedError, MissingChunksError, StreamFailedError } from "tidings";
 import { agentFor, devCluster, NodeProcess, readAll, within } from "./support.mjs";
 
 const [n1, n2] = (await devCluster(2)).map((node) => node.client);
@@ -39,7 +39,6 @@ test("streams are followed at a node of the previous release", async (t) => {
   const [node] = await devCluster(1, process.env.PREVIOUS_PROGRAM);
   const agent = await agentFor(t, node.client);
   await writeAndFollow(agent, agent, 40);
-  await assert.rejects(agent.stream({ waitForReader: true }), InvalidError);
 });
 
 test("a reader learns why a stream has failed", async (t) => {

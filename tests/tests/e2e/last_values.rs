@@ -6,46 +6,6 @@ use anyhow::{Result, ensure};
 use tidings_tests::{Cluster, Inbox, binary, previous_binary, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_that_is_too_old_for_the_roles_of_a_policy_is_named_and_serves_nobody() -> Result<()> {
-    let cluster = Cluster::up(2)?;
-    let dir = cluster.directory();
-    let tidings = |arguments: &[&str]| {
-        Command::new(binary())
-            .args(arguments)
-            .current_dir(&dir)
-            .output()
-    };
-    std::fs::write(dir.join("policy.toml"), "[roles.readers]\nwork = []")?;
-    ensure!(
-        tidings(&["policy", "sign", "policy.toml"])?
-            .status
-            .success()
-    );
-    cluster.stop("n2")?;
-    cluster.start_as("n2", &previous_binary()?)?;
-    std::fs::copy(
-        dir.join("ca/policy.signed"),
-        dir.join("n1/tls/policy.signed"),
-    )?;
-    let (new, old) = (cluster.node(1)?, cluster.node(2)?);
-    wait_until("doctor names the old node", async || {
-        let report = tidings(&["doctor", "--http", &new.http]);
-        report.is_ok_and(|report| {
-            String::from_utf8_lossy(&report.stdout).contains("do not apply on n2")
-        })
-    })
-    .await;
-    wait_until("the old node refuses clients", async || {
-        let refusal = tidings(&["pub", "--server", &old.client, "a", "x"]);
-        refusal.is_ok_and(|refusal| {
-            String::from_utf8_lossy(&refusal.stderr).contains("Policy Required")
-        })
-    })
-    .await;
-    cluster.down()
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn policy_and_kept_messages_cross_versions_and_outlast_an_upgrade() -> Result<()> {
     let previous = previous_binary()?;
     let cluster = Cluster::up(2)?;

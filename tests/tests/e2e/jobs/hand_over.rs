@@ -53,7 +53,7 @@ async fn node_of_the_previous_release_takes_over_jobs() -> Result<()> {
     fleet.nodes.remove(0).drain()?;
     fleet.run_all_jobs().await?;
     ensure!(fleet.nodes[0].metric("tidings_link_violations_total").await == Some(0.0));
-    fleet.nodes.remove(0).drain()
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

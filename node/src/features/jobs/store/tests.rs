@@ -92,6 +92,32 @@ fn closed_store() -> (Vec<u8>, Jobs) {
     (fs::read(dir.path().join(FILE)).unwrap(), jobs)
 }
 
+#[test]
+fn store_of_format_1_gets_its_queue_and_its_placements() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path()).unwrap();
+    let mut tables = store.tables().unwrap();
+    let waiting = row(JobId(1), JobState::Waiting, 0);
+    tables.write(None, Some(&waiting)).unwrap();
+    tables.settle_all_but(0).unwrap();
+    tables.trim_journal().unwrap();
+    // Format 1 has other keys in the queue, and its summary ends before the placements.
+    tables.queue.retain(|_, ()| false).unwrap();
+    tables.close().unwrap();
+    store.summary.placements.clear();
+    let summary = encode(&(1_u8, &store.summary));
+    let transaction = store.transaction.take().unwrap();
+    let mut table = transaction.open_table(SUMMARY).unwrap();
+    table.insert((), &summary[..summary.len() - 1]).unwrap();
+    drop(table);
+    transaction.commit().unwrap();
+    drop(store);
+
+    let mut store = open(dir.path()).unwrap();
+    assert_eq!(store.summary.placements.len(), 1);
+    assert_eq!(store.tables().unwrap().all_first_queued().unwrap().len(), 1);
+}
+
 fn directory_with(file: &[u8]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join(FILE), file).unwrap();
