@@ -68,7 +68,7 @@ pub use tcp_path::TcpPath;
 pub use transport::{StartError, Transport};
 pub use wire::LinkNumber;
 pub use wire::close_code::CloseCode;
-pub use wire::control::{Credit, PUSH_VERSION};
+pub use wire::control::Credit;
 pub use wire::frame::{Frame, Frames};
 pub use wire::inquiry::OpenPorts;
 
