@@ -13,7 +13,6 @@ mod inbound_feed;
 pub(crate) mod inbound_feeds;
 pub(crate) mod local_streams;
 mod outbound_feeds;
-pub(crate) mod polling;
 pub(crate) mod remote_stream;
 pub(crate) mod serving;
 mod store;

@@ -22,7 +22,6 @@ use crate::features::everywhere::rounds::RoutesQuery;
 use crate::features::explanation::TopicQuery;
 use crate::features::gossip_takeover::VersionQuery;
 use crate::features::last_values::repair::{HandOver, Offer, PeerOffer, Pull};
-use crate::features::streams::polling::StreamQuery;
 use crate::features::streams::serving::StreamQuestion;
 use crate::features::streams::wire::FeedUpdates;
 use crate::session::Sessions;
@@ -145,11 +144,9 @@ impl OpenQuestions {
             return self.searches.push_back((Search::Topic(query), answering));
         } else if let Some(query) = AgentsQuery::decode(&question) {
             return self.searches.push_back((Search::Agents(query), answering));
-        } else if let Some(query) = StreamQuery::decode(&question) {
-            // Fails only when the node has stopped.
-            return drop(self.streams.send(StreamQuestion::Poll(query, answering)));
         } else if let Some(updates) = FeedUpdates::decode(&question) {
-            let question = StreamQuestion::Feeds((node, incarnation), updates, answering);
+            let question = StreamQuestion((node, incarnation), updates, answering);
+            // Fails only when the node has stopped.
             return drop(self.streams.send(question));
         } else if let Some(query) = Query::decode(&question) {
             return calls.receive(node, query, answering);
@@ -226,8 +223,6 @@ mod tests {
     use crate::features::calls::wire::LongAnswer;
     use crate::features::changes::log::ChangesSince;
     use crate::features::explanation::TopicReply;
-    use crate::features::streams::chunk_log::{StreamEnd, StreamSlice};
-    use crate::features::streams::polling::NoStream;
 
     /// Checks that the body has this encoding, and that decoding loses nothing.
     fn assert_encoding<B: Body>(body: B, parts: &[&[u8]]) {
@@ -276,27 +271,6 @@ mod tests {
     }
 
     #[test]
-    fn stream_questions_are_encoded_as_documented() {
-        let question = StreamQuery {
-            scope: "s".parse().unwrap(),
-            number: 3,
-            from: 300,
-            wait_ms: 1_000,
-        };
-        assert_encoding(question, &[&[3, 1, b's', 3, 0xac, 2, 0xe8, 7]]);
-        let reply = StreamSlice {
-            at: 300,
-            chunks: vec!["ab".into(), "c".into()],
-            end: Some(StreamEnd::Failed("no".into())),
-        };
-        assert_encoding(
-            reply,
-            &[&[5, 0xac, 2, 2, 2], b"ab", &[1], b"c", &[1, 1, 2], b"no"],
-        );
-        assert_encoding(NoStream, &[&[6]]);
-    }
-
-    #[test]
     fn calls_are_encoded_as_documented() {
         let query = |body: &'static str| Query {
             name: "mcp".into(),
@@ -329,7 +303,5 @@ mod tests {
         }
         let without_scope = [1, 0, 1, b'a'];
         assert!(TopicQuery::decode(&without_scope).is_none());
-        let fewer_chunks_than_announced = [5, 0, 0xff, 0xff, 3, 1];
-        assert!(StreamSlice::decode(&fewer_chunks_than_announced).is_none());
     }
 }

@@ -225,8 +225,7 @@ impl Jobs {
     /// ended is cancelled first.
     ///
     /// # Errors
-    /// As [`get`](Self::get). Also when the session may not change the job, or a node of version 0.3
-    /// stores it.
+    /// As [`get`](Self::get). Also when the session may not change the job.
     pub async fn delete(&self, id: JobId) -> Result<JobInfo, JobError> {
         self.change(id, JobAction::Delete).await
     }

@@ -104,11 +104,6 @@ impl Router {
         if !sight.may(action, job) {
             return Err(Denied::Publish.into());
         }
-        if action == JobAction::Delete && job.holders.iter().any(|node| self.is_old(node)) {
-            return Err(JobError::Invalid(
-                "a node of version 0.3 stores this job, and cannot delete it; cancel the job, or upgrade that node",
-            ));
-        }
         Ok(())
     }
 

@@ -58,7 +58,6 @@ pub fn job_frame(frame: &[u8]) {
     let arrival = vec![
         Input::Connected {
             node: peer.clone(),
-            is_old: false,
             start: 1,
         },
         Input::Messages(peer, messages),

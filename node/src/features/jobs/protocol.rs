@@ -45,7 +45,7 @@ pub(crate) enum Order {
     Stop(JobId, StopReason),
     /// The outcome of this attempt is stored, so the node may forget it.
     Settled(JobId, u32),
-    /// An offer of a job that has crashed workers, and must not run beside others. Since version 11.
+    /// An offer of a job that has crashed workers, and must not run beside others.
     OfferAlone(Box<Offer>),
 }
 
@@ -99,7 +99,7 @@ pub(crate) enum Outcome {
     Declined,
     /// No worker has seen the job, because this one may not receive its topic.
     Forbidden,
-    /// Like `Released`, but the job waits this long. Since version 11.
+    /// Like `Released`, but the job waits this long.
     Postponed(Duration),
 }
 
@@ -124,13 +124,13 @@ pub(crate) enum Replication {
     Sought(JobId, Option<JobReceipt>),
     /// The copy of a new job, which its owner stores only with its next commit.
     EarlyCopy(Box<JobCopy>),
-    /// The sender hands its jobs over, so nobody should rely on its copies. Since version 11.
+    /// The sender hands its jobs over, so nobody should rely on its copies.
     Leaving,
-    /// The sender has forgotten a job that has ended. Since version 11.
+    /// The sender has forgotten a job that has ended.
     Forget(Tombstone),
-    /// Answers `Forget` and `Entrust`. Since version 11.
+    /// Answers `Forget` and `Entrust`.
     Forgotten(Tombstone),
-    /// A leaving node passes on a tombstone that it owes to another store. Since version 11.
+    /// A leaving node passes on a tombstone that it owes to another store.
     Entrust(OwedTombstone),
 }
 
@@ -167,17 +167,18 @@ pub(crate) enum Query {
     Get(JobId),
     /// Like `Get`, but the answer waits some seconds for the job to end.
     Wait(JobId),
+    /// `Change` has replaced this query and the next. They remain because the encoding numbers the variants.
     Cancel(JobId),
     Retry(JobId),
     List(Listing),
     Topics(Scope, Option<Pattern>),
-    /// Like `Wait`, but only while this attempt on this node is the latest. Since version 11.
+    /// Like `Wait`, but only while this attempt on this node is the latest.
     Watch(JobId, u32, Option<NodeId>),
-    /// A query for the workers of a node, instead of its scheduler. Since version 11.
+    /// A query for the workers of a node, instead of its scheduler.
     Stream(StreamSearch),
-    /// Changes a job if it is in this state, or in any. The answer has no content. Since version 11.
+    /// Changes a job if it is in this state, or in any. The answer has no content.
     Change(JobId, JobAction, Option<JobState>),
-    /// Replaces a schedule. Since version 11.
+    /// Replaces a schedule.
     Replace(JobId, Box<NewJob>),
 }
 
@@ -242,38 +243,6 @@ pub(crate) struct TopicRow {
     pub(super) owner: NodeId,
     pub(super) counts: JobCounts,
     pub(super) workers: usize,
-}
-
-impl JobMessage {
-    /// Returns the closest message that a node of release 0.3 can decode, if there is one.
-    pub(super) fn for_old_node(self) -> Option<Self> {
-        Some(match self {
-            Self::Order(Order::OfferAlone(offer)) => Order::Offer(offer).into(),
-            Self::Report(Report::Ended(id, attempt, Outcome::Postponed(_))) => {
-                let outcome = Outcome::Failed("the worker asked for a later retry".into());
-                Self::Report(Report::Ended(id, attempt, outcome))
-            }
-            Self::Query(number, query) => Self::Query(number, query.for_old_node()?),
-            Self::Replication(
-                Replication::Leaving
-                | Replication::Forget(_)
-                | Replication::Forgotten(_)
-                | Replication::Entrust(_),
-            ) => return None,
-            message => message,
-        })
-    }
-}
-
-impl Query {
-    pub(super) fn for_old_node(self) -> Option<Self> {
-        match self {
-            Self::Change(id, JobAction::Cancel, _) => Some(Self::Cancel(id)),
-            Self::Change(id, JobAction::Retry, _) => Some(Self::Retry(id)),
-            Self::Watch(..) | Self::Stream(_) | Self::Change(..) | Self::Replace(..) => None,
-            query => Some(query),
-        }
-    }
 }
 
 impl Outcome {

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use tidings_identity::NodeId;
 use tidings_membership::{AgentName, Scope, Topic};
 
-use super::config::DAY_MS;
 use super::id::JobId;
 use super::info::{JobInfo, JobState};
 use super::options::JobOptions;
@@ -301,12 +300,6 @@ impl Record {
                 .error
                 .iter()
                 .all(|error| error.len() <= TEXT_BYTES_MAX)
-    }
-
-    /// Whether a node of release 0.3 would wait until the job is due. It takes a delay for a backoff,
-    /// which it limits to 64 days.
-    pub(super) fn suits_old_nodes(&self) -> bool {
-        !self.id.is_schedule() && self.status.delay_ms <= 64 * DAY_MS
     }
 
     pub(super) fn info(self, content: Option<Content>, progress: Option<String>) -> JobInfo {

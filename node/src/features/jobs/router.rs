@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicBool;
 use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::{Credentials, NodeSummary};
-use tidings_transport::{PUSH_VERSION, Peer, Violation};
+use tidings_transport::{Peer, Violation};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SetOnce, mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::warn;
@@ -170,7 +170,7 @@ impl Router {
         let (sender, receiver) = oneshot::channel();
         self.change(|state| {
             let end = state.ends.get_mut(node);
-            if let Some(end) = end.filter(|end| end.takes(&query)) {
+            if let Some(end) = end.filter(|end| end.takes_queries()) {
                 state.last_number += 1;
                 end.queries.insert(state.last_number, sender);
                 state.send(node, vec![JobMessage::Query(state.last_number, query)]);
@@ -184,15 +184,6 @@ impl Router {
         let state = self.state.lock();
         let connected = state.ends.iter().filter(|(_, end)| end.start.is_some());
         connected.map(|(node, _)| node.clone()).collect()
-    }
-
-    /// Whether a node is of release 0.3.
-    pub(super) fn is_old(&self, node: &NodeId) -> bool {
-        self.state
-            .lock()
-            .ends
-            .get(node)
-            .is_some_and(|end| end.is_old)
     }
 
     /// Returns the nodes whose channels wait for room in their lanes.
@@ -243,12 +234,8 @@ impl Router {
             }
             for (node, (peer, incarnation)) in reachable {
                 let end = state.ends.entry(node.clone()).or_default();
-                let was_old = std::mem::replace(&mut end.is_old, peer.version() < PUSH_VERSION);
                 let former = end.peer.replace((peer, incarnation));
-                if end.start.is_none()
-                    || was_old != end.is_old
-                    || former.is_none_or(|former| former.1 != incarnation)
-                {
+                if end.start.is_none() || former.is_none_or(|former| former.1 != incarnation) {
                     state.restart(&node);
                 }
             }
@@ -323,7 +310,6 @@ impl State {
         self.unsent.insert(node.clone());
         let input = Input::Connected {
             node: node.clone(),
-            is_old: end.is_old,
             start: self.last_number,
         };
         let _ = self.inputs.send((input, None));
@@ -370,15 +356,7 @@ impl State {
         if end.peer.is_none() {
             return self.deliver(node, messages, 0);
         }
-        let is_old = end.is_old;
-        let adapt = |message: JobMessage| {
-            if is_old {
-                message.for_old_node()
-            } else {
-                Some(message)
-            }
-        };
-        for message in messages.into_iter().filter_map(adapt) {
+        for message in messages {
             end.channel.push(&message);
             if end.channel.unsent_bytes() > UNSENT_BYTES_MAX {
                 warn!(peer = %node, "a peer does not read the messages about jobs; restarting the channel");

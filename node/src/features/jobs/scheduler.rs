@@ -168,9 +168,9 @@ impl Parts {
             self.take_results(ledger, limits)?;
         }
         match input {
-            Input::Connected { node, is_old, .. } => {
+            Input::Connected { node, .. } => {
                 ledger.effects.after_commit.messages.remove(&node);
-                self.replicator.connect(ledger, limits, &node, is_old);
+                self.replicator.connect(ledger, limits, &node);
                 self.dispatch.connect(ledger, &node);
                 self.intake.connect(ledger, &node);
             }

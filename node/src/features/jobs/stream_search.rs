@@ -50,7 +50,7 @@ impl Router {
 
     /// Waits for a new stream on the node that has the job, or had it last.
     async fn first_write(&self, job: &JobInfo, after: Option<&JobStream>) -> JobStream {
-        while self.writing_node(job).is_some() {
+        while job.worker_node.is_some() {
             match self.ask_worker(job, after).await {
                 Some(Answer::Stream(Some(stream))) if Some(&stream) != after => return stream,
                 // The time of the query is over, or the node is unreachable or overloaded.
@@ -61,7 +61,7 @@ impl Router {
     }
 
     async fn ask_worker(&self, job: &JobInfo, after: Option<&JobStream>) -> Option<Answer> {
-        let Some(node) = self.writing_node(job) else {
+        let Some(node) = &job.worker_node else {
             return Some(Answer::Stream(None));
         };
         let search = StreamSearch {
@@ -73,11 +73,6 @@ impl Router {
         self.ask_one(node, Query::Stream(search)).await
     }
 
-    fn writing_node<'a>(&self, job: &'a JobInfo) -> Option<&'a NodeId> {
-        let node = job.worker_node.as_ref();
-        node.filter(|node| !self.is_old(node))
-    }
-
     /// Returns the job and its best holder once it has another attempt or has ended, or after some seconds.
     async fn next_change(
         &self,
@@ -85,10 +80,7 @@ impl Router {
         holder: NodeId,
         job: &JobInfo,
     ) -> Result<(NodeId, JobInfo), JobError> {
-        let query = match self.is_old(&holder) {
-            true => Query::Wait(job.id),
-            false => Query::Watch(job.id, job.attempt, job.worker_node.clone()),
-        };
+        let query = Query::Watch(job.id, job.attempt, job.worker_node.clone());
         if let Some(Answer::Job(found)) = self.ask_one(&holder, query).await
             && found.record.status.owner.node == holder
         {

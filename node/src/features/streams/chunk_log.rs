@@ -36,7 +36,7 @@ pub enum StreamEnd {
 }
 
 /// Some consecutive chunks of a stream.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct StreamSlice {
     /// The number of chunks before the first. It is greater than requested if chunks in
     /// between were dropped.

@@ -185,7 +185,8 @@ impl InboundFeeds {
     async fn ask(&self, transport: &Transport, run: Run, batch: Batch) {
         let updates = FeedUpdates(batch.iter().map(|(update, _)| update.clone()).collect());
         let reply = transport.ask(&run.0, run.1, updates.encode()).await;
-        let is_lost = matches!(reply, Err(AskError::NoLink));
+        // A node that is stopping leaves the question unanswered.
+        let is_lost = matches!(reply, Err(AskError::NoLink | AskError::Unanswered));
         if is_lost {
             sleep(ASK_AGAIN).await;
         }

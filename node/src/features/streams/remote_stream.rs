@@ -6,25 +6,20 @@ use std::time::Duration;
 
 use tidings_membership::View;
 use tokio::sync::{OwnedSemaphorePermit, watch};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::chunk_log::{StreamEnd, StreamSlice};
 use super::inbound_feed::Stop;
 use super::inbound_feeds::{FeedHandle, InboundFeeds};
 use super::local_streams::Read;
-use super::polling::Poller;
 use super::stream_error::FollowError;
 use super::wire::READERS_MAX;
-use crate::core::questions::long_polls::LongPolls;
 
 #[derive(Debug)]
 pub(crate) struct RemoteStream {
     feeds: Arc<InboundFeeds>,
     /// None until the first read, and after a feed has stopped.
     feed: Option<FeedHandle>,
-    polls: LongPolls,
-    /// Takes the place of feeds if the stream's node does not know them.
-    poller: Option<Poller>,
     liveness: Liveness,
     _place: OwnedSemaphorePermit,
 }
@@ -42,15 +37,12 @@ struct Liveness {
 impl RemoteStream {
     pub(crate) fn new(
         feeds: &Arc<InboundFeeds>,
-        polls: &LongPolls,
         views: watch::Receiver<Arc<View>>,
     ) -> Result<Self, FollowError> {
         let place = Arc::clone(&feeds.places).try_acquire_owned();
         Ok(Self {
             feeds: Arc::clone(feeds),
             feed: None,
-            polls: polls.clone(),
-            poller: None,
             liveness: Liveness {
                 views,
                 silent_since: None,
@@ -77,9 +69,6 @@ impl RemoteStream {
         let wait_until = (!read.wait.is_zero()).then(|| Instant::now() + read.wait);
         let mut asked = None;
         loop {
-            if let Some(poller) = &mut self.poller {
-                return self.liveness.poll(poller, read).await;
-            }
             let open = || {
                 self.feeds
                     .open(read.scope, read.id, read.from, read.confirmed)
@@ -119,7 +108,10 @@ impl RemoteStream {
         }
         match stop {
             Stop::Interrupted => {}
-            Stop::NotUnderstood => self.poller = Some(Poller::new(&self.polls)?),
+            Stop::NotUnderstood => {
+                let node = read.id.node.clone();
+                return Err(FollowError::NotUnderstood { node });
+            }
             Stop::NoStream => return Err(read.no_such_stream()),
             Stop::TooMany => return Err(FollowError::TooMany { max: READERS_MAX }),
         }
@@ -156,25 +148,6 @@ impl Liveness {
             true => FollowError::Unreachable { node, silence },
             false => read.no_such_stream(),
         })
-    }
-
-    /// Waits for the reply to a poll for as long as the node may stay silent.
-    async fn poll(
-        &mut self,
-        poller: &mut Poller,
-        read: &Read<'_>,
-    ) -> Result<StreamSlice, FollowError> {
-        while let Some(deadline) = self.deadline(read, None)? {
-            tokio::select! {
-                slice = poller.read(read) => {
-                    self.silent_since = None;
-                    return slice;
-                }
-                changed = self.views.changed() => changed.map_err(|_| FollowError::Ended)?,
-                () = sleep_until(deadline) => {}
-            }
-        }
-        Ok(aborted(read))
     }
 }
 

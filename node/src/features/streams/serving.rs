@@ -4,25 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
-use tidings_transport::{Answering, Frame, PUSH_VERSION, Peer, Transport};
+use tidings_transport::{Answering, Frame, Peer, Transport};
 use tokio::sync::mpsc;
 use tokio::task::{consume_budget, yield_now};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::local_streams::{EXPIRY_PACE, LocalStreams};
 use super::outbound_feeds::{Lanes, OutboundFeeds};
-use super::polling::{self, StreamQuery};
 use super::wire::{FeedStatuses, FeedUpdates, Run};
 use crate::core::questions::Body;
 use crate::core::stats::Counters;
 
 /// A question of another node, and the handle to answer it.
-pub(crate) enum StreamQuestion {
-    Feeds(Run, FeedUpdates, Answering),
-    Poll(StreamQuery, Answering),
-}
+pub(crate) struct StreamQuestion(pub(crate) Run, pub(crate) FeedUpdates, pub(crate) Answering);
 
 #[derive(Clone)]
 struct PeerLanes<'a> {
@@ -40,23 +34,19 @@ pub(crate) async fn serve(
     let store = &streams.store;
     let has_changes = Arc::clone(&store.lock().has_changes);
     let mut feeds = OutboundFeeds::new();
-    let mut polls = FuturesUnordered::new();
     let [mut expiry, mut retry] = [EXPIRY_PACE, RETRY_PACE].map(interval);
     expiry.set_missed_tick_behavior(MissedTickBehavior::Delay);
     retry.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             question = questions.recv() => match question {
-                Some(StreamQuestion::Feeds(run, FeedUpdates(updates), answering)) => {
+                Some(StreamQuestion(run, FeedUpdates(updates), answering)) => {
                     let lanes = PeerLanes { peer: transport.peer(&run.0), counters: &counters };
                     let now = Instant::now();
                     let statuses = updates.iter().map(|update| {
                         feeds.update((&run, lanes.clone()), update, &mut store.lock(), now)
                     });
                     answering.answer(FeedStatuses(statuses.collect()).encode());
-                }
-                Some(StreamQuestion::Poll(query, answering)) => {
-                    polls.push(polling::answer(&streams, query, answering, polls.len()));
                 }
                 None => return,
             },
@@ -66,7 +56,6 @@ pub(crate) async fn serve(
             }
             () = yield_now(), if feeds.has_due() => {}
             _ = retry.tick(), if feeds.has_blocked() => feeds.retry_blocked(),
-            Some(()) = polls.next() => {}
             _ = expiry.tick() => feeds.expire(Instant::now()),
         }
         for feed in feeds.take_due() {
@@ -83,10 +72,7 @@ impl Lanes for PeerLanes<'_> {
         let peer = &self.peer;
         let queued = peer.queued_bytes(publisher(feed));
         let needed = size_of::<u32>() + bytes + queued.min(RESERVED_FRAMES * bytes);
-        peer.is_linked()
-            && !peer.is_forgotten()
-            && peer.version() >= PUSH_VERSION
-            && peer.free_bytes(publisher(feed)) >= needed
+        peer.is_linked() && !peer.is_forgotten() && peer.free_bytes(publisher(feed)) >= needed
     }
 
     fn send(&self, feed: u64, header: &[u8], records: Bytes) {

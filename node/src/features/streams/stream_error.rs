@@ -66,7 +66,7 @@ pub enum FollowError {
         /// The time without an answer.
         silence: Duration,
     },
-    /// The stream's node runs a version without streams.
+    /// The stream's node does not follow the protocol of streams.
     #[error("{node}, the node of the stream, does not support streams")]
     NotUnderstood {
         /// The node.

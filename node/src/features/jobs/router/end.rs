@@ -9,7 +9,7 @@ use tokio::sync::{Semaphore, oneshot};
 use crate::core::announcements::announcer::Progress;
 use crate::core::broker::Broker;
 use crate::features::jobs::channel::{Channel, FRAME_BYTES};
-use crate::features::jobs::protocol::{Answer, Query};
+use crate::features::jobs::protocol::Answer;
 
 /// This node's end of a channel. That to the node itself has no peer, and encodes nothing.
 #[derive(Debug)]
@@ -17,8 +17,6 @@ pub(super) struct End {
     pub(super) peer: Option<(Arc<Peer>, Incarnation)>,
     /// The number of the channel's last start; none while the peer cannot be reached.
     pub(super) start: Option<u64>,
-    /// Whether the peer is of release 0.3.
-    pub(super) is_old: bool,
     pub(super) channel: Channel,
     /// A job must not overtake the subscriptions of its submitter, which may be any session.
     announced: Progress,
@@ -37,7 +35,6 @@ impl Default for End {
         Self {
             peer: None,
             start: None,
-            is_old: false,
             channel: Channel::default(),
             announced: Progress::default(),
             full_lane_bytes: None,
@@ -48,9 +45,8 @@ impl Default for End {
 }
 
 impl End {
-    pub(super) fn takes(&self, query: &Query) -> bool {
-        let decodes = !self.is_old || query.clone().for_old_node().is_some();
-        self.start.is_some() && self.queries.len() < QUERIES_MAX && decodes
+    pub(super) fn takes_queries(&self) -> bool {
+        self.start.is_some() && self.queries.len() < QUERIES_MAX
     }
 
     /// Passes frames to the lane while it has room for them. Returns whether everything is sent.

@@ -146,17 +146,13 @@ pub(super) fn is_orphan(ledger: &Ledger<'_>, status: &Status) -> bool {
     ledger.is_gone(&status.owner) || !status.holders.contains(&status.owner)
 }
 
-/// Returns the holder that takes over, unless that is this store. All holders choose the greatest one,
-/// except that a node of release 0.3 comes first, because it takes over in any case.
+/// Returns the holder that takes over, unless that is this store. All holders choose the greatest one.
 fn successor<'a>(ledger: &Ledger<'_>, status: &'a Status) -> Option<&'a Holder> {
     let holders = status
         .holders
         .iter()
         .filter(|holder| !ledger.is_gone(holder));
-    let (is_old, best) = holders
-        .map(|holder| (ledger.peers.is_old(&holder.node), holder))
-        .max()?;
-    (is_old || *best > ledger.me).then_some(best)
+    holders.max().filter(|best| **best > ledger.me)
 }
 
 /// Adds a holder to a job that this node owns, if it needs one.

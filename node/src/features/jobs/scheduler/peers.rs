@@ -31,8 +31,6 @@ struct Peer {
     is_leaving: bool,
     /// Whether a closing node has stopped waiting for the peer's answer.
     is_silent: bool,
-    /// Whether the node is of release 0.3.
-    is_old: bool,
     /// How much the node is preferred for copies. Nodes differ in this, so copies spread.
     preference: u128,
 }
@@ -54,7 +52,7 @@ impl Peers {
         }
     }
 
-    pub(super) fn connect(&mut self, node: &NodeId, is_old: bool, now: Instant) {
+    pub(super) fn connect(&mut self, node: &NodeId, now: Instant) {
         let former = self
             .by_name
             .get(node)
@@ -65,7 +63,6 @@ impl Peers {
             has_greeted: false,
             is_leaving: false,
             is_silent: false,
-            is_old,
             preference: fingerprint(&encode(&(&self.this_node, node))),
         };
         self.by_name.insert(node.clone(), peer);
@@ -118,10 +115,6 @@ impl Peers {
     pub(super) fn connected(&self) -> impl Iterator<Item = &NodeId> {
         let peers = self.by_name.iter();
         peers.filter_map(|(node, peer)| peer.disconnected.is_none().then_some(node))
-    }
-
-    pub(super) fn is_old(&self, node: &NodeId) -> bool {
-        self.by_name.get(node).is_some_and(|peer| peer.is_old)
     }
 
     pub(super) fn has_greeted(&self, node: &NodeId) -> bool {
@@ -242,8 +235,7 @@ impl Peers {
             let greeting = peer.store.ok().filter(|greeting| greeting.takes_copies)?;
             let mut holders = record.status.holders.iter();
             let is_new = holders.all(|holder| holder.store != greeting.store);
-            let suits = peer.stays() && (!peer.is_old || record.suits_old_nodes());
-            (is_new && suits).then_some((greeting.is_on_disk, peer.preference, node))
+            (is_new && peer.stays()).then_some((greeting.is_on_disk, peer.preference, node))
         });
         let (is_on_disk, _, node) = candidates.max()?;
         self.holder(node)

@@ -58,19 +58,13 @@ impl Replicator {
         }
     }
 
-    pub(super) fn connect(
-        &mut self,
-        ledger: &mut Ledger<'_>,
-        limits: &Limits,
-        node: &NodeId,
-        is_old: bool,
-    ) {
+    pub(super) fn connect(&mut self, ledger: &mut Ledger<'_>, limits: &Limits, node: &NodeId) {
         if *node == ledger.me.node {
             return;
         }
         let now = ledger.moment.now;
         let was_gone = ledger.peers.has_lacked_store(node, now);
-        ledger.peers.connect(node, is_old, now);
+        ledger.peers.connect(node, now);
         if self.links.is_empty() {
             self.catching_up.rejoin(now);
         }
@@ -256,8 +250,7 @@ impl Replicator {
                 }
             }
         }
-        let is_heir =
-            |holder: &Holder| ledger.peers.is_staying(holder) && !ledger.peers.is_old(&holder.node);
+        let is_heir = |holder: &Holder| ledger.peers.is_staying(holder);
         if ledger.moment.phase != Phase::Staying
             && let Some(heir) = self.outboxes().find(|outbox| is_heir(&outbox.holder))
         {
@@ -361,7 +354,7 @@ impl Link {
             ledger.send(node, Replication::Knows(commit));
         }
         if holder.as_ref() != self.outbox.as_ref().map(|outbox| &outbox.holder) {
-            self.outbox = holder.map(|holder| Outbox::new(holder, ledger.peers.is_old(node)));
+            self.outbox = holder.map(Outbox::new);
         }
     }
 }

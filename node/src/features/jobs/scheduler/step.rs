@@ -20,8 +20,6 @@ pub(crate) enum Input {
     /// The channel to this node has started or restarted. The node has a channel to itself too.
     Connected {
         node: NodeId,
-        /// Whether the node is of release 0.3.
-        is_old: bool,
         /// The router's number for this start.
         start: u64,
     },

@@ -46,7 +46,6 @@ struct TestNode {
     inputs: Vec<Input>,
     stats: JobStats,
     phase: Phase,
-    is_old: bool,
     is_suspended: bool,
 }
 
@@ -101,7 +100,6 @@ impl Cluster {
                 inputs: Vec::new(),
                 stats: JobStats::default(),
                 phase: Phase::Staying,
-                is_old: false,
                 is_suspended: false,
             }
         });
@@ -137,10 +135,8 @@ impl Cluster {
     /// Opens one direction of a link, and makes no step.
     fn connect(&mut self, from: usize, to: usize) {
         if self.links.insert((from, to)) {
-            let is_old = self.nodes[to].is_old;
             self.nodes[from].inputs.push(Input::Connected {
                 node: name(to),
-                is_old,
                 start: 0,
             });
         }

@@ -138,9 +138,9 @@ fn cut_off_holder<'a>(ledger: &Ledger<'_>, status: &'a Status) -> Option<&'a Hol
 /// Returns the store of a peer that could hold the job, but is not known to.
 fn other_store(ledger: &Ledger<'_>, record: &Record, node: &NodeId) -> Option<Holder> {
     let peers = &ledger.peers;
-    peers.holder(node).filter(|store| {
-        peers.is_staying(store) && !peers.is_old(node) && !record.status.holders.contains(store)
-    })
+    peers
+        .holder(node)
+        .filter(|store| peers.is_staying(store) && !record.status.holders.contains(store))
 }
 
 /// Each store that connects is asked for all of them.

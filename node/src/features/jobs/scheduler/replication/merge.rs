@@ -35,12 +35,7 @@ pub(super) fn store_copy(
     }
     let tombstone = ledger.tables.tombstones.get(from.store, id)?;
     if tombstone.is_some_and(|tombstone| tombstone.covers(&record)) {
-        // Release 0.3 gets no tombstones, but forgets a job that its owner refuses.
-        return Ok(if ledger.peers.is_old(&from.node) {
-            Copied::Refused
-        } else {
-            Copied::Stored
-        });
+        return Ok(Copied::Stored);
     }
     let old = ledger.tables.row(id)?;
     // Only a schedule ever gets another task.

@@ -51,8 +51,7 @@ struct Sent {
 }
 
 impl Outbox {
-    /// The tombstones for a node of release 0.3 wait until it is upgraded.
-    pub(super) fn new(holder: Holder, is_old: bool) -> Self {
+    pub(super) fn new(holder: Holder) -> Self {
         Self {
             holder,
             fresh: BTreeSet::new(),
@@ -63,7 +62,7 @@ impl Outbox {
             doubtful: BTreeSet::new(),
             doubtful_after: 0,
             sent_tombstones: 0,
-            has_unsent_tombstones: !is_old,
+            has_unsent_tombstones: true,
             is_entrusted: false,
         }
     }
@@ -209,10 +208,8 @@ impl Outbox {
     }
 
     fn send_tombstone(&mut self, ledger: &mut Ledger<'_>, tombstone: Tombstone) {
-        if !ledger.peers.is_old(&self.holder.node) {
-            self.sent_tombstones += 1;
-            ledger.send(&self.holder.node, Replication::Forget(tombstone));
-        }
+        self.sent_tombstones += 1;
+        ledger.send(&self.holder.node, Replication::Forget(tombstone));
     }
 
     /// Gives the holder the tombstones for other stores, once, because this node may not come back.

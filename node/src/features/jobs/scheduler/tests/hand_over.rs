@@ -74,7 +74,6 @@ fn a_silent_peer_does_not_keep_a_closing_node_from_a_store_in_memory() {
     let id = cluster.submit(single);
     cluster.nodes[0].inputs.push(Input::Connected {
         node: name(2),
-        is_old: false,
         start: 0,
     });
     cluster.nodes[0].phase = Phase::Closing;
@@ -143,7 +142,6 @@ fn a_store_that_appears_late_does_not_undo_a_confirmed_hand_over() {
     cluster.nodes[1].inputs.extend([
         Input::Connected {
             node: name(3),
-            is_old: false,
             start: 0,
         },
         Input::Messages(name(3), vec![JobMessage::Replication(hello)]),

@@ -133,27 +133,6 @@ fn a_cancellation_pauses_a_schedule_and_a_retry_resumes_it() {
 }
 
 #[test]
-fn an_old_node_gets_no_job_that_it_would_run_early() {
-    let mut cluster = Cluster::unlinked(2);
-    cluster.nodes[1].is_old = true;
-    cluster.link([0, 1]);
-    cluster.receipt(0, hourly(""), Some(SCHEDULE));
-    let [soon, late] = [63, 65].map(|days| {
-        cluster.submit(NewJob {
-            due: Some(Due::After(days * DAY)),
-            ..job()
-        })
-    });
-    cluster.nodes[0].phase = Phase::HandingOver;
-    cluster.run();
-    assert_eq!(
-        [SCHEDULE, soon, late].map(|id| cluster.state(1, id).is_some()),
-        [false, true, false]
-    );
-    assert_eq!(cluster.nodes[0].stats.hand_over.unwrap().remaining, 2);
-}
-
-#[test]
 fn a_run_that_no_worker_has_had_ends_with_its_schedule() {
     for action in [JobAction::Cancel, JobAction::Delete] {
         let mut cluster = Cluster::new(1);
