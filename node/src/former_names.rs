@@ -110,6 +110,11 @@ impl Node {
         self.may_describe(access, topic)
     }
 
+    /// Always empty, because every peer understands all keys of a policy.
+    pub fn older_peers(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
+
     pub fn open_door(&self, listeners: ClientListeners) {
         self.announce_listeners(listeners);
     }

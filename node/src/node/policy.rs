@@ -5,8 +5,7 @@
 //! roles, because gateways authenticate.
 
 use serde::{Deserialize, Serialize};
-use tidings_identity::{NodeId, Policies};
-use tidings_transport::PUSH_VERSION;
+use tidings_identity::Policies;
 use tokio::time::timeout_at;
 use tracing::{error, info};
 
@@ -35,18 +34,6 @@ impl Node {
     /// stored in the data directory.
     pub fn policies(&self) -> Option<&Policies> {
         Some(self.sessions().transport.as_ref()?.policies())
-    }
-
-    /// Returns the linked peers of the previous release, which may not understand a policy.
-    pub fn older_peers(&self) -> Vec<NodeId> {
-        let Some(transport) = self.transport() else {
-            return Vec::new();
-        };
-        let links = transport.links().into_iter();
-        let linked = links.filter_map(|link| link.up.map(|_| link.peer));
-        linked
-            .filter(|peer| (1..PUSH_VERSION).contains(&transport.peer(peer).version()))
-            .collect()
     }
 
     /// Waits until the node has applied the policy of its first peer, if that has one. Call it before

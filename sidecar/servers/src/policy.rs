@@ -3,9 +3,9 @@
 //! The library spreads the policy and applies its schemas.
 
 use serde::{Deserialize, Serialize};
+use tidings::Node;
 use tidings::identity::Document;
 use tidings::policy::SignedPolicy;
-use tidings::{Node, NodeId};
 use tokio::task::spawn_blocking;
 use tracing::{error, info, warn};
 
@@ -49,15 +49,6 @@ impl ShownPolicy {
             version: signed.version(),
             rules,
         })
-    }
-}
-
-/// Returns the peers that are too old for the roles of the newest policy.
-pub(crate) fn peers_too_old(node: &Node) -> Vec<NodeId> {
-    let newest = node.policies().and_then(|all| all.newest());
-    match newest.map(|signed| ShownPolicy::of(&signed)) {
-        Some(Ok(policy)) if policy.rules.has_new_keys() => node.older_peers(),
-        _ => Vec::new(),
     }
 }
 
@@ -112,13 +103,6 @@ fn follow_rules(node: &Node, identities: Identities) {
         let warnings = identities.warnings().join(". ");
         if !warnings.is_empty() {
             warn!("{warnings}");
-        }
-        let peers = peers_too_old(&limited);
-        if !peers.is_empty() {
-            warn!(
-                ?peers,
-                "these nodes cannot apply the roles of the policy; upgrade them"
-            );
         }
     };
     let present = rates.borrow_and_update().clone();

@@ -17,7 +17,7 @@ pub struct CheckupAnswer {
     pub certificate: Option<CertificateAnswer>,
     /// Its wall clock, in seconds since the Unix epoch.
     pub now_unix: u64,
-    /// Its peers whose version cannot apply the identities and roles of the policy.
+    /// Always empty. It remains for programs that were written for release 0.4.
     #[serde(default)]
     pub too_old_for_policy: Vec<NodeId>,
     /// Whether it listens for peers on TCP.
@@ -118,7 +118,7 @@ impl CheckupAnswer {
         let peers = |checkup: &Checkup| checkup.peers.iter().map(Into::into).collect();
         Self {
             nodes: NodeAnswer::all(node),
-            too_old_for_policy: crate::policy::peers_too_old(node),
+            too_old_for_policy: Vec::new(),
             certificate: certificate.map(|(validity, revocations)| CertificateAnswer {
                 not_before_unix: validity.not_before().as_secs(),
                 not_after_unix: validity.not_after().as_secs(),

@@ -35,24 +35,9 @@ impl IdentitiesConfig {
 }
 
 impl Policy {
-    /// Whether nodes of release 0.3 cannot apply it.
-    pub(crate) fn has_new_keys(&self) -> bool {
-        let is_new = |role: &RoleConfig| role.work.is_some() || role.operate.is_some();
-        self.access.roles.values().any(is_new)
-    }
-
-    /// Returns the [warnings](IdentitiesConfig::warnings) about its roles, and one if it needs new nodes.
+    /// Returns the [warnings](IdentitiesConfig::warnings) about its roles.
     pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.access.warnings();
-        if self.has_new_keys() {
-            warnings.push(
-                "`work` and `operate` need version 0.4 on every node. An older node applies none of this \
-                 policy's identities and roles: it keeps its former ones, and refuses all clients once it restarts. \
-                 `tidings doctor` names such nodes"
-                    .to_owned(),
-            );
-        }
-        warnings
+        self.access.warnings()
     }
 }
 

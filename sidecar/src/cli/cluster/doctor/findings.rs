@@ -20,7 +20,6 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     let mut findings = ports(checkup, addr);
     findings.extend(reachability(checkup));
     findings.extend(paths(checkup));
-    findings.extend(policy(checkup));
     findings.extend(mtu(checkup));
     findings.extend(checkup.socket_buffer_bytes.map(buffers));
     findings.extend(clock(checkup));
@@ -31,16 +30,6 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     findings.extend(job_store(checkup));
     findings.extend(job_copies(checkup.jobs_lacking_copies));
     findings
-}
-
-fn policy(checkup: &CheckupAnswer) -> Option<Finding> {
-    let peers = &checkup.too_old_for_policy;
-    let fact = format!(
-        "The identities and roles of the policy do not apply on {}.",
-        list(peers)
-    );
-    let remedy = "Upgrade these nodes, or sign a policy without `work` and `operate`.";
-    (!peers.is_empty()).then(|| fine("policy", fact).fail(remedy))
 }
 
 fn ports(checkup: &CheckupAnswer, addr: SocketAddr) -> Vec<Finding> {

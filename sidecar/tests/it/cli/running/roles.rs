@@ -200,12 +200,3 @@ fn checks_and_the_log_name_the_lines_that_make_a_role_read_only() {
     }
     start().running.has_said("`operate = false`");
 }
-
-#[test]
-fn check_of_a_policy_warns_that_older_nodes_cannot_apply_the_new_keys() {
-    let checked = with_roles(|file| {
-        fs::write(file, "[roles.a]\nwork = []").unwrap();
-        output(&["policy", "check", file])
-    });
-    assert!(text(&checked.stderr).contains("need version 0.4 on every node"));
-}
