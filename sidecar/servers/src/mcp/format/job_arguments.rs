@@ -87,7 +87,6 @@ pub(crate) struct ReportJobArguments {
     /// not tried again. `release`: you give the job back, which is not a failure.
     pub(crate) report: Report,
     /// For `release`: nobody gets the job for this many seconds, for example after a rate limit.
-    // A node of release 0.3 refuses a report with this field, even if it is null.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) after_seconds: Option<u64>,
     /// The result for `done`, a short note for `progress`, or the reason for `fail` and `reject`: a

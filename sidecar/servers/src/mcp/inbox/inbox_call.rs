@@ -35,19 +35,13 @@ pub(crate) enum InboxAction {
     /// Take messages out of the inbox.
     Receive {
         messages_max: usize,
-        /// Always 0. Nodes of release 0.3 require the field.
-        #[serde(default)]
-        from: usize,
         /// The agent's cursor. A result for it needs no confirmation.
         #[serde(default)]
         cursor: Option<String>,
-        /// Always true. Without it, a node of release 0.3 would answer in pages.
-        #[serde(default)]
-        takes_parts: bool,
-        /// See [`Wanted::knows_gaps`](super::reader::Wanted::knows_gaps).
+        /// Always true. Without it, a node of release 0.4 would count a gap as a missed message.
         #[serde(default)]
         knows_gaps: bool,
-        /// See [`Wanted::whole`](super::reader::Wanted::whole). A node of release 0.3 ignores it.
+        /// See [`Wanted::whole`](super::reader::Wanted::whole).
         #[serde(default)]
         whole: bool,
     },
@@ -68,12 +62,8 @@ pub(crate) enum InboxAction {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum InboxAnswer {
-    /// The data is the result.
-    Result {
-        /// Always 0. Nodes of release 0.3 require the field.
-        #[serde(default)]
-        rest: usize,
-    },
+    /// The data is the result. The braces make it an object in JSON, as release 0.4 expects.
+    Result {},
     /// The data is the sentence for the agent.
     Failed,
     /// This identity has no such inbox.
@@ -100,14 +90,14 @@ impl<Head: Serialize + DeserializeOwned> CallBody for WithData<Head> {
 }
 
 impl InboxReply {
-    pub(crate) const DONE: Self = Self(InboxAnswer::Result { rest: 0 }, Bytes::new());
+    pub(crate) const DONE: Self = Self(InboxAnswer::Result {}, Bytes::new());
     pub(crate) const UNKNOWN: Self = Self(InboxAnswer::Unknown, Bytes::new());
     pub(crate) const RETURNED: Self = Self(InboxAnswer::Returned, Bytes::new());
 
     /// Returns the answer with a whole result in JSON, or with an error.
     pub(crate) fn new(result: Result<Bytes, ToolError>) -> Self {
         match result {
-            Ok(json) => Self(InboxAnswer::Result { rest: 0 }, json),
+            Ok(json) => Self(InboxAnswer::Result {}, json),
             Err(error) => Self(InboxAnswer::Failed, error.shortened().into()),
         }
     }
@@ -119,13 +109,21 @@ mod tests {
 
     #[test]
     fn data_may_have_line_breaks_and_unknown_heads_are_refused() {
-        let body = Bytes::from("{\"result\":{\"rest\":7}}\na\nb");
+        let body = Bytes::from("{\"result\":{}}\na\nb");
         let reply = InboxReply::from_body(body.clone()).unwrap();
-        assert_eq!(reply.0, InboxAnswer::Result { rest: 7 });
+        assert_eq!(reply.0, InboxAnswer::Result {});
         assert_eq!(reply.1, "a\nb");
         assert_eq!(reply.to_body(), body);
         for unknown in [&b"{}"[..], b"\n", b"\"later\"\n", b"\xff\n"] {
             assert!(InboxReply::from_body(unknown.into()).is_none());
         }
+    }
+
+    #[test]
+    fn unused_fields_of_release_0_4_are_ignored() {
+        let reply = InboxReply::from_body("{\"result\":{\"rest\":0}}\n".into()).unwrap();
+        assert_eq!(reply.0, InboxAnswer::Result {});
+        let receive = r#"{"receive":{"messages_max":1,"from":0,"takes_parts":true}}"#;
+        serde_json::from_str::<InboxAction>(receive).unwrap();
     }
 }

@@ -31,14 +31,12 @@ pub(crate) fn start(node: &Node, inboxes: Arc<Inboxes>, bytes_max: usize) {
                 InboxAction::Receive {
                     messages_max,
                     cursor,
-                    knows_gaps,
                     whole,
                     ..
                 } => {
                     let wanted = Wanted {
                         messages_max: messages_max.max(1),
                         cursor: cursor.and_then(|cursor| cursor.parse().ok()),
-                        knows_gaps,
                         whole,
                     };
                     spawner.spawn(receive(inbox, asked.call, wanted, caller));

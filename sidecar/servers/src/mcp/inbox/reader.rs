@@ -22,9 +22,6 @@ pub(crate) struct Wanted {
     pub(crate) messages_max: usize,
     /// The place to read from. Without it, reading continues after the last result.
     pub(crate) cursor: Option<Cursor>,
-    /// False for a call through a node of release 0.3, which drops the field `interrupted`. A gap
-    /// then counts as one missed message.
-    pub(crate) knows_gaps: bool,
     /// Whether a long message gets a result of its own, and is not split into parts.
     pub(crate) whole: bool,
 }
@@ -52,7 +49,6 @@ impl Reader {
             match item {
                 InboxItem::Missed(UNKNOWN) => {
                     result.interrupted = true;
-                    result.missed += u64::from(!wanted.knows_gaps);
                     result.hint = Some(GAP_HINT.to_owned());
                 }
                 InboxItem::Missed(count) => result.missed += count,

@@ -51,10 +51,8 @@ impl RemoteInbox<'_> {
         let call = rand::random();
         let action = InboxAction::Receive {
             messages_max: wanted.messages_max,
-            from: 0,
             cursor: wanted.cursor.map(|cursor| cursor.to_string()),
-            takes_parts: true,
-            knows_gaps: wanted.knows_gaps,
+            knows_gaps: true,
             whole: wanted.whole,
         };
         let Some(json) = self.ask_until_answered(call, action, wait).await? else {
@@ -159,7 +157,7 @@ impl RemoteInbox<'_> {
     /// Returns the data of an answer, or `None` if the messages have returned to the inbox.
     fn result(&self, WithData(answer, data): InboxReply) -> Result<Option<Bytes>, ToolError> {
         match answer {
-            InboxAnswer::Result { .. } => Ok(Some(data)),
+            InboxAnswer::Result {} => Ok(Some(data)),
             InboxAnswer::Returned => Ok(None),
             InboxAnswer::Unknown => Err(self.unknown.clone()),
             InboxAnswer::Failed => Err(ToolError(String::from_utf8_lossy(&data).into_owned())),

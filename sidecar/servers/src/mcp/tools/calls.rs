@@ -170,7 +170,6 @@ impl Call<'_> {
         let wanted = Wanted {
             messages_max: given.messages_max,
             cursor: parse_optional("cursor", cursor)?,
-            knows_gaps: true,
             whole: given.whole,
         };
         let receive = async |until| match &inbox {
