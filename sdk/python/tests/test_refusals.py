@@ -120,14 +120,14 @@ async def test_first_connect_fails_with_advice_or_takes_the_first_node_that_work
         assert agent.node == "n1"
 
 
-async def test_server_without_refusals_is_refused():
+async def test_node_that_is_too_old_is_refused():
     async def old_node(reader, writer):
-        writer.write(b'INFO {"tidings":"0.2.0","headers":true}\r\n')
+        writer.write(b'INFO {"tidings":"0.3.0","headers":true,"tidings_refusals":true}\r\n')
         async for line in reader:
             if line == b"PING\r\n":
                 writer.write(b"PONG\r\n")
         writer.close()
 
     async with await asyncio.start_server(old_node, "127.0.0.1", 0) as server:
-        with pytest.raises(tidings.UnavailableError, match="newer node"):
+        with pytest.raises(tidings.UnavailableError, match="too old"):
             await tidings.connect(server.sockets[0].getsockname()[1])

@@ -67,7 +67,7 @@ export async function dial(options: ConnectOptions): Promise<nats.NatsConnection
 
 async function open(settings: nats.NodeConnectionOptions): Promise<nats.NatsConnection> {
   const client = await nats.connect(settings);
-  if (!(client.info && "tidings_refusals" in client.info)) {
+  if (!(client.info && "tidings_stream_push" in client.info)) {
     await client.close();
     const problem = `the server at ${client.getServer()} is not a Tidings node, or is too old for this SDK`;
     throw new UnavailableError("unavailable", `${problem}; upgrade it, or connect to another address`);

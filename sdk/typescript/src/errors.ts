@@ -109,8 +109,6 @@ const ERRORS_BY_CODE = new Map<string, typeof TidingsError>([
 export function errorOf({ error, code, retry_after_ms }: Refusal): TidingsError {
   // The node gives no code if its answer does not fit into a message, or if it cannot build the answer now.
   code ??= error.includes("too long") ? "too_large" : "unavailable";
-  if (error === "the node has no service of this name")
-    error = "the node is too old for this call: connect to one of version 0.4 or later";
   if (code === "rate") return new RateExceededError(code, error, retry_after_ms ?? 0);
   return new (ERRORS_BY_CODE.get(code) ?? TidingsError)(code, error);
 }

@@ -1,11 +1,10 @@
-/** Gets the chunks of a stream from the node, a page at a time. The node pushes them, unless it is of release 0.3. */
+/** Gets the chunks of a stream from the node, a page at a time, as the node pushes them. */
 
 import type { Msg } from "@nats-io/transport-node";
 import type { Connection } from "./connection.js";
 import { DisconnectedError, errorOf, invalid, type Refusal, UnavailableError } from "./errors.js";
 import { Mailbox } from "./mailbox.js";
-import type { CallOptions, Turns } from "./waiting.js";
-import { decodeBytes } from "./wire.js";
+import type { CallOptions } from "./waiting.js";
 
 interface Head {
   from: number;
@@ -16,12 +15,6 @@ interface Head {
 export interface Page extends Head {
   chunks: Uint8Array[];
 }
-
-/** The number of polls that a node keeps open for one client. */
-export const POLLS_MAX = 16;
-/** How long a poll waits for new chunks. The shorter time lets readers take turns. */
-const WAIT_MS = 2_000;
-const CROWDED_WAIT_MS = 500;
 
 /** One request to push a stream, on one connection. */
 class Push {
@@ -96,14 +89,12 @@ function parsePage(data: Uint8Array): Page {
 /** The pages of one stream, across reconnects. */
 export class Pages {
   readonly #connection: Connection;
-  readonly #polls: Turns;
   readonly #subject: string;
   readonly #signal: AbortSignal | undefined;
   #push: Push | undefined;
 
-  constructor(connection: Connection, polls: Turns, id: string, signal: AbortSignal | undefined) {
+  constructor(connection: Connection, id: string, signal: AbortSignal | undefined) {
     this.#connection = connection;
-    this.#polls = polls;
     this.#subject = `$TIDINGS.stream.${id}`;
     this.#signal = signal;
   }
@@ -118,9 +109,7 @@ export class Pages {
     const { link, requests } = this.#connection;
     return requests.repeat(this.#subject, { timeout: Infinity, signal: this.#signal }, async (signal) => {
       this.close();
-      // The next node may be of another release.
       while (!link.isReady) await requests.ping({ signal });
-      if (!("tidings_stream_push" in (link.client.info ?? {}))) return this.#poll(from, signal);
       this.#push = new Push(this.#connection, this.#subject, from);
       return this.#push.next({ timeout: requests.timeout, signal });
     });
@@ -135,16 +124,5 @@ export class Pages {
   close(): void {
     this.#push?.close();
     this.#push = undefined;
-  }
-
-  async #poll(from: number, signal: AbortSignal): Promise<Page> {
-    const { requests } = this.#connection;
-    const answer = await this.#polls.run(signal, () => {
-      const wait = this.#polls.areAllTaken ? CROWDED_WAIT_MS : WAIT_MS;
-      const payload = JSON.stringify({ from, wait: `${wait}ms` });
-      const options = { timeout: wait + requests.timeout, signal, isPoll: true };
-      return requests.call<Head & { chunks: (string | { base64: string })[] }>(this.#subject, payload, options);
-    });
-    return { ...answer, chunks: answer.chunks.map(decodeBytes) };
   }
 }

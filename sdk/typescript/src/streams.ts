@@ -7,7 +7,7 @@ import { describe, invalid, MissingChunksError, StreamFailedError, TidingsError 
 import type { GapOptions } from "./gaps.js";
 import type { Observer } from "./link.js";
 import { Payload } from "./message.js";
-import { Pages, POLLS_MAX } from "./stream-pages.js";
+import { Pages } from "./stream-pages.js";
 import { abortable, type CallOptions, Turns } from "./waiting.js";
 import { checked, duration } from "./wire.js";
 
@@ -62,9 +62,7 @@ export class StreamWriter implements AsyncDisposable {
       .query<{ stream: string; wait_for_reader?: true }>("$TIDINGS.stream.open", encode(request), { timeout })
       .then((answer) => new StreamWriter(connection, answer.stream, answer.wait_for_reader ?? false));
     try {
-      const opened = await (signal ? abortable(writer, signal) : writer);
-      if (waitForReader && !opened.#turns) throw invalid("waitForReader needs a node of release 0.4 or later");
-      return opened;
+      return await (signal ? abortable(writer, signal) : writer);
     } catch (error) {
       // A stream that nobody ends would count towards the connection's limit for ever.
       writer.then((unwanted) => unwanted.fail(error)).catch(() => {});
@@ -143,14 +141,13 @@ export class StreamWriter implements AsyncDisposable {
 /** The streams that an agent reads. */
 export class StreamReaders {
   readonly connection: Connection;
-  readonly #polls = new Turns(POLLS_MAX);
 
   constructor(connection: Connection) {
     this.connection = connection;
   }
 
   follow(id: string, options: FollowOptions): AsyncGenerator<Chunk, void, undefined> {
-    const pages = new Pages(this.connection, this.#polls, id, options.signal);
+    const pages = new Pages(this.connection, id, options.signal);
     const chunks = this.#read(pages, id, options);
     abandoned.register(chunks, pages);
     return chunks;

@@ -73,10 +73,6 @@ export class Turns {
     this.#free = count;
   }
 
-  get areAllTaken(): boolean {
-    return this.#free === 0;
-  }
-
   /** Runs the task in its turn, unless the signal aborts before that. */
   async run<T>(signal: AbortSignal, task: () => Promise<T> | T): Promise<T> {
     if (this.#free > 0) this.#free--;

@@ -1,6 +1,6 @@
 /** Working on jobs. */
 
-import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import type { Msg, MsgHdrs } from "@nats-io/transport-node";
 import type { Connection, Listener } from "./connection.js";
 import { encode, type Encoded } from "./encoding.js";
@@ -9,7 +9,7 @@ import type { Link, Observer } from "./link.js";
 import { Envelope } from "./message.js";
 import type { Requests } from "./requests.js";
 import { inTraceOf } from "./tracing.js";
-import { type CallOptions, TIMER_MAX_MS, Turns } from "./waiting.js";
+import { type CallOptions, Turns } from "./waiting.js";
 import { checked, duration, encodeHeaders } from "./wire.js";
 
 export interface WorkerOptions extends CallOptions {
@@ -98,11 +98,7 @@ export class Job extends Envelope {
   }
 
   /** @internal */
-  async postpone(delay: number): Promise<void> {
-    if (!this.signal.aborted && !("tidings_job_times" in (this.#link.client.info ?? {}))) {
-      warn(`the node is too old to postpone the job ${this.id}, so it waits in its slot`);
-      await sleep(Math.min(delay, TIMER_MAX_MS), undefined, { signal: this.signal }).catch(() => {});
-    }
+  postpone(delay: number): void {
     this.#send(".release", "", encodeHeaders(undefined, { "Tidings-After": duration(delay) }));
     this.#isAnswered = true;
   }
@@ -158,7 +154,7 @@ export class RunningJobs implements Observer {
       });
       answerResult(job, result);
     } catch (error) {
-      if (error instanceof RetryAfter) await job.postpone(error.delay);
+      if (error instanceof RetryAfter) job.postpone(error.delay);
       // systemd and terminals also send their signal to the handler's child processes.
       else answerFailure(job, error, this.#isFinishing ? ".release" : ".fail");
     } finally {

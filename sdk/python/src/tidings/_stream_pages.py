@@ -1,4 +1,4 @@
-"""Gets the chunks of a stream from the node, a page at a time. The node pushes them, unless it is of release 0.3."""
+"""Gets the chunks of a stream from the node, a page at a time, as the node pushes them."""
 
 import asyncio
 import itertools
@@ -8,14 +8,8 @@ from dataclasses import dataclass
 from . import errors
 from ._backlog import Backlog
 from ._connection import Connection, Observer
-from ._wire import Headers, bytes_from_json, duration, encode
+from ._wire import Headers, encode
 from .errors import DisconnectedError, TidingsError, UnavailableError, from_refusal
-
-POLLS_MAX = 16
-"""A node lets one connection poll this many streams at a time."""
-POLL_SECONDS = 1.0
-SHARED_POLL_SECONDS = 0.25
-"""How long a poll waits for chunks while other readers wait for their turn."""
 
 
 @dataclass(slots=True)
@@ -24,26 +18,6 @@ class Page:
     chunks: list[bytes]
     end: str | None
     reason: str | None
-
-
-class Polls:
-    """Lets any number of readers share the polls that the node allows."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
-        self._turns = asyncio.Semaphore(POLLS_MAX)
-        self._readers = 0
-
-    async def poll(self, subject: str, offset: int) -> Page:
-        self._readers += 1
-        try:
-            async with self._turns:
-                wait = POLL_SECONDS if self._readers <= POLLS_MAX else SHARED_POLL_SECONDS
-                request = encode({"from": offset, "wait": duration(wait)})
-                answer = await self._connection.call(subject, request, None, self._connection.deadline() + wait)
-        finally:
-            self._readers -= 1
-        return Page(answer["from"], [*map(bytes_from_json, answer["chunks"])], answer.get("end"), answer.get("reason"))
 
 
 class _Push(Observer):
@@ -100,9 +74,8 @@ class _Push(Observer):
 class Pages:
     """The pages of one stream, across reconnects."""
 
-    def __init__(self, connection: Connection, polls: Polls, id: str) -> None:
+    def __init__(self, connection: Connection, id: str) -> None:
         self._connection = connection
-        self._polls = polls
         self._subject = f"$TIDINGS.stream.{id}"
         self._push: _Push | None = None
 
@@ -132,8 +105,6 @@ class Pages:
     async def _request(self, offset: int, deadline: float) -> Page:
         connection = self._connection
         await connection.ready_for_request(deadline)
-        if not connection.link.info.get("tidings_stream_push"):
-            return await self._polls.poll(self._subject, offset)
         self._push = _Push(connection, self._subject, offset)
         try:
             async with asyncio.timeout(connection.timeout):

@@ -11,7 +11,7 @@ from typing import Self
 from ._connection import Connection
 from ._gaps import Gap, GapHandler, report
 from ._messages import Payload
-from ._stream_pages import Page, Pages, Polls
+from ._stream_pages import Page, Pages
 from ._wire import checked_name, duration, encode
 from .errors import DisconnectedError, InvalidError, MissingChunksError, StreamFailedError, TidingsError
 
@@ -103,7 +103,6 @@ class Streams:
     def __init__(self, connection: Connection, on_gap: GapHandler | None) -> None:
         self.connection = connection
         self.on_gap = on_gap
-        self.polls = Polls(connection)
 
     async def open(self, wait_for_reader: bool | float) -> StreamWriter:
         connection = self.connection
@@ -114,8 +113,6 @@ class Streams:
 
         async def attempt(deadline: float) -> StreamWriter:
             await connection.ready(deadline)
-            if wait_for_reader and not connection.link.info.get("tidings_stream_push"):
-                raise InvalidError("wait_for_reader needs a node of release 0.4 or later")
             generation = connection.generation  # The connection may be lost right after the answer.
             answer = await connection.call("$TIDINGS.stream.open", request, None, deadline)
             return (_WaitingWriter if wait_for_reader else StreamWriter)(connection, generation, answer["stream"])
@@ -143,7 +140,7 @@ class StreamReader:
         """The offset of the next chunk. Pass it to `follow` to resume later."""
         self._connection = streams.connection
         self._on_gap = on_gap
-        self._pages = Pages(streams.connection, streams.polls, id)
+        self._pages = Pages(streams.connection, id)
         self._page = Page(offset, [], None, None)
         self._chunks: deque[bytes] = deque()
         # A `break` does not tell an iterator that its loop has ended.

@@ -145,17 +145,10 @@ class Worker(Observer):
             self._interrupt(task)
 
     async def _run(self, job: Job) -> bytes:
-        async with self._slots:
-            try:
-                async with joining_threads():
-                    with trace_of(job.headers):
-                        outcome = self.handler(job)
-                        result = await outcome if inspect.isawaitable(outcome) else outcome
-            except RetryAfter as retry:
-                if not self._connection.link.info.get("tidings_job_times"):
-                    logger.warning("the node is too old to postpone the job %s, so it waits in its slot", job.id)
-                    await asyncio.sleep(retry.seconds)
-                raise
+        async with self._slots, joining_threads():
+            with trace_of(job.headers):
+                outcome = self.handler(job)
+                result = await outcome if inspect.isawaitable(outcome) else outcome
         return self._encode_result(job, result)
 
     def _encode_result(self, job: Job, result: object) -> bytes:

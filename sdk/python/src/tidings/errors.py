@@ -152,8 +152,6 @@ def job_failure(id: str, state: str, last_error: str | None) -> JobFailedError:
 def from_refusal(refusal: Mapping[str, Any]) -> TidingsError:
     """Translates a refusal of the node."""
     text = refusal["error"]
-    if text == "the node has no service of this name":
-        text = "the node is too old for this call: connect to one of version 0.4 or later"
     # The node gives no code if its answer does not fit into a message, or if it cannot build the answer now.
     code = refusal.get("code") or ("too_large" if "too long" in text else "unavailable")
     error = _CLASSES.get(code, TidingsError)(text, code)

@@ -19,7 +19,7 @@ pub struct DrainProgress {
     /// The node and its clients.
     #[serde(flatten)]
     pub drain: DrainAnswer,
-    /// Its jobs. `None` from a node of release 0.3, which hands nothing over.
+    /// Its jobs. Every node since release 0.4 reports them.
     pub jobs: Option<DrainJobs>,
     /// Whether the figures of the jobs are final, as they are in the last event of a drain.
     #[serde(default)]

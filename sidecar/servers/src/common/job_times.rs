@@ -1,7 +1,4 @@
 //! The options that delay a job or make it a schedule.
-//!
-//! A node of release 0.3 ignores unknown headers and parameters, and would run such a job at once. So
-//! such jobs also have a subject and a route of their own, which that release refuses.
 
 use std::time::Duration;
 

@@ -54,7 +54,6 @@ pub(super) struct Info {
     max_payload: usize,
     auth_required: bool,
     tidings_senders: bool,
-    tidings_jobs: bool,
     tidings_job_times: bool,
     tidings_stream_push: bool,
     pub(super) tidings_owner: Option<Owner>,
@@ -209,14 +208,13 @@ impl Client {
         .await
     }
 
-    /// Whether the node pushes streams, and lets their writers wait for readers.
-    pub(crate) fn has_stream_push(&self) -> bool {
-        self.info.tidings_stream_push
-    }
-
-    /// Whether the node knows due times, and the other requests about jobs that came with them.
-    pub(crate) fn has_job_times(&self) -> bool {
-        self.info.tidings_job_times
+    /// Fails unless the node pushes streams, and lets their writers wait for readers.
+    pub(crate) fn require_streams(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.info.tidings_stream_push,
+            "this server does not push streams: connect to a Tidings node of this version"
+        );
+        Ok(())
     }
 
     /// Whether the node requires credentials.
@@ -224,11 +222,11 @@ impl Client {
         self.info.auth_required
     }
 
-    /// Fails unless the node serves jobs.
+    /// Fails unless the node serves jobs, including delayed ones.
     pub(crate) fn require_jobs(&self) -> anyhow::Result<()> {
         ensure!(
-            self.info.tidings_jobs,
-            "this server has no jobs: connect to a Tidings node of this version"
+            self.info.tidings_job_times,
+            "this server has no jobs, or is too old: connect to a Tidings node of this version"
         );
         Ok(())
     }

@@ -57,7 +57,7 @@ impl Selected {
     }
 
     /// Returns the HTTP address of the first node that answers. Falls back to the usual address if
-    /// that node names none, as those of release 0.3 do.
+    /// that node names none.
     pub(super) async fn http(&self) -> anyhow::Result<Servers> {
         let found = match self {
             Self::Nothing => return Ok(Servers::usual_http()),

@@ -1,9 +1,6 @@
-//! Reads a stream page by page. The node pushes the pages, or is polled if it runs version 0.3.
-
-use std::time::Duration;
+//! Reads a stream page by page, as the node pushes it.
 
 use anyhow::{Context, bail};
-use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use memchr::memchr;
 use serde::Deserialize;
@@ -31,24 +28,16 @@ pub(crate) struct Page {
     credit: Option<Topic>,
 }
 
-/// The answer to a poll, or the first line of a pushed message.
+/// The first line of a pushed message.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Head {
     from: u64,
-    chunks: Vec<PolledChunk>,
     sizes: Vec<usize>,
     end: Option<String>,
     reason: Option<String>,
     error: Option<String>,
     code: String,
-}
-
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum PolledChunk {
-    Text(String),
-    Binary { base64: String },
 }
 
 impl StreamReader {
@@ -63,9 +52,6 @@ impl StreamReader {
 
     /// Waits for the next page. `from` is the offset after the previous one.
     pub(crate) async fn next(&mut self, client: &mut Client, from: u64) -> anyhow::Result<Page> {
-        if !client.has_stream_push() {
-            return self.poll(client, from).await;
-        }
         loop {
             if !std::mem::replace(&mut self.is_following, true) {
                 let query = json!({ "from": from, "push": true });
@@ -80,28 +66,13 @@ impl StreamReader {
             }
         }
     }
-
-    async fn poll(&self, client: &mut Client, from: u64) -> anyhow::Result<Page> {
-        let query = json!({ "from": from, "wait": format!("{}s", POLL_WAIT.as_secs()) });
-        let request = Message::new(self.subject.clone(), query.to_string());
-        let head: Head = client.ask(request, &self.inbox, POLL_WAIT).await?;
-        let mut content = Vec::new();
-        for chunk in &head.chunks {
-            match chunk {
-                PolledChunk::Text(text) => content.extend(text.as_bytes()),
-                PolledChunk::Binary { base64 } => content.extend(BASE64_STANDARD.decode(base64)?),
-            }
-        }
-        Ok(Page::new(head, content.into(), None))
-    }
 }
 
 impl Page {
     fn new(head: Head, content: Bytes, credit: Option<Topic>) -> Self {
-        let chunks = head.chunks.len() + head.sizes.len();
         Self {
             from: head.from,
-            next: head.from.saturating_add(chunks as u64),
+            next: head.from.saturating_add(head.sizes.len() as u64),
             content,
             end: head.end,
             reason: head.reason,
@@ -131,6 +102,3 @@ impl Page {
         client.send().await
     }
 }
-
-/// How long the node may wait for more chunks before it answers a poll.
-const POLL_WAIT: Duration = Duration::from_secs(5);

@@ -1,5 +1,5 @@
 use clap::Args;
-use reqwest::{Method, StatusCode};
+use reqwest::Method;
 use tidings::Scope;
 use tidings_servers::api::{AgentAnswer, AgentPageAnswer};
 
@@ -57,15 +57,7 @@ async fn next_page(args: &AgentsArgs, list: &AgentPageAnswer) -> anyhow::Result<
     let scope = args.scope.as_ref().map(|scope| ("scope", scope.as_str()));
     let query: Vec<_> = scope.into_iter().chain(after).collect();
     let asked = args.http.one(Method::GET, &["v1", "agents"], &query, None);
-    match asked.await {
-        Ok(page) => Ok(page.value),
-        Err(error) if format!("{error:#}").contains(&StatusCode::NOT_FOUND.to_string()) => {
-            Err(error.context(
-                "the node may be too old to list agents: ask a newer one, or try `tidings members '>'`",
-            ))
-        }
-        Err(error) => Err(error),
-    }
+    Ok(asked.await?.value)
 }
 
 fn cells(agent: &AgentAnswer) -> Vec<String> {

@@ -33,35 +33,29 @@ pub(crate) struct DrainArgs {
 /// Asks the node to drain, and waits for its end if the user wants that.
 pub(crate) async fn drain(args: &DrainArgs) -> anyhow::Result<()> {
     let http = args.http.one_node().await?;
-    let path = ["v1", "drain"];
-    let ask = |method| http.one::<DrainProgress>(method, &path, &[], None);
     // An idle node ends at once, so the events must be open before the drain begins.
-    let events = match args.wait && ask(Method::GET).await?.value.jobs.is_some() {
+    let events = match args.wait {
         true => Some(http.follow(&["v1", "drain", "events"], &[]).await?),
         false => None,
     };
-    let answer = ask(Method::POST).await?;
+    let answer = http
+        .one::<DrainProgress>(Method::POST, &["v1", "drain"], &[], None)
+        .await?;
     answer.print(|DrainProgress { drain, .. }| {
         format!("{} is draining; clients: {}\n", drain.node, drain.clients)
     })?;
-    if answer.value.jobs.is_none() {
-        output::write_stderr("the node is older than 0.4, and does not hand over its jobs");
-    }
-    if !args.wait {
+    let Some(events) = events else {
         return Ok(());
-    }
+    };
     let end = async {
-        let jobs = match events {
-            Some(events) => Some(show_progress(events).await?),
-            None => None,
-        };
-        if let Some(warning) = jobs.and_then(|jobs| jobs.warning()) {
+        let jobs = show_progress(events).await?;
+        if let Some(warning) = jobs.warning() {
             output::write_stderr(format_args!("warning: {warning}"));
         }
         while http.is_there(&answer.node).await? {
             sleep(CHECK_INTERVAL).await;
         }
-        match jobs.and_then(|jobs| jobs.problem()) {
+        match jobs.problem() {
             Some(problem) => bail!("the node has stopped, but {problem}"),
             None => Ok(()),
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tidings::{Message, Topic};
@@ -74,10 +74,6 @@ impl Requests {
         match serde_json::from_slice::<JobErrorAnswer>(&answer.payload) {
             // The node is stopping.
             Ok(refusal) if refusal.code == "ended" => Err(temporary(Refusal(refusal))),
-            Ok(refusal) if refusal.error == UNKNOWN_SUBJECT => bail!(
-                "the node at {} is too old for this request; connect to one of version 0.4 or later",
-                self.server
-            ),
             Ok(refusal) => Err(Refusal(refusal).into()),
             Err(_) => Ok(answer),
         }
@@ -132,6 +128,3 @@ async fn open_inbox(client: &mut Client) -> anyhow::Result<Topic> {
     client.flush().await?;
     Ok(inbox)
 }
-
-/// The answer of release 0.3 to timed jobs, deletions and bulk changes.
-const UNKNOWN_SUBJECT: &str = "the node has no service of this name";

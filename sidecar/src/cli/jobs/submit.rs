@@ -166,8 +166,7 @@ async fn store(
     is_key_new: bool,
 ) -> anyhow::Result<JobReceiptAnswer> {
     let mut first = submission.clone();
-    // An older node would pass the header on to the worker.
-    if is_key_new && requests.client.has_job_times() {
+    if is_key_new {
         first.headers = first.headers.with("Tidings-Key-Is-New", "true")?;
     }
     match requests.ask(first).await {

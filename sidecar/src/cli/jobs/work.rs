@@ -121,15 +121,11 @@ impl Worker {
 
     /// Works until it has made all its attempts or is stopped. An error kills the programs.
     async fn serve(&mut self, client: &mut Client, stop: &CancellationToken) -> anyhow::Result<()> {
-        // An older node would hand the job out again at once, whereas a failure has a backoff.
-        let retry_after = self.retry_after.filter(|_| client.has_job_times());
-        if retry_after != self.retry_after {
-            output::write_stderr(
-                "warning: the node is too old for --retry-after, so status 75 counts as a failure",
-            );
-        }
-        let mut attempts =
-            Attempts::new(client.payload_bytes_max(), self.streams_output, retry_after);
+        let mut attempts = Attempts::new(
+            client.payload_bytes_max(),
+            self.streams_output,
+            self.retry_after,
+        );
         let mut takes_jobs = true;
         while self.attempts_left != Some(0) && (takes_jobs || !attempts.is_empty()) {
             tokio::select! {

@@ -43,11 +43,7 @@ impl Starter {
 
     /// Like [`start`](Self::start), but fails unless the node has an HTTP address.
     pub(super) async fn start_with_http(&self, only_if_crashed: bool) -> anyhow::Result<Outcome> {
-        let mut node = self.start(only_if_crashed).await?;
-        if node.pid.is_none() && node.http.is_none() {
-            // A node of release 0.3 does not name its HTTP address.
-            node.http = LocalArgs::default().find()?.config()?.http;
-        }
+        let node = self.start(only_if_crashed).await?;
         ensure!(
             node.http.is_some(),
             "the node of this machine has no HTTP address; set `http` in its settings"

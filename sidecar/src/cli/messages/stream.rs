@@ -59,6 +59,7 @@ impl StreamCommand {
     pub(crate) async fn execute(self) -> anyhow::Result<()> {
         let (Self::Write { client, .. } | Self::Follow { client, .. }) = &self;
         let mut client = client.connect().await?;
+        client.require_streams()?;
         let inbox = client.open_inbox().await?;
         let node = Requests {
             client,
@@ -75,10 +76,6 @@ impl StreamCommand {
 }
 
 async fn write(mut node: Requests, wait_for_reader: Option<Duration>) -> anyhow::Result<()> {
-    ensure!(
-        wait_for_reader.is_none() || node.client.has_stream_push(),
-        "this node cannot wait for a reader: connect to a Tidings node of this version"
-    );
     let options = wait_for_reader.map(|time| {
         json!({ "wait_for_reader": humantime::format_duration(time).to_string() }).to_string()
     });

@@ -1,7 +1,6 @@
 """Connects to a node, starts one if it may, and explains failures."""
 
 import asyncio
-import json
 import os
 import ssl
 from collections.abc import Sequence
@@ -9,8 +8,7 @@ from typing import Any
 from urllib.parse import ParseResult
 
 from nats import errors
-from nats.aio.client import DEFAULT_BUFFER_SIZE, Client
-from nats.aio.transport import TcpTransport, WebSocketTransport
+from nats.aio.client import Client
 
 from .._program import start_node
 from .._wire import logger
@@ -88,27 +86,6 @@ class Dialer:
                 await start_node(self._local, "--if-crashed")
             except UnavailableError as error:
                 logger.info("%s", error)
-
-    async def read_greeting(self, client: Client, url: ParseResult) -> dict[str, Any]:
-        """Reads the greeting on a second connection, for a node of release 0.3, which does not repeat it on request."""
-        limits = (DEFAULT_BUFFER_SIZE, self.options["connect_timeout"])
-        is_web = url.scheme in ("ws", "wss")
-        transport: Any = WebSocketTransport(self.options.get("ws_connection_headers")) if is_web else TcpTransport()  # type: ignore[no-untyped-call]
-        try:
-            if is_web and (url.scheme == "wss" or "tls" in self.options):
-                await transport.connect_tls(url._replace(scheme="wss"), client.ssl_context, *limits)
-            else:
-                await transport.connect(url, *limits)
-                if self.options.get("tls_handshake_first"):
-                    await transport.connect_tls(self.options.get("tls_hostname", url), client.ssl_context, *limits)
-            line = await asyncio.wait_for(transport.readline(), self.options["connect_timeout"])
-        finally:
-            transport.close()
-            await transport.wait_closed()
-        if not line.startswith(b"INFO "):
-            raise errors.UnexpectedEOF
-        greeting: dict[str, Any] = json.loads(line.removeprefix(b"INFO "))
-        return greeting
 
 
 def _credentials(addresses: list[Address], scope: str | None, options: dict[str, Any]) -> dict[str, str]:

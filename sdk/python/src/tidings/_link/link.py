@@ -130,12 +130,13 @@ class Link:
         self._reported_info = None
         await Client.publish(client, INFO)
         await client.flush()
-        info = self._reported_info or await self._dialer.read_greeting(client, url)
-        if not info.get("tidings_refusals"):
-            found = f"runs Tidings {info['tidings']}" if "tidings" in info else "is not a Tidings node"
-            raise UnavailableError(f"the server at {url.geturl()} {found}, but this SDK needs a newer node")
         if not client.is_connected or client.stats["reconnects"] != reconnects:
             raise errors.ConnectionReconnectingError
+        if not (info := self._reported_info):
+            raise UnavailableError(
+                f"the server at {url.geturl()} is not a Tidings node, or is too old for this SDK; "
+                "upgrade it, or connect to another address"
+            )
         if (owner := info.get("tidings_owner")) and hasattr(os, "geteuid") and owner["uid"] != os.geteuid():
             _warn_of_owner(url.netloc, owner.get("name") or owner["uid"])
         self.info = info

@@ -50,7 +50,6 @@ pub(super) enum Report {
     Fail,
     Reject,
     Release,
-    /// It is not an option of `release`, which a node of release 0.3 would ignore.
     Retry,
     Progress,
 }
