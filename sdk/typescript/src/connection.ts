@@ -4,23 +4,26 @@ import { randomUUID } from "node:crypto";
 import * as nats from "@nats-io/transport-node";
 import { type ConnectOptions, dial } from "./dial.js";
 import type { Encoded } from "./encoding.js";
-import { disconnected, errorOf, type Refusal, type TidingsError, warn } from "./errors.js";
+import { disconnected, errorOf, type Refusal, TidingsError, warn } from "./errors.js";
 import { type Gap, type GapHandler, reportGap } from "./gaps.js";
 import { Link, type Observer } from "./link.js";
 import { headersOf, type RequestOptions, Requests } from "./requests.js";
 import { type CallOptions, Turns } from "./waiting.js";
-import { hasWildcard } from "./wire.js";
+import { encodeHeaders, hasWildcard } from "./wire.js";
 
 /** The most that waits for a connection in messages without a confirmation. One more message is refused. */
 const UNSENT_BYTES_MAX = 8 << 20;
 const MESSAGE_OVERHEAD_BYTES = 256;
 const GAPS = "$TIDINGS.gaps";
+const PRESENCE = "$TIDINGS.presence.";
 
 type Loss = { event: "missed"; messages: number } | { event: "gap"; to: string; frames: number | null };
 
 export interface Listener {
   subject: string;
   queue?: string | undefined;
+  /** The encoded metadata with which the subscription begins on each connection. `setMetadata` changes it. */
+  metadata?: string;
   /** Must not throw, because that would end the client's reading from the socket. */
   receive(message: nats.Msg): void;
   /** The node has refused the subscription, or has ended it because the permissions have changed. */
@@ -34,7 +37,9 @@ export class Connection implements Observer {
   /** Equal for the agents that have connected to the same nodes with the same name and credentials. */
   readonly login: string;
   readonly #onGap: GapHandler | undefined;
-  readonly #listeners = new Map<Listener, nats.Subscription>();
+  /** A listener with metadata has no subscription while the link is down. */
+  readonly #listeners = new Map<Listener, nats.Subscription | undefined>();
+  readonly #listenersBySubject = new Map<string, Set<Listener>>();
   /** The subjects of the messages that wait for a pong as their confirmation, with their refusals. */
   readonly #confirming = new Map<string, TidingsError | undefined>();
   readonly #confirmationTurns = new Turns(1);
@@ -81,6 +86,38 @@ export class Connection implements Observer {
   /** Subscribes. A refusal arrives before the answer to the next ping. */
   listen(listener: Listener): void {
     this.link.checkOpen();
+    if (listener.metadata && !this.link.isUp) this.#listeners.set(listener, undefined);
+    else this.#subscribe(listener);
+    const siblings = this.#listenersBySubject.get(listener.subject) ?? new Set();
+    this.#listenersBySubject.set(listener.subject, siblings.add(listener));
+  }
+
+  /** Whether all subscriptions to a subject have this metadata without a call of `setMetadata`. */
+  hasMetadata(subject: string, metadata: string): boolean {
+    const siblings = [...(this.#listenersBySubject.get(subject) ?? [])];
+    return this.#attachesMetadata && siblings.every((listener) => listener.metadata === metadata);
+  }
+
+  /** Replaces the metadata of all subscriptions to a subject. */
+  async setMetadata(subject: string, metadata: string, signal: AbortSignal): Promise<void> {
+    let siblings: Listener[] = [];
+    // The request does not affect the subscriptions that follow it.
+    const onSent = () => void (siblings = [...(this.#listenersBySubject.get(subject) ?? [])]);
+    await this.requests.call(PRESENCE + subject, metadata, { signal, onSent });
+    for (const listener of siblings) listener.metadata = metadata;
+  }
+
+  /** Whether the node takes metadata together with a subscription. A node of release 0.4 does not. */
+  get #attachesMetadata(): boolean {
+    return "tidings_sub_metadata" in (this.link.client.info ?? {});
+  }
+
+  #subscribe(listener: Listener): void {
+    if (listener.metadata && this.#attachesMetadata) {
+      // If the node does not accept the metadata, it refuses the subscription.
+      const headers = encodeHeaders({ "Tidings-Subscription": "next" });
+      this.link.send(PRESENCE + listener.subject, listener.metadata, headers && { headers });
+    }
     const { inbox } = this.requests;
     // A pattern such as `>` covers the agent's own answers, and the node may send a refusal to it alone.
     const coversInbox =
@@ -109,6 +146,8 @@ export class Connection implements Observer {
   drop(listener: Listener): void {
     this.#listeners.get(listener)?.unsubscribe();
     this.#listeners.delete(listener);
+    const siblings = this.#listenersBySubject.get(listener.subject);
+    if (siblings?.delete(listener) && siblings.size === 0) this.#listenersBySubject.delete(listener.subject);
   }
 
   /** Unsubscribes, and returns when the listener has received the messages that were under way. */
@@ -169,6 +208,25 @@ export class Connection implements Observer {
 
   disconnected(): void {
     this.#noteLoss(this.link.unflushedCount);
+    // The client would restore these subscriptions by itself, without their metadata.
+    for (const [listener, subscription] of this.#listeners) {
+      if (!listener.metadata) continue;
+      subscription?.unsubscribe();
+      this.#listeners.set(listener, undefined);
+    }
+  }
+
+  reconnected(): void {
+    for (const [listener, subscription] of this.#listeners) {
+      if (subscription || !listener.metadata) continue;
+      try {
+        this.#subscribe(listener);
+        if (!this.#attachesMetadata) this.link.send(PRESENCE + listener.subject, listener.metadata);
+      } catch (error) {
+        this.drop(listener);
+        listener.refused(error instanceof TidingsError ? error : this.link.closedError());
+      }
+    }
   }
 
   closed(): void {
@@ -227,13 +285,13 @@ export class Connection implements Observer {
     else this.#unreported ??= error;
   }
 
-  #refuseSubscription({ subject, queue, sid }: Refusal, error: TidingsError): void {
+  #refuseSubscription({ subject, queue, refused_sid, sid = refused_sid }: Refusal, error: TidingsError): void {
     if (subject === GAPS) return;
     if (subject === `${this.requests.inbox}*`) return this.requests.refuseInbox(error);
-    // Of several equal subscriptions, the node refuses the newest.
+    // A node of release 0.4 names no id for a new subscription. Of several equal ones, it refuses the newest.
     const [listener] =
       [...this.#listeners].findLast(([candidate, subscription]) =>
-        sid ? String(subscription.getID()) === sid : candidate.subject === subject && candidate.queue === queue,
+        sid ? String(subscription?.getID()) === sid : candidate.subject === subject && candidate.queue === queue,
       ) ?? [];
     if (!listener) return warn(`the node has refused a subscription: ${error.message}`);
     this.drop(listener);

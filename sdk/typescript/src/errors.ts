@@ -87,6 +87,7 @@ export interface Refusal {
   subject?: string;
   queue?: string;
   sid?: string;
+  refused_sid?: string;
   retry_after_ms?: number;
 }
 

@@ -37,7 +37,6 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
   readonly #listener: Listener;
   readonly #observer: Observer;
   readonly #reportGap: (reason: Gap["reason"], count?: number) => void;
-  #metadata = "";
   #everywhere = false;
   #isRestoring = false;
 
@@ -49,8 +48,9 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
     options: JoinOptions,
   ): Promise<Subscription> {
     const subscription = new Subscription(connection, barrier, topic, options);
+    const { metadata = "" } = subscription.#listener;
     try {
-      await subscription.#announce(options.metadata, options);
+      await subscription.#announce((signal) => subscription.#confirm(signal, metadata), options);
     } catch (error) {
       subscription.#end();
       throw error;
@@ -62,7 +62,7 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
     connection: Connection,
     barrier: Barrier,
     topic: string,
-    { queue, onGap, backlogMax, backlogBytesMax }: JoinOptions,
+    { metadata, queue, onGap, backlogMax, backlogBytesMax }: JoinOptions,
   ) {
     this.topic = checked(topic);
     // Both names are part of one line of the protocol.
@@ -75,6 +75,7 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
     this.#listener = {
       subject: topic,
       queue,
+      metadata: metadata === undefined ? "" : toJson(metadata),
       receive: (received) => this.#mailbox.push(new Message(received, connection), connection.sizeOf(received)),
       refused: (error) => this.#end(error),
     };
@@ -94,12 +95,13 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
   }
 
   get metadata(): Metadata {
-    return JSON.parse(this.#metadata || "{}") as Metadata;
+    return JSON.parse(this.#listener.metadata || "{}") as Metadata;
   }
 
   /** Replaces the metadata of the agent's subscriptions to this topic, and returns when every node knows it. */
   async setMetadata(metadata: object, options: CallOptions = {}): Promise<void> {
-    await this.#announce(metadata, options);
+    const encoded = toJson(metadata);
+    await this.#announce((signal) => this.#update(signal, encoded), options);
   }
 
   /** Returns the next message. It waits without a limit unless you give one. */
@@ -128,22 +130,24 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
     return this.leave();
   }
 
-  get #presence(): string {
-    return `$TIDINGS.presence.${this.topic}`;
+  /** Waits until the node has accepted the subscription, and gives its metadata to the others of this topic. */
+  async #confirm(signal: AbortSignal, metadata: string): Promise<void> {
+    await this.#connection.requests.ping({ signal }).finally(() => this.#checkJoined());
+    if (metadata && !this.#connection.hasMetadata(this.topic, metadata)) await this.#update(signal, metadata);
   }
 
-  async #announce(metadata: object | undefined, { timeout, signal, waitForAll = true }: JoinOptions): Promise<void> {
-    const { requests, link } = this.#connection;
-    const encoded = metadata === undefined ? "" : toJson(metadata);
-    await requests.repeat(`the subscription to ${this.topic}`, { timeout, signal }, async (signal) => {
-      const confirmed = encoded ? requests.call(this.#presence, encoded, { signal }) : requests.ping({ signal });
-      // The refusal of the subscription is the cause of any error about its metadata.
-      await confirmed.finally(() => this.#checkJoined());
-      if (encoded) {
-        this.#metadata = encoded;
-        // Subscriptions to one topic share their metadata, so the newest value must be restored last.
-        if (link.observers.delete(this.#observer)) link.observers.add(this.#observer);
-      }
+  async #update(signal: AbortSignal, metadata: string): Promise<void> {
+    // The end of the subscription is the cause of any error about its metadata.
+    await this.#connection.setMetadata(this.topic, metadata, signal).finally(() => this.#checkJoined());
+  }
+
+  /** Repeats a change until the agent's node has accepted it, and then waits for the other nodes. */
+  async #announce(
+    change: (signal: AbortSignal) => Promise<void>,
+    { timeout, signal, waitForAll = true }: JoinOptions,
+  ): Promise<void> {
+    await this.#connection.requests.repeat(`the subscription to ${this.topic}`, { timeout, signal }, async (signal) => {
+      await change(signal);
       if (waitForAll) this.#everywhere = await this.#barrier.pass(signal);
     });
   }
@@ -154,8 +158,7 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
 
   /** Reports the gap only when all nodes deliver again, so that state that the handler reloads stays current. */
   async #restore(): Promise<void> {
-    const { requests, link } = this.#connection;
-    if (this.#metadata) link.client.publish(this.#presence, this.#metadata);
+    const { requests } = this.#connection;
     if (this.#isRestoring) return;
     this.#isRestoring = true;
     const passed = requests.repeat("the barrier", { timeout: Infinity }, (signal) => this.#barrier.pass(signal));

@@ -38,6 +38,7 @@ SETTLING_SECONDS = 5
 CONFIRM_SECONDS = 1
 """How long after an unconfirmed message the node is asked for it, so that a later loss does not cast doubt on it."""
 ATTEMPT_PREFIX = "$TIDINGS.job.attempt."
+PRESENCE_PREFIX = "$TIDINGS.presence."
 
 
 class Observer:
@@ -120,6 +121,11 @@ class Connection:
         return self._inbox_refusal is None
 
     @property
+    def attaches_metadata(self) -> bool:
+        """Whether the node takes metadata together with a subscription. A node of release 0.4 does not."""
+        return bool(self.link.info.get("tidings_sub_metadata"))
+
+    @property
     def is_settling(self) -> bool:
         return self.loop.time() < self._restored_at + SETTLING_SECONDS
 
@@ -200,15 +206,20 @@ class Connection:
             raise error
 
     async def listen(
-        self, subject: str, queue: str, receiver: Receiver, on_ended: Callable[[TidingsError], None]
+        self,
+        subject: str,
+        queue: str,
+        receiver: Receiver,
+        on_ended: Callable[[TidingsError], None],
+        metadata: bytes = b"",
     ) -> Listener:
         """Subscribes and raises a refusal. If the node refuses the subscription later, calls `on_ended`."""
 
         async def attempt(deadline: float) -> Listener:
             await self.ready(deadline)
-            listener = Listener(subject, queue, receiver, on_ended)
+            listener = Listener(subject, queue, receiver, on_ended, metadata)
+            self._subscribe(listener)
             self._listeners[listener] = None
-            self.link.session.subscribe(listener)
             try:
                 await self.round_trip(deadline, ("subscribe", subject))
             except BaseException:
@@ -217,6 +228,12 @@ class Connection:
             return listener
 
         return await self.repeating(attempt, self.deadline())
+
+    def _subscribe(self, listener: Listener) -> None:
+        if listener.metadata and self.attaches_metadata:
+            # If the node does not accept the metadata, it refuses the subscription.
+            self.send(PRESENCE_PREFIX + listener.subject, listener.metadata, {"Tidings-Subscription": "next"})
+        self.link.session.subscribe(listener)
 
     def stop_listening(self, listener: Listener | None) -> None:
         """Unsubscribes. Messages that are under way still reach the receiver until `forget` is called."""
@@ -416,8 +433,12 @@ class Connection:
                 future.set_exception(DisconnectedError(reason))
 
     def on_restored(self) -> None:
-        for listener in self._listeners:
-            self.link.session.subscribe(listener)
+        for listener in [*self._listeners]:
+            try:
+                self._subscribe(listener)
+            except TooLargeError as error:
+                self.forget(listener)
+                listener.on_ended(error)
         self._restored_at = self.loop.time()
         self._set_up(True)
         self._restoring = [self.spawn(observer._on_restored()) for observer in self.observers]

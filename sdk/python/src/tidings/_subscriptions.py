@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Self
 
 from ._backlog import Backlog
-from ._connection import Connection, Observer
+from ._connection import PRESENCE_PREFIX, Connection, Observer
 from ._gaps import Gap, GapHandler, GapReason, report
 from ._link.session import Listener
 from ._messages import Message
@@ -125,7 +125,7 @@ class Subscriptions(Observer):
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
         self.metadata: dict[str, bytes] = {}
-        """The encoded metadata by topic. The node sets it for all of a connection's subscriptions to a topic."""
+        """The encoded metadata by topic. All of the agent's subscriptions to a topic share it."""
         self.on_missed: set[Callable[[], None]] = set()
         """Functions to call when the node has dropped messages for this agent."""
         self._by_topic: dict[str, list[Subscription]] = {}
@@ -145,11 +145,13 @@ class Subscriptions(Observer):
         topic = checked_name(subscription.topic)
         queue = "" if subscription.queue is None else checked_name(subscription.queue, "queue group")
         encoded = _encode_metadata(metadata)
-        subscription._listener = await self.connection.listen(topic, queue, subscription._receive, subscription._end)
+        initial = encoded or self.metadata.get(topic, b"")
+        subscription._listener = await self.connection.listen(
+            topic, queue, subscription._receive, subscription._end, initial
+        )
         self._by_topic.setdefault(topic, []).append(subscription)
         try:
-            if encoded := encoded or self.metadata.get(topic, b""):
-                await self.set_metadata(topic, encoded)
+            await self._share_metadata(topic, encoded or self.metadata.get(topic, initial))
             if wait_for_all:
                 subscription.everywhere = await self.barrier()
         except BaseException:
@@ -165,6 +167,17 @@ class Subscriptions(Observer):
                 del self._by_topic[subscription.topic]
                 self.metadata.pop(subscription.topic, None)
 
+    def _listeners_of(self, topic: str) -> list[Listener]:
+        return [sibling._listener for sibling in self._by_topic[topic] if sibling._listener]
+
+    async def _share_metadata(self, topic: str, encoded: bytes) -> None:
+        """Gives this metadata to all subscriptions to the topic, unless they have begun with it."""
+        differs = any(listener.metadata != encoded for listener in self._listeners_of(topic))
+        if differs or (encoded and not self.connection.attaches_metadata):
+            await self.set_metadata(topic, encoded)
+        elif encoded:
+            self.metadata[topic] = encoded
+
     async def set_metadata(self, topic: str, encoded: bytes | None) -> None:
         """Sets the metadata, or with None restores it."""
 
@@ -172,9 +185,11 @@ class Subscriptions(Observer):
             await self.connection.ready(deadline)
             if topic in self._by_topic:
                 payload = self.metadata.get(topic, b"") if encoded is None else encoded
-                await self.connection.send_confirmed(f"$TIDINGS.presence.{topic}", payload, None, deadline)
+                await self.connection.send_confirmed(PRESENCE_PREFIX + topic, payload, None, deadline)
             if topic in self._by_topic and encoded is not None:
                 self.metadata[topic] = encoded
+                for listener in self._listeners_of(topic):
+                    listener.metadata = encoded
 
         await self.connection.repeating(attempt, self.connection.deadline())
 
@@ -220,7 +235,7 @@ class Subscriptions(Observer):
         subscriptions = self._all()
         if not subscriptions:
             return
-        topics = [*self.metadata]
+        topics = [] if self.connection.attaches_metadata else [*self.metadata]
         outcomes = await asyncio.gather(*(self.set_metadata(topic, None) for topic in topics), return_exceptions=True)
         for topic, error in zip(topics, outcomes, strict=True):
             if error:

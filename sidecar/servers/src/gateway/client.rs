@@ -12,6 +12,7 @@ mod no_responders;
 mod node_requests;
 mod pages;
 mod pending_requests;
+mod presence;
 mod questions;
 mod refusals;
 mod stream_requests;
@@ -43,6 +44,7 @@ use crate::common::audience;
 use acks::PendingAcks;
 use jobs::ClientJobs;
 use pending_requests::PendingRequests;
+use presence::NextMetadata;
 use questions::Questions;
 use streams::ClientStreams;
 use tidings::assured::Outcomes;
@@ -61,6 +63,8 @@ pub(super) struct Client {
     /// Tags by `sid`, the client's own name for a subscription.
     tags: HashMap<Box<str>, u64>,
     last_tag: u64,
+    /// The metadata that the client has sent for a subscription that it has yet to make.
+    next_metadata: NextMetadata,
     /// The tag of the subscription that got the node's last direct answer, which saves a search.
     last_inbox: u64,
     /// Whether a PING was answered since the last CONNECT.
@@ -108,6 +112,7 @@ impl Client {
             subscriptions: FxHashMap::default(),
             tags: HashMap::new(),
             last_tag: 0,
+            next_metadata: NextMetadata::default(),
             last_inbox: 0,
             is_first_ping_answered: false,
             receipts: None,

@@ -56,6 +56,7 @@ pub(super) struct Info {
     tidings_senders: bool,
     tidings_job_times: bool,
     tidings_stream_push: bool,
+    tidings_sub_metadata: bool,
     pub(super) tidings_owner: Option<Owner>,
     pub(super) tls_required: bool,
     pub(super) tls_available: bool,
@@ -196,6 +197,31 @@ impl Client {
             Some(queue) => format!("SUB {pattern} {queue} {sid}\r\n"),
         })
         .await
+    }
+
+    /// [Subscribes](Self::subscribe) as a member that has this metadata from its first moment. At a
+    /// node that cannot do that, the metadata follows the subscription.
+    pub(crate) async fn subscribe_with(
+        &mut self,
+        pattern: &Pattern,
+        queue: Option<&QueueGroup>,
+        metadata: &Metadata,
+    ) -> anyhow::Result<()> {
+        const HEADERS: &str = "NATS/1.0\r\nTidings-Subscription: next\r\n\r\n";
+        if metadata.is_empty() {
+            return self.subscribe(pattern, queue).await;
+        }
+        if !self.info.tidings_sub_metadata {
+            self.subscribe(pattern, queue).await?;
+            return self.update(pattern, metadata).await;
+        }
+        let json = metadata.as_json();
+        let sizes = format!("{} {}", HEADERS.len(), HEADERS.len() + json.len());
+        self.write(format!(
+            "HPUB $TIDINGS.presence.{pattern} {sizes}\r\n{HEADERS}{json}\r\n"
+        ))
+        .await?;
+        self.subscribe(pattern, queue).await
     }
 
     /// Ends the newest subscription, at once or when it has had `max` messages.
@@ -591,6 +617,29 @@ mod tests {
             error,
             "payload and headers have 12 bytes, the node's limit is 10"
         );
+    }
+
+    #[tokio::test]
+    async fn metadata_precedes_its_subscription_if_the_node_allows_that() {
+        let one_step = "HPUB $TIDINGS.presence.a 40 47\r\n\
+            NATS/1.0\r\nTidings-Subscription: next\r\n\r\n{\"n\":1}\r\nSUB a 1\r\n";
+        let two_steps = "SUB a 1\r\nPUB $TIDINGS.presence.a 7\r\n{\"n\":1}\r\n";
+        let pattern = Pattern::parse("a").unwrap();
+        let metadata = Metadata::parse(r#"{"n":1}"#).unwrap();
+        for (info, expected) in [
+            ("INFO {\"tidings_sub_metadata\":true}\r\n", one_step),
+            (INFO, two_steps),
+        ] {
+            let (client, mut node) = client_of(info).await;
+            let mut client = client.unwrap();
+            let subscribed = client.subscribe_with(&pattern, None, &metadata).await;
+            subscribed.unwrap();
+            client.send().await.unwrap();
+            drop(client);
+            let mut sent = String::new();
+            node.read_to_string(&mut sent).await.unwrap();
+            assert_eq!(sent, expected);
+        }
     }
 
     #[test]

@@ -246,12 +246,10 @@ impl Subscription {
             client.ask_for_senders().await?;
         }
         for pattern in &self.patterns {
-            client.subscribe(pattern, self.queue.as_ref()).await?;
-        }
-        if !self.metadata.is_empty() {
-            for pattern in &self.patterns {
-                client.update(pattern, &self.metadata).await?;
-            }
+            let queue = self.queue.as_ref();
+            client
+                .subscribe_with(pattern, queue, &self.metadata)
+                .await?;
         }
         client.flush().await?;
         Ok(match self.barrier {

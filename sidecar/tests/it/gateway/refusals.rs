@@ -89,6 +89,60 @@ async fn each_refusal_is_a_message_with_a_code_and_the_connection_stays_open() {
 }
 
 #[tokio::test]
+async fn subscription_whose_metadata_is_refused_makes_no_member() {
+    let token = hash_token("t");
+    let access = format!(
+        r#"
+        identities = [{{ name = "worker", role = "worker", token = "{token}" }}]
+        [roles.worker]
+        publish.allow = ["$TIDINGS.presence.open"]
+        subscribe.deny = ["secret"]
+        "#
+    );
+    let config = Config {
+        client: "127.0.0.1:0".parse().ok(),
+        http: None,
+        access: toml::from_str(&access).unwrap(),
+        ..Config::default()
+    };
+    let sidecar = Sidecar::start(config, None).await.unwrap();
+    let mut client = Client::connect(&sidecar.client_addr().unwrap().to_string()).await;
+    let options = json!({ "verbose": false, "headers": true, "auth_token": "t" });
+    let greeting = format!("CONNECT {options}\r\nSUB $TIDINGS.refusals r\r\n");
+    client.send(greeting).await;
+    let mut agent = Agent::new(client, "a").await;
+
+    let large = json!({ "note": "x".repeat(2_000) }).to_string();
+    for (topic, metadata, code, reason) in [
+        ("open", "1", "invalid", "must be a JSON object"),
+        ("open", &large, "invalid", "metadata_bytes_max"),
+        (
+            "plain",
+            "{}",
+            "denied",
+            "publish on $TIDINGS.presence.plain",
+        ),
+        ("secret", "{}", "denied", "subscribe to secret"),
+    ] {
+        let subject = format!("$TIDINGS.presence.{topic}");
+        let next = publish(&subject, &["Tidings-Subscription: next"], metadata);
+        agent.client.send(next).await;
+        agent.client.send(format!("SUB {topic} 7\r\n")).await;
+        let refusal: Value = serde_json::from_str(&agent.next().await.payload).unwrap();
+        assert_eq!(refusal["operation"], "subscribe", "{refusal}");
+        assert_eq!(refusal["refused_sid"], "7", "{refusal}");
+        assert_eq!(refusal["code"], code, "{refusal}");
+        let error = refusal["error"].as_str().unwrap();
+        assert!(error.contains(reason), "{refusal}");
+        let pattern = Pattern::parse(topic).unwrap();
+        let members = sidecar.node().members(&Scope::default(), &pattern);
+        assert!(members.is_empty(), "{members:?}");
+    }
+    // The refused metadata does not affect the next attempt.
+    agent.client.tell("SUB plain 7\r\n").await;
+}
+
+#[tokio::test]
 async fn confirmed_message_arrives_without_a_reply_subject() {
     let gateway = start().await;
     let mut publisher = Agent::of(&gateway, "publisher").await;

@@ -278,6 +278,29 @@ async fn client_can_set_its_metadata() {
 }
 
 #[tokio::test]
+async fn subscription_begins_with_the_metadata_that_was_sent_for_it() {
+    let gateway = start().await;
+    let mut client = gateway.client(QUIET).await;
+    let next = ["Tidings-Subscription: next"];
+    client.tell("SUB a earlier\r\n").await;
+    client
+        .tell(agent::publish("$TIDINGS.presence.a", &next, r#"{"n":1}"#))
+        .await;
+    client
+        .tell("SUB b other\r\nSUB a crew next\r\nSUB a later\r\n")
+        .await;
+    let metadata_of = |topic| {
+        let pattern = Pattern::parse(topic).unwrap();
+        let mut members = gateway.node.members(&Scope::default(), &pattern);
+        members.sort_by_key(|member| member.queue.is_none());
+        let metadata = members.iter().map(|member| member.metadata.to_string());
+        metadata.collect::<Vec<_>>()
+    };
+    assert_eq!(metadata_of("a"), [r#"{"n":1}"#, "{}", "{}"]);
+    assert_eq!(metadata_of("b"), ["{}"]);
+}
+
+#[tokio::test]
 async fn requests_to_the_node_are_not_broadcast() {
     let gateway = start().await;
     let mut client = gateway.client(QUIET).await;

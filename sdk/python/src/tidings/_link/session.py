@@ -42,6 +42,8 @@ class Listener:
     queue: str
     receiver: Receiver
     on_ended: Callable[[TidingsError], None]
+    metadata: bytes = b""
+    """The metadata with which it begins on each connection, if the node can attach metadata to a subscription."""
     is_forgotten: bool = False
     number: int = 0
     """Its position among the subscriptions of the client, by which the node names it."""

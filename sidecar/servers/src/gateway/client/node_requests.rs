@@ -5,20 +5,20 @@ use bytes::Bytes;
 use serde_json::json;
 use tidings::access::Operation;
 use tidings::errors::BroadcastError;
-use tidings::{Headers, Message, Metadata, Pattern, Receipt, Session, Topic};
+use tidings::{Headers, Message, Pattern, Receipt, Topic};
 use tracing::debug;
 
 use super::acks::ACK;
 use super::info::INFO;
 use super::jobs::JOB_PREFIX;
 use super::pending_requests::AnswerTarget;
+use super::presence::{self, set_presence};
 use super::streams::follows::CREDIT_PREFIX;
 use super::{Client, PUBLISH_PREFIX, not_published, refusals, reply_to};
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::{NO_SERVICE, Publication};
 use crate::gateway::protocol::repeats::Repeats;
 use crate::gateway::protocol::reply;
-use crate::log::with_cause;
 
 impl Client {
     /// Publishes an answer on the reply subject, or the error `too_long`
@@ -124,6 +124,10 @@ impl Client {
         request: &str,
         publication: &Publication<'_>,
     ) -> Result<usize, ClientError> {
+        let node = &self.context.node;
+        if self.next_metadata.keep(publication, node, &self.session) {
+            return self.finish_request(publication, Ok(Some(presence::answer(0))));
+        }
         let subject = publication.subject;
         let operation = Operation::of_subject(subject);
         let is_for_jobs = subject.starts_with(JOB_PREFIX);
@@ -261,22 +265,4 @@ impl Client {
             Err(error) => not_published(subject, error),
         }
     }
-}
-
-/// Sets the metadata of the session's memberships in a topic or pattern. An empty payload removes
-/// it. Returns the answer and the number of memberships, or a readable error if nothing was done.
-fn set_presence(
-    session: &Session,
-    pattern: &str,
-    payload: &[u8],
-) -> anyhow::Result<(String, usize)> {
-    let pattern = Pattern::parse(pattern)?;
-    let metadata = match payload {
-        [] => Ok(Metadata::default()),
-        json => Metadata::parse(str::from_utf8(json)?),
-    };
-    let metadata = metadata.map_err(|error| anyhow!(with_cause(&error)))?;
-    let members = session.update_all(&pattern, metadata);
-    let members = members.map_err(|error| anyhow!(with_cause(&error)))?;
-    Ok((json!({ "members": members }).to_string(), members))
 }

@@ -23,8 +23,11 @@ impl Client {
     pub(super) fn refuse(&mut self, op: &Op<'_>, error: ClientError) -> Result<(), ClientError> {
         debug!(%error, "refused a client's operation");
         if self.refusals.is_some()
-            && let Some(refusal) = self.refusal_of(op, &error)
+            && let Some(mut refusal) = self.refusal_of(op, &error)
         {
+            if let Op::Subscribe { sid, .. } = op {
+                refusal.refused_sid = Some((*sid).into());
+            }
             let reply_to = match op {
                 Op::Publish(publication) => publication.reply,
                 _ => None,

@@ -19,6 +19,7 @@ impl Client {
         queue: Option<&str>,
         sid: &str,
     ) -> Result<(), ClientError> {
+        let metadata = self.next_metadata.take(subject, queue);
         let mut to_the_node = self.senders.iter().chain(&self.gaps).chain(&self.refusals);
         let is_used = self.tags.contains_key(sid) || self.jobs.has_subscription(sid);
         if is_used || to_the_node.any(|used| **used == *sid) {
@@ -44,10 +45,19 @@ impl Client {
         let tag = self.last_tag + 1;
         let group = queue.map(QueueGroup::parse).transpose();
         let group = group.map_err(|error| ClientError::subscribe(subject, queue, error))?;
+        let metadata = match metadata {
+            Ok(metadata) => metadata,
+            Err(refusal) => {
+                // If the subscription itself is forbidden, that is the more useful error.
+                let allowed = self.session.may_subscribe(&pattern, group);
+                allowed.or_else(|error| not_subscribed(subject, queue, error))?;
+                return Err(refusal);
+            }
+        };
         let options = SubscribeOptions {
             tag,
             queue: group.clone(),
-            ..SubscribeOptions::default()
+            metadata,
         };
         match self.session.subscribe_with(&pattern, options) {
             Ok(member) => {

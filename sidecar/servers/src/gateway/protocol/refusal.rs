@@ -17,6 +17,9 @@ pub(crate) struct Refusal {
     pub(crate) reason: Option<String>,
     /// The time after which the operation may succeed, if that is known.
     pub(crate) retry_after: Option<Duration>,
+    /// The `sid` of a refused SUB. Of several SUBs to one subject, any may be refused for its metadata.
+    /// The field `sid` cannot carry it, because clients take that for the end of a subscription.
+    pub(crate) refused_sid: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,6 +43,7 @@ impl Refusal {
             code: "denied".into(),
             reason: None,
             retry_after: None,
+            refused_sid: None,
         }
     }
 
@@ -77,6 +81,9 @@ impl Refusal {
             Operation::Subscribe { queue: Some(queue) } => json["queue"] = json!(queue),
             Operation::Continue { sid } => json["sid"] = json!(sid),
             _ => {}
+        }
+        if let Some(sid) = &self.refused_sid {
+            json["refused_sid"] = json!(sid);
         }
         if let Some(time) = self.retry_after {
             json["retry_after_ms"] = json!(time.as_micros().div_ceil(1000));

@@ -217,6 +217,14 @@ impl Connection {
         Ok(topic(&self.name, self.own_side, self.id).parse()?)
     }
 
+    /// Returns the present load of a sharer. A caller has no metadata.
+    fn metadata(&self) -> anyhow::Result<Metadata> {
+        let Some(load) = *self.load.borrow() else {
+            return Ok(Metadata::default());
+        };
+        Ok(Metadata::parse(&serde_json::to_string(&load)?)?)
+    }
+
     /// Subscribes, begins to watch the other side, and returns the own member id.
     async fn join(&self, client: &mut Client) -> anyhow::Result<String> {
         client.flush().await?;
@@ -229,7 +237,7 @@ impl Connection {
         let own = self.own_topic()?;
         let inbox = client.open_inbox().await?;
         let before = members(client, &own, &inbox).await?;
-        client.subscribe(&own, None).await?;
+        client.subscribe_with(&own, None, &self.metadata()?).await?;
         let after = members(client, &own, &inbox).await?;
         let [member] = after.difference(&before).collect::<Vec<_>>()[..] else {
             return Err(temporary(anyhow!("another client has subscribed to {own}")));
@@ -249,7 +257,6 @@ impl Connection {
                 .saturating_sub(HEAD_BYTES_MAX)
                 .clamp(1, 64 << 10),
         };
-        self.load.mark_changed();
         loop {
             tokio::select! {
                 received = client.next() => match received {
@@ -268,13 +275,7 @@ impl Connection {
                     Some((to, frame)) => client.publish(&self.encode(member, &to, frame)?).await?,
                     None => return client.flush().await,
                 },
-                Ok(()) = self.load.changed() => {
-                    let load = *self.load.borrow();
-                    if let Some(load) = load {
-                        let metadata = Metadata::parse(&serde_json::to_string(&load)?)?;
-                        client.update(&self.own_topic()?, &metadata).await?;
-                    }
-                }
+                Ok(()) = self.load.changed() => client.update(&self.own_topic()?, &self.metadata()?).await?,
             }
             if self.outgoing.is_empty() {
                 client.send().await?;
