@@ -30,7 +30,7 @@ pub(crate) struct Arguments {
     /// Choose from the workloads with the traffic of agents instead: many topics, headers, requests
     #[arg(long, conflicts_with_all = ["links", "jobs"])]
     pub(crate) traffic: bool,
-    /// Choose from the workloads at a fixed pace instead: requests, messages and tokens
+    /// Choose from the workloads at a fixed pace instead: requests, messages, tokens and churn
     #[arg(long, conflicts_with_all = ["links", "jobs", "traffic"])]
     pub(crate) tokens: bool,
     /// How many jobs the workloads jobs-waiting and jobs-delayed submit

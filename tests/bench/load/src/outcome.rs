@@ -49,6 +49,8 @@ pub(crate) struct Outcome {
     pub(crate) waiting_jobs: Option<WaitingJobs>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) delayed_jobs: Option<DelayedJobs>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) churn: Option<ChurnCost>,
     /// The losses that the server itself counts.
     pub(crate) server_counts: Counters,
     /// Errors of the clients.
@@ -95,6 +97,15 @@ pub(crate) struct DelayedJobs {
     pub(crate) cpu_percent: f64,
     /// The same before the jobs were submitted.
     pub(crate) idle_cpu_percent: f64,
+}
+
+/// The cost of subscriptions that come and go.
+#[derive(Debug, Clone, Copy, Serialize)]
+pub(crate) struct ChurnCost {
+    /// The traffic of all nodes and clients while subscriptions are replaced.
+    pub(crate) network_bytes_per_second: f64,
+    /// The time from making all standing subscriptions until they get messages from another node.
+    pub(crate) spread_seconds: f64,
 }
 
 /// Percentiles of the time that messages took, in milliseconds.

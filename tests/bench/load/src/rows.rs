@@ -13,12 +13,13 @@ use crate::link::model::Conditions;
 use crate::link::network::Layout;
 use crate::link::scenario::Scenario;
 use crate::outcome::Outcome;
+use crate::sockets::churn::Churn;
 use crate::sockets::exchange::Exchange;
 use crate::sockets::job_queue::JobKind::{NewKey, Plain, UserKey};
 use crate::sockets::jobs::{JobLoad, WINDOW_MAX};
 use crate::sockets::paced::PacedLoad;
 use crate::sockets::workload::Workload;
-use crate::sockets::{job_queue, latency};
+use crate::sockets::{churn, job_queue, latency};
 
 const SUBSCRIBERS: [usize; 4] = [1, 10, 100, 1000];
 /// These rows show whether the goals cost something elsewhere.
@@ -53,6 +54,8 @@ pub(crate) enum Work {
     Jobs(JobLoad),
     /// A caller and a tool send at a fixed pace. The goals belong to [`Row::figures`], too.
     Paced(PacedLoad),
+    /// Subscriptions are replaced at a fixed pace. The row is one of the paced rows.
+    Churn(Churn),
 }
 
 /// The figure that a row compares.
@@ -98,7 +101,9 @@ impl Row {
         match &self.work {
             Work::Flood(workload) if workload.idle > 0 => Measure::IdleMemory,
             Work::Flood(_) => Measure::Deliveries,
-            Work::Latency { .. } | Work::Exchange(_) | Work::Paced(_) => Measure::Latency,
+            Work::Latency { .. } | Work::Exchange(_) | Work::Paced(_) | Work::Churn(_) => {
+                Measure::Latency
+            }
             Work::Library(load) if load.mode.is_flood() => Measure::Deliveries,
             Work::Library(_) => Measure::Latency,
             Work::Jobs(JobLoad::Flood { .. } | JobLoad::Waiting | JobLoad::Delayed) => {
@@ -116,6 +121,7 @@ impl Row {
                 ("p99 ms", |round| Some(round.latency?.p99_ms), Some(goal)),
             ]
         };
+        let cpu_percent = |round: &Outcome| Some(round.cpu_seconds * 1e2 / round.seconds);
         match self.work {
             Work::Jobs(JobLoad::Flood { .. }) => vec![(
                 "jobs/s",
@@ -167,7 +173,7 @@ impl Row {
                 let mut figures = latencies(Goal::RatioAtMost(1.0));
                 figures.push((
                     "CPU, % of a core",
-                    |round| Some(round.cpu_seconds * 1e2 / round.seconds),
+                    cpu_percent,
                     Some(Goal::RatioAtMost(1.0)),
                 ));
                 figures
@@ -184,6 +190,25 @@ impl Row {
                     Some(Goal::RatioAtMost(1.2)),
                 ),
             ],
+            Work::Churn(_) => vec![
+                (
+                    "first message, p50 ms",
+                    |round| Some(round.latency?.p50_ms),
+                    None,
+                ),
+                (
+                    "first message, p99 ms",
+                    |round| Some(round.latency?.p99_ms),
+                    None,
+                ),
+                ("CPU, % of a core", cpu_percent, None),
+                (
+                    "network, kB/s",
+                    |round| Some(round.churn?.network_bytes_per_second / 1e3),
+                    None,
+                ),
+                ("spread, s", |round| Some(round.churn?.spread_seconds), None),
+            ],
             Work::Paced(PacedLoad::Streams(_)) => latencies(Goal::NoLoss),
             _ => Vec::new(),
         }
@@ -196,6 +221,7 @@ impl Row {
             Work::Library(load) => load.payload_bytes,
             Work::Jobs(_) => job_queue::PAYLOAD_BYTES,
             Work::Paced(load) => load.payload_bytes(),
+            Work::Churn(_) => churn::PROBE_BYTES,
         }
     }
 }
@@ -351,11 +377,28 @@ fn paced_rows() -> Vec<Row> {
         rivals: Vec::new(),
         floor: None,
     });
+    let churn = [
+        (3, 50, 1_000),
+        (3, 2_000, 20_000),
+        (10, 1_000, 50_000),
+        (3, 5_000, 80_000),
+    ];
+    let churn = churn.map(|(nodes, per_second, standing)| Row {
+        name: format!("churn-{per_second}-of-{standing}-on-{nodes}"),
+        work: Work::Churn(Churn {
+            nodes,
+            per_second,
+            standing,
+        }),
+        rivals: vec![(NatsServer, None)],
+        floor: None,
+    });
     steady
         .into_iter()
         .flatten()
         .chain(topics)
         .chain(streams)
+        .chain(churn)
         .collect()
 }
 

@@ -104,6 +104,7 @@ impl Runner<'_> {
             }
             Work::Exchange(work) => exchange::run(*work, &servers(work.nodes, None)?, duration),
             Work::Paced(load) => load.run(&servers(load.nodes(), None)?, duration),
+            Work::Churn(churn) => churn.run(&servers(churn.nodes, None)?, duration),
             Work::Library(load) => peers.run(*load, duration),
             Work::Jobs(load) => {
                 let run = JobRun {

@@ -1,6 +1,7 @@
 //! Measures servers through the NATS protocol. The clients are threads of this program, and the same
 //! for every server. They never use a client library, which would cost more than the server.
 
+pub(crate) mod churn;
 mod client;
 mod counters;
 pub(crate) mod exchange;

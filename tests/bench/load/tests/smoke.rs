@@ -18,11 +18,12 @@ const ROWS: [&str; 8] = [
 
 const TRAFFIC_ROWS: [&str; 3] = ["events", "one-way", "remote-request-queue-group"];
 
-const TOKEN_ROWS: [&str; 4] = [
+const TOKEN_ROWS: [&str; 5] = [
     "messages-10000",
     "remote-requests-1000",
     "topics-1000-on-3",
     "streams-1",
+    "churn-50-of-1000-on-3",
 ];
 
 const JOB_ROWS: [&str; 7] = [

@@ -185,7 +185,7 @@ impl Serialize for RowResult {
         for (contender, rounds) in &self.rounds {
             value[contender.name()] = json!({"summary": Summary::of(rounds), "rounds": rounds});
         }
-        if let Work::Jobs(_) | Work::Paced(_) = self.row.work {
+        if let Work::Jobs(_) | Work::Paced(_) | Work::Churn(_) = self.row.work {
             value["comparisons"] = json!(self.figure_comparisons());
         }
         if let Some(ratios) = self.ratios() {

@@ -21,9 +21,9 @@ use crate::sockets::tokens::{self, TOKEN_BYTES};
 /// The size of a message or request, which is a padded number.
 const MESSAGE_BYTES: usize = 300;
 /// How long the clients wait for the nodes, and for missing messages at the end.
-const WAIT_MAX: Duration = Duration::from_secs(30);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(30);
 /// A pause that keeps the cost of forming the cluster out of the measured time.
-const SETTLE: Duration = Duration::from_secs(1);
+pub(super) const SETTLE: Duration = Duration::from_secs(1);
 pub(super) const CALLER: usize = 0;
 pub(super) const TOOL: usize = 1;
 
@@ -42,8 +42,8 @@ pub(crate) enum PacedLoad {
     Streams(usize),
 }
 
-/// The caller and the tool.
-pub(super) struct Clients(pub(super) [Client; 2]);
+/// The clients that one thread drives: usually the caller and the tool.
+pub(super) struct Clients<const COUNT: usize = 2>(pub(super) [Client; COUNT]);
 
 /// The progress of the numbered operations.
 #[derive(Default)]
@@ -183,21 +183,23 @@ impl Clients {
         }
         answer.with_context(|| format!("no answer to {subjects}"))
     }
+}
 
+impl<const COUNT: usize> Clients<COUNT> {
     /// Waits for input until `until`. The receiver of each message sends the bytes that `react` returns.
-    fn read(
+    pub(super) fn read(
         &mut self,
         until: Instant,
         mut react: impl FnMut(Message<'_>) -> Result<Vec<u8>>,
     ) -> Result<()> {
-        let mut sockets = [CALLER, TOOL].map(|client| PollFd::new(&self.0[client], PollFlags::IN));
+        let mut sockets = self
+            .0
+            .each_ref()
+            .map(|client| PollFd::new(client, PollFlags::IN));
         let wait = Timespec::try_from(until.saturating_duration_since(Instant::now()))?;
         poll(&mut sockets, Some(&wait))?;
         let is_readable = sockets.map(|socket| !socket.revents().is_empty());
-        for client in [CALLER, TOOL]
-            .into_iter()
-            .filter(|client| is_readable[*client])
-        {
+        for client in (0..COUNT).filter(|client| is_readable[*client]) {
             let mut reactions = Vec::new();
             self.0[client].read(usize::MAX, |event| {
                 if let Event::Whole(message) = event {
@@ -212,7 +214,7 @@ impl Clients {
 }
 
 /// Waits until the messages of each node reach all nodes.
-fn wait_for_mesh(servers: &RunningServers, nodes: usize) -> Result<()> {
+pub(super) fn wait_for_mesh(servers: &RunningServers, nodes: usize) -> Result<()> {
     let mut clients = Vec::new();
     for node in 0..nodes {
         let mut client = Client::of_whole_messages(servers.address(node))?;
