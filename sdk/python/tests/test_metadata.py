@@ -63,6 +63,18 @@ async def test_refused_metadata_is_raised_by_its_join_and_makes_no_member(tmp_pa
             assert len(await agent.members("*", include_self=True)) == 1
 
 
+async def test_subscription_outlives_metadata_that_a_node_refuses_to_restore(tmp_path, caplog):
+    with cluster(tmp_path, settings=identity("guest", "")) as (node,):
+        async with tidings.connect(node.client, token="guest", on_gap=lambda _: None) as agent:
+            team = await agent.join("team", metadata={"n": 1})
+            node.kill()
+            node.config.write_text(identity("guest", 'publish = { deny = ["$TIDINGS.presence.team"] }'))
+            node.start()
+            await until(lambda: "cannot restore the metadata of team" in caplog.text)
+            await agent.publish("team", "hello")
+            assert (await anext(team)).data == b"hello"
+
+
 async def test_metadata_is_set_and_restored_at_a_node_of_the_previous_release(tmp_path):
     gaps = []
     with cluster(tmp_path, last_program=os.environ["PREVIOUS_PROGRAM"]) as (node,):

@@ -39,6 +39,8 @@ export class Connection implements Observer {
   readonly #onGap: GapHandler | undefined;
   /** A listener with metadata has no subscription while the link is down. */
   readonly #listeners = new Map<Listener, nats.Subscription | undefined>();
+  /** The listeners that go on without their metadata if a node refuses it. */
+  readonly #restored = new WeakSet<Listener>();
   readonly #listenersBySubject = new Map<string, Set<Listener>>();
   /** The subjects of the messages that wait for a pong as their confirmation, with their refusals. */
   readonly #confirming = new Map<string, TidingsError | undefined>();
@@ -219,14 +221,22 @@ export class Connection implements Observer {
   reconnected(): void {
     for (const [listener, subscription] of this.#listeners) {
       if (subscription || !listener.metadata) continue;
+      this.#restored.add(listener);
       try {
         this.#subscribe(listener);
         if (!this.#attachesMetadata) this.link.send(PRESENCE + listener.subject, listener.metadata);
       } catch (error) {
-        this.drop(listener);
-        listener.refused(error instanceof TidingsError ? error : this.link.closedError());
+        this.#restoreWithoutMetadata(listener, error instanceof TidingsError ? error : this.link.closedError());
       }
     }
+  }
+
+  #restoreWithoutMetadata(listener: Listener, error: TidingsError): void {
+    if (this.link.client.isClosed()) return;
+    warn(`cannot restore the metadata of ${listener.subject}: ${error.message}`);
+    listener.metadata = "";
+    this.#listeners.get(listener)?.unsubscribe();
+    this.#subscribe(listener);
   }
 
   closed(): void {
@@ -294,6 +304,8 @@ export class Connection implements Observer {
         sid ? String(subscription?.getID()) === sid : candidate.subject === subject && candidate.queue === queue,
       ) ?? [];
     if (!listener) return warn(`the node has refused a subscription: ${error.message}`);
+    const mayBeForMetadata = refused_sid !== undefined && listener.metadata && this.#restored.has(listener);
+    if (mayBeForMetadata) return this.#restoreWithoutMetadata(listener, error);
     this.drop(listener);
     listener.refused(error);
   }

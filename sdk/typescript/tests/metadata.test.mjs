@@ -61,7 +61,7 @@ test("refused metadata is raised by its join and makes no member", async (t) => 
   assert.equal((await accepted.value.receive(PATIENCE)).text(), "hello");
 });
 
-test("a join without a connection waits, and a node that refuses restored metadata ends the subscription", async (t) => {
+test("a join without a connection waits, and a subscription outlives metadata that a node refuses to restore", async (t) => {
   const node = await NodeProcess.alone("[limits]\nmetadata_bytes_max = 4096");
   const agent = await agentFor(t, node.address, { onGap() {} });
   const large = await agent.join("large", { metadata: LARGE });
@@ -71,8 +71,10 @@ test("a join without a connection waits, and a node that refuses restored metada
   node.configure();
   await node.start();
   await joining;
-  await assert.rejects(large.receive(PATIENCE), InvalidError);
-  assert.deepEqual(await metadataOf(agent, "*"), [{ n: 1 }]);
+  assert.deepEqual(await metadataOf(agent, "small"), [{ n: 1 }]);
+  await eventually(async () => (await metadataOf(agent, "large")).length === 1);
+  await agent.publish("large", "hello");
+  assert.equal((await large.receive(PATIENCE)).text(), "hello");
 });
 
 test("metadata is set and restored at a node of the previous release", async (t) => {

@@ -391,13 +391,23 @@ class Connection:
     def _end_listener(self, refusal: dict[str, Any], error: TidingsError) -> None:
         """Ends a subscription that new permissions forbid, or that a new node has not accepted."""
         candidates = [listener for listener in self._listeners if listener.subject == refusal["subject"]]
-        if "sid" in refusal:
-            candidates.sort(key=lambda listener: str(listener.number) == refusal["sid"])
+        if sid := refusal.get("sid", refusal.get("refused_sid")):
+            candidates.sort(key=lambda listener: str(listener.number) == sid)
         else:
             candidates = [listener for listener in candidates if listener.queue == refusal.get("queue", "")]
-        if candidates:
-            self.forget(candidates[-1])
-            candidates[-1].on_ended(error)
+        if not candidates:
+            return
+        listener = candidates[-1]
+        if "refused_sid" in refusal and listener.is_restored and listener.metadata:
+            self._restore_without_metadata(listener, error)
+        else:
+            self.forget(listener)
+            listener.on_ended(error)
+
+    def _restore_without_metadata(self, listener: Listener, error: TidingsError) -> None:
+        logger.error("cannot restore the metadata of %s: %s", listener.subject, error)
+        listener.metadata = b""
+        self._subscribe(listener)
 
     def _set_up(self, is_up: bool) -> None:
         self._is_up = is_up
@@ -433,12 +443,12 @@ class Connection:
                 future.set_exception(DisconnectedError(reason))
 
     def on_restored(self) -> None:
-        for listener in [*self._listeners]:
+        for listener in self._listeners:
+            listener.is_restored = True
             try:
                 self._subscribe(listener)
             except TooLargeError as error:
-                self.forget(listener)
-                listener.on_ended(error)
+                self._restore_without_metadata(listener, error)
         self._restored_at = self.loop.time()
         self._set_up(True)
         self._restoring = [self.spawn(observer._on_restored()) for observer in self.observers]

@@ -44,6 +44,7 @@ class Listener:
     on_ended: Callable[[TidingsError], None]
     metadata: bytes = b""
     """The metadata with which it begins on each connection, if the node can attach metadata to a subscription."""
+    is_restored: bool = False
     is_forgotten: bool = False
     number: int = 0
     """Its position among the subscriptions of the client, by which the node names it."""
