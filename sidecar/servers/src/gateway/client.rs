@@ -87,7 +87,7 @@ pub(super) struct Client {
     /// The `sid` of the newest subscription to refusals, if there is one.
     refusals: Option<Box<str>>,
     /// The `sid` of each subscription that asks for senders. There are few.
-    senders: Vec<Box<str>>,
+    senders: Box<[Box<str>]>,
     pub(super) context: Arc<GatewayContext>,
     /// Whether backpressure applies: the client may have to wait before its next operation, because
     /// a mailbox or a publish window is too full.
@@ -123,7 +123,7 @@ impl Client {
             questions: None,
             gaps: None,
             refusals: None,
-            senders: Vec::new(),
+            senders: Box::default(),
             context: Arc::clone(context),
             has_backpressure: false,
             assured: JoinSet::new(),

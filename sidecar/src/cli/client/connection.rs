@@ -1,3 +1,5 @@
+mod presence;
+
 use std::collections::VecDeque;
 use std::fmt::{self, Debug};
 use std::io;
@@ -8,7 +10,7 @@ use bytes::BytesMut;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tidings::{Message, Metadata, Pattern, QueueGroup, Topic};
+use tidings::{Message, Pattern, QueueGroup, Topic};
 use tidings_servers::api::{ErrorAnswer, Owner, ReceiptAnswer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
@@ -199,31 +201,6 @@ impl Client {
         .await
     }
 
-    /// [Subscribes](Self::subscribe) as a member that has this metadata from its first moment. At a
-    /// node that cannot do that, the metadata follows the subscription.
-    pub(crate) async fn subscribe_with(
-        &mut self,
-        pattern: &Pattern,
-        queue: Option<&QueueGroup>,
-        metadata: &Metadata,
-    ) -> anyhow::Result<()> {
-        const HEADERS: &str = "NATS/1.0\r\nTidings-Subscription: next\r\n\r\n";
-        if metadata.is_empty() {
-            return self.subscribe(pattern, queue).await;
-        }
-        if !self.info.tidings_sub_metadata {
-            self.subscribe(pattern, queue).await?;
-            return self.update(pattern, metadata).await;
-        }
-        let json = metadata.as_json();
-        let sizes = format!("{} {}", HEADERS.len(), HEADERS.len() + json.len());
-        self.write(format!(
-            "HPUB $TIDINGS.presence.{pattern} {sizes}\r\n{HEADERS}{json}\r\n"
-        ))
-        .await?;
-        self.subscribe(pattern, queue).await
-    }
-
     /// Ends the newest subscription, at once or when it has had `max` messages.
     pub(crate) async fn unsubscribe_last(&mut self, max: Option<u32>) -> anyhow::Result<()> {
         let sid = self.subscriptions;
@@ -273,27 +250,6 @@ impl Client {
         let inbox = Topic::parse(&inbox).expect("it has letters, digits and dots");
         self.subscribe(&Pattern::from(&inbox), None).await?;
         Ok(inbox)
-    }
-
-    /// Asks the node to send the members of the matching topics to `inbox`, and then their changes.
-    pub(crate) async fn watch(&mut self, pattern: &Pattern, inbox: &Topic) -> anyhow::Result<()> {
-        self.write(format!("PUB $TIDINGS.watch.{pattern} {inbox} 0\r\n\r\n"))
-            .await
-    }
-
-    /// Sets the metadata of all this client's subscriptions to this topic or
-    /// pattern. The change is done once the connection is [flushed](Self::flush).
-    pub(crate) async fn update(
-        &mut self,
-        pattern: &Pattern,
-        metadata: &Metadata,
-    ) -> anyhow::Result<()> {
-        let json = metadata.as_json();
-        let bytes = json.len();
-        self.write(format!(
-            "PUB $TIDINGS.presence.{pattern} {bytes}\r\n{json}\r\n"
-        ))
-        .await
     }
 
     /// Waits until the node has processed everything that was sent so far.
@@ -539,6 +495,7 @@ impl fmt::Display for BarrierReport {
 
 #[cfg(test)]
 mod tests {
+    use tidings::Metadata;
     use tokio::io::{DuplexStream, duplex};
 
     use super::*;

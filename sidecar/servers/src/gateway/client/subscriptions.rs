@@ -89,7 +89,7 @@ impl Client {
             return Err(ClientError::subscribe(SENDERS, queue, reason));
         }
         self.session.show_senders();
-        self.senders.push(sid.into());
+        self.senders = [&self.senders[..], &[sid.into()]].concat().into();
         Ok(())
     }
 
@@ -110,7 +110,8 @@ impl Client {
         if self.gaps.as_deref() == Some(sid) {
             self.end_gaps();
         }
-        self.senders.retain(|used| **used != *sid);
+        let senders = std::mem::take(&mut self.senders).into_iter();
+        self.senders = senders.filter(|used| **used != *sid).collect();
         self.refusals.take_if(|used| **used == *sid);
         self.jobs.unsubscribe(sid, max);
         if let Some(&tag) = self.tags.get(sid)
