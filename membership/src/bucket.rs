@@ -1,26 +1,24 @@
-//! Memberships of one node, in buckets, and their text in gossip.
+//! The buckets of a [checkpoint](crate::checkpoint), and their text in gossip.
 //!
 //! A bucket holds the members of some topics. Its text is short: member ids share a base, and
 //! numbers stand for agent names. Buckets are plain data. They never send or sign anything, and
 //! do not know which buckets have been published.
 
-pub(crate) mod agent_name_counts;
-pub(crate) mod buckets;
 pub(crate) mod id_codec;
 pub(crate) mod name_table;
 pub(crate) mod packed;
-pub(crate) mod quota;
 
-use std::mem::take;
 use std::sync::Arc;
 
 use crate::bucket::id_codec::{IdBase, IdCodec};
-use crate::{AgentName, MemberId, Metadata, Pattern, QueueGroup, Scope};
+use crate::members::entry::MemberEntry;
+use crate::members::size::{FULL_ID_BYTES, NUMBER_BYTES, topic_bytes, varint_bytes};
+use crate::{MemberId, Pattern, Scope};
 
 /// A part of one node's memberships: those of some of its topics.
 ///
 /// Gossip sends a bucket as a whole, so the bucket is the unit of change, transfer and comparison.
-/// It always knows its packed size, so a membership that does not fit is refused before it is made.
+/// It always knows its packed size, so a member that does not fit goes to another bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Bucket {
     /// The id base that most member ids share. The first UUIDv7 in the bucket sets it, and it stays
@@ -28,9 +26,6 @@ pub(crate) struct Bucket {
     id_base: Option<IdBase>,
     /// Sorted by scope and pattern. Each topic has at least one member.
     topics: Vec<TopicMembers>,
-    /// The patterns with wildcards among `topics`, in the same order. A search for the patterns
-    /// that match a topic reads only these.
-    wildcards: Vec<(Scope, Pattern)>,
     /// The packed length of the id base and all topics, in bytes.
     packed_bytes: usize,
 }
@@ -42,24 +37,6 @@ pub(crate) struct TopicMembers {
     pub(crate) pattern: Pattern,
     /// Sorted by id, without duplicates, never empty.
     pub(crate) members: Arc<Vec<MemberEntry>>,
-}
-
-/// One member of a topic.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct MemberEntry {
-    pub(crate) member: MemberId,
-    pub(crate) profile: Profile,
-}
-
-/// The properties of a membership besides its topic and id. Empty by default.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Profile {
-    /// The agent's name.
-    pub agent: Option<AgentName>,
-    /// The member's queue group, which never changes.
-    pub queue: Option<QueueGroup>,
-    /// The member's metadata.
-    pub metadata: Metadata,
 }
 
 impl Bucket {
@@ -94,11 +71,8 @@ impl Bucket {
         }
         let bytes = topics.iter().map(|topic| topic.packed_bytes(id_base));
         let packed_bytes = id_base_bytes(id_base) + bytes.sum::<usize>();
-        let wildcards = topics.iter().filter(|topic| !topic.pattern.is_literal());
-        let wildcards = wildcards.map(|topic| (topic.scope.clone(), topic.pattern.clone()));
         Self {
             id_base,
-            wildcards: wildcards.collect(),
             topics,
             packed_bytes,
         }
@@ -111,23 +85,6 @@ impl Bucket {
     /// All topics, sorted by scope and pattern.
     pub(crate) fn topics(&self) -> &[TopicMembers] {
         &self.topics
-    }
-
-    pub(crate) fn members_count(&self) -> usize {
-        self.topics.iter().map(|topic| topic.members.len()).sum()
-    }
-
-    /// The patterns with wildcards, sorted by scope and pattern.
-    pub(crate) fn wildcards(&self) -> &[(Scope, Pattern)] {
-        &self.wildcards
-    }
-
-    /// The patterns with wildcards of one scope.
-    pub(crate) fn wildcards_in(&self, scope: &Scope) -> &[(Scope, Pattern)] {
-        let wildcards = &self.wildcards;
-        let begin = wildcards.partition_point(|(other, _)| other < scope);
-        let end = wildcards.partition_point(|(other, _)| other <= scope);
-        &wildcards[begin..end]
     }
 
     /// The members of exactly this topic or pattern.
@@ -186,31 +143,7 @@ impl Bucket {
                     members: Arc::new(vec![entry]),
                 };
                 self.topics.insert(at, topic);
-                if !pattern.is_literal() {
-                    let wildcard = (scope.clone(), pattern.clone());
-                    let at = self.wildcards.partition_point(|other| *other < wildcard);
-                    self.wildcards.insert(at, wildcard);
-                }
             }
-        }
-    }
-
-    /// Replaces the metadata of a member, if it is in this bucket.
-    pub(crate) fn update(
-        &mut self,
-        scope: &Scope,
-        pattern: &Pattern,
-        member: MemberId,
-        metadata: &Metadata,
-    ) {
-        if let Ok(at) = self.find(scope, pattern.as_str())
-            && let Ok(place) = self.topics[at].find(member)
-        {
-            let members = Arc::make_mut(&mut self.topics[at].members);
-            let profile = &mut members[place].profile;
-            self.packed_bytes -= profile.packed_bytes();
-            profile.metadata = metadata.clone();
-            self.packed_bytes += profile.packed_bytes();
         }
     }
 
@@ -229,43 +162,11 @@ impl Bucket {
         self.packed_bytes -= added_bytes(self.id_base, scope, pattern, members, &entry);
         if members.is_empty() {
             self.topics.remove(at);
-            let wildcard = (scope.clone(), pattern.clone());
-            if let Ok(at) = self.wildcards.binary_search(&wildcard) {
-                self.wildcards.remove(at);
-            }
         }
         if self.topics.is_empty() {
             *self = Self::default();
         }
         Some(entry)
-    }
-
-    /// Removes many memberships in one pass and returns those that existed.
-    pub(crate) fn leave_all(
-        &mut self,
-        memberships: &[(Scope, Pattern, MemberId)],
-    ) -> Vec<MemberEntry> {
-        let all = memberships.iter();
-        let mut leaving: Vec<_> = all.map(|(s, p, m)| (s.as_str(), p.as_str(), *m)).collect();
-        leaving.sort_unstable();
-        let mut left = Vec::new();
-        let mut topics = take(&mut self.topics);
-        topics.retain_mut(|topic| {
-            let (scope, pattern) = topic.key();
-            let begin = leaving.partition_point(|key| (key.0, key.1) < (scope, pattern));
-            let end = leaving.partition_point(|key| (key.0, key.1) <= (scope, pattern));
-            let leaving = &leaving[begin..end];
-            if !leaving.is_empty() {
-                let leaves = |m: &mut MemberEntry| {
-                    let found = leaving.binary_search_by_key(&m.member, |key| key.2);
-                    found.is_ok()
-                };
-                left.extend(Arc::make_mut(&mut topic.members).extract_if(.., leaves));
-            }
-            !topic.members.is_empty()
-        });
-        *self = Self::from_sorted(self.id_base, topics);
-        left
     }
 
     fn find(&self, scope: &Scope, pattern: &str) -> Result<usize, usize> {
@@ -291,58 +192,18 @@ impl TopicMembers {
     fn packed_bytes(&self, id_base: Option<IdBase>) -> usize {
         let mut codec = IdCodec::new(id_base);
         let members = self.members.iter().map(|m| m.packed_bytes(&mut codec));
-        members.sum::<usize>()
-            + Self::packed_bytes_of(&self.scope, &self.pattern, self.members.len())
-    }
-
-    /// The packed length of a topic with this many members, without the members.
-    pub(crate) fn packed_bytes_of(scope: &Scope, pattern: &Pattern, members: usize) -> usize {
-        if members == 0 {
-            return 0;
-        }
-        packed_str_bytes(scope.as_str())
-            + packed_str_bytes(pattern.as_str())
-            + varint_bytes(members as u64)
+        members.sum::<usize>() + topic_bytes(&self.scope, &self.pattern, self.members.len())
     }
 }
 
 impl MemberEntry {
-    pub(crate) fn new(member: MemberId, profile: Profile) -> Self {
-        Self { member, profile }
-    }
-
     /// The packed length of a member that the codec encodes next.
     fn packed_bytes(&self, codec: &mut IdCodec) -> usize {
         let id = match codec.encode(self.member) {
             Some((later_ms, number)) => varint_bytes(later_ms << 1) + varint_bytes(number.into()),
-            None => 1 + size_of::<[u8; 16]>(),
+            None => FULL_ID_BYTES,
         };
         id + NUMBER_BYTES + self.profile.packed_bytes()
-    }
-}
-
-impl Profile {
-    /// The packed texts of the metadata and queue group, or `None` if there is neither.
-    pub(crate) fn packed_texts(&self) -> Option<(&str, &str)> {
-        let metadata = match self.metadata.is_empty() {
-            true => "",
-            false => self.metadata.as_json(),
-        };
-        let queue = self.queue.as_ref().map_or("", QueueGroup::as_str);
-        (!metadata.is_empty() || !queue.is_empty()).then_some((metadata, queue))
-    }
-
-    /// The packed length of the metadata and queue group.
-    pub(crate) fn packed_bytes(&self) -> usize {
-        let texts = self.packed_texts();
-        texts.map_or(0, |(metadata, queue)| {
-            packed_str_bytes(metadata) + packed_str_bytes(queue)
-        })
-    }
-
-    /// The greatest packed length of a member with this profile, without its agent's name.
-    pub(crate) fn member_bytes_max(&self) -> usize {
-        1 + size_of::<[u8; 16]>() + NUMBER_BYTES + self.packed_bytes()
     }
 }
 
@@ -375,7 +236,7 @@ fn added_bytes(
         without.encode(last.member);
     }
     let mut with = without;
-    let of_topic = |count| TopicMembers::packed_bytes_of(scope, pattern, count);
+    let of_topic = |count| topic_bytes(scope, pattern, count);
     let bytes = entry.packed_bytes(&mut with) + of_topic(others.len() + 1) - of_topic(others.len());
     match after.iter().find(is_relative) {
         Some(next) => bytes + next.packed_bytes(&mut with) - next.packed_bytes(&mut without),
@@ -390,27 +251,14 @@ fn id_base_bytes(id_base: Option<IdBase>) -> usize {
     })
 }
 
-/// The length of a text in postcard.
-fn packed_str_bytes(text: &str) -> usize {
-    varint_bytes(text.len() as u64) + text.len()
-}
-
-/// The length of a number in postcard, which writes seven bits per byte.
-fn varint_bytes(number: u64) -> usize {
-    let bits = u64::BITS - number.leading_zeros();
-    bits.max(1).div_ceil(7) as usize
-}
-
 /// The number of buckets that a topic may use. Together they hold more than a node may have in all
 /// its buckets. So a topic never runs out of buckets while the node has room.
 const PLACES_MAX: usize = 128;
 
-/// The length of the number that stands for an agent's name.
-const NUMBER_BYTES: usize = size_of::<u16>();
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Profile;
 
     fn id(n: u8) -> MemberId {
         MemberId::from_bytes([n; 16])

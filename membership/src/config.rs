@@ -37,16 +37,15 @@ pub struct Config {
     /// after about eight intervals. Default 250 ms, 10 ms to 10 s. A shorter interval finds failures
     /// sooner and costs traffic.
     pub interval: Time<10, 10_000>,
-    /// How long a node gathers further changes after it has sent one to its peers. Default 1 ms, up
-    /// to 1 s. A longer time costs less when many agents come and go, but peers learn of changes
-    /// later. While a bucket keeps changing, the time doubles with each update, up to `interval`.
+    /// How long a node gathers further changes after an update of its gossip state. Default 1 ms, up to
+    /// 1 s. It delays topic descriptions, and subscriptions only for peers that get them by gossip: those
+    /// of release 0.4, and those without a link.
     pub coalesce: Time<0, 1_000>,
     /// How long a node must be silent before it can count as down. Default 1 s, from
     /// `interval` to 1 min, but a node always gets five intervals. Choose more than the longest pause
     /// of a healthy node. Beyond 32 nodes, the time grows with the square root of their number.
     pub silence_min: Time<0, 60_000>,
-    /// The largest cluster in which a node gossips heartbeats in every interval for its peers that run
-    /// 0.3. Default 16, 1 to 1,024. Use the same value as those peers. Without such peers it has no effect.
+    /// Has no effect. The node accepts it so that earlier settings still load.
     pub heartbeat_nodes_max: Count<1, 1_024>,
     /// How long gossip remembers a dead node. Default 10 min, at most 1 day, at least 1 s, eight
     /// intervals and `silence_min`. Each dead node adds 41 bytes and its name to every gossip
@@ -56,10 +55,9 @@ pub struct Config {
     /// to 10 min. This heals partitions that last longer than `dead_node_grace`; a
     /// longer interval heals them later.
     pub rejoin_interval: Time<10, 600_000>,
-    /// The number of buckets that hold this node's topics. Default and maximum 1,024, minimum 1. A
-    /// change sends its whole bucket, so changes cost more with fewer buckets. Fewer than 128 also
-    /// leave less room for memberships. Each bucket in use costs every node a few hundred bytes.
-    /// Nodes may use different numbers.
+    /// The number of buckets that hold this node's topics in gossip. Default and maximum 1,024, minimum 1.
+    /// Gossip sends a changed bucket as a whole, so it costs more with fewer buckets. Fewer than 128 also
+    /// leave less room for memberships. Nodes may use different numbers.
     pub buckets: Count<1, BUCKETS_MAX>,
     /// The most bytes that this node's memberships may take in gossip. Default and maximum
     /// 5,000,000, minimum 1,000. The default holds about 300,000 memberships of 10,000 topics with
@@ -69,13 +67,12 @@ pub struct Config {
     /// How many peers the address book remembers. Default 1,024, 1 to 100,000. A full book forgets
     /// the peer that has been down or departed for longest, but no live one.
     pub address_book_max: Count<1, 100_000>,
-    /// How many peers a node sends a change to directly. Default and maximum 1,024, minimum 1. The
+    /// How many peers get an update of this node's gossip state directly. Default and maximum 1,024, minimum 1. The
     /// others learn of it through them, seconds later in a large cluster. Fewer peers cost this node
     /// less.
     pub eager_peers_max: Count<1, 1_024>,
-    /// How many bytes of changed buckets a node sends per second, counting each bucket once for
-    /// each peer. Default 8 MiB, 64 KiB to 1 GiB. Further changes wait, so that agents that come
-    /// and go all the time do not fill the network. A higher limit spreads large bursts sooner.
+    /// How many bytes of gossip updates a node sends per second, counting each once for each peer. Default
+    /// 8 MiB, 64 KiB to 1 GiB. Further updates wait. Lower it if peers of release 0.4 are behind slow links.
     pub change_bytes_per_second_max: Count<65_536, { 1 << 30 }>,
 }
 

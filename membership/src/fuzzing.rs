@@ -8,8 +8,12 @@ use chitchat::{ChitchatMessage, Deserializable, NodeState};
 
 use crate::bucket::name_table::{NameNumbers, NameTable};
 use crate::bucket::packed;
+use crate::changes::reader::{PeerCopy, Resumption};
+use crate::changes::room::Room;
 use crate::config::BUCKET_BYTES_MAX;
 use crate::gossip::test_node::{TestNode, guard_without_heartbeat, node, prove_sound, run};
+use crate::members::footprint::Footprint;
+use crate::members::size::bucket_text_bytes;
 use crate::pipe::GOSSIP_BYTES_MAX;
 use crate::wire::indirect_probe::IndirectProbe;
 use crate::wire::probe::Probe;
@@ -81,6 +85,23 @@ pub fn guard(input: &[u8]) {
     }
 }
 
+/// Feeds the messages of a change stream, written as for [`gossip`], to a copy of a peer's members. Its
+/// number must never decrease, and its members must be consistent.
+pub fn changes(input: &[u8]) {
+    let mut copy = PeerCopy::new(Resumption::default(), &Room::default());
+    let mut last = 0;
+    for message in messages(input) {
+        if copy.apply(message).is_err() {
+            return;
+        }
+        if let Some(copy) = copy.numbered() {
+            assert!(std::mem::replace(&mut last, copy.number) <= copy.number);
+            assert_eq!(copy.members.entries_after(None).count(), copy.members.len());
+            assert!(Footprint::of(&copy.members).bytes() >= copy.members.len());
+        }
+    }
+}
+
 /// Splits an input into messages.
 fn messages(input: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = input;
@@ -114,10 +135,7 @@ fn unpack(text: &str) {
     let again = packed::pack(&bucket, |name| name_numbers.take(name));
     assert!(again.len() <= text.len());
     if !again.is_empty() {
-        assert_eq!(
-            again.len(),
-            packed::bucket_text_bytes(bucket.packed_bytes())
-        );
+        assert_eq!(again.len(), bucket_text_bytes(bucket.packed_bytes()));
     }
     let mut names = NameTable::default();
     for (page, text) in name_numbers.take_changed() {
@@ -139,6 +157,11 @@ mod tests {
     #[test]
     fn any_text_is_a_bucket_or_refused() {
         feed("packed", 5_000, packed);
+    }
+
+    #[test]
+    fn any_bytes_are_changes_or_refused() {
+        feed("changes", 5_000, changes);
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! The task that connects the view with gossip.
 //!
-//! Outbound: it gathers local changes, writes them to the gossip state and sends them to all live
-//! peers. [`PublishSchedule`] decides when. Inbound: whenever the gossip state may have changed, it
+//! Outbound: it writes this node's values to the gossip state and sends them to all live peers.
+//! [`Publisher`] decides when. Inbound: it shows the members that streams of changes have brought.
+//! Whenever the gossip state may have changed, it
 //! copies the changes and builds the next view. It decodes and calls back only after it has
 //! released the lock of the gossip state. It never opens a socket: messages go through a
 //! [`Pipe`](crate::Pipe).
@@ -15,7 +16,7 @@ pub(crate) mod leave_tracker;
 mod long_answers;
 #[cfg(test)]
 pub(crate) mod message_builder;
-pub(crate) mod publish_schedule;
+pub(crate) mod publisher;
 pub(crate) mod record_signer;
 pub(crate) mod shared;
 pub(crate) mod sink_feed;
@@ -26,9 +27,9 @@ mod transfers;
 mod update_size;
 mod waits;
 pub(crate) mod write_barrier;
-pub(crate) mod written_state;
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -36,34 +37,30 @@ use std::time::Duration;
 use bytes::Bytes;
 use chitchat::{Chitchat, ChitchatHandle};
 use rand::seq::SliceRandom;
-use tidings_identity::Revocations;
-use tokio::sync::watch;
+use tidings_identity::{NodeRun, Revocations};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
-use tracing::error;
+use tracing::{error, warn};
 
-use crate::bucket::packed::bucket_text_bytes;
+use crate::changes::reader::{Resumption, StreamEvent};
 use crate::config::Config;
 use crate::contact::Contact;
+use crate::fault::Fault;
 use crate::gossip::chitchat_starter::ChitchatStarter;
-use crate::gossip::publish_schedule::PublishSchedule;
+use crate::gossip::publisher::Publisher;
 use crate::gossip::record_signer::{RecordSigner, log_unsigned};
 use crate::gossip::shared::GossipShared;
 use crate::gossip::sink_feed::SinkFeed;
-use crate::gossip::update_size::{UPDATE_BYTES_MAX, texts_in_update};
+use crate::gossip::update_size::UPDATE_BYTES_MAX;
 use crate::gossip::waits::{align, at, changed_in, every};
-use crate::gossip::write_barrier::{PendingBarrier, WriteBarrier};
-use crate::gossip::written_state::WrittenState;
+use crate::gossip::write_barrier::{WriteBarrier, Written};
 use crate::links::Links;
 use crate::peers::Peers;
 use crate::peers::observe::observe_nodes;
 use crate::pipe::{Handover, Outbound};
 use crate::rounds::{Outgoing, Round, Rounds};
-use crate::view::View;
-use crate::view::node_view::NodeView;
 use crate::view::store::ViewStore;
-use crate::view::topic_records::RECORDS_MAX;
 use crate::wire::gossip_message::{GossipMessage, NodeDelta};
-use crate::wire::keys::bucket_key;
 
 pub(crate) struct Gossip {
     pub(crate) handle: Arc<ChitchatHandle>,
@@ -76,15 +73,14 @@ pub(crate) struct Gossip {
     pub(crate) record_signer: Arc<RecordSigner>,
     /// `None` if the node has no credentials.
     pub(crate) revoked: Option<Revocations>,
-    /// This node's state as last written to gossip.
-    pub(crate) written: WrittenState,
-    /// Keys and texts that are to be written next, in this order. They survive a restart of gossip.
+    pub(crate) publisher: Publisher,
+    /// Keys and texts that are being written. They survive a restart of gossip.
     pub(crate) unwritten: Vec<(String, String)>,
     /// Callers that wait until their memberships are written.
     pub(crate) write_barrier: Arc<WriteBarrier>,
-    /// The write barrier that is being served.
-    pub(crate) pending_barrier: Option<PendingBarrier>,
-    pub(crate) schedule: PublishSchedule,
+    pub(crate) streams: mpsc::UnboundedReceiver<(NodeRun, StreamEvent)>,
+    /// The readers of changes that wait until the next pull has added their peers to the routes.
+    pub(crate) awaiting_pull: Vec<oneshot::Sender<()>>,
     pub(crate) rounds: Rounds,
     /// Sends updates to peers directly, without a gossip round.
     pub(crate) outbound: Arc<Outbound>,
@@ -102,15 +98,10 @@ impl Gossip {
     ) {
         let mut restarted_at = None;
         loop {
-            let end = tokio::select! {
-                end = self.handle.termination_watcher() => end,
-                () = self.follow(&config, &mut seeds) => return,
-            };
+            let end = self.follow(&config, &mut seeds).await;
             // A runtime that shuts down cancels chitchat too, which is not a failure. It ends this task here.
             tokio::task::yield_now().await;
-            let reason = end
-                .err()
-                .map_or("no reason given".into(), |error| format!("{error:#}"));
+            let reason = end.unwrap_or_else(|| "no reason given".into());
             let last = restarted_at.replace(Instant::now());
             if last.is_some_and(|last: Instant| last.elapsed() < RESTART_INTERVAL_MIN) {
                 let _ = self.shared.failure.set(reason);
@@ -136,22 +127,33 @@ impl Gossip {
         }
     }
 
-    /// Never returns.
-    async fn follow(&mut self, config: &Config, seeds: &mut watch::Receiver<Vec<SocketAddr>>) {
+    /// Runs until chitchat ends, and returns its error. It never leaves a step half done.
+    async fn follow(
+        &mut self,
+        config: &Config,
+        seeds: &mut watch::Receiver<Vec<SocketAddr>>,
+    ) -> Option<String> {
+        let mut ended = pin!(self.handle.termination_watcher());
         let peers_max = config.eager_peers_max.get();
         let mut round = every(config.interval.get());
         let mut rejoin = every(config.rejoin_interval.get());
         let mut revoked = self.revoked.as_ref().map(Revocations::watch);
-        let mut changed = self.views.subscribe();
-        // Joins may precede the first run of this task.
-        changed.mark_changed();
-        let mut requested = self.write_barrier.watch();
-        requested.mark_changed();
+        let mut outline = self.views.subscribe_to_outline();
+        let mut last_change = self.views.subscribe_to_last_change();
+        let mut requested = self.write_barrier.requested.subscribe();
         self.set_seeds(&seeds.borrow_and_update());
         self.write_texts(peers_max).await;
         let mut is_aligned = false;
         loop {
+            let is_awaited = self.write_barrier.written.receiver_count() > 0;
+            self.check_demand(is_awaited);
+            let write_at = self
+                .views
+                .read(|view| self.publisher.next_at(&view.local, is_awaited));
+            let awaits_changes = write_at.is_none() && self.publisher.writes_checkpoints();
             tokio::select! {
+                end = &mut ended => return end.err().map(|error| format!("{error:#}")),
+                Some((run, event)) = self.streams.recv() => self.follow_stream(&run, event).await,
                 () = self.shared.news.notified() => self.rounds.request_pull(),
                 () = at(self.rounds.pull_at) => self.pull().await,
                 () = self.shared.probed.notified() => {
@@ -168,128 +170,111 @@ impl Gossip {
                         is_aligned = true;
                     }
                     self.step(|round| round.tick()).await;
+                    self.check_peers_demand();
                     self.renew_heartbeat_anchors().await;
                 }
                 _ = rejoin.tick() => self.step(|round| round.rejoin()).await,
-                Ok(()) = changed.changed() => {
-                    // Borrows the view instead of cloning it. While a clone exists, every
-                    // change copies its bucket.
-                    self.note_changes(&changed.borrow_and_update().local);
-                }
-                Ok(()) = requested.changed() => {
-                    requested.mark_unchanged();
-                    self.serve().await;
-                }
-                () = at(self.schedule.next()) => {
-                    self.write(peers_max).await;
-                    self.serve().await;
-                }
+                // These only end the wait, so that the next turn finds what has changed.
+                Ok(()) = outline.changed() => {}
+                Ok(()) = last_change.changed(), if awaits_changes => {}
+                Ok(()) = requested.changed() => {}
+                () = at(write_at) => self.write(peers_max).await,
                 Ok(()) = seeds.changed() => self.set_seeds(&seeds.borrow_and_update()),
             }
         }
     }
 
-    /// Schedules every bucket, topic record and listener announcement that differs from its written
-    /// version. Their indices follow each other in this order.
-    fn note_changes(&mut self, local: &NodeView) {
+    /// Takes in what the reader of a peer's changes reports.
+    async fn follow_stream(&mut self, run: &NodeRun, event: StreamEvent) {
         let now = Instant::now();
-        let buckets = self.written.unwritten(local);
-        let records = self.written.unwritten_records(local);
-        let records = records.map(|number| local.buckets().len() + number);
-        let door = self.written.is_door_unwritten(local);
-        let door = door.then_some(local.buckets().len() + RECORDS_MAX);
-        for index in buckets.chain(records).chain(door) {
-            self.schedule.changed(index, now);
+        let hold = self.peers.hold;
+        match (event, self.peers.get_mut(run)) {
+            (StreamEvent::Opened(answer), _) => {
+                let peer = self.peers.get_or_add(run, now);
+                let _ = answer.send(peer.map_or_else(Resumption::default, |it| it.open_stream()));
+            }
+            (StreamEvent::Advanced(members, done), Some(peer)) => {
+                peer.advance(members, now);
+                let view = Arc::clone(&peer.view);
+                if self.feed.advance_peer(&view).await {
+                    return self.views.set_members_of(view);
+                }
+                self.peers.has_changed = true;
+                self.awaiting_pull.push(done);
+            }
+            (StreamEvent::Closed(reservation), Some(peer)) => {
+                let was_held = peer.held_until.is_some();
+                peer.close_stream(reservation, now + hold);
+                self.peers.has_changed |= peer.held_until.is_some() != was_held;
+            }
+            (StreamEvent::Refused, _) => {
+                self.shared.counters.faults[Fault::Room as usize].fetch_add(1, Relaxed);
+                warn!(peer = %run.node, "no room for the subscriptions of a peer, keeping its earlier ones");
+            }
+            // A later incarnation has replaced the peer.
+            (_, None) => {}
+        }
+        self.rounds.request_pull();
+    }
+
+    /// Writes checkpoints while a caller waits for one, or a peer without a link needs them.
+    fn check_demand(&mut self, is_awaited: bool) {
+        if std::mem::take(&mut self.rounds.has_unlinked_peer) || is_awaited {
+            self.publisher.set_demand(true, Instant::now());
         }
     }
 
-    /// Completes the write barrier once its buckets are written. Starts the next one, if there is
-    /// one. Hurries the buckets if a caller has asked for that.
-    async fn serve(&mut self) {
-        loop {
-            if self.pending_barrier.is_none() {
-                let Some(ticket) = self.write_barrier.unserved() else {
-                    return;
-                };
-                let view = self.views.snapshot();
-                self.note_changes(&view.local);
-                let unwritten = self.written.unwritten(&view.local).map(bucket_key);
-                let unwritten = unwritten.collect();
-                self.pending_barrier = Some(PendingBarrier { ticket, unwritten });
-            }
-            if self.write_barrier.is_urgent() {
-                self.schedule.hurry(Instant::now());
-            }
-            let Some(barrier) = self
-                .pending_barrier
-                .take_if(|barrier| barrier.unwritten.is_empty())
-            else {
-                return;
-            };
-            let version = |c: &mut Chitchat| c.self_node_state().max_version();
-            let version = self.handle.with_chitchat(version).await;
-            self.write_barrier.serve(barrier.ticket, version);
-        }
+    /// Writes checkpoints while some peer cannot follow the changes even with a link.
+    fn check_peers_demand(&mut self) {
+        let links = self.shared.links.get();
+        let carry_changes = links.is_some_and(|links| links.carry_changes());
+        let now = Instant::now();
+        let is_wanted = self.peers.need_checkpoints(carry_changes, now);
+        self.publisher.set_demand(is_wanted, now);
     }
 
-    /// Writes the buckets and records that are due, and sends them to live peers.
+    /// Writes the next update, and sends it to live peers.
     async fn write(&mut self, peers_max: usize) {
-        let view = self.views.snapshot();
-        for index in self.written.skip_reverted(&view.local) {
-            self.schedule.cancel(index);
-            if let Some(barrier) = &mut self.pending_barrier {
-                barrier.unwritten.remove(&bucket_key(index));
-            }
-        }
-        let buckets = view.local.buckets();
         let peers = self.peers.book.live().count().clamp(1, peers_max);
-        let bytes = |index: usize| match index < buckets.len() {
-            true => bucket_text_bytes(buckets.get(index).packed_bytes()) * peers,
-            false => RECORD_BYTES * peers,
-        };
-        let now = Instant::now();
-        let due = self.schedule.take(now, bytes);
-        let (due, records): (Vec<_>, Vec<_>) = due.into_iter().partition(|at| *at < buckets.len());
-        let due = self.written.order(&view.local, &due);
-        // `order` adds buckets that members have moved to, even if they are not due.
-        self.schedule.mark_sent(now, &due, bytes);
-        let records: Vec<_> = records.iter().map(|at| at - buckets.len()).collect();
-        let texts = self.written.write(&view.local, &due, &records);
-        self.unwritten.extend(texts);
+        let is_slow = self.record_signer.is_slow();
+        self.unwritten = self
+            .publisher
+            .take(&self.views, peers, is_slow, Instant::now());
         self.write_texts(peers_max).await;
+        // The next update may be due at once.
+        tokio::task::yield_now().await;
     }
 
-    /// Writes the waiting texts, and sends them to live peers. If they take several updates, it
-    /// reads what peers have changed in between.
     async fn write_texts(&mut self, peers_max: usize) {
-        while !self.unwritten.is_empty() {
-            let is_slow = self.record_signer.is_slow();
-            let count = texts_in_update(&self.unwritten, is_slow);
-            let texts = &self.unwritten[..count];
-            let written = self.record_signer.write_all(&self.handle, texts).await;
-            if let (Ok(()), Some(barrier)) = (&written, &mut self.pending_barrier) {
-                texts.iter().for_each(|(key, _)| {
-                    barrier.unwritten.remove(key);
-                });
-            }
-            log_unsigned(written);
-            self.unwritten.drain(..count);
-            let from = self.sent_version;
-            let delta = self.handle.with_chitchat(|c| {
-                let local_id = c.self_chitchat_id().clone();
-                NodeDelta::beyond(from, &local_id, c.self_node_state())
-            });
-            if let Some(delta) = delta.await {
-                self.shared.counters.eager_rounds.fetch_add(1, Relaxed);
-                self.sent_version = delta.version;
-                let peers = self.peers.book.sample_live(peers_max, &mut rand::rng());
-                self.send_update(vec![delta], peers);
-            }
-            if !self.unwritten.is_empty() {
-                tokio::task::yield_now().await;
-                self.pull().await;
-                self.renew_heartbeat_anchors().await;
-            }
+        if !self.publisher.writes_checkpoints() {
+            self.write_barrier.written.send_replace(None);
+        }
+        if self.unwritten.is_empty() {
+            return;
+        }
+        log_unsigned(
+            self.record_signer
+                .write_all(&self.handle, &self.unwritten)
+                .await,
+        );
+        self.unwritten.clear();
+        let from = self.sent_version;
+        let delta = self.handle.with_chitchat(|c| {
+            let local_id = c.self_chitchat_id().clone();
+            NodeDelta::beyond(from, &local_id, c.self_node_state())
+        });
+        if let Some(delta) = delta.await {
+            self.shared.counters.eager_rounds.fetch_add(1, Relaxed);
+            self.sent_version = delta.version;
+            let peers = self.peers.book.sample_live(peers_max, &mut rand::rng());
+            self.send_update(vec![delta], peers);
+        }
+        if let Some(last_change) = self.publisher.written_change() {
+            let version = self.sent_version;
+            self.write_barrier.written.send_replace(Some(Written {
+                last_change,
+                version,
+            }));
         }
     }
 
@@ -340,10 +325,12 @@ impl Gossip {
         if let Some(later) = observed.outdated_by {
             self.shared.outdated_by.send_replace(Some(later));
         }
+        let _readers = std::mem::take(&mut self.awaiting_pull);
         if !observed.changed {
             return;
         }
-        let (remote, gone) = (Arc::new(self.peers.live()), Arc::new(self.peers.gone()));
+        self.check_peers_demand();
+        let (remote, gone) = (self.peers.live(), Arc::new(self.peers.gone()));
         let before = self.views.snapshot();
         let newer: Vec<_> = remote
             .iter()
@@ -353,12 +340,11 @@ impl Gossip {
             })
             .map(|(_, node)| Arc::clone(node))
             .collect();
-        let after = View {
-            remote: Arc::clone(&remote),
-            gone: Arc::clone(&gone),
-            ..View::clone(&before)
-        };
-        self.feed.advance(&after, self.peers.held(), links).await;
+        drop(before);
+        self.feed.advance(self.peers.routed(), &gone).await;
+        if let Some(links) = links {
+            self.feed.set_held(self.peers.held(), &remote, links);
+        }
         // Replaces only the remote part, because local joins may have happened meanwhile.
         self.views.set_peers(remote, gone);
         self.views.adopt(&newer);
@@ -440,10 +426,6 @@ impl Drop for Gossip {
         self.handle.abort();
     }
 }
-
-/// The assumed size of a topic record for the send budget, in bytes. Few records
-/// are longer, even with a schema.
-const RECORD_BYTES: usize = 4_096;
 
 /// The number of peers that a node asks for their state after a restart of gossip.
 const RECOVERY_PEERS: usize = 3;

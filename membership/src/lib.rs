@@ -1,10 +1,12 @@
 //! Cluster membership: gossips topics, members and nodes until every node has the same view.
 //!
 //! [`Membership::join`] adds a member on this node. A [`View`] is a snapshot of all members on
-//! all nodes, and a [`Watch`] reports changes. Gossip messages travel through a [`Pipe`], so
-//! this crate never opens a socket.
+//! all nodes, and a [`Watch`] reports changes. Gossip messages travel through a [`Pipe`], and the
+//! changes of members from a [`ChangeWriter`] to a [`ChangeReader`], so this crate never opens a socket.
 
 mod bucket;
+mod changes;
+mod checkpoint;
 mod config;
 mod contact;
 mod credentials;
@@ -18,6 +20,7 @@ mod gossip;
 mod guard;
 mod health;
 mod links;
+mod members;
 mod membership;
 mod names;
 mod peers;
@@ -28,14 +31,16 @@ mod token_bucket;
 mod view;
 mod wire;
 
-pub use bucket::Profile;
-pub use bucket::quota::MembershipQuota;
+pub use changes::reader::{ChangeError, ChangeReader};
+pub use changes::writer::ChangeWriter;
 pub use config::{BUCKET_BYTES_MAX, BUCKETS_MAX, Config, ConfigError};
 pub use credentials::{Credentials, UnixTime};
 pub use error::{DescribeError, GossipError, JoinError, LeaveError, StartError, UpdateError};
 pub use event::{Event, EventSink};
 pub use fault::{Fault, Faults};
 pub use links::{Delivery, Links};
+pub use members::entry::Profile;
+pub use members::quota::MembershipQuota;
 pub use membership::{Membership, Task};
 pub use names::agent_name::{AGENT_NAME_BYTES_MAX, AgentName, AgentNameError};
 pub use names::client_listeners::{

@@ -37,8 +37,14 @@ pub trait Links: Debug + Send + Sync {
     }
 
     /// Returns whether these links carry probes. Otherwise the node gossips heartbeats in every
-    /// interval, and the next four methods may do nothing.
+    /// interval, and the methods about probes and round trips may do nothing.
     fn all_take_probes(&self) -> bool {
+        false
+    }
+
+    /// Returns whether each link connects a [`ChangeWriter`](crate::ChangeWriter) with a
+    /// [`ChangeReader`](crate::ChangeReader) in both directions. Otherwise members travel by gossip.
+    fn carry_changes(&self) -> bool {
         false
     }
 

@@ -10,14 +10,15 @@ use chitchat::ChitchatHandle;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tidings_identity::{ClusterName, Incarnation, NodeId, NodeRun};
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::{OnceCell, mpsc, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::warn;
 
-use crate::bucket::MemberEntry;
-use crate::bucket::quota::MembershipQuota;
+use crate::changes::reader::{ChangeReader, StreamEvents};
+use crate::changes::room::Room;
+use crate::changes::writer::ChangeWriter;
 use crate::config::Config;
 use crate::credentials::{Credentials, Keyring};
 use crate::error::{DescribeError, GossipError, JoinError, LeaveError, StartError, UpdateError};
@@ -25,13 +26,14 @@ use crate::event::EventSink;
 use crate::gossip::Gossip;
 use crate::gossip::chitchat_starter::ChitchatStarter;
 use crate::gossip::leave_tracker::LeaveTracker;
-use crate::gossip::publish_schedule::PublishSchedule;
+use crate::gossip::publisher::Publisher;
 use crate::gossip::record_signer::RecordSigner;
 use crate::gossip::shared::GossipShared;
 use crate::gossip::sink_feed::SinkFeed;
 use crate::gossip::write_barrier::WriteBarrier;
-use crate::gossip::written_state::WrittenState;
 use crate::links::Links;
+use crate::members::entry::MemberEntry;
+use crate::members::quota::MembershipQuota;
 use crate::names::client_listeners::ClientListeners;
 use crate::names::topic_info::TopicRecord;
 use crate::peers::Peers;
@@ -70,6 +72,8 @@ struct Shared {
     record_signer: Arc<RecordSigner>,
     keyring: Keyring,
     write_barrier: Arc<WriteBarrier>,
+    streams: StreamEvents,
+    room: Room,
     interval: Duration,
     /// Set once the leave announcement was sent, or its deadline has passed.
     departed: OnceCell<()>,
@@ -124,7 +128,7 @@ impl Membership {
         )?;
         let handle = Arc::new(starter.start(None).await?);
         let views = Arc::new(ViewStore::new(&config, local_run.clone()));
-        let written = WrittenState::new(&views.snapshot().local);
+        let (streams, stream_events) = mpsc::unbounded_channel();
         let token = token.child_token();
         let write_barrier = Arc::<WriteBarrier>::default();
         let handles = watch::Sender::new(handle.clone());
@@ -135,6 +139,8 @@ impl Membership {
             record_signer: starter.record_signer.clone(),
             keyring,
             write_barrier: write_barrier.clone(),
+            streams,
+            room: Room::default(),
             interval: config.interval.get(),
             departed: OnceCell::new(),
             token: token.clone(),
@@ -151,11 +157,11 @@ impl Membership {
             feed: SinkFeed::new(events),
             record_signer: starter.record_signer.clone(),
             revoked,
-            written,
+            publisher: Publisher::new(&config, Instant::now()),
             unwritten: Vec::new(),
             write_barrier,
-            pending_barrier: None,
-            schedule: PublishSchedule::new(&config, Instant::now()),
+            streams: stream_events,
+            awaiting_pull: Vec::new(),
             rounds: Rounds::new(&config, local_run, heartbeat, rng, Instant::now()),
             outbound,
             sent_version: 0,
@@ -171,6 +177,23 @@ impl Membership {
     /// and no peer is held. Only the first call has an effect.
     pub fn attach_links(&self, links: impl Links + 'static) {
         let _ = self.shared.gossip.links.set(Box::new(links));
+    }
+
+    /// Returns the writer of this node's changes for a linked peer. `after` is the
+    /// [last change](ChangeReader::last_change) that the peer has of this incarnation.
+    pub fn change_writer(&self, after: u64) -> ChangeWriter {
+        ChangeWriter::new(Arc::clone(&self.shared.views), after)
+    }
+
+    /// Returns the reader for the changes of a linked peer. The link must have authenticated its name.
+    pub fn change_reader(&self, run: NodeRun) -> impl Future<Output = ChangeReader> + Send + use<> {
+        ChangeReader::open(run, self.shared.streams.clone(), self.shared.room.clone())
+    }
+
+    /// Returns the number of the last change of this node's memberships. A peer shows the present
+    /// memberships once [its view has](View::last_change) that number.
+    pub fn last_change(&self) -> u64 {
+        self.shared.views.last_change()
     }
 
     /// Makes a membership on this node. Joining a topic with several member
@@ -245,7 +268,7 @@ impl Membership {
     /// Makes many memberships with one profile, like [`join_within`](Self::join_within). Each
     /// succeeds or fails alone; the results are in the order of the memberships.
     ///
-    /// The call changes one bucket at a time. So other callers wait for one bucket at most, and a
+    /// The call works in steps of a few hundred. So other callers wait for one step at most, and a
     /// view in between shows some of the memberships.
     pub fn join_all_within(
         &self,
@@ -274,26 +297,24 @@ impl Membership {
     /// Ends many memberships of this node, for example when a session dies. Skips
     /// those that have ended already.
     ///
-    /// The call changes one bucket at a time and lets other tasks run in between. So other callers
-    /// wait for one bucket at most, and a view in between shows some of the memberships. If the
+    /// The call works in steps of a few hundred and lets other tasks run in between. So other callers
+    /// wait for one step at most, and a view in between shows some of the memberships. If the
     /// call is cancelled, some remain.
     pub async fn leave_all(
         &self,
         memberships: impl IntoIterator<Item = (Scope, Pattern, MemberId)>,
     ) {
-        let views = &self.shared.views;
-        for (index, memberships) in views.by_bucket(memberships) {
-            views.leave_all(index, &memberships);
+        // The caller's iterator need not be `Send`.
+        let mut memberships = Vec::from_iter(memberships).into_iter();
+        while self.shared.views.leave_some(&mut memberships) {
             yield_now().await;
         }
     }
 
     /// Ends many memberships like [`leave_all`](Self::leave_all), without yielding to other tasks.
     pub fn leave_many(&self, memberships: impl IntoIterator<Item = (Scope, Pattern, MemberId)>) {
-        let views = &self.shared.views;
-        for (index, memberships) in views.by_bucket(memberships) {
-            views.leave_all(index, &memberships);
-        }
+        let mut memberships = memberships.into_iter();
+        while self.shared.views.leave_some(&mut memberships) {}
     }
 
     /// Describes a topic, in place of its current description. Empty information
@@ -364,10 +385,10 @@ impl Membership {
     }
 
     /// Like [`watch_only`](Self::watch_only) with [`WatchFilter::Nodes`], but cheaper: its views lack
-    /// the members of this node, whose changes therefore do not wake it.
-    pub fn watch_peers(&self) -> (Arc<View>, Watch) {
+    /// all members, whose changes therefore do not wake it.
+    pub fn watch_nodes(&self) -> (Arc<View>, Watch) {
         let watch = Watch::new(
-            self.peer_views(),
+            self.node_views(),
             WatchFilter::Nodes,
             self.shared.token.clone(),
         );
@@ -380,24 +401,28 @@ impl Membership {
         self.shared.views.subscribe()
     }
 
-    /// Like [`views`](Self::views), but without the members of this node and their changes.
-    pub fn peer_views(&self) -> watch::Receiver<Arc<View>> {
+    /// Like [`views`](Self::views), but without any members and their changes.
+    pub fn node_views(&self) -> watch::Receiver<Arc<View>> {
         self.shared.views.subscribe_to_outline()
     }
 
-    /// Waits until this node's gossip state contains all its current memberships, and hurries their
-    /// publication. Returns the version of that state. A peer shows the memberships once its view
-    /// [has](View::has) this incarnation at that version. Returns `None` once membership has ended.
+    /// Waits until this node's gossip state contains all its current memberships, and returns the version
+    /// of that state. A peer shows the memberships once its view [has](View::has) this incarnation at
+    /// that version. Returns `None` once membership has ended.
+    ///
+    /// The node then writes its memberships to gossip for a minute, which costs far more than sending
+    /// them directly. Only peers of release 0.4 need that; others have a [`last_change`](Self::last_change).
     pub fn written(&self) -> impl Future<Output = Option<u64>> + Send + use<> {
-        let written = self.written_on_schedule();
-        self.shared.write_barrier.hurry();
-        written
+        let written = self.shared.write_barrier.wait(self.last_change());
+        self.shared.token.clone().run_until_cancelled_owned(written)
     }
 
-    /// Like [`written`](Self::written), but lets the node go on gathering its changes.
-    pub fn written_on_schedule(&self) -> impl Future<Output = Option<u64>> + Send + use<> {
-        let written = self.shared.write_barrier.wait();
-        self.shared.token.clone().run_until_cancelled_owned(written)
+    /// Returns the version of this node's gossip state.
+    pub async fn version(&self) -> u64 {
+        let handle = self.handle();
+        handle
+            .with_chitchat(|c| c.self_node_state().max_version())
+            .await
     }
 
     /// Announces that this node leaves. Live peers remove it from their

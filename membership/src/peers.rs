@@ -1,4 +1,4 @@
-//! Turns the gossip states of other nodes into what the view shows.
+//! Turns the gossip states and the changes of other nodes into what the view shows.
 //!
 //! Only the newest incarnation of a node counts, whether it is live or not. An older one is never
 //! shown again. The address book remembers where peers were, so that a partition can heal. Nothing
@@ -8,7 +8,7 @@ pub(crate) mod address_book;
 pub(crate) mod observe;
 pub(crate) mod peer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,8 +19,7 @@ use tracing::warn;
 use crate::config::Config;
 use crate::peers::address_book::{AddressBook, PeerState};
 use crate::peers::peer::{ObservedNode, Peer};
-use crate::view::NodeSummary;
-use crate::view::node_view::NodeView;
+use crate::view::{NodeSummary, Nodes};
 use crate::wire::probe::Summary;
 
 /// All other nodes in the gossip state, and the address book.
@@ -34,6 +33,8 @@ pub(crate) struct Peers {
     /// A later incarnation of this node, its heartbeat, and when that last advanced.
     later_incarnation: Option<(NodeRun, u64, Instant)>,
     pub(crate) book: AddressBook,
+    /// Whether a stream has changed which peers there are, or which are routed to.
+    pub(crate) has_changed: bool,
 }
 
 /// The result of observing the gossip state.
@@ -60,6 +61,7 @@ impl Peers {
             peers: BTreeMap::new(),
             later_incarnation: None,
             book: AddressBook::new(local_run.addr, config.address_book_max.get()),
+            has_changed: false,
             local_run,
         }
     }
@@ -75,7 +77,32 @@ impl Peers {
     /// Returns whether the view shows this incarnation of a peer.
     pub(crate) fn is_shown(&self, run: &NodeRun) -> bool {
         let peer = self.peers.get(&run.node);
-        peer.is_some_and(|peer| peer.run == *run && peer.live_view().is_some())
+        peer.is_some_and(|peer| peer.run == *run && peer.state == PeerState::Live)
+    }
+
+    pub(crate) fn get_mut(&mut self, run: &NodeRun) -> Option<&mut Peer> {
+        self.peers
+            .get_mut(&run.node)
+            .filter(|peer| peer.run == *run)
+    }
+
+    /// Returns a peer, which replaces its earlier incarnation. Returns `None` if a later one is known.
+    pub(crate) fn get_or_add(&mut self, run: &NodeRun, now: Instant) -> Option<&mut Peer> {
+        if self.get_mut(run).is_none() {
+            if !self.book.record(run, PeerState::Down) {
+                return None;
+            }
+            self.has_changed = true;
+            let peer = Peer::new(run.clone(), now);
+            self.peers.insert(run.node.clone(), peer);
+        }
+        self.get_mut(run)
+    }
+
+    /// Returns whether some peer learns this node's members only from gossip.
+    pub(crate) fn need_checkpoints(&self, links_carry_changes: bool, now: Instant) -> bool {
+        let mut known = self.recent(now).filter(|peer| peer.version > 0);
+        known.any(|peer| !links_carry_changes || !peer.view.numbers_changes)
     }
 
     /// Records the heartbeat of an indirect probe. Returns false if such a probe has brought it before.
@@ -107,17 +134,14 @@ impl Peers {
 
     /// Summarises the peers that the view shows.
     pub(crate) fn summary(&self) -> Summary {
-        let shown = self
-            .peers
-            .values()
-            .filter(|peer| peer.live_view().is_some());
+        let shown = self.in_state(PeerState::Live);
         shown.fold(Summary::default(), |sum, peer| {
             sum.with(&peer.run, peer.version)
         })
     }
 
     /// Records the newest incarnation of each other node in gossip. Forgets peers that are missing,
-    /// once they are neither live nor held.
+    /// once they are neither live nor held, and have no stream.
     pub(crate) fn observe(
         &mut self,
         nodes: Vec<ObservedNode>,
@@ -152,33 +176,37 @@ impl Peers {
                 observed.changed = true;
             }
             observed.changed |= peer.held_until.take_if(|until| now >= *until).is_some();
-            !is_missing || peer.state == PeerState::Live || peer.held_until.is_some()
+            !is_missing || peer.is_routed() || peer.has_open_stream()
         });
-        observed.changed |= self.peers.len() != known;
+        observed.changed |= std::mem::take(&mut self.has_changed) || self.peers.len() != known;
         observed
     }
 
-    pub(crate) fn live(&self) -> BTreeMap<NodeId, Arc<NodeView>> {
-        let shown = |peer: &Peer| Some((peer.run.node.clone(), peer.live_view()?.clone()));
-        self.peers.values().filter_map(shown).collect()
+    pub(crate) fn live(&self) -> Nodes {
+        views(self.in_state(PeerState::Live))
+    }
+
+    /// Returns the peers whose members get messages.
+    pub(crate) fn routed(&self) -> Nodes {
+        views(self.peers.values().filter(|peer| peer.is_routed()))
     }
 
     /// Returns the peers that are down, and whose hold is not over.
-    pub(crate) fn held(&self) -> Vec<Arc<NodeView>> {
-        let held = self.peers.values().filter_map(Peer::held_view);
-        held.cloned().collect()
+    pub(crate) fn held(&self) -> BTreeSet<NodeRun> {
+        let held = self.peers.values().filter(|peer| peer.held_until.is_some());
+        held.map(|peer| peer.run.clone()).collect()
     }
 
-    /// Returns the other peers, sorted by name.
+    /// Returns the peers that are not live, sorted by name.
     pub(crate) fn gone(&self) -> Vec<NodeSummary> {
         let peers = self.peers.values();
-        let gone = peers.filter(|peer| peer.live_view().is_none());
+        let gone = peers.filter(|peer| peer.state != PeerState::Live);
         gone.map(|peer| NodeSummary {
             run: peer.run.clone(),
             is_self: false,
             live: false,
             left: peer.state == PeerState::Left,
-            door: peer.door(),
+            door: Arc::clone(&peer.view.door),
         })
         .collect()
     }
@@ -191,29 +219,17 @@ impl Peers {
         now: Instant,
         observed: &mut Observed,
     ) -> bool {
-        let known = self.peers.get_mut(&seen.run.node);
-        let peer = match known.filter(|peer| peer.run == seen.run) {
-            Some(peer) => peer,
-            None => {
-                // A newer incarnation of it may be known.
-                if !self.book.record(&seen.run, PeerState::Down) {
-                    return false;
-                }
-                observed.changed = true;
-                let entry = self.peers.entry(seen.run.node.clone());
-                let peer = Peer::new(seen.run.clone(), now);
-                entry.insert_entry(peer).into_mut()
-            }
+        let hold = self.hold;
+        let Some(peer) = self.get_or_add(&seen.run, now) else {
+            return false;
         };
         let was_unknown = peer.version == 0;
         // Once gossip has forgotten a state, another node can bring back an older version of it.
-        if seen.version > peer.version {
-            peer.version = seen.version;
+        if seen.version > peer.version || peer.lacks_buckets(seen) {
             observed.changed = true;
-            observed.malformed += peer.apply(&seen.changes);
-            peer.show_version(now);
+            observed.malformed += peer.apply(seen, now);
         }
-        let has_turned = peer.set_live(is_live && !seen.is_revoked, self.hold, now);
+        let has_turned = peer.set_live(is_live && !seen.is_revoked, hold, now);
         if peer.state == PeerState::Left || seen.is_revoked {
             observed.changed |= peer.held_until.take().is_some();
         }
@@ -225,7 +241,8 @@ impl Peers {
         if is_met && peer.state != PeerState::Left {
             observed.met.push(peer.run.clone());
         }
-        self.book.record(&peer.run, peer.state);
+        let state = peer.state;
+        self.book.record(&seen.run, state);
         true
     }
 
@@ -260,14 +277,20 @@ impl Peers {
     }
 }
 
+fn views<'a>(peers: impl Iterator<Item = &'a Peer>) -> Nodes {
+    let named = peers.map(|peer| (peer.run.node.clone(), Arc::clone(&peer.view)));
+    named.collect()
+}
+
 const RECENT_FOR: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bucket::Bucket;
     use crate::bucket::packed::pack;
-    use crate::bucket::{Bucket, MemberEntry};
     use crate::config::BUCKET_BYTES_MAX;
+    use crate::members::entry::MemberEntry;
     use crate::wire::keys::{BUCKETS_KEY, LEFT_KEY, bucket_key};
     use crate::{MemberId, Pattern, Profile, Scope};
 
@@ -287,6 +310,7 @@ mod tests {
             is_revoked: false,
             version,
             changes: vec![bucket_value("a"), (BUCKETS_KEY.into(), "1".into())],
+            has_buckets: true,
         }
     }
 
@@ -299,9 +323,12 @@ mod tests {
     }
 
     fn topics(peers: &Peers) -> Vec<(String, u64, Vec<String>)> {
-        let live = peers.live().into_values();
-        live.map(|node| {
-            let topics = node.topics().map(|topic| topic.pattern.to_string());
+        let live = peers.live().into_iter();
+        live.map(|(_, node)| {
+            let topics = node
+                .members
+                .topics()
+                .map(|(topic, _)| topic.pattern.to_string());
             (
                 node.run.node.to_string(),
                 node.run.incarnation.get(),
@@ -429,7 +456,7 @@ mod tests {
                 ..observed_node("n1", 1, version)
             };
             peers.observe(vec![seen], up, now);
-            peers.live().into_values().next().unwrap().version
+            peers.live().values().next().unwrap().version
         };
         assert_eq!(shown(2, (BUCKETS_KEY.into(), "1".into())), 2);
         assert_eq!(shown(3, junk), 2);

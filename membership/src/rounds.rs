@@ -56,6 +56,8 @@ pub(crate) struct Rounds {
     pub(crate) pull_at: Option<Instant>,
     /// The time from which on the node may look for all peers that are down.
     next_search: Instant,
+    /// Whether a peer without a link has shown that it runs, since the gossip task last took this flag.
+    pub(crate) has_unlinked_peer: bool,
 }
 
 /// A probe that has arrived.
@@ -99,6 +101,7 @@ impl Rounds {
             pulled_at: now,
             pull_at: None,
             next_search: now,
+            has_unlinked_peer: false,
         }
     }
 
@@ -133,7 +136,7 @@ impl Round<'_> {
         self.review();
         let rounds = &mut *self.rounds;
         let is_linked = |run| self.links.is_some_and(|links| links.is_linked(run));
-        let needs_heartbeats = self.links.is_none() || rounds.heartbeat_gossip.is_needed;
+        let needs_heartbeats = self.links.is_none();
         if needs_heartbeats {
             let partners = HeartbeatGossip::partners(self.peers, &mut rounds.rng);
             let digests = partners.into_iter().map(|run| Outgoing::Digest(run.into()));
@@ -174,7 +177,6 @@ impl Round<'_> {
         let nodes = u32::try_from(1 + self.peers.recent(self.now).count()).unwrap_or(u32::MAX);
         rounds.health.tolerance.nodes = nodes;
         rounds.repairs.pause = rounds.interval * nodes / REPAIRING_NODES;
-        rounds.heartbeat_gossip.check_need(self.peers, self.now);
         rounds.pulled_at = self.now;
         rounds.pull_at = None;
         if observed.changed {
@@ -276,9 +278,8 @@ impl Round<'_> {
     /// Tells `Health` which of the nodes outside the view are running.
     fn find_running(&mut self, nodes: &[ObservedNode], heard: &[(NodeRun, Instant)]) {
         let heartbeats = &mut self.rounds.heartbeat_gossip;
-        let is_needed = self.links.is_none() || heartbeats.is_needed;
-        heartbeats.observe(if is_needed { nodes } else { &[] }, self.now);
         if self.links.is_none() {
+            heartbeats.observe(nodes, self.now);
             heard
                 .iter()
                 .for_each(|(run, at)| heartbeats.heard(run, *at));
@@ -312,6 +313,7 @@ impl Round<'_> {
                 self.rounds
                     .health
                     .witnessed(&origin, from.clone(), self.now);
+                self.check_link(&origin);
             }
             if !self.peers.is_shown(&origin) {
                 self.rounds.request_pull();
@@ -319,6 +321,15 @@ impl Round<'_> {
             if !probe.is_answer {
                 self.probe_through(&from.node, &origin.node, true);
             }
+        }
+    }
+
+    /// Notes if a peer that is running has had no link for longer than a dial takes.
+    fn check_link(&mut self, run: &NodeRun) {
+        let is_linked = self.links.is_some_and(|links| links.is_linked(run));
+        if let Some(peer) = self.peers.get_mut(run).filter(|_| !is_linked) {
+            let since = *peer.unlinked_since.get_or_insert(self.now);
+            self.rounds.has_unlinked_peer |= self.now >= since + DIAL_TIME;
         }
     }
 
@@ -399,7 +410,7 @@ impl Round<'_> {
     }
 
     fn send_indirect(&mut self, to: &NodeId, probe: &IndirectProbe) {
-        if let Some(peer) = self.peers.get(to.as_str()).filter(|peer| peer.is_witness) {
+        if let Some(peer) = self.peers.get(to.as_str()) {
             let message = probe.write().into();
             self.outgoing
                 .push(Outgoing::Probe(peer.run.clone(), message));
@@ -409,6 +420,8 @@ impl Round<'_> {
 
 /// While views differ, about this many nodes of the cluster begin a repair in each interval.
 const REPAIRING_NODES: u32 = 4;
+/// A link that is missing for no longer than this is not worth a checkpoint.
+const DIAL_TIME: Duration = Duration::from_millis(500);
 const SEARCH_PAUSE: Duration = Duration::from_secs(5);
 const PULL_PAUSE_PER_NODE: Duration = Duration::from_micros(250);
 /// Nothing else tells a node that gossip has forgotten a peer.

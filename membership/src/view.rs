@@ -2,7 +2,7 @@
 //!
 //! One owner ([`store`]) replaces the current [`View`] at each change. Everybody else reads
 //! immutable snapshots and computes differences on demand, so a reader never waits and nothing is
-//! queued. A view shows what gossip has brought; it never decides which peer is live or genuine.
+//! queued. A view shows what peers have sent; it never decides which peer is live or genuine.
 
 pub(crate) mod difference;
 pub(crate) mod gaps;
@@ -20,9 +20,11 @@ use std::collections::binary_heap::PeekMut;
 use std::collections::{BTreeMap, BinaryHeap, HashSet};
 use std::sync::Arc;
 
+use imbl::OrdMap;
 use tidings_identity::{Incarnation, NodeId, NodeRun};
 
-use crate::bucket::{MemberEntry, TopicMembers};
+use crate::members::entry::{MemberEntry, TopicKey};
+use crate::members::member_list::MemberList;
 use crate::names::client_listeners::ClientListeners;
 use crate::names::topic_info::TopicRecord;
 use crate::view::gaps::Gaps;
@@ -34,13 +36,13 @@ use crate::{AgentName, MemberId, Metadata, Pattern, QueueGroup, Scope, Topic};
 /// A snapshot of the cluster as this node knows it.
 ///
 /// It never changes, and reading it never waits. It shows all memberships of this node, and
-/// those of live peers as far as gossip has brought them. The views of connected nodes
+/// those of live peers as far as they have arrived. The views of connected nodes
 /// become equal once changes stop. A view never shows members of dead nodes or earlier
 /// incarnations, nor topics without members.
 #[derive(Debug, Clone)]
 pub struct View {
     pub(crate) local: Arc<NodeView>,
-    pub(crate) remote: Arc<BTreeMap<NodeId, Arc<NodeView>>>,
+    pub(crate) remote: Nodes,
     /// Known nodes that are not live, sorted by name.
     pub(crate) gone: Arc<Vec<NodeSummary>>,
     /// The messages lost between this node and others.
@@ -48,6 +50,9 @@ pub struct View {
     /// Descriptions that outlive the nodes on which they were set.
     pub(crate) remembered: Arc<TopicRecords>,
 }
+
+/// Nodes by name.
+pub(crate) type Nodes = OrdMap<NodeId, Arc<NodeView>>;
 
 /// A membership and its node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -96,11 +101,18 @@ pub struct NodeSummary {
     pub door: Arc<ClientListeners>,
 }
 
+impl NodeSummary {
+    /// Whether one of these nodes has this name, and has announced its departure.
+    pub(crate) fn has_left(nodes: &[Self], name: &NodeId) -> bool {
+        nodes.iter().any(|node| node.left && node.run.node == *name)
+    }
+}
+
 impl View {
     pub(crate) fn new(local: NodeView) -> Self {
         Self {
             local: Arc::new(local),
-            remote: Arc::default(),
+            remote: Nodes::new(),
             gone: Arc::default(),
             gaps: Arc::default(),
             remembered: Arc::default(),
@@ -114,11 +126,21 @@ impl View {
         shown.is_some_and(|shown| shown.run.incarnation == incarnation && shown.version >= version)
     }
 
+    /// Returns the number of the last change of a node's memberships that the view shows. `None` if
+    /// this incarnation is not live, or is of release 0.4, which does not number its changes.
+    pub fn last_change(&self, node: &NodeId, incarnation: Incarnation) -> Option<u64> {
+        let local = Some(&self.local).filter(|local| local.run.node == *node);
+        let shown = local.or_else(|| self.remote.get(node))?;
+        let is_numbered = shown.run.incarnation == incarnation && shown.numbers_changes;
+        is_numbered.then_some(shown.last_change)
+    }
+
     /// Whether the view shows this member of exactly this topic or pattern on a peer.
     #[doc(hidden)]
     pub fn shows(&self, node: &NodeId, scope: &Scope, pattern: &Pattern, member: MemberId) -> bool {
         let shown = self.remote.get(node);
-        shown.is_some_and(|shown| shown.member(scope, pattern.as_str(), member).is_some())
+        let topic = TopicKey::new(scope, pattern);
+        shown.is_some_and(|shown| shown.members.get(&topic, member).is_some())
     }
 
     /// Returns how much of a peer the view shows. `None` if the peer is not live, or if
@@ -171,7 +193,7 @@ impl View {
     /// Returns one of the [`members`](Self::members) of a topic.
     pub fn member(&self, scope: &Scope, topic: &Topic, member: MemberId) -> Option<Member> {
         self.all().find_map(|node| {
-            let entry = node.in_audience(scope, topic, member)?;
+            let entry = node.members.in_audience(scope, topic, member)?;
             Some(shown(node, entry))
         })
     }
@@ -183,8 +205,8 @@ impl View {
 
     /// Returns those [`topics`](Self::topics) that have members on this node.
     pub fn local_topics(&self) -> Vec<TopicSummary> {
-        let local = self.local.distinct_topics();
-        let local = local.map(|topic| self.topic(&topic.scope, &topic.pattern));
+        let local = self.local.members.topics();
+        let local = local.map(|(topic, _)| self.topic(&topic.scope, &topic.pattern));
         let mut topics: Vec<_> = local.collect();
         topics.sort_unstable_by(|a, b| (&a.scope, &a.pattern).cmp(&(&b.scope, &b.pattern)));
         topics
@@ -197,8 +219,8 @@ impl View {
         after: Option<&Pattern>,
         count_max: usize,
     ) -> Vec<TopicSummary> {
-        // No pattern is empty, so this is before all patterns of the scope.
-        let after = (scope.as_str(), after.map_or("", Pattern::as_str));
+        let start = || TopicKey::start_of(scope);
+        let after = after.map_or_else(start, |pattern| TopicKey::new(scope, pattern));
         self.page(Some(after), Some(scope), count_max)
     }
 
@@ -209,7 +231,7 @@ impl View {
         after: Option<(&Scope, &Pattern)>,
         count_max: usize,
     ) -> Vec<TopicSummary> {
-        let after = after.map(|(scope, pattern)| (scope.as_str(), pattern.as_str()));
+        let after = after.map(|(scope, pattern)| TopicKey::new(scope, pattern));
         self.page(after, None, count_max)
     }
 
@@ -217,38 +239,31 @@ impl View {
     /// them in `scope` if one is given.
     fn page(
         &self,
-        after: Option<(&str, &str)>,
+        after: Option<TopicKey>,
         scope: Option<&Scope>,
         count_max: usize,
     ) -> Vec<TopicSummary> {
-        let is_before = |topic: &TopicMembers| after.is_some_and(|after| topic.key() <= after);
-        // Each bucket is sorted. So the next topic is always the first
-        // remaining one of some bucket.
-        let (mut buckets, mut next) = (Vec::new(), BinaryHeap::new());
+        // Each list is sorted. So the next topic is always the first remaining one of some list.
+        let (mut lists, mut next) = (Vec::new(), BinaryHeap::new());
         for node in self.all() {
-            let is_local = Arc::ptr_eq(node, &self.local);
-            for bucket in node.buckets().iter() {
-                let topics = bucket.topics();
-                let rest = &topics[topics.partition_point(is_before)..];
-                if let Some(first) = rest.first() {
-                    next.push(Reverse((first.key(), buckets.len())));
-                    buckets.push((rest, is_local));
+            for mut rest in node.members.topics_after(after.as_ref()) {
+                if let Some((topic, members)) = rest.next() {
+                    next.push(Reverse((topic, members.len(), lists.len())));
+                    lists.push((rest, Arc::ptr_eq(node, &self.local)));
                 }
             }
         }
         let mut page: Vec<TopicSummary> = Vec::new();
         while let Some(mut first) = next.peek_mut() {
-            let Reverse((key, bucket)) = &mut *first;
-            let (rest, is_local) = &mut buckets[*bucket];
-            let topic = &rest[0];
+            let Reverse((topic, members, list)) = *first;
+            let (rest, is_local) = &mut lists[list];
             if scope.is_some_and(|scope| topic.scope != *scope) {
                 break;
             }
-            let members = topic.members.len();
             let local = if *is_local { members } else { 0 };
             let is_full = page.len() == count_max;
             match page.last_mut() {
-                Some(last) if (last.scope.as_str(), last.pattern.as_str()) == *key => {
+                Some(last) if (&last.scope, &last.pattern) == (&topic.scope, &topic.pattern) => {
                     last.members += members;
                     last.local += local;
                 }
@@ -260,9 +275,8 @@ impl View {
                     local,
                 }),
             }
-            *rest = &rest[1..];
-            match rest.first() {
-                Some(following) => *key = following.key(),
+            match rest.next() {
+                Some((topic, members)) => *first = Reverse((topic, members.len(), list)),
                 None => drop(PeekMut::pop(first)),
             }
         }
@@ -271,7 +285,8 @@ impl View {
 
     /// Returns the number of members of a topic or pattern. It may be zero.
     pub fn topic(&self, scope: &Scope, pattern: &Pattern) -> TopicSummary {
-        let count = |node: &Arc<NodeView>| node.members(scope, pattern.as_str()).len();
+        let topic = TopicKey::new(scope, pattern);
+        let count = |node: &Arc<NodeView>| node.members.of(&topic).map_or(0, MemberList::len);
         TopicSummary {
             scope: scope.clone(),
             pattern: pattern.clone(),
@@ -282,8 +297,8 @@ impl View {
 
     /// Returns the number of topics and patterns with members.
     pub fn topics_count(&self) -> usize {
-        let topics = self.all().flat_map(|node| node.topics());
-        let names: HashSet<_> = topics.map(TopicMembers::key).collect();
+        let topics = self.all().flat_map(|node| node.members.topics());
+        let names: HashSet<_> = topics.map(|(topic, _)| topic).collect();
         names.len()
     }
 
@@ -385,8 +400,8 @@ impl View {
 
     /// Returns the number of memberships on this node and in the whole cluster.
     pub fn count_memberships(&self) -> (usize, usize) {
-        let all = self.all().map(|node| node.members_count());
-        (self.local.members_count(), all.sum())
+        let all = self.all().map(|node| node.members.len());
+        (self.local.members.len(), all.sum())
     }
 
     /// Returns this node, then the live peers, sorted by name.
@@ -406,7 +421,7 @@ fn shown(node: &NodeView, entry: &MemberEntry) -> Member {
 }
 
 fn members(node: &Arc<NodeView>, scope: &Scope, pattern: &Pattern) -> Vec<Member> {
-    let members = node.audience(scope, pattern).into_iter();
+    let members = node.members.audience(scope, pattern).into_iter();
     members.map(|entry| shown(node, entry)).collect()
 }
 
@@ -417,15 +432,14 @@ mod tests {
     use super::*;
     use crate::Profile;
 
-    fn node(name: &str, buckets: usize, topics: &[(u8, u8)]) -> Arc<NodeView> {
-        let run = NodeRun::new(name.parse().unwrap(), 1.into(), ([10, 0, 0, 1], 1).into());
-        let mut node = NodeView::new(run, buckets);
+    fn node(name: &str, topics: &[(u8, u8)]) -> Arc<NodeView> {
+        let mut node = NodeView::named(name);
         for (number, (scope, topic)) in (0_u128..).zip(topics) {
             let scope = Scope::parse(&format!("s{scope}")).unwrap();
             let pattern = Pattern::parse(&format!("t.{topic}")).unwrap();
             let member = MemberId::from_bytes(number.to_be_bytes());
             let entry = MemberEntry::new(member, Profile::default());
-            node.join(&scope, &pattern, entry, usize::MAX, 0).unwrap();
+            node.join(&scope, &pattern, entry);
         }
         Arc::new(node)
     }
@@ -439,9 +453,9 @@ mod tests {
         fn member_lookup_agrees_with_the_members_of_its_topic(
             local in topics(), remote in topics(), number in 0_u128..40,
         ) {
-            let mut view = View::new(NodeView::clone(&node("n0", 2, &local)));
-            let peer = node("n1", 3, &remote);
-            view.remote = Arc::new(BTreeMap::from([(peer.run.node.clone(), peer)]));
+            let mut view = View::new(NodeView::clone(&node("n0", &local)));
+            let peer = node("n1", &remote);
+            view.remote = Nodes::unit(peer.run.node.clone(), peer);
             let member = MemberId::from_bytes(number.to_be_bytes());
             for topic in 0..12 {
                 let scope = Scope::parse("s1").unwrap();
@@ -454,11 +468,11 @@ mod tests {
 
         #[test]
         fn pages_add_up_to_the_whole_sorted_list(
-            local in topics(), remote in topics(), room in 1_usize..8, buckets in 1_usize..5,
+            local in topics(), remote in topics(), room in 1_usize..8,
         ) {
-            let mut view = View::new(NodeView::clone(&node("n0", buckets, &local)));
-            let peer = node("n1", buckets + 1, &remote);
-            view.remote = Arc::new(BTreeMap::from([(peer.run.node.clone(), peer)]));
+            let mut view = View::new(NodeView::clone(&node("n0", &local)));
+            let peer = node("n1", &remote);
+            view.remote = Nodes::unit(peer.run.node.clone(), peer);
 
             let mut expected = BTreeMap::new();
             for (is_local, (scope, topic)) in

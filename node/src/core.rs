@@ -5,7 +5,6 @@
 //! and tested without them.
 
 pub(crate) mod access;
-pub(crate) mod announcements;
 pub(crate) mod atomic_file;
 pub(crate) mod broker;
 pub(crate) mod clock;
@@ -16,5 +15,6 @@ pub(crate) mod message;
 pub(crate) mod pattern_tree;
 pub(crate) mod questions;
 pub(crate) mod registry;
+pub(crate) mod release_0_4;
 pub(crate) mod routing;
 pub(crate) mod stats;

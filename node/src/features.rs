@@ -11,7 +11,6 @@ pub(crate) mod calls;
 pub(crate) mod changes;
 pub(crate) mod everywhere;
 pub(crate) mod explanation;
-pub(crate) mod gossip_takeover;
 pub(crate) mod jobs;
 pub(crate) mod kept;
 pub(crate) mod last_values;

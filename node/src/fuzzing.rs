@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::core::announcements::wire;
 use crate::core::broker::envelope;
 use crate::core::broker::envelope::Envelope;
 use crate::core::questions::encode_into;
+use crate::core::release_0_4::wire;
 pub use crate::features::jobs::fuzzing::job_frame;
 
 #[cfg(test)]

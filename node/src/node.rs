@@ -7,6 +7,7 @@
 mod start;
 
 mod answering;
+mod change_streams;
 pub(crate) mod config;
 pub(crate) mod data_dir;
 pub(crate) mod error;
@@ -281,8 +282,7 @@ impl Node {
     /// them and waits for their answers for at most `limit`. For a pattern with
     /// wildcards it compares the members that subscribed to exactly that pattern.
     ///
-    /// First it waits until this node's own memberships are in its gossip state. It
-    /// delays nobody else and changes nothing.
+    /// It delays nobody else and changes nothing.
     pub fn explain(
         &self,
         scope: Scope,
@@ -308,6 +308,12 @@ impl Node {
     /// only. The view is complete; [`Joins`](crate::view::Joins) selects the watched part of it.
     pub fn watch_only(&self, watched: WatchFilter) -> (Arc<View>, Watch) {
         self.inner.sessions.membership.watch_only(watched)
+    }
+
+    /// Like [`watch_only`](Self::watch_only) with [`WatchFilter::Nodes`], but cheaper: its views have no
+    /// members, whose changes therefore do not wake it.
+    pub fn watch_nodes(&self) -> (Arc<View>, Watch) {
+        self.inner.sessions.membership.watch_nodes()
     }
 
     /// Returns the current view of the cluster.

@@ -196,6 +196,8 @@ pub(crate) struct SessionState {
     /// Whether it has ended. It subscribes to nothing and publishes nothing from then on.
     pub(crate) ended: AtomicBool,
     subscriptions: Mutex<Subscriptions>,
+    /// The number of the last change that made or updated one of its memberships, or 0.
+    last_change: AtomicU64,
     /// The queues that ask this session to wait before its next message.
     pub(crate) full_queues: FullQueues,
     /// The common part of the topics of its reply inboxes, set by the first request.
@@ -254,6 +256,7 @@ impl Sessions {
                 metadata: HashMap::new(),
                 share: self.membership.share(),
             }),
+            last_change: AtomicU64::new(0),
             full_queues: FullQueues::default(),
             inbox: OnceLock::new(),
             reply_inboxes: AtomicU64::new(0),

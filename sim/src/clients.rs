@@ -7,6 +7,7 @@
 
 /// Agents, which publish, subscribe and read.
 pub mod agent;
+pub(crate) mod churn;
 pub(crate) mod conversation;
 pub(crate) mod jobs;
 pub(crate) mod kept;

@@ -3,7 +3,7 @@
 //! change what happens.
 //!
 //! - At any time they check [`order`], [`members_only`], [`mailbox`], [`accounting`],
-//!   [`needless_loss`], [`gossip`], [`barrier`], [`assurance`], [`questions`], [`streams`],
+//!   [`needless_loss`], [`gossip`], [`barrier`], [`spread`], [`assurance`], [`questions`], [`streams`],
 //!   [`reach`] and [`jobs`].
 //! - Once the network is whole, they check [`views`](cluster::views), [`detection`] and [`links`].
 //! - At the end they check [`delivery`], [`gaps`], [`monitor`], [`changes`], [`kept`] and [`progress`],
@@ -14,6 +14,7 @@ pub mod accounting;
 mod arrival_log;
 /// A node that has confirmed a subscription sends to it.
 pub mod barrier;
+mod calm;
 pub mod cluster;
 /// Published messages arrive.
 pub mod delivery;
@@ -33,6 +34,8 @@ pub mod order;
 pub mod progress;
 #[cfg(test)]
 mod scene;
+/// Subscriptions reach all nodes within a few round trips.
+pub mod spread;
 
 use crate::journal::Oracle;
 use crate::plan::Plan;
@@ -63,6 +66,9 @@ pub(crate) fn all(plan: &Plan) -> Vec<Box<dyn Oracle>> {
     ];
     if plan.network.is_sound() {
         oracles.push(Box::new(reach::Reach::new(plan)));
+    }
+    if plan.network.is_sound() && plan.network.bytes_per_second == 0 {
+        oracles.push(Box::new(spread::Spread::new(plan)));
     }
     if plan.has_jobs() {
         oracles.push(Box::new(jobs::Jobs::new(plan)));

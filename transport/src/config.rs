@@ -66,8 +66,8 @@ pub struct Config {
     pub stream_window_bytes: Count<{ 64 << 10 }, { 1 << 30 }>,
 
     /// The bytes that a peer may send on all lanes of a link before this node has read them: 64
-    /// KiB to 1 GiB, default 16 MiB. It bounds the memory for reassembly after packet loss. The
-    /// control stream gets a quarter and 1 MiB on top.
+    /// KiB to 1 GiB, default 16 MiB. It bounds the memory for reassembly after packet loss. On
+    /// top of it, a link has room for one message in each lane, a quarter more, and 1 MiB.
     pub link_window_bytes: Count<{ 64 << 10 }, { 1 << 30 }>,
 
     /// The most bytes that a link has sent and the peer has not confirmed: 64 KiB to 1 GiB, default

@@ -261,6 +261,7 @@ impl Handshake {
         link.peer.record_version(hello.version);
         let Links { config, local, .. } = &*self.links;
         connection.set_send_window(quic::send_window(config, local));
+        connection.set_receive_window(quic::receive_window(config, local));
         let reader = LinkReader {
             link,
             links: self.links.clone(),

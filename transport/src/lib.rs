@@ -3,7 +3,7 @@
 //! A [`Transport`] owns one UDP port. Over it runs one *link* to each peer: a QUIC connection on
 //! which both sides have proven with certificates that they are nodes of the same cluster. A link
 //! carries gossip messages on its control stream, and [`Frame`]s on several *lanes*. Each lane is a
-//! stream that keeps its own order. Where two nodes cannot exchange UDP packets, their link runs
+//! stream that keeps its own order. Further streams carry the [changes](ChangeSource) of each node. Where two nodes cannot exchange UDP packets, their link runs
 //! through a third node or over TCP.
 //!
 //! The crate knows peers as names, addresses and bytes. It never interprets the bytes, and never
@@ -14,6 +14,7 @@
 
 mod auth;
 mod budget;
+mod changes;
 mod checkup;
 mod config;
 mod congestion;
@@ -39,11 +40,13 @@ mod stats;
 mod tcp_path;
 mod transport;
 mod tunnel;
+mod violation;
 mod wire;
 
 pub use auth::credentials::RenewError;
 pub use auth::tls::TlsError;
 pub use budget::{Budget, BudgetShare};
+pub use changes::{ChangeSink, ChangeSource, Pending};
 pub use checkup::diagnosis::{Diagnosis, Verdict};
 pub use checkup::{Checkup, PeerCheckup};
 pub use config::{Config, ConfigError, LinkOptions, Local};
@@ -62,10 +65,12 @@ pub use peer::gap::{Direction, Gap};
 pub use peer::link_info::{Carried, LinkInfo, LinkPath, LinkUp, MissingLink};
 pub use peer::path::{Path, PathState};
 pub use proxy::Proxy;
-pub use receive::{Receive, Violation};
+pub use receive::Receive;
 pub use stats::Stats;
 pub use tcp_path::TcpPath;
 pub use transport::{StartError, Transport};
+pub use violation::Violation;
+pub use wire::CHANGES_VERSION;
 pub use wire::LinkNumber;
 pub use wire::close_code::CloseCode;
 pub use wire::control::Credit;

@@ -3,6 +3,7 @@
 //! Writers empty the queues of `control` and `lane` into QUIC. Readers pass incoming messages to
 //! these queues or to the [`Receive`], and report violations. They never dial or accept a peer.
 
+mod change_streams;
 mod control_reader;
 mod inquiries;
 mod lane_reader;

@@ -62,6 +62,8 @@ pub struct Peer {
     /// The number of lanes that each of the peer's last two incarnations opens, the latest first.
     lanes: Mutex<[(Incarnation, u8); 2]>,
     version: AtomicU16,
+    /// Whether frames from the peer have ever had to wait for its changes.
+    pub(crate) has_ordered_frames: AtomicBool,
     /// The number of links to the peer that are up. It exceeds one only for a moment.
     links: AtomicUsize,
     /// Whether membership called the peer gone, and it is not [known](Self::know) again yet.
@@ -78,6 +80,8 @@ pub(crate) struct SendLane {
     pub(crate) queue: Mutex<LaneQueue>,
     /// Wakes the writer when the queue is no longer empty.
     pub(crate) filled: Notify,
+    /// The queue's `awaited_change`, which publishers read without its lock.
+    awaited_change: AtomicU64,
 }
 
 impl Peer {
@@ -94,6 +98,7 @@ impl Peer {
                 &local.budget,
             )),
             filled: Notify::new(),
+            awaited_change: AtomicU64::new(0),
         };
         Self {
             name,
@@ -112,6 +117,7 @@ impl Peer {
             resets: AtomicU64::new(0),
             lanes: Mutex::default(),
             version: AtomicU16::new(0),
+            has_ordered_frames: AtomicBool::new(false),
             links: AtomicUsize::new(0),
             is_absent: AtomicBool::new(false),
             has_left: AtomicBool::new(false),
@@ -186,6 +192,26 @@ impl Peer {
             }
         }
         sent
+    }
+
+    /// Makes the peer apply this node's [changes](crate::ChangeSource) up to this number before it
+    /// delivers the publisher's later frames. Other frames of the same lane may wait with them.
+    #[inline]
+    pub fn order_after(&self, publisher: u64, change: u64) {
+        if change == 0 {
+            return;
+        }
+        let lane = self.lane(publisher);
+        if lane.awaited_change.load(SeqCst) < change {
+            let mut queue = lane.queue.lock();
+            queue.awaited_change = queue.awaited_change.max(change);
+            lane.awaited_change.store(queue.awaited_change, SeqCst);
+        }
+    }
+
+    /// Returns whether the peer has ever [ordered](Self::order_after) frames after its changes.
+    pub fn has_ordered_frames(&self) -> bool {
+        self.has_ordered_frames.load(Relaxed)
     }
 
     /// Returns the bytes that a publisher's lane can still take, of all its publishers together.

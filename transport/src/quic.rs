@@ -85,13 +85,11 @@ pub(crate) fn repeat_later(limits: &mut TransportConfig, round_trip: Duration) {
 /// Returns the limits of a link, in both directions.
 fn limits(config: &Config, mtu_step_min: u16) -> TransportConfig {
     let mut limits = TransportConfig::default();
-    // The one bidirectional stream is the control stream. Each lane is one unidirectional stream.
-    limits.max_concurrent_bidi_streams(VarInt::from_u32(1));
+    // The control stream and a change stream are bidirectional. Each lane is one unidirectional stream.
+    limits.max_concurrent_bidi_streams(VarInt::from_u32(2));
     limits.max_concurrent_uni_streams(VarInt::from_u32(LANES_MAX.into()));
     limits.stream_receive_window(window(config.stream_window_bytes.get()));
-    // QUIC announces free room only in steps of an eighth of the window.
-    let for_lanes = config.link_window_bytes.get();
-    limits.receive_window(window(for_lanes + for_lanes / 4 + CONTROL_ROOM_BYTES));
+    limits.receive_window(with_room(config.link_window_bytes.get()));
     // QUIC fixes its idle timeout and keep-alive in the handshake, but the right pace depends on the
     // number of links. So `link::monitor` keeps links alive, and closes the silent ones.
     limits.max_idle_timeout(None);
@@ -118,16 +116,30 @@ fn limits(config: &Config, mtu_step_min: u16) -> TransportConfig {
 /// Lanes bound themselves, though each may exceed its window by its last frame.
 /// QUIC's window is larger than all that, so the control stream never waits for lanes.
 pub(crate) fn send_window(config: &Config, local: &Local) -> u64 {
-    let for_lanes = config.unconfirmed_bytes_max() as u64;
-    let excess = (local.frame_bytes_max + LANE_EXCESS_BYTES) as u64;
-    for_lanes + u64::from(config.lanes) * excess + CONTROL_ROOM_BYTES as u64
+    (config.unconfirmed_bytes_max() + lanes_excess(config, local) + CONTROL_ROOM_BYTES) as u64
+}
+
+/// Returns the bytes that QUIC may hold unread for a link that is up.
+///
+/// Lanes that wait for a change are not read. Even if all do, that change must find room.
+pub(crate) fn receive_window(config: &Config, local: &Local) -> VarInt {
+    with_room(config.link_window_bytes.get() + lanes_excess(config, local))
+}
+
+fn lanes_excess(config: &Config, local: &Local) -> usize {
+    usize::from(config.lane_count()) * (local.frame_bytes_max + LANE_EXCESS_BYTES)
+}
+
+fn with_room(for_lanes: usize) -> VarInt {
+    // QUIC announces free room only in steps of an eighth of the window.
+    window(for_lanes + for_lanes / 4 + CONTROL_ROOM_BYTES)
 }
 
 fn window(bytes: usize) -> VarInt {
-    VarInt::try_from(bytes).expect("a window within its bounds is less than 2 GiB")
+    VarInt::try_from(bytes).expect("a window within its bounds is a few GiB at most")
 }
 
-/// The part of a link's windows that is reserved for the control stream.
+/// The part of a link's windows that is reserved for the control stream and the change stream.
 const CONTROL_ROOM_BYTES: usize = 1 << 20;
 /// More than a lane takes at once, besides its last frame.
 const LANE_EXCESS_BYTES: usize = 512 << 10;

@@ -1,12 +1,11 @@
-use std::error::Error;
 use std::pin::Pin;
 use std::slice::Iter;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidings_identity::Incarnation;
+use tidings_identity::{Incarnation, NodeRun};
 
-use crate::{Answering, Credit, Peer};
+use crate::{Answering, ChangeSink, ChangeSource, Credit, Peer, Pending, Violation};
 
 /// Receives frames, credit, questions and messages about assured messages. The tasks that read them
 /// from a link call it directly.
@@ -90,16 +89,19 @@ pub trait Receive: Send + Sync + 'static {
     ) -> Result<(), Violation> {
         Ok(())
     }
-}
 
-/// The reason why a [`Receive`] refuses something from a peer. The peer learns it.
-#[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-pub struct Violation(Box<dyn Error + Send + Sync>);
-
-impl Violation {
-    /// Creates a violation with this reason.
-    pub fn new(reason: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
-        Self(reason.into())
+    /// Returns the sink for the changes of a peer whose link has come up. By default there is none, and
+    /// the peer's frames wait for no change.
+    fn change_sink<'a>(&'a self, _from: &'a NodeRun) -> Pending<'a, Option<Box<dyn ChangeSink>>> {
+        Box::pin(std::future::ready(None))
     }
+
+    /// Returns the source of this node's changes for a peer that has them up to the number `after`. By
+    /// default there is none.
+    fn change_source(&self, _after: u64) -> Pending<'_, Option<Box<dyn ChangeSource>>> {
+        Box::pin(std::future::ready(None))
+    }
+
+    /// Learns that a link without change streams has come up, before anything is read from it.
+    fn older_link(&self) {}
 }

@@ -22,12 +22,15 @@ macro_rules! stats {
 
         impl Counters {
             pub(crate) fn snapshot(&self) -> Stats {
-                let mut stats = Stats {
-                    links: 0,
+                Stats {
+                    links: self.links(),
                     $($name: self.$name.load(Relaxed),)*
-                };
-                stats.links = stats.links_opened.saturating_sub(stats.links_closed);
-                stats
+                }
+            }
+
+            pub(crate) fn links(&self) -> u64 {
+                let closed = self.links_closed.load(Relaxed);
+                self.links_opened.load(Relaxed).saturating_sub(closed)
             }
         }
     };

@@ -15,7 +15,8 @@ use serde::de::DeserializeOwned;
 
 use crate::bucket::id_codec::{IdBase, IdCodec};
 use crate::bucket::name_table::{NUMBERS, NameTable};
-use crate::bucket::{Bucket, MemberEntry, TopicMembers};
+use crate::bucket::{Bucket, TopicMembers};
+use crate::members::entry::MemberEntry;
 use crate::{AgentName, MemberId, Metadata, Pattern, Profile, QueueGroup, QueueGroupError, Scope};
 
 /// A text is not a valid bucket.
@@ -58,16 +59,6 @@ pub(crate) fn pack(bucket: &Bucket, mut number: impl FnMut(&AgentName) -> u16) -
         }
     }
     BASE64.encode(bytes)
-}
-
-/// Returns the length of the text for this packed length.
-pub(crate) fn bucket_text_bytes(packed_bytes: usize) -> usize {
-    ((1 + packed_bytes) * 4).div_ceil(3)
-}
-
-/// Returns the greatest packed length for a text of this length.
-pub(crate) fn packed_bytes_max(text_bytes_max: usize) -> usize {
-    (text_bytes_max.saturating_mul(3) / 4).saturating_sub(1)
 }
 
 /// Parses the bucket at `index` of a node that has this many buckets and these agent names.
@@ -212,6 +203,7 @@ mod tests {
     use super::*;
     use crate::bucket::name_table::NameNumbers;
     use crate::config::BUCKET_BYTES_MAX;
+    use crate::members::size::{bucket_text_bytes, packed_bytes_max};
     use crate::{METADATA_BYTES_MAX, MemberIds};
     use proptest::prelude::*;
 
@@ -229,6 +221,18 @@ mod tests {
             names.set_page(page, &text).unwrap();
         }
         (text, names)
+    }
+
+    fn update(
+        bucket: &mut Bucket,
+        scope: &Scope,
+        pattern: &Pattern,
+        member: MemberId,
+        metadata: &Metadata,
+    ) {
+        let mut entry = bucket.leave(scope, pattern, member).unwrap();
+        entry.profile.metadata = metadata.clone();
+        bucket.join(scope, pattern, entry);
     }
 
     fn changes() -> impl Strategy<Value = Vec<Change>> {
@@ -273,29 +277,13 @@ mod tests {
                 };
                 bucket.join(&scope, &pattern, MemberEntry { member, profile });
             } else {
-                bucket.update(&scope, &pattern, member, &metadata);
+                update(&mut bucket, &scope, &pattern, member, &metadata);
             }
         }
         bucket
     }
 
     proptest! {
-        #[test]
-        fn leaving_in_a_batch_equals_leaving_one_by_one(changes in changes(), every in 1..4_usize) {
-            let (mut together, mut one_by_one) = (bucket(changes.clone()), bucket(changes));
-            let memberships = together.topics().iter().flat_map(|topic| {
-                let of = |m: &MemberEntry| (topic.scope.clone(), topic.pattern.clone(), m.member);
-                topic.members.iter().map(of).collect::<Vec<_>>()
-            });
-            let leaving: Vec<_> = memberships.step_by(every).collect();
-            prop_assert_eq!(together.leave_all(&leaving).len(), leaving.len());
-            for (scope, pattern, member) in &leaving {
-                prop_assert!(one_by_one.leave(scope, pattern, *member).is_some());
-            }
-            prop_assert_eq!(&together, &one_by_one);
-            prop_assert!(together.leave_all(&leaving).is_empty(), "they have left");
-        }
-
         #[test]
         fn bucket_survives_packing_and_predicts_its_length(changes in changes()) {
             let bucket = bucket(changes);
@@ -357,7 +345,7 @@ mod tests {
         let packed = |bucket: &Bucket| BASE64.decode(text_and_names(bucket).0).unwrap();
         assert_eq!(packed(&bucket), bytes(b"\x01\x00"));
         let metadata = Metadata::parse(r#"{"a": 1}"#).unwrap();
-        bucket.update(&scope, &pattern, second, &metadata);
+        update(&mut bucket, &scope, &pattern, second, &metadata);
         assert_eq!(packed(&bucket), bytes(b"\x01\x80\x07{\"a\":1}\x00"));
     }
 
@@ -377,7 +365,7 @@ mod tests {
         let expected = [&head[..], b"\x00\x01q"].concat();
         assert_eq!(BASE64.decode(text_and_names(&bucket).0).unwrap(), expected);
         let metadata = Metadata::parse("{\"a\":1}").unwrap();
-        bucket.update(&scope, &pattern, member, &metadata);
+        update(&mut bucket, &scope, &pattern, member, &metadata);
         let expected = [&head[..], b"\x07{\"a\":1}\x01q"].concat();
         assert_eq!(BASE64.decode(text_and_names(&bucket).0).unwrap(), expected);
     }

@@ -17,7 +17,7 @@ use crate::gossip::socket::PipeTransport;
 use crate::guard::Guard;
 use crate::peers::observe::chitchat_id;
 use crate::pipe::Pipe;
-use crate::wire::keys::WITNESS_KEY;
+use crate::wire::keys::{CHECKPOINT_KEY, WITNESS_KEY};
 
 /// Starts chitchat for one incarnation of this node.
 pub(crate) struct ChitchatStarter {
@@ -102,8 +102,14 @@ impl ChitchatStarter {
         }
         let (record_signer, buckets) = (&self.record_signer, self.config.buckets.get());
         let begun = handle.with_chitchat(|c| {
-            record_signer.begin(c.self_node_state(), buckets)?;
-            record_signer.write(c.self_node_state(), WITNESS_KEY, "1")
+            let state = c.self_node_state();
+            record_signer.write_certificate(state)?;
+            // A state that has `buckets` but not this key is taken for one of release 0.4.
+            if state.get(CHECKPOINT_KEY).is_none() {
+                record_signer.write(state, CHECKPOINT_KEY, "")?;
+            }
+            record_signer.begin(state, buckets)?;
+            record_signer.write(state, WITNESS_KEY, "1")
         });
         begun.await.inspect_err(|_| handle.abort())?;
         // Only this call sets it.

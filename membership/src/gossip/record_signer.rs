@@ -60,12 +60,17 @@ impl RecordSigner {
     /// Writes the records that readers need first: the certificate, the number of
     /// buckets and the heartbeat anchors.
     pub(crate) fn begin(&self, state: &mut NodeState, buckets: usize) -> Result<(), SignError> {
-        let key = self.key.lock().clone();
-        if let Some(key) = key {
-            self.write(state, CERTIFICATE_KEY, &key.certificate)?;
-        }
+        self.write_certificate(state)?;
         self.write(state, BUCKETS_KEY, &buckets.to_string())?;
         self.renew_heartbeat_anchors(state)
+    }
+
+    /// Writes the certificate, which must come before all other records.
+    pub(crate) fn write_certificate(&self, state: &mut NodeState) -> Result<(), SignError> {
+        let key = self.key.lock().clone();
+        key.map_or(Ok(()), |key| {
+            self.write(state, CERTIFICATE_KEY, &key.certificate)
+        })
     }
 
     /// Writes new heartbeat anchors when a new epoch has begun.

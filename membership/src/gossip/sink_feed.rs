@@ -1,21 +1,22 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidings_identity::{NodeId, NodeRun};
+use tidings_identity::NodeRun;
 use tokio::task::yield_now;
 
-use crate::event::EventSink;
+use crate::event::{Event, EventSink};
 use crate::links::Links;
-use crate::view::View;
-use crate::view::difference::difference;
+use crate::members::{Difference, Members};
+use crate::view::difference::{changed_nodes, member_events};
 use crate::view::node_view::NodeView;
-use crate::view::watch_filter::WatchFilter;
+use crate::view::{NodeSummary, Nodes};
 
-/// Tells the event sink what has changed among the peers that are live or [held](Links).
+/// Tells the event sink what has changed among the peers that get messages: those that are live or
+/// [held](Links), and new ones whose members have arrived before their gossip.
 pub(crate) struct SinkFeed {
     sink: EventSink,
     /// The peers as the sink knows them.
-    known: Arc<BTreeMap<NodeId, Arc<NodeView>>>,
+    known: Nodes,
     /// The known peers that are down.
     held: BTreeSet<NodeRun>,
 }
@@ -24,50 +25,86 @@ impl SinkFeed {
     pub(crate) fn new(sink: EventSink) -> Self {
         Self {
             sink,
-            known: Arc::default(),
+            known: Nodes::new(),
             held: BTreeSet::new(),
         }
     }
 
-    /// Brings the sink up to date with the next view, and with the peers that are held beside it.
-    pub(crate) async fn advance(
-        &mut self,
-        next: &View,
-        held: Vec<Arc<NodeView>>,
-        links: Option<&dyn Links>,
-    ) {
-        let runs = held.iter().map(|peer| peer.run.clone()).collect();
-        let held_before = std::mem::replace(&mut self.held, runs);
-        let mut known = Arc::clone(&next.remote);
-        for peer in held {
-            Arc::make_mut(&mut known).insert(peer.run.node.clone(), peer);
+    /// Brings the sink up to date with these peers. `gone` says which of the others have left.
+    pub(crate) async fn advance(&mut self, next: Nodes, gone: &[NodeSummary]) {
+        let before = std::mem::replace(&mut self.known, next.clone());
+        let nobody = Members::default();
+        for (old, new) in changed_nodes(&before, &next) {
+            if let Some((old, new)) = old.zip(new).filter(|(old, new)| old.run == new.run) {
+                self.tell(&new.run, &old.members, &new.members).await;
+                continue;
+            }
+            if let Some(old) = old {
+                self.tell(&old.run, &old.members, &nobody).await;
+                let left = new.is_none() && NodeSummary::has_left(gone, &old.run.node);
+                let run = old.run.clone();
+                (self.sink)(vec![Event::NodeDown { run, left }]);
+            }
+            if let Some(new) = new {
+                let run = new.run.clone();
+                (self.sink)(vec![Event::NodeUp { run }]);
+                self.tell(&new.run, &nobody, &new.members).await;
+            }
         }
-        let view_with = |remote| View {
-            remote,
-            ..next.clone()
+    }
+
+    /// Brings the sink up to date with the members of one peer. Returns false, and does nothing, if the
+    /// sink does not know that incarnation.
+    pub(crate) async fn advance_peer(&mut self, next: &Arc<NodeView>) -> bool {
+        let known = self.known.get_mut(&next.run.node);
+        let Some(known) = known.filter(|known| known.run == next.run) else {
+            return false;
         };
-        let before = view_with(std::mem::replace(&mut self.known, Arc::clone(&known)));
-        let events = difference(&before, &view_with(known), &WatchFilter::Everything);
-        let mut events = events.into_iter().peekable();
-        while events.peek().is_some() {
-            (self.sink)(events.by_ref().take(EVENTS_AT_ONCE_MAX).collect());
-            if events.peek().is_some() {
+        let before = std::mem::replace(known, Arc::clone(next));
+        self.tell(&next.run, &before.members, &next.members).await;
+        true
+    }
+
+    /// Tells the links which peers are held from now on, and which are `live` again.
+    pub(crate) fn set_held(&mut self, held: BTreeSet<NodeRun>, live: &Nodes, links: &dyn Links) {
+        let before = std::mem::replace(&mut self.held, held);
+        for run in self.held.difference(&before) {
+            links.held(run);
+        }
+        let is_live = |run: &&NodeRun| live.get(&run.node).is_some_and(|live| live.run == **run);
+        for run in before.iter().filter(is_live) {
+            links.returned(run);
+        }
+    }
+
+    /// Reports joins before leaves, so that a topic keeps its route while one member replaces another.
+    async fn tell(&mut self, run: &NodeRun, old: &Members, new: &Members) {
+        let mut leaves = Vec::new();
+        let differences = old.differences(new, |_| true);
+        let others = differences.filter(|difference| {
+            leaves.extend(difference.new.is_none().then_some(*difference));
+            difference.new.is_some()
+        });
+        self.tell_in_parts(run, others).await;
+        self.tell_in_parts(run, leaves.into_iter()).await;
+    }
+
+    async fn tell_in_parts(
+        &mut self,
+        run: &NodeRun,
+        differences: impl Iterator<Item = Difference<'_>>,
+    ) {
+        let mut events = Vec::new();
+        for difference in differences {
+            events.extend(member_events(&run.node, difference));
+            if events.len() + 1 >= EVENTS_AT_ONCE_MAX {
+                let next = Vec::with_capacity(EVENTS_AT_ONCE_MAX);
+                (self.sink)(std::mem::replace(&mut events, next));
                 yield_now().await;
             }
         }
-        let Some(links) = links else {
-            return;
-        };
-        for run in self.held.difference(&held_before) {
-            links.held(run);
-        }
-        let is_live = |run: &&NodeRun| {
-            next.remote
-                .get(&run.node)
-                .is_some_and(|live| live.run == **run)
-        };
-        for run in held_before.iter().filter(is_live) {
-            links.returned(run);
+        if !events.is_empty() {
+            (self.sink)(events);
         }
     }
 }

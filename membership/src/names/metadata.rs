@@ -84,8 +84,8 @@ impl Metadata {
         self.0.as_ref().map_or(0, |object| object.len())
     }
 
-    /// Parses a text from gossip and keeps it unchanged, so that it never gets longer.
-    fn from_gossip(json: String) -> Result<Self, MetadataError> {
+    /// Parses a text from a peer and keeps it unchanged, so that it never gets longer.
+    pub(crate) fn from_gossip(json: String) -> Result<Self, MetadataError> {
         check_length(&json)?;
         match read(&json)?.is_empty() {
             true => Ok(Self::default()),

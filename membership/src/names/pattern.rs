@@ -31,6 +31,9 @@ use crate::names::topic::{Topic, TopicError};
 pub struct Pattern(SmolStr);
 
 impl Pattern {
+    /// Sorts before every pattern. It is not valid, and serves only as the bound of a search.
+    pub(crate) const LOWEST: Self = Self(SmolStr::new_static(""));
+
     /// Parses a pattern.
     ///
     /// # Errors

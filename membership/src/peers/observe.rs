@@ -5,7 +5,7 @@ use tidings_identity::{Incarnation, NodeId, NodeRun, Revocations};
 
 use crate::peers::Peers;
 use crate::peers::peer::{ObservedNode, Peer};
-use crate::wire::keys::CERTIFICATE_KEY;
+use crate::wire::keys::{CERTIFICATE_KEY, CHECKPOINT_KEY, is_of_checkpoint};
 use crate::wire::signed_record::{shown_validity, text};
 
 /// Returns the newest incarnation of each other node in the gossip state.
@@ -32,13 +32,7 @@ pub(crate) fn observe_nodes(
         let run = node_run(id, known)?;
         let known = known.filter(|peer| peer.run == run);
         let is_revoked = revoked.is_some_and(|revoked| is_revoked(revoked, &run.node, state));
-        Some(ObservedNode {
-            is_revoked,
-            run,
-            heartbeat: state.heartbeat().into(),
-            version: state.max_version(),
-            changes: changes(state, known.map_or(0, |peer| peer.version)),
-        })
+        Some(observe_state(run, state, known, is_revoked))
     };
     newest.into_iter().filter_map(observe).collect()
 }
@@ -56,16 +50,40 @@ fn node_run(id: &ChitchatId, known: Option<&Peer>) -> Option<NodeRun> {
     Some(NodeRun::new(node, incarnation, id.gossip_advertise_addr))
 }
 
-/// Returns the keys and values that changed after the known version.
-fn changes(state: &NodeState, known: u64) -> Vec<(String, String)> {
-    if known >= state.max_version() {
-        return Vec::new();
+/// Copies the values of a state that were not read yet. Its buckets are left out unless they are needed.
+fn observe_state(
+    run: NodeRun,
+    state: &NodeState,
+    known: Option<&Peer>,
+    is_revoked: bool,
+) -> ObservedNode {
+    let read = known.map_or(0, |peer| peer.version);
+    let version = state.max_version();
+    let checkpoint = state.get_versioned(CHECKPOINT_KEY);
+    let number = checkpoint.map(|value| text(&value.value));
+    let buckets_read = known.map_or((number != Some("")).then_some(0), |peer| {
+        peer.wants_buckets(number)
+    });
+    let buckets_read = buckets_read.filter(|read| *read < version);
+    let mut observed = ObservedNode {
+        run,
+        heartbeat: state.heartbeat().into(),
+        is_revoked,
+        version,
+        changes: Vec::new(),
+        has_buckets: buckets_read.is_some(),
+    };
+    if read >= version && buckets_read.is_none() {
+        return observed;
     }
     let values = state.key_values_including_deleted();
-    values
-        .filter(|(_, value)| value.version > known && !value.is_deleted())
-        .map(|(key, value)| (key.into(), text(&value.value).into()))
-        .collect()
+    let unread = values.filter(|(key, value)| match is_of_checkpoint(key) {
+        true => buckets_read.is_some_and(|read| value.version > read),
+        false => value.version > read,
+    });
+    let unread = unread.map(|(key, value)| (key.into(), text(&value.value).into()));
+    observed.changes = unread.collect();
+    observed
 }
 
 fn is_revoked(revoked: &Revocations, node: &NodeId, state: &NodeState) -> bool {

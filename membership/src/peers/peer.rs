@@ -1,4 +1,4 @@
-//! One other node: its gossip state as the view shows it.
+//! One other node: its gossip state and its members, as the view shows them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,16 +8,18 @@ use tidings_identity::NodeRun;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::bucket::name_table::{NameTable, PageError};
-use crate::bucket::packed::{UnpackError, unpack};
-use crate::config::{BUCKET_BYTES_MAX, BUCKETS_MAX};
+use crate::changes::reader::{Numbered, Resumption};
+use crate::changes::room::Reservation;
+use crate::checkpoint::reader::{CheckpointError, CheckpointReader};
+use crate::config::BUCKETS_MAX;
 use crate::names::client_listeners::{ClientListeners, ClientListenersError};
 use crate::peers::address_book::PeerState;
 use crate::view::node_view::NodeView;
 use crate::view::topic_records;
 use crate::view::topic_records::{RECORDS_MAX, RecordError};
 use crate::wire::keys::{
-    BUCKET_PREFIX, BUCKETS_KEY, CLIENTS_KEY, LEFT_KEY, NAMES_PREFIX, RECORD_PREFIX, WITNESS_KEY,
+    BUCKETS_KEY, CHECKPOINT_KEY, CLIENTS_KEY, LEFT_KEY, NAMES_PREFIX, RECORD_PREFIX,
+    is_of_checkpoint, key_index,
 };
 
 /// The newest incarnation of another node.
@@ -30,20 +32,35 @@ pub(crate) struct Peer {
     pub(crate) has_been_live: bool,
     /// When this node learnt of it, or when it last went up or down.
     pub(crate) turned_at: Instant,
-    /// Whether it takes indirect probes, which nodes of 0.3 do not.
-    pub(crate) is_witness: bool,
     /// The heartbeat in its last indirect probe to this node.
     pub(crate) witnessed_heartbeat: u64,
     /// Set while it is down and [held](crate::Links).
     pub(crate) held_until: Option<Instant>,
-    /// `None` until the number of buckets is known.
-    view: Option<Arc<NodeView>>,
-    /// The names behind the numbers in its buckets.
-    names: NameTable,
+    /// Since when it has been sending indirect probes without having a link.
+    pub(crate) unlinked_since: Option<Instant>,
+    pub(crate) view: Arc<NodeView>,
+    /// Where the members in `view` are from. `None` until any have arrived.
+    source: Option<Source>,
+    /// The number of its open streams of changes. It exceeds one only for a moment.
+    streams: usize,
+    /// The room that its members take while no stream is open.
+    reservation: Option<Reservation>,
+    /// The number of its buckets, once that is known.
+    buckets: Option<usize>,
+    /// The last change in its newest checkpoint. `None` if it has none, or is of release 0.4.
+    checkpoint_change: Option<u64>,
+    /// `None` unless this node has needed its present checkpoints.
+    checkpoint: Option<CheckpointReader>,
     /// The keys whose last value was malformed.
     malformed: BTreeSet<String>,
     /// Whether any of its values was malformed. Only the first one is logged.
     warned: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Stream,
+    Checkpoint,
 }
 
 /// The observed gossip state of a node's newest incarnation.
@@ -55,8 +72,10 @@ pub(crate) struct ObservedNode {
     pub(crate) is_revoked: bool,
     /// The version of its state.
     pub(crate) version: u64,
-    /// The keys and values that have changed since the last observed version.
+    /// The keys and values that have changed since they were last read.
     pub(crate) changes: Vec<(String, String)>,
+    /// Whether `changes` covers the buckets too.
+    pub(crate) has_buckets: bool,
 }
 
 /// A value in gossip was not accepted.
@@ -64,42 +83,48 @@ pub(crate) struct ObservedNode {
 enum ValueError {
     #[error("the number of buckets is invalid: {0:?}")]
     Buckets(String),
-    #[error("bucket or record {0:?} does not exist")]
+    #[error("topic record {0:?} does not exist")]
     Index(String),
-    #[error("cannot read bucket {0:x}")]
-    Bucket(usize, #[source] UnpackError),
-    #[error("cannot read page {0:?} of agent names")]
-    Names(String, #[source] PageError),
+    #[error("the number of the checkpoint is invalid: {0:?}")]
+    Number(String),
+    #[error(transparent)]
+    Checkpoint(#[from] CheckpointError),
     #[error("cannot read topic record {0:x}")]
     Record(usize, #[source] RecordError),
     #[error("cannot read the node's addresses for clients")]
     Clients(#[source] ClientListenersError),
-    #[error("the node's addresses for clients come before its buckets")]
+    #[error("a bucket comes before the number of buckets")]
     Early,
 }
 
 impl Peer {
     pub(crate) fn new(run: NodeRun, now: Instant) -> Self {
         Self {
+            view: Arc::new(NodeView::new(run.clone())),
             run,
             version: 0,
             state: PeerState::Down,
             has_been_live: false,
             turned_at: now,
-            is_witness: false,
             witnessed_heartbeat: 0,
             held_until: None,
-            view: None,
-            names: NameTable::default(),
+            unlinked_since: None,
+            source: None,
+            streams: 0,
+            reservation: None,
+            buckets: None,
+            checkpoint_change: None,
+            checkpoint: None,
             malformed: BTreeSet::new(),
             warned: false,
         }
     }
 
     /// Returns whether it goes up or down. A peer that has left stays so, and one that goes down is held.
+    /// A peer goes up only once its members are known.
     pub(crate) fn set_live(&mut self, is_live: bool, hold: Duration, now: Instant) -> bool {
         self.state = match self.state {
-            PeerState::Down if is_live => PeerState::Live,
+            PeerState::Down if is_live && self.source.is_some() => PeerState::Live,
             PeerState::Live if !is_live => PeerState::Down,
             _ => return false,
         };
@@ -108,28 +133,104 @@ impl Peer {
         true
     }
 
-    /// The client listeners that it announced last.
-    pub(crate) fn door(&self) -> Arc<ClientListeners> {
-        let view = self.view.as_ref();
-        view.map(|view| Arc::clone(&view.door)).unwrap_or_default()
+    /// Whether messages for its members are sent or queued.
+    pub(crate) fn is_routed(&self) -> bool {
+        self.state == PeerState::Live || self.held_until.is_some() || self.is_newcomer()
     }
 
-    /// Returns what the view shows of it: nothing unless it is live.
-    pub(crate) fn live_view(&self) -> Option<&Arc<NodeView>> {
-        self.view.as_ref().filter(|_| self.state == PeerState::Live)
+    /// Whether its members have arrived before it has come up. Its messages may already need answers.
+    fn is_newcomer(&self) -> bool {
+        self.state == PeerState::Down && !self.has_been_live && self.is_streaming()
     }
 
-    /// Returns its last known state while it is held.
-    pub(crate) fn held_view(&self) -> Option<&Arc<NodeView>> {
-        self.view.as_ref().filter(|_| self.held_until.is_some())
+    pub(crate) fn has_open_stream(&self) -> bool {
+        self.streams > 0
     }
 
-    /// Applies changed values. Returns the number of malformed ones, which change nothing.
-    pub(crate) fn apply(&mut self, changes: &[(String, String)]) -> u64 {
+    fn is_streaming(&self) -> bool {
+        self.has_open_stream() && self.source == Some(Source::Stream)
+    }
+
+    /// Counts a new stream of changes, and returns where it continues.
+    pub(crate) fn open_stream(&mut self) -> Resumption {
+        self.streams += 1;
+        self.unlinked_since = None;
+        // A checkpoint may have left members out, so no stream continues from it.
+        let members = (self.source == Some(Source::Stream)).then(|| Numbered {
+            members: self.view.members.clone(),
+            number: self.view.last_change,
+        });
+        let reservation = self.reservation.take();
+        Resumption {
+            members,
+            reservation,
+        }
+    }
+
+    /// Takes in the end of a stream. A new peer is then held, like one that goes down.
+    pub(crate) fn close_stream(&mut self, reservation: Option<Reservation>, held_until: Instant) {
+        let was_newcomer = self.is_newcomer();
+        self.streams = self.streams.saturating_sub(1);
+        self.reservation = reservation.filter(|_| !self.has_open_stream());
+        if was_newcomer && !self.is_newcomer() {
+            self.held_until = Some(held_until);
+        }
+    }
+
+    /// Shows the members that a stream has brought, unless newer ones are shown.
+    pub(crate) fn advance(&mut self, Numbered { members, number }: Numbered, now: Instant) {
+        if self.source.is_none() || number >= self.view.last_change {
+            self.source = Some(Source::Stream);
+            let view = Arc::make_mut(&mut self.view);
+            (view.members, view.last_change) = (members, number);
+            view.numbers_changes = true;
+            self.show_version(now);
+        }
+    }
+
+    /// Returns the version after which to read its buckets, or `None` if they are not needed.
+    /// `checkpoint` is the text of that key in its gossip state.
+    pub(crate) fn wants_buckets(&self, checkpoint: Option<&str>) -> Option<u64> {
+        let is_newer = |text: &str| {
+            let number = text.parse::<u64>();
+            number.is_ok_and(|number| self.source.is_none() || number > self.view.last_change)
+        };
+        let read = self.checkpoint.as_ref().map_or(0, |reader| reader.version);
+        (!self.is_streaming() && checkpoint.is_none_or(is_newer)).then_some(read)
+    }
+
+    /// Whether the buckets of a known version have now been read, because its stream has ended.
+    pub(crate) fn lacks_buckets(&self, seen: &ObservedNode) -> bool {
+        let read = self.checkpoint.as_ref().map_or(0, |reader| reader.version);
+        seen.has_buckets
+            && seen.version == self.version
+            && read < seen.version
+            && self.buckets.is_some()
+    }
+
+    /// Applies its changed gossip state. Returns the number of malformed values, which change nothing.
+    pub(crate) fn apply(&mut self, seen: &ObservedNode, now: Instant) -> u64 {
+        self.version = seen.version;
+        let malformed = self.apply_values(&seen.changes);
+        if let Some(buckets) = self.buckets.filter(|_| seen.has_buckets) {
+            let reader = self
+                .checkpoint
+                .get_or_insert_with(|| CheckpointReader::new(buckets));
+            reader.version = seen.version;
+            self.source = Some(Source::Checkpoint);
+            let view = Arc::make_mut(&mut self.view);
+            view.members = reader.members.clone();
+            view.last_change = self.checkpoint_change.unwrap_or(0);
+        }
+        self.show_version(now);
+        malformed
+    }
+
+    fn apply_values(&mut self, changes: &[(String, String)]) -> u64 {
         let mut malformed = 0;
-        // Apply the number of buckets first, then the names, because buckets need both.
+        // Buckets come last, because they need their number and the names.
         let mut changes: Vec<_> = changes.iter().collect();
-        changes.sort_by_key(|(key, _)| (key != BUCKETS_KEY, !key.starts_with(NAMES_PREFIX)));
+        changes.sort_by_key(|(key, _)| (is_of_checkpoint(key), !key.starts_with(NAMES_PREFIX)));
         for (key, value) in changes {
             let Err(error) = self.apply_one(key, value) else {
                 self.malformed.remove(key);
@@ -149,55 +250,45 @@ impl Peer {
         malformed
     }
 
-    /// Marks the view as complete up to the current version, unless a value is malformed.
-    pub(crate) fn show_version(&mut self, now: Instant) {
-        if let Some(view) = self.view.as_mut().filter(|_| self.malformed.is_empty()) {
-            let view = Arc::make_mut(view);
+    /// Marks the view as complete up to the current version, unless a value is malformed or the
+    /// members are older than those in that version.
+    fn show_version(&mut self, now: Instant) {
+        if self.malformed.is_empty() && self.checkpoint_change <= Some(self.view.last_change) {
+            let view = Arc::make_mut(&mut self.view);
             (view.version, view.shown_since) = (self.version, Some(now));
         }
     }
 
     fn apply_one(&mut self, key: &str, value: &str) -> Result<(), ValueError> {
-        // No page, bucket or record has the greatest number.
-        let index = |text: &str| usize::from_str_radix(text, 16).unwrap_or(usize::MAX);
         if key == LEFT_KEY && value == "1" {
             self.state = PeerState::Left;
-        } else if key == WITNESS_KEY {
-            self.is_witness = true;
         } else if key == BUCKETS_KEY {
-            let buckets = value.parse().ok().filter(|n| (1..=BUCKETS_MAX).contains(n));
-            let fits = |view: &Arc<NodeView>| buckets == Some(view.buckets().len());
-            let Some(count) = buckets.filter(|_| self.view.as_ref().is_none_or(fits)) else {
-                return Err(ValueError::Buckets(value.into()));
+            let is_valid = |count: &usize| {
+                (1..=BUCKETS_MAX).contains(count) && self.buckets.is_none_or(|it| it == *count)
             };
-            if self.view.is_none() {
-                self.view = Some(Arc::new(NodeView::new(self.run.clone(), count)));
-            }
-        } else if let Some(page) = key.strip_prefix(NAMES_PREFIX) {
-            let unreadable = |error| ValueError::Names(page.into(), error);
-            let names = self.names.set_page(index(page), value);
-            names.map_err(unreadable)?;
-        } else if let Some(text) = key.strip_prefix(BUCKET_PREFIX) {
-            let at = index(text);
-            let view = self.view.as_mut();
-            let view = view.filter(|view| at < view.buckets().len());
-            let view = view.ok_or_else(|| ValueError::Index(text.into()))?;
-            let buckets = view.buckets().len();
-            let bucket = unpack(value, BUCKET_BYTES_MAX, at, buckets, &self.names);
-            let bucket = bucket.map_err(|error| ValueError::Bucket(at, error))?;
-            Arc::make_mut(view).replace(at, bucket);
+            let count = value.parse().ok().filter(is_valid);
+            self.buckets = Some(count.ok_or_else(|| ValueError::Buckets(value.into()))?);
+        } else if key == CHECKPOINT_KEY {
+            let number = (!value.is_empty()).then(|| value.parse()).transpose();
+            self.checkpoint_change = number.map_err(|_| ValueError::Number(value.into()))?;
+            self.checkpoint.take_if(|_| value.is_empty());
+            Arc::make_mut(&mut self.view).numbers_changes = true;
+        } else if is_of_checkpoint(key) {
+            let buckets = self.buckets.ok_or(ValueError::Early)?;
+            let reader = self
+                .checkpoint
+                .get_or_insert_with(|| CheckpointReader::new(buckets));
+            reader.apply(key, value)?;
         } else if let Some(number) = key.strip_prefix(RECORD_PREFIX) {
-            let at = index(number);
-            let view = self.view.as_mut().filter(|_| at < RECORDS_MAX);
-            let view = view.ok_or_else(|| ValueError::Index(number.into()))?;
+            let at = Some(key_index(number)).filter(|at| *at < RECORDS_MAX);
+            let at = at.ok_or_else(|| ValueError::Index(number.into()))?;
             let record = topic_records::read(value);
             let record = record.map_err(|error| ValueError::Record(at, error))?;
-            let records = &mut Arc::make_mut(view).records;
+            let records = &mut Arc::make_mut(&mut self.view).records;
             Arc::make_mut(records).replace(at, Arc::new(record));
         } else if key == CLIENTS_KEY {
-            let view = self.view.as_mut().ok_or(ValueError::Early)?;
             let door = ClientListeners::read(value).map_err(ValueError::Clients)?;
-            Arc::make_mut(view).door = Arc::new(door);
+            Arc::make_mut(&mut self.view).door = Arc::new(door);
         }
         // Ignore any other key: a newer version wrote it.
         Ok(())

@@ -1,9 +1,7 @@
-//! Gossips heartbeats in every interval, where probes are not enough.
+//! Gossips heartbeats in every interval on a bare [`Pipe`](crate::Pipe), which acknowledges no probe.
 //!
-//! That is so beside nodes of 0.3 in a small cluster: they take no indirect probes, and learn only from
-//! heartbeats that a peer without a link is running. It is also so on a bare [`Pipe`](crate::Pipe), which
-//! acknowledges no probe. Heartbeats are only evidence, and [`Health`](crate::health::Health) still decides.
-//! At other times they do not count, because one may arrive long after its node has died.
+//! Heartbeats are only evidence, and [`Health`](crate::health::Health) still decides. With links they do
+//! not count, because one may arrive long after its node has died.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,9 +19,6 @@ use crate::peers::peer::ObservedNode;
 #[derive(Debug)]
 pub(super) struct HeartbeatGossip {
     interval: Duration,
-    nodes_max: usize,
-    /// Whether some peer of 0.3 needs heartbeats.
-    pub(super) is_needed: bool,
     /// The nodes in gossip. Empty while heartbeats are not gossiped.
     nodes: BTreeMap<NodeRun, Signs>,
 }
@@ -41,16 +36,8 @@ impl HeartbeatGossip {
     pub(super) fn new(config: &Config) -> Self {
         Self {
             interval: config.interval.get(),
-            nodes_max: config.heartbeat_nodes_max.get(),
-            is_needed: false,
             nodes: BTreeMap::new(),
         }
-    }
-
-    pub(super) fn check_need(&mut self, peers: &Peers, now: Instant) {
-        let mut known = peers.recent(now).filter(|peer| peer.version > 0);
-        self.is_needed =
-            peers.recent(now).count() < self.nodes_max && known.any(|peer| !peer.is_witness);
     }
 
     /// Takes in the heartbeats of these nodes, and forgets all other nodes.

@@ -3,13 +3,11 @@ use rand::SeedableRng;
 use super::*;
 use crate::gossip::test_node::{record_signer, run};
 use crate::wire::heartbeat::Heartbeat;
-use crate::wire::keys::{BUCKETS_KEY, WITNESS_KEY};
+use crate::wire::keys::BUCKETS_KEY;
 
 /// Nodes that know each other's states, and whose probes arrive at once if they have a link.
 struct Cluster {
     nodes: Vec<(Rounds, Peers, FixedLinks)>,
-    /// The node that runs 0.3.
-    old: Option<u8>,
     now: Instant,
     /// Each message with the number of its sender.
     sent: Vec<(u8, Outgoing)>,
@@ -60,7 +58,6 @@ impl Cluster {
         };
         Self {
             nodes: NODES.map(node).collect(),
-            old: None,
             now,
             sent: Vec::new(),
         }
@@ -79,20 +76,13 @@ impl Cluster {
     }
 
     fn state(&self, n: u8) -> ObservedNode {
-        let keys = [
-            Some(BUCKETS_KEY),
-            (self.old != Some(n)).then_some(WITNESS_KEY),
-        ];
         ObservedNode {
             run: run(n, 1),
             heartbeat: 0,
             is_revoked: false,
             version: 1,
-            changes: keys
-                .into_iter()
-                .flatten()
-                .map(|key| (key.into(), "1".into()))
-                .collect(),
+            changes: vec![(BUCKETS_KEY.into(), "1".into())],
+            has_buckets: true,
         }
     }
 
@@ -125,10 +115,7 @@ impl Cluster {
     fn deliver(&mut self, from: u8, to: &NodeRun, bytes: &[u8]) {
         let receiver = NODES.into_iter().find(|n| run(*n, 1) == *to).unwrap();
         let message = match IndirectProbe::read(bytes) {
-            Some(probe) => {
-                assert_ne!(self.old, Some(receiver), "0.3 would suspend the sender");
-                Incoming::Indirect(probe.unwrap())
-            }
+            Some(probe) => Incoming::Indirect(probe.unwrap()),
             None => Incoming::Direct(Probe::read(bytes).unwrap().unwrap()),
         };
         if self.node(from).2.is_linked(to) {
@@ -180,18 +167,13 @@ fn nodes_that_have_only_ever_reached_a_hub_see_each_other() {
 }
 
 #[test]
-fn peer_of_the_previous_release_gets_heartbeats_and_no_indirect_probe() {
+fn only_nodes_with_a_running_peer_without_a_link_need_checkpoints() {
     let mut cluster = Cluster::new();
-    cluster.old = Some(2);
     cluster.run(4);
-    cluster.run(4);
-    assert!(
-        cluster
-            .sent
-            .contains(&(1, Outgoing::Digest(run(2, 1).into())))
-    );
-    cluster.cut(|a, b| a == 1 && b != 2);
+    cluster.cut(|a, b| a == 5 || (a, b) == (1, 2));
     cluster.run(12);
+    let needs = NODES.map(|n| cluster.node(n).0.has_unlinked_peer);
+    assert_eq!(needs.collect::<Vec<_>>(), [true, true, false, false, false]);
 }
 
 #[test]

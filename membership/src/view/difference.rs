@@ -1,17 +1,20 @@
 //! Computes the events between two views.
 //!
-//! Buckets that two views share are skipped, so the cost depends only on the changes. Nothing is
+//! The parts that two views share are skipped, so the cost depends only on the changes. Nothing is
 //! queued for watchers: a slow one gets the difference between views that are further apart.
 
 use std::sync::Arc;
 
 use tidings_identity::NodeId;
 
-use crate::bucket::{Bucket, MemberEntry, TopicMembers, find};
+use crate::MemberId;
 use crate::event::Event;
-use crate::view::View;
+use crate::members::entry::{Profile, TopicKey};
+use crate::members::member_list::both_sides;
+use crate::members::{Difference, Members};
 use crate::view::node_view::NodeView;
 use crate::view::watch_filter::WatchFilter;
+use crate::view::{NodeSummary, Nodes, View};
 
 /// Returns the events that lead from one view to another.
 ///
@@ -24,10 +27,31 @@ use crate::view::watch_filter::WatchFilter;
 /// Membership events cover only what is watched.
 pub(crate) fn difference(old: &View, new: &View, watched: &WatchFilter) -> Vec<Event> {
     let mut events = Vec::new();
-    let (before, after) = (Some(&old.local), Some(&new.local));
-    node_difference(before, after, false, watched, &mut events);
-    if !Arc::ptr_eq(&old.remote, &new.remote) {
-        peer_differences(old, new, watched, &mut events);
+    let compare = |node: &NodeView, old: &Members, new: &Members, events: &mut Vec<_>| {
+        add_member_events(&node.run.node, old, new, watched, events);
+    };
+    compare(
+        &new.local,
+        &old.local.members,
+        &new.local.members,
+        &mut events,
+    );
+    for (before, after) in changed_nodes(&old.remote, &new.remote) {
+        if let Some((before, after)) = before.zip(after).filter(|(a, b)| a.run == b.run) {
+            compare(after, &before.members, &after.members, &mut events);
+            continue;
+        }
+        if let Some(before) = before {
+            compare(before, &before.members, &Members::default(), &mut events);
+            let run = before.run.clone();
+            let left = after.is_none() && NodeSummary::has_left(&new.gone, &run.node);
+            events.push(Event::NodeDown { run, left });
+        }
+        if let Some(after) = after {
+            let run = after.run.clone();
+            events.push(Event::NodeUp { run });
+            compare(after, &Members::default(), &after.members, &mut events);
+        }
     }
     if !Arc::ptr_eq(&old.gaps, &new.gaps) {
         events.extend(new.gaps.since(&old.gaps));
@@ -35,152 +59,97 @@ pub(crate) fn difference(old: &View, new: &View, watched: &WatchFilter) -> Vec<E
     events
 }
 
-fn peer_differences(old: &View, new: &View, watched: &WatchFilter, events: &mut Vec<Event>) {
-    let (mut old_nodes, mut new_nodes) =
-        (old.remote.iter().peekable(), new.remote.iter().peekable());
-    while let Some(&(node, _)) = (old_nodes.peek().into_iter())
-        .chain(new_nodes.peek())
-        .min_by_key(|(node, _)| *node)
-    {
-        let [before, after] = [&mut old_nodes, &mut new_nodes].map(|nodes| {
-            nodes
-                .next_if(|(next, _)| *next == node)
-                .map(|(_, view)| view)
-        });
-        let mut gone = new.gone.iter();
-        let left = after.is_none() && gone.any(|gone| gone.left && gone.run.node == *node);
-        node_difference(before, after, left, watched, events);
-    }
+/// Returns the old and the new version of each node that may have changed, in the order of their names.
+pub(crate) fn changed_nodes<'a>(
+    old: &'a Nodes,
+    new: &'a Nodes,
+) -> impl Iterator<Item = (Option<&'a Arc<NodeView>>, Option<&'a Arc<NodeView>>)> {
+    old.diff(new)
+        .map(both_sides)
+        .map(|(_, old, new)| (old, new))
 }
 
-fn node_difference(
-    old: Option<&Arc<NodeView>>,
-    new: Option<&Arc<NodeView>>,
-    left: bool,
+fn add_member_events(
+    node: &NodeId,
+    old: &Members,
+    new: &Members,
     watched: &WatchFilter,
     events: &mut Vec<Event>,
 ) {
-    match (old, new) {
-        (Some(old), Some(new)) if Arc::ptr_eq(old, new) => {}
-        (Some(old), Some(new)) if old.run == new.run => {
-            add_events(&old.run.node, compare(old, new, watched), events);
+    let single_topic;
+    let mut differences: Vec<_> = match watched {
+        WatchFilter::Nodes => return,
+        WatchFilter::Topic(scope, topic) if topic.is_literal() => {
+            single_topic = TopicKey::new(scope, topic);
+            old.audience_differences(new, &single_topic).collect()
         }
         _ => {
-            if let Some(old) = old {
-                let run = old.run.clone();
-                add_events(&run.node, [all(old, watched), vec![], vec![]], events);
-                events.push(Event::NodeDown { run, left });
-            }
-            if let Some(new) = new {
-                let run = new.run.clone();
-                events.push(Event::NodeUp { run });
-                add_events(&new.run.node, [vec![], vec![], all(new, watched)], events);
-            }
+            let is_watched = |topic: &TopicKey| watched.has(&topic.scope, &topic.pattern);
+            old.differences(new, is_watched).collect()
         }
-    }
+    };
+    let rank = |it: &Difference<'_>| usize::from(it.new.is_some()) + usize::from(it.old.is_none());
+    differences.sort_unstable_by_key(|it| (rank(it), it.member, it.topic));
+    events.reserve(differences.len());
+    events.extend(
+        differences
+            .into_iter()
+            .flat_map(|it| member_events(node, it)),
+    );
 }
 
-/// One membership: its topic and its entry.
-type Change<'a> = (&'a TopicMembers, &'a MemberEntry);
-
-/// The leaves, updates and joins between two views of one node.
-type Changes<'a> = [Vec<Change<'a>>; 3];
-
-fn add_events(node: &NodeId, changes: Changes<'_>, events: &mut Vec<Event>) {
-    let [left, updated, joined] = changes.map(|mut changes| {
-        changes.sort_unstable_by_key(|(topic, entry)| (entry.member, topic.key()));
-        // A member that moves to another bucket of its topic appears in both.
-        changes.dedup_by_key(|(topic, entry)| (entry.member, topic.key()));
-        changes.into_iter()
+/// Returns the event for one difference. A member whose queue group changes leaves and joins. No
+/// honest node changes a group, but a Byzantine one might.
+pub(crate) fn member_events(
+    node: &NodeId,
+    difference: Difference<'_>,
+) -> impl Iterator<Item = Event> + use<> {
+    let Difference {
+        topic,
+        member,
+        old,
+        new,
+    } = difference;
+    let stays = old
+        .zip(new)
+        .is_some_and(|(old, new)| old.queue == new.queue);
+    let left = old.filter(|_| !stays).map(|old| Event::Left {
+        scope: topic.scope.clone(),
+        pattern: topic.pattern.clone(),
+        node: node.clone(),
+        member,
+        queue: old.queue.clone(),
     });
-    events.extend(left.map(|(topic, entry)| Event::Left {
-        scope: topic.scope.clone(),
-        pattern: topic.pattern.clone(),
-        node: node.clone(),
-        member: entry.member,
-        queue: entry.profile.queue.clone(),
-    }));
-    events.extend(updated.map(|(topic, entry)| Event::Updated {
-        scope: topic.scope.clone(),
-        pattern: topic.pattern.clone(),
-        node: node.clone(),
-        member: entry.member,
-        agent: entry.profile.agent.clone(),
-        metadata: entry.profile.metadata.clone(),
-        queue: entry.profile.queue.clone(),
-    }));
-    events.extend(joined.map(|(topic, entry)| join_event(node, topic, entry)));
+    let present = new.map(|new| match stays {
+        true => Event::Updated {
+            scope: topic.scope.clone(),
+            pattern: topic.pattern.clone(),
+            node: node.clone(),
+            member,
+            agent: new.agent.clone(),
+            metadata: new.metadata.clone(),
+            queue: new.queue.clone(),
+        },
+        false => join_event(node, topic, member, new),
+    });
+    left.into_iter().chain(present)
 }
 
-pub(crate) fn join_event(node: &NodeId, topic: &TopicMembers, entry: &MemberEntry) -> Event {
+pub(crate) fn join_event(
+    node: &NodeId,
+    topic: &TopicKey,
+    member: MemberId,
+    profile: &Profile,
+) -> Event {
     Event::Joined {
         scope: topic.scope.clone(),
         pattern: topic.pattern.clone(),
         node: node.clone(),
-        member: entry.member,
-        agent: entry.profile.agent.clone(),
-        metadata: entry.profile.metadata.clone(),
-        queue: entry.profile.queue.clone(),
+        member,
+        agent: profile.agent.clone(),
+        metadata: profile.metadata.clone(),
+        queue: profile.queue.clone(),
     }
-}
-
-/// Returns all watched memberships of a node.
-fn all<'a>(node: &'a NodeView, watched: &WatchFilter) -> Vec<Change<'a>> {
-    let topics = node.distinct_topics();
-    let watched = topics.filter(|topic| watched.has(&topic.scope, &topic.pattern));
-    let members = watched.flat_map(|topic| {
-        let members = node.members(&topic.scope, topic.pattern.as_str());
-        members.into_iter().map(move |entry| (topic, entry))
-    });
-    members.collect()
-}
-
-/// Returns the changes of watched memberships. A change may be in it twice.
-fn compare<'a>(old: &'a NodeView, new: &'a NodeView, watched: &WatchFilter) -> Changes<'a> {
-    let (mut left, mut updated, mut joined) = (Vec::new(), Vec::new(), Vec::new());
-    for (after, before) in new.buckets().changed_from(old.buckets()) {
-        if !watched.may_be_in(before) && !watched.may_be_in(after) {
-            continue;
-        }
-        for (one, other) in [(before, after), (after, before)] {
-            for (topic, entry) in differing(one, other, watched) {
-                // The member may be in other buckets as well, so compare it over all of them.
-                let (scope, pattern) = (&topic.scope, topic.pattern.as_str());
-                let was = old.member(scope, pattern, entry.member);
-                let is = new.member(scope, pattern, entry.member);
-                match (was, is) {
-                    (Some(was), None) => left.push((topic, was)),
-                    (None, Some(is)) => joined.push((topic, is)),
-                    // No honest node changes a member's queue group. A Byzantine node might.
-                    (Some(was), Some(is)) if was.profile.queue != is.profile.queue => {
-                        left.push((topic, was));
-                        joined.push((topic, is));
-                    }
-                    (Some(was), Some(is)) if was != is => updated.push((topic, is)),
-                    _ => {}
-                }
-            }
-        }
-    }
-    [left, updated, joined]
-}
-
-/// Returns the watched members of one bucket that are missing or
-/// different in another version of it.
-fn differing<'a>(
-    one: &'a Bucket,
-    other: &'a Bucket,
-    watched: &WatchFilter,
-) -> impl Iterator<Item = Change<'a>> {
-    let topics = one.topics().iter();
-    let topics = topics.filter(|topic| watched.has(&topic.scope, &topic.pattern));
-    topics.flat_map(move |topic| {
-        let others = other.members(&topic.scope, topic.pattern.as_str());
-        let is_same = std::ptr::eq(topic.members.as_slice(), others);
-        let members = topic.members.iter().filter(move |_| !is_same);
-        let differing = members.filter(move |m| find(others, m.member) != Some(*m));
-        differing.map(move |entry| (topic, entry))
-    })
 }
 
 #[cfg(test)]
@@ -191,21 +160,22 @@ mod tests {
     use tidings_identity::{Incarnation, NodeRun};
 
     use super::*;
+    use crate::members::entry::{Change, MemberEntry};
     use crate::view::joins::Joins;
-    use crate::{MemberId, Metadata, Pattern, Profile, QueueGroup, Scope, Topic};
+    use crate::{Metadata, Pattern, QueueGroup, Scope, Topic};
 
     const TOPICS: [&str; 4] = ["a", "b", "a.*", ">"];
-    const ALL: usize = usize::MAX;
 
     fn name(n: u8) -> NodeId {
         NodeId::parse(&format!("n{n}")).unwrap()
     }
 
     fn node(n: u8, incarnation: Incarnation) -> NodeView {
-        NodeView::new(
-            NodeRun::new(name(n), incarnation, ([10, 0, 0, 1], 1).into()),
-            4,
-        )
+        NodeView::new(NodeRun::new(
+            name(n),
+            incarnation,
+            ([10, 0, 0, 1], 1).into(),
+        ))
     }
 
     /// Creates a member. Every other one is in a queue group.
@@ -226,22 +196,17 @@ mod tests {
         let (scope, pattern) = (Scope::default(), Pattern::parse(TOPICS[topic]).unwrap());
         let member = MemberId::from_bytes([member; 16]);
         let join_or_leave = |node: &mut Arc<NodeView>| {
-            let node = Arc::make_mut(node);
-            let metadata = metadata(what);
-            if what < 3 {
-                let entry = entry(member, metadata);
-                let _ = node.join(&scope, &pattern, entry, ALL, 0);
-            } else if what < 6 {
-                let _ = node.update(&scope, &pattern, &[member], &metadata, ALL, 0);
-            } else {
-                node.leave(&scope, &pattern, member);
-            }
+            Arc::make_mut(node).members.apply(Change {
+                topic: TopicKey::new(&scope, &pattern),
+                member,
+                profile: (what < 6).then(|| entry(member, metadata(what)).profile),
+            });
         };
         if n == 0 {
             join_or_leave(&mut view.local);
             return view;
         }
-        let remote = Arc::make_mut(&mut view.remote);
+        let remote = &mut view.remote;
         match what {
             0 => {
                 let incarnation = remote
@@ -254,31 +219,11 @@ mod tests {
             }
             _ => {
                 if let Some(node) = remote.get_mut(&name(n)) {
-                    announce(Arc::make_mut(node), what, &scope, &pattern, member);
+                    join_or_leave(node);
                 }
             }
         }
         view
-    }
-
-    /// Lets a remote node announce a change of a member in one of the topic's buckets. The member
-    /// may be in several of them, which an honest node avoids.
-    fn announce(node: &mut NodeView, what: u8, scope: &Scope, pattern: &Pattern, member: MemberId) {
-        let hash = Bucket::hash(scope, pattern.as_str());
-        let mut places = Bucket::places(hash, node.buckets().len());
-        let place = places.nth(usize::from(what) % 3).unwrap();
-        let mut bucket = Bucket::clone(node.buckets().get(place));
-        let is_there = bucket.member(scope, pattern.as_str(), member).is_some();
-        let metadata = metadata(what);
-        if what < 5 && !is_there {
-            let entry = entry(member, metadata);
-            bucket.join(scope, pattern, entry);
-        } else if what < 7 {
-            bucket.update(scope, pattern, member, &metadata);
-        } else {
-            bucket.leave(scope, pattern, member);
-        }
-        node.replace(place, bucket);
     }
 
     fn views() -> impl Strategy<Value = (View, View)> {
@@ -304,8 +249,8 @@ mod tests {
         }
     }
 
-    type Members = BTreeMap<(String, MemberId), Metadata>;
-    type Contents = BTreeMap<NodeId, (Incarnation, Members)>;
+    type Listed = BTreeMap<(String, MemberId), Metadata>;
+    type Contents = BTreeMap<NodeId, (Incarnation, Listed)>;
 
     fn watched() -> impl Strategy<Value = WatchFilter> {
         let scope = prop_oneof![Just(Scope::default()), Just(Scope::parse("other").unwrap())];
@@ -322,10 +267,11 @@ mod tests {
     fn contents(view: &View) -> Contents {
         let all = std::iter::once(&view.local).chain(view.remote.values());
         all.map(|node| {
-            let members = node.distinct_topics().flat_map(|topic| {
-                let pattern = topic.pattern.to_string();
-                let members = node.members(&topic.scope, &pattern).into_iter();
-                members.map(move |m| ((pattern.clone(), m.member), m.profile.metadata.clone()))
+            let members = node.members.entries_after(None).map(|(topic, m)| {
+                (
+                    (topic.pattern.to_string(), m.member),
+                    m.profile.metadata.clone(),
+                )
             });
             (
                 node.run.node.clone(),
@@ -340,7 +286,7 @@ mod tests {
         for event in events {
             let done = match event.clone() {
                 Event::NodeUp { run } => contents
-                    .insert(run.node, (run.incarnation, Members::new()))
+                    .insert(run.node, (run.incarnation, Listed::new()))
                     .is_none(),
                 Event::NodeDown { run, .. } => contents
                     .remove(&run.node)
@@ -497,9 +443,9 @@ mod tests {
                 ..Profile::default()
             };
             let entry = MemberEntry::new(MemberId::from_bytes([1; 16]), profile);
-            node.join(&scope, &pattern, entry, ALL, 0).unwrap();
+            node.join(&scope, &pattern, entry);
             let mut view = View::new(self::node(0, 1.into()));
-            Arc::make_mut(&mut view.remote).insert(name(1), Arc::new(node));
+            view.remote.insert(name(1), Arc::new(node));
             view
         };
         let events = difference(&view("one"), &view("two"), &WatchFilter::Everything);

@@ -1,7 +1,9 @@
 use std::sync::Arc;
 
-use crate::bucket::MemberEntry;
+use crate::MemberId;
 use crate::event::Event;
+use crate::members::Members;
+use crate::members::entry::{MemberEntry, TopicKey};
 use crate::view::View;
 use crate::view::difference::join_event;
 use crate::view::node_view::NodeView;
@@ -49,8 +51,8 @@ pub struct Joins {
     watched: WatchFilter,
     /// The nodes that remain. The next one is last.
     nodes: Vec<Arc<NodeView>>,
-    /// The next bucket of that node.
-    bucket: usize,
+    /// The last membership of that node that was read.
+    after: Option<(TopicKey, MemberId)>,
 }
 
 impl Joins {
@@ -60,7 +62,7 @@ impl Joins {
         Self {
             watched,
             nodes: peers.chain([&view.local]).cloned().collect(),
-            bucket: 0,
+            after: None,
         }
     }
 }
@@ -69,29 +71,46 @@ impl Iterator for Joins {
     type Item = Vec<Event>;
 
     fn next(&mut self) -> Option<Vec<Event>> {
-        loop {
-            let node = self.nodes.last()?;
-            let index = self.bucket;
-            if index == node.buckets().len() {
-                (self.bucket, _) = (0, self.nodes.pop());
-                continue;
-            }
-            self.bucket += 1;
-            let bucket = node.buckets().get(index);
-            if !self.watched.may_be_in(bucket) {
-                continue;
-            }
-            let topics = bucket.topics().iter();
-            let watched = topics.filter(|topic| self.watched.has(&topic.scope, &topic.pattern));
-            let joined = watched.flat_map(|topic| {
-                let (scope, pattern) = (&topic.scope, topic.pattern.as_str());
-                // Report a member once, even if it is in several buckets.
-                let is_here =
-                    |m: &&MemberEntry| node.place_of(scope, pattern, m.member) == Some(index);
-                let members = topic.members.iter().filter(is_here);
-                members.map(|entry| join_event(&node.run.node, topic, entry))
-            });
-            return Some(joined.collect());
+        let node = self.nodes.last()?;
+        let event = |(topic, entry): (&TopicKey, &MemberEntry)| {
+            join_event(&node.run.node, topic, entry.member, &entry.profile)
+        };
+        if let Some(few) = few_watched(&node.members, &self.watched) {
+            let events = few.into_iter().map(event).collect();
+            self.nodes.pop();
+            return Some(events);
         }
+        let part = node.members.entries_after(self.after.as_ref());
+        let mut part: Vec<_> = part.take(PART_MAX).collect();
+        self.after = part.last().map(|(topic, it)| ((*topic).clone(), it.member));
+        part.retain(|(topic, _)| self.watched.has(&topic.scope, &topic.pattern));
+        let events = part.into_iter().map(event).collect();
+        if self.after.is_none() {
+            self.nodes.pop();
+        }
+        Some(events)
     }
 }
+
+/// Returns the watched members if they fit into one item, and can be found without reading the others.
+fn few_watched<'a>(
+    members: &'a Members,
+    watched: &WatchFilter,
+) -> Option<Vec<(&'a TopicKey, &'a MemberEntry)>> {
+    let topics = match watched {
+        WatchFilter::Nodes => return Some(Vec::new()),
+        WatchFilter::Topic(scope, topic) if topic.is_literal() => members.overlapping(scope, topic),
+        _ => return None,
+    };
+    let mut few = Vec::new();
+    for (topic, list) in topics {
+        if few.len() + list.len() > PART_MAX {
+            return None;
+        }
+        few.extend(list.iter().map(|entry| (topic, entry)));
+    }
+    Some(few)
+}
+
+/// The most memberships that one item reads.
+const PART_MAX: usize = 1_024;

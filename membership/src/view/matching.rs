@@ -1,12 +1,10 @@
 //! Lists members across topics, each with the topic or pattern to which it has subscribed.
 
-use std::collections::BTreeSet;
-
 use tidings_identity::NodeId;
 
 use super::node_view::NodeView;
 use super::{Member, View, shown};
-use crate::bucket::MemberEntry;
+use crate::members::entry::MemberEntry;
 use crate::{MemberId, Pattern, Scope};
 
 impl View {
@@ -59,11 +57,8 @@ impl View {
     pub fn members_on(&self, node: &NodeId) -> impl Iterator<Item = (&Scope, &Pattern, Member)> {
         let node = self.all().find(|shown| shown.run.node == *node);
         node.into_iter().flat_map(|node| {
-            node.distinct_topics().flat_map(move |topic| {
-                let members = node.members(&topic.scope, topic.pattern.as_str());
-                let members = members.into_iter();
-                members.map(move |entry| (&topic.scope, &topic.pattern, shown(node, entry)))
-            })
+            let entries = node.members.entries_after(None);
+            entries.map(move |(topic, entry)| (&topic.scope, &topic.pattern, shown(node, entry)))
         })
     }
 }
@@ -74,24 +69,8 @@ fn overlapping<'a>(
     scope: &'a Scope,
     pattern: &'a Pattern,
 ) -> impl Iterator<Item = (&'a Pattern, &'a MemberEntry)> {
-    // A topic overlaps only itself and patterns with wildcards, so no other topic need be read.
-    let topics: BTreeSet<_> = match pattern.is_literal() {
-        true => {
-            let buckets = node.buckets().iter();
-            let wildcards = buckets.flat_map(|bucket| bucket.wildcards_in(scope));
-            let candidates = wildcards.map(|(_, wildcard)| wildcard).chain([pattern]);
-            candidates.filter(|topic| topic.overlaps(pattern)).collect()
-        }
-        false => {
-            let in_scope = node.topics().filter(|topic| topic.scope == *scope);
-            let candidates = in_scope.map(|topic| &topic.pattern);
-            candidates.filter(|topic| topic.overlaps(pattern)).collect()
-        }
-    };
-    topics.into_iter().flat_map(move |topic| {
-        let members = node.members(scope, topic.as_str()).into_iter();
-        members.map(move |entry| (topic, entry))
-    })
+    let topics = node.members.overlapping(scope, pattern);
+    topics.flat_map(|(topic, members)| members.iter().map(|entry| (&topic.pattern, entry)))
 }
 
 #[cfg(test)]
@@ -100,7 +79,6 @@ mod tests {
     use std::sync::Arc;
 
     use proptest::prelude::*;
-    use tidings_identity::NodeRun;
 
     use super::*;
     use crate::Profile;
@@ -115,16 +93,13 @@ mod tests {
             room in 1_usize..6,
         ) {
             let (scope, wanted) = (Scope::parse("s").unwrap(), Pattern::parse(&wanted).unwrap());
-            let mut nodes = ["n0", "n1", "n2"].map(|name| {
-                let addr = ([10, 0, 0, 1], 1).into();
-                NodeView::new(NodeRun::new(name.parse().unwrap(), 1.into(), addr), 3)
-            });
+            let mut nodes = ["n0", "n1", "n2"].map(NodeView::named);
             let mut expected = BTreeMap::new();
             for (number, (node, in_scope, topic)) in (0_u128..).zip(members) {
                 let (in_scope, topic) = (in_scope.parse().unwrap(), topic.parse().unwrap());
                 let member = MemberId::from_bytes(number.to_be_bytes());
                 let entry = MemberEntry::new(member, Profile::default());
-                nodes[node].join(&in_scope, &topic, entry, usize::MAX, 0).unwrap();
+                nodes[node].join(&in_scope, &topic, entry);
                 if in_scope == scope && topic.overlaps(&wanted) {
                     expected.insert((nodes[node].run.node.clone(), member), topic);
                 }
@@ -132,7 +107,7 @@ mod tests {
             let [first, local, last] = nodes;
             let mut view = View::new(local);
             let peers = [first, last].map(|peer| (peer.run.node.clone(), Arc::new(peer)));
-            view.remote = Arc::new(peers.into());
+            view.remote = peers.into_iter().collect();
 
             let mut found: Vec<((NodeId, MemberId), Pattern)> = Vec::new();
             loop {

@@ -3,46 +3,61 @@
 //! Every change of the view is one atomic operation here. Joins and leaves change this node's part
 //! on the caller's thread, so that the caller reads its own writes. The gossip task replaces the
 //! part of the peers. Everybody else reads snapshots. Each operation holds the lock of the watch
-//! channel and copies at most one bucket.
+//! channel for a few hundred changes at most.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tidings_identity::{NodeId, NodeRun};
 use tokio::sync::watch;
 
-use crate::bucket::quota::MembershipQuota;
-use crate::bucket::{Bucket, MemberEntry};
 use crate::config::Config;
 use crate::error::{DescribeError, JoinError, LeaveError, UpdateError};
+use crate::members::Members;
+use crate::members::change_log::ChangeLog;
+use crate::members::entry::{MemberEntry, TopicKey};
+use crate::members::ledger::Ledger;
+use crate::members::quota::MembershipQuota;
 use crate::names::client_listeners::ClientListeners;
 use crate::names::topic_info::{Stamp, TopicInfo, TopicRecord};
 use crate::view::node_view::NodeView;
 use crate::view::topic_records::{
     ADOPTED_UNIX_MS_MAX, RECORDS_BYTES_MAX, RECORDS_MAX, TopicRecords, UNIX_MS_MAX,
 };
-use crate::view::{NodeSummary, View};
+use crate::view::{NodeSummary, Nodes, View};
 use crate::{MemberId, Metadata, Pattern, Profile, Scope, Topic};
 
 /// The newest view and its subscribers.
 #[derive(Debug)]
 pub(crate) struct ViewStore {
     newest: watch::Sender<Arc<View>>,
-    /// The newest view without the members of this node. Tasks that do not need those members watch
-    /// it, so that a subscription does not wake them all.
+    /// The newest view without any members. Tasks that do not need members watch it, so that a
+    /// subscription does not wake them all.
     outline: watch::Sender<Arc<View>>,
-    bytes_max: usize,
+    /// Locked before `newest`.
+    ledger: Mutex<Ledger>,
+    /// The number of the last change of this node's memberships.
+    last_change: watch::Sender<u64>,
 }
 
 impl ViewStore {
     /// Creates a view of this node without members.
     pub(crate) fn new(config: &Config, local_run: NodeRun) -> Self {
-        let view = View::new(NodeView::new(local_run, config.buckets.get()));
+        let view = View::new(NodeView {
+            numbers_changes: true,
+            ..NodeView::new(local_run)
+        });
         Self {
             outline: watch::Sender::new(Arc::new(view.clone())),
             newest: watch::Sender::new(Arc::new(view)),
-            bytes_max: config.memberships_bytes_max.get(),
+            ledger: Mutex::new(Ledger::new(config)),
+            last_change: watch::Sender::default(),
         }
+    }
+
+    /// Reads the newest view. While a snapshot exists, each change has to copy what it touches.
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&View) -> T) -> T {
+        read(&self.newest.borrow())
     }
 
     pub(crate) fn snapshot(&self) -> Arc<View> {
@@ -57,28 +72,61 @@ impl ViewStore {
         self.outline.subscribe()
     }
 
-    /// Changes anything but the members of this node. `change` returns whether anything has changed.
+    pub(crate) fn last_change(&self) -> u64 {
+        *self.last_change.borrow()
+    }
+
+    pub(crate) fn subscribe_to_last_change(&self) -> watch::Receiver<u64> {
+        self.last_change.subscribe()
+    }
+
+    /// Locks the log. No membership of this node changes meanwhile.
+    pub(crate) fn change_log(&self) -> MappedMutexGuard<'_, ChangeLog> {
+        MutexGuard::map(self.ledger.lock(), |ledger| &mut ledger.log)
+    }
+
+    /// Returns the bytes that the names of this node's agents count.
+    pub(crate) fn name_bytes(&self) -> usize {
+        self.ledger.lock().footprint.name_bytes()
+    }
+
+    pub(crate) fn set_checkpoint_full(&self, is_full: bool) {
+        self.ledger.lock().is_checkpoint_full = is_full;
+    }
+
+    /// Changes anything but members. `change` returns whether anything has changed.
     fn change_outline(&self, change: impl FnOnce(&mut Arc<View>) -> bool) {
         self.outline.send_if_modified(|outline| {
             if !self.newest.send_if_modified(change) {
                 return false;
             }
             let view = View::clone(&self.snapshot());
-            let mut local = NodeView::clone(&outline.local);
-            local.records = Arc::clone(&view.local.records);
-            local.door = Arc::clone(&view.local.door);
-            let local = Arc::new(local);
-            *outline = Arc::new(View { local, ..view });
+            let bare = |node: &Arc<NodeView>| Arc::new(node.without_members());
+            let remote = view.remote.iter();
+            let remote = remote.map(|(name, node)| (name.clone(), bare(node)));
+            *outline = Arc::new(View {
+                local: bare(&view.local),
+                remote: remote.collect(),
+                ..view
+            });
             true
         });
     }
 
-    /// Changes the members of this node. `change` returns whether anything has changed.
-    fn change_local(&self, change: impl FnOnce(&mut NodeView) -> bool) -> bool {
-        self.newest.send_if_modified(|view| {
+    /// Changes the members of this node.
+    fn change_local<T>(&self, change: impl FnOnce(&mut Ledger, &mut Members) -> T) -> T {
+        let mut ledger = self.ledger.lock();
+        let mut result = None;
+        let has_changed = self.newest.send_if_modified(|view| {
             let local = Arc::make_mut(&mut Arc::make_mut(view).local);
-            change(local)
-        })
+            result = Some(change(&mut ledger, &mut local.members));
+            let before = std::mem::replace(&mut local.last_change, ledger.log.last());
+            before != local.last_change
+        });
+        if has_changed {
+            self.last_change.send_replace(ledger.log.last());
+        }
+        result.expect("a watch channel calls its closure")
     }
 
     /// Makes a membership on this node. Refuses it if less room would be left than `held`, the
@@ -90,17 +138,12 @@ impl ViewStore {
         entry: MemberEntry,
         held: usize,
     ) -> Result<(), JoinError> {
-        let mut result = Ok(());
-        self.change_local(|local| {
-            result = local.join(scope, pattern, entry, self.bytes_max, held);
-            result.is_ok()
-        });
-        result
+        let topic = TopicKey::new(scope, pattern);
+        self.change_local(|ledger, members| ledger.join(members, topic, entry, held))
     }
 
-    /// Makes many memberships on this node, those of one bucket in one step, which is fast. Each
-    /// succeeds or fails alone, and successful ones count towards the share. The results are in the
-    /// order of the memberships.
+    /// Makes many memberships on this node, in steps. Each succeeds or fails alone, and successful ones
+    /// count towards the share. The results are in the order of the memberships.
     pub(crate) fn join_all(
         &self,
         share: &mut MembershipQuota,
@@ -108,49 +151,34 @@ impl ViewStore {
         memberships: &[(Pattern, MemberId)],
         profile: &Profile,
     ) -> Vec<Result<(), JoinError>> {
-        let buckets = self.newest.borrow().local.buckets().len();
-        let mut places_by_bucket: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (place, (pattern, _)) in memberships.iter().enumerate() {
-            let index = Bucket::index(Bucket::hash(scope, pattern.as_str()), buckets);
-            places_by_bucket.entry(index).or_default().push(place);
-        }
-        let mut results = vec![Ok(()); memberships.len()];
-        for places in places_by_bucket.into_values() {
-            self.change_local(|local| {
-                let mut is_changed = false;
-                for place in places {
-                    let (pattern, member) = &memberships[place];
+        let mut results = Vec::with_capacity(memberships.len());
+        for some in memberships.chunks(CHANGES_AT_ONCE_MAX) {
+            self.change_local(|ledger, members| {
+                for (pattern, member) in some {
                     let held = share.bytes_with(scope, pattern, profile);
                     let entry = MemberEntry::new(*member, profile.clone());
-                    let joined = local.join(scope, pattern, entry, self.bytes_max, held);
+                    let joined = ledger.join(members, TopicKey::new(scope, pattern), entry, held);
                     if joined.is_ok() {
                         share.take(scope, pattern, profile);
-                        is_changed = true;
                     }
-                    results[place] = joined;
+                    results.push(joined);
                 }
-                is_changed
             });
         }
         results
     }
 
-    /// Replaces the metadata of several memberships in one step, like [`NodeView::update`].
-    /// Returns the growth in bytes.
+    /// Replaces the metadata of several memberships in one step. Returns the growth in bytes.
     pub(crate) fn update(
         &self,
         scope: &Scope,
         pattern: &Pattern,
-        members: &[MemberId],
+        ids: &[MemberId],
         metadata: &Metadata,
         held: usize,
     ) -> Result<isize, UpdateError> {
-        let mut result = Ok(None);
-        self.change_local(|local| {
-            result = local.update(scope, pattern, members, metadata, self.bytes_max, held);
-            matches!(result, Ok(Some(_)))
-        });
-        result.map(Option::unwrap_or_default)
+        let topic = TopicKey::new(scope, pattern);
+        self.change_local(|ledger, members| ledger.update(members, &topic, ids, metadata, held))
     }
 
     pub(crate) fn leave(
@@ -159,30 +187,26 @@ impl ViewStore {
         pattern: &Pattern,
         member: MemberId,
     ) -> Result<(), LeaveError> {
-        let is_gone = self.change_local(|local| local.leave(scope, pattern, member));
+        let topic = TopicKey::new(scope, pattern);
+        let is_gone = self.change_local(|ledger, members| ledger.leave(members, topic, member));
         is_gone.then_some(()).ok_or(LeaveError::NotAMember)
     }
 
-    /// Groups the existing ones of these memberships by bucket, so that
-    /// each group can end in one step.
-    pub(crate) fn by_bucket(
+    /// Ends the next of these memberships in one step, and skips those that have ended. Returns whether
+    /// more may remain.
+    pub(crate) fn leave_some(
         &self,
-        memberships: impl IntoIterator<Item = (Scope, Pattern, MemberId)>,
-    ) -> BTreeMap<usize, Vec<(Scope, Pattern, MemberId)>> {
-        let local = Arc::clone(&self.newest.borrow().local);
-        let mut buckets = BTreeMap::<_, Vec<_>>::new();
-        for (scope, pattern, member) in memberships {
-            if let Some(index) = local.place_of(&scope, pattern.as_str(), member) {
-                let membership = (scope, pattern, member);
-                buckets.entry(index).or_default().push(membership);
+        memberships: &mut impl Iterator<Item = (Scope, Pattern, MemberId)>,
+    ) -> bool {
+        // Collected before the lock is taken, because the iterator runs the caller's code.
+        let some: Vec<_> = memberships.take(CHANGES_AT_ONCE_MAX).collect();
+        let is_full_step = some.len() == CHANGES_AT_ONCE_MAX;
+        self.change_local(|ledger, members| {
+            for (scope, pattern, member) in some {
+                ledger.leave(members, TopicKey { scope, pattern }, member);
             }
-        }
-        buckets
-    }
-
-    /// Ends the existing ones of these memberships, which are all in the bucket at this index.
-    pub(crate) fn leave_all(&self, index: usize, memberships: &[(Scope, Pattern, MemberId)]) {
-        self.change_local(|local| local.leave_all(index, memberships));
+        });
+        is_full_step
     }
 
     /// Describes a topic. The record gets this time, or a later one if the
@@ -271,15 +295,20 @@ impl ViewStore {
         });
     }
 
-    pub(crate) fn set_peers(
-        &self,
-        remote: Arc<BTreeMap<NodeId, Arc<NodeView>>>,
-        gone: Arc<Vec<NodeSummary>>,
-    ) {
+    pub(crate) fn set_peers(&self, remote: Nodes, gone: Arc<Vec<NodeSummary>>) {
         self.change_outline(|view| {
             let view = Arc::make_mut(view);
             (view.remote, view.gone) = (remote, gone);
             true
+        });
+    }
+
+    /// Replaces a live peer with a version that differs only in its members.
+    pub(crate) fn set_members_of(&self, peer: Arc<NodeView>) {
+        self.newest.send_if_modified(|view| {
+            let shown = Arc::make_mut(view).remote.get_mut(&peer.run.node);
+            let shown = shown.filter(|shown| shown.run == peer.run);
+            shown.map(|shown| *shown = peer).is_some()
         });
     }
 
@@ -294,6 +323,9 @@ impl ViewStore {
         });
     }
 }
+
+/// The changes in one step, which takes about a hundred microseconds.
+const CHANGES_AT_ONCE_MAX: usize = 256;
 
 #[cfg(test)]
 mod tests {
@@ -338,13 +370,12 @@ mod tests {
         let views = ViewStore::new(&Config::default(), run("n0"));
         let (first, second) = (Scope::default(), Scope::parse("other").unwrap());
         let topic = |text: &str| Pattern::parse(text).unwrap();
-        let mut peer = NodeView::new(run("n1"), 4);
+        let mut peer = NodeView::new(run("n1"));
         for (n, scope, pattern) in [(1, &first, "a"), (2, &first, "b"), (3, &second, "a")] {
-            peer.join(scope, &topic(pattern), entry(n), 10_000, 0)
-                .unwrap();
+            peer.join(scope, &topic(pattern), entry(n));
         }
-        let remote = BTreeMap::from([(peer.run.node.clone(), Arc::new(peer))]);
-        views.set_peers(Arc::new(remote), Arc::default());
+        let remote = Nodes::unit(peer.run.node.clone(), Arc::new(peer));
+        views.set_peers(remote, Arc::default());
         for (n, scope, pattern) in [(4, &second, "z.>"), (5, &first, "b"), (6, &first, "b")] {
             views.join(scope, &topic(pattern), entry(n), 0).unwrap();
         }
@@ -400,7 +431,7 @@ mod tests {
         let named = remote
             .iter()
             .map(|node| (node.run.node.clone(), Arc::clone(node)));
-        views.set_peers(Arc::new(named.collect()), Arc::default());
+        views.set_peers(named.collect(), Arc::default());
         views.adopt(&remote);
     }
 
@@ -495,8 +526,8 @@ mod tests {
     fn changes_from_many_threads_at_once_are_all_kept() {
         let views = ViewStore::new(&Config::default(), run("n0"));
         let scope = Scope::default();
-        let peer = NodeView::new(run("n1"), 1);
-        let remote = Arc::new(BTreeMap::from([(peer.run.node.clone(), Arc::new(peer))]));
+        let peer = NodeView::new(run("n1"));
+        let remote = Nodes::unit(peer.run.node.clone(), Arc::new(peer));
         std::thread::scope(|threads| {
             let joins: Vec<_> = (0..3)
                 .map(|thread| {
@@ -512,8 +543,8 @@ mod tests {
                 })
                 .collect();
             while !joins.iter().all(|join| join.is_finished()) {
-                views.set_peers(Arc::default(), Arc::default());
-                views.set_peers(Arc::clone(&remote), Arc::default());
+                views.set_peers(Nodes::new(), Arc::default());
+                views.set_peers(remote.clone(), Arc::default());
             }
         });
         let view = views.snapshot();

@@ -2,7 +2,8 @@ use serde::{Deserialize, Serialize};
 use tidings_identity::{Incarnation, NodeId};
 use tokio::time::Instant;
 
-use crate::bucket::{MemberEntry, fnv1a};
+use crate::bucket::fnv1a;
+use crate::members::entry::MemberEntry;
 use crate::view::node_view::NodeView;
 use crate::{AgentName, Pattern, QueueGroup, Scope};
 
@@ -29,13 +30,13 @@ pub struct TopicFingerprint {
 pub struct ShownVersion {
     /// The version of its gossip state that is shown completely.
     pub version: u64,
-    /// When this version was first shown.
+    /// When this version, or the last change of its memberships, was first shown.
     pub since: Instant,
 }
 
 impl TopicFingerprint {
     pub(crate) fn of(node: &NodeView, scope: &Scope, pattern: &Pattern) -> Self {
-        let members = node.audience(scope, pattern);
+        let members = node.members.audience(scope, pattern);
         let hashes = members.iter().map(|member| hash(member));
         Self {
             node: node.run.node.clone(),
@@ -60,14 +61,11 @@ fn hash(member: &MemberEntry) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use tidings_identity::NodeRun;
-
     use super::*;
     use crate::{MemberId, Metadata, Profile};
 
     fn node(members: &[(u8, &str, &str)]) -> NodeView {
-        let run = NodeRun::new("n0".parse().unwrap(), 1.into(), ([10, 0, 0, 1], 1).into());
-        let mut node = NodeView::new(run, 4);
+        let mut node = NodeView::named("n0");
         for &(n, agent, metadata) in members {
             let profile = Profile {
                 agent: AgentName::parse(agent).ok(),
@@ -77,8 +75,7 @@ mod tests {
             let entry = MemberEntry::new(MemberId::from_bytes([n; 16]), profile);
             let pattern = if n.is_multiple_of(2) { "a.b" } else { "a.*" };
             let pattern = pattern.parse().unwrap();
-            node.join(&Scope::default(), &pattern, entry, usize::MAX, 0)
-                .unwrap();
+            node.join(&Scope::default(), &pattern, entry);
         }
         node
     }

@@ -25,8 +25,7 @@ use crate::view::watch_filter::WatchFilter;
 /// and only the last of several updates counts. An update is never reported as a leave and a join.
 ///
 /// For each node, one call returns leaves, then updates, then joins in the order in which they were
-/// made. Joins in different topics may reach this node at different times, and then in another
-/// order. A node goes up before its first member joins, and down after its last one has left.
+/// made. A node goes up before its first member joins, and down after its last one has left.
 ///
 /// A watch of a part of the cluster ([`WatchFilter`]) reports the same events for that
 /// part as a watch of everything.
@@ -234,8 +233,8 @@ mod tests {
     use std::task::Waker;
 
     use super::*;
-    use crate::bucket::MemberEntry;
     use crate::config::Config;
+    use crate::members::entry::MemberEntry;
     use crate::view::store::ViewStore;
     use crate::{MemberId, Metadata, Profile, Scope};
     use tidings_identity::NodeRun;

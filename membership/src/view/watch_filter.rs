@@ -1,4 +1,3 @@
-use crate::bucket::Bucket;
 use crate::{Pattern, Scope};
 
 /// Selects the memberships that a watch reports.
@@ -29,19 +28,6 @@ impl WatchFilter {
             Self::Nodes => false,
             Self::Scope(watched) => watched == scope,
             Self::Topic(watched, topic) => watched == scope && topic.overlaps(pattern),
-        }
-    }
-
-    /// Whether this bucket may contain such memberships.
-    pub(crate) fn may_be_in(&self, bucket: &Bucket) -> bool {
-        match self {
-            Self::Everything | Self::Scope(_) => true,
-            Self::Nodes => false,
-            Self::Topic(scope, topic) => {
-                !topic.is_literal()
-                    || !bucket.members(scope, topic.as_str()).is_empty()
-                    || !bucket.wildcards_in(scope).is_empty()
-            }
         }
     }
 }

@@ -3,11 +3,12 @@
 //! `cert` is the node's certificate, `pulse` has the anchors of its heartbeats and `buckets`
 //! the number of its buckets. `b/<index>` is the
 //! text of a bucket, `a/<index>` a page of agent names, and `t/<number>` the description of a topic;
-//! the numbers are hexadecimal. `clients` lists the client listeners, and `left` marks a node that
+//! the numbers are hexadecimal. `checkpoint` has the number of the last change in the buckets.
+//! `clients` lists the client listeners, and `left` marks a node that
 //! has left. No key is ever deleted, because a deleted key can come back after a long partition.
 //!
 //! To add a key, add it to [`KeyKind`]. `gossip/record_signer.rs` writes the first keys of a node,
-//! and `gossip/written_state.rs` those that change. `peers/peer.rs` reads them. Older nodes reject
+//! and `gossip/publisher.rs` those that change. `peers/peer.rs` reads them. Older nodes reject
 //! the whole message unless they parse the key as [`KeyKind::Other`] and accept its length.
 
 use tidings_identity::Identity;
@@ -83,6 +84,16 @@ fn is_index(text: &str, end: usize) -> bool {
     short && text.bytes().all(digit) && number.is_some_and(|number| number < end)
 }
 
+/// Parses the index at the end of a key. Returns a number that no page, bucket or record has if it is invalid.
+pub(crate) fn key_index(text: &str) -> usize {
+    usize::from_str_radix(text, 16).unwrap_or(usize::MAX)
+}
+
+/// Whether this is the key of a bucket or of a page of names.
+pub(crate) fn is_of_checkpoint(key: &str) -> bool {
+    key.starts_with(BUCKET_PREFIX) || key.starts_with(NAMES_PREFIX)
+}
+
 pub(crate) fn bucket_key(index: usize) -> String {
     format!("{BUCKET_PREFIX}{index:x}")
 }
@@ -105,8 +116,10 @@ pub(crate) const BUCKETS_KEY: &str = "buckets";
 pub(crate) const CLIENTS_KEY: &str = "clients";
 /// The key that a node sets to `1` when it leaves.
 pub(crate) const LEFT_KEY: &str = "left";
-/// The key that a node has if it takes indirect probes. It counts as [`KeyKind::Other`], because nodes
-/// of 0.3 forward it under those limits.
+/// The key of the number of the last change in the buckets, or of an empty text while there is no
+/// checkpoint. Release 0.4 lacks it, and forwards it as [`KeyKind::Other`].
+pub(crate) const CHECKPOINT_KEY: &str = "checkpoint";
+/// Release 0.4 sends indirect probes only to nodes that have this key. It counts as [`KeyKind::Other`].
 pub(crate) const WITNESS_KEY: &str = "witness";
 pub(crate) const BUCKET_PREFIX: &str = "b/";
 pub(crate) const RECORD_PREFIX: &str = "t/";

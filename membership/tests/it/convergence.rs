@@ -104,15 +104,6 @@ async fn sink_knows_every_member_before_a_view_shows_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn join_right_after_the_start_is_reported_like_any_other() {
-    let board = Switchboard::default();
-    let node = Node::start(&board, 0, &[]).await;
-    node.join("a");
-    let is_told = || node.membership.stats().eager_rounds == 1;
-    until("it is told", Duration::from_millis(10), is_told).await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn joining_n_times_makes_n_memberships() {
     let board = Switchboard::default();
     let nodes = cluster(&board, 2).await;

@@ -17,6 +17,8 @@ pub(crate) mod receipt;
 
 use std::slice;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 
 use parking_lot::Mutex;
 use tidings_identity::NodeId;
@@ -30,14 +32,14 @@ use self::mailboxes::{Arrival, Mailboxes, SessionTask, ignore};
 use self::outgoing::Outgoing;
 use self::publisher::Publisher;
 use self::receipt::{Dispatch, Receipt};
-use crate::core::announcements::announcer::{Announcer, Progress};
-use crate::core::announcements::early_routes::EarlyRoutes;
 use crate::core::flow::congestion::Congestion;
 use crate::core::flow::credit_gate::CreditGate;
 use crate::core::mailbox::Subscriber;
 use crate::core::message::Message;
 use crate::core::message::batch::Batch;
 use crate::core::registry::SessionId;
+use crate::core::release_0_4::announcer::{Announcer, Progress};
+use crate::core::release_0_4::early_routes::EarlyRoutes;
 use crate::core::routing::inbox_locations::InboxLocations;
 use crate::core::routing::peer_handle::PeerHandle;
 use crate::core::routing::queue_groups::ChosenPeers;
@@ -56,8 +58,10 @@ pub(crate) struct Broker {
     pub(crate) counters: Arc<Counters>,
     pub(crate) credit_gate: Arc<CreditGate>,
     pub(crate) mailboxes: Mailboxes,
+    /// The number of the last change of a subscription. Frames that are sent for any session follow it.
+    last_change: AtomicU64,
     pub(crate) announcer: Arc<Announcer>,
-    pub(crate) early_routes: EarlyRoutes,
+    pub(crate) early_routes: Arc<EarlyRoutes>,
     /// The announcements ahead of the messages that this node passes on.
     passing_on: Mutex<Progress>,
     /// The nodes on which the reply inboxes of other nodes live.
@@ -90,8 +94,9 @@ impl Broker {
         let scopes = Arc::<Scopes>::default();
         let broker = Self {
             node,
+            last_change: AtomicU64::new(0),
             announcer: Arc::new(Announcer::new(Arc::clone(&counters))),
-            early_routes: EarlyRoutes::new(Arc::clone(&scopes), window_bytes),
+            early_routes: Arc::new(EarlyRoutes::new(Arc::clone(&scopes), window_bytes)),
             passing_on: Mutex::default(),
             scopes,
             remotes: papaya::HashMap::new(),
@@ -107,6 +112,15 @@ impl Broker {
     /// Returns the routes of a scope, to change them or to publish to them.
     pub(crate) fn routes(&self, scope: &Scope) -> HeldRoutes {
         self.scopes.hold(scope)
+    }
+
+    pub(crate) fn record_change(&self, number: u64) {
+        self.last_change.fetch_max(number, SeqCst);
+    }
+
+    /// Keeps the later frames of a publisher that sends for all sessions from overtaking any subscription.
+    pub(crate) fn order_after_all_changes(&self, peer: &Peer, publisher: u64) {
+        peer.order_after(publisher, self.last_change.load(SeqCst));
     }
 
     /// Returns the live peer of this name.

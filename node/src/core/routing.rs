@@ -5,6 +5,7 @@
 //! recipients. It never sends anything.
 
 pub(crate) mod inbox_locations;
+mod local_subscribers;
 pub(crate) mod peer_handle;
 pub(crate) mod queue_groups;
 pub(crate) mod route;

@@ -1,9 +1,8 @@
 //! The subscription barrier: waits until all other nodes have this node's
 //! subscriptions in their routes.
 //!
-//! The node writes its subscriptions to its gossip state, at some version. It asks each live node
-//! to answer once the routes there include the state up to this version. The state itself still
-//! travels by gossip. A question that is lost with its link is repeated. The view decides which
+//! The node asks each live node to answer once the routes there include its last change. The changes
+//! themselves travel in their own stream. A question that is lost with its link is repeated. The view decides which
 //! nodes have to confirm: all that are live in it, in their present incarnations.
 
 pub(crate) mod rounds;
@@ -45,7 +44,7 @@ pub struct UnconfirmedNode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum UnconfirmedReason {
-    /// This node has not announced the subscriptions yet.
+    /// This node has not sent the subscriptions yet. It no longer occurs, because they leave at once.
     Untold,
     /// There is no link to that node.
     NoLink,
@@ -93,13 +92,7 @@ pub(crate) fn everywhere(
         let has_confirmed = |run: &NodeRun| status.confirmed.get(run) >= Some(&ticket);
         let (reached, lacking): (Vec<_>, Vec<_>) = live.into_iter().partition(has_confirmed);
         let lacking = lacking.into_iter().map(|run| {
-            // The next round waits for an answer to the present one.
-            let owes_answer = status
-                .confirmed
-                .get(&run)
-                .is_some_and(|last| *last < status.written);
             let why = match transport.is_linked(&run) {
-                _ if status.written < ticket && !owes_answer => UnconfirmedReason::Untold,
                 false => UnconfirmedReason::NoLink,
                 true => UnconfirmedReason::NoAnswer,
             };

@@ -34,8 +34,8 @@ pub struct ExplainedNode {
     pub node: NodeSummary,
     /// Its [members](View::members) of the topic. None are shown if the node is not live.
     pub members: Vec<Member>,
-    /// The version of its gossip state that this node knows. For this node itself, it is the
-    /// version that it has announced. None if the node is not live, or its state is not
+    /// The version of its state that this node knows. It grows with each change of the node's
+    /// memberships and of its gossip state. None if the node is not live, or its state is not
     /// complete here yet.
     pub version: Option<u64>,
     /// How long ago this node took in that state. None for this node itself.
@@ -90,7 +90,7 @@ pub struct Difference {
 pub struct ObservedState {
     /// The incarnation of the node.
     pub incarnation: Incarnation,
-    /// The version of its gossip state; none if the node reports on itself.
+    /// The [version](ExplainedNode::version) of its state; none if the node reports on itself.
     pub version: Option<u64>,
     /// The number of its members. The members may differ even if their numbers are equal.
     pub members: usize,
@@ -105,9 +105,7 @@ pub(crate) async fn explain(
     limit: Duration,
 ) -> Explanation {
     let until = Instant::now() + limit;
-    // Others can only have the state that this node has announced.
-    let announced = timeout_at(until, membership.written()).await;
-    let announced = announced.ok().flatten();
+    let announced = membership.version().await + membership.last_change();
     let others = match &transport {
         Some(transport) => ask(&membership, transport, &scope, &pattern, until).await,
         None => Vec::new(),
@@ -134,8 +132,10 @@ pub(crate) async fn explain(
         ExplainedNode {
             members: members.remove(name).unwrap_or_default(),
             version: match node.is_self {
-                true => announced,
-                false => known.as_ref().map(|known| known.version),
+                true => Some(announced),
+                false => known
+                    .as_ref()
+                    .map(|known| known.version + changes(&view, name, node.run.incarnation)),
             },
             age: known.map(|known| now.duration_since(known.since)),
             heard: heard.map(|at| now.duration_since(*at)),
@@ -187,11 +187,11 @@ async fn ask(
         let asking = ask_one(transport.clone(), run.clone(), question.clone());
         questions.add(run.clone(), asking);
     }
-    let before = by_node(view.sights(scope, pattern));
+    let before = by_node(sights(&view, scope, pattern));
     while let Ok(Some((run, answer))) = timeout_at(until, questions.next()).await {
         answers.insert(run, Some(answer));
     }
-    let after = by_node(membership.view().sights(scope, pattern));
+    let after = by_node(sights(&membership.view(), scope, pattern));
     let testimony = |answer: Answer| match answer {
         Some(Ok(answer)) => match TopicReply::decode(&answer) {
             Some(TopicReply { sights, is_all }) => compare(&before, &after, sights, is_all),
@@ -212,6 +212,20 @@ type Answer = Option<Result<Bytes, AskError>>;
 
 /// The observed state of a topic, by node.
 type Sights = BTreeMap<NodeId, TopicFingerprint>;
+
+/// Summarises the topic on each node, with the [version](ExplainedNode::version) that users see.
+fn sights(view: &View, scope: &Scope, pattern: &Pattern) -> impl Iterator<Item = TopicFingerprint> {
+    view.sights(scope, pattern).map(|mut sight| {
+        if sight.version > 0 {
+            sight.version += changes(view, &sight.node, sight.incarnation);
+        }
+        sight
+    })
+}
+
+fn changes(view: &View, node: &NodeId, incarnation: Incarnation) -> u64 {
+    view.last_change(node, incarnation).unwrap_or(0)
+}
 
 fn by_node(sights: impl IntoIterator<Item = TopicFingerprint>) -> Sights {
     let sights = sights.into_iter();
@@ -276,7 +290,7 @@ impl Body for TopicReply {
 
 impl TopicQuery {
     pub(crate) fn reply(&self, view: &View) -> TopicReply {
-        let mut all = view.sights(&self.scope, &self.pattern);
+        let mut all = sights(view, &self.scope, &self.pattern);
         let sights = all.by_ref().take(SIGHTS_MAX).collect();
         let is_all = all.next().is_none();
         TopicReply { sights, is_all }

@@ -15,12 +15,12 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use crate::core::questions::{Body, NotUnderstood, NotYet, Yes};
+use crate::core::release_0_4::takeover::{RoutesQuery, VersionQuery};
 use crate::features::agents::wire::{AgentsQuery, AgentsReply};
 use crate::features::calls::wire::{Answer, LongCall, PullPart, PushPart, Query};
 use crate::features::changes::recall::ChangesQuery;
-use crate::features::everywhere::rounds::RoutesQuery;
+use crate::features::everywhere::rounds::ChangeQuery;
 use crate::features::explanation::TopicQuery;
-use crate::features::gossip_takeover::VersionQuery;
 use crate::features::last_values::repair::{HandOver, Offer, PeerOffer, Pull};
 use crate::features::streams::serving::StreamQuestion;
 use crate::features::streams::wire::FeedUpdates;
@@ -35,13 +35,19 @@ pub(super) struct PeerQuestion {
     pub(super) answering: Answering,
 }
 
-/// A node that waits until the routes here include its state up to a version.
+/// A node that waits until the routes here include its subscriptions.
 struct RoutesQuestion {
     node: NodeId,
     incarnation: Incarnation,
-    version: u64,
+    awaited: Awaited,
     until: Instant,
     answering: Answering,
+}
+
+enum Awaited {
+    Change(u64),
+    /// A version of the gossip state, for a node of release 0.4.
+    Version(u64),
 }
 
 /// A question whose answer takes time on a node with many members or sessions.
@@ -128,11 +134,13 @@ impl OpenQuestions {
             offer,
             answering,
         };
-        let reply = if let Some(RoutesQuery { version }) = Body::decode(&question) {
+        let change = || ChangeQuery::decode(&question).map(|it| Awaited::Change(it.number));
+        let version = || RoutesQuery::decode(&question).map(|it| Awaited::Version(it.version));
+        let reply = if let Some(awaited) = change().or_else(version) {
             return self.routes.push(RoutesQuestion {
                 node,
                 incarnation,
-                version,
+                awaited,
                 until: Instant::now() + PATIENCE,
                 answering,
             });
@@ -205,7 +213,12 @@ impl Search {
 impl RoutesQuestion {
     /// Returns whether the routes here include the awaited state. They change before the view does.
     fn is_met(&self, view: &View) -> bool {
-        view.has(&self.node, self.incarnation, self.version)
+        match self.awaited {
+            Awaited::Change(number) => {
+                view.last_change(&self.node, self.incarnation) >= Some(number)
+            }
+            Awaited::Version(version) => view.has(&self.node, self.incarnation, version),
+        }
     }
 }
 

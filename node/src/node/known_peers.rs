@@ -33,7 +33,7 @@ pub(super) async fn store(
     mut stored: Vec<(NodeId, SocketAddr)>,
     membership: Membership,
 ) {
-    let (_, mut changes) = membership.watch_peers();
+    let (_, mut changes) = membership.watch_nodes();
     loop {
         let live = live_peers(&membership.view());
         let mut peers: Vec<_> = live.into_iter().map(|run| (run.node, run.addr)).collect();

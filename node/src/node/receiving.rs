@@ -2,26 +2,30 @@
 
 use std::pin::Pin;
 use std::slice::Iter;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use tidings_identity::Incarnation;
+use tidings_identity::{Incarnation, NodeRun};
 use tidings_membership::Scope;
-use tidings_transport::{Answering, Credit, Peer, Receive, Violation};
-use tokio::sync::mpsc;
+use tidings_transport::{
+    Answering, ChangeSink, ChangeSource, Credit, Peer, Pending, Receive, Violation,
+};
+use tokio::sync::{SetOnce, mpsc};
 
 use super::answering::PeerQuestion;
-use crate::core::announcements::wire::is_announcement;
+use super::change_streams::{IncomingChanges, OutgoingChanges};
 use crate::core::broker::Broker;
 use crate::core::broker::envelope::Recipients;
 use crate::core::broker::parcels::Burst;
 use crate::core::broker::receipt::{Dispatch, Receipt};
 use crate::core::message::batch::BATCH_DELIVERIES_MAX;
+use crate::core::release_0_4::wire::is_announcement;
 use crate::core::routing::routes::Routes;
 use crate::features::jobs::router::Router;
 use crate::features::last_values::life::Life;
 use crate::features::streams::inbound_feeds::InboundFeeds;
 use crate::features::{Features, changes};
+use crate::session::Sessions;
 
 /// Passes the frames, credit and questions of peers to the parts that handle them.
 #[derive(Debug)]
@@ -30,6 +34,8 @@ pub(super) struct Receiver {
     pub(super) features: Arc<Features>,
     /// Each peer may have 32 open questions, and loses its link if it asks more.
     pub(super) questions: mpsc::UnboundedSender<PeerQuestion>,
+    /// Set once the node has started, which may be after its first link has come up.
+    pub(super) sessions: SetOnce<Weak<Sessions>>,
 }
 
 impl Receiver {
@@ -175,6 +181,41 @@ impl Receive for Receiver {
         message: Bytes,
     ) -> Result<(), Violation> {
         self.features.assured.control(from, incarnation, &message)
+    }
+
+    fn change_sink<'a>(&'a self, from: &'a NodeRun) -> Pending<'a, Option<Box<dyn ChangeSink>>> {
+        Box::pin(async {
+            let reader = self
+                .sessions
+                .wait()
+                .await
+                .upgrade()?
+                .membership
+                .change_reader(from.clone());
+            Some(Box::new(IncomingChanges(reader.await)) as _)
+        })
+    }
+
+    fn change_source(&self, after: u64) -> Pending<'_, Option<Box<dyn ChangeSource>>> {
+        Box::pin(async move {
+            let writer = self
+                .sessions
+                .wait()
+                .await
+                .upgrade()?
+                .membership
+                .change_writer(after);
+            Some(Box::new(OutgoingChanges(writer)) as _)
+        })
+    }
+
+    fn older_link(&self) {
+        self.broker.announcer.activate(|| {
+            let sessions = self.sessions.get().and_then(Weak::upgrade);
+            for session in sessions.iter().flat_map(|sessions| sessions.open.all()) {
+                session.announce_subscriptions();
+            }
+        });
     }
 }
 

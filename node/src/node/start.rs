@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tidings_identity::{ClusterName, Identity, NodeRun};
 use tidings_membership::{Credentials, EventSink, Membership, Pipe};
 use tidings_transport::{Budget, LinkOptions, Local, Net, SystemNet, Transport};
-use tokio::sync::{OnceCell, Semaphore, mpsc};
+use tokio::sync::{OnceCell, Semaphore, SetOnce, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -172,20 +172,23 @@ impl Node {
                 broker: Arc::clone(&broker),
                 features: Arc::clone(&features),
                 questions: to_answer,
+                sessions: SetOnce::new(),
             }),
             tasks: TaskTracker::new(),
             token: CancellationToken::new(),
         };
         let unfinished = network.token.clone().drop_guard();
         let (transport, membership, search) = network.join(identity).await?;
-        let tasks = network.tasks;
+        let Network {
+            tasks, receiver, ..
+        } = network;
 
         // The sessions.
         let has_seeds = !config.seeds.is_empty() || !stored.peers.is_empty();
         let (polls, long_polls) = LongPolls::new();
         let (ended, ended_sessions) = mpsc::unbounded_channel();
         let token = unfinished.disarm();
-        let sessions = Sessions {
+        let sessions = Arc::new(Sessions {
             broker,
             features,
             membership,
@@ -205,13 +208,15 @@ impl Node {
             budget,
             clock,
             ended,
-        };
+        });
+        // Only this call sets it.
+        let _ = receiver.sessions.set(Arc::downgrade(&sessions));
         let node = Self {
             inner: Arc::new(Inner {
                 config,
                 cluster,
                 incarnation,
-                sessions: Arc::new(sessions),
+                sessions,
                 search: Arc::new(search),
                 diagnoses: Semaphore::new(DIAGNOSES_MAX),
                 kept_file,

@@ -14,7 +14,7 @@ use crate::core::broker::mailboxes::SessionTask;
 use crate::core::flow::credit_gate::Withholding;
 use crate::core::questions::long_polls;
 use crate::core::questions::long_polls::LongPoll;
-use crate::features::gossip_takeover::GossipTakeover;
+use crate::core::release_0_4::takeover::GossipTakeover;
 use crate::features::jobs::peer_watch::follow_peers;
 use crate::features::jobs::router::Inputs;
 use crate::features::streams::serving;
@@ -80,7 +80,7 @@ impl Node {
             transport.clone(),
             Arc::clone(&sessions.broker.counters),
         ));
-        self.spawn(Arc::clone(&features.feeds).run(transport.clone(), membership.peer_views()));
+        self.spawn(Arc::clone(&features.feeds).run(transport.clone(), membership.node_views()));
         self.spawn(long_polls::send(queues.long_polls, transport.clone()));
         self.spawn(Arc::clone(&sessions.calls.parts).expire());
         self.spawn(answering::answer(
@@ -92,13 +92,10 @@ impl Node {
             transport.clone(),
             membership.clone(),
         ));
-        self.spawn(Arc::clone(&features.barriers).run(
-            Arc::clone(&sessions.broker.announcer),
-            membership.clone(),
-            transport.clone(),
-        ));
+        self.spawn(Arc::clone(&features.barriers).run(membership.clone(), transport.clone()));
         let takeover = GossipTakeover {
-            broker: Arc::clone(&sessions.broker),
+            announcer: Arc::clone(&sessions.broker.announcer),
+            early_routes: Arc::clone(&sessions.broker.early_routes),
             membership: membership.clone(),
             transport: transport.clone(),
             interval: self.config().gossip.interval.get(),

@@ -12,12 +12,13 @@ use tidings_membership::{
     Credentials, Delivery, Event, EventSink, Handover, Inbound, Links, MemberId, Membership,
     Pattern, Pipe, Receiving, Scope,
 };
-use tidings_transport::{Direction, GossipReceiver, Gossiped, Net, Transport};
+use tidings_transport::{CHANGES_VERSION, Direction, GossipReceiver, Gossiped, Net, Transport};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use crate::core::broker::Broker;
+use crate::core::routing::peer_handle::PeerHandle;
 use crate::core::routing::route::RouteChange;
 use crate::features::assured::tracker::AssuredTracker;
 use crate::session::Sessions;
@@ -106,6 +107,10 @@ impl Links for PeerLinks {
         true
     }
 
+    fn carry_changes(&self) -> bool {
+        true
+    }
+
     fn probe(&self, run: &NodeRun, message: Bytes) {
         self.transport.probe(run, message);
     }
@@ -185,9 +190,9 @@ pub(crate) fn events(
                     queue,
                     ..
                 } => {
-                    if let Some(remote) = broker.routed_peer(&node) {
+                    if let Some(remote) = pending.peer(&broker, &node) {
                         pending.add(scope, pattern, RouteChange::AddRemote(remote, queue));
-                        pending.members.push((node, member));
+                        pending.supersede(member);
                     }
                 }
                 Event::Left {
@@ -198,7 +203,8 @@ pub(crate) fn events(
                     queue,
                     ..
                 } => {
-                    pending.members.push((node.clone(), member));
+                    pending.peer(&broker, &node);
+                    pending.supersede(member);
                     pending.add(scope, pattern, RouteChange::RemoveRemote(node, queue));
                 }
                 // Other events concern neither links nor routes.
@@ -230,7 +236,7 @@ pub(crate) async fn report_gaps(transport: Transport, membership: Membership) {
 /// Tells the transport when the view shows a peer again. Routes are complete before the
 /// view shows them, so every message that is published from then on is sent to that peer.
 pub(crate) async fn watch_live_peers(transport: Transport, membership: Membership) {
-    let (view, mut watch) = membership.watch_peers();
+    let (view, mut watch) = membership.watch_nodes();
     for peer in view.nodes().into_iter().filter(|node| node.live) {
         transport.peer(&peer.run.node).know();
     }
@@ -259,11 +265,30 @@ pub(crate) async fn watch_draining(sessions: Arc<Sessions>) {
 #[derive(Default)]
 struct PendingRouteChanges {
     by_scope: BTreeMap<Scope, Vec<(Pattern, RouteChange)>>,
-    /// The members that have joined or left, and so need no early routes afterwards.
+    /// The peer of the latest change.
+    peer: Option<Arc<PeerHandle>>,
+    /// The members of release 0.4 that have joined or left, and so need no early routes afterwards.
     members: Vec<(NodeId, MemberId)>,
 }
 
 impl PendingRouteChanges {
+    fn peer(&mut self, broker: &Broker, node: &NodeId) -> Option<Arc<PeerHandle>> {
+        if self.peer.as_ref().is_none_or(|peer| peer.node != *node) {
+            self.peer = broker.routed_peer(node);
+        }
+        self.peer.clone()
+    }
+
+    /// Notes a member of the [latest peer](Self::peer).
+    fn supersede(&mut self, member: MemberId) {
+        let older = self
+            .peer
+            .as_ref()
+            .filter(|it| it.peer.version() < CHANGES_VERSION);
+        self.members
+            .extend(older.map(|it| (it.node.clone(), member)));
+    }
+
     fn add(&mut self, scope: Scope, pattern: Pattern, change: RouteChange) {
         self.by_scope
             .entry(scope)
@@ -272,6 +297,7 @@ impl PendingRouteChanges {
     }
 
     fn apply(&mut self, broker: &Broker) {
+        self.peer = None;
         for (scope, changes) in std::mem::take(&mut self.by_scope) {
             broker.routes(&scope).change_all(changes);
         }

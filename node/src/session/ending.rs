@@ -1,7 +1,7 @@
 //! Ends a session: removes its memberships, and hands its undelivered messages to other members of
 //! their queue groups.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
@@ -133,15 +133,16 @@ impl SessionState {
             let _ = self.node.ended.send(ended);
             return;
         }
-        self.withdraw_routes(&Self::distinct(&memberships));
+        self.withdraw_routes(&Vec::from_iter(&memberships));
         self.node
             .broker
             .announcer
             .remove(self.id, memberships.keys().copied());
         self.hand_over(&undelivered);
-        let had_queue = memberships.values().any(|ended| ended.queue.is_some());
         self.node.membership.leave_many(self.named(memberships));
-        self.hurry_queue_groups(had_queue);
+        self.node
+            .broker
+            .record_change(self.node.membership.last_change());
         self.node.open.remove(self.id);
     }
 
@@ -167,7 +168,7 @@ impl SessionState {
 
     /// Ends any number of memberships, and lets other tasks run in between.
     async fn withdraw_all(&self, (memberships, undelivered): Remains) {
-        for some in Self::distinct(&memberships).chunks(ENDED_AT_ONCE_MAX) {
+        for some in Vec::from_iter(&memberships).chunks(ENDED_AT_ONCE_MAX) {
             self.withdraw_routes(some);
             yield_now().await;
         }
@@ -176,10 +177,11 @@ impl SessionState {
             .announcer
             .remove(self.id, memberships.keys().copied());
         self.hand_over_all(undelivered).await;
-        let had_queue = memberships.values().any(|ended| ended.queue.is_some());
         let memberships = self.named(memberships);
         self.node.membership.leave_all(memberships).await;
-        self.hurry_queue_groups(had_queue);
+        self.node
+            .broker
+            .record_change(self.node.membership.last_change());
         self.node.open.remove(self.id);
     }
 
@@ -193,21 +195,12 @@ impl SessionState {
             .map(|(member, subscription)| (self.routes.scope.clone(), subscription.pattern, member))
     }
 
-    /// Removes all subscriptions of the session to these patterns and groups from the routes.
-    fn withdraw_routes(&self, subscribed: &[&Subscription]) {
-        let change = |subscription: &Subscription| {
-            RouteChange::RemoveSession(self.id, subscription.queue.clone())
-        };
-        let changes = subscribed
-            .iter()
-            .map(|subscription| (&subscription.pattern, change(subscription)));
+    fn withdraw_routes(&self, memberships: &[(&MemberId, &Subscription)]) {
+        let changes = memberships.iter().map(|(member, subscription)| {
+            let change = RouteChange::RemoveLocal(**member, subscription.queue.clone());
+            (&subscription.pattern, change)
+        });
         self.routes.change_all(changes);
-    }
-
-    /// The patterns and queue groups of these memberships, each pair once.
-    fn distinct(memberships: &HashMap<MemberId, Subscription>) -> Vec<&Subscription> {
-        let each: HashSet<_> = memberships.values().collect();
-        each.into_iter().collect()
     }
 
     /// Hands over any number of messages, and lets other tasks run in between.

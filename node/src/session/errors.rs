@@ -44,7 +44,7 @@ pub enum SubscribeError {
         /// The limit.
         max: usize,
     },
-    /// The node has no room for the membership, or cannot gossip it.
+    /// The node has no room for the membership, or cannot tell its peers of it.
     #[error("the node cannot add this membership")]
     Join(#[from] JoinError),
     /// The session was cut off, or its inbox was dropped.
@@ -78,7 +78,7 @@ pub enum PresenceError {
         /// The limit.
         max: usize,
     },
-    /// The node has no room for the metadata, or cannot gossip it.
+    /// The node has no room for the metadata, or cannot tell its peers of it.
     #[error("the node cannot store this metadata")]
     Update(#[from] UpdateError),
     /// The session was cut off.

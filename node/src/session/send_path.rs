@@ -4,6 +4,7 @@
 //! pass only the rules for payloads.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Acquire;
 
 use tidings_identity::NodeId;
 use tidings_membership::{MemberId, Pattern};
@@ -292,6 +293,7 @@ impl SessionState {
     fn publisher(&self, message: &Message, skips_itself: bool) -> Publisher {
         Publisher {
             session: self.id,
+            last_change: self.last_change.load(Acquire),
             skips_itself,
             congestion: self.congestion.of(message),
             wait_max: self.node.limits.publish_wait_max.get(),

@@ -86,7 +86,7 @@ impl SessionState {
         from: u64,
     ) -> Result<Following, FollowError> {
         let node = &self.node;
-        let remote = || RemoteStream::new(&node.features.feeds, node.membership.peer_views());
+        let remote = || RemoteStream::new(&node.features.feeds, node.membership.node_views());
         Following::open(Arc::<Self>::clone(self), id, from, remote)
     }
 }

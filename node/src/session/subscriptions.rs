@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 
 use parking_lot::MutexGuard;
 use tidings_membership::{MemberId, MembershipQuota, Metadata, Pattern, Profile, QueueGroup};
@@ -12,8 +12,8 @@ use super::errors::{PresenceError, SubscribeError, UnsubscribeError};
 use super::{
     ENDED_AT_ONCE_MAX, Session, SessionState, SubscribeOptions, Subscription, Subscriptions,
 };
-use crate::core::announcements::wire::Announced;
 use crate::core::mailbox::Subscriber;
+use crate::core::release_0_4::wire::Announced;
 use crate::core::routing::inbox_locations::is_private;
 use crate::core::routing::route::RouteChange;
 
@@ -204,18 +204,14 @@ impl SessionState {
         }
         let membership = &self.node.membership;
         let joined = membership.join_all_within(share, scope, &shown, &profile);
-        for ((pattern, member), joined) in shown.iter().zip(&joined) {
-            if joined.is_ok() && self.node.transport.is_some() {
-                let announced = Announced {
-                    member: *member,
-                    scope: scope.clone(),
-                    pattern: pattern.clone(),
-                    queue: queue.cloned(),
-                };
-                self.node.broker.announcer.add(self.id, announced);
-            }
+        if joined.iter().any(Result::is_ok) {
+            self.record_change();
         }
-        self.hurry_queue_groups(queue.is_some());
+        let made = shown
+            .iter()
+            .zip(&joined)
+            .filter(|(_, joined)| joined.is_ok());
+        self.announce(made.map(|((pattern, member), _)| (*member, pattern, queue)));
         let private = private.into_iter().map(|admitted| (admitted, Ok(())));
         let (mut refused, mut errors) = (Vec::new(), BTreeMap::new());
         for ((pattern, member), joined) in private.chain(shown.into_iter().zip(joined)) {
@@ -335,15 +331,43 @@ impl SessionState {
         let memberships =
             memberships.map(|(subscription, member)| (scope.clone(), subscription.pattern, member));
         self.node.membership.leave_many(memberships);
-        self.hurry_queue_groups(ended.iter().any(|(ended, _)| ended.queue.is_some()));
+        self.node
+            .broker
+            .record_change(self.node.membership.last_change());
     }
 
-    /// Sends a change of a queue group to the peers without gathering more. When one member replaces
-    /// another, a peer that lags behind would find nobody to take a message.
-    pub(super) fn hurry_queue_groups(&self, have_changed: bool) {
-        if have_changed {
-            // The call hurries the update, whether or not anybody awaits it.
-            drop(self.node.membership.written());
+    /// Keeps the session's later messages from overtaking the change that it has just made.
+    fn record_change(&self) {
+        let number = self.node.membership.last_change();
+        self.last_change.fetch_max(number, Release);
+        self.node.broker.record_change(number);
+    }
+
+    /// Gives all memberships to the announcer, because a peer of release 0.4 has appeared.
+    pub(crate) fn announce_subscriptions(&self) {
+        let subscriptions = self.subscriptions.lock();
+        let made = subscriptions.made.iter();
+        let made = made.map(|(member, it)| (*member, &it.pattern, it.queue.as_ref()));
+        let mut shown: Vec<_> = made
+            .filter(|(_, it, queue)| !is_private(it, *queue))
+            .collect();
+        shown.sort_unstable_by_key(|(member, ..)| *member);
+        self.announce(shown.into_iter());
+    }
+
+    fn announce<'a>(
+        &self,
+        memberships: impl Iterator<Item = (MemberId, &'a Pattern, Option<&'a QueueGroup>)>,
+    ) {
+        let announcer = &self.node.broker.announcer;
+        for (member, pattern, queue) in memberships.take_while(|_| announcer.is_active()) {
+            let announced = Announced {
+                member,
+                scope: self.routes.scope.clone(),
+                pattern: pattern.clone(),
+                queue: queue.cloned(),
+            };
+            announcer.add(self.id, announced);
         }
     }
 
@@ -393,6 +417,7 @@ impl SessionState {
         }
         let (share, membership) = (&mut subscriptions.share, &self.node.membership);
         membership.update_within(share, scope, pattern, members, &metadata)?;
+        self.record_change();
         for member in members {
             if metadata.is_empty() {
                 subscriptions.metadata.remove(member);

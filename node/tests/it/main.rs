@@ -4,7 +4,6 @@
 
 mod access;
 mod agents;
-mod announcements;
 mod assured;
 mod batches;
 mod bursts;
@@ -31,6 +30,7 @@ mod senders;
 mod session_end;
 mod spans;
 mod streams;
+mod subscription_order;
 mod support;
 mod topics;
 mod violation;

@@ -1,5 +1,6 @@
 //! A node that has just started, before it and its peers show each other.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use tidings::identity::Authority;
 use tidings::requests::RequestError;
 use tidings::{Config, Message, Node, Receipt, Topic};
 use tidings_identity::{Incarnation, NodeRun};
-use tidings_transport::{Credit, Frame, Peer, Receive, Violation};
+use tidings_transport::{ChangeSource, Credit, Frame, Peer, Pending, Receive, Violation};
 use tokio::time::{Instant, timeout};
 
 use crate::DEADLINE;
@@ -29,6 +30,32 @@ impl Receive for Frames {
     }
 
     fn credit(&self, _: &Arc<Peer>, _: Incarnation, _: Credit) {}
+
+    fn change_source(&self, _: u64) -> Pending<'_, Option<Box<dyn ChangeSource>>> {
+        let member = [
+            &b"\x01\x01\x07default\0\x05ticks\x01"[..],
+            &[16; 16],
+            b"\x01\0\0\0",
+        ];
+        let messages = [member.concat().into(), Bytes::from_static(b"\x02\x01")];
+        Box::pin(async { Some(Box::new(Snapshot(messages.into())) as _) })
+    }
+}
+
+/// The messages of a snapshot at change 1, with a member of the topic `ticks`.
+struct Snapshot(VecDeque<Bytes>);
+
+impl ChangeSource for Snapshot {
+    fn changed(&mut self) -> Pending<'_, ()> {
+        match self.0.is_empty() {
+            true => Box::pin(std::future::pending()),
+            false => Box::pin(async {}),
+        }
+    }
+
+    fn next_message(&mut self) -> Option<Bytes> {
+        self.0.pop_front()
+    }
 }
 
 /// A question on the topic `time`, whose answer goes to the inbox `_INBOX.x.1` on the sending node.
@@ -114,11 +141,9 @@ async fn subscription_of_a_node_that_the_view_does_not_show_outlasts_its_link_fo
         node.incarnation(),
         node.addr().unwrap(),
     ));
-    let header = [&[0, 2][..], &[0; 17], b"\x01a\x01a\0\0"].concat();
-    let subscription = [&[16; 17][..], b"\x07default\x05ticks\0"].concat();
-    for frame in [Frame::new(&header, subscription.into()), question()] {
-        newcomer.peer(node.name()).send(7, &frame).unwrap();
-    }
+    let peer = newcomer.peer(node.name());
+    peer.order_after(7, 1);
+    peer.send(7, &question()).unwrap();
     timeout(DEADLINE, questions.recv()).await.unwrap().unwrap();
     let tick = || {
         service

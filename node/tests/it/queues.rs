@@ -225,9 +225,19 @@ async fn a_member_that_skips_its_own_messages_leaves_them_to_its_group() {
 /// it on to a node that has some.
 #[tokio::test]
 async fn a_node_whose_group_members_left_passes_the_message_on() {
+    pass_on_to(2).await;
+}
+
+#[tokio::test]
+async fn a_node_whose_group_members_left_passes_the_message_back_to_the_publishers_node() {
+    pass_on_to(0).await;
+}
+
+/// Publishes on the first node while members leave the second, and one stays on this node.
+async fn pass_on_to(node: usize) {
     let cluster = cluster(3).await;
     let nodes = cluster.nodes();
-    let (stays, mut inbox) = open_session(&nodes[2]);
+    let (stays, mut inbox) = open_session(&nodes[node]);
     join(&stays, "job", "q");
     join(&stays, "end", "");
     let (publisher, _inbox) = open_session(&nodes[0]);

@@ -49,8 +49,8 @@ async fn a_session_with_many_memberships_ends_in_steps_and_others_go_on_in_betwe
         inbox.recv().await.unwrap();
         yield_now().await;
     }
-    // Twenty steps for the routes, and one for each of more than 64 buckets.
-    assert!(turns >= 84, "{turns}");
+    // Twenty steps for the routes, and twenty for the members.
+    assert!(turns >= 40, "{turns}");
     // The session's place is free once everything is done.
     yield_now().await;
     assert_eq!(node.stats().sessions, 1);

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tidings::config::{Count, MailboxConfig, Overflow, Time};
 use tidings::errors::{BroadcastError, OpenError, SubscribeError};
-use tidings::view::{NotEverywhere, WatchFilter};
+use tidings::view::NotEverywhere;
 use tidings::{AgentName, Node, Receipt, Scope, Session, SessionOptions};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -168,7 +168,7 @@ impl Notifier {
         options: NotifierOptions,
     ) -> Result<Self, StartError> {
         // The watch begins before the subscription, so that it reports every gap.
-        let (_, watch) = node.watch_only(WatchFilter::Nodes);
+        let (_, watch) = node.watch_nodes();
         let (session, inbox) = node.session(SessionOptions {
             scope: options.scope,
             agent: AgentName::parse(&format!("mcp/{server}")).ok(),

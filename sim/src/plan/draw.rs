@@ -23,7 +23,7 @@ use clients::{with_kept, with_listeners, with_services, with_streams};
 use faults::with_faults;
 pub use jobs::with_jobs;
 use lasting_faults::with_lasting_faults;
-use memberships::{with_barriers, with_conversations, with_updates};
+use memberships::{with_barriers, with_churn, with_conversations, with_updates};
 use outages::with_flooded_outage;
 use slow_links::with_slow_links;
 use topologies::with_topology;
@@ -42,6 +42,9 @@ pub fn plan(number: u64, nodes: usize) -> Plan {
     }
     if seed::stream(number, "conversation", &[]).random_bool(0.5) {
         plan = with_conversations(plan);
+    }
+    if seed::stream(number, "churn", &[]).random_bool(0.4) {
+        plan = with_churn(plan);
     }
     if seed::stream(number, "service", &[]).random_bool(0.4) {
         plan = with_services(plan);

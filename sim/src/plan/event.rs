@@ -270,6 +270,17 @@ pub enum PlanEvent {
         /// The time between two requests, in milliseconds.
         pause_ms: u64,
     },
+    /// Starts an agent whose subscriptions come and go, and a publisher on their topics.
+    Churn {
+        /// The subscriber's host.
+        host: usize,
+        /// The publisher's host.
+        publisher: usize,
+        /// The number of subscriptions.
+        times: usize,
+        /// The time between two subscriptions, in milliseconds.
+        pause_ms: u64,
+    },
     /// Makes a host a replica of an MCP server, with a client that listens for all resources.
     Listen {
         /// The host.
@@ -708,6 +719,9 @@ impl PlanEvent {
             Self::Drain { hosts, .. } => hosts.clone(),
             Self::Split { groups } => groups.concat(),
             Self::Converse { host, tool, .. } => vec![*host, *tool],
+            Self::Churn {
+                host, publisher, ..
+            } => vec![*host, *publisher],
             Self::OneWay { from, to } => vec![*from, *to],
             Self::ExpectGap { on, from, to, .. } => [on.as_slice(), &[*from, *to]].concat(),
             Self::Path { from, to, .. } => from.iter().chain(to).copied().collect(),

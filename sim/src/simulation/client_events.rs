@@ -8,6 +8,7 @@ use tidings::{Node, SessionOptions, Topic};
 
 use tokio::time::Instant;
 
+use crate::clients::churn::Churner;
 use crate::clients::conversation::Party;
 use crate::clients::request::Request;
 use crate::clients::server::Server;
@@ -151,6 +152,17 @@ impl Simulation {
                     ));
                 }
             }
+            PlanEvent::Churn {
+                host,
+                publisher,
+                times,
+                pause_ms,
+            } => self.churn(
+                *host,
+                *publisher,
+                *times,
+                Duration::from_millis(*pause_ms.max(&1)),
+            ),
             PlanEvent::Listen { host } => {
                 let Some(instance) = self.hosts[*host].active() else {
                     return;
@@ -175,6 +187,21 @@ impl Simulation {
             }
             PlanEvent::ReadKept { host } => self.read_kept(*host),
             _ => self.apply_to_jobs(event),
+        }
+    }
+
+    fn churn(&self, host: usize, publisher: usize, times: usize, pause: Duration) {
+        let open = |host: usize| {
+            let NodeInstance { node, tasks, .. } = self.hosts[host].active()?;
+            Some((Churner::open(node, host, tasks, &self.env.journal)?, tasks))
+        };
+        let Some((subscriber, tasks)) = open(host) else {
+            return;
+        };
+        let series = subscriber.series();
+        tasks.spawn(subscriber.subscribe(times, pause));
+        if let Some((publisher, tasks)) = open(publisher) {
+            tasks.spawn(publisher.publish(series, times, pause));
         }
     }
 

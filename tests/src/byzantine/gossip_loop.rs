@@ -36,14 +36,22 @@ impl GossipLoop {
         self.run_until(link, |_, _| false).await
     }
 
-    /// Gossips until the node has all of its state and it has received records of all these nodes.
+    /// Gossips until the node has all of its state and it has received the members of all these nodes.
     pub async fn introduce(&mut self, link: &mut ByzantineLink, nodes: &[&str]) -> Result<()> {
         let mut is_known = false;
         let is_over = |gossip: &Self, message: &GossipMessage| {
             is_known |= gossip.known_version(message) == gossip.state.version();
-            is_known && nodes.iter().all(|node| gossip.received.run(node).is_ok())
+            is_known && nodes.iter().all(|node| gossip.has_members_of(node))
         };
         self.run_until(link, is_over).await
+    }
+
+    /// Nodes take this member for one of release 0.4, and write their first checkpoint once they know it.
+    fn has_members_of(&self, node: &str) -> bool {
+        let is_unwritten =
+            |value: &Value| value.key == "checkpoint" && value.value.starts_with('.');
+        let values = self.received.values(node);
+        values.is_ok_and(|values| !values.iter().any(is_unwritten))
     }
 
     /// Gossips until `is_over` returns true for a received message.

@@ -67,6 +67,7 @@ async fn servers_of_both_versions_work_for_each_other() -> Result<()> {
         in_time("a report", wait_for_report(here, there))
             .await?
             .with_context(direction)?;
+        converse(here, there).await.with_context(direction)?;
         spread_description(here, there)
             .await
             .with_context(direction)?;
@@ -74,6 +75,28 @@ async fn servers_of_both_versions_work_for_each_other() -> Result<()> {
     let violations = cluster.metric(&[1, 2], "tidings_link_violations_total");
     ensure!(violations.await? == 0.0, "a node found violations");
     cluster.down()
+}
+
+/// Subscribes `here` to a new topic for each request, and answers it at once from `there`.
+async fn converse(here: &Node, there: &Node) -> Result<()> {
+    let ask = format!("ask.{}", there.node);
+    let mut tool = Inbox::open(there, &ask).await?;
+    let confirmed = tool
+        .client
+        .request("$TIDINGS.barrier", "30s".into())
+        .await?;
+    let confirmed: Value = serde_json::from_slice(&confirmed.payload)?;
+    ensure!(confirmed["everywhere"] == true, "{confirmed}");
+    let caller = here.connect().await?;
+    for number in 0..200 {
+        let topic = format!("tokens.{}.{number}", here.node);
+        let mut tokens = Inbox::on(caller.clone(), &topic).await?;
+        caller.publish(ask.clone(), topic.into()).await?;
+        let topic = tool.text().await?;
+        tool.client.publish(topic, "token".into()).await?;
+        tokens.next().await?;
+    }
+    Ok(())
 }
 
 /// Publishes and receives a long message through `here`, with inboxes that are `there`.

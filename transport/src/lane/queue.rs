@@ -16,7 +16,9 @@ use tokio::time::Instant;
 
 use crate::lane::publisher_queue::PublisherQueue;
 use crate::lane::unconfirmed::{ConfirmError, Unconfirmed};
-use crate::wire::frame::{BACKLOG_MAX, Frames, LaneHeader, Notice, WITHHELD_MAX, Withheld};
+use crate::wire::frame::{
+    BACKLOG_MAX, CHANGES_MAX, Frames, LaneHeader, Notice, WITHHELD_MAX, Withheld,
+};
 use crate::{Budget, BudgetShare, LinkNumber, PathWindow};
 
 /// The frames that wait for the writer of a lane: at most `outbound_bytes_max` bytes (16 MiB by
@@ -53,6 +55,11 @@ pub(crate) struct LaneQueue {
     withheld: Withheld,
     /// The part of `withheld` that the writer has reported.
     reported: Withheld,
+    /// The number of this node's change that the peer must have before it delivers further frames.
+    pub(crate) awaited_change: u64,
+    /// The part of `awaited_change` that the writer has reported. The greatest number if the peer does not
+    /// follow changes.
+    pub(crate) reported_change: u64,
     /// The link whose writer may take frames, or took them last.
     pub(crate) writer: Option<LinkNumber>,
     /// Membership calls the peer gone, so the queue accepts nothing.
@@ -138,6 +145,8 @@ impl LaneQueue {
             is_backlog: false,
             withheld: Withheld::default(),
             reported: Withheld::default(),
+            awaited_change: 0,
+            reported_change: 0,
             writer: None,
             shut: false,
         }
@@ -387,6 +396,11 @@ impl LaneQueue {
             self.is_backlog = waiting == 0;
             let frames = u32::try_from(waiting).map_or(BACKLOG_MAX, |all| all.min(BACKLOG_MAX));
             notices.extend(Notice::Backlog(frames).encode());
+        }
+        while let Some(more @ 1..) = self.awaited_change.checked_sub(self.reported_change) {
+            let part = u32::try_from(more).map_or(CHANGES_MAX, |part| part.min(CHANGES_MAX));
+            notices.extend(Notice::Changes(part).encode());
+            self.reported_change += u64::from(part);
         }
         if !notices.is_empty() {
             self.unconfirmed.record_notice(notices.len());

@@ -1,6 +1,7 @@
 //! The receiving end of the lanes of a link: a task for each lane.
 //!
-//! The tasks pass frames on as they arrive. They wait for the receiver only within a backlog.
+//! The tasks pass frames on as they arrive. They wait for the receiver only within a backlog, and for
+//! the peer's changes only if the peer asks for that.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -11,10 +12,10 @@ use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 use tracing::{debug, warn};
 
-use crate::Violation;
 use crate::lane::receive_position::{MissingFrames, ReceivePosition};
 use crate::link_io::LinkReader;
 use crate::wire::frame::{FrameDecoder, FrameTooLargeError, LaneHeader, Notice};
+use crate::{CloseCode, Violation};
 
 /// Why a lane cannot be read any further.
 #[derive(Debug, thiserror::Error)]
@@ -27,6 +28,8 @@ enum LaneError {
     Lane(u8),
     #[error("a newer link carries lane {0}")]
     Replaced(u8),
+    #[error("lane {0} waits for changes that no longer come on its link")]
+    Unordered(u8),
     #[error("lane {lane} claims that {lost} frames were lost")]
     Jump { lane: u8, lost: u64 },
     #[error(transparent)]
@@ -42,6 +45,8 @@ struct Cursor {
     next: u64,
     /// The frames below this number belong to a backlog.
     backlog_end: u64,
+    /// The number of the peer's change that the next frames wait for.
+    change: u64,
 }
 
 impl Cursor {
@@ -57,7 +62,9 @@ impl LinkReader {
             Ok(()) => {}
             // The task that supervises the link logs why the connection ended.
             Err(LaneError::Header(_) | LaneError::Read(_)) => {}
-            Err(error @ LaneError::Replaced(_)) => debug!(peer = %self.link.run.node, "{error}"),
+            Err(error @ (LaneError::Replaced(_) | LaneError::Unordered(_))) => {
+                debug!(peer = %self.link.run.node, "{error}")
+            }
             Err(error) => self.links.handle_violation(&self.link, &error),
         }
     }
@@ -105,6 +112,7 @@ impl LinkReader {
             lane,
             next: header.first,
             backlog_end: 0,
+            change: 0,
         };
         let mut decoder = FrameDecoder::new(self.links.local.frame_bytes_max);
         let mut chunks = [const { Bytes::new() }; CHUNKS_MAX];
@@ -123,6 +131,10 @@ impl LinkReader {
                     Some(Notice::Backlog(count)) => {
                         cursor.backlog_end = cursor.next.saturating_add(count.into());
                     }
+                    Some(Notice::Changes(count)) => {
+                        cursor.change = cursor.change.saturating_add(count.into());
+                        self.await_change(&cursor).await?;
+                    }
                     None => break,
                 }
             }
@@ -137,6 +149,25 @@ impl LinkReader {
             }
         }
         Ok(())
+    }
+
+    /// Waits until the change that precedes the next frames has taken effect. If the link breaks first,
+    /// the next link brings those frames again.
+    async fn await_change(&self, cursor: &Cursor) -> Result<(), LaneError> {
+        let link = &*self.link;
+        link.peer.has_ordered_frames.store(true, Relaxed);
+        let mut applied = link.changes_applied.subscribe();
+        let applied = applied.wait_for(|applied| applied.is_none_or(|it| it >= cursor.change));
+        if applied.await.is_ok_and(|applied| applied.is_some()) {
+            return Ok(());
+        }
+        // A peer that is leaving needs no answers, and has no next link.
+        match link.connection.close_reason() {
+            Some(reason) if CloseCode::from_error(&reason) != Some(CloseCode::Shutdown) => {
+                Err(LaneError::Unordered(cursor.lane))
+            }
+            _ => Ok(()),
+        }
     }
 
     async fn deliver(&self, cursor: &mut Cursor, mut frames: &[Bytes]) -> Result<(), LaneError> {

@@ -11,7 +11,7 @@ use crate::link_io::writer::{open_lane, write_control};
 use crate::{CloseCode, LinkPath};
 
 /// Starts the tasks of a link that is up. There are two for the control stream, one for each lane
-/// and direction, one that accepts lanes, and one that waits for the end of the link.
+/// and direction, one that accepts lanes, three for the change streams, and one that waits for the end of the link.
 pub(crate) fn start_link_tasks(
     reader: LinkReader,
     guard: ConnectionGuard,
@@ -19,10 +19,17 @@ pub(crate) fn start_link_tasks(
 ) {
     let (link, links) = (reader.link.clone(), reader.links.clone());
     let tasks = &links.tasks;
+    if !link.has_changes {
+        reader.receiver.older_link();
+    }
     let control_writer = write_control(link.clone(), links.clone(), send);
     spawn_writer(tasks, &link, control_writer);
     spawn_writer(tasks, &link, open_lanes(link.clone(), links.clone()));
     tasks.spawn(reader.clone().read_control(receive));
+    if link.has_changes {
+        tasks.spawn(reader.clone().follow_changes());
+        tasks.spawn(reader.clone().accept_followers());
+    }
     tasks.spawn(accept_lanes(reader));
     tasks.spawn(supervise(link, guard, links.options.udp));
 }

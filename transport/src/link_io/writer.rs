@@ -62,6 +62,8 @@ async fn send_control(
                 return Ok(());
             }
             links.busy.add(&link.peer);
+            // The question may be whether the peer has this node's changes.
+            link.needs_changes.notify_one();
             stream.write_chunk(message.encode()).await?;
         } else if draining.is_cancelled() {
             return finish(&mut stream).await;
@@ -108,6 +110,7 @@ async fn begin_lane(link: &Link, links: &Links, number: u8) -> Result<Unfinished
     let (header, repeated) = {
         let mut queue = lane.queue.lock();
         let header = queue.attach(link.number, number, bytes_max);
+        queue.reported_change = if link.has_changes { 0 } else { u64::MAX };
         (header, queue.taken - header.first)
     };
     links.counters.frames_resent.fetch_add(repeated, Relaxed);
@@ -134,7 +137,13 @@ async fn send_lane(
         } else {
             Limit::Window
         };
-        let taken = lane.queue.lock().take(link.number, limit, &mut batch);
+        let taken = {
+            let mut queue = lane.queue.lock();
+            if queue.awaited_change > queue.reported_change {
+                link.needs_changes.notify_one();
+            }
+            queue.take(link.number, limit, &mut batch)
+        };
         match taken {
             Taken::Frames { frames, bytes } => {
                 links.busy.add(&link.peer);
@@ -169,7 +178,7 @@ async fn wait_until_filled(filled: &Notify, draining: &CancellationToken) {
 }
 
 /// Finishes a stream, and waits until the peer has received all of it.
-async fn finish(stream: &mut SendStream) -> Result<(), WriteError> {
+pub(super) async fn finish(stream: &mut SendStream) -> Result<(), WriteError> {
     stream.finish()?;
     // There is nothing left to do, whether the peer acknowledged the stream or the
     // connection broke.

@@ -241,7 +241,7 @@ fn take_question(mut body: Bytes, bytes_max: usize) -> Result<(u64, Bytes), Cont
 }
 
 /// The newest protocol version that this node speaks.
-pub(crate) const VERSION: u16 = 11;
+pub(crate) const VERSION: u16 = 12;
 /// The oldest protocol version that this node still speaks: that of release 0.4.
 const OLDEST: u16 = 11;
 /// The bytes that encoding adds to gossip or a revocation list, without the length.

@@ -51,6 +51,9 @@ pub(crate) enum Notice {
     /// for the link, are sent again, or fill a long path. The receiver takes them only as fast as it
     /// has room.
     Backlog(u32),
+    /// The following frames wait for this many more of the sender's changes, at most [`CHANGES_MAX`].
+    /// The notices of a lane add up from 0 on each link.
+    Changes(u32),
 }
 
 /// The frames that the sender of a lane dropped instead of sending them.
@@ -235,6 +238,7 @@ impl Notice {
         match self {
             Self::Withheld(frames) => (WITHHELD | frames).to_be_bytes(),
             Self::Backlog(frames) => (BACKLOG | frames).to_be_bytes(),
+            Self::Changes(changes) => (CHANGES | changes).to_be_bytes(),
         }
     }
 
@@ -243,6 +247,7 @@ impl Notice {
         match length {
             WITHHELD.. => Some(Self::Withheld(length - WITHHELD)),
             BACKLOG.. => Some(Self::Backlog(length - BACKLOG)),
+            CHANGES.. => Some(Self::Changes(length - CHANGES)),
             _ => None,
         }
     }
@@ -290,12 +295,14 @@ fn checked(length: u32, bytes_max: usize) -> Result<usize, FrameTooLargeError> {
     Ok(bytes)
 }
 
-/// The largest numbers of frames that one notice can report.
+/// The largest numbers that one notice can report.
 pub(crate) const WITHHELD_MAX: u32 = WITHHELD - 1;
 pub(crate) const BACKLOG_MAX: u32 = BACKLOG - 1;
+pub(crate) const CHANGES_MAX: u32 = CHANGES - 1;
 /// These bits mark a notice in the place of a length. No frame is long enough to set them.
 const WITHHELD: u32 = 1 << 31;
 const BACKLOG: u32 = 1 << 30;
+const CHANGES: u32 = 1 << 29;
 /// The size of the length in front of a frame.
 pub(crate) const LENGTH_BYTES: usize = 4;
 

@@ -1,5 +1,6 @@
 //! Nodes for the tests, with real certificates on loopback.
 
+pub(crate) mod change_log;
 pub(crate) mod firewall;
 pub(crate) mod log;
 pub(crate) mod raw;
@@ -14,12 +15,14 @@ use tidings_identity::{
     Authority, Identity, Incarnation, NodeCertificate, NodeId, NodeRun, Validity,
 };
 use tidings_transport::{
-    Answering, Budget, Config, Credit, Frame, GossipReceiver, LinkInfo, LinkUp, Local, Net, Peer,
-    Receive, SystemNet, Transport, Violation,
+    Answering, Budget, ChangeSink, ChangeSource, Config, Credit, Frame, GossipReceiver, LinkInfo,
+    LinkUp, Local, Net, Peer, Pending, Receive, SystemNet, Transport, Violation,
 };
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+use change_log::{ChangeLog, Sink, Source};
 
 pub(crate) struct Cluster {
     pub(crate) authority: Authority,
@@ -40,6 +43,7 @@ pub(crate) struct Received {
     credits: Mutex<Vec<Credit>>,
     /// Questions that are not answered yet.
     unanswered: Mutex<Vec<Answering>>,
+    pub(crate) changes: Arc<ChangeLog>,
 }
 
 impl Cluster {
@@ -216,6 +220,15 @@ impl Receive for Received {
         }
         let answer = [from.name().as_str().as_bytes(), b" asks ", &question].concat();
         answering.answer(answer.into());
+    }
+
+    fn change_sink<'a>(&'a self, _: &'a NodeRun) -> Pending<'a, Option<Box<dyn ChangeSink>>> {
+        Box::pin(async { Some(Box::new(Sink(self.changes.clone())) as _) })
+    }
+
+    fn change_source(&self, after: u64) -> Pending<'_, Option<Box<dyn ChangeSource>>> {
+        let source = Source(self.changes.clone(), after as usize);
+        Box::pin(async { Some(Box::new(source) as _) })
     }
 }
 

@@ -5,6 +5,7 @@
 mod admission;
 mod balancer;
 mod certificates;
+mod changes;
 #[path = "../../../node/tests/it/clock.rs"]
 mod clock;
 mod cluster;

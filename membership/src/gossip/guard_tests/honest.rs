@@ -11,9 +11,11 @@ use tidings_identity::NodeRun;
 use tokio::time::advance;
 
 use super::run_paused;
-use crate::bucket::packed::{pack, packed_bytes_max};
-use crate::bucket::{Bucket, MemberEntry};
+use crate::bucket::Bucket;
+use crate::bucket::packed::pack;
 use crate::gossip::test_node::{TestNode, guard, prove_sound, record_signer};
+use crate::members::entry::MemberEntry;
+use crate::members::size::packed_bytes_max;
 use crate::names::scope::SCOPE_BYTES_MAX;
 use crate::names::topic::TOPIC_BYTES_MAX;
 use crate::wire::blocks::{BLOCK_BYTES_MAX, BLOCKS_MAX};

@@ -193,8 +193,8 @@ impl Broker {
 
     /// Chooses the peer for a message that came `from` a node, and that no member here takes.
     ///
-    /// While gossip lags behind the publisher's node, the message goes back there to be passed on,
-    /// because no other node may announce the publisher's subscriptions.
+    /// If the publisher may have subscriptions, the message goes back to its node to be passed on, because
+    /// only that node can send them ahead. Otherwise it returns to `from` only if no other node has a member.
     pub(super) fn next_peer(
         &self,
         group: &GroupMatch<'_>,
@@ -203,7 +203,8 @@ impl Broker {
     ) -> Option<Arc<PeerHandle>> {
         let origin = message.returns_to().and_then(|node| self.remote(node));
         let origin = origin.filter(|origin| origin.peer.is_linked() && !group.is_local());
-        origin.or_else(|| group.peer(0, |remote| remote.node != *from).cloned())
+        let other = || group.peer(0, |remote| remote.node != *from);
+        origin.or_else(|| other().or_else(|| group.peer(0, |_| true)).cloned())
     }
 
     /// Passes a message for a queue group on to a peer. Returns whether its lane had room.
@@ -220,6 +221,7 @@ impl Broker {
         let frame = envelope::encode(origin, None, recipients, scope, inbox_location, message);
         self.counters.traffic().sent_remote.add(1);
         let send = |frame: &Frame| remote.peer.send(PASSED_ON, frame).map(drop);
+        self.order_after_all_changes(&remote.peer, PASSED_ON);
         let mut progress = self.passing_on.lock();
         let announced = self
             .announcer

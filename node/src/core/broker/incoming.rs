@@ -8,17 +8,17 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use tidings_identity::Incarnation;
 use tidings_membership::{QueueGroup, Scope};
-use tidings_transport::{Credit, Peer, Violation};
+use tidings_transport::{CHANGES_VERSION, Credit, Peer, Violation};
 
 use super::batch_limit::BatchLimit;
 use super::envelope::{Envelope, Origin, Recipients};
 use super::mailboxes::{Arrival, ignore};
 use super::receipt::{Dispatch, Receipt};
 use super::{Broker, envelope};
-use crate::core::announcements::wire;
 use crate::core::mailbox::publisher_id::PublisherId;
 use crate::core::message::batch::Batch;
 use crate::core::registry::SessionId;
+use crate::core::release_0_4::wire;
 use crate::core::routing::routes::Matching;
 
 /// The message in a frame of a peer.
@@ -106,7 +106,10 @@ impl Broker {
             Violation::new(error)
         })?;
         let count = announced.len();
-        self.early_routes.add(from, incarnation, announced);
+        // A newer peer may have queued the frame before it knew this node's version.
+        if from.version() < CHANGES_VERSION {
+            self.early_routes.add(from, incarnation, announced);
+        }
         Ok(count)
     }
 
@@ -126,7 +129,7 @@ impl Broker {
         self.counters.traffic().received.add(more.len() as u64);
         let publisher = envelope.origin.publisher;
         if matches!(envelope.recipients, Recipients::Queues(_))
-            && self.early_routes.has_any(from.name())
+            && (from.has_ordered_frames() || self.early_routes.has_any(from.name()))
         {
             envelope.message.set_returns_to(from.name().clone());
         }

@@ -5,8 +5,8 @@ use super::envelope;
 use super::envelope::{HeaderBytes, Origin, QUEUES_BYTES_MAX, Recipients};
 use super::publisher::Publisher;
 use super::receipt::Dispatch;
-use crate::core::announcements::announcer::Announcer;
 use crate::core::message::batch::Batch;
+use crate::core::release_0_4::announcer::Announcer;
 use crate::core::routing::inbox_locations::{InboxLocation, is_inbox};
 use crate::core::routing::peer_handle::PeerHandle;
 
@@ -106,6 +106,7 @@ impl Outgoing<'_> {
         other: Option<&Recipients>,
         credit_request: Option<u64>,
     ) -> Result<Headroom, SendError> {
+        peer.order_after(self.publisher.session.number(), self.publisher.last_change);
         if let Err(error) = self.announcer.announce(peer, self.publisher.session) {
             for _ in self.batch.more {
                 peer.withhold(self.publisher.session.number());

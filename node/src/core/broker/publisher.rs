@@ -12,6 +12,8 @@ use crate::core::routing::peer_handle::PeerHandle;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Publisher {
     pub(crate) session: SessionId,
+    /// The number of the change that made its newest subscription, or 0. Its messages must not overtake it.
+    pub(crate) last_change: u64,
     /// Whether its own subscriptions do not receive the message.
     pub(crate) skips_itself: bool,
     pub(crate) congestion: Congestion,

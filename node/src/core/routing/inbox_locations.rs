@@ -1,8 +1,8 @@
 //! The nodes on which reply inboxes live.
 //!
 //! An inbox is a topic that begins with `_INBOX.`. Its subscriber is not a member, so no other node
-//! learns of it by gossip. A request can therefore be answered before any view could have spread,
-//! and any number of requests costs gossip nothing. To route the answer, each request to another
+//! is told of it. A request can therefore be answered before any view could have spread,
+//! and any number of requests changes no view. To route the answer, each request to another
 //! node names the node of its inbox. That is the sender, or the node that the sender has recorded
 //! when it passes a request on. Nodes record the locations that they learn, for as many inboxes as
 //! they have room. An answer to an inbox without a known location goes to all nodes.
@@ -13,8 +13,8 @@
 //! of answers, as on any other topic, but cannot divert them from their owner. On a node where the
 //! inbox no longer exists, its answers find no subscriber.
 //!
-//! The subscriber of any other reply topic is a member, but an answer may be quicker than gossip.
-//! So requests name its node, too. Such a location counts only for [`GOSSIP_MAX`].
+//! The subscriber of any other reply topic is a member, but an answer may come from a node that does not know it yet.
+//! So requests name its node, too. Such a location counts only for [`SPREAD_MAX`].
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -87,7 +87,7 @@ pub(crate) fn are_many(nodes: &[NodeId]) -> bool {
 impl InboxLocations {
     /// Records that the subscriber of a reply topic in this scope is on that node.
     pub(crate) fn learn(&self, scope: &Scope, reply_to: &Topic, node: &NodeId) {
-        let expires = (!is_inbox(reply_to)).then(|| Instant::now() + GOSSIP_MAX);
+        let expires = (!is_inbox(reply_to)).then(|| Instant::now() + SPREAD_MAX);
         if expires.is_some() {
             let empty = || Box::new([const { AtomicBool::new(false) }; PREFIX_SLOTS]);
             self.prefixes.get_or_init(empty)[prefix_slot(reply_to)].store(true, Relaxed);
@@ -166,8 +166,8 @@ pub(crate) const PREFIX: &str = "_INBOX.";
 const LOCATIONS_MAX: usize = 32 << 10;
 /// With more nodes than this, the answers for an inbox go to all nodes.
 const NODES_MAX: usize = 4;
-/// The longest time that gossip needs to bring a new member into the routes, even over a slow link.
-const GOSSIP_MAX: Duration = Duration::from_secs(10);
+/// The longest time that a new member needs to reach the routes of all nodes, even over a slow link.
+const SPREAD_MAX: Duration = Duration::from_secs(10);
 const PREFIX_SLOTS: usize = 1_024;
 const PREFIX_BYTES_MAX: usize = 16;
 
@@ -224,7 +224,7 @@ mod tests {
         assert!(homes.may_know(&topic) && !homes.may_know(&inbox("weather.x.1")));
         assert_eq!(homes.find(&scope, &topic), [node(1)]);
         assert_eq!(homes.find(&scope, &inbox("replies.x.2")), []);
-        tokio::time::sleep(GOSSIP_MAX).await;
+        tokio::time::sleep(SPREAD_MAX).await;
         assert_eq!(homes.find(&scope, &topic), []);
     }
 

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use tidings_identity::NodeId;
 use tidings_membership::{Member, MemberId, QueueGroup};
 
+use super::local_subscribers::LocalSubscribers;
 use super::peer_handle::PeerHandle;
-use super::route::{GroupTargets, LocalSubscribers};
+use super::route::GroupTargets;
 use crate::core::mailbox::Subscriber;
 use crate::core::registry::SessionId;
 

@@ -46,8 +46,8 @@ impl Routes {
         self.change_all([(pattern, change)]);
     }
 
-    /// Makes many changes in this order. Topics without wildcards change one by one.
-    /// All patterns with wildcards change after them, in one step.
+    /// Makes many changes in this order. Topics without wildcards change one by one, each with its
+    /// successive changes at once. All patterns with wildcards change after them, in one step.
     pub(crate) fn change_all<P: Borrow<Pattern>>(
         &self,
         changes: impl IntoIterator<Item = (P, RouteChange)>,
@@ -55,17 +55,26 @@ impl Routes {
         let _changing = self.changing.lock();
         let literal = self.literal.pin();
         let mut wildcards: Option<PatternTree<Arc<Route>>> = None;
-        for (pattern, change) in changes {
+        let mut changes = changes.into_iter().peekable();
+        while let Some((pattern, first)) = changes.next() {
             let pattern = pattern.borrow();
+            let is_same = |(next, _): &(P, _)| next.borrow() == pattern;
+            let more = std::iter::from_fn(|| changes.next_if(is_same).map(|(_, change)| change));
+            let mut together = std::iter::once(first).chain(more);
+            let mut changed = |old: Option<&Route>| {
+                let mut route = old.cloned().unwrap_or_default();
+                together.by_ref().for_each(|change| route.apply(change));
+                (!route.is_empty()).then_some(route)
+            };
             if !pattern.is_literal() {
                 wildcards
                     .get_or_insert_with(|| PatternTree::clone(&self.wildcards.load()))
                     .change(pattern, |route| {
-                        *route = Route::changed(route.as_deref(), &change).map(Arc::new);
+                        *route = changed(route.as_deref()).map(Arc::new)
                     });
                 continue;
             }
-            match Route::changed(literal.get(pattern), &change) {
+            match changed(literal.get(pattern)) {
                 Some(route) => literal.insert(pattern.clone(), route),
                 None => literal.remove(pattern),
             };
@@ -272,10 +281,7 @@ mod tests {
         for number in 0..60 {
             routes.change(&pattern, add(number));
         }
-        let remove = |number: u32| match number % 2 {
-            0 => RouteChange::RemoveLocal(member(number), Some(queue(number))),
-            _ => RouteChange::RemoveSession(SessionId::new(number.into()), Some(queue(number))),
-        };
+        let remove = |number| RouteChange::RemoveLocal(member(number), Some(queue(number)));
         for number in 40..60 {
             routes.change(&pattern, remove(number));
         }

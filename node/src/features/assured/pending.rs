@@ -87,6 +87,9 @@ impl PendingAssured {
                 &assured.message,
             );
             let link = remote.peer.carrier(publisher);
+            remote
+                .peer
+                .order_after(publisher, assured.publisher.last_change);
             let announced = broker
                 .announcer
                 .announce(&remote.peer, assured.publisher.session);

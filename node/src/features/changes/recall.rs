@@ -218,10 +218,8 @@ impl NodeRecall {
     async fn begin(self, membership: Membership) -> (Recalled, Option<Self>) {
         // The node sends later changes by itself only if its routes have the
         // subscriptions of this one.
-        if let Some(transport) = &self.transport
-            && let Some(version) = membership.written().await
-        {
-            confirm(transport.clone(), self.run.clone(), version).await;
+        if let Some(transport) = &self.transport {
+            confirm(membership, transport.clone(), self.run.clone()).await;
         }
         self.ask().await
     }

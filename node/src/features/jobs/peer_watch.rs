@@ -21,7 +21,7 @@ pub(crate) async fn follow_peers(
 ) {
     router.is_used.wait().await;
     joined.await;
-    let (_, mut watch) = membership.watch_peers();
+    let (_, mut watch) = membership.watch_nodes();
     let began = Instant::now();
     let mut next_tick = began;
     loop {

@@ -22,7 +22,7 @@ use crate::session::Sessions;
 pub(crate) async fn offer(sessions: Arc<Sessions>) {
     let (features, membership) = (&sessions.features, &sessions.membership);
     let values = &features.last_values;
-    let (_, mut watch) = membership.watch_peers();
+    let (_, mut watch) = membership.watch_nodes();
     let (mut open, mut turn) = (NodeQuestions::default(), 0);
     let mut ticks = interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

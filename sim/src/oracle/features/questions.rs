@@ -4,7 +4,8 @@ use std::time::Duration;
 use tidings::assured::Outcome;
 use tidings::{MemberId, Pattern, QueueGroup, Topic};
 
-use crate::journal::{GroundTruth, Oracle, Phase, SessionNumber, SessionState, TraceEvent};
+use crate::journal::{GroundTruth, Oracle, SessionNumber, TraceEvent};
+use crate::oracle::calm::Calm;
 use crate::plan::event::{RequestKind, RequestResult};
 
 /// Every request ends with a reply, or with the reason why there is none.
@@ -24,8 +25,7 @@ pub struct Questions {
     /// The memberships of servers.
     members: BTreeMap<MemberId, Server>,
     questions: BTreeMap<u64, Request>,
-    /// Whether nothing has gone wrong in this phase.
-    is_calm: bool,
+    calm: Calm,
 }
 
 #[derive(Debug)]
@@ -67,27 +67,16 @@ struct Request {
 
 impl Oracle for Questions {
     fn check_event(&mut self, event: &TraceEvent, truth: &GroundTruth) -> Result<(), String> {
+        if self.calm.record(event, truth) {
+            let questions = self.questions.values_mut();
+            questions.for_each(|question| question.is_calm = false);
+        }
         match event {
-            TraceEvent::Phase { phase } => {
-                self.disturb();
-                let floods = |session: &SessionState| session.flooding && truth.is_open(session);
-                let goes_on = truth.sessions.iter().any(floods);
-                self.is_calm = matches!(phase, Phase::Chaos | Phase::Quiet) && !goes_on;
-            }
             TraceEvent::Frozen { host, .. } => {
-                self.disturb();
                 let here = |question: &&mut Request| truth.sessions[question.session].host == *host;
                 let questions = self.questions.values_mut().filter(here);
                 questions.for_each(|question| question.was_frozen = true);
             }
-            TraceEvent::Fault { .. }
-            | TraceEvent::Started { .. }
-            | TraceEvent::Crashed { .. }
-            | TraceEvent::Leaving { .. }
-            | TraceEvent::NodeDown { .. }
-            | TraceEvent::Gap { .. }
-            | TraceEvent::Flooding { flooding: true, .. }
-            | TraceEvent::Reading { reading: false, .. } => self.disturb(),
             TraceEvent::Subscribed {
                 session,
                 member,
@@ -128,7 +117,7 @@ impl Oracle for Questions {
                     shown: shown.iter().copied().collect(),
                     limit_ms: *limit_ms,
                     at: truth.at,
-                    is_calm: self.is_calm,
+                    is_calm: self.calm.holds(),
                     was_frozen: false,
                     received: BTreeSet::new(),
                     groups: BTreeSet::new(),
@@ -184,13 +173,6 @@ impl Oracle for Questions {
 }
 
 impl Questions {
-    /// Records that something goes wrong. That excuses missing replies until the next phase.
-    fn disturb(&mut self) {
-        self.is_calm = false;
-        let questions = self.questions.values_mut();
-        questions.for_each(|question| question.is_calm = false);
-    }
-
     fn check_received(&mut self, event: &TraceEvent) -> Result<(), String> {
         let TraceEvent::Questioned {
             question: number,
@@ -397,6 +379,7 @@ const LEAVING_MAX: usize = 2;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::journal::Phase;
     use crate::oracle::scene;
 
     fn member(number: u8) -> MemberId {

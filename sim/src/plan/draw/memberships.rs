@@ -55,6 +55,23 @@ pub(super) fn with_conversations(mut plan: Plan) -> Plan {
     plan
 }
 
+/// Adds agents whose subscriptions come and go. The first begins before any fault.
+pub(super) fn with_churn(mut plan: Plan) -> Plan {
+    let random = &mut seed::stream(plan.seed, "churners", &[]);
+    for at in [0.0, random.random_range(0.0..plan.chaos_s)] {
+        let pause_ms = [1, 2, 10, 50][random.random_range(0..4)];
+        let times_max = ((plan.chaos_s - at) * 1_000.0) as u64 / pause_ms;
+        let event = PlanEvent::Churn {
+            host: random.random_range(0..plan.nodes),
+            publisher: random.random_range(0..plan.nodes),
+            times: random.random_range(100..600).min(times_max as usize),
+            pause_ms,
+        };
+        plan.add(at, event);
+    }
+    plan
+}
+
 /// Adds changes of the metadata of members and of the descriptions of topics.
 /// They are drawn from the plan's seed.
 pub(super) fn with_updates(mut plan: Plan) -> Plan {

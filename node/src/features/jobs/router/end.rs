@@ -6,8 +6,8 @@ use tidings_identity::Incarnation;
 use tidings_transport::{Frame, Headroom, Peer, SendError};
 use tokio::sync::{Semaphore, oneshot};
 
-use crate::core::announcements::announcer::Progress;
 use crate::core::broker::Broker;
+use crate::core::release_0_4::announcer::Progress;
 use crate::features::jobs::channel::{Channel, FRAME_BYTES};
 use crate::features::jobs::protocol::Answer;
 
@@ -71,6 +71,7 @@ impl End {
             }
             sent.ok().map(drop)
         };
+        broker.order_after_all_changes(peer, PUBLISHER);
         let announce = |frame: &Frame| send(frame).ok_or(SendError::Full);
         let announced = broker
             .announcer

@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidings::access::Access;
-use tidings::view::{Event, Watch, WatchFilter};
+use tidings::view::{Event, Watch};
 use tidings::{AgentName, Inbox, Node, Scope, Session, SessionOptions, Topic};
 use tokio::time::{Instant, interval};
 
@@ -46,7 +46,7 @@ impl Inboxes {
             open: Mutex::default(),
         });
         node.spawn(Arc::clone(&inboxes).expire());
-        let (_, watch) = node.watch_only(WatchFilter::Nodes);
+        let (_, watch) = node.watch_nodes();
         node.spawn(Arc::clone(&inboxes).report_gaps(watch));
         inboxes
     }

@@ -31,8 +31,10 @@ impl SubscriptionLog {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.by_number.len()
+    /// Drops all subscriptions. Later ones continue the numbers.
+    pub(super) fn clear(&mut self) {
+        self.by_number.clear();
+        self.by_session.clear();
     }
 
     /// Returns the numbers above `known`, in ascending order.
@@ -77,7 +79,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::core::announcements::wire::{HEADER, decode};
+    use crate::core::release_0_4::wire::{HEADER, decode};
 
     proptest! {
         #[test]

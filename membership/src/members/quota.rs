@@ -1,4 +1,4 @@
-use crate::bucket::TopicMembers;
+use crate::members::size::topic_bytes;
 use crate::{Pattern, Profile, Scope};
 
 /// The part of a node's room for memberships that one holder, such as a session, has taken.
@@ -16,7 +16,7 @@ impl MembershipQuota {
     /// Returns the bytes that a membership counts.
     pub fn bytes_of(scope: &Scope, pattern: &Pattern, profile: &Profile) -> usize {
         let agent = profile.agent.as_ref();
-        TopicMembers::packed_bytes_of(scope, pattern, 1)
+        topic_bytes(scope, pattern, 1)
             + profile.member_bytes_max()
             + agent.map_or(0, |agent| 1 + agent.as_str().len())
     }
@@ -52,7 +52,6 @@ impl MembershipQuota {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bucket::{Bucket, MemberEntry};
     use crate::{AgentName, MemberId, Metadata, QueueGroup};
     use proptest::prelude::*;
 
@@ -85,13 +84,11 @@ mod tests {
             });
             let memberships: Vec<_> = parsed.collect();
             for (pattern, profile) in &memberships {
-                let mut bucket = Bucket::default();
-                let member = MemberId::from_bytes([1; 16]);
-                bucket.join(&scope, pattern, MemberEntry::new(member, profile.clone()));
+                let least = topic_bytes(&scope, pattern, 1) + profile.member_bytes_min(MemberId::from_bytes([1; 16]));
                 let before = share.bytes();
                 share.take(&scope, pattern, profile);
                 let name = profile.agent.as_ref().map_or(0, |name| name.as_str().len());
-                prop_assert!(share.bytes() - before >= bucket.packed_bytes() - 1 + name);
+                prop_assert!(share.bytes() - before >= least + name);
             }
             for (pattern, profile) in &memberships {
                 share.give_back(&scope, pattern, profile);

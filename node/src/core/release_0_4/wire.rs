@@ -29,8 +29,7 @@ pub(crate) fn decode(frame: &[u8]) -> postcard::Result<Vec<Announced>> {
     Ok(subscriptions)
 }
 
-/// The header of a message from publisher 0 to member 0, neither of which exists. A frame may be
-/// queued before the peer's version is known, and a node of version 0.3 delivers this one to nobody.
+/// The header of a message from publisher 0 to member 0, neither of which exists.
 pub(crate) const HEADER: &[u8] = b"\0\x02\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01a\x01a\0\0";
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The tasks that let gossip take over from [announcements](crate::core::announcements). They only
-//! save memory and traffic: no message ever waits for them.
+//! The tasks that let gossip take over from [announcements](super). They only
+//! save memory and traffic: no message ever waits for them. Also the barrier, as release 0.4 has it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,15 +9,26 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
+use tidings_identity::NodeRun;
 use tidings_membership::{Membership, View};
-use tidings_transport::{AskError, Transport};
+use tidings_transport::{AskError, CHANGES_VERSION, LinkInfo, Transport};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::everywhere::rounds::{confirm_subscriptions, live_peers};
-use crate::core::announcements::early_routes::Unsettled;
-use crate::core::broker::Broker;
-use crate::core::questions::Body;
-use crate::core::questions::node_questions::NodeQuestions;
+use super::announcer::{Announcer, Mark};
+use super::early_routes::{EarlyRoutes, Unsettled};
+use crate::core::questions::node_questions::{NodeQuestions, ask_until_answered};
+use crate::core::questions::{Body, Yes};
+
+/// Asks a node to reply `Yes` once its routes have the asker's gossip state up to this version. After
+/// a while it replies `NotYet`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RoutesQuery {
+    pub(crate) version: u64,
+}
+
+impl Body for RoutesQuery {
+    const KIND: u8 = 0;
+}
 
 /// Asks a node for a version of its gossip state that includes all its present subscriptions.
 #[derive(Serialize, Deserialize)]
@@ -37,33 +48,30 @@ impl Body for VersionReply {
 impl VersionQuery {
     /// Returns none if the node stops first.
     pub(crate) fn reply(membership: &Membership) -> impl Future<Output = Option<Bytes>> + use<> {
-        let written = membership.written_on_schedule();
+        let written = membership.written();
         async { Some(VersionReply(written.await?).encode()) }
     }
 }
 
 #[derive(Clone)]
 pub(crate) struct GossipTakeover {
-    pub(crate) broker: Arc<Broker>,
+    pub(crate) announcer: Arc<Announcer>,
+    pub(crate) early_routes: Arc<EarlyRoutes>,
     pub(crate) membership: Membership,
     pub(crate) transport: Transport,
-    /// The gossip interval, which is the longest time for which a node gathers changes.
+    /// The gossip interval, which is the longest time for which a node of release 0.4 gathers changes.
     pub(crate) interval: Duration,
     pub(crate) hold: Duration,
 }
 
 impl GossipTakeover {
     pub(crate) async fn run(self) {
-        tokio::join!(
-            self.settle_early_routes(),
-            self.collect_confirmations(),
-            self.hurry_for_older_peers(),
-        );
+        tokio::join!(self.settle_early_routes(), self.collect_confirmations(),);
     }
 
     /// Ends the early routes that gossip has not replaced within an interval.
     async fn settle_early_routes(&self) {
-        let early_routes = &self.broker.early_routes;
+        let early_routes = &self.early_routes;
         let mut asked = BTreeSet::new();
         let mut open = FuturesUnordered::new();
         let mut due = None;
@@ -99,38 +107,38 @@ impl GossipTakeover {
             let is_gone =
                 routes.handle.peer.is_forgotten() || newest.is_some_and(|(newest, _)| newest > run);
             let hold = if is_gone { Duration::ZERO } else { self.hold };
-            return self.broker.early_routes.link_down(node, run, hold);
+            return self.early_routes.link_down(node, run, hold);
         }
         let Some(VersionReply(version)) = Body::decode(&reply.unwrap_or_default()) else {
             return;
         };
         let is_shown = |view: &View| view.has(node, run, version);
-        let mut views = self.membership.peer_views();
+        let mut views = self.membership.node_views();
         let view = views.wait_for(|view| is_shown(view) || view.run(node) != Some((run, true)));
         if view.await.is_ok_and(|view| is_shown(&view)) {
-            self.broker.early_routes.settle(routes);
+            self.early_routes.settle(routes);
         }
     }
 
     /// Finds out which subscriptions the peers have from gossip, so that a session's first message to
-    /// a peer does not wait behind thousands of announced subscriptions.
+    /// a peer does not wait behind thousands of announced subscriptions. Stops the announcer once no
+    /// peer needs it.
     async fn collect_confirmations(&self) {
-        let announcer = &self.broker.announcer;
+        let announcer = &self.announcer;
         let mut open = NodeQuestions::default();
         loop {
-            let number = announcer.newest();
-            let live = live_peers(&self.membership.view());
-            open.retain(|run| live.contains(run));
-            for run in live {
+            while !announcer.is_active() {
+                open.retain(|_| false);
+                announcer.activated.notified().await;
+            }
+            let view = self.membership.view();
+            let runs = view.nodes().into_iter().map(|node| node.run);
+            let older: Vec<_> = runs.filter(|run| is_of_release_0_4(&view, run)).collect();
+            drop(view);
+            open.retain(|run| older.contains(run));
+            for run in older {
                 if !open.has(&run) && announcer.may_lack_many(&self.transport.peer(&run.node)) {
-                    let written = self.membership.written_on_schedule();
-                    let (announcer, transport) = (Arc::clone(announcer), self.transport.clone());
-                    open.add(run.clone(), async move {
-                        if let Some(version) = written.await {
-                            confirm_subscriptions(&announcer, transport, run, number, version)
-                                .await;
-                        }
-                    });
+                    open.add(run.clone(), self.clone().confirm(run));
                 }
             }
             let mut pause = std::pin::pin!(sleep(self.interval * CONFIRMATION_INTERVALS));
@@ -140,16 +148,39 @@ impl GossipTakeover {
                     () = &mut pause => break,
                 }
             }
-            announcer.wait_for_many().await;
+            let is_older = |link: &LinkInfo| {
+                (1..CHANGES_VERSION).contains(&self.transport.peer(&link.peer).version())
+            };
+            announcer.deactivate_unless(|| self.transport.links().iter().any(is_older));
         }
     }
 
-    async fn hurry_for_older_peers(&self) {
-        loop {
-            self.broker.announcer.needs_gossip.notified().await;
-            self.membership.written().await;
-        }
+    /// Waits until a peer has the present subscriptions, which need not be announced to it afterwards.
+    async fn confirm(self, run: NodeRun) {
+        let peer = self.transport.peer(&run.node);
+        let mark = Mark::new(&peer, self.announcer.newest());
+        confirm_checkpoint(&self.membership, &self.transport, &run).await;
+        self.announcer.confirm(&peer, mark);
     }
+}
+
+/// Whether this incarnation is live, and learns subscriptions only from gossip.
+pub(crate) fn is_of_release_0_4(view: &View, run: &NodeRun) -> bool {
+    view.run(&run.node) == Some((run.incarnation, true))
+        && view.last_change(&run.node, run.incarnation).is_none()
+}
+
+/// Asks a node until it confirms that its routes have a checkpoint with the present subscriptions.
+pub(crate) async fn confirm_checkpoint(
+    membership: &Membership,
+    transport: &Transport,
+    run: &NodeRun,
+) {
+    let Some(version) = membership.written().await else {
+        return std::future::pending().await;
+    };
+    let is_yes = |reply: &[u8]| Yes::decode(reply).is_some();
+    ask_until_answered(transport, run, &RoutesQuery { version }, is_yes).await;
 }
 
 /// Confirmations are this much rarer than a busy node's updates, so that they add little to their cost.

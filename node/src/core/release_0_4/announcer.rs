@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use parking_lot::Mutex;
 use rustc_hash::FxBuildHasher;
 use tidings_identity::NodeId;
 use tidings_membership::MemberId;
-use tidings_transport::{Frame, PUSH_VERSION, Peer, SendError};
+use tidings_transport::{CHANGES_VERSION, Frame, Peer, SendError};
 use tokio::sync::Notify;
 
 use super::subscription_log::SubscriptionLog;
@@ -26,10 +27,11 @@ pub(crate) struct Announcer {
     /// The subscriptions that peers are known to have from gossip.
     confirmed: Mutex<Marks>,
     counters: Arc<Counters>,
-    /// Notified while there are more than [`FEW`] subscriptions.
-    has_many: Notify,
-    /// Notified when a peer of version 0.3, which learns only from gossip, may lack a subscription.
-    pub(crate) needs_gossip: Notify,
+    /// Whether a peer may need announcements. Otherwise the announcer knows no subscription.
+    is_active: AtomicBool,
+    /// Held while `is_active` changes.
+    switching: Mutex<()>,
+    pub(super) activated: Notify,
 }
 
 /// How far one publisher has got with its announcements.
@@ -59,8 +61,30 @@ impl Announcer {
             sessions: papaya::HashMap::default(),
             confirmed: Mutex::default(),
             counters,
-            has_many: Notify::new(),
-            needs_gossip: Notify::new(),
+            is_active: AtomicBool::new(false),
+            switching: Mutex::default(),
+            activated: Notify::new(),
+        }
+    }
+
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_active.load(SeqCst)
+    }
+
+    /// Begins to announce, unless it does already. `add_all` has to [add](Self::add) all subscriptions.
+    pub(crate) fn activate(&self, add_all: impl FnOnce()) {
+        let _switching = self.switching.lock();
+        if !self.is_active.swap(true, SeqCst) {
+            add_all();
+            self.activated.notify_one();
+        }
+    }
+
+    pub(super) fn deactivate_unless(&self, is_needed: impl FnOnce() -> bool) {
+        let _switching = self.switching.lock();
+        if !is_needed() {
+            self.is_active.store(false, SeqCst);
+            self.log.lock().clear();
         }
     }
 
@@ -71,14 +95,14 @@ impl Announcer {
         let progress = sessions.get_or_insert_with(session.number(), Mutex::default);
         let mut progress = progress.lock();
         let mut log = self.log.lock();
-        progress.newest = log.add(session.number(), subscription);
-        if log.len() > FEW {
-            self.has_many.notify_one();
+        if self.is_active() {
+            log.remove(session.number(), subscription.member);
+            progress.newest = log.add(session.number(), subscription);
         }
     }
 
     pub(crate) fn remove(&self, session: SessionId, members: impl IntoIterator<Item = MemberId>) {
-        for member in members {
+        for member in members.into_iter().take_while(|_| self.is_active()) {
             self.log.lock().remove(session.number(), member);
         }
     }
@@ -91,6 +115,9 @@ impl Announcer {
     /// message must not be sent: the lane has counted the refused frame as lost in its place.
     #[inline]
     pub(crate) fn announce(&self, peer: &Peer, session: SessionId) -> Result<(), SendError> {
+        if !self.serves(peer) {
+            return Ok(());
+        }
         let session = session.number();
         let sessions = self.sessions.pin();
         let Some(progress) = sessions.get(&session) else {
@@ -108,9 +135,18 @@ impl Announcer {
         progress: &mut Progress,
         send: impl FnMut(&Frame) -> Result<(), SendError>,
     ) -> Result<(), SendError> {
+        if !self.serves(peer) {
+            return Ok(());
+        }
         progress.newest = self.newest();
         let after = |known| self.log.lock().after(known).collect();
         self.catch_up(peer, progress, after, send)
+    }
+
+    /// Whether the peer may need announcements. Its version is unknown before its first link.
+    #[inline]
+    fn serves(&self, peer: &Peer) -> bool {
+        self.is_active() && peer.version() < CHANGES_VERSION
     }
 
     fn catch_up(
@@ -125,17 +161,13 @@ impl Announcer {
         if announced >= goal.number {
             return Ok(());
         }
-        if (1..PUSH_VERSION).contains(&peer.version()) {
-            self.needs_gossip.notify_one();
-        } else {
-            let known = announced.max(self.confirmed.lock().number(peer));
-            let mut numbers = numbers_after(known).into_iter();
-            let frames = std::iter::from_fn(|| self.log.lock().encode(&mut numbers));
-            for (payload, number) in frames {
-                send(&Frame::new(HEADER, payload.into()))?;
-                self.counters.announcements_sent.fetch_add(1, Relaxed);
-                progress.announced.advance(peer, Mark { number, ..goal });
-            }
+        let known = announced.max(self.confirmed.lock().number(peer));
+        let mut numbers = numbers_after(known).into_iter();
+        let frames = std::iter::from_fn(|| self.log.lock().encode(&mut numbers));
+        for (payload, number) in frames {
+            send(&Frame::new(HEADER, payload.into()))?;
+            self.counters.announcements_sent.fetch_add(1, Relaxed);
+            progress.announced.advance(peer, Mark { number, ..goal });
         }
         progress.announced.advance(peer, goal);
         Ok(())
@@ -155,13 +187,6 @@ impl Announcer {
     pub(crate) fn may_lack_many(&self, peer: &Peer) -> bool {
         let known = self.confirmed.lock().number(peer);
         self.log.lock().after(known).nth(FEW).is_some()
-    }
-
-    /// Waits until there are so many subscriptions that a peer [may lack many](Self::may_lack_many).
-    pub(crate) async fn wait_for_many(&self) {
-        while self.log.lock().len() <= FEW {
-            self.has_many.notified().await;
-        }
     }
 }
 

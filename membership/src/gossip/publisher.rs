@@ -1,0 +1,186 @@
+//! Decides which values of this node's gossip state to write next, and when.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tracing::warn;
+
+use crate::checkpoint::writer::CheckpointWriter;
+use crate::config::Config;
+use crate::gossip::update_size::texts_in_update;
+use crate::guard::origin_verifier::RECORD_INTERVAL;
+use crate::names::client_listeners::ClientListeners;
+use crate::names::topic_info::TopicRecord;
+use crate::view::node_view::NodeView;
+use crate::view::store::ViewStore;
+use crate::wire::keys::{CLIENTS_KEY, record_key};
+
+/// The values that this node has written to gossip, and those that wait.
+///
+/// An update leaves at once, unless earlier ones have used up the budget for bytes, signatures or checkpoints.
+/// Changes meanwhile gather in the view, so what waits here is at most one checkpoint.
+#[derive(Debug)]
+pub(crate) struct Publisher {
+    checkpoint: CheckpointWriter,
+    records: BTreeMap<usize, Arc<TopicRecord>>,
+    door: Arc<ClientListeners>,
+    /// The keys and texts of a checkpoint that are still to be written, in this order.
+    unwritten: VecDeque<(String, String)>,
+    /// Checkpoints are written until then, and withdrawn afterwards.
+    wanted_until: Option<Instant>,
+    /// When the budget has paid for all updates so far.
+    paid_at: Instant,
+    /// The same for the number of checkpoints.
+    checkpoints_paid_at: Instant,
+    /// The earliest time for the next checkpoint or description.
+    gathers_until: Instant,
+    coalesce: Duration,
+    bytes_per_second: usize,
+}
+
+impl Publisher {
+    pub(crate) fn new(config: &Config, now: Instant) -> Self {
+        Self {
+            checkpoint: CheckpointWriter::new(config.buckets.get()),
+            records: BTreeMap::new(),
+            door: Arc::default(),
+            unwritten: VecDeque::new(),
+            wanted_until: None,
+            paid_at: now,
+            checkpoints_paid_at: now,
+            gathers_until: now,
+            coalesce: config.coalesce.get(),
+            bytes_per_second: config.change_bytes_per_second_max.get(),
+        }
+    }
+
+    /// Takes in whether somebody depends on checkpoints at present.
+    pub(crate) fn set_demand(&mut self, is_wanted: bool, now: Instant) {
+        match is_wanted {
+            true => self.wanted_until = Some(now + LINGER),
+            false => _ = self.wanted_until.take_if(|until| *until <= now),
+        }
+    }
+
+    pub(crate) fn writes_checkpoints(&self) -> bool {
+        self.wanted_until.is_some()
+    }
+
+    /// Returns the number of the last change in the checkpoint, unless one is being written.
+    pub(crate) fn written_change(&self) -> Option<u64> {
+        self.checkpoint.number.filter(|_| self.unwritten.is_empty())
+    }
+
+    /// Returns when to write the next update, or `None` if nothing has changed. A checkpoint that a
+    /// caller awaits is written however many came before it.
+    pub(crate) fn next_at(&self, local: &NodeView, is_awaited: bool) -> Option<Instant> {
+        let affordable =
+            |paid_at: Instant| paid_at.checked_sub(BURST).unwrap_or(self.gathers_until);
+        if !self.unwritten.is_empty() {
+            return Some(affordable(self.paid_at));
+        }
+        let at = affordable(self.paid_at).max(self.gathers_until);
+        if self.door != local.door || self.changed_records(local).next().is_some() {
+            return Some(at);
+        }
+        (self.checkpoint.number != self.wanted_number(local)).then(|| match is_awaited {
+            true => at,
+            false => at.max(affordable(self.checkpoints_paid_at)),
+        })
+    }
+
+    /// Returns the keys and texts of the next update, which goes to this many peers.
+    pub(crate) fn take(
+        &mut self,
+        views: &ViewStore,
+        peers: usize,
+        is_signing_slow: bool,
+        now: Instant,
+    ) -> Vec<(String, String)> {
+        let view = views.snapshot();
+        if self.unwritten.is_empty() && self.checkpoint.number != self.wanted_number(&view.local) {
+            self.begin_checkpoint(views, &view.local);
+            let paid_at = self.checkpoints_paid_at.clamp(now, now + BURST);
+            self.checkpoints_paid_at = paid_at + CHECKPOINT_INTERVAL;
+        }
+        // Descriptions and listeners do not wait behind a large checkpoint.
+        let mut texts = self.take_outline(&view.local);
+        if texts.is_empty() {
+            let count = texts_in_update(self.unwritten.make_contiguous(), is_signing_slow);
+            texts.extend(self.unwritten.drain(..count.min(self.unwritten.len())));
+        }
+        let bytes: usize = texts.iter().map(|(_, text)| text.len()).sum();
+        let sending =
+            Duration::from_secs_f64((bytes * peers) as f64 / self.bytes_per_second as f64);
+        // Peers drop the values beyond their limit of signature checks, so the node stays below it.
+        let checking = RECORD_INTERVAL.mul_f64(texts.len() as f64 * 9.0 / 8.0);
+        self.paid_at = self.paid_at.max(now) + sending.max(checking);
+        self.gathers_until = now + self.coalesce;
+        texts
+    }
+
+    fn wanted_number(&self, local: &NodeView) -> Option<u64> {
+        self.writes_checkpoints().then_some(local.last_change)
+    }
+
+    fn begin_checkpoint(&mut self, views: &ViewStore, local: &NodeView) {
+        let was_full = self.checkpoint.left_out > 0;
+        self.unwritten = match self.wanted_number(local) {
+            Some(number) => self
+                .checkpoint
+                .write(&local.members, number, views.name_bytes()),
+            None => self.checkpoint.withdraw(),
+        }
+        .into();
+        let left_out = self.checkpoint.left_out;
+        views.set_checkpoint_full(left_out > 0);
+        if left_out > 0 && !was_full {
+            warn!(
+                left_out,
+                "some subscriptions do not fit into gossip, so peers of release 0.4 and peers without \
+                 a link lack them; further subscriptions are refused until they fit"
+            );
+        }
+    }
+
+    /// Returns the client listeners if they have changed, and otherwise one changed description.
+    fn take_outline(&mut self, local: &NodeView) -> Vec<(String, String)> {
+        if self.door != local.door {
+            self.door = Arc::clone(&local.door);
+            return vec![(CLIENTS_KEY.to_owned(), self.door.write())];
+        }
+        let changed: Vec<_> = self.changed_records(local).collect();
+        let texts = changed
+            .iter()
+            .map(|(number, record)| (record_key(*number), record.to_json()));
+        let mut texts: Vec<_> = texts.take(RECORDS_AT_ONCE_MAX).collect();
+        texts.truncate(texts_in_update(&texts, false));
+        let written = changed.into_iter().take(texts.len());
+        self.records
+            .extend(written.map(|(number, record)| (number, Arc::clone(record))));
+        texts
+    }
+
+    fn changed_records<'a>(
+        &self,
+        local: &'a NodeView,
+    ) -> impl Iterator<Item = (usize, &'a Arc<TopicRecord>)> {
+        let records = local.records.numbered().iter();
+        let changed = records.filter(|(number, record)| {
+            let written = self.records.get(number);
+            !written.is_some_and(|written| Arc::ptr_eq(written, record))
+        });
+        changed.map(|(number, record)| (*number, record))
+    }
+}
+
+/// How long checkpoints go on after the last demand, because the first one costs as much as the whole state.
+const LINGER: Duration = Duration::from_secs(60);
+/// Each checkpoint rewrites whole buckets, so a busy node writes only 20 a second.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(50);
+/// The budget of this much time may be spent at once.
+const BURST: Duration = Duration::from_secs(1);
+/// Few enough for a slow key to sign.
+const RECORDS_AT_ONCE_MAX: usize = 16;
