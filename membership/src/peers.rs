@@ -197,10 +197,11 @@ impl Peers {
         held.map(|peer| peer.run.clone()).collect()
     }
 
-    /// Returns the peers that are not live, sorted by name.
+    /// Returns the peers that are not live, sorted by name. One that is known only from its changes is
+    /// about to come up, and left out.
     pub(crate) fn gone(&self) -> Vec<NodeSummary> {
         let peers = self.peers.values();
-        let gone = peers.filter(|peer| peer.state != PeerState::Live);
+        let gone = peers.filter(|peer| peer.state != PeerState::Live && peer.version > 0);
         gone.map(|peer| NodeSummary {
             run: peer.run.clone(),
             is_self: false,

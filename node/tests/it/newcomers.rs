@@ -21,31 +21,44 @@ use crate::support::{
 
 /// Collects the frames that arrive at a node without membership.
 #[derive(Default)]
-struct Frames(Mutex<Vec<Bytes>>);
+struct Frames {
+    received: Mutex<Vec<Bytes>>,
+    /// The messages of the node's change stream.
+    changes: Vec<Bytes>,
+}
+
+impl Frames {
+    fn has(&self, payload: &[u8]) -> bool {
+        self.received
+            .lock()
+            .iter()
+            .any(|frame| frame.ends_with(payload))
+    }
+}
 
 impl Receive for Frames {
     fn frame(&self, _: &Arc<Peer>, _: Incarnation, frame: Bytes) -> Result<(), Violation> {
-        self.0.lock().push(frame);
+        self.received.lock().push(frame);
         Ok(())
     }
 
     fn credit(&self, _: &Arc<Peer>, _: Incarnation, _: Credit) {}
 
     fn change_source(&self, _: u64) -> Pending<'_, Option<Box<dyn ChangeSource>>> {
-        let member = [
-            &b"\x01\x01\x07default\0\x05ticks\x01"[..],
-            &[16; 16],
-            b"\x01\0\0\0",
-        ];
-        let messages = [member.concat().into(), Bytes::from_static(b"\x02\x01")];
-        Box::pin(async { Some(Box::new(Snapshot(messages.into())) as _) })
+        Box::pin(async { Some(Box::new(Changes(self.changes.clone().into())) as _) })
     }
 }
 
-/// The messages of a snapshot at change 1, with a member of the topic `ticks`.
-struct Snapshot(VecDeque<Bytes>);
+/// Returns the messages of a snapshot at change 1, with a member of the topic `ticks`.
+fn snapshot() -> Vec<Bytes> {
+    let topic = b"\x01\x01\x07default\0\x05ticks\x01";
+    let member = [&topic[..], &[16; 16], b"\x01\0\0\0"].concat();
+    vec![member.into(), Bytes::from_static(b"\x02\x01")]
+}
 
-impl ChangeSource for Snapshot {
+struct Changes(VecDeque<Bytes>);
+
+impl ChangeSource for Changes {
     fn changed(&mut self) -> Pending<'_, ()> {
         match self.0.is_empty() {
             true => Box::pin(std::future::pending()),
@@ -98,7 +111,7 @@ async fn an_answer_goes_back_over_the_link_if_the_view_does_not_show_the_asking_
     newcomer.peer(node.name()).send(7, &question()).unwrap();
     let asked = timeout(DEADLINE, questions.recv()).await.unwrap().unwrap();
     assert_eq!(service.answer(&asked, "noon").unwrap().nodes, 1);
-    let is_answered = || frames.0.lock().iter().any(|frame| frame.ends_with(b"noon"));
+    let is_answered = || frames.has(b"noon");
     until("the answer arrives", is_answered).await;
     assert_eq!(node.nodes().len(), 1, "the view does not show it");
 
@@ -134,7 +147,10 @@ async fn subscription_of_a_node_that_the_view_does_not_show_outlasts_its_link_fo
     let (service, mut questions) = open_session(&node);
     service.subscribe(&"time".parse().unwrap()).unwrap();
 
-    let frames = Arc::<Frames>::default();
+    let frames = Arc::new(Frames {
+        changes: snapshot(),
+        ..Frames::default()
+    });
     let (newcomer, gossip) = start_transport(identity(&authority, "b"), frames.clone());
     newcomer.keep(&NodeRun::new(
         node.name().clone(),
@@ -151,8 +167,9 @@ async fn subscription_of_a_node_that_the_view_does_not_show_outlasts_its_link_fo
             .unwrap()
     };
     assert_eq!(tick().nodes, 1);
-    let has_arrived = || frames.0.lock().iter().any(|frame| frame.ends_with(b"tock"));
+    let has_arrived = || frames.has(b"tock");
     until("the message arrives", has_arrived).await;
+    assert_eq!(node.nodes().len(), 1, "the view does not show it");
 
     drop((newcomer, gossip));
     until("the route has ended", || tick() == Receipt::default()).await;
