@@ -67,7 +67,8 @@ pub(crate) fn all(plan: &Plan) -> Vec<Box<dyn Oracle>> {
     if plan.network.is_sound() {
         oracles.push(Box::new(reach::Reach::new(plan)));
     }
-    if plan.network.is_sound() && plan.network.bytes_per_second == 0 {
+    // A certificate that expires cuts its node off, and no event tells of that.
+    if plan.network.is_sound() && plan.network.bytes_per_second == 0 && plan.expiring.is_empty() {
         oracles.push(Box::new(spread::Spread::new(plan)));
     }
     if plan.has_jobs() {
