@@ -44,14 +44,14 @@ pub(crate) struct Numbered {
     pub(crate) number: u64,
 }
 
-/// What the gossip task has of a peer's earlier streams.
+/// The members and the reserved memory with which a new stream continues after the peer's previous one.
 #[derive(Debug, Default)]
 pub(crate) struct Resumption {
     pub(crate) members: Option<Numbered>,
     pub(crate) reservation: Option<Reservation>,
 }
 
-/// What a reader tells the gossip task, which owns the view.
+/// A reader's report to the gossip task, which owns the view.
 #[derive(Debug)]
 pub(crate) enum StreamEvent {
     Opened(oneshot::Sender<Resumption>),

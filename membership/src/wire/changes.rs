@@ -11,7 +11,7 @@ use crate::members::entry::{Change, Profile, TopicKey};
 use crate::names::member_id::{NUMBER_MAX, UNIX_MS_MAX};
 use crate::{AgentName, MemberId, Metadata, Pattern, QueueGroup, Scope};
 
-/// What the entries of a message mean.
+/// The kind of a message: changes, a part of a snapshot, or the end of a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Kind {
     /// Each entry is the change with the next number.
@@ -24,7 +24,7 @@ pub(crate) enum Kind {
 
 #[derive(Serialize, Deserialize)]
 struct Entry<'a> {
-    /// `None` if it is that of the previous entry.
+    /// `None` if the scope is the same as in the previous entry.
     scope: Option<&'a str>,
     /// The bytes that the pattern shares with the start of the previous one, and the rest.
     pattern: (usize, &'a str),
