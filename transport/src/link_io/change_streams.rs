@@ -171,7 +171,7 @@ fn take_message(bytes: &mut BytesMut) -> Option<Bytes> {
 }
 
 /// The rule for batches: a change leaves at once, unless the node would send too many packets that are
-/// not full. Each link gets an equal share of them.
+/// not full. Each link gets an equal share of them, and at least one in each [`GATHER_MAX`].
 #[derive(Debug)]
 struct Pace {
     /// When the link's share has paid for all packets so far.
@@ -191,13 +191,15 @@ impl Pace {
     fn record_packet(&mut self, links: u64, now: Instant) {
         let cost = PACKET_INTERVAL * u32::try_from(links).unwrap_or(u32::MAX);
         // Packets that frames have hurried leave no debt beyond their own.
-        self.paid_at = self.paid_at.clamp(now, now + BURST) + cost;
+        self.paid_at = self.paid_at.clamp(now, now + BURST) + cost.min(GATHER_MAX);
     }
 }
 
 /// A node sends 1,000 packets with changes a second to all its peers together. More would cost more CPU time
 /// than the changes themselves.
 const PACKET_INTERVAL: Duration = Duration::from_millis(1);
+/// A new subscriber misses messages while its change waits, so a large cluster sends more packets instead.
+const GATHER_MAX: Duration = Duration::from_millis(20);
 /// The packets of this much time may leave at once.
 const BURST: Duration = Duration::from_millis(100);
 /// A message of this length fills a packet, so waiting would save none.
@@ -233,9 +235,15 @@ mod tests {
     #[test]
     fn changes_wait_only_if_the_node_would_send_too_many_packets() {
         assert_eq!(run(2, 450), (Duration::ZERO, 4_500));
-        assert_eq!(run(199, 5), (Duration::ZERO, 50));
         let (longest, packets) = run(19, 5_000);
         assert!(longest <= 19 * PACKET_INTERVAL, "{longest:?}");
         assert!((9_500..10_500).contains(&(packets * 19)), "{packets}");
+    }
+
+    #[test]
+    fn changes_wait_only_briefly_in_a_cluster_of_any_size() {
+        assert_eq!(run(999, 40), (Duration::ZERO, 400));
+        let (longest, _) = run(999, 5_000);
+        assert!(longest <= GATHER_MAX, "{longest:?}");
     }
 }
