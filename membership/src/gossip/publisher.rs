@@ -15,6 +15,7 @@ use crate::names::client_listeners::ClientListeners;
 use crate::names::topic_info::TopicRecord;
 use crate::view::node_view::NodeView;
 use crate::view::store::ViewStore;
+use crate::view::topic_records::TopicRecords;
 use crate::wire::keys::{CLIENTS_KEY, record_key};
 
 /// The values that this node has written to gossip, and those that wait.
@@ -25,6 +26,8 @@ use crate::wire::keys::{CLIENTS_KEY, record_key};
 pub(crate) struct Publisher {
     checkpoint: CheckpointWriter,
     records: BTreeMap<usize, Arc<TopicRecord>>,
+    /// The last version of this node's records that was written in full. It saves comparing them one by one.
+    complete_records: Arc<TopicRecords>,
     door: Arc<ClientListeners>,
     /// The keys and texts of a checkpoint that are still to be written, in this order.
     unwritten: VecDeque<(String, String)>,
@@ -45,6 +48,7 @@ impl Publisher {
         Self {
             checkpoint: CheckpointWriter::new(config.buckets.get()),
             records: BTreeMap::new(),
+            complete_records: Arc::default(),
             door: Arc::default(),
             unwritten: VecDeque::new(),
             wanted_until: None,
@@ -157,6 +161,9 @@ impl Publisher {
             .map(|(number, record)| (record_key(*number), record.to_json()));
         let mut texts: Vec<_> = texts.take(RECORDS_AT_ONCE_MAX).collect();
         texts.truncate(texts_in_update(&texts, false));
+        if texts.len() == changed.len() {
+            self.complete_records = Arc::clone(&local.records);
+        }
         let written = changed.into_iter().take(texts.len());
         self.records
             .extend(written.map(|(number, record)| (number, Arc::clone(record))));
@@ -167,7 +174,9 @@ impl Publisher {
         &self,
         local: &'a NodeView,
     ) -> impl Iterator<Item = (usize, &'a Arc<TopicRecord>)> {
+        let is_complete = Arc::ptr_eq(&self.complete_records, &local.records);
         let records = local.records.numbered().iter();
+        let records = records.take_while(move |_| !is_complete);
         let changed = records.filter(|(number, record)| {
             let written = self.records.get(number);
             !written.is_some_and(|written| Arc::ptr_eq(written, record))

@@ -39,15 +39,21 @@ impl Pattern {
     /// # Errors
     /// When the text is not a valid topic or has a misplaced wildcard.
     pub fn parse(text: &str) -> Result<Self, TopicError> {
-        let mut tokens = text.split(topic::check(text)?);
-        if tokens.any(|token| token == ">") && tokens.next().is_some() {
-            return Err(TopicError::RestNotLast);
+        if !topic::is_ordinary(text) {
+            let mut tokens = text.split(topic::check(text)?);
+            if tokens.any(|token| token == ">") && tokens.next().is_some() {
+                return Err(TopicError::RestNotLast);
+            }
         }
         Ok(Self(text.into()))
     }
 
     /// Whether the pattern has no wildcard, so that it matches only the topic with the same text.
     pub fn is_literal(&self) -> bool {
+        // Most patterns have neither character, and looking for them costs less than splitting.
+        if !self.0.bytes().any(|byte| matches!(byte, b'*' | b'>')) {
+            return true;
+        }
         let mut tokens = self.0.split(topic::separator(&self.0));
         !tokens.any(|token| matches!(token, "*" | ">"))
     }

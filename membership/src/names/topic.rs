@@ -72,7 +72,7 @@ impl Topic {
 impl_text_newtype!(Topic, TopicError);
 
 /// Recognises most valid topics in one pass, because a node parses one for each message.
-fn is_ordinary(text: &str) -> bool {
+pub(super) fn is_ordinary(text: &str) -> bool {
     let mut last = b'.';
     let may_follow = |byte: u8| match (std::mem::replace(&mut last, byte), byte) {
         (_, b'*' | b'>') | (b'.', b'.') => false,
