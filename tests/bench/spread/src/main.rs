@@ -19,7 +19,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::node_process::PROBE;
 use crate::nodes::Nodes;
-use crate::protocol::{Command, Load, Reply, Usage};
+use crate::protocol::{Command, Load, Reply};
+use crate::usage::ProcessUsage;
 
 /// The allocator of the program `tidings`.
 #[cfg(feature = "jemalloc")]
@@ -48,9 +49,6 @@ struct Arguments {
     /// The length of agents' names in bytes; 0 for no names
     #[arg(long, default_value_t = 20)]
     name_bytes: usize,
-    /// The number of buckets of each node [default: that of the product]
-    #[arg(long)]
-    buckets: Option<usize>,
     /// How many joins to follow until all nodes see them
     #[arg(long, default_value_t = 100)]
     joins: usize,
@@ -85,7 +83,7 @@ async fn measure(arguments: &Arguments) -> Result<()> {
         ..
     } = arguments;
     let nodes = nodes.get();
-    let mut cluster = Nodes::start(nodes, arguments.buckets).await?;
+    let mut cluster = Nodes::start(nodes).await?;
     cluster
         .ask_all(&Command::Wait {
             nodes,
@@ -209,25 +207,17 @@ fn at(reply: Reply) -> Result<u64> {
     }
 }
 
-fn print_memory(what: &str, empty: &[Usage], full: &[Usage], all: usize) {
-    let most = full
-        .iter()
-        .map(|usage| usage.process.memory_kib)
-        .max()
-        .unwrap_or(0);
+fn print_memory(what: &str, empty: &[ProcessUsage], full: &[ProcessUsage], all: usize) {
+    let most = full.iter().map(|usage| usage.memory_kib).max().unwrap_or(0);
     let peak = full
         .iter()
-        .map(|usage| usage.process.memory_peak_kib)
+        .map(|usage| usage.memory_peak_kib)
         .max()
         .unwrap_or(0);
     let more: u64 = full
         .iter()
         .zip(empty)
-        .map(|(full, empty)| {
-            full.process
-                .memory_kib
-                .saturating_sub(empty.process.memory_kib)
-        })
+        .map(|(full, empty)| full.memory_kib.saturating_sub(empty.memory_kib))
         .sum();
     let each = more as f64 * 1024.0 / full.len() as f64 / all.max(1) as f64;
     println!(
@@ -237,24 +227,17 @@ fn print_memory(what: &str, empty: &[Usage], full: &[Usage], all: usize) {
     );
 }
 
-fn print_time(rate: u32, before: &[Usage], after: &[Usage], seconds: f64) {
+fn print_time(rate: u32, before: &[ProcessUsage], after: &[ProcessUsage], seconds: f64) {
     let spent = before
         .iter()
         .zip(after)
-        .map(|(before, after)| after.process.cpu_ms - before.process.cpu_ms);
+        .map(|(before, after)| after.cpu_ms - before.cpu_ms);
     let percent: Vec<f64> = spent.map(|ms| ms as f64 / seconds / 10.0).collect();
     let mean = percent.iter().sum::<f64>() / percent.len() as f64;
     let most = percent.iter().copied().fold(0.0, f64::max);
-    let sent = before
-        .iter()
-        .zip(after)
-        .map(|(before, after)| after.gossip_bytes_out - before.gossip_bytes_out);
-    let sent = sent.sum::<u64>() as f64 / seconds / 1000.0 / after.len() as f64;
-    println!(
-        "{rate} changes a second: {mean:.2} % of a core per node, up to {most:.2} %, {sent:.1} kB/s of gossip sent per node"
-    );
+    println!("{rate} changes a second: {mean:.2} % of a core per node, up to {most:.2} %");
 }
 
-/// Time for pending gossip and for memory that is released late.
+/// Time for memory that is released late.
 const SETTLING: Duration = Duration::from_secs(12);
 const BETWEEN_JOINS: Duration = Duration::from_millis(60);

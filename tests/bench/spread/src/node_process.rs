@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use tidings::config::{Count, Net, Seed, SystemNet};
+use tidings::config::{Net, Seed, SystemNet};
 use tidings::view::Event;
 use tidings::{
     AgentName, Config, Identity, Inbox, MemberId, Node, Pattern, Session, SessionOptions,
@@ -14,7 +14,7 @@ use tidings::{
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, stdin, stdout};
 use tokio::time::{Instant, interval, sleep};
 
-use crate::protocol::{Command, Load, Reply, Usage};
+use crate::protocol::{Command, Load, Reply};
 use crate::usage::ProcessUsage;
 
 /// Executes commands until standard input ends.
@@ -41,18 +41,14 @@ async fn answer(measured: &mut Option<MeasuredNode>, command: Command) -> Result
         certificate,
         key,
         seed,
-        buckets,
     } = command
     {
         let identity = Identity::from_pem(&authority, &certificate, &key)?;
-        let mut config = Config {
+        let config = Config {
             listen: (Ipv4Addr::LOCALHOST, 0).into(),
             seeds: seed.map(Seed::from).into_iter().collect(),
             ..Config::default()
         };
-        if let Some(buckets) = buckets {
-            config.gossip.buckets = Count::try_from(buckets)?;
-        }
         let started = MeasuredNode::start(Node::start(config, Some(identity)).await?)?;
         let addr = started.node.addr().context("the node has no address")?;
         *measured = Some(started);
@@ -70,13 +66,7 @@ async fn answer(measured: &mut Option<MeasuredNode>, command: Command) -> Result
             per_second,
             seconds,
         } => measured.change(per_second, seconds).await,
-        Command::Usage => {
-            let gossip_bytes_out = measured.node.stats().membership.bytes_out;
-            Ok(Reply::Usage(Usage {
-                process: ProcessUsage::of(std::process::id())?,
-                gossip_bytes_out,
-            }))
-        }
+        Command::Usage => Ok(Reply::Usage(ProcessUsage::of(std::process::id())?)),
         Command::Start { .. } => bail!("the node has already been started"),
     }
 }
@@ -226,5 +216,5 @@ fn unix_ns() -> u64 {
 pub(crate) const PROBE: &str = "probe.";
 /// How long any command may take.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// The distance between memberships that change one after another, to spread them over buckets.
+/// The distance between memberships that change one after another, to spread them over topics.
 const STRIDE: usize = 1_009;

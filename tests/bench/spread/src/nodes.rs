@@ -10,14 +10,14 @@ use tidings::identity::{Authority, Validity};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout};
 
-use crate::protocol::{Command, Reply, Usage};
+use crate::protocol::{Command, Reply};
+use crate::usage::ProcessUsage;
 
 /// A cluster with one process for each node. Dropping it ends them.
 pub(crate) struct Nodes {
     authority: Authority,
     validity: Validity,
     seed: Option<SocketAddr>,
-    buckets: Option<usize>,
     pub(crate) all: Vec<NodeProcess>,
 }
 
@@ -28,13 +28,12 @@ pub(crate) struct NodeProcess {
 }
 
 impl Nodes {
-    pub(crate) async fn start(nodes: usize, buckets: Option<usize>) -> Result<Self> {
+    pub(crate) async fn start(nodes: usize) -> Result<Self> {
         let validity = Validity::starting(SystemNet.unix_time(), LIFE)?;
         let mut cluster = Self {
             authority: Authority::create(&"spread".parse()?, validity)?,
             validity,
             seed: None,
-            buckets,
             all: Vec::new(),
         };
         for _ in 0..nodes {
@@ -65,7 +64,6 @@ impl Nodes {
             certificate: certificate.certificate_pem,
             key: certificate.key_pem,
             seed: self.seed,
-            buckets: self.buckets,
         };
         let Reply::Started { addr } = node.ask(&start).await? else {
             bail!("the node did not start");
@@ -87,7 +85,7 @@ impl Nodes {
         Ok(replies)
     }
 
-    pub(crate) async fn usage(&mut self) -> Result<Vec<Usage>> {
+    pub(crate) async fn usage(&mut self) -> Result<Vec<ProcessUsage>> {
         let replies = self.ask_all(&Command::Usage).await?;
         let usage = |reply| match reply {
             Reply::Usage(usage) => Ok(usage),

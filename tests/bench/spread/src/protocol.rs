@@ -15,8 +15,6 @@ pub(crate) enum Command {
         certificate: String,
         key: String,
         seed: Option<SocketAddr>,
-        /// The number of buckets, if not the default.
-        buckets: Option<usize>,
     },
     /// Create the memberships.
     Load(Load),
@@ -68,15 +66,8 @@ pub(crate) enum Reply {
     At {
         unix_ns: u64,
     },
-    Usage(Usage),
+    Usage(ProcessUsage),
     Failed {
         why: String,
     },
-}
-
-/// The resources that a node has used so far.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct Usage {
-    pub(crate) process: ProcessUsage,
-    pub(crate) gossip_bytes_out: u64,
 }
