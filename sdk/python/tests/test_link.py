@@ -69,13 +69,18 @@ async def test_agent_that_closes_while_its_node_is_frozen_does_not_stay_a_member
                 await asyncio.sleep(0.01)
 
 
-async def test_member_that_leaves_a_queue_group_loses_no_message(tidings_node):
+@pytest.mark.parametrize("ends_block", [False, True])
+async def test_member_that_leaves_a_queue_group_loses_no_message(tidings_node, ends_block):
     async with tidings.connect() as agent:
         members = [await agent.join("a", queue="q") for _ in range(5)]
         for member in members:
             for _ in range(200):
                 await agent.publish("a", confirm=False)
-            await member.leave()
+            if ends_block:
+                async with member:
+                    pass
+            else:
+                await member.leave()
         assert len([message for member in members async for message in member]) == 1000
 
 

@@ -87,7 +87,10 @@ class Subscription:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is None and self.queue is not None:
+            # No other member of the group gets the messages that are under way.
+            return await self.leave()
         self._end(None)
 
     def _receive(self, topic: str, reply: str, data: bytes, headers: Headers) -> None:
