@@ -15,6 +15,7 @@ pub(crate) mod size;
 use std::ops::Bound::{Excluded, Unbounded};
 
 use imbl::OrdMap;
+use itertools::Itertools;
 
 use crate::members::entry::{Change, MemberEntry, Profile, TopicKey};
 use crate::members::member_list::{MemberList, both_sides};
@@ -38,6 +39,8 @@ pub(crate) struct Difference<'a> {
     pub(crate) new: Option<&'a Profile>,
 }
 
+/// A membership with its topic.
+type Listed<'a> = (&'a TopicKey, &'a MemberEntry);
 /// A topic with its members in two versions.
 type TopicPair<'a> = (&'a TopicKey, Option<&'a MemberList>, Option<&'a MemberList>);
 
@@ -82,7 +85,7 @@ impl Members {
     pub(crate) fn entries_after<'a>(
         &'a self,
         after: Option<&(TopicKey, MemberId)>,
-    ) -> impl Iterator<Item = (&'a TopicKey, &'a MemberEntry)> + use<'a> {
+    ) -> impl Iterator<Item = Listed<'a>> + use<'a> {
         let key = after.map(|(topic, _)| topic);
         let is_in_literals = key.is_none_or(|topic| topic.pattern.is_literal());
         let [literals, later_wildcards] = self.topics_after(key);
@@ -183,6 +186,33 @@ impl Members {
         wanted.flat_map(changed_members)
     }
 
+    /// Returns the differences that come after this membership, in the order of [`topics`](Self::topics).
+    /// Unlike [`differences`](Self::differences), it reads every member.
+    pub(crate) fn differences_after<'a>(
+        &'a self,
+        newer: &'a Self,
+        after: Option<&(TopicKey, MemberId)>,
+    ) -> impl Iterator<Item = Difference<'a>> + use<'a> {
+        let order = |(one, old): &Listed<'_>, (other, new): &Listed<'_>| match one == other {
+            true => old.member.cmp(&new.member),
+            false => (!one.pattern.is_literal(), one).cmp(&(!other.pattern.is_literal(), other)),
+        };
+        let pairs = self
+            .entries_after(after)
+            .merge_join_by(newer.entries_after(after), order);
+        pairs.filter_map(|pair| {
+            let (old, new) = pair.left_and_right();
+            let (topic, entry) = old.or(new)?;
+            let [old, new] = [old, new].map(|listed| Some(&listed?.1.profile));
+            (old != new).then_some(Difference {
+                topic,
+                member: entry.member,
+                old,
+                new,
+            })
+        })
+    }
+
     /// Returns the differences in the audience of one topic, without reading any other topic.
     pub(crate) fn audience_differences<'a>(
         &'a self,
@@ -273,6 +303,13 @@ mod tests {
                 prop_assert_eq!(previous.as_ref(), difference.old);
             }
             prop_assert_eq!(model(&reached), model(&new));
+
+            let mut after = None;
+            for expected in old.differences(&new, |_| true).map(Some).chain([None]) {
+                let next = old.differences_after(&new, after.as_ref()).next();
+                prop_assert_eq!(next.map(Difference::to_change), expected.map(Difference::to_change));
+                after = next.map(|it| (it.topic.clone(), it.member));
+            }
         }
 
         #[test]

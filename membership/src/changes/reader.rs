@@ -176,6 +176,10 @@ impl PeerCopy {
                 &mut self.complete
             }
             (Kind::Members, _) => self.snapshot.get_or_insert_default(),
+            (Kind::Differences, Some(_)) => self.snapshot.get_or_insert_with(|| Counted {
+                members: self.complete.members.clone(),
+                footprint: self.complete.footprint.hand_over(),
+            }),
             (Kind::SnapshotEnd(end), number)
                 if changes.is_empty() && (number.unwrap_or(0)..=COUNT_MAX).contains(&end) =>
             {
@@ -206,5 +210,6 @@ impl From<DecodeError> for ChangeError {
     }
 }
 
-/// The most bytes that the memberships of one peer may count. An honest node needs less.
-const PEER_BYTES_MAX: usize = 6 << 20;
+/// The most bytes that the memberships of one peer may count. An honest node needs less than half,
+/// but differences may add new members before they remove the old ones.
+const PEER_BYTES_MAX: usize = 8 << 20;

@@ -77,6 +77,14 @@ impl Pair {
         bytes
     }
 
+    /// Makes more changes than the log holds. Together they change nothing.
+    fn overflow_log(&mut self) {
+        for n in 0..100 {
+            self.change(join("goes", n, with_large_metadata()));
+            self.change(leave("goes", n));
+        }
+    }
+
     /// Loses the next message with its link, and continues on a new one.
     fn break_link(&mut self) {
         self.writer.next_message();
@@ -143,13 +151,33 @@ fn peer_that_falls_far_behind_gets_a_snapshot_and_then_the_changes_made_meanwhil
     let mut pair = Pair::new();
     (0..10).for_each(|n| pair.change(join("stays", n, with_large_metadata())));
     pair.catch_up();
-    for n in 10..1_000 {
-        pair.change(join("goes", n, with_large_metadata()));
-        pair.change(leave("goes", n));
-    }
+    pair.overflow_log();
     pair.deliver();
     pair.change(leave("stays", 9));
     assert!(pair.catch_up() < 10 * 4_100);
+}
+
+#[test]
+fn peer_that_stays_behind_gets_each_member_only_once() {
+    let mut pair = Pair::new();
+    (0..20).for_each(|n| pair.change(join("a", n, with_large_metadata())));
+    pair.deliver();
+    for round in 0..5 {
+        let number = pair.views.last_change();
+        pair.overflow_log();
+        // One round leaves everything as it was.
+        if round != 2 {
+            pair.change(leave("a", round));
+            pair.change(join("a.*", round, with_large_metadata()));
+        }
+        let mut bytes = 0;
+        while pair.copy.numbered().is_none_or(|copy| copy.number < number) {
+            bytes += pair.deliver().unwrap();
+        }
+        assert!(round == 0 || bytes < 4_200, "{bytes}");
+        pair.deliver();
+    }
+    pair.catch_up();
 }
 
 #[test]
@@ -159,6 +187,7 @@ fn messages_out_of_order_are_refused() {
     let end = |number| message(Kind::SnapshotEnd(number));
     for messages in [
         vec![changes.clone()],
+        vec![message(Kind::Differences)],
         vec![end(5), members, changes],
         vec![end(5), end(4)],
         vec![end(u64::MAX)],
@@ -190,7 +219,7 @@ fn peers_cannot_fill_the_memory() {
         });
         sent.map(|()| copy)
     };
-    assert!(matches!(flood(2_000), Err(ChangeError::Room)));
+    assert!(matches!(flood(2_200), Err(ChangeError::Room)));
     let mut others = room.reserve_nothing();
     assert!(others.resize(127 << 20));
     assert!(matches!(flood(300), Err(ChangeError::Room)));

@@ -21,6 +21,9 @@ pub struct ChangeWriter {
     encoder: Encoder,
     /// The number that the peer has once it has read all messages so far. `None` if it has no members yet.
     sent: Option<u64>,
+    /// The members of the last snapshot, until changes follow it. If the log has moved on meanwhile,
+    /// the next snapshot leaves out what has stayed the same.
+    base: Option<Members>,
     snapshot: Option<Snapshot>,
 }
 
@@ -29,6 +32,7 @@ pub struct ChangeWriter {
 struct Snapshot {
     members: Members,
     number: u64,
+    has_begun: bool,
     last_sent: Option<(TopicKey, MemberId)>,
 }
 
@@ -40,6 +44,7 @@ impl ChangeWriter {
             views,
             encoder: Encoder::default(),
             sent: (after > 0).then_some(after),
+            base: None,
             snapshot: None,
         }
     }
@@ -57,10 +62,11 @@ impl ChangeWriter {
             && let Some(sent) = &mut self.sent
         {
             let log = self.views.change_log();
-            if *sent == log.last() {
-                return None;
-            }
             if let Some(changes) = log.after(*sent) {
+                self.base = None;
+                if *sent == log.last() {
+                    return None;
+                }
                 let changes = changes.inspect(|_| *sent += 1);
                 let entries = changes.map(|it| (&it.topic, it.member, it.profile.as_ref()));
                 return Some(self.encoder.message(Kind::Changes, entries).into());
@@ -75,23 +81,29 @@ impl ChangeWriter {
             Snapshot {
                 members: view.local.members.clone(),
                 number: view.local.last_change,
+                has_begun: false,
                 last_sent: None,
             }
         });
+        let (kind, base) = match &self.base {
+            Some(base) => (Kind::Differences, base),
+            None => (Kind::Members, &Members::default()),
+        };
         let mut last = None;
-        let entries = snapshot.members.entries_after(snapshot.last_sent.as_ref());
-        let entries = entries.map(|(topic, entry)| {
-            last = Some((topic, entry.member));
-            (topic, entry.member, Some(&entry.profile))
+        let entries = base.differences_after(&snapshot.members, snapshot.last_sent.as_ref());
+        let entries = entries.map(|it| {
+            last = Some((it.topic, it.member));
+            (it.topic, it.member, it.new)
         });
-        let message = self.encoder.message(Kind::Members, entries);
-        if let Some((topic, member)) = last {
-            snapshot.last_sent = Some((topic.clone(), member));
+        let message = self.encoder.message(kind, entries);
+        // The first message says what the snapshot starts from, so it leaves even without entries.
+        if !std::mem::replace(&mut snapshot.has_begun, true) || last.is_some() {
+            snapshot.last_sent = last.map(|(topic, member)| (topic.clone(), member));
             return message;
         }
         let number = snapshot.number;
         self.sent = Some(number);
-        self.snapshot = None;
+        self.base = self.snapshot.take().map(|snapshot| snapshot.members);
         self.encoder.message(Kind::SnapshotEnd(number), [])
     }
 }

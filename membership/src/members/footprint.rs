@@ -53,6 +53,15 @@ impl Footprint {
             + usize::from(has_new_name) * NAME_BYTES
     }
 
+    /// Moves the counts into a new footprint. This one keeps its size, but can apply no further change.
+    pub(crate) fn hand_over(&mut self) -> Self {
+        let size = Self {
+            bytes: self.bytes(),
+            agent_names: HashMap::new(),
+        };
+        std::mem::replace(self, size)
+    }
+
     /// Applies a change to the members that this footprint counts.
     pub(crate) fn apply(&mut self, members: &mut Members, mut change: Change) {
         let member = change.member;

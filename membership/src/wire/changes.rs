@@ -20,6 +20,15 @@ pub(crate) enum Kind {
     Members,
     /// The snapshot is complete, and includes all changes up to this number. No entry follows.
     SnapshotEnd(u64),
+    /// The entries are what a snapshot changes in the members that the peer has.
+    Differences,
+}
+
+impl Kind {
+    /// Whether the indexes of agent names last beyond a message of this kind.
+    fn keeps_names(self) -> bool {
+        matches!(self, Self::Members | Self::Differences)
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -93,7 +102,7 @@ impl Encoder {
                 break;
             }
         }
-        if kind != Kind::Members {
+        if !kind.keeps_names() {
             self.agents = HashMap::new();
         }
         message
@@ -149,14 +158,14 @@ impl Encoder {
 impl Decoder {
     /// Returns the kind and the entries of a message.
     pub(crate) fn message(&mut self, message: &[u8]) -> Result<(Kind, Vec<Change>), DecodeError> {
-        let (kind, mut rest) = postcard::take_from_bytes(message)?;
+        let (kind, mut rest): (Kind, _) = postcard::take_from_bytes(message)?;
         let mut changes = Vec::new();
         while !rest.is_empty() {
             let entry;
             (entry, rest) = postcard::take_from_bytes(rest)?;
             changes.push(self.change(entry)?);
         }
-        if kind != Kind::Members {
+        if !kind.keeps_names() {
             self.agents = Vec::new();
         }
         Ok((kind, changes))
