@@ -26,7 +26,7 @@ use crate::wire::control::Hello;
 use crate::{CloseCode, Gossiped, LinkNumber};
 use errand::{Errand, MESSAGES_MAX};
 use pair::Pair;
-use peer_record::{DesiredPeer, PeerRecord, peer_record};
+use peer_record::{DesiredPeer, Numbering, PeerRecord, peer_record};
 
 pub(crate) use effect::Effect;
 pub(crate) use errand::{Sought, Target};
@@ -34,11 +34,10 @@ pub(crate) use errand::{Sought, Target};
 /// The peers and links of one node.
 #[derive(Debug)]
 pub(crate) struct Mesh<C> {
-    node: NodeId,
-    incarnation: Incarnation,
+    numbering: Numbering,
     /// The addresses that this node advertises and listens on.
     local_addrs: BTreeSet<SocketAddr>,
-    /// Never removed, so that link numbers continue when a peer comes back.
+    /// A record stays until its peer has left, so that link numbers continue when the peer comes back.
     peers: BTreeMap<NodeId, PeerRecord<C>>,
     /// The peers whose links lead to an address.
     routes: BTreeMap<SocketAddr, AddressOwner>,
@@ -61,8 +60,11 @@ impl<C: Copy + Eq> Mesh<C> {
     /// Creates the mesh of `run`, which is also reached at `local`.
     pub(crate) fn new(run: &NodeRun, local: SocketAddr) -> Self {
         Self {
-            node: run.node.clone(),
-            incarnation: run.incarnation,
+            numbering: Numbering {
+                node: run.node.clone(),
+                incarnation: run.incarnation,
+                dropped: LinkNumber::default(),
+            },
             local_addrs: [run.addr, local].into(),
             peers: BTreeMap::new(),
             routes: BTreeMap::new(),
@@ -136,10 +138,10 @@ impl<C: Copy + Eq> Mesh<C> {
     /// Keeps a link to this incarnation of a peer, because membership calls it live.
     pub(crate) fn keep(&mut self, run: &NodeRun) {
         let (peer, incarnation, addr) = (&run.node, run.incarnation, run.addr);
-        if *peer == self.node {
+        if *peer == self.numbering.node {
             return;
         }
-        let record = peer_record(&mut self.peers, &self.node, self.incarnation, peer);
+        let record = peer_record(&mut self.peers, &self.numbering, peer);
         if record.desired_run() > Some(incarnation) {
             return;
         }
@@ -191,6 +193,26 @@ impl<C: Copy + Eq> Mesh<C> {
     /// itself when it has sent everything.
     pub(crate) fn departed(&mut self, peer: &NodeId, incarnation: Incarnation) {
         self.release(peer, incarnation, true);
+    }
+
+    /// Returns the incarnation of a peer that was kept or linked last.
+    pub(crate) fn last_run(&self, peer: &NodeId) -> Option<Incarnation> {
+        self.peers.get(peer)?.incarnation
+    }
+
+    /// Returns whether a peer is neither kept nor has any connection.
+    pub(crate) fn is_idle(&self, peer: &NodeId) -> bool {
+        let record = self.peers.get(peer);
+        record.is_none_or(|record| !record.is_present() && record.pair.slot().is_none())
+    }
+
+    /// Drops the record of an [idle](Self::is_idle) peer that has left.
+    pub(crate) fn remove(&mut self, peer: &NodeId) {
+        debug_assert!(self.is_idle(peer));
+        let record = self.peers.remove(peer);
+        if let Some(record) = record.filter(|_| self.numbering.node < *peer) {
+            self.numbering.dropped = self.numbering.dropped.max(record.pair.latest);
+        }
     }
 
     /// Closes the connection to an incarnation of a peer that broke the protocol.
@@ -272,7 +294,7 @@ impl<C: Copy + Eq> Mesh<C> {
         if self.draining {
             return None;
         }
-        let record = peer_record(&mut self.peers, &self.node, self.incarnation, peer);
+        let record = peer_record(&mut self.peers, &self.numbering, peer);
         self.effects
             .push(Effect::Review(Target::Peer(peer.clone())));
         record.pair.offer(connection)
@@ -389,7 +411,7 @@ impl<C: Copy + Eq> Mesh<C> {
         if self.draining {
             return Err(CloseCode::Shutdown);
         }
-        let record = peer_record(&mut self.peers, &self.node, self.incarnation, peer);
+        let record = peer_record(&mut self.peers, &self.numbering, peer);
         if record.desired_run() > Some(hello.incarnation) {
             return Err(CloseCode::Stale);
         }

@@ -35,8 +35,9 @@ use crate::{Carried, Config, Credit, LinkInfo, LinkNumber, LinkUp, Local, Path};
 /// delivered, or counted as dropped. This node counts it if the peer is forgotten or restarts before
 /// it is sent. The peer counts it if it was lost with a link and the peer was forgotten then.
 ///
-/// The transport keeps the record of a peer, of about 2 KiB, for as long as it runs. So the frame
-/// numbers continue when the peer comes back. The certificate authority bounds the number of names.
+/// The transport keeps the record of a peer, of about 2 KiB, so that the frame numbers continue when the
+/// peer comes back. It drops the record only after the peer [has departed](Self::has_departed), and once
+/// nobody else has this handle. The certificate authority bounds the number of names.
 pub struct Peer {
     name: NodeId,
     frame_bytes_max: usize,
@@ -70,6 +71,8 @@ pub struct Peer {
     is_absent: AtomicBool,
     /// Whether the peer has announced that it leaves.
     has_left: AtomicBool,
+    /// Whether it has left, has no connection, and is not kept.
+    pub(crate) has_departed: AtomicBool,
     gaps: Arc<Gaps>,
     counters: Arc<Counters>,
 }
@@ -121,6 +124,7 @@ impl Peer {
             links: AtomicUsize::new(0),
             is_absent: AtomicBool::new(false),
             has_left: AtomicBool::new(false),
+            has_departed: AtomicBool::new(false),
             gaps,
             counters,
         }
@@ -416,6 +420,11 @@ impl Peer {
         self.is_absent.load(SeqCst)
     }
 
+    /// Returns whether the peer has left for good, so that its handle should be dropped.
+    pub fn has_departed(&self) -> bool {
+        self.has_departed.load(SeqCst)
+    }
+
     /// Drops the queued frames, and accepts no more until the lanes are [revived](Self::revive).
     pub(crate) fn drop_frames(&self) {
         let lanes = self.send_lanes.iter();
@@ -468,6 +477,7 @@ impl Peer {
     /// Accepts frames again.
     pub(crate) fn revive(&self) {
         self.has_left.store(false, SeqCst);
+        self.has_departed.store(false, SeqCst);
         self.send_lanes
             .iter()
             .for_each(|lane| lane.queue.lock().reopen());

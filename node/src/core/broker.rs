@@ -67,7 +67,7 @@ pub(crate) struct Broker {
     /// The nodes on which the reply inboxes of other nodes live.
     inbox_locations: InboxLocations,
     /// The peers that have sent a request, so that an answer reaches them before the view shows
-    /// them. Entries are never removed, like the records of peers that the transport keeps.
+    /// them. An entry stays until its peer has departed.
     askers: papaya::HashMap<NodeId, Arc<Peer>>,
 }
 
@@ -138,6 +138,7 @@ impl Broker {
         self.remotes.remove(node, &guard);
         // Otherwise the map frees its large handles only once this thread has removed 32 of them.
         papaya::Guard::flush(&guard);
+        self.askers.pin().retain(|_, peer| !peer.has_departed());
     }
 
     pub(crate) fn forget_publisher(&self, session: SessionId) {

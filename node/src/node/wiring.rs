@@ -173,6 +173,7 @@ pub(crate) fn events(
                     assured.node_lost(node, incarnation);
                     if left {
                         info!(%node, %incarnation, "node has left");
+                        assured.node_left(node, incarnation);
                         transport.departed_run(&run);
                     } else {
                         match was_held {

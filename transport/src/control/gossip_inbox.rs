@@ -125,6 +125,11 @@ impl GossipInbox {
         discarded
     }
 
+    /// Drops the budget of a peer that has left.
+    pub(crate) fn forget(&self, peer: &NodeId) {
+        self.state.lock().scheduler.forget(peer);
+    }
+
     fn take(&self) -> NextGossip {
         let mut state = self.state.lock();
         let next = state.scheduler.take(Instant::now());

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 /// is full, the node reads nothing from the peer's control stream, so QUIC holds up the peer.
 #[derive(Debug, Default)]
 pub(crate) struct GossipScheduler {
-    /// Never removed, because a budget outlasts links.
+    /// A budget outlasts links, so an entry stays until its peer has left.
     peers: BTreeMap<NodeId, PeerQueue>,
     /// The peers that take turns. Every peer with messages is either here or in `throttled`.
     ready: VecDeque<NodeId>,
@@ -111,6 +111,13 @@ impl GossipScheduler {
         }
         let next = self.throttled.first();
         next.map_or(NextGossip::Nothing, |(at, _)| NextGossip::At(*at))
+    }
+
+    /// Drops the budget of a peer, unless messages of it wait.
+    pub(crate) fn forget(&mut self, peer: &NodeId) {
+        if self.peers.get(peer).is_some_and(|queue| !queue.is_listed) {
+            self.peers.remove(peer);
+        }
     }
 
     /// Drops the queued messages from this incarnation of a peer. Returns their number.

@@ -37,6 +37,12 @@ impl BusyPeers {
         }
     }
 
+    /// Removes a peer that is neither kept nor linked.
+    pub(crate) fn remove(&self, peer: &Peer) {
+        self.begin_inspection(peer);
+        self.remove_unless_added(peer);
+    }
+
     pub(crate) fn list(&self) -> Vec<Arc<Peer>> {
         self.0.lock().values().cloned().collect()
     }

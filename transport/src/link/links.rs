@@ -1,3 +1,4 @@
+mod departures;
 mod dormancy;
 mod wants;
 
@@ -75,8 +76,9 @@ pub(crate) struct ConnectionId(u64);
 struct State {
     mesh: Mesh<ConnectionId>,
     suspensions: Suspensions,
-    /// Never removed; see [`Peer`].
     peers: BTreeMap<NodeId, Arc<Peer>>,
+    /// The `peers` whose records are to be dropped.
+    departed: BTreeMap<NodeId, Departure>,
     connections: BTreeMap<ConnectionId, Connection>,
     connections_registered: u64,
     /// The links that are up, by connection, including those that are just ending.
@@ -86,6 +88,13 @@ struct State {
     lost: BTreeMap<NodeId, LostLink>,
     /// The peers whose link was closed in favour of a new connection, and until when that is awaited.
     moving: BTreeMap<NodeId, Instant>,
+}
+
+/// The end of a peer that will not return as the same incarnation.
+struct Departure {
+    /// `None` if no incarnation of the peer was kept or linked.
+    run: Option<Incarnation>,
+    at: Instant,
 }
 
 /// The last link of a peer that has ended or fallen dormant.
@@ -110,6 +119,7 @@ impl Links {
             mesh: Mesh::new(&run, local.listen),
             suspensions: Suspensions::default(),
             peers: BTreeMap::new(),
+            departed: BTreeMap::new(),
             connections: BTreeMap::new(),
             connections_registered: 0,
             links: BTreeMap::new(),
@@ -210,8 +220,7 @@ impl Links {
         let state = self.state.lock();
         let with_link = |peer: Arc<Peer>| {
             if !state.mesh.has(peer.name()) {
-                self.busy.begin_inspection(&peer);
-                self.busy.remove_unless_added(&peer);
+                self.busy.remove(&peer);
                 return None;
             }
             let connection = state.mesh.link(peer.name());
@@ -262,7 +271,14 @@ impl Links {
     fn ended(&self, peer: &NodeId, id: ConnectionId) {
         self.update(|state| {
             state.mesh.ended(peer, id);
-            state.connections.remove(&id);
+            let connection = state.connections.remove(&id);
+            let reason = connection.and_then(|connection| connection.close_reason());
+            let run = state.links.get(&id).map(|link| link.run.incarnation);
+            let has_shut_down = run.is_some_and(|run| state.mesh.last_run(peer) == Some(run))
+                && reason.as_ref().and_then(CloseCode::from_error) == Some(CloseCode::Shutdown);
+            if has_shut_down || state.mesh.last_run(peer).is_none() {
+                state.record_departure(peer);
+            }
             if let Some(link) = state.links.remove(&id) {
                 self.counters.links_closed.fetch_add(1, Relaxed);
                 link.hop.inspect(|hop| self.socket.hops.lock().remove(hop));
@@ -379,6 +395,9 @@ impl Links {
             Effect::ShutLanes { peer, left } => {
                 if let Some(peer) = state.peers.get(&peer) {
                     peer.shut(left);
+                }
+                if left.is_some() {
+                    state.record_departure(&peer);
                 }
             }
         }

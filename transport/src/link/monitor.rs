@@ -30,6 +30,8 @@ pub(crate) async fn monitor_paths(links: Arc<Links>) {
         let peers = if inspection < next_of_all {
             links.busy_peers()
         } else {
+            links.drop_departed(Instant::now());
+            warned_at.retain(|_, at: &mut Instant| at.elapsed() < WARNING_INTERVAL);
             let all = links.peers();
             links.dialling(|dialling, _| dialling.pace.peers = all.len());
             keep_alive = stretched(links.config.keep_alive.get(), all.len());
@@ -127,8 +129,7 @@ fn check_relay(links: &Links, link: &Link, relay: &NodeId) {
 }
 
 fn warn_if_missing(peer: &Peer, warned_at: &mut BTreeMap<NodeId, Instant>) {
-    let last = warned_at.get(peer.name());
-    if last.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL)
+    if !warned_at.contains_key(peer.name())
         && let Some(missing) = peer.path().missing_link()
     {
         warn!(

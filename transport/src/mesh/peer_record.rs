@@ -5,7 +5,7 @@ use tidings_identity::{Incarnation, NodeId};
 
 use super::effect::Effect;
 use super::pair::Pair;
-use crate::CloseCode;
+use crate::{CloseCode, LinkNumber};
 
 /// The mesh's record of a peer.
 #[derive(Debug)]
@@ -57,17 +57,33 @@ impl<C: Copy + Eq> PeerRecord<C> {
     }
 }
 
+/// What a node needs to number its links.
+#[derive(Debug)]
+pub(super) struct Numbering {
+    pub(super) node: NodeId,
+    pub(super) incarnation: Incarnation,
+    /// The highest number that this node has given out in a pair whose record it has dropped. New pairs
+    /// continue from there, because that peer may still know the number.
+    pub(super) dropped: LinkNumber,
+}
+
 /// Returns the record of a peer, and creates it if there is none. The node with the smaller name
 /// numbers the links of a pair.
 pub(super) fn peer_record<'a, C: Copy + Eq>(
     peers: &'a mut BTreeMap<NodeId, PeerRecord<C>>,
-    node: &NodeId,
-    incarnation: Incarnation,
+    numbering: &Numbering,
     peer: &NodeId,
 ) -> &'a mut PeerRecord<C> {
-    peers.entry(peer.clone()).or_insert_with(|| PeerRecord {
-        pair: Pair::new((node < peer).then_some(incarnation)),
-        desired: None,
-        incarnation: None,
+    peers.entry(peer.clone()).or_insert_with(|| {
+        let arbiter = (numbering.node < *peer).then_some(numbering.incarnation);
+        let mut pair = Pair::new(arbiter);
+        if arbiter.is_some() {
+            pair.latest = numbering.dropped;
+        }
+        PeerRecord {
+            pair,
+            desired: None,
+            incarnation: None,
+        }
     })
 }

@@ -72,6 +72,16 @@ fn a_kept_peer_is_dialled_and_its_later_run_takes_the_place_of_the_link() {
 }
 
 #[test]
+fn link_numbers_keep_growing_after_a_record_is_dropped() {
+    let (mut mesh, peer) = (mesh(), run("z", 1, 2).node);
+    let first = mesh.offer(&peer, 7).unwrap();
+    assert!(!mesh.is_idle(&peer));
+    mesh.ended(&peer, 7);
+    mesh.remove(&peer);
+    assert!(mesh.offer(&peer, 8).unwrap() > first);
+}
+
+#[test]
 fn a_run_that_broke_the_protocol_loses_its_connection_and_a_later_one_does_not() {
     let mut mesh = mesh();
     let (first, second) = (run("a", 1, 2), run("a", 2, 2));

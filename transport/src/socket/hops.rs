@@ -15,9 +15,10 @@ use crate::wire::relay::Token;
 #[derive(Debug)]
 pub(crate) struct Hops {
     /// A peer keeps its number, so a relayed path survives when one of its two links is replaced.
-    /// The certificate authority bounds the number of names.
     numbers: BTreeMap<NodeId, u32>,
-    peers: Vec<Neighbour>,
+    peers: BTreeMap<u32, Neighbour>,
+    /// No number is used again, because other nodes may still relay packets to it.
+    next_number: u32,
     tokens: BTreeMap<Token, u32>,
     budget: Allowance,
 }
@@ -44,7 +45,8 @@ impl Hops {
     pub(super) fn new(rate: u64, now: Instant) -> Self {
         Self {
             numbers: BTreeMap::new(),
-            peers: Vec::new(),
+            peers: BTreeMap::new(),
+            next_number: 0,
             tokens: BTreeMap::new(),
             budget: Allowance::new(rate, now),
         }
@@ -53,22 +55,31 @@ impl Hops {
     /// Adds the link to a peer, in place of an earlier one.
     pub(crate) fn add(&mut self, name: &NodeId, hop: Hop) {
         let number = *self.numbers.entry(name.clone()).or_insert_with(|| {
-            self.peers.push(Neighbour {
-                name: name.clone(),
-                hop: None,
-                share: None,
-            });
-            self.peers.len() as u32 - 1
+            let next = self.next_number.wrapping_add(1);
+            std::mem::replace(&mut self.next_number, next)
         });
-        if let Some(earlier) = self.peers[number as usize].hop.replace(hop) {
+        let peer = self.peers.entry(number).or_insert_with(|| Neighbour {
+            name: name.clone(),
+            hop: None,
+            share: None,
+        });
+        if let Some(earlier) = peer.hop.replace(hop) {
             self.tokens.remove(&earlier.token);
         }
         self.tokens.insert(hop.token, number);
     }
 
     pub(crate) fn remove(&mut self, hop: &Hop) {
-        if let Some(number) = self.tokens.remove(&hop.token) {
-            self.peers[number as usize].hop = None;
+        let number = self.tokens.remove(&hop.token);
+        if let Some(peer) = number.and_then(|number| self.peers.get_mut(&number)) {
+            peer.hop = None;
+        }
+    }
+
+    /// Drops the number of a peer that has no link.
+    pub(crate) fn forget(&mut self, name: &NodeId) {
+        if let Some(number) = self.numbers.remove(name) {
+            self.peers.remove(&number);
         }
     }
 
@@ -79,22 +90,24 @@ impl Hops {
     /// Gives way to this node's own frames, which wait for a peer that takes `rate` bytes a second of
     /// them. For a while, relayed packets for that peer get only a fraction of that rate.
     pub(crate) fn give_way(&mut self, name: &NodeId, rate: u64, now: Instant) {
-        let Some(number) = self.number(name) else {
+        let Some(peer) = self
+            .number(name)
+            .and_then(|number| self.peers.get_mut(&number))
+        else {
             return;
         };
         let rate = (rate / OWN_PER_RELAYED).max(SHARE_MIN);
-        let share = &mut self.peers[number as usize].share;
-        let (allowance, until) = share.get_or_insert((Allowance::new(rate, now), now));
+        let (allowance, until) = peer.share.get_or_insert((Allowance::new(rate, now), now));
         allowance.rate = rate;
         *until = now + SHARE_DURATION;
     }
 
     pub(super) fn hop(&self, number: u32) -> Option<Hop> {
-        self.peers.get(number as usize)?.hop
+        self.peers.get(&number)?.hop
     }
 
     pub(super) fn by_number(&self, number: u32) -> Option<(NodeId, Option<Hop>)> {
-        let peer = self.peers.get(number as usize)?;
+        let peer = self.peers.get(&number)?;
         Some((peer.name.clone(), peer.hop))
     }
 
@@ -106,7 +119,7 @@ impl Hops {
 
     /// Returns the link to a peer, if the limits allow these bytes to be relayed to it.
     pub(super) fn admit(&mut self, number: u32, bytes: usize, now: Instant) -> Option<Hop> {
-        let peer = self.peers.get_mut(number as usize)?;
+        let peer = self.peers.get_mut(&number)?;
         let hop = peer.hop.filter(|_| self.budget.rate > 0)?;
         peer.share.take_if(|(_, until)| *until <= now);
         let fits_share = peer

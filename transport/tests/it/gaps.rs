@@ -238,6 +238,28 @@ async fn run_that_left_unheard_is_a_gap_even_if_the_next_run_links_first() {
 }
 
 #[tokio::test]
+async fn record_of_a_departed_peer_is_dropped_and_its_next_run_loses_nothing() {
+    let cluster = Cluster::new("c");
+    for (stays, leaves) in [("a", "b"), ("b", "a")] {
+        let (a, b) = (cluster.start(stays), cluster.start(leaves));
+        a.keep(&b);
+        use_all_lanes(&a, INCARNATION, &b).await;
+        use_all_lanes(&b, INCARNATION, &a).await;
+        let record = std::sync::Arc::downgrade(&a.transport.peer(&name(leaves)));
+        a.transport.departed_run(&b.run());
+        b.transport.close(DEADLINE).await;
+        drop(b);
+        eventually("the record is dropped", || record.strong_count() == 0).await;
+
+        let b = cluster.start_at(leaves, later());
+        a.keep_run(&b, INCARNATION.next());
+        use_all_lanes(&a, INCARNATION, &b).await;
+        use_all_lanes(&b, INCARNATION.next(), &a).await;
+        assert_eq!(a.link_to(&b).unwrap().unknown_gaps, 0);
+    }
+}
+
+#[tokio::test]
 async fn leaving_node_reports_the_gap_to_a_peer_it_declared_dead() {
     let cluster = Cluster::new("c");
     let (a, b) = (cluster.start("a"), cluster.start("b"));

@@ -39,9 +39,12 @@ pub(crate) struct AssuredMessages {
     pub(crate) tracker: Arc<AssuredTracker>,
     /// The messages that this node's sessions have published to members on this node.
     from_here: Arc<PeerReceiver>,
-    from_peers: Mutex<HashMap<NodeId, Arc<PeerReceiver>>>,
+    from_peers: Mutex<HashMap<NodeId, FromPeer>>,
     pub(crate) ended_members: Arc<EndedMembers>,
 }
+
+/// A peer, and the messages that it has sent. It stays until the peer has departed.
+type FromPeer = (Arc<Peer>, Arc<PeerReceiver>);
 
 impl AssuredMessages {
     pub(crate) fn new(broker: &Arc<Broker>, budget: &Arc<Budget>) -> Self {
@@ -182,12 +185,16 @@ impl AssuredMessages {
 
     fn receiver_of(&self, peer: &Arc<Peer>) -> Arc<PeerReceiver> {
         let mut peers = self.from_peers.lock();
-        let receiver = peers.entry(peer.name().clone()).or_insert_with(|| {
+        if !peers.contains_key(peer.name()) {
+            peers.retain(|_, (peer, _)| !peer.has_departed());
+        }
+        let (_, receiver) = peers.entry(peer.name().clone()).or_insert_with(|| {
             let ended_members = Arc::clone(&self.ended_members);
             let counters = Arc::clone(&self.broker.counters);
             let to = Arc::clone(peer);
             let send_report = move |report: &AssuredControl| to.assure(report.encode());
-            Arc::new(PeerReceiver::new(ended_members, counters, send_report))
+            let receiver = PeerReceiver::new(ended_members, counters, send_report);
+            (Arc::clone(peer), Arc::new(receiver))
         });
         Arc::clone(receiver)
     }

@@ -199,6 +199,17 @@ impl AssuredTracker {
         }
     }
 
+    /// Drops the numbering of an incarnation that has left, and whose messages are [given up](Self::node_lost).
+    pub(crate) fn node_left(&self, node: &NodeId, run: Incarnation) {
+        let sequences = &mut self.state.lock().sequences;
+        if sequences
+            .get(node)
+            .is_some_and(|sequence| sequence.run == run)
+        {
+            sequences.remove(node);
+        }
+    }
+
     /// Gives up the messages to an incarnation of a node that is gone.
     pub(crate) fn node_lost(&self, node: &NodeId, run: Incarnation) {
         let mut state = self.state.lock();

@@ -58,7 +58,8 @@ pub(crate) async fn offer(sessions: Arc<Sessions>) {
 /// that takes time in proportion to the cluster.
 enum Recipients {
     All,
-    Named(BTreeSet<NodeId>),
+    /// These peers, and a number of those that follow this node in the order of names.
+    Named(BTreeSet<NodeId>, usize),
     /// The one peer whose turn it is.
     InTurn(usize),
 }
@@ -67,23 +68,29 @@ impl Recipients {
     /// Returns the peers that may have missed values because of these events.
     fn affected_by(events: Vec<Event>) -> Self {
         let mut names = BTreeSet::new();
+        let mut following = 0;
         for event in events {
             match event {
-                Event::NodeUp { run } => names.insert(run.node),
-                Event::Gap { to, .. } => names.insert(to),
+                Event::NodeUp { run } => _ = names.insert(run.node),
+                Event::Gap { to, .. } => _ = names.insert(to),
+                // It has sent everything, so this only speeds up the repair of rare losses.
+                Event::NodeDown { left: true, .. } => following = OFFERS_AFTER_DEPARTURE,
                 // Its last values may have reached only some nodes.
                 Event::NodeDown { .. } => return Self::All,
-                _ => false,
-            };
+                _ => {}
+            }
         }
-        Self::Named(names)
+        Self::Named(names, following)
     }
 
     fn among(self, view: &View) -> Vec<NodeRun> {
         let mut peers = live_peers(view);
         match self {
             Self::All => {}
-            Self::Named(names) => peers.retain(|run| names.contains(&run.node)),
+            Self::Named(names, following) => {
+                let others = peers.split_off(following.min(peers.len()));
+                peers.extend(others.into_iter().filter(|run| names.contains(&run.node)));
+            }
             Self::InTurn(_) if peers.is_empty() => {}
             Self::InTurn(turn) => peers = vec![peers.swap_remove(turn % peers.len())],
         }
@@ -177,6 +184,8 @@ fn merge(features: &Features, kind: MapKind, value: Value) {
 
 /// The time between two offers.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// If each node made an offer to all others, one departure would cost a million among a thousand nodes.
+const OFFERS_AFTER_DEPARTURE: usize = 16;
 const OFFER_MAX: Duration = Duration::from_secs(5);
 /// How long one peer may keep the offers of others waiting.
 pub(super) const PULL_MAX: Duration = Duration::from_secs(10);
