@@ -14,6 +14,7 @@ use crate::{ClusterName, Signature, Subject, SubjectError, Validity, crypto_prov
 pub struct Trust {
     cluster: ClusterName,
     verifier: Arc<dyn ClientCertVerifier>,
+    algorithms: WebPkiSupportedAlgorithms,
 }
 
 /// A verified node certificate, which can verify signatures of its node.
@@ -57,7 +58,18 @@ impl Trust {
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider)
             .build()
             .map_err(AuthoritiesError)?;
-        Ok(Self { cluster, verifier })
+        Ok(Self {
+            cluster,
+            verifier,
+            algorithms: ring::default_provider().signature_verification_algorithms,
+        })
+    }
+
+    /// Lets the certificates that it has checked verify the signatures of their nodes with these algorithms.
+    /// A simulation of many nodes can thus verify each signature only once.
+    #[doc(hidden)]
+    pub fn with_algorithms(self, algorithms: WebPkiSupportedAlgorithms) -> Self {
+        Self { algorithms, ..self }
     }
 
     /// Checks a node's certificate, followed by the intermediates up to the authority, if any.
@@ -84,7 +96,7 @@ impl Trust {
             subject,
             validity,
             public_key,
-            algorithms: ring::default_provider().signature_verification_algorithms,
+            algorithms: self.algorithms,
         })
     }
 }

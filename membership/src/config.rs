@@ -47,9 +47,9 @@ pub struct Config {
     pub silence_min: Time<0, 60_000>,
     /// Has no effect. The node accepts it so that earlier settings still load.
     pub heartbeat_nodes_max: Count<1, 1_024>,
-    /// How long gossip remembers a dead node. Default 10 min, at most 1 day, at least 1 s, eight
-    /// intervals and `silence_min`. Each dead node adds 41 bytes and its name to every gossip
-    /// message. Afterwards only the address book remembers it.
+    /// How long the view lists a node that is down or has left. Default 10 min, at most 1 day, at least 1 s,
+    /// eight intervals and `silence_min`. It lists at most 2,048 nodes that are down and 256 that have left,
+    /// so a long time costs little. Afterwards only the address book remembers the node.
     pub dead_node_grace: Time<1_000, 86_400_000>,
     /// How often a node contacts a seed and two peers that are not live. Default 1 s, 10 ms
     /// to 10 min. This heals partitions that last longer than `dead_node_grace`; a
@@ -59,13 +59,17 @@ pub struct Config {
     /// Gossip sends a changed bucket as a whole, so it costs more with fewer buckets. Fewer than 128 also
     /// leave less room for memberships. Nodes may use different numbers.
     pub buckets: Count<1, BUCKETS_MAX>,
-    /// The most bytes that this node's memberships may take in gossip. Default and maximum
-    /// 5,000,000, minimum 1,000. The default holds about 300,000 memberships of 10,000 topics with
-    /// names of 20 letters. A join beyond it fails with
-    /// [`JoinError::Full`](crate::JoinError::Full).
+    /// The most bytes that this node's memberships may count. Default 64,000,000, from 1,000 to
+    /// 4,000,000,000, but at most 5,000,000 while the cluster has a node of release 0.4. The default holds
+    /// about 1,300,000 memberships, each of its own topic with a name of 20 letters. A join beyond it fails
+    /// with [`JoinError::Full`](crate::JoinError::Full).
     pub memberships_bytes_max: Count<1_000, MEMBERSHIPS_BYTES_MAX>,
+    /// The most bytes that the memberships of all other nodes together may count. Default 400,000,000, from
+    /// 1,000 to 4,000,000,000. One node gets no more than it leaves free, so choose the sum of all nodes and
+    /// the largest node once more. Beyond it, this node lacks the further memberships of a peer.
+    pub peer_memberships_bytes_max: Count<1_000, MEMBERSHIPS_BYTES_MAX>,
     /// How many peers the address book remembers. Default 1,024, 1 to 100,000. A full book forgets
-    /// the peer that has been down or departed for longest, but no live one.
+    /// the peers that have left, then those that have been down for longest, but no live one.
     pub address_book_max: Count<1, 100_000>,
     /// How many peers get an update of this node's gossip state directly. Default and maximum 1,024, minimum 1. The
     /// others learn of it through them, seconds later in a large cluster. Fewer peers cost this node
@@ -143,7 +147,8 @@ impl Default for Config {
             dead_node_grace: Time::of_ms::<600_000>(),
             rejoin_interval: Time::of_ms::<1_000>(),
             buckets: Count::MAX,
-            memberships_bytes_max: Count::MAX,
+            memberships_bytes_max: Count::of::<64_000_000>(),
+            peer_memberships_bytes_max: Count::of::<400_000_000>(),
             address_book_max: Count::of::<1_024>(),
             eager_peers_max: Count::MAX,
             change_bytes_per_second_max: Count::of::<{ 8 << 20 }>(),
@@ -169,7 +174,9 @@ fn at_least(
 
 /// The most bytes that a node's memberships may take in gossip. Peers accept this much from one
 /// node, besides signatures and keys.
-const MEMBERSHIPS_BYTES_MAX: usize = 5_000_000;
+pub(crate) const CHECKPOINT_BYTES_MAX: usize = 5_000_000;
+
+const MEMBERSHIPS_BYTES_MAX: usize = 4_000_000_000;
 
 /// The approximate number of silent intervals after which the failure
 /// detector declares a node dead.
@@ -192,7 +199,7 @@ mod tests {
     fn every_field_is_read_as_it_is_written() {
         let default = Config::default();
         let text = toml::to_string(&default).unwrap();
-        assert_eq!(text.lines().count(), 11, "{text}");
+        assert_eq!(text.lines().count(), 12, "{text}");
         assert!(text.contains("dead_node_grace = \"10m\""), "{text}");
         assert_eq!(read(&text).unwrap(), default);
         assert_eq!(read("").unwrap(), default);
@@ -206,7 +213,7 @@ mod tests {
         for text in [
             "bukets = 7",
             "buckets = 0",
-            "memberships_bytes_max = 5_000_001",
+            "memberships_bytes_max = 4_000_000_001",
             "interval = \"5ms\"",
             "coalesce = 2",
         ] {

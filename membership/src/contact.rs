@@ -1,6 +1,6 @@
 use std::net::SocketAddr;
 
-use tidings_identity::{NodeId, NodeRun};
+use tidings_identity::NodeRun;
 
 /// The recipient of a gossip message.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,10 +13,9 @@ pub(crate) enum Contact {
 }
 
 impl Contact {
-    /// Returns the name of a known peer.
-    pub(crate) fn name(&self) -> Option<&NodeId> {
+    pub(crate) fn peer(&self) -> Option<&NodeRun> {
         match self {
-            Self::Peer(run) => Some(&run.node),
+            Self::Peer(run) => Some(run),
             Self::Address(_) => None,
         }
     }

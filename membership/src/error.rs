@@ -1,6 +1,6 @@
 use std::error::Error;
 
-use crate::config::ConfigError;
+use crate::config::{CHECKPOINT_BYTES_MAX, ConfigError};
 use crate::names::topic_info::TopicInfoError;
 
 /// Membership did not start. Nothing is left running.
@@ -10,10 +10,10 @@ pub enum StartError {
     /// The configuration is invalid.
     #[error("invalid membership config")]
     Config(#[from] ConfigError),
-    /// The gossip library did not start.
+    /// Does not occur any more.
     #[error("cannot start gossip")]
     Gossip(#[source] Box<dyn Error + Send + Sync>),
-    /// The previous gossip instance did not return the pipe.
+    /// Does not occur any more.
     #[error("the previous gossip instance is still running")]
     NoPipe,
     /// The node cannot sign its records.
@@ -30,8 +30,8 @@ pub enum JoinError {
     AlreadyMember,
     /// The memberships of this node would exceed its limit.
     #[error(
-        "with this membership, the node's memberships would take {bytes} bytes in gossip, the \
-         limit is {bytes_max}: use shorter topic and agent names, or move agents to other nodes"
+        "with this membership, the node's memberships would take {bytes} bytes, the limit is \
+         {bytes_max}: {}, or move agents to other nodes", more_room(*.bytes_max)
     )]
     Full {
         /// The bytes that they would take.
@@ -54,7 +54,8 @@ pub enum JoinError {
     /// The holder would take more of the node's room than it leaves free for others.
     #[error(
         "with this membership, the session would take {bytes} bytes of the node's room for \
-         memberships, more than the {left} bytes left for others: move agents to other nodes"
+         memberships, more than the {left} bytes left for others: raise gossip.memberships_bytes_max, or \
+         move agents to other nodes"
     )]
     Crowded {
         /// The bytes that the holder would take ([`MembershipQuota`](crate::MembershipQuota)).
@@ -82,8 +83,8 @@ pub enum UpdateError {
     NotAMember,
     /// The memberships of this node would exceed its limit.
     #[error(
-        "with this metadata, the node's memberships would take {bytes} bytes in gossip, the limit \
-         is {bytes_max}: use less metadata, or move agents to other nodes"
+        "with this metadata, the node's memberships would take {bytes} bytes, the limit is \
+         {bytes_max}: {}, use less metadata, or move agents to other nodes", more_room(*.bytes_max)
     )]
     Full {
         /// The bytes that they would take.
@@ -147,7 +148,17 @@ pub enum DescribeError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GossipError {
-    /// The gossip library did not restart, or stopped again soon after a restart.
+    /// The gossip task has panicked.
     #[error("gossip has stopped unexpectedly")]
     Broken(#[source] Box<dyn Error + Send + Sync>),
+}
+
+/// Says how to raise the limit on a node's memberships from this value.
+fn more_room(bytes_max: usize) -> &'static str {
+    match bytes_max {
+        CHECKPOINT_BYTES_MAX => {
+            "upgrade all nodes of release 0.4 and check gossip.memberships_bytes_max"
+        }
+        _ => "raise gossip.memberships_bytes_max",
+    }
 }

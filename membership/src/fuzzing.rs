@@ -1,22 +1,22 @@
 //! Checks that must hold for any bytes from a peer. Compiled only for tests and fuzzing.
 
-use std::collections::BTreeMap;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
-use chitchat::{ChitchatMessage, Deserializable, NodeState};
+use tokio::time::Instant;
 
 use crate::bucket::name_table::{NameNumbers, NameTable};
 use crate::bucket::packed;
 use crate::changes::reader::{PeerCopy, Resumption};
 use crate::changes::room::Room;
-use crate::config::BUCKET_BYTES_MAX;
-use crate::gossip::test_node::{TestNode, guard_without_heartbeat, node, prove_sound, run};
+use crate::config::{BUCKET_BYTES_MAX, Config};
+use crate::exchange::Exchange;
+use crate::exchange::test_node::{TestNode, cluster, keyring, prove_sound, run};
 use crate::members::footprint::Footprint;
 use crate::members::size::bucket_text_bytes;
-use crate::pipe::GOSSIP_BYTES_MAX;
+use crate::wire::gossip_message::GossipMessage;
 use crate::wire::indirect_probe::IndirectProbe;
 use crate::wire::probe::Probe;
+use crate::wire::refusal::Refusal;
 use signing_peer::SigningPeer;
 
 #[cfg(test)]
@@ -36,28 +36,22 @@ pub fn packed(input: &[u8]) {
 /// Feeds gossip messages to a node. Each message follows its length in two bytes, low byte first.
 /// Gossip must continue, and another node must accept all that this one then sends.
 pub fn gossip(input: &[u8]) {
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_time().build().expect("it needs nothing");
-    runtime.block_on(async { prove_sound(&mut node_after(input).await).await });
+    prove_sound(&mut node_after(input));
 }
 
 /// Returns a node that has received the messages of this input.
-async fn node_after(input: &[u8]) -> TestNode {
-    let (mut tested, mut peer) = (TestNode::start(1, 1).await, SigningPeer::default());
+fn node_after(input: &[u8]) -> TestNode {
+    let (mut tested, mut peer) = (TestNode::start(1, 1), SigningPeer::default());
     for message in messages(input) {
-        tested.receive(&run(2, 1), peer.sign(message)).await;
+        tested.receive(&run(2, 1), peer.sign(message));
     }
     tested
 }
 
-/// Feeds gossip messages, written as for [`gossip`], to the guard alone. chitchat and the guard
-/// itself must be able to parse what the guard accepts.
+/// Feeds gossip messages, written as for [`gossip`], to the parsers and the guard, without signing them.
+/// The node must be able to parse each of its answers.
 pub fn guard(input: &[u8]) {
-    let mut guard = guard_without_heartbeat(1);
-    let mut states = BTreeMap::new();
-    for n in [1, 2] {
-        states.insert(node(n, 1), NodeState::for_test());
-    }
+    let mut exchange = Exchange::new(cluster(), run(1, 1), None, keyring(1));
     for message in messages(input) {
         if let Some(Ok(probe)) = Probe::read(message) {
             assert_eq!(probe.write(), message);
@@ -65,22 +59,12 @@ pub fn guard(input: &[u8]) {
         if let Some(Ok(probe)) = IndirectProbe::read(message) {
             assert_eq!(probe.write(), message);
         }
-        let Ok(mut message) = guard.read(message) else {
-            continue;
-        };
-        let written = message.write();
-        if written.len() <= GOSSIP_BYTES_MAX {
-            assert_eq!(
-                guard.read(&written).map(|again| again.write()).ok(),
-                Some(written)
-            );
+        if let Some(Ok(refusal)) = Refusal::read(message) {
+            assert_eq!(refusal.write(), message);
         }
-        if guard
-            .filter(&run(2, 1), &mut message, &states, |_| false)
-            .is_ok()
-        {
-            let written = message.write();
-            assert!(ChitchatMessage::deserialize(&mut &written[..]).is_ok());
+        let received = exchange.receive(&run(2, 1), message, &|_| true, Instant::now());
+        if let Some(answer) = received.ok().and_then(|received| received.answer) {
+            assert!(GossipMessage::read(&answer, cluster().as_str()).is_ok());
         }
     }
 }
@@ -88,7 +72,7 @@ pub fn guard(input: &[u8]) {
 /// Feeds the messages of a change stream, written as for [`gossip`], to a copy of a peer's members. Its
 /// number must never decrease, and its members must be consistent.
 pub fn changes(input: &[u8]) {
-    let mut copy = PeerCopy::new(Resumption::default(), &Room::default());
+    let mut copy = PeerCopy::new(Resumption::default(), &Room::new(&Config::default()));
     let mut last = 0;
     for message in messages(input) {
         if copy.apply(message).is_err() {
@@ -152,7 +136,7 @@ const PAGE: &[u8] = b"\x01\x02bo\x03ann";
 mod tests {
     use super::mutations::feed;
     use super::*;
-    use crate::gossip::message_builder::{ack, id, node_delta, u16_bytes, value};
+    use crate::exchange::message_builder::{ack, id, node_delta, u16_bytes, value};
 
     #[test]
     fn any_text_is_a_bucket_or_refused() {
@@ -169,15 +153,15 @@ mod tests {
         feed("gossip", 40, gossip);
     }
 
-    #[tokio::test]
-    async fn the_records_of_the_fuzzer_reach_the_gossip_state() {
+    #[test]
+    fn the_records_of_the_fuzzer_reach_the_gossip_state() {
         let input = include_bytes!("../../tests/fuzz/seeds/gossip/signed_updates");
-        let state = node_after(input).await.state_of(&node(2, 1)).await;
+        let state = node_after(input).state_of(&run(2, 1));
         assert_eq!(state.map(|(version, _)| version), Some(6));
     }
 
     #[test]
-    fn the_guard_lets_pass_only_what_chitchat_reads() {
+    fn any_bytes_are_gossip_or_refused() {
         feed("guard", 2_000, guard);
         // Longer than a block once it is unpacked.
         let text = "x".repeat(20_000);

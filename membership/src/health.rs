@@ -16,7 +16,7 @@ pub(crate) mod tolerance;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidings_identity::NodeRun;
+use tidings_identity::{NodeId, NodeRun};
 use tokio::time::Instant;
 
 use crate::config::Config;
@@ -112,9 +112,13 @@ impl Health {
         record.is_some_and(|record| !std::mem::replace(&mut record.is_reported, true))
     }
 
-    /// Forgets the peers that have ended in another way, for example by leaving.
-    pub(crate) fn retain(&mut self, is_live: impl Fn(&NodeRun) -> bool) {
-        self.peers.retain(|peer, _| is_live(peer));
+    /// Forgets the incarnations of a name that the view does not show, for example because they have left.
+    pub(crate) fn retain(&mut self, name: &NodeId, is_shown: impl Fn(&NodeRun) -> bool) {
+        let first = NodeRun::new(name.clone(), 0.into(), ([0; 4], 0).into());
+        let later = self.peers.range(first..).map(|(run, _)| run);
+        let of_name = later.take_while(|run| run.node == *name);
+        let ended: Vec<_> = of_name.filter(|run| !is_shown(run)).cloned().collect();
+        ended.iter().for_each(|run| _ = self.peers.remove(run));
     }
 
     /// Judges all peers. Call it once in each interval. `unanswered` returns since when a peer owes

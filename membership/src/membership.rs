@@ -1,20 +1,18 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use chitchat::ChitchatHandle;
-use rand::SeedableRng;
-use rand::rngs::StdRng;
+use futures_util::FutureExt;
 use tidings_identity::{ClusterName, Incarnation, NodeId, NodeRun};
 use tokio::sync::{OnceCell, mpsc, watch};
 use tokio::task::yield_now;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tracing::warn;
 
 use crate::changes::reader::{ChangeReader, StreamEvents};
 use crate::changes::room::Room;
@@ -24,27 +22,20 @@ use crate::credentials::{Credentials, Keyring};
 use crate::error::{DescribeError, GossipError, JoinError, LeaveError, StartError, UpdateError};
 use crate::event::EventSink;
 use crate::gossip::Gossip;
-use crate::gossip::chitchat_starter::ChitchatStarter;
-use crate::gossip::leave_tracker::LeaveTracker;
-use crate::gossip::publisher::Publisher;
-use crate::gossip::record_signer::RecordSigner;
 use crate::gossip::shared::GossipShared;
-use crate::gossip::sink_feed::SinkFeed;
 use crate::gossip::write_barrier::WriteBarrier;
+use crate::limits::{Limit, ReachedLimit};
 use crate::links::Links;
 use crate::members::entry::MemberEntry;
 use crate::members::quota::MembershipQuota;
 use crate::names::client_listeners::ClientListeners;
 use crate::names::topic_info::TopicRecord;
-use crate::peers::Peers;
 use crate::pipe::Pipe;
-use crate::rounds::Rounds;
 use crate::stats::Stats;
 use crate::view::View;
 use crate::view::store::ViewStore;
 use crate::view::watch::{ListenerWatch, TopicWatch, Watch};
 use crate::view::watch_filter::WatchFilter;
-use crate::wire::keys::LEFT_KEY;
 use crate::{AgentName, MemberId, Metadata, Pattern, Profile, Scope, Topic, TopicInfo};
 
 /// A node's membership service: it publishes the memberships of this node
@@ -66,15 +57,11 @@ pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 struct Shared {
     views: Arc<ViewStore>,
-    /// The current chitchat handle, which changes after a restart.
-    handles: watch::Receiver<Arc<ChitchatHandle>>,
     gossip: Arc<GossipShared>,
-    record_signer: Arc<RecordSigner>,
     keyring: Keyring,
     write_barrier: Arc<WriteBarrier>,
     streams: StreamEvents,
     room: Room,
-    interval: Duration,
     /// Set once the leave announcement was sent, or its deadline has passed.
     departed: OnceCell<()>,
     token: CancellationToken,
@@ -94,8 +81,7 @@ impl Membership {
     /// `spawn` runs the background task, which ends with `token`.
     ///
     /// # Errors
-    /// When the configuration is invalid, the node cannot sign its records, or gossip does not
-    /// start. Nothing is left running.
+    /// When the configuration is invalid, or the node cannot sign its records. Nothing is left running.
     #[expect(
         clippy::too_many_arguments,
         reason = "each is another part of the node, and whoever starts one has them all at hand"
@@ -112,63 +98,32 @@ impl Membership {
         token: CancellationToken,
     ) -> Result<Self, StartError> {
         config.check()?;
-        let outbound = Arc::clone(&pipe.outbound);
-        let gossip_shared = Arc::new(GossipShared::default());
-        let revoked = credentials
-            .as_ref()
-            .map(|credentials| credentials.revocations.clone());
         let keyring = Keyring::new(credentials);
-        let mut starter = ChitchatStarter::new(
-            config.clone(),
-            local_run.clone(),
-            cluster,
-            keyring.clone(),
-            pipe,
-            gossip_shared.clone(),
-        )?;
-        let handle = Arc::new(starter.start(None).await?);
-        let views = Arc::new(ViewStore::new(&config, local_run.clone()));
+        let room = Room::new(&config);
+        let gossip = Gossip::new(config, local_run, cluster, keyring.clone(), pipe, events)?;
         let (streams, stream_events) = mpsc::unbounded_channel();
         let token = token.child_token();
-        let write_barrier = Arc::<WriteBarrier>::default();
-        let handles = watch::Sender::new(handle.clone());
         let shared = Arc::new(Shared {
-            views: views.clone(),
-            handles: handles.subscribe(),
-            gossip: gossip_shared.clone(),
-            record_signer: starter.record_signer.clone(),
+            views: Arc::clone(&gossip.views),
+            gossip: Arc::clone(&gossip.shared),
             keyring,
-            write_barrier: write_barrier.clone(),
+            write_barrier: Arc::clone(&gossip.write_barrier),
             streams,
-            room: Room::default(),
-            interval: config.interval.get(),
+            room,
             departed: OnceCell::new(),
             token: token.clone(),
             _stop: token.clone().drop_guard(),
         });
-        let heartbeat = starter.record_signer.heartbeat.clone();
-        let rng = StdRng::from_rng(&mut rand::rng());
-        let gossip = Gossip {
-            handle,
-            handles,
-            shared: gossip_shared,
-            views,
-            peers: Peers::new(&config, local_run.clone()),
-            feed: SinkFeed::new(events),
-            record_signer: starter.record_signer.clone(),
-            revoked,
-            publisher: Publisher::new(&config, Instant::now()),
-            unwritten: Vec::new(),
-            write_barrier,
-            streams: stream_events,
-            awaiting_pull: Vec::new(),
-            rounds: Rounds::new(&config, local_run, heartbeat, rng, Instant::now()),
-            outbound,
-            sent_version: 0,
-        };
-        let gossip = token.run_until_cancelled_owned(gossip.run(starter, config, seeds));
+        let gossip_shared = Arc::clone(&gossip.shared);
+        let running = AssertUnwindSafe(gossip.run(seeds, stream_events)).catch_unwind();
         spawn(Box::pin(async move {
-            gossip.await;
+            if let Some(Err(panic)) = token.run_until_cancelled(running).await {
+                let literal = panic.downcast_ref::<&str>().copied();
+                let reason = literal.or(panic.downcast_ref().map(String::as_str));
+                let _ = gossip_shared
+                    .failure
+                    .set(reason.unwrap_or("no reason given").into());
+            }
         }));
         Ok(Self { shared })
     }
@@ -215,7 +170,8 @@ impl Membership {
             ..Profile::default()
         };
         let entry = MemberEntry::new(member, profile);
-        self.shared.views.join(scope, pattern, entry, 0)
+        let joined = self.shared.views.join(scope, pattern, entry, 0);
+        joined.inspect_err(|error| self.note_refusal(error))
     }
 
     /// Creates an empty share of this node's room for memberships.
@@ -240,7 +196,8 @@ impl Membership {
     ) -> Result<(), JoinError> {
         let held = share.bytes_with(scope, pattern, profile);
         let entry = MemberEntry::new(member, profile.clone());
-        self.shared.views.join(scope, pattern, entry, held)?;
+        let joined = self.shared.views.join(scope, pattern, entry, held);
+        joined.inspect_err(|error| self.note_refusal(error))?;
         share.take(scope, pattern, profile);
         Ok(())
     }
@@ -278,7 +235,10 @@ impl Membership {
         profile: &Profile,
     ) -> Vec<Result<(), JoinError>> {
         let views = &self.shared.views;
-        views.join_all(share, scope, memberships, profile)
+        let results = views.join_all(share, scope, memberships, profile);
+        let errors = results.iter().filter_map(|joined| joined.as_ref().err());
+        errors.for_each(|error| self.note_refusal(error));
+        results
     }
 
     /// Ends a membership of this node. No [`view`](Self::view) taken after this returns shows it.
@@ -411,7 +371,7 @@ impl Membership {
     /// that version. Returns `None` once membership has ended.
     ///
     /// The node then writes its memberships to gossip for a minute, which costs far more than sending
-    /// them directly. Only peers of release 0.4 need that; others have a [`last_change`](Self::last_change).
+    /// them directly. While they are too many for gossip, the call keeps waiting. Only peers of release 0.4 need that; others have a [`last_change`](Self::last_change).
     pub fn written(&self) -> impl Future<Output = Option<u64>> + Send + use<> {
         let written = self.shared.write_barrier.wait(self.last_change());
         self.shared.token.clone().run_until_cancelled_owned(written)
@@ -419,16 +379,13 @@ impl Membership {
 
     /// Returns the version of this node's gossip state.
     pub async fn version(&self) -> u64 {
-        let handle = self.handle();
-        handle
-            .with_chitchat(|c| c.self_node_state().max_version())
-            .await
+        self.shared.gossip.version.load(Relaxed)
     }
 
     /// Announces that this node leaves. Live peers remove it from their
     /// views when they learn of it.
     ///
-    /// Returns when the announcement to each live peer is on a link that is up, or after the
+    /// Returns when each live peer has confirmed the announcement, or after the
     /// deadline. A second call sends nothing: it waits for the first, up to its own
     /// deadline. This incarnation cannot come back. The node's own view and gossip continue
     /// until the token is cancelled.
@@ -436,16 +393,14 @@ impl Membership {
         let at = Instant::now() + deadline;
         // The inner timeout also completes the departure when the deadline passes.
         let leave = async {
-            let _ = timeout_at(at, self.announce_leave()).await;
+            self.shared.gossip.leaving.notify_one();
+            let _ = timeout_at(at, self.shared.gossip.has_left.wait()).await;
         };
         let _ = timeout_at(at, self.shared.departed.get_or_init(|| leave)).await;
     }
 
     /// Resolves when gossip has failed for good, but not when it was stopped on purpose. The view
     /// no longer follows the cluster, so the node must stop and report the error.
-    ///
-    /// After a first failure gossip restarts, which only the log and the [stats](Stats::restarts)
-    /// show. A second one within a minute is final.
     pub async fn failed(&self) -> GossipError {
         let reason = self.shared.gossip.failure.wait().await;
         GossipError::Broken(reason.as_str().into())
@@ -491,7 +446,7 @@ impl Membership {
             faults: counters.faults(),
             values_malformed: counters.values_malformed.load(Relaxed),
             eager_rounds: counters.eager_rounds.load(Relaxed),
-            restarts: counters.restarts.load(Relaxed),
+            restarts: 0,
             nodes_live: 1 + view.remote.len(),
             nodes_gone: view.gone.len(),
             memberships_local,
@@ -500,44 +455,23 @@ impl Membership {
         }
     }
 
-    /// Writes the leave marker, and gossips with every live peer until each has received it.
-    async fn announce_leave(&self) {
-        let (shared, view) = (&self.shared, self.view());
-        let (handle, signer) = (self.handle(), &shared.record_signer);
-        let mark = handle.with_chitchat(|c| {
-            let signed = signer.write(c.self_node_state(), LEFT_KEY, "1");
-            if let Err(error) = signed {
-                let error: &dyn std::error::Error = &error;
-                warn!(error, "cannot tell peers that this node is leaving");
-            }
-            let peers = view.remote.values().map(|peer| peer.run.clone());
-            shared.gossip.track_leave(LeaveTracker::new(peers));
-        });
-        mark.await;
-        loop {
-            let pending = shared.gossip.leave_pending();
-            if pending.is_empty() {
-                return;
-            }
-            for peer in pending {
-                // If gossip has ended, the deadline ends this loop.
-                let _ = self.handle().gossip(shared.gossip.address(peer.into()));
-            }
-            // Repeat it, because a message may get lost.
-            let complete = shared.gossip.leave_complete.notified();
-            let _ = timeout(shared.interval, complete).await;
-        }
+    /// Returns the limits that this node has reached in the last five minutes, and those because of which
+    /// a peer has refused something of this node.
+    pub fn reached_limits(&self) -> Vec<ReachedLimit> {
+        self.shared.gossip.limits.recent()
     }
 
-    pub(crate) fn handle(&self) -> Arc<ChitchatHandle> {
-        self.shared.handles.borrow().clone()
+    fn note_refusal(&self, error: &JoinError) {
+        if *error != JoinError::AlreadyMember {
+            self.shared.gossip.limits.reach(Limit::Memberships, None);
+        }
     }
 }
 
 impl fmt::Debug for Membership {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Membership")
-            .field("id", self.handle().chitchat_id())
+            .field("run", &self.view().local.run)
             .finish_non_exhaustive()
     }
 }

@@ -1,13 +1,19 @@
 //! Turns the gossip states and the changes of other nodes into what the view shows.
 //!
 //! Only the newest incarnation of a node counts, whether it is live or not. An older one is never
-//! shown again. The address book remembers where peers were, so that a partition can heal. Nothing
-//! here sends messages or checks signatures: [`guard`](crate::guard) has checked each state before.
+//! shown again. The peers that are down or have left are forgotten after the grace, or earlier if they are
+//! many. The address book remembers where peers were, so that a partition can heal. Nothing here sends
+//! messages or checks signatures: [`guard`](crate::guard) has checked each state before.
+//!
+//! No step visits all live peers, so the cost of a change does not grow with the cluster.
 
 pub(crate) mod address_book;
 pub(crate) mod observe;
 pub(crate) mod peer;
+#[cfg(test)]
+mod tests;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,32 +22,45 @@ use tidings_identity::{Incarnation, NodeId, NodeRun};
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::changes::reader::{Numbered, Resumption};
+use crate::changes::room::Reservation;
 use crate::config::Config;
 use crate::peers::address_book::{AddressBook, PeerState};
 use crate::peers::peer::{ObservedNode, Peer};
-use crate::view::{NodeSummary, Nodes};
+use crate::view::node_view::NodeView;
+use crate::view::{NodeSummary, Nodes, set_node};
 use crate::wire::probe::Summary;
 
-/// All other nodes in the gossip state, and the address book.
+/// All other nodes that this node knows, and the address book.
 #[derive(Debug)]
 pub(crate) struct Peers {
     local_run: NodeRun,
     silence_min: Duration,
+    grace: Duration,
     /// How long a peer is held after it has gone down.
     pub(crate) hold: Duration,
     peers: BTreeMap<NodeId, Peer>,
+    down: BTreeSet<NodeId>,
+    left: BTreeSet<NodeId>,
+    of_release_0_4: BTreeSet<NodeId>,
+    /// The summary of the live peers.
+    summary: Summary,
+    /// The peers that the next [`observe`](Self::observe) must look at, and report as changed.
+    touched: BTreeSet<NodeId>,
+    /// When a hold ends next, or a peer is to be forgotten.
+    due_at: Option<Instant>,
     /// A later incarnation of this node, its heartbeat, and when that last advanced.
     later_incarnation: Option<(NodeRun, u64, Instant)>,
     pub(crate) book: AddressBook,
-    /// Whether a stream has changed which peers there are, or which are routed to.
-    pub(crate) has_changed: bool,
 }
 
-/// The result of observing the gossip state.
+/// The result of observing gossip states.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Observed {
-    /// Whether the view must change.
-    pub(crate) changed: bool,
+    /// The names whose entries in the view may have to change.
+    pub(crate) changed: BTreeSet<NodeId>,
+    /// The incarnations whose states are not needed any more.
+    pub(crate) forgotten: Vec<NodeRun>,
     /// The number of malformed values.
     pub(crate) malformed: u64,
     /// A later incarnation of this node that has ended. Peers ignore the present one.
@@ -57,11 +76,17 @@ impl Peers {
     pub(crate) fn new(config: &Config, local_run: NodeRun) -> Self {
         Self {
             silence_min: config.silence_min.get(),
+            grace: config.dead_node_grace.get(),
             hold: Duration::ZERO,
             peers: BTreeMap::new(),
+            down: BTreeSet::new(),
+            left: BTreeSet::new(),
+            of_release_0_4: BTreeSet::new(),
+            summary: Summary::default(),
+            touched: BTreeSet::new(),
+            due_at: None,
             later_incarnation: None,
             book: AddressBook::new(local_run.addr, config.address_book_max.get()),
-            has_changed: false,
             local_run,
         }
     }
@@ -74,74 +99,174 @@ impl Peers {
         self.peers.get(name)
     }
 
+    fn of_run(&self, run: &NodeRun) -> Option<&Peer> {
+        self.peers.get(&run.node).filter(|peer| peer.run == *run)
+    }
+
     /// Returns whether the view shows this incarnation of a peer.
     pub(crate) fn is_shown(&self, run: &NodeRun) -> bool {
-        let peer = self.peers.get(&run.node);
-        peer.is_some_and(|peer| peer.run == *run && peer.state == PeerState::Live)
+        self.of_run(run)
+            .is_some_and(|peer| peer.state == PeerState::Live)
     }
 
-    pub(crate) fn get_mut(&mut self, run: &NodeRun) -> Option<&mut Peer> {
-        self.peers
-            .get_mut(&run.node)
-            .filter(|peer| peer.run == *run)
+    /// Returns whether this incarnation is known to have left, or to be revoked.
+    pub(crate) fn has_ended(&self, run: &NodeRun) -> bool {
+        self.of_run(run)
+            .is_some_and(|peer| peer.state == PeerState::Left || peer.is_revoked)
     }
 
-    /// Returns a peer, which replaces its earlier incarnation. Returns `None` if a later one is known.
-    pub(crate) fn get_or_add(&mut self, run: &NodeRun, now: Instant) -> Option<&mut Peer> {
-        if self.get_mut(run).is_none() {
-            if !self.book.record(run, PeerState::Down) {
-                return None;
-            }
-            self.has_changed = true;
-            let peer = Peer::new(run.clone(), now);
-            self.peers.insert(run.node.clone(), peer);
-        }
-        self.get_mut(run)
+    /// Returns the peers that are down, and may come up.
+    pub(crate) fn lost(&self) -> impl Iterator<Item = &Peer> {
+        self.named(&self.down).filter(|peer| !peer.is_revoked)
     }
 
-    /// Returns whether some peer learns this node's members only from gossip.
-    pub(crate) fn need_checkpoints(&self, links_carry_changes: bool, now: Instant) -> bool {
-        let mut known = self.recent(now).filter(|peer| peer.version > 0);
-        known.any(|peer| !links_carry_changes || !peer.view.numbers_changes)
+    /// Returns the number of peers that count for the size of the cluster: the live ones, and those that
+    /// may soon be, because the cluster is forming or has just split.
+    pub(crate) fn count_recent(&self, now: Instant) -> usize {
+        let live = self.peers.len() - self.down.len() - self.left.len();
+        live + self.lost().filter(|peer| is_recent(peer, now)).count()
     }
 
-    /// Records the heartbeat of an indirect probe. Returns false if such a probe has brought it before.
-    /// Digests do not count, because they may overtake the probe with the same heartbeat.
-    pub(crate) fn record_witnessed(&mut self, name: &NodeId, heartbeat: u64) -> bool {
-        let peer = self.peers.get_mut(name);
-        peer.is_some_and(|peer| {
-            std::mem::replace(&mut peer.witnessed_heartbeat, heartbeat) < heartbeat
-        })
-    }
-
-    pub(crate) fn in_state(&self, state: PeerState) -> impl Iterator<Item = &Peer> {
-        self.peers.values().filter(move |peer| peer.state == state)
-    }
-
-    /// Returns the peers that count for the size of the cluster: the live ones, and those that may
-    /// soon be, because the cluster is forming or has just split.
-    pub(crate) fn recent(&self, now: Instant) -> impl Iterator<Item = &Peer> {
-        let down = self.in_state(PeerState::Down);
-        let expected = down.filter(move |peer| now < peer.turned_at + RECENT_FOR);
-        self.in_state(PeerState::Live).chain(expected)
-    }
-
-    /// Returns whether the passing of time alone may change the result of [`observe`](Self::observe).
-    pub(crate) fn needs_observing(&self, now: Instant) -> bool {
-        let mut holds = self.peers.values().filter_map(|peer| peer.held_until);
-        self.later_incarnation.is_some() || holds.any(|until| until <= now)
+    /// Returns whether a recent peer is of release 0.4.
+    pub(crate) fn have_release_0_4(&self, now: Instant) -> bool {
+        self.named(&self.of_release_0_4)
+            .any(|peer| is_recent(peer, now))
     }
 
     /// Summarises the peers that the view shows.
     pub(crate) fn summary(&self) -> Summary {
-        let shown = self.in_state(PeerState::Live);
-        shown.fold(Summary::default(), |sum, peer| {
-            sum.with(&peer.run, peer.version)
+        self.summary
+    }
+
+    /// Returns the peers that are down, and whose hold is not over.
+    pub(crate) fn held(&self) -> BTreeSet<NodeRun> {
+        let held = self
+            .named(&self.down)
+            .filter(|peer| peer.held_until.is_some());
+        held.map(|peer| peer.run.clone()).collect()
+    }
+
+    /// Returns the peers that are not live, sorted by name. One that is known only from its changes is
+    /// about to come up, and left out.
+    pub(crate) fn gone(&self) -> Vec<NodeSummary> {
+        let gone = self
+            .down
+            .union(&self.left)
+            .filter_map(|name| self.peers.get(name));
+        let summary = |peer: &Peer| NodeSummary {
+            run: peer.run.clone(),
+            is_self: false,
+            live: false,
+            left: peer.state == PeerState::Left,
+            door: Arc::clone(&peer.view.door),
+        };
+        gone.filter(|peer| peer.version > 0).map(summary).collect()
+    }
+
+    /// Brings these names up to date among the `live` peers, and among those whose members get messages.
+    /// Returns the live ones whose topic descriptions are new.
+    pub(crate) fn update_views(
+        &self,
+        names: &BTreeSet<NodeId>,
+        live: &mut Nodes,
+        routed: &mut Nodes,
+    ) -> Vec<Arc<NodeView>> {
+        let mut described = Vec::new();
+        for name in names {
+            let view_if = |is_wanted: fn(&Peer) -> bool| {
+                let peer = self.peers.get(name).filter(|peer| is_wanted(peer));
+                peer.map(|peer| Arc::clone(&peer.view))
+            };
+            let shown = view_if(|peer| peer.state == PeerState::Live);
+            let has_news = |new: &Arc<NodeView>| {
+                !live
+                    .get(name)
+                    .is_some_and(|old| Arc::ptr_eq(&old.records, &new.records))
+            };
+            described.extend(shown.clone().filter(has_news));
+            set_node(live, name, shown);
+            set_node(routed, name, view_if(Peer::is_routed));
+        }
+        described
+    }
+
+    /// Makes the next [`observe`](Self::observe) look at a peer, because something else than its state has changed.
+    pub(crate) fn touch(&mut self, name: &NodeId) {
+        self.touched.insert(name.clone());
+    }
+
+    /// Returns the names that need observing even if their states have not changed.
+    pub(crate) fn unsettled(&self) -> impl Iterator<Item = &NodeId> {
+        let later = self.later_incarnation.iter().map(|(run, ..)| &run.node);
+        self.touched.iter().chain(&self.down).chain(later)
+    }
+
+    /// Returns whether the passing of time alone may change the result of [`observe`](Self::observe).
+    pub(crate) fn needs_observing(&self, now: Instant) -> bool {
+        self.later_incarnation.is_some() || self.due_at.is_some_and(|at| at <= now)
+    }
+
+    /// Counts a new stream of changes, and returns where it continues. Returns `None` if a later
+    /// incarnation is known.
+    pub(crate) fn open_stream(&mut self, run: &NodeRun, now: Instant) -> Option<Resumption> {
+        self.add(run, now);
+        self.change(run, Peer::open_stream)
+    }
+
+    /// Takes in the members that a stream has brought. Returns the peer's new view, unless it has ended.
+    pub(crate) fn advance(
+        &mut self,
+        run: &NodeRun,
+        members: Numbered,
+        now: Instant,
+    ) -> Option<Arc<NodeView>> {
+        let peer = self
+            .get_mut(run)
+            .filter(|peer| peer.state != PeerState::Left)?;
+        peer.advance(members, now);
+        Some(Arc::clone(&peer.view))
+    }
+
+    pub(crate) fn close_stream(
+        &mut self,
+        run: &NodeRun,
+        reservation: Option<Reservation>,
+        now: Instant,
+    ) {
+        let held_until = now + self.hold;
+        let was_held = self
+            .of_run(run)
+            .is_some_and(|peer| peer.held_until.is_some());
+        let is_held = self.change(run, |peer| {
+            peer.close_stream(reservation, held_until);
+            peer.held_until.is_some()
+        });
+        if is_held.is_some_and(|is_held| is_held != was_held) {
+            self.touch(&run.node);
+        }
+    }
+
+    /// Records the heartbeat of an indirect probe. Returns false if such a probe has brought it before.
+    /// Digests do not count, because they may overtake the probe with the same heartbeat.
+    pub(crate) fn record_witnessed(&mut self, run: &NodeRun, heartbeat: u64) -> bool {
+        self.get_mut(run).is_some_and(|peer| {
+            std::mem::replace(&mut peer.witnessed_heartbeat, heartbeat) < heartbeat
         })
     }
 
-    /// Records the newest incarnation of each other node in gossip. Forgets peers that are missing,
-    /// once they are neither live nor held, and have no stream.
+    /// Records that a running peer has no link, and returns since when it has had none.
+    pub(crate) fn record_unlinked(&mut self, run: &NodeRun, now: Instant) -> Instant {
+        let peer = self.get_mut(run);
+        peer.map_or(now, |peer| *peer.unlinked_since.get_or_insert(now))
+    }
+
+    /// Stops looking for the revoked ones among the peers that only the address book remembers.
+    pub(crate) fn revoke_forgotten(&mut self, is_revoked: impl Fn(&NodeId) -> bool) {
+        self.book
+            .revoke(|name| !self.peers.contains_key(name) && is_revoked(name));
+    }
+
+    /// Takes in the states of some nodes, which must include the [`unsettled`](Self::unsettled) ones.
     pub(crate) fn observe(
         &mut self,
         nodes: Vec<ObservedNode>,
@@ -149,102 +274,153 @@ impl Peers {
         now: Instant,
     ) -> Observed {
         let mut observed = Observed::default();
-        let mut seen = Vec::new();
-        for observed_node in nodes {
-            let node = observed_node.run.node.clone();
-            if node == self.local_run.node {
-                observed.outdated_by = self.observe_later_incarnation(&observed_node, now);
+        for seen in nodes {
+            if seen.run.node == self.local_run.node {
+                observed.outdated_by = self.observe_later_incarnation(&seen, now);
                 continue;
             }
-            if self.observe_one(
-                &observed_node,
-                is_live(&observed_node.run),
-                now,
-                &mut observed,
-            ) {
-                seen.push(node);
+            if self.of_run(&seen.run).is_none() && !self.book.has_ended(&seen.run) {
+                self.add(&seen.run, now);
+            }
+            let hold = self.hold;
+            let is_live = is_live(&seen.run) && !seen.is_revoked;
+            let observe =
+                |peer: &mut Peer| observe_peer(peer, &seen, (is_live, hold), now, &mut observed);
+            if self.change(&seen.run, observe).is_none() {
+                observed.forgotten.push(seen.run);
             }
         }
-        seen.sort_unstable();
-        let known = self.peers.len();
-        let book = &mut self.book;
-        self.peers.retain(|node, peer| {
-            // Gossip may lack a live peer, for example after chitchat has restarted.
-            let is_missing = seen.binary_search(node).is_err();
-            if is_missing && !is_live(&peer.run) && peer.set_live(false, self.hold, now) {
-                book.record(&peer.run, peer.state);
-                observed.changed = true;
-            }
-            observed.changed |= peer.held_until.take_if(|until| now >= *until).is_some();
-            !is_missing || peer.is_routed() || peer.has_open_stream()
-        });
-        observed.changed |= std::mem::take(&mut self.has_changed) || self.peers.len() != known;
+        self.due_at = None;
+        self.end_holds(now);
+        self.forget(now, &mut observed.forgotten);
+        observed.changed.append(&mut self.touched);
         observed
     }
 
-    pub(crate) fn live(&self) -> Nodes {
-        views(self.in_state(PeerState::Live))
+    fn named<'a>(&'a self, names: &'a BTreeSet<NodeId>) -> impl Iterator<Item = &'a Peer> {
+        names.iter().filter_map(|name| self.peers.get(name))
     }
 
-    /// Returns the peers whose members get messages.
-    pub(crate) fn routed(&self) -> Nodes {
-        views(self.peers.values().filter(|peer| peer.is_routed()))
+    /// The caller must not change what [`change`](Self::change) keeps track of.
+    fn get_mut(&mut self, run: &NodeRun) -> Option<&mut Peer> {
+        self.peers
+            .get_mut(&run.node)
+            .filter(|peer| peer.run == *run)
     }
 
-    /// Returns the peers that are down, and whose hold is not over.
-    pub(crate) fn held(&self) -> BTreeSet<NodeRun> {
-        let held = self.peers.values().filter(|peer| peer.held_until.is_some());
-        held.map(|peer| peer.run.clone()).collect()
-    }
-
-    /// Returns the peers that are not live, sorted by name. One that is known only from its changes is
-    /// about to come up, and left out.
-    pub(crate) fn gone(&self) -> Vec<NodeSummary> {
-        let peers = self.peers.values();
-        let gone = peers.filter(|peer| peer.state != PeerState::Live && peer.version > 0);
-        gone.map(|peer| NodeSummary {
-            run: peer.run.clone(),
-            is_self: false,
-            live: false,
-            left: peer.state == PeerState::Left,
-            door: Arc::clone(&peer.view.door),
-        })
-        .collect()
-    }
-
-    /// Records one node. Returns false if it is outdated and must not be kept.
-    fn observe_one(
-        &mut self,
-        seen: &ObservedNode,
-        is_live: bool,
-        now: Instant,
-        observed: &mut Observed,
-    ) -> bool {
-        let hold = self.hold;
-        let Some(peer) = self.get_or_add(&seen.run, now) else {
-            return false;
-        };
-        let was_unknown = peer.version == 0;
-        // Once gossip has forgotten a state, another node can bring back an older version of it.
-        if seen.version > peer.version || peer.lacks_buckets(seen) {
-            observed.changed = true;
-            observed.malformed += peer.apply(seen, now);
+    /// Adds a peer in the place of its earlier incarnation, unless this or a later one is known.
+    fn add(&mut self, run: &NodeRun, now: Instant) {
+        let known = self.peers.get(&run.node);
+        if known.is_none_or(|known| known.run != *run && known.run.incarnation <= run.incarnation) {
+            self.remove(&run.node);
+            self.peers
+                .insert(run.node.clone(), Peer::new(run.clone(), now));
         }
-        let has_turned = peer.set_live(is_live && !seen.is_revoked, hold, now);
-        if peer.state == PeerState::Left || seen.is_revoked {
-            observed.changed |= peer.held_until.take().is_some();
+    }
+
+    fn remove(&mut self, name: &NodeId) -> Option<Peer> {
+        self.touch(name);
+        let peer = self.peers.remove(name)?;
+        if peer.state == PeerState::Live {
+            self.summary = self.summary.without(&peer.run, peer.version);
         }
-        observed.changed |= has_turned;
-        let has_come_up = has_turned && peer.state == PeerState::Live;
-        observed.has_returned |= has_come_up && peer.has_been_live;
-        peer.has_been_live |= has_come_up;
-        let is_met = peer.version > 0 && (was_unknown || has_come_up);
-        if is_met && peer.state != PeerState::Left {
-            observed.met.push(peer.run.clone());
+        for names in [&mut self.down, &mut self.left, &mut self.of_release_0_4] {
+            names.remove(name);
         }
-        let state = peer.state;
-        self.book.record(&seen.run, state);
-        true
+        Some(peer)
+    }
+
+    /// Changes a peer, and updates the summary, the sets of names and the address book.
+    fn change<T>(&mut self, run: &NodeRun, change: impl FnOnce(&mut Peer) -> T) -> Option<T> {
+        let peer = self
+            .peers
+            .get_mut(&run.node)
+            .filter(|peer| peer.run == *run)?;
+        let shown_version = |peer: &Peer| (peer.state == PeerState::Live).then_some(peer.version);
+        let before = shown_version(peer);
+        let result = change(peer);
+        peer.release_members();
+        let after = shown_version(peer);
+        if before != after {
+            self.summary =
+                before.map_or(self.summary, |version| self.summary.without(run, version));
+            self.summary = after.map_or(self.summary, |version| self.summary.with(run, version));
+        }
+        let is_of_release_0_4 = peer.version > 0 && !peer.view.numbers_changes;
+        for (names, is_member) in [
+            (&mut self.down, peer.state == PeerState::Down),
+            (&mut self.left, peer.state == PeerState::Left),
+            (&mut self.of_release_0_4, is_of_release_0_4),
+        ] {
+            match is_member {
+                true => names.insert(run.node.clone()),
+                false => names.remove(&run.node),
+            };
+        }
+        let is_refused = peer.is_revoked && peer.state == PeerState::Down;
+        self.book.record(
+            run,
+            if is_refused {
+                PeerState::Revoked
+            } else {
+                peer.state
+            },
+        );
+        Some(result)
+    }
+
+    fn end_holds(&mut self, now: Instant) {
+        let holds = self
+            .named(&self.down)
+            .filter_map(|peer| Some((peer.run.clone(), peer.held_until?)));
+        for (run, until) in holds.collect::<Vec<_>>() {
+            if now >= until {
+                self.change(&run, |peer| peer.held_until = None);
+                self.touch(&run.node);
+            } else {
+                self.wake_at(until);
+            }
+        }
+    }
+
+    /// Forgets the peers that have been absent for too long, and the oldest of those that are too many.
+    fn forget(&mut self, now: Instant, forgotten: &mut Vec<NodeRun>) {
+        let mut deadlines = Vec::new();
+        for (names, count_max, bytes_max) in [
+            (&self.down, DOWN_MAX, DOWN_BYTES_MAX),
+            (&self.left, LEFT_MAX, LEFT_BYTES_MAX),
+        ] {
+            let unused = self
+                .named(names)
+                .filter(|peer| !peer.is_routed() && !peer.has_open_stream());
+            let mut unused: Vec<_> = unused.collect();
+            unused.sort_by_key(|peer| Reverse(peer.turned_at));
+            let mut bytes = 0;
+            for (count, peer) in (1..).zip(unused) {
+                bytes += peer.state_bytes;
+                let kept = match peer.has_been_live || peer.state == PeerState::Left {
+                    _ if count > count_max || bytes > bytes_max => KEPT_MIN,
+                    true => self.grace,
+                    false => RECENT_FOR,
+                };
+                deadlines.push((peer.run.node.clone(), peer.turned_at + kept.min(self.grace)));
+            }
+        }
+        for (name, deadline) in deadlines {
+            if now < deadline {
+                self.wake_at(deadline);
+            } else if let Some(peer) = self.remove(&name) {
+                // Only peers have told of it. They tell again if it runs.
+                if !peer.has_been_live && peer.state == PeerState::Down {
+                    self.book.remove(&name);
+                }
+                forgotten.push(peer.run);
+            }
+        }
+    }
+
+    fn wake_at(&mut self, at: Instant) {
+        self.due_at = Some(self.due_at.map_or(at, |due| due.min(at)));
     }
 
     /// Records another incarnation of this node. Returns its number if it is later
@@ -278,277 +454,47 @@ impl Peers {
     }
 }
 
-fn views<'a>(peers: impl Iterator<Item = &'a Peer>) -> Nodes {
-    let named = peers.map(|peer| (peer.run.node.clone(), Arc::clone(&peer.view)));
-    named.collect()
+/// Applies a peer's state, and whether it is live. A peer that goes down is held for `hold`.
+fn observe_peer(
+    peer: &mut Peer,
+    seen: &ObservedNode,
+    (is_live, hold): (bool, Duration),
+    now: Instant,
+    observed: &mut Observed,
+) {
+    let was_unknown = peer.version == 0;
+    let has_news = seen.version > peer.version || peer.lacks_buckets(seen);
+    if has_news {
+        observed.malformed += peer.apply(seen, now);
+    }
+    peer.is_revoked = seen.is_revoked;
+    let has_turned = peer.set_live(is_live, hold, now);
+    let has_ended = peer.state == PeerState::Left || peer.is_revoked;
+    let is_released = peer.held_until.take_if(|_| has_ended).is_some();
+    if has_news || has_turned || is_released {
+        observed.changed.insert(peer.run.node.clone());
+    }
+    let has_come_up = has_turned && peer.state == PeerState::Live;
+    observed.has_returned |= has_come_up && peer.has_been_live;
+    peer.has_been_live |= has_come_up;
+    if (was_unknown || has_come_up) && !has_ended {
+        observed.met.push(peer.run.clone());
+    }
+}
+
+fn is_recent(peer: &Peer, now: Instant) -> bool {
+    match peer.state {
+        PeerState::Down => now < peer.turned_at + RECENT_FOR,
+        state => state == PeerState::Live,
+    }
 }
 
 const RECENT_FOR: Duration = Duration::from_secs(60);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::bucket::Bucket;
-    use crate::bucket::packed::pack;
-    use crate::config::BUCKET_BYTES_MAX;
-    use crate::members::entry::MemberEntry;
-    use crate::wire::keys::{BUCKETS_KEY, LEFT_KEY, bucket_key};
-    use crate::{MemberId, Pattern, Profile, Scope};
-
-    fn peers() -> Peers {
-        Peers::new(&Config::default(), run("n0", 5, 1))
-    }
-
-    fn run(name: &str, incarnation: u64, host: u8) -> NodeRun {
-        let addr = ([10, 0, 0, host], 1).into();
-        NodeRun::new(NodeId::parse(name).unwrap(), incarnation.into(), addr)
-    }
-
-    fn observed_node(name: &str, incarnation: u64, version: u64) -> ObservedNode {
-        ObservedNode {
-            run: run(name, incarnation, 2),
-            heartbeat: version,
-            is_revoked: false,
-            version,
-            changes: vec![bucket_value("a"), (BUCKETS_KEY.into(), "1".into())],
-            has_buckets: true,
-        }
-    }
-
-    fn bucket_value(topic: &str) -> (String, String) {
-        let mut bucket = Bucket::default();
-        let membership = MemberEntry::new(MemberId::from_bytes([1; 16]), Profile::default());
-        let pattern = Pattern::parse(topic).unwrap();
-        bucket.join(&Scope::default(), &pattern, membership);
-        (bucket_key(0), pack(&bucket, |_| 0))
-    }
-
-    fn topics(peers: &Peers) -> Vec<(String, u64, Vec<String>)> {
-        let live = peers.live().into_iter();
-        live.map(|(_, node)| {
-            let topics = node
-                .members
-                .topics()
-                .map(|(topic, _)| topic.pattern.to_string());
-            (
-                node.run.node.to_string(),
-                node.run.incarnation.get(),
-                topics.collect(),
-            )
-        })
-        .collect()
-    }
-
-    fn is(node: &str, incarnation: u64, topic: &str) -> Vec<(String, u64, Vec<String>)> {
-        vec![(node.into(), incarnation, vec![topic.into()])]
-    }
-
-    #[test]
-    fn only_the_newest_incarnation_counts_from_then_on() {
-        let (mut peers, now) = (peers(), Instant::now());
-        assert!(
-            peers
-                .observe(vec![observed_node("n1", 2, 2)], up, now)
-                .changed
-        );
-        assert_eq!(topics(&peers), is("n1", 2, "a"));
-        assert!(
-            !peers
-                .observe(vec![observed_node("n1", 2, 2)], up, now)
-                .changed
-        );
-        let unheard = observed_node("n1", 3, 2);
-        assert!(peers.observe(vec![unheard], down, now).changed);
-        assert_eq!(topics(&peers), []);
-        assert!(peers.observe(vec![], up, now).changed);
-        assert!(
-            !peers
-                .observe(vec![observed_node("n1", 2, 9)], up, now)
-                .changed
-        );
-        assert_eq!((topics(&peers), peers.gone()), (vec![], vec![]));
-        assert!(
-            peers
-                .observe(vec![observed_node("n1", 3, 3)], up, now)
-                .changed
-        );
-        assert_eq!(topics(&peers), is("n1", 3, "a"));
-    }
-
-    #[test]
-    fn this_node_is_never_its_own_peer() {
-        let mut peers = peers();
-        for incarnation in [4, 5, 6] {
-            let observed = peers.observe(
-                vec![observed_node("n0", incarnation, 2)],
-                up,
-                Instant::now(),
-            );
-            assert_eq!(observed, Observed::default());
-        }
-        assert_eq!((topics(&peers), peers.gone()), (vec![], vec![]));
-    }
-
-    #[test]
-    fn a_later_run_of_this_node_counts_once_it_has_ended() {
-        let (mut peers, start) = (peers(), Instant::now());
-        let mut see = |incarnation, heartbeat, ms| {
-            let seen = ObservedNode {
-                heartbeat,
-                ..observed_node("n0", incarnation, 2)
-            };
-            let now = start + Duration::from_millis(ms);
-            peers.observe(vec![seen], up, now).outdated_by
-        };
-        assert_eq!(see(4, 1, 0), None);
-        assert_eq!(see(4, 1, 5_000), None);
-        assert_eq!(see(9, 1, 5_100), None);
-        assert_eq!(see(9, 2, 6_000), None, "it lives");
-        assert_eq!(see(9, 2, 7_900), None);
-        assert_eq!(see(9, 2, 8_000), Some(9.into()));
-    }
-
-    #[test]
-    fn malformed_value_is_counted_and_keeps_the_previous_state() {
-        let (mut peers, now) = (peers(), Instant::now());
-        peers.observe(vec![observed_node("n1", 1, 2)], up, now);
-        let bad = [
-            ("b/0", "junk"),
-            ("b/0", &"x".repeat(BUCKET_BYTES_MAX + 1)),
-            ("b/1", ""),
-            ("b/", ""),
-            ("b/é", ""),
-            ("a/0", "junk"),
-            ("a/", ""),
-            ("buckets", "2"),
-            ("buckets", "-1"),
-            ("clients", "nowhere"),
-        ];
-        for (version, (key, value)) in (3..).zip(bad) {
-            let changes = vec![(key.into(), value.into())];
-            let seen = ObservedNode {
-                changes,
-                ..observed_node("n1", 1, version)
-            };
-            assert_eq!(
-                peers.observe(vec![seen], up, now).malformed,
-                1,
-                "{key} {value}"
-            );
-            assert_eq!(topics(&peers), is("n1", 1, "a"));
-        }
-        let changes = vec![bucket_value("b"), ("future".into(), "?".into())];
-        let seen = ObservedNode {
-            changes,
-            ..observed_node("n1", 1, 99)
-        };
-        assert_eq!(peers.observe(vec![seen], up, now).malformed, 0);
-        assert_eq!(topics(&peers), is("n1", 1, "b"));
-    }
-
-    #[test]
-    fn repaired_value_lets_later_versions_be_shown() {
-        let (mut peers, now) = (peers(), Instant::now());
-        let junk = (bucket_key(0), "junk".to_owned());
-        let unrelated = ("future".to_owned(), "?".to_owned());
-        let mut shown = |version, change| {
-            let seen = ObservedNode {
-                changes: vec![change],
-                ..observed_node("n1", 1, version)
-            };
-            peers.observe(vec![seen], up, now);
-            peers.live().values().next().unwrap().version
-        };
-        assert_eq!(shown(2, (BUCKETS_KEY.into(), "1".into())), 2);
-        assert_eq!(shown(3, junk), 2);
-        assert_eq!(shown(4, unrelated), 2, "the bucket is still malformed");
-        assert_eq!(shown(5, bucket_value("a")), 5);
-    }
-
-    #[test]
-    fn a_node_that_left_is_down_at_once_and_for_good() {
-        let (mut peers, now) = (peers(), Instant::now());
-        peers.observe(vec![observed_node("n1", 1, 2)], up, now);
-        let changes = vec![(LEFT_KEY.into(), "1".into())];
-        let left = ObservedNode {
-            changes,
-            ..observed_node("n1", 1, 3)
-        };
-        assert!(peers.observe(vec![left], up, now).changed);
-        assert_eq!(topics(&peers), []);
-        assert!(!peers.gone()[0].live);
-        peers.observe(vec![observed_node("n1", 1, 4)], up, now);
-        assert_eq!(topics(&peers), []);
-        peers.observe(vec![observed_node("n1", 2, 1)], up, now);
-        assert_eq!(topics(&peers), is("n1", 2, "a"));
-    }
-
-    /// Returns peers with a hold of 10 s, of which `n1` has just gone down, and the time.
-    fn with_held_peer() -> (Peers, Instant) {
-        let (mut peers, mut now) = (peers(), Instant::now());
-        peers.hold = Duration::from_secs(10);
-        peers.observe(vec![observed_node("n1", 1, 2)], up, now);
-        assert!(peers.held().is_empty());
-        now += ROUND;
-        peers.observe(vec![observed_node("n1", 1, 2)], down, now);
-        assert_eq!(peers.held().len(), 1);
-        (peers, now)
-    }
-
-    fn up(_: &NodeRun) -> bool {
-        true
-    }
-
-    fn down(_: &NodeRun) -> bool {
-        false
-    }
-
-    const ROUND: Duration = Duration::from_millis(250);
-
-    #[test]
-    fn silent_peer_is_held_for_the_hold_even_if_gossip_forgets_it() {
-        let (mut peers, now) = with_held_peer();
-        assert!(
-            !peers
-                .observe(vec![], down, now + Duration::from_secs(9))
-                .changed
-        );
-        assert_eq!(peers.held().len(), 1);
-        assert!(
-            peers
-                .observe(vec![], down, now + Duration::from_secs(10))
-                .changed
-        );
-        assert!(peers.held().is_empty());
-    }
-
-    #[test]
-    fn live_peer_that_gossip_forgets_goes_down_after_its_silence_and_is_held() {
-        let (mut peers, mut now) = (peers(), Instant::now());
-        peers.hold = Duration::from_secs(10);
-        peers.observe(vec![observed_node("n1", 1, 2)], up, now);
-        assert!(!peers.observe(vec![], up, now).changed);
-        now += ROUND;
-        peers.observe(vec![], down, now);
-        assert_eq!((peers.live().len(), peers.held().len()), (0, 1));
-    }
-
-    #[test]
-    fn hold_ends_when_the_peer_returns_restarts_leaves_or_is_revoked() {
-        let left = ObservedNode {
-            version: 3,
-            changes: vec![(LEFT_KEY.into(), "1".into())],
-            ..observed_node("n1", 1, 2)
-        };
-        let revoked = ObservedNode {
-            is_revoked: true,
-            ..observed_node("n1", 1, 2)
-        };
-        let (returned, restarted) = (observed_node("n1", 1, 2), observed_node("n1", 2, 2));
-        for seen in [returned, restarted, left, revoked] {
-            let (mut peers, now) = with_held_peer();
-            assert!(peers.observe(vec![seen], up, now + ROUND).changed);
-            assert!(peers.held().is_empty());
-        }
-    }
-}
+/// The most peers that are remembered as down, and the most memory for their gossip states.
+const DOWN_MAX: usize = 2_048;
+const DOWN_BYTES_MAX: usize = 32 << 20;
+/// The same for peers that have left.
+const LEFT_MAX: usize = 256;
+const LEFT_BYTES_MAX: usize = 4 << 20;
+/// Peers beyond these limits stay for this long, so that all watchers learn how they have ended.
+const KEPT_MIN: Duration = Duration::from_secs(5);

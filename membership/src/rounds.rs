@@ -23,11 +23,9 @@ use crate::config::Config;
 use crate::contact::Contact;
 use crate::health::{Health, PROBES_MAX, Status};
 use crate::links::Links;
-use crate::peers::address_book::PeerState;
-use crate::peers::observe::chitchat_id;
-use crate::peers::peer::ObservedNode;
+use crate::peers::peer::{ObservedNode, Peer};
 use crate::peers::{Observed, Peers};
-use crate::rounds::heartbeat_gossip::HeartbeatGossip;
+use crate::rounds::heartbeat_gossip::{HeartbeatGossip, PARTNERS};
 use crate::rounds::repair_schedule::RepairSchedule;
 use crate::stats::Pause;
 use crate::wire::heartbeat::HeartbeatSource;
@@ -43,8 +41,6 @@ pub(crate) struct Rounds {
     heartbeat: Option<HeartbeatSource>,
     heartbeat_gossip: HeartbeatGossip,
     rng: StdRng,
-    /// The summary of the peers in the view.
-    summary: Summary,
     repairs: RepairSchedule,
     /// The intervals since the last probe of the neighbour. A large cluster probes more rarely.
     ticks: u32,
@@ -56,6 +52,9 @@ pub(crate) struct Rounds {
     pub(crate) pull_at: Option<Instant>,
     /// The time from which on the node may look for all peers that are down.
     next_search: Instant,
+    /// The time between two exchanges that no difference has caused, and when the next ones are due.
+    routine_pause: Duration,
+    next_routine: Instant,
     /// Whether a peer without a link has shown that it runs, since the gossip task last took this flag.
     pub(crate) has_unlinked_peer: bool,
 }
@@ -87,12 +86,14 @@ impl Rounds {
         mut rng: StdRng,
         now: Instant,
     ) -> Self {
+        let routine_pause = config.dead_node_grace.get() / ROUTINES_IN_GRACE;
         Self {
+            routine_pause,
+            next_routine: now + routine_pause,
             interval: config.interval.get(),
             health: Health::new(config, local_run, now),
             heartbeat,
             heartbeat_gossip: HeartbeatGossip::new(config),
-            summary: Summary::default(),
             repairs: RepairSchedule::new(now),
             ticks: 0,
             rejoins: rng.random::<u16>().into(),
@@ -109,8 +110,8 @@ impl Rounds {
         self.health.tolerance.last_pause
     }
 
-    /// Asks for the gossip state to be read. That takes time in proportion to the cluster, so it
-    /// waits for more news if it has just been read, and longer while the node is slow.
+    /// Asks for the gossip state to be read. Each new view makes work in proportion to the cluster for those
+    /// who watch it, so the node waits for more news if it has just been read, and longer while the node is slow.
     pub(crate) fn request_pull(&mut self) {
         let tolerance = &self.health.tolerance;
         let pause = (PULL_PAUSE_PER_NODE * tolerance.nodes).mul_f64(tolerance.slowness());
@@ -137,18 +138,18 @@ impl Round<'_> {
         let rounds = &mut *self.rounds;
         let is_linked = |run| self.links.is_some_and(|links| links.is_linked(run));
         let needs_heartbeats = self.links.is_none();
+        let mut partners = Vec::new();
         if needs_heartbeats {
-            let partners = HeartbeatGossip::partners(self.peers, &mut rounds.rng);
-            let digests = partners.into_iter().map(|run| Outgoing::Digest(run.into()));
-            self.outgoing.extend(digests);
+            partners = HeartbeatGossip::partners(self.peers, &mut rounds.rng);
+        } else if self.now >= rounds.next_routine {
+            rounds.next_routine = self.now + rounds.routine_pause;
+            partners = self.peers.book.sample_live(PARTNERS, &mut rounds.rng);
         }
+        let digests = partners.into_iter().map(|run| Outgoing::Digest(run.into()));
+        self.outgoing.extend(digests);
         if needs_heartbeats
-            || self.now >= rounds.pulled_at + PULL_PAUSE_MAX
             || self.peers.needs_observing(self.now)
-            || self
-                .peers
-                .in_state(PeerState::Down)
-                .any(|peer| is_linked(&peer.run))
+            || self.peers.lost().any(|peer| is_linked(&peer.run))
         {
             rounds.request_pull();
         }
@@ -160,30 +161,40 @@ impl Round<'_> {
     pub(crate) fn rejoin(&mut self) {
         self.rounds.rejoins = self.rounds.rejoins.wrapping_add(1);
         self.knock(self.peers.book.rejoin_candidates(self.rounds.rejoins));
+        // A node that has left may have told only the others.
+        let is_overdue = |peer: &Peer| match peer.has_been_live {
+            true => self.now < peer.turned_at + ASKED_ABOUT_FOR,
+            false => self.now >= peer.turned_at + DIAL_TIME,
+        };
+        if self.peers.lost().any(is_overdue) && self.rounds.repairs.compare(false, self.now) {
+            let partner = self.peers.book.sample_live(1, &mut self.rounds.rng).pop();
+            self.outgoing
+                .extend(partner.map(|run| Outgoing::Digest(run.into())));
+        }
     }
 
-    /// Takes in the `nodes` in gossip, which are sorted by name, and when peers were last `heard`.
+    /// Takes in the states of some `nodes`, and when peers were last `heard`.
     pub(crate) fn observe(
         &mut self,
         nodes: Vec<ObservedNode>,
         heard: &[(NodeRun, Instant)],
     ) -> Observed {
-        self.ask_strangers(&nodes, heard);
         self.find_running(&nodes, heard);
         let rounds = &mut *self.rounds;
         let is_live = |run: &NodeRun| rounds.health.status(run) != Status::Down;
+        let live_before = self.peers.summary().nodes;
+        let names: Vec<_> = nodes.iter().map(|node| node.run.node.clone()).collect();
         let observed = self.peers.observe(nodes, is_live, self.now);
-        rounds.health.retain(|run| self.peers.is_shown(run));
-        let nodes = u32::try_from(1 + self.peers.recent(self.now).count()).unwrap_or(u32::MAX);
+        for name in names.iter().chain(&observed.changed) {
+            rounds.health.retain(name, |run| self.peers.is_shown(run));
+        }
+        let nodes = u32::try_from(1 + self.peers.count_recent(self.now)).unwrap_or(u32::MAX);
         rounds.health.tolerance.nodes = nodes;
         rounds.repairs.pause = rounds.interval * nodes / REPAIRING_NODES;
         rounds.pulled_at = self.now;
         rounds.pull_at = None;
-        if observed.changed {
-            let before = std::mem::replace(&mut rounds.summary, self.peers.summary());
-            if before.nodes != rounds.summary.nodes {
-                rounds.repairs.unsettle(self.now);
-            }
+        if self.peers.summary().nodes != live_before {
+            rounds.repairs.unsettle(self.now);
         }
         if observed.has_returned {
             self.search();
@@ -233,7 +244,8 @@ impl Round<'_> {
                 .map_or(Duration::ZERO, |links| links.round_trip(&run.node))
         };
         let review = rounds.health.review(owed_since, round_trip, self.now);
-        if !review.down.is_empty() {
+        for run in &review.down {
+            self.peers.touch(&run.node);
             rounds.pull_at = Some(self.now);
         }
         if !review.probes.is_empty() {
@@ -264,17 +276,6 @@ impl Round<'_> {
         }
     }
 
-    /// Sends a digest to each node that was heard since the last pull, but is not in gossip. chitchat
-    /// takes a node that it has forgotten back only with a new heartbeat.
-    fn ask_strangers(&mut self, nodes: &[ObservedNode], heard: &[(NodeRun, Instant)]) {
-        for (run, _) in heard.iter().filter(|(_, at)| *at > self.rounds.pulled_at) {
-            let position = nodes.binary_search_by(|node| node.run.node.cmp(&run.node));
-            if !position.is_ok_and(|index| nodes[index].run.incarnation >= run.incarnation) {
-                self.outgoing.push(Outgoing::Digest(run.clone().into()));
-            }
-        }
-    }
-
     /// Tells `Health` which of the nodes outside the view are running.
     fn find_running(&mut self, nodes: &[ObservedNode], heard: &[(NodeRun, Instant)]) {
         let heartbeats = &mut self.rounds.heartbeat_gossip;
@@ -284,8 +285,7 @@ impl Round<'_> {
                 .iter()
                 .for_each(|(run, at)| heartbeats.heard(run, *at));
         }
-        let with_state = nodes.iter().filter(|node| node.version > 0);
-        for node in with_state.filter(|node| !self.peers.is_shown(&node.run)) {
+        for node in nodes.iter().filter(|node| !self.peers.is_shown(&node.run)) {
             if self.links.is_some_and(|links| links.is_linked(&node.run))
                 || heartbeats.shows_life(&node.run, self.now)
             {
@@ -296,20 +296,18 @@ impl Round<'_> {
 
     /// Passes an indirect probe on as its witness, or takes it as its target.
     fn receive_indirect(&mut self, from: &NodeRun, probe: &IndirectProbe) {
-        let origin = self
+        let origin = probe.origin.clone();
+        if self
             .peers
-            .get(&probe.origin.node_id)
-            .map(|peer| peer.run.clone());
-        let Some(origin) = origin.filter(|run| chitchat_id(run) == probe.origin) else {
+            .get(origin.node.as_str())
+            .is_none_or(|peer| peer.run != origin)
+        {
             return;
-        };
+        }
         if origin == *from {
             self.send_indirect(&probe.target, probe);
         } else if probe.target == self.peers.local_run().node {
-            if self
-                .peers
-                .record_witnessed(&origin.node, probe.heartbeat.count)
-            {
+            if self.peers.record_witnessed(&origin, probe.heartbeat.count) {
                 self.rounds
                     .health
                     .witnessed(&origin, from.clone(), self.now);
@@ -327,8 +325,8 @@ impl Round<'_> {
     /// Notes if a peer that is running has had no link for longer than a dial takes.
     fn check_link(&mut self, run: &NodeRun) {
         let is_linked = self.links.is_some_and(|links| links.is_linked(run));
-        if let Some(peer) = self.peers.get_mut(run).filter(|_| !is_linked) {
-            let since = *peer.unlinked_since.get_or_insert(self.now);
+        if !is_linked {
+            let since = self.peers.record_unlinked(run, self.now);
             self.rounds.has_unlinked_peer |= self.now >= since + DIAL_TIME;
         }
     }
@@ -350,7 +348,7 @@ impl Round<'_> {
             self.probe([from], Vec::new());
         } else if theirs.nodes > ours.nodes {
             self.search();
-            let down = self.peers.in_state(PeerState::Down);
+            let down = self.peers.lost();
             let down = down.map(|peer| peer.run.node.clone());
             for name in down.sample(&mut self.rounds.rng, PROBES_MAX) {
                 self.probe_through(&from.node, &name, false);
@@ -362,7 +360,7 @@ impl Round<'_> {
     fn search(&mut self) {
         if self.now >= self.rounds.next_search {
             self.rounds.next_search = self.now + SEARCH_PAUSE;
-            let down = self.peers.in_state(PeerState::Down);
+            let down = self.peers.lost();
             let mut down: Vec<_> = down.map(|peer| peer.run.clone()).collect();
             down.shuffle(&mut self.rounds.rng);
             self.knock(down);
@@ -371,7 +369,7 @@ impl Round<'_> {
 
     fn summary(&self) -> Summary {
         let local_run = self.peers.local_run();
-        self.rounds.summary.with(local_run, self.version)
+        self.peers.summary().with(local_run, self.version)
     }
 
     fn probe_message(&self, suspects: Vec<NodeId>) -> Bytes {
@@ -400,7 +398,7 @@ impl Round<'_> {
     fn probe_through(&mut self, witness: &NodeId, target: &NodeId, is_answer: bool) {
         if let Some(heartbeat) = &mut self.rounds.heartbeat {
             let probe = IndirectProbe {
-                origin: chitchat_id(self.peers.local_run()),
+                origin: self.peers.local_run().clone(),
                 heartbeat: heartbeat.next(self.now),
                 target: target.clone(),
                 is_answer,
@@ -422,7 +420,10 @@ impl Round<'_> {
 const REPAIRING_NODES: u32 = 4;
 /// A link that is missing for no longer than this is not worth a checkpoint.
 const DIAL_TIME: Duration = Duration::from_millis(500);
+/// How long after a peer has gone down the node asks others whether it has left.
+const ASKED_ABOUT_FOR: Duration = Duration::from_secs(2);
 const SEARCH_PAUSE: Duration = Duration::from_secs(5);
 const PULL_PAUSE_PER_NODE: Duration = Duration::from_micros(250);
-/// Nothing else tells a node that gossip has forgotten a peer.
-const PULL_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Release 0.4 forgets a node whose heartbeat it does not see advance within the grace. These exchanges also
+/// bring the departures that a node has missed.
+const ROUTINES_IN_GRACE: u32 = 12;

@@ -27,7 +27,7 @@ pub struct Stats {
     pub values_malformed: u64,
     /// Updates that this node sent to its peers without waiting for a gossip round.
     pub eager_rounds: u64,
-    /// Restarts of gossip after a failure.
+    /// Always 0. Earlier releases restarted gossip after a failure.
     pub restarts: u64,
     /// Live nodes, including this one.
     pub nodes_live: usize,
@@ -63,11 +63,14 @@ pub(crate) struct Counters {
     pub(crate) faults: [AtomicU64; Fault::ALL.len()],
     pub(crate) values_malformed: AtomicU64,
     pub(crate) eager_rounds: AtomicU64,
-    pub(crate) restarts: AtomicU64,
     pub(crate) last_pause: Mutex<Option<Pause>>,
 }
 
 impl Counters {
+    pub(crate) fn add_faults(&self, fault: Fault, times: u64) {
+        self.faults[fault as usize].fetch_add(times, Relaxed);
+    }
+
     /// Returns the faults found so far.
     pub(crate) fn faults(&self) -> Faults {
         Faults::count(|fault| self.faults[fault as usize].load(Relaxed))

@@ -104,7 +104,13 @@ pub struct NodeSummary {
 impl NodeSummary {
     /// Whether one of these nodes has this name, and has announced its departure.
     pub(crate) fn has_left(nodes: &[Self], name: &NodeId) -> bool {
-        nodes.iter().any(|node| node.left && node.run.node == *name)
+        Self::find(nodes, name).is_some_and(|node| node.left)
+    }
+
+    /// Searches nodes that are sorted by name.
+    fn find<'a>(nodes: &'a [Self], name: &NodeId) -> Option<&'a Self> {
+        let at = nodes.binary_search_by_key(&name, |node| &node.run.node);
+        nodes.get(at.ok()?)
     }
 }
 
@@ -159,7 +165,7 @@ impl View {
         if let Some(live) = self.remote.get(node) {
             return Some((live.run.incarnation, true));
         }
-        let gone = self.gone.iter().find(|gone| gone.run.node == *node)?;
+        let gone = NodeSummary::find(&self.gone, node)?;
         Some((gone.run.incarnation, false))
     }
 
@@ -408,6 +414,14 @@ impl View {
     pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<NodeView>> {
         std::iter::once(&self.local).chain(self.remote.values())
     }
+}
+
+/// Adds, replaces or removes a node.
+pub(crate) fn set_node(nodes: &mut Nodes, name: &NodeId, node: Option<Arc<NodeView>>) {
+    match node {
+        Some(node) => nodes.insert(name.clone(), node),
+        None => nodes.remove(name),
+    };
 }
 
 fn shown(node: &NodeView, entry: &MemberEntry) -> Member {

@@ -1,5 +1,6 @@
 //! The formats of gossip: chitchat's messages, the keys of a node's state, signed records,
-//! delegated keys, heartbeat tokens and probes. Also the format of the changes that a node sends directly.
+//! delegated keys, heartbeat tokens, ranges of names, probes and refusals. Also the format of the changes
+//! that a node sends directly.
 //!
 //! The parsers bound every count and length, and never panic on the bytes of a peer. Nothing here
 //! sends a message or decides whether to accept one: the [`guard`](crate::guard) decides that.
@@ -12,7 +13,16 @@ pub(crate) mod heartbeat;
 pub(crate) mod indirect_probe;
 pub(crate) mod keys;
 pub(crate) mod message_error;
-pub(crate) mod outgoing;
+pub(crate) mod name_range;
 pub(crate) mod probe;
 pub(crate) mod reader;
+pub(crate) mod refusal;
 pub(crate) mod signed_record;
+
+use chitchat::{ChitchatId, Serializable};
+use tidings_identity::NodeRun;
+
+/// Encodes an incarnation of a node.
+fn write_run(run: &NodeRun, to: &mut Vec<u8>) {
+    ChitchatId::new(run.node.as_str(), run.incarnation.get(), run.addr).serialize(to);
+}

@@ -159,7 +159,7 @@ pub mod kept {
 ///
 /// Start at [`Node::stats`], [`Node::links`] and [`Node::trace`].
 pub mod monitoring {
-    pub use tidings_membership::Fault as GossipFault;
+    pub use tidings_membership::{Fault as GossipFault, Limit as MembershipLimit, ReachedLimit};
     pub use tidings_transport::{
         Carried, Checkup, Diagnosis, LinkInfo, LinkNumber, LinkPath, LinkUp, MissingLink,
         OpenPorts, PeerCheckup, SOCKET_BUFFER_BYTES, Verdict,

@@ -33,8 +33,8 @@ use std::time::Duration;
 
 use tidings_identity::{ClusterName, Identity, Incarnation, NodeId, Revocations, Validity};
 use tidings_membership::{
-    DescribeError, GossipError, Member, NodeSummary, Pattern, Scope, Topic, TopicInfo, TopicRecord,
-    TopicSummary, View, Watch, WatchFilter,
+    DescribeError, GossipError, Member, NodeSummary, Pattern, ReachedLimit, Scope, Topic,
+    TopicInfo, TopicRecord, TopicSummary, View, Watch, WatchFilter,
 };
 use tidings_transport::{Checkup, LinkInfo, Net, Transport};
 use tokio::sync::{OnceCell, Semaphore};
@@ -344,6 +344,12 @@ impl Node {
     /// Returns `None` for a node on its own.
     pub async fn check_up(&self) -> Option<Checkup> {
         Some(self.transport()?.check_up().await)
+    }
+
+    /// Returns the limits on subscriptions and gossip that this node has reached in the last five minutes, and
+    /// those because of which a peer has refused something of this node.
+    pub fn reached_limits(&self) -> Vec<ReachedLimit> {
+        self.inner.sessions.membership.reached_limits()
     }
 
     /// Returns what the node has done since it started.

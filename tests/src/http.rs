@@ -133,6 +133,17 @@ impl Http {
         Ok(Metrics::parse(&self.get("/metrics").await?.text().await?))
     }
 
+    /// Reads the overviews for the dashboard until one has this text, and returns all that it has read.
+    pub async fn overview_with(&self, text: &str) -> Result<String> {
+        let mut answer = self.get("/v1/overview").await?;
+        let mut read = String::new();
+        while !read.contains(text) || !read.ends_with("\n\n") {
+            let chunk = answer.chunk().await?.context("the overviews have ended")?;
+            read.push_str(&String::from_utf8_lossy(&chunk));
+        }
+        Ok(read)
+    }
+
     /// Returns the status code of a GET request.
     pub async fn status(&self, path: &str) -> Result<u16> {
         let answer = self

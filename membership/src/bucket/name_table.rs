@@ -84,7 +84,7 @@ impl NameTable {
         Ok(())
     }
 
-    fn page(&self, page: usize) -> String {
+    pub(crate) fn page(&self, page: usize) -> String {
         let mut bytes = vec![FORMAT];
         for name in self.0.iter().skip(page * PAGE_NAMES).take(PAGE_NAMES) {
             let name = name.as_ref().map_or("", AgentName::as_str);

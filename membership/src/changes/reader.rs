@@ -192,13 +192,12 @@ impl PeerCopy {
         for change in changes {
             target.footprint.apply(&mut target.members, change);
         }
-        let is_small = target.footprint.bytes() <= PEER_BYTES_MAX;
         // Only the larger copy counts, so that there is always room to replace the members with fewer.
         let copies = [&self.complete].into_iter().chain(&self.snapshot);
         let bytes = copies
             .map(|copy| copy.footprint.bytes())
             .fold(0, usize::max);
-        let reservation = self.reservation.as_mut().filter(|_| is_small);
+        let reservation = self.reservation.as_mut();
         let has_room = reservation.is_some_and(|reservation| reservation.resize(bytes));
         has_room.then_some(()).ok_or(ChangeError::Room)
     }
@@ -209,7 +208,3 @@ impl From<DecodeError> for ChangeError {
         Self::Malformed(error.to_string())
     }
 }
-
-/// The most bytes that the memberships of one peer may count. An honest node needs less than half,
-/// but differences may add new members before they remove the old ones.
-const PEER_BYTES_MAX: usize = 8 << 20;

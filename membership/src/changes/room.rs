@@ -2,9 +2,16 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The room for the memberships that all peers together have sent: [`BYTES_MAX`].
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Room(Arc<AtomicUsize>);
+use crate::config::Config;
+use crate::members::size::packed_bytes_max;
+
+/// The room for the memberships that all peers together have sent. A peer may grow only while it leaves
+/// as much free as it takes, so that no single peer keeps the others out.
+#[derive(Debug, Clone)]
+pub(crate) struct Room {
+    taken: Arc<AtomicUsize>,
+    bytes_max: usize,
+}
 
 /// The bytes that one peer's memberships take of the room, until this is dropped.
 #[derive(Debug)]
@@ -14,6 +21,13 @@ pub(crate) struct Reservation {
 }
 
 impl Room {
+    pub(crate) fn new(config: &Config) -> Self {
+        Self {
+            taken: Arc::default(),
+            bytes_max: packed_bytes_max(config.peer_memberships_bytes_max.get()),
+        }
+    }
+
     pub(crate) fn reserve_nothing(&self) -> Reservation {
         Reservation {
             room: self.clone(),
@@ -27,9 +41,13 @@ impl Reservation {
     pub(crate) fn resize(&mut self, bytes: usize) -> bool {
         let resize = |taken: usize| {
             let taken = taken - self.bytes + bytes;
-            (bytes <= self.bytes || taken <= BYTES_MAX).then_some(taken)
+            (bytes <= self.bytes || taken + bytes <= self.room.bytes_max).then_some(taken)
         };
-        let is_resized = self.room.0.fetch_update(Relaxed, Relaxed, resize).is_ok();
+        let is_resized = self
+            .room
+            .taken
+            .fetch_update(Relaxed, Relaxed, resize)
+            .is_ok();
         if is_resized {
             self.bytes = bytes;
         }
@@ -42,6 +60,3 @@ impl Drop for Reservation {
         self.resize(0);
     }
 }
-
-/// It holds about 35 nodes that are at their limit.
-const BYTES_MAX: usize = 128 << 20;

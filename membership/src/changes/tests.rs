@@ -1,6 +1,7 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use tidings_bounds::Count;
 
 use super::reader::{ChangeError, PeerCopy, Resumption};
 use super::room::Room;
@@ -31,7 +32,7 @@ impl Pair {
         Self {
             writer: ChangeWriter::new(Arc::clone(&views), 0),
             views,
-            copy: PeerCopy::new(Resumption::default(), &Room::default()),
+            copy: PeerCopy::new(Resumption::default(), &Room::new(&Config::default())),
             history: vec![Members::default()],
         }
     }
@@ -96,7 +97,7 @@ impl Pair {
                 members,
                 reservation,
             },
-            &Room::default(),
+            &Room::new(&Config::default()),
         );
         self.writer = ChangeWriter::new(Arc::clone(&self.views), after);
     }
@@ -192,7 +193,7 @@ fn messages_out_of_order_are_refused() {
         vec![end(5), end(4)],
         vec![end(u64::MAX)],
     ] {
-        let mut copy = PeerCopy::new(Resumption::default(), &Room::default());
+        let mut copy = PeerCopy::new(Resumption::default(), &Room::new(&Config::default()));
         let (last, others) = messages.split_last().unwrap();
         others
             .iter()
@@ -203,7 +204,10 @@ fn messages_out_of_order_are_refused() {
 
 #[test]
 fn peers_cannot_fill_the_memory() {
-    let room = Room::default();
+    let room = Room::new(&Config {
+        peer_memberships_bytes_max: Count::of::<20_000_000>(),
+        ..Config::default()
+    });
     let profile = with_large_metadata();
     let flood = |count: u64| {
         let (mut copy, mut encoder) = (
@@ -221,8 +225,9 @@ fn peers_cannot_fill_the_memory() {
     };
     assert!(matches!(flood(2_200), Err(ChangeError::Room)));
     let mut others = room.reserve_nothing();
-    assert!(others.resize(127 << 20));
-    assert!(matches!(flood(300), Err(ChangeError::Room)));
-    drop(others);
+    assert!(others.resize(7_000_000));
     assert!(flood(300).is_ok());
+    assert!(matches!(flood(1_000), Err(ChangeError::Room)));
+    drop(others);
+    assert!(flood(1_000).is_ok());
 }

@@ -1,11 +1,10 @@
 use std::collections::BTreeMap;
 
-use chitchat::ChitchatId;
-
-use crate::gossip::test_node::{cluster, identity};
+use crate::exchange::test_node::{cluster, identity};
 use crate::wire::gossip_message::{GossipMessage, NodeDelta};
 use crate::wire::keys::CERTIFICATE_KEY;
 use crate::wire::signed_record::{SignedContent, StateChecksum, text, write_chain};
+use tidings_identity::NodeRun;
 
 /// Signs the records in the fuzzer's messages, as a faulty node with a valid certificate would.
 /// The fuzzer cannot guess a signature, so no record would pass the guard otherwise.
@@ -15,7 +14,7 @@ use crate::wire::signed_record::{SignedContent, StateChecksum, text, write_chain
 #[derive(Default)]
 pub(super) struct SigningPeer {
     /// The version of each key that the messages have named, by node.
-    versions: BTreeMap<ChitchatId, BTreeMap<String, u64>>,
+    versions: BTreeMap<NodeRun, BTreeMap<String, u64>>,
 }
 
 impl SigningPeer {
@@ -27,11 +26,11 @@ impl SigningPeer {
         for changes in &mut message.delta {
             self.sign_changes(changes);
         }
-        message.write()
+        message.write(cluster().as_str())
     }
 
     fn sign_changes(&mut self, changes: &mut NodeDelta) {
-        let Some(Ok(n)) = changes.node.node_id.strip_prefix('n').map(str::parse) else {
+        let Some(Ok(n)) = changes.node.node.as_str().strip_prefix('n').map(str::parse) else {
             return;
         };
         let (cluster, signer) = (cluster(), identity(n).signer());

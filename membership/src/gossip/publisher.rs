@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tracing::warn;
 
 use crate::checkpoint::writer::CheckpointWriter;
 use crate::config::Config;
@@ -33,6 +32,8 @@ pub(crate) struct Publisher {
     unwritten: VecDeque<(String, String)>,
     /// Checkpoints are written until then, and withdrawn afterwards.
     wanted_until: Option<Instant>,
+    /// Whether this node has far more members than a checkpoint can hold, so that it writes none.
+    is_too_large: bool,
     /// When the budget has paid for all updates so far.
     paid_at: Instant,
     /// The same for the number of checkpoints.
@@ -52,6 +53,7 @@ impl Publisher {
             door: Arc::default(),
             unwritten: VecDeque::new(),
             wanted_until: None,
+            is_too_large: false,
             paid_at: now,
             checkpoints_paid_at: now,
             gathers_until: now,
@@ -61,15 +63,33 @@ impl Publisher {
     }
 
     /// Takes in whether somebody depends on checkpoints at present.
-    pub(crate) fn set_demand(&mut self, is_wanted: bool, now: Instant) {
+    pub(crate) fn set_demand(&mut self, is_wanted: bool, views: &ViewStore, now: Instant) {
         match is_wanted {
             true => self.wanted_until = Some(now + LINGER),
             false => _ = self.wanted_until.take_if(|until| *until <= now),
         }
+        self.is_too_large = self.wanted_until.is_some() && !views.fits_checkpoint();
     }
 
     pub(crate) fn writes_checkpoints(&self) -> bool {
-        self.wanted_until.is_some()
+        self.wanted_until.is_some() && !self.is_too_large
+    }
+
+    /// Whether a peer that depends on checkpoints lacks some members.
+    pub(crate) fn leaves_members_out(&self) -> bool {
+        self.is_too_large || self.checkpoint.left_out > 0
+    }
+
+    /// Whether no checkpoint is half written.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.unwritten.is_empty()
+    }
+
+    /// Writes these keys and texts before the rest of any checkpoint.
+    pub(crate) fn write_first(&mut self, texts: Vec<(String, String)>) {
+        texts
+            .into_iter()
+            .for_each(|text| self.unwritten.push_front(text));
     }
 
     /// Returns the number of the last change in the checkpoint, unless one is being written.
@@ -104,6 +124,7 @@ impl Publisher {
         now: Instant,
     ) -> Vec<(String, String)> {
         let view = views.snapshot();
+        self.is_too_large = self.wanted_until.is_some() && !views.fits_checkpoint();
         if self.unwritten.is_empty() && self.checkpoint.number != self.wanted_number(&view.local) {
             self.begin_checkpoint(views, &view.local);
             let paid_at = self.checkpoints_paid_at.clamp(now, now + BURST);
@@ -130,7 +151,6 @@ impl Publisher {
     }
 
     fn begin_checkpoint(&mut self, views: &ViewStore, local: &NodeView) {
-        let was_full = self.checkpoint.left_out > 0;
         self.unwritten = match self.wanted_number(local) {
             Some(number) => self
                 .checkpoint
@@ -138,15 +158,7 @@ impl Publisher {
             None => self.checkpoint.withdraw(),
         }
         .into();
-        let left_out = self.checkpoint.left_out;
-        views.set_checkpoint_full(left_out > 0);
-        if left_out > 0 && !was_full {
-            warn!(
-                left_out,
-                "some subscriptions do not fit into gossip, so peers of release 0.4 and peers without \
-                 a link lack them; further subscriptions are refused until they fit"
-            );
-        }
+        views.set_checkpoint_full(self.checkpoint.left_out > 0);
     }
 
     /// Returns the client listeners if they have changed, and otherwise one changed description.

@@ -30,6 +30,17 @@ impl SinkFeed {
         }
     }
 
+    pub(crate) fn known(&self) -> Nodes {
+        self.known.clone()
+    }
+
+    /// Whether the sink knows this incarnation.
+    pub(crate) fn has(&self, run: &NodeRun) -> bool {
+        self.known
+            .get(&run.node)
+            .is_some_and(|known| known.run == *run)
+    }
+
     /// Brings the sink up to date with these peers. `gone` says which of the others have left.
     pub(crate) async fn advance(&mut self, next: Nodes, gone: &[NodeSummary]) {
         let before = std::mem::replace(&mut self.known, next.clone());

@@ -1,6 +1,8 @@
 //! Divides many changes into updates that can be sent without a request. A longer update needs a
 //! round of gossip with each peer, in which it is compressed anew and often sent more than once.
 
+use crate::wire::gossip_message::UPDATE_BYTES_MAX;
+
 /// Returns how many of these keys and texts go into the next update: at least one.
 pub(super) fn texts_in_update(texts: &[(String, String)], is_signing_slow: bool) -> usize {
     let mut bytes = OVERHEAD_BYTES;
@@ -16,9 +18,6 @@ pub(super) fn texts_in_update(texts: &[(String, String)], is_signing_slow: bool)
     fitting.count().clamp(1, count_max)
 }
 
-/// The longest update sent without a request, in bytes. Receivers take a longer message for a
-/// truncated one.
-pub(super) const UPDATE_BYTES_MAX: usize = 16_000;
 /// More than the header of an update takes, or the version and the usual seal of one value.
 const OVERHEAD_BYTES: usize = 160;
 /// The number of records written at once if signatures take long. With an RSA key of 4,096 bits it

@@ -4,15 +4,11 @@ use std::future::pending;
 use std::time::Duration;
 
 use tidings_identity::RevocationWatch;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, sleep_until};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until};
 
 pub(super) async fn changed_in(revoked: &mut Option<RevocationWatch>) {
     match revoked {
-        Some(revoked) => {
-            revoked.changed().await;
-            // If another event cancels this wait, the next pull notices the revocation.
-            sleep(REVOKED_PAUSE).await;
-        }
+        Some(revoked) => revoked.changed().await,
         None => pending().await,
     }
 }
@@ -38,7 +34,3 @@ pub(super) async fn at(time: Option<Instant>) {
         None => pending().await,
     }
 }
-
-/// The delay before membership reacts to a revocation. Transport closes the links first
-/// and gives the peer the reason.
-const REVOKED_PAUSE: Duration = Duration::from_millis(50);

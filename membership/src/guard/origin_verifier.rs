@@ -12,19 +12,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
-use std::sync::Arc;
 use std::time::Duration;
 
-use chitchat::{ChitchatId, NodeState};
-use tidings_identity::{ClusterName, NodeRun, TrustError, VerifiedCertificate};
+use tidings_identity::{ClusterName, NodeId, NodeRun, TrustError, VerifiedCertificate};
 use tokio::time::Instant;
 
 use crate::credentials::{Credentials, Keyring};
 use crate::fault::Fault;
 use crate::guard::partial_states::PartialStates;
+use crate::states::{State, States};
 use crate::token_bucket::TokenBucket;
-use crate::wire::gossip_message::{DigestEntry, GossipMessage, MessageKind, NodeDelta, Value};
-use crate::wire::heartbeat::{HeartbeatCheck, HeartbeatVerifier};
+use crate::wire::gossip_message::{DigestEntry, GossipMessage, NodeDelta, Value};
+use crate::wire::heartbeat::{Heartbeat, HeartbeatCheck, HeartbeatVerifier};
 use crate::wire::keys::{CERTIFICATE_KEY, PULSE_KEY};
 use crate::wire::message_error::MessageError;
 use crate::wire::signed_record::{Record, SignedContent, StateChecksum, read_chain, text};
@@ -35,10 +34,10 @@ pub(crate) struct OriginVerifier {
     cluster: ClusterName,
     keyring: Keyring,
     /// The known incarnations, and a few that are not in the gossip state.
-    incarnations: BTreeMap<ChitchatId, IncarnationVerifier>,
+    incarnations: BTreeMap<NodeRun, IncarnationVerifier>,
     pub(super) partial_states: PartialStates,
     /// Limits new incarnations, by node name. Only names with recent ones have an entry.
-    new_incarnations: BTreeMap<Arc<str>, TokenBucket>,
+    new_incarnations: BTreeMap<NodeId, TokenBucket>,
 }
 
 /// The data that verifies one incarnation of a node.
@@ -57,7 +56,9 @@ pub(crate) struct FilterOutcome {
     /// The number of dropped parts, by [`Fault`].
     pub(crate) dropped: [u64; Fault::ALL.len()],
     /// The states that would be dropped again if the peer sent them again soon.
-    pub(super) refused: BTreeSet<ChitchatId>,
+    pub(super) refused: BTreeSet<NodeRun>,
+    /// The changes that were dropped because of the memory limits.
+    pub(crate) without_room: Vec<NodeDelta>,
     /// The peer has more to send, and should be asked again.
     pub(crate) is_unfinished: bool,
 }
@@ -97,12 +98,11 @@ impl OriginVerifier {
         &mut self,
         from: &NodeRun,
         message: &mut GossipMessage,
-        local_id: &ChitchatId,
-        states: &BTreeMap<ChitchatId, NodeState>,
+        states: &States,
+        now: Instant,
     ) -> Result<FilterOutcome, MessageError> {
-        let now = Instant::now();
         self.forget(states, now);
-        let (delta, digest) = (take(&mut message.delta), take(&mut message.digest));
+        let delta = take(&mut message.delta);
         let mut outcome = FilterOutcome::default();
         let Some(credentials) = self.keyring.credentials() else {
             return Ok(outcome);
@@ -121,42 +121,47 @@ impl OriginVerifier {
                 }
             }
         }
-        for mut entry in digest {
-            if entry.node == *local_id
-                || self.verify_digest_entry(&credentials, from, &mut entry, states, now)?
-            {
-                // chitchat reads it as the version of the last deletion. There is none.
-                entry.heartbeat.token = 0;
-                message.digest.push(entry);
+        for entry in &message.digest {
+            let heartbeats = self.heartbeats_with(&credentials, &entry.node);
+            if heartbeats.is_some_and(|it| it.take(entry.heartbeat) == HeartbeatCheck::Forged) {
+                return Err(MessageError::Heartbeat);
             }
         }
-        add_new_to_digest(message, states);
         Ok(outcome)
     }
 
     /// Completes an entry in this node's digest for a peer: sets the newest verified heartbeat, and
     /// the version to request from this peer.
-    pub(crate) fn complete(&self, to: &str, entry: &mut DigestEntry) {
-        let verifier = self.incarnations.get(&entry.node);
-        let heartbeat = verifier.map(|verifier| verifier.heartbeats.last());
-        entry.heartbeat = heartbeat.unwrap_or_default();
-        let (states, now) = (&self.partial_states, Instant::now());
-        entry.version = states.version_to_request(to, &entry.node, entry.version, now);
+    pub(crate) fn complete(&self, to: &str, entry: &mut DigestEntry, now: Instant) {
+        entry.heartbeat = self.heartbeat(&entry.node);
+        let parts = &self.partial_states;
+        entry.version = parts.version_to_request(to, &entry.node, entry.version, now);
+    }
+
+    /// Returns the newest verified heartbeat of an incarnation.
+    pub(super) fn heartbeat(&self, node: &NodeRun) -> Heartbeat {
+        let verifier = self.incarnations.get(node);
+        verifier.map_or_else(Heartbeat::default, |verifier| verifier.heartbeats.last())
     }
 
     /// Whether this peer has sent the beginning of a state.
-    pub(super) fn has_part(&self, from: &NodeRun, node: &ChitchatId) -> bool {
+    pub(super) fn has_part(&self, from: &NodeRun, node: &NodeRun) -> bool {
         let part = self.partial_states.part(from.node.as_str(), node, 0);
         part.is_some()
     }
 
     /// Returns the verifier for the heartbeats of an incarnation whose certificate is still valid.
-    pub(crate) fn heartbeats_of(&mut self, node: &ChitchatId) -> Option<&mut HeartbeatVerifier> {
+    pub(crate) fn heartbeats_of(&mut self, node: &NodeRun) -> Option<&mut HeartbeatVerifier> {
+        self.heartbeats_with(&self.keyring.credentials()?, node)
+    }
+
+    fn heartbeats_with(
+        &mut self,
+        credentials: &Credentials,
+        node: &NodeRun,
+    ) -> Option<&mut HeartbeatVerifier> {
         let verifier = self.incarnations.get_mut(node)?;
-        let is_good = self
-            .keyring
-            .credentials()?
-            .is_good(verifier.certified.as_ref()?);
+        let is_good = credentials.is_good(verifier.certified.as_ref()?);
         is_good.then_some(&mut verifier.heartbeats)
     }
 
@@ -165,14 +170,14 @@ impl OriginVerifier {
         credentials: &Credentials,
         sender: &NodeRun,
         changes: &mut NodeDelta,
-        states: &BTreeMap<ChitchatId, NodeState>,
+        states: &States,
         now: Instant,
     ) -> Result<DeltaVerdict, MessageError> {
         let (from, state) = (sender.node.as_str(), states.get(&changes.node));
-        if state.is_none() && !is_newest(&changes.node, states) {
+        if state.is_none() && !states.is_newest(&changes.node) {
             return Ok(DeltaVerdict::Replaced);
         }
-        let version = state.map_or(0, NodeState::max_version);
+        let version = state.map_or(0, State::version);
         let part = self.partial_states.part(from, &changes.node, version);
         let base = part.map_or(version, |part| part.version);
         changes.values.retain(|value| value.version > base);
@@ -182,7 +187,7 @@ impl OriginVerifier {
         if changes.from > base {
             // A node sends updates to peers that it assumes to be up to date. If this node is
             // not, it asks for the rest.
-            let is_from_origin = from == &*changes.node.node_id && state.is_some();
+            let is_from_origin = *sender == changes.node;
             return Ok(
                 match is_from_origin && !self.partial_states.is_sending(from, now) {
                     true => DeltaVerdict::Partial,
@@ -192,11 +197,16 @@ impl OriginVerifier {
         }
         // The checksum is still unverified. `check` verifies it below, unless
         // the changes are not wanted.
-        let known = part.into_iter().flat_map(|part| part.values.values());
-        let updates = changes.values.iter().chain(known);
-        let updates = updates.map(|value| (value.key.as_str(), value.version));
-        let is_complete = Record::read(&newest.value)
-            .is_some_and(|newest| StateChecksum::with(state, updates) == newest.sum);
+        let sum = Record::read(&newest.value).map(|newest| newest.sum);
+        let updates = || {
+            let known = part.into_iter().flat_map(|part| part.values.values());
+            let values = changes.values.iter().chain(known);
+            values.map(|value| (value.key.as_str(), value.version))
+        };
+        let merged = || updates().chain(state.into_iter().flat_map(State::versions));
+        // A node drops keys by writing all others again.
+        let is_whole = Some(StateChecksum::of_latest(updates())) == sum;
+        let is_complete = is_whole || Some(StateChecksum::of_latest(merged())) == sum;
         if !is_complete && !self.partial_states.accepts_from(from, &changes.node, now) {
             return Ok(DeltaVerdict::NothingNew);
         }
@@ -248,7 +258,7 @@ impl OriginVerifier {
         if is_new {
             self.incarnation_limit(&changes.node, now).take(1, now);
         }
-        changes.from = version;
+        changes.from = if is_whole { 0 } else { version };
         if is_complete && !is_continued {
             return Ok(DeltaVerdict::Complete);
         }
@@ -265,56 +275,20 @@ impl OriginVerifier {
         })
     }
 
-    /// Replaces the heartbeat in a digest entry by a verified one.
-    /// Returns whether to keep the entry.
-    fn verify_digest_entry(
-        &mut self,
-        credentials: &Credentials,
-        from: &NodeRun,
-        entry: &mut DigestEntry,
-        states: &BTreeMap<ChitchatId, NodeState>,
-        now: Instant,
-    ) -> Result<bool, MessageError> {
-        let is_direct = is_run(&entry.node, from);
-        let verifier = self.incarnations.get_mut(&entry.node);
-        let is_good = |known: &VerifiedCertificate| credentials.is_good(known);
-        let verifier = verifier.filter(|known| known.certified.as_ref().is_some_and(is_good));
-        let mut is_genuine = is_direct;
-        if let Some(verifier) = verifier {
-            match verifier.heartbeats.take(entry.heartbeat) {
-                HeartbeatCheck::Forged => return Err(MessageError::Heartbeat),
-                HeartbeatCheck::Unknown if is_direct => {}
-                check => {
-                    is_genuine |= check != HeartbeatCheck::Unknown;
-                    entry.heartbeat = verifier.heartbeats.last();
-                }
-            }
-        } else if !is_direct {
-            entry.heartbeat.count = 0;
-        }
-        if states.contains_key(&entry.node) {
-            return Ok(true);
-        }
-        // The peer's own entry needs no token: its link proves its name, and its
-        // Hello names the incarnation.
-        let is_new = is_genuine && is_newest(&entry.node, states);
-        Ok(is_new && (!is_direct || self.incarnation_limit(&entry.node, now).take(1, now)))
-    }
-
     /// Returns the limit on new incarnations of this name.
-    fn incarnation_limit(&mut self, node: &ChitchatId, now: Instant) -> &mut TokenBucket {
+    fn incarnation_limit(&mut self, node: &NodeRun, now: Instant) -> &mut TokenBucket {
         let fresh = || TokenBucket::new(INCARNATIONS_BURST, INCARNATION_INTERVAL, now);
-        let name = Arc::clone(&node.node_id);
+        let name = node.node.clone();
         self.new_incarnations.entry(name).or_insert_with(fresh)
     }
 
     /// Drops outdated parts, verifiers and limits.
-    fn forget(&mut self, states: &BTreeMap<ChitchatId, NodeState>, now: Instant) {
-        let version = |node: &ChitchatId| states.get(node).map_or(0, NodeState::max_version);
-        self.partial_states.forget(version, states.len(), now);
+    fn forget(&mut self, states: &States, now: Instant) {
+        let version = |node: &NodeRun| states.version(node);
+        self.partial_states.forget(version, 1 + states.len(), now);
         if self.incarnations.len() > states.len() + UNKNOWN_MAX {
             self.incarnations
-                .retain(|node, _| states.contains_key(node));
+                .retain(|node, _| states.get(node).is_some());
         }
         if self.new_incarnations.len() > states.len() + UNKNOWN_MAX {
             self.new_incarnations.retain(|_, runs| !runs.is_full(now));
@@ -327,14 +301,14 @@ impl OriginVerifier {
 fn certified(
     credentials: &Credentials,
     cluster: &ClusterName,
-    node: &ChitchatId,
+    node: &NodeRun,
     value: &Value,
 ) -> Result<Option<VerifiedCertificate>, MessageError> {
     let record = Record::read(&value.value).ok_or(MessageError::Seal)?;
     let (delegation, chain) = read_chain(record.text)?;
     let checked = credentials.trust.check(&chain, (credentials.unix_time)());
     match checked {
-        Ok(certified) if certified.subject().node.as_str() == &*node.node_id => match delegation {
+        Ok(certified) if certified.subject().node == node.node => match delegation {
             Some(delegation) => match delegation.apply(cluster.as_str(), node, &certified) {
                 Some(delegated) => Ok(Some(delegated)),
                 None => Err(MessageError::Delegation),
@@ -376,49 +350,6 @@ fn check(
 
 fn value_of<'a>(changes: &'a NodeDelta, key: &str) -> Option<&'a Value> {
     changes.values.iter().find(|value| value.key == key)
-}
-
-/// Adds a digest entry for each unknown incarnation in the delta, because chitchat learns of
-/// incarnations only from digests. An Ack has no digest. So it becomes a SynAck whose digest
-/// repeats what this node knows, which makes the answer empty.
-fn add_new_to_digest(message: &mut GossipMessage, states: &BTreeMap<ChitchatId, NodeState>) {
-    let new = message.delta.iter();
-    let new = new.filter(|changes| !states.contains_key(&changes.node));
-    let new = new.map(|changes| DigestEntry::new(&changes.node, changes.version));
-    let new: Vec<_> = new.collect();
-    if new.is_empty() {
-        return;
-    }
-    if message.kind == MessageKind::Ack {
-        message.kind = MessageKind::SynAck;
-        let known = states.iter();
-        let known = known.map(|(node, state)| DigestEntry::new(node, state.max_version()));
-        message.digest = known.collect();
-    }
-    for entry in new {
-        let digest = &mut message.digest;
-        // If the sender has an entry for it, that one stays.
-        if let Err(at) = digest.binary_search_by_key(&&entry.node, |other| &other.node) {
-            digest.insert(at, entry);
-        }
-    }
-}
-
-pub(super) fn is_run(node: &ChitchatId, run: &NodeRun) -> bool {
-    (
-        &*node.node_id,
-        node.generation_id,
-        node.gossip_advertise_addr,
-    ) == (run.node.as_str(), run.incarnation.get(), run.addr)
-}
-
-/// Whether an unknown incarnation is later than all known ones of its name.
-fn is_newest(node: &ChitchatId, states: &BTreeMap<ChitchatId, NodeState>) -> bool {
-    // Sorts before all incarnations of this name.
-    let first = ChitchatId::new(Arc::clone(&node.node_id), 0, ([0; 4], 0).into());
-    let known = states.range(first..).map(|(known, _)| known);
-    let mut of_name = known.take_while(|known| known.node_id == node.node_id);
-    of_name.all(|known| known.generation_id < node.generation_id)
 }
 
 /// The number of entries kept for incarnations that are not in the gossip state.

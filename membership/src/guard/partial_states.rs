@@ -1,11 +1,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chitchat::ChitchatId;
 use tidings_identity::{NodeRun, VerifiedCertificate};
 use tokio::time::Instant;
 
-use crate::guard::state_budget::{RUN_BYTES_MAX, value_bytes};
+use crate::guard::state_budget::RUN_BYTES_MAX;
 use crate::wire::gossip_message::{DigestEntry, NodeDelta, Value};
 
 /// Partially received states, which are too long for one message.
@@ -19,7 +18,7 @@ use crate::wire::gossip_message::{DigestEntry, NodeDelta, Value};
 /// other begins until one is complete or has expired. Peers send it again later.
 #[derive(Debug, Default)]
 pub(crate) struct PartialStates {
-    parts: BTreeMap<ChitchatId, PartialState>,
+    parts: BTreeMap<NodeRun, PartialState>,
 }
 
 /// The changes of a node that one source has sent, beyond the last complete state.
@@ -44,15 +43,15 @@ pub(crate) struct PartialState {
 
 impl PartialStates {
     /// Returns the part that this peer has sent of a node, if it goes beyond a version.
-    pub(crate) fn part(&self, from: &str, node: &ChitchatId, beyond: u64) -> Option<&PartialState> {
+    pub(crate) fn part(&self, from: &str, node: &NodeRun, beyond: u64) -> Option<&PartialState> {
         let part = self.parts.get(node)?;
         (part.is_from(from) && part.version > beyond).then_some(part)
     }
 
     /// Whether this node accepts a part of a state from this peer.
-    pub(crate) fn accepts_from(&self, from: &str, node: &ChitchatId, now: Instant) -> bool {
+    pub(crate) fn accepts_from(&self, from: &str, node: &NodeRun, now: Instant) -> bool {
         match self.parts.get(node) {
-            Some(part) if part.is_from(from) || from == &*node.node_id => true,
+            Some(part) if part.is_from(from) || from == node.node.as_str() => true,
             Some(part) => part.is_over(node, now),
             None => self.parts.len() < STATES_MAX || self.oldest_expired(now).is_some(),
         }
@@ -64,14 +63,14 @@ impl PartialStates {
     pub(crate) fn version_to_request(
         &self,
         to: &str,
-        node: &ChitchatId,
+        node: &NodeRun,
         version: u64,
         now: Instant,
     ) -> u64 {
         if let Some(part) = self.part(to, node, version) {
             return part.version;
         }
-        let is_direct = to == &*node.node_id;
+        let is_direct = to == node.node.as_str();
         let is_wanted = || self.accepts_from(to, node, now) && !self.is_sending(to, now);
         match is_direct || is_wanted() {
             true => version,
@@ -90,7 +89,7 @@ impl PartialStates {
     pub(crate) fn take(
         &mut self,
         from: &NodeRun,
-        node: &ChitchatId,
+        node: &NodeRun,
         beyond: u64,
         now: Instant,
     ) -> PartialState {
@@ -118,7 +117,7 @@ impl PartialStates {
 
     /// Stores a part. Returns false if there is no room; the part is
     /// then lost and must start again.
-    pub(crate) fn store(&mut self, node: &ChitchatId, part: PartialState, now: Instant) -> bool {
+    pub(crate) fn store(&mut self, node: &NodeRun, part: PartialState, now: Instant) -> bool {
         if self.parts.len() >= STATES_MAX
             && let Some(oldest_expired) = self.oldest_expired(now).cloned()
         {
@@ -142,12 +141,7 @@ impl PartialStates {
 
     /// Drops parts that are outdated, and parts that have not grown for long. All `nodes` may be
     /// sending at once, so each message takes longer in a large cluster.
-    pub(crate) fn forget(
-        &mut self,
-        version: impl Fn(&ChitchatId) -> u64,
-        nodes: usize,
-        now: Instant,
-    ) {
+    pub(crate) fn forget(&mut self, version: impl Fn(&NodeRun) -> u64, nodes: usize, now: Instant) {
         let kept = KEPT_MIN.max(KEPT_PER_NODE * nodes as u32);
         let is_growing = |part: &PartialState| now < part.last_received + kept;
         self.parts
@@ -156,7 +150,7 @@ impl PartialStates {
 
     /// Returns the node of the oldest part that another state may displace. Each linked source may keep
     /// one part, because states would otherwise displace each other forever on a slow link.
-    fn oldest_expired(&self, now: Instant) -> Option<&ChitchatId> {
+    fn oldest_expired(&self, now: Instant) -> Option<&NodeRun> {
         let over = self.parts.iter().filter(|(_, part)| {
             let of_source = self
                 .parts
@@ -183,9 +177,9 @@ impl PartialState {
         self.version = changes.version;
         self.certified = certificate;
         for value in changes.values.drain(..) {
-            self.bytes += value_bytes(&value.key, &value.value);
+            self.bytes += value.bytes();
             let before = self.values.insert(value.key.clone(), value);
-            self.bytes -= before.map_or(0, |old| value_bytes(&old.key, &old.value));
+            self.bytes -= before.map_or(0, |old| old.bytes());
         }
     }
 
@@ -203,9 +197,9 @@ impl PartialState {
 
     /// Whether another peer may replace the source. A node that sends its own state may continue as
     /// long as it makes progress. Each turn doubles both times, so that one is long enough in the end.
-    fn is_over(&self, node: &ChitchatId, now: Instant) -> bool {
+    fn is_over(&self, node: &NodeRun, now: Instant) -> bool {
         let factor = 1 << self.turns.min(DOUBLINGS_MAX);
-        match self.is_from(&node.node_id) {
+        match self.is_from(node.node.as_str()) {
             _ if self.is_cut_off => true,
             true => now >= self.last_received + STALL_MAX * factor,
             false => now >= self.started + TURN * factor,
@@ -232,10 +226,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gossip::test_node::{node, run};
+    use crate::exchange::test_node::run;
 
     fn name(n: u8) -> String {
-        node(n, 1).node_id.to_string()
+        run(n, 1).node.to_string()
     }
 
     fn after(ms: u64) -> Instant {
@@ -252,7 +246,7 @@ mod tests {
         bytes: usize,
         ms: u64,
     ) -> bool {
-        let (from, of) = (&run(from, 1), node(of, 1));
+        let (from, of) = (&run(from, 1), run(of, 1));
         if !states.accepts_from(from.node.as_str(), &of, after(ms)) {
             return false;
         }
@@ -273,7 +267,7 @@ mod tests {
     }
 
     fn requested(states: &PartialStates, to: u8, of: u8, ms: u64) -> Option<u64> {
-        let version = states.version_to_request(&name(to), &node(of, 1), 5, after(ms));
+        let version = states.version_to_request(&name(to), &run(of, 1), 5, after(ms));
         (version < DigestEntry::NOTHING_WANTED).then_some(version)
     }
 

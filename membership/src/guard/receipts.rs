@@ -1,23 +1,23 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chitchat::ChitchatId;
-use tidings_identity::NodeId;
+use tidings_identity::{NodeId, NodeRun};
 use tokio::time::Instant;
 
 use crate::wire::gossip_message::DigestEntry;
+use crate::wire::name_range::NameRange;
 
-/// Tells each peer what it need not send again, where chitchat's digest does not.
+/// Tells each peer what it need not send again, where the digest otherwise would not.
 ///
-/// A peer sends a state from its beginning, and before all others, for as long as the digest does
-/// not list it. chitchat lists neither a state that is refused or has only begun to arrive, nor one
-/// that it is about to forget. If such states fill a message, the peer repeats that message for minutes.
+/// A peer sends a state from its beginning for as long as the digest does not list it. A digest omits
+/// a state that is refused or has only begun to arrive, and that of a node that has left. If such states
+/// fill a message, the peer repeats that message for minutes.
 ///
 /// A receipt goes only to the peer that sent the state, so no peer can keep others from sending it.
 #[derive(Debug, Default)]
 pub(super) struct Receipts {
     /// Up to [`STATES_MAX`] for each peer, each for [`LIFETIME`] after its last change.
-    by_peer: BTreeMap<NodeId, BTreeMap<ChitchatId, (Receipt, Instant)>>,
+    by_peer: BTreeMap<NodeId, BTreeMap<NodeRun, (Receipt, Instant)>>,
 }
 
 /// The result of receiving a state. Only a higher version or a later variant replaces a receipt.
@@ -25,20 +25,12 @@ pub(super) struct Receipts {
 pub(super) enum Receipt {
     /// This node has the complete state up to this version.
     UpTo(u64),
-    /// chitchat has not kept it, because it has forgotten that node and has no newer heartbeat.
-    Discarded,
-    /// The guard has dropped it. Only this receipt overrides an entry of chitchat.
+    /// The guard has dropped it. Only this receipt overrides an entry of the digest.
     Refused,
 }
 
 impl Receipts {
-    /// Whether the guard has accepted a version of this state from the peer.
-    pub(super) fn has_accepted(&self, peer: &NodeId, node: &ChitchatId) -> bool {
-        let receipt = self.by_peer.get(peer).and_then(|all| all.get(node));
-        matches!(receipt, Some((Receipt::UpTo(1..), _)))
-    }
-
-    pub(super) fn withdraw_refusals(&mut self, node: &ChitchatId) {
+    pub(super) fn withdraw_refusals(&mut self, node: &NodeRun) {
         for receipts in self.by_peer.values_mut() {
             if let Some((Receipt::Refused, _)) = receipts.get(node) {
                 receipts.remove(node);
@@ -50,7 +42,7 @@ impl Receipts {
     pub(super) fn add(
         &mut self,
         peer: &NodeId,
-        node: ChitchatId,
+        node: NodeRun,
         receipt: Receipt,
         now: Instant,
     ) -> bool {
@@ -65,22 +57,23 @@ impl Receipts {
         is_news
     }
 
-    /// Writes the receipts into the digest for a peer, which may grow by `room` bytes.
+    /// Writes the receipts into the digest of a range, which may grow by `room` bytes.
     pub(super) fn write(
         &mut self,
         peer: &NodeId,
         digest: &mut Vec<DigestEntry>,
-        mut room: usize,
+        (range, mut room): (&NameRange, usize),
         now: Instant,
     ) {
         self.by_peer.retain(|_, receipts| {
             receipts.retain(|_, (_, at)| now < *at + LIFETIME);
             !receipts.is_empty()
         });
-        for (node, (receipt, _)) in self.by_peer.get(peer).into_iter().flatten() {
+        let receipts = self.by_peer.get(peer).into_iter().flatten();
+        for (node, (receipt, _)) in receipts.filter(|(node, _)| range.contains(&node.node)) {
             let version = match receipt {
                 Receipt::UpTo(version) => *version,
-                Receipt::Discarded | Receipt::Refused => DigestEntry::NOTHING_WANTED,
+                Receipt::Refused => DigestEntry::NOTHING_WANTED,
             };
             match digest.binary_search_by_key(&node, |entry| &entry.node) {
                 Ok(at) if *receipt == Receipt::Refused => digest[at].version = version,
@@ -102,16 +95,21 @@ const LIFETIME: Duration = Duration::from_secs(60);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gossip::test_node::{node, run};
+    use crate::exchange::test_node::run;
 
     #[test]
     fn receipt_goes_only_to_its_peer_while_it_lasts_and_fits() {
         let (mut receipts, now) = (Receipts::default(), Instant::now());
-        assert!(receipts.add(&run(1, 1).node, node(3, 1), Receipt::Refused, now));
-        assert!(!receipts.add(&run(1, 1).node, node(3, 1), Receipt::Refused, now));
+        assert!(receipts.add(&run(1, 1).node, run(3, 1), Receipt::Refused, now));
+        assert!(!receipts.add(&run(1, 1).node, run(3, 1), Receipt::Refused, now));
         let mut entries = |peer, room, now| {
             let mut digest = Vec::new();
-            receipts.write(&run(peer, 1).node, &mut digest, room, now);
+            receipts.write(
+                &run(peer, 1).node,
+                &mut digest,
+                (&NameRange::default(), room),
+                now,
+            );
             digest.len()
         };
         assert_eq!(entries(1, 100, now), 1);
@@ -123,12 +121,12 @@ mod tests {
     #[test]
     fn refusal_overrides_a_listed_state_until_it_is_withdrawn() {
         let (mut receipts, now, peer) = (Receipts::default(), Instant::now(), &run(1, 1).node);
-        receipts.add(peer, node(3, 1), Receipt::Refused, now);
+        receipts.add(peer, run(3, 1), Receipt::Refused, now);
         for expected in [DigestEntry::NOTHING_WANTED, 5] {
-            let mut digest = vec![DigestEntry::new(&node(3, 1), 5)];
-            receipts.write(peer, &mut digest, 0, now);
+            let mut digest = vec![DigestEntry::new(&run(3, 1), 5)];
+            receipts.write(peer, &mut digest, (&NameRange::default(), 0), now);
             assert_eq!(digest[0].version, expected);
-            receipts.withdraw_refusals(&node(3, 1));
+            receipts.withdraw_refusals(&run(3, 1));
         }
     }
 }

@@ -3,7 +3,7 @@ use proptest::prelude::*;
 
 use super::tolerance::PATIENCE_MAX;
 use super::*;
-use crate::gossip::test_node::run;
+use crate::exchange::test_node::run;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 const USUAL: Duration = Duration::from_millis(1_250);

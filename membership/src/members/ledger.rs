@@ -1,6 +1,6 @@
 //! Admits, counts and numbers the changes of this node's memberships.
 
-use crate::config::{BUCKET_BYTES_MAX, Config};
+use crate::config::{BUCKET_BYTES_MAX, CHECKPOINT_BYTES_MAX, Config};
 use crate::error::{JoinError, UpdateError};
 use crate::members::Members;
 use crate::members::change_log::ChangeLog;
@@ -15,7 +15,9 @@ use crate::{MemberId, Metadata};
 pub(crate) struct Ledger {
     pub(crate) log: ChangeLog,
     pub(crate) footprint: Footprint,
-    /// Whether the present checkpoint had to leave members out. The memberships may not grow then.
+    /// Whether some peer depends on checkpoints for good. The memberships must then fit into one.
+    pub(crate) needs_checkpoints: bool,
+    /// Whether the present checkpoint had to leave members out.
     pub(crate) is_checkpoint_full: bool,
     bytes_max: usize,
     buckets: usize,
@@ -33,6 +35,7 @@ impl Ledger {
         Self {
             log: ChangeLog::default(),
             footprint: Footprint::default(),
+            needs_checkpoints: false,
             is_checkpoint_full: false,
             bytes_max: config.memberships_bytes_max.get(),
             buckets: config.buckets.get(),
@@ -53,7 +56,7 @@ impl Ledger {
         }
         let new_topic = others.is_none().then_some(&topic);
         let bytes = self.footprint.bytes_with(new_topic, member, &profile);
-        let (bytes_max, buckets) = (self.bytes_max, self.buckets);
+        let (bytes_max, buckets) = (self.bytes_max(), self.buckets);
         self.admit(bytes, held).map_err(|excess| match excess {
             Excess::Node { bytes } => JoinError::Full { bytes, bytes_max },
             Excess::Buckets => JoinError::BucketsFull {
@@ -94,7 +97,7 @@ impl Ledger {
             }
         }
         if let Ok(more @ 1..) = usize::try_from(growth) {
-            let (bytes_max, buckets) = (self.bytes_max, self.buckets);
+            let (bytes_max, buckets) = (self.bytes_max(), self.buckets);
             let admitted = self.admit(self.footprint.bytes() + more, held + more);
             admitted.map_err(|excess| match excess {
                 Excess::Node { bytes } => UpdateError::Full { bytes, bytes_max },
@@ -125,14 +128,26 @@ impl Ledger {
         exists
     }
 
+    pub(crate) fn fits_checkpoint(&self) -> bool {
+        self.footprint.bytes() <= packed_bytes_max(CHECKPOINT_BYTES_MAX)
+    }
+
+    fn bytes_max(&self) -> usize {
+        match self.needs_checkpoints {
+            true => self.bytes_max.min(CHECKPOINT_BYTES_MAX),
+            false => self.bytes_max,
+        }
+    }
+
     /// Checks that the memberships may grow to `bytes`, and leave as much free as their holder has.
     fn admit(&self, bytes: usize, held: usize) -> Result<(), Excess> {
         let in_buckets = bytes - self.footprint.name_bytes();
-        let left = packed_bytes_max(self.bytes_max).checked_sub(bytes);
+        let left = packed_bytes_max(self.bytes_max()).checked_sub(bytes);
         let bytes = bucket_text_bytes(bytes);
         let left = left.ok_or(Excess::Node { bytes })?;
-        if self.is_checkpoint_full || in_buckets > self.buckets * packed_bytes_max(BUCKET_BYTES_MAX)
-        {
+        let are_buckets_full = self.is_checkpoint_full
+            || in_buckets > self.buckets * packed_bytes_max(BUCKET_BYTES_MAX);
+        if self.needs_checkpoints && are_buckets_full {
             return Err(Excess::Buckets);
         }
         (left >= held).then_some(()).ok_or(Excess::Holder { left })
@@ -168,6 +183,7 @@ mod tests {
             let mut ledger = Ledger::new(&Config::default());
             ledger.bytes_max = bucket_text_bytes(packed_bytes);
             ledger.buckets = buckets;
+            ledger.needs_checkpoints = true;
             Self(ledger, Members::default())
         }
 
@@ -202,6 +218,24 @@ mod tests {
         assert_eq!(node.join(2, "ann", 0), Ok(()));
         assert!(matches!(node.join(3, "bo", 0), Err(JoinError::Full { .. })));
         assert_eq!(node.0.log.last(), 2);
+    }
+
+    #[test]
+    fn checkpoints_limit_the_memberships_only_while_a_peer_needs_them() {
+        let mut node = Node::new(50_000_000, 1_024);
+        let join_many = |node: &mut Node| {
+            (0..50_000).try_for_each(|n| node.join(node.0.log.last(), &format!("agent-{n}"), 0))
+        };
+        let refusal = join_many(&mut node).unwrap_err().to_string();
+        assert!(
+            refusal.contains("upgrade all nodes of release 0.4"),
+            "{refusal}"
+        );
+        assert!(node.0.fits_checkpoint());
+
+        node.0.needs_checkpoints = false;
+        assert_eq!(join_many(&mut node), Ok(()));
+        assert!(!node.0.fits_checkpoint());
     }
 
     #[test]

@@ -12,6 +12,7 @@ use crate::changes::reader::{Numbered, Resumption};
 use crate::changes::room::Reservation;
 use crate::checkpoint::reader::{CheckpointError, CheckpointReader};
 use crate::config::BUCKETS_MAX;
+use crate::members::Members;
 use crate::names::client_listeners::{ClientListeners, ClientListenersError};
 use crate::peers::address_book::PeerState;
 use crate::view::node_view::NodeView;
@@ -30,7 +31,10 @@ pub(crate) struct Peer {
     pub(crate) version: u64,
     pub(crate) state: PeerState,
     pub(crate) has_been_live: bool,
-    /// When this node learnt of it, or when it last went up or down.
+    pub(crate) is_revoked: bool,
+    /// The memory that its gossip state takes.
+    pub(crate) state_bytes: usize,
+    /// When this node learnt of it, or when it last went up or down or left.
     pub(crate) turned_at: Instant,
     /// The heartbeat in its last indirect probe to this node.
     pub(crate) witnessed_heartbeat: u64,
@@ -50,7 +54,7 @@ pub(crate) struct Peer {
     /// The last change in its newest checkpoint. `None` if it has none, or is of release 0.4.
     checkpoint_change: Option<u64>,
     /// `None` unless this node has needed its present checkpoints.
-    checkpoint: Option<CheckpointReader>,
+    checkpoint: Option<Box<CheckpointReader>>,
     /// The keys whose last value was malformed.
     malformed: BTreeSet<String>,
     /// Whether any of its values was malformed. Only the first one is logged.
@@ -72,6 +76,10 @@ pub(crate) struct ObservedNode {
     pub(crate) is_revoked: bool,
     /// The version of its state.
     pub(crate) version: u64,
+    /// The version from which on its state was last written anew. Earlier keys may have been dropped then.
+    pub(crate) rewritten_at: u64,
+    /// The memory that its state takes.
+    pub(crate) bytes: usize,
     /// The keys and values that have changed since they were last read.
     pub(crate) changes: Vec<(String, String)>,
     /// Whether `changes` covers the buckets too.
@@ -105,6 +113,8 @@ impl Peer {
             version: 0,
             state: PeerState::Down,
             has_been_live: false,
+            is_revoked: false,
+            state_bytes: 0,
             turned_at: now,
             witnessed_heartbeat: 0,
             held_until: None,
@@ -131,6 +141,23 @@ impl Peer {
         self.turned_at = now;
         self.held_until = (!is_live).then_some(now + hold);
         true
+    }
+
+    /// Drops its members once they get no messages, so that they leave room for those of other peers.
+    /// A stream that returns brings them again.
+    pub(crate) fn release_members(&mut self) {
+        let is_unused = match self.state {
+            PeerState::Left => self.source.is_some(),
+            _ => {
+                self.source == Some(Source::Stream) && !self.is_routed() && !self.has_open_stream()
+            }
+        };
+        if is_unused {
+            Arc::make_mut(&mut self.view).members = Members::default();
+            self.source = None;
+            self.checkpoint = None;
+        }
+        self.reservation.take_if(|_| self.source.is_none());
     }
 
     /// Whether messages for its members are sent or queued.
@@ -193,10 +220,12 @@ impl Peer {
     pub(crate) fn wants_buckets(&self, checkpoint: Option<&str>) -> Option<u64> {
         let is_newer = |text: &str| {
             let number = text.parse::<u64>();
-            number.is_ok_and(|number| self.source.is_none() || number > self.view.last_change)
+            number
+                .is_ok_and(|number| (number, true) > (self.view.last_change, self.source.is_some()))
         };
         let read = self.checkpoint.as_ref().map_or(0, |reader| reader.version);
-        (!self.is_streaming() && checkpoint.is_none_or(is_newer)).then_some(read)
+        let has_use = !self.is_streaming() && self.state != PeerState::Left;
+        (has_use && checkpoint.is_none_or(is_newer)).then_some(read)
     }
 
     /// Whether the buckets of a known version have now been read, because its stream has ended.
@@ -211,11 +240,18 @@ impl Peer {
     /// Applies its changed gossip state. Returns the number of malformed values, which change nothing.
     pub(crate) fn apply(&mut self, seen: &ObservedNode, now: Instant) -> u64 {
         self.version = seen.version;
+        self.state_bytes = seen.bytes;
+        self.checkpoint
+            .take_if(|reader| reader.version < seen.rewritten_at);
+        let was_left = self.state == PeerState::Left;
         let malformed = self.apply_values(&seen.changes);
+        if self.state == PeerState::Left && !was_left {
+            self.turned_at = now;
+        }
         if let Some(buckets) = self.buckets.filter(|_| seen.has_buckets) {
             let reader = self
                 .checkpoint
-                .get_or_insert_with(|| CheckpointReader::new(buckets));
+                .get_or_insert_with(|| CheckpointReader::new(buckets).into());
             reader.version = seen.version;
             self.source = Some(Source::Checkpoint);
             let view = Arc::make_mut(&mut self.view);
@@ -277,7 +313,7 @@ impl Peer {
             let buckets = self.buckets.ok_or(ValueError::Early)?;
             let reader = self
                 .checkpoint
-                .get_or_insert_with(|| CheckpointReader::new(buckets));
+                .get_or_insert_with(|| CheckpointReader::new(buckets).into());
             reader.apply(key, value)?;
         } else if let Some(number) = key.strip_prefix(RECORD_PREFIX) {
             let at = Some(key_index(number)).filter(|at| *at < RECORDS_MAX);

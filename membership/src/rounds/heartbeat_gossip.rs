@@ -13,7 +13,6 @@ use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::peers::Peers;
-use crate::peers::address_book::PeerState;
 use crate::peers::peer::ObservedNode;
 
 #[derive(Debug)]
@@ -75,13 +74,13 @@ impl HeartbeatGossip {
 
     /// Returns the peers that get a digest in this interval: a few live ones, and now and then one that is down.
     pub(super) fn partners(peers: &Peers, rng: &mut impl Rng) -> Vec<NodeRun> {
-        let runs = |state| peers.in_state(state).map(|peer| peer.run.clone());
-        let down_wanted = match runs(PeerState::Live).count() {
+        let lost = || peers.lost().map(|peer| peer.run.clone());
+        let lost_wanted = match peers.book.live().count() {
             0 => PARTNERS,
-            live => usize::from(rng.random_range(0..=live) < runs(PeerState::Down).count()),
+            live => usize::from(rng.random_range(0..=live) < lost().count()),
         };
-        let mut partners = runs(PeerState::Live).sample(rng, PARTNERS);
-        partners.extend(runs(PeerState::Down).sample(rng, down_wanted));
+        let mut partners = peers.book.sample_live(PARTNERS, rng);
+        partners.extend(lost().sample(rng, lost_wanted));
         partners
     }
 
@@ -90,4 +89,4 @@ impl HeartbeatGossip {
     }
 }
 
-const PARTNERS: usize = 3;
+pub(super) const PARTNERS: usize = 3;

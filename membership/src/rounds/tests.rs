@@ -1,7 +1,7 @@
 use rand::SeedableRng;
 
 use super::*;
-use crate::gossip::test_node::{record_signer, run};
+use crate::exchange::test_node::{record_signer, run};
 use crate::wire::heartbeat::Heartbeat;
 use crate::wire::keys::BUCKETS_KEY;
 
@@ -81,6 +81,8 @@ impl Cluster {
             heartbeat: 0,
             is_revoked: false,
             version: 1,
+            rewritten_at: 1,
+            bytes: 0,
             changes: vec![(BUCKETS_KEY.into(), "1".into())],
             has_buckets: true,
         }
@@ -130,7 +132,10 @@ impl Cluster {
             self.now += Config::default().interval.get();
             NODES.for_each(|n| self.step(n, |round| round.tick()));
         }
-        self.nodes.iter().map(|node| node.1.live().len()).collect()
+        self.nodes
+            .iter()
+            .map(|node| node.1.book.live().count())
+            .collect()
     }
 }
 
@@ -181,7 +186,7 @@ fn witness_cannot_keep_a_dead_node_alive_by_repeating_its_probe() {
     let mut cluster = Cluster::new();
     cluster.run(4);
     let probe = IndirectProbe {
-        origin: chitchat_id(&run(1, 1)),
+        origin: run(1, 1),
         heartbeat: Heartbeat { count: 9, token: 9 },
         target: run(2, 1).node,
         is_answer: true,

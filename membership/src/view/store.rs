@@ -17,6 +17,7 @@ use crate::members::Members;
 use crate::members::change_log::ChangeLog;
 use crate::members::entry::{MemberEntry, TopicKey};
 use crate::members::ledger::Ledger;
+use crate::members::member_list::both_sides;
 use crate::members::quota::MembershipQuota;
 use crate::names::client_listeners::ClientListeners;
 use crate::names::topic_info::{Stamp, TopicInfo, TopicRecord};
@@ -24,7 +25,7 @@ use crate::view::node_view::NodeView;
 use crate::view::topic_records::{
     ADOPTED_UNIX_MS_MAX, RECORDS_BYTES_MAX, RECORDS_MAX, TopicRecords, UNIX_MS_MAX,
 };
-use crate::view::{NodeSummary, Nodes, View};
+use crate::view::{NodeSummary, Nodes, View, set_node};
 use crate::{MemberId, Metadata, Pattern, Profile, Scope, Topic};
 
 /// The newest view and its subscribers.
@@ -90,6 +91,15 @@ impl ViewStore {
         self.ledger.lock().footprint.name_bytes()
     }
 
+    /// Whether the memberships of this node are within the limit for a checkpoint.
+    pub(crate) fn fits_checkpoint(&self) -> bool {
+        self.ledger.lock().fits_checkpoint()
+    }
+
+    pub(crate) fn set_needs_checkpoints(&self, are_needed: bool) {
+        self.ledger.lock().needs_checkpoints = are_needed;
+    }
+
     pub(crate) fn set_checkpoint_full(&self, is_full: bool) {
         self.ledger.lock().is_checkpoint_full = is_full;
     }
@@ -97,16 +107,23 @@ impl ViewStore {
     /// Changes anything but members. `change` returns whether anything has changed.
     fn change_outline(&self, change: impl FnOnce(&mut Arc<View>) -> bool) {
         self.outline.send_if_modified(|outline| {
-            if !self.newest.send_if_modified(change) {
-                return false;
-            }
-            let view = View::clone(&self.snapshot());
             let bare = |node: &Arc<NodeView>| Arc::new(node.without_members());
-            let remote = view.remote.iter();
-            let remote = remote.map(|(name, node)| (name.clone(), bare(node)));
+            let mut remote = outline.remote.clone();
+            let mut changed = None;
+            self.newest.send_if_modified(|view| {
+                let before = view.remote.clone();
+                changed = change(view).then(|| (before, View::clone(view)));
+                changed.is_some()
+            });
+            let Some((before, view)) = changed else {
+                return false;
+            };
+            for (name, _, new) in before.diff(&view.remote).map(both_sides) {
+                set_node(&mut remote, name, new.map(bare));
+            }
             *outline = Arc::new(View {
                 local: bare(&view.local),
-                remote: remote.collect(),
+                remote,
                 ..view
             });
             true
@@ -303,13 +320,13 @@ impl ViewStore {
         });
     }
 
-    /// Replaces a live peer with a version that differs only in its members.
-    pub(crate) fn set_members_of(&self, peer: Arc<NodeView>) {
+    /// Replaces a live peer with a version that differs only in its members. Returns whether it is live.
+    pub(crate) fn set_members_of(&self, peer: Arc<NodeView>) -> bool {
         self.newest.send_if_modified(|view| {
             let shown = Arc::make_mut(view).remote.get_mut(&peer.run.node);
             let shown = shown.filter(|shown| shown.run == peer.run);
             shown.map(|shown| *shown = peer).is_some()
-        });
+        })
     }
 
     /// Adds lost messages between pairs of nodes.

@@ -9,21 +9,16 @@ use std::cell::RefCell;
 use zstd::bulk::Decompressor;
 use zstd::zstd_safe::{find_frame_compressed_size, get_frame_content_size};
 
+use crate::pipe::GOSSIP_BYTES_MAX;
 use crate::wire::message_error::MessageError;
 use crate::wire::reader::Reader;
 
+/// Unpacks all blocks of a message. Checks the length of each block before unpacking it.
 pub(crate) fn unpack(from: &mut Reader<'_>) -> Result<Vec<u8>, MessageError> {
-    let (unpacked, is_all) = unpack_some(from)?;
-    is_all.then_some(unpacked).ok_or(MessageError::Blocks)
-}
-
-/// Unpacks as many blocks as a message may have, and returns whether none is left. Checks the
-/// length of each block before unpacking it.
-pub(crate) fn unpack_some(from: &mut Reader<'_>) -> Result<(Vec<u8>, bool), MessageError> {
     let mut unpacked = Vec::new();
     for _ in 0..BLOCKS_MAX {
         let Some((kind, block)) = next(from)? else {
-            return Ok((unpacked, true));
+            return Ok(unpacked);
         };
         let before = unpacked.len();
         match kind {
@@ -45,16 +40,8 @@ pub(crate) fn unpack_some(from: &mut Reader<'_>) -> Result<(Vec<u8>, bool), Mess
             return Err(MessageError::Block);
         }
     }
-    Ok((unpacked, from.byte()? == END))
-}
-
-pub(crate) fn are_too_many(from: &mut Reader<'_>) -> Result<bool, MessageError> {
-    for _ in 0..BLOCKS_MAX {
-        if next(from)?.is_none() {
-            return Ok(false);
-        }
-    }
-    Ok(from.byte()? != END)
+    let is_all = from.byte()? == END;
+    is_all.then_some(unpacked).ok_or(MessageError::Blocks)
 }
 
 /// Reads the kind and content of the next block, or `None` after the last one.
@@ -73,29 +60,56 @@ thread_local! {
     static DECOMPRESSOR: RefCell<Decompressor<'static>> = RefCell::default();
 }
 
-/// Shorter content is mostly a signature. Compression would save few bytes, and delay a join.
-const COMPRESSED_BYTES_MIN: usize = 512;
-
-/// Appends this content in compressed blocks as chitchat does, unless it is short.
-pub(crate) fn pack(bytes: &[u8], to: &mut Vec<u8>) {
-    if bytes.len() < COMPRESSED_BYTES_MIN {
-        return pack_plain(bytes, to);
-    }
-    for block in bytes.chunks(BLOCK_BYTES_MAX) {
-        match zstd::bulk::compress(block, 0) {
-            Ok(frame) if frame.len() < block.len() => append(FRAME, &frame, to),
-            _ => append(PLAIN, block, to),
-        }
-    }
-    to.push(END);
+/// Packs content into the blocks at the end of a message.
+pub(super) struct Packer {
+    message: Vec<u8>,
+    blocks: usize,
+    /// The content of the next block.
+    pending: Vec<u8>,
 }
 
-/// Appends this content in uncompressed blocks, for a message that stays in this process.
-pub(crate) fn pack_plain(bytes: &[u8], to: &mut Vec<u8>) {
-    for block in bytes.chunks(BLOCK_BYTES_MAX) {
-        append(PLAIN, block, to);
+impl Packer {
+    pub(super) fn after(message: Vec<u8>) -> Self {
+        Self {
+            message,
+            blocks: 0,
+            pending: Vec::new(),
+        }
     }
-    to.push(END);
+
+    /// Whether the message can take this many more bytes, even if they do not compress.
+    pub(super) fn has_room(&self, bytes: usize) -> bool {
+        let content = self.pending.len() + bytes;
+        let blocks = content.div_ceil(BLOCK_BYTES_MAX);
+        let packed = blocks * BLOCK_HEAD_BYTES + content + size_of_val(&END);
+        self.blocks + blocks <= BLOCKS_MAX && self.message.len() + packed <= GOSSIP_BYTES_MAX
+    }
+
+    pub(super) fn push(&mut self, bytes: &[u8]) {
+        self.pending.extend(bytes);
+        while self.pending.len() >= BLOCK_BYTES_MAX {
+            self.compress_block();
+        }
+    }
+
+    /// Returns the message. Its last block is not compressed, because most messages have only one, with
+    /// little more than signatures.
+    pub(super) fn finish(mut self) -> Vec<u8> {
+        if !self.pending.is_empty() {
+            append(PLAIN, &self.pending, &mut self.message);
+        }
+        self.message.push(END);
+        self.message
+    }
+
+    fn compress_block(&mut self) {
+        let block = self.pending.drain(..BLOCK_BYTES_MAX);
+        match zstd::bulk::compress(block.as_slice(), 0) {
+            Ok(frame) if frame.len() < BLOCK_BYTES_MAX => append(FRAME, &frame, &mut self.message),
+            _ => append(PLAIN, block.as_slice(), &mut self.message),
+        }
+        self.blocks += 1;
+    }
 }
 
 fn append(kind: u8, block: &[u8], to: &mut Vec<u8>) {
@@ -122,14 +136,17 @@ fn bounded(bytes: u64) -> Result<usize, MessageError> {
         .ok_or(MessageError::BlockTooLong(bytes))
 }
 
-/// The content of a block, in bytes. chitchat fills all blocks but the last to this length.
+/// The content of a block, in bytes. All blocks but the last have this length.
 pub(crate) const BLOCK_BYTES_MAX: usize = 16_384;
 
 /// The most blocks in a message; they hold 2 MiB. Even buckets of very similar topics do not
 /// compress to more blocks in one message. Senders truncate anything that does.
 pub(crate) const BLOCKS_MAX: usize = 128;
 
-pub(super) const END: u8 = 0;
+/// The kind and the length of a block.
+const BLOCK_HEAD_BYTES: usize = 3;
+
+const END: u8 = 0;
 const FRAME: u8 = 1;
 const PLAIN: u8 = 2;
 

@@ -150,7 +150,9 @@ impl Encoder {
         if let Some(index) = self.agents.get(name) {
             return Agent::Known(*index);
         }
-        self.agents.insert(name.clone(), self.agents.len());
+        if self.agents.len() < AGENTS_MAX {
+            self.agents.insert(name.clone(), self.agents.len());
+        }
         Agent::New(name.as_str())
     }
 }
@@ -219,10 +221,11 @@ impl Decoder {
         let agent = match agent {
             Agent::None => None,
             Agent::Known(index) => Some(self.agents.get(index).ok_or(invalid("agent"))?.clone()),
-            Agent::New(_) if self.agents.len() == AGENTS_MAX => return Err(invalid("agent")),
             Agent::New(text) => {
                 let name = AgentName::parse(text).map_err(|_| invalid("agent"))?;
-                self.agents.push(name.clone());
+                if self.agents.len() < AGENTS_MAX {
+                    self.agents.push(name.clone());
+                }
                 Some(name)
             }
         };
@@ -255,7 +258,7 @@ fn append(value: &impl Serialize, bytes: Vec<u8>) -> Vec<u8> {
 /// A message takes no further entry once it has this length. An entry has less than 6 KiB.
 const FULL_MESSAGE_BYTES: usize = 16 << 10;
 const SHORT_MESSAGE_BYTES: usize = 128;
-/// More agent names than the memberships of a node have room for.
+/// The agent names that get an index. Further ones are spelt out each time.
 const AGENTS_MAX: usize = 1 << 16;
 
 #[cfg(test)]

@@ -5,8 +5,10 @@
 //! its certificate. Peers check the delegation with the certificate, and then the records with the
 //! new key.
 
-use chitchat::{ChitchatId, Serializable};
-use tidings_identity::{SignError, Signature, Signer, VerifiedCertificate};
+use chitchat::Serializable;
+use tidings_identity::{NodeRun, SignError, Signature, Signer, VerifiedCertificate};
+
+use crate::wire::write_run;
 
 /// A public key, with the signature of the certificate's key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +21,7 @@ impl Delegation {
     /// Creates a key for this incarnation. Returns its signer, and the delegation for peers.
     pub(crate) fn create(
         cluster: &str,
-        node: &ChitchatId,
+        node: &NodeRun,
         signer: &Signer,
     ) -> Result<(Signer, Self), SignError> {
         let (delegate, public_key) = signer.delegate()?;
@@ -36,7 +38,7 @@ impl Delegation {
     pub(crate) fn apply(
         &self,
         cluster: &str,
-        node: &ChitchatId,
+        node: &NodeRun,
         certified: &VerifiedCertificate,
     ) -> Option<VerifiedCertificate> {
         let statement = statement(cluster, node, &self.public_key);
@@ -71,10 +73,10 @@ impl Delegation {
 }
 
 /// The bytes that the certificate's key signs.
-fn statement(cluster: &str, node: &ChitchatId, public_key: &[u8; 32]) -> Vec<u8> {
+fn statement(cluster: &str, node: &NodeRun, public_key: &[u8; 32]) -> Vec<u8> {
     let mut bytes = DOMAIN.to_vec();
     cluster.serialize(&mut bytes);
-    node.serialize(&mut bytes);
+    write_run(node, &mut bytes);
     bytes.extend(public_key);
     bytes
 }

@@ -1,7 +1,7 @@
 //! Parses and writes gossip messages of chitchat 0.11.2, with a bound on every count and length.
 //!
 //! `docs/reference/protocol.md` has the format. The parser also enforces rules that all messages of a node
-//! keep, and that chitchat relies on:
+//! keep, and on which the chitchat in release 0.4 relies:
 //!
 //! - The nodes of a digest are sorted, and a delta names each node once.
 //! - Nothing is ever deleted, so all fields about deletions are zero. In a digest, the heartbeat
@@ -10,20 +10,25 @@
 //!   have. A version without a value occurs only if the node has no values in this delta.
 
 use std::collections::BTreeSet;
+use tidings_identity::NodeRun;
 
-use chitchat::{ChitchatId, NodeState, Serializable};
+use chitchat::Serializable;
 
-use crate::wire::blocks;
+use crate::pipe::GOSSIP_BYTES_MAX;
+use crate::wire::blocks::{self, Packer};
 use crate::wire::heartbeat::Heartbeat;
 use crate::wire::keys::KeyKind;
 use crate::wire::message_error::MessageError;
+use crate::wire::name_range::NameRange;
 use crate::wire::reader::{COUNT_MAX, Reader};
+use crate::wire::write_run;
 
 /// A decoded gossip message that breaks no rule of the format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct GossipMessage {
     pub(crate) kind: MessageKind,
-    cluster: String,
+    /// The names that the message is about. The sender lacks those among them that its digest omits.
+    pub(crate) range: NameRange,
     /// The version and heartbeat up to which the sender knows each node. Empty in an Ack.
     pub(crate) digest: Vec<DigestEntry>,
     /// The changes that the sender passes on. Empty in a Syn.
@@ -47,7 +52,7 @@ pub(crate) enum MessageKind {
 /// A digest entry: how much the sender knows of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DigestEntry {
-    pub(crate) node: ChitchatId,
+    pub(crate) node: NodeRun,
     /// The newest heartbeat of the node, with the token that proves it.
     pub(crate) heartbeat: Heartbeat,
     pub(crate) version: u64,
@@ -56,7 +61,7 @@ pub(crate) struct DigestEntry {
 /// The changes of one node in a delta.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeDelta {
-    pub(crate) node: ChitchatId,
+    pub(crate) node: NodeRun,
     /// The version that the receiver must have to apply these changes.
     pub(crate) from: u64,
     pub(crate) values: Vec<Value>,
@@ -73,7 +78,7 @@ pub(crate) struct Value {
 }
 
 impl MessageKind {
-    pub(super) fn read(from: &mut Reader<'_>) -> Result<Self, MessageError> {
+    fn read(from: &mut Reader<'_>) -> Result<Self, MessageError> {
         if from.bytes(HEAD.len())? != HEAD {
             return Err(MessageError::Head);
         }
@@ -90,24 +95,14 @@ impl MessageKind {
 }
 
 impl GossipMessage {
-    pub(crate) fn ack(delta: Vec<NodeDelta>) -> Self {
-        Self {
-            kind: MessageKind::Ack,
-            cluster: String::new(),
-            digest: Vec::new(),
-            delta,
-            may_be_truncated: false,
-        }
-    }
-
-    /// Whether a message is an Ack with an empty delta, so that it can be left out.
-    pub(crate) fn is_empty_ack(bytes: &[u8]) -> bool {
-        bytes.strip_prefix(&HEAD) == Some(&[MessageKind::Ack as u8, blocks::END])
-    }
-
-    /// Parses a message for a node of this cluster.
+    /// Parses a message for a node of this cluster. The memory that this takes is proportional to the
+    /// unpacked content, which is at most about 2 MiB.
     pub(crate) fn read(bytes: &[u8], cluster: &str) -> Result<Self, MessageError> {
+        if bytes.len() > GOSSIP_BYTES_MAX {
+            return Err(MessageError::TooLong(bytes.len()));
+        }
         let from = &mut Reader::new(bytes);
+        let range = NameRange::read(from)?;
         let kind = MessageKind::read(from)?;
         let digest = match kind {
             MessageKind::Ack => Vec::new(),
@@ -124,30 +119,89 @@ impl GossipMessage {
         }
         Ok(Self {
             kind,
-            cluster: cluster.to_owned(),
+            range,
             digest,
             delta,
             may_be_truncated: kind != MessageKind::Syn && bytes.len() >= TRUNCATED_BYTES_MIN,
         })
     }
 
-    /// Encodes the message without compression. It may exceed the length of a message on the wire.
-    pub(crate) fn write(&self) -> Vec<u8> {
-        let mut bytes = HEAD.to_vec();
-        bytes.push(self.kind as u8);
-        if self.kind != MessageKind::Ack {
-            write_digest(&self.digest, &mut bytes);
+    /// Encodes the message again, as far as it fits.
+    #[cfg(any(test, fuzzing))]
+    pub(crate) fn write(&self, cluster: &str) -> Vec<u8> {
+        let mut writer = match self.kind {
+            MessageKind::Syn => return write_syn(&self.range, &self.digest, cluster),
+            MessageKind::SynAck => DeltaWriter::syn_ack(&self.range, &self.digest),
+            MessageKind::Ack => DeltaWriter::ack(&self.range),
+        };
+        for changes in &self.delta {
+            writer.add(
+                &changes.node,
+                changes.from,
+                &Vec::from_iter(&changes.values),
+            );
         }
-        if self.kind == MessageKind::Syn {
-            self.cluster.serialize(&mut bytes);
-        } else {
-            let mut delta = Vec::new();
-            for changes in &self.delta {
-                changes.write(&mut delta);
+        writer.finish()
+    }
+}
+
+pub(crate) fn write_syn(range: &NameRange, digest: &[DigestEntry], cluster: &str) -> Vec<u8> {
+    let mut bytes = write_head(range, MessageKind::Syn);
+    write_digest(digest, &mut bytes);
+    cluster.serialize(&mut bytes);
+    bytes
+}
+
+/// Encodes an Ack with the values that follow a version of a state. Returns `None` if it would be so long
+/// that its receiver took it for a truncated one.
+pub(crate) fn write_update(node: &NodeRun, after: u64, values: &[&Value]) -> Option<Vec<u8>> {
+    let bytes: usize = values.iter().map(|value| value.encoded_bytes()).sum();
+    (bytes <= UPDATE_BYTES_MAX).then(|| {
+        let mut writer = DeltaWriter::ack(&NameRange::default());
+        writer.add(node, after, values);
+        writer.finish()
+    })
+}
+
+/// Encodes a SynAck or an Ack with as many values as fit.
+pub(crate) struct DeltaWriter(Packer);
+
+impl DeltaWriter {
+    pub(crate) fn syn_ack(range: &NameRange, digest: &[DigestEntry]) -> Self {
+        let mut bytes = write_head(range, MessageKind::SynAck);
+        write_digest(digest, &mut bytes);
+        Self(Packer::after(bytes))
+    }
+
+    pub(crate) fn ack(range: &NameRange) -> Self {
+        Self(Packer::after(write_head(range, MessageKind::Ack)))
+    }
+
+    /// Adds the values that follow a version of a node's state. Returns whether all of them fit.
+    ///
+    /// Short changes are added whole or not at all, because an incomplete state is useless to the receiver.
+    pub(crate) fn add(&mut self, node: &NodeRun, from: u64, values: &[&Value]) -> bool {
+        let mut entries = vec![NODE];
+        write_run(node, &mut entries);
+        NEVER_DELETED.serialize(&mut entries);
+        from.serialize(&mut entries);
+        let bytes: usize = values.iter().map(|value| value.encoded_bytes()).sum();
+        if bytes <= UPDATE_BYTES_MAX && !self.0.has_room(entries.len() + bytes) {
+            return false;
+        }
+        for value in values {
+            value.write(&mut entries);
+            if !self.0.has_room(entries.len()) {
+                return false;
             }
-            blocks::pack_plain(&delta, &mut bytes);
+            self.0.push(&entries);
+            entries.clear();
         }
-        bytes
+        true
+    }
+
+    pub(crate) fn finish(self) -> Vec<u8> {
+        self.0.finish()
     }
 }
 
@@ -156,7 +210,7 @@ impl DigestEntry {
     pub(crate) const NOTHING_WANTED: u64 = COUNT_MAX - 1;
 
     /// Creates an entry without a heartbeat.
-    pub(crate) fn new(node: &ChitchatId, version: u64) -> Self {
+    pub(crate) fn new(node: &NodeRun, version: u64) -> Self {
         Self {
             node: node.clone(),
             heartbeat: Heartbeat::default(),
@@ -165,52 +219,40 @@ impl DigestEntry {
     }
 
     /// The length of this node's entry in a digest.
-    pub(crate) fn bytes(node: &ChitchatId) -> usize {
-        node.serialized_len() + 3 * size_of::<u64>()
+    pub(crate) fn bytes(node: &NodeRun) -> usize {
+        node.node.as_str().serialized_len() + node.addr.serialized_len() + 4 * size_of::<u64>()
     }
 }
 
-impl NodeDelta {
-    /// Returns the changes of a state after a version, or `None` if there are none.
-    pub(crate) fn beyond(version: u64, node: &ChitchatId, state: &NodeState) -> Option<Self> {
-        let values = state.key_values_including_deleted();
-        let values = values.filter(|(_, value)| value.version > version);
-        let mut values: Vec<_> = values
-            .map(|(key, value)| Value {
-                key: key.to_owned(),
-                value: value.value.clone(),
-                version: value.version,
-            })
-            .collect();
-        values.sort_by_key(|value| value.version);
-        Some(Self {
-            node: node.clone(),
-            from: version,
-            version: values.last()?.version,
-            values,
-        })
+impl Value {
+    /// The approximate memory that the value takes.
+    pub(crate) fn bytes(&self) -> usize {
+        VALUE_BYTES + self.key.len() + self.value.len()
+    }
+
+    fn encoded_bytes(&self) -> usize {
+        let kinds = size_of_val(&[VALUE, SET]);
+        kinds + self.key.serialized_len() + self.value.serialized_len() + size_of::<u64>()
     }
 
     fn write(&self, to: &mut Vec<u8>) {
-        to.push(NODE);
-        self.node.serialize(to);
-        NEVER_DELETED.serialize(to);
-        self.from.serialize(to);
-        for value in &self.values {
-            to.push(VALUE);
-            value.key.serialize(to);
-            value.value.serialize(to);
-            value.version.serialize(to);
-            to.push(SET);
-        }
-        if self.values.is_empty() && self.version > 0 {
-            to.push(VERSION);
-            self.version.serialize(to);
-        }
+        to.push(VALUE);
+        self.key.serialize(to);
+        self.value.serialize(to);
+        self.version.serialize(to);
+        to.push(SET);
     }
 }
 
-pub(super) fn read_digest(from: &mut Reader<'_>) -> Result<Vec<DigestEntry>, MessageError> {
+fn write_head(range: &NameRange, kind: MessageKind) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    range.write(&mut bytes);
+    bytes.extend(HEAD);
+    bytes.push(kind as u8);
+    bytes
+}
+
+fn read_digest(from: &mut Reader<'_>) -> Result<Vec<DigestEntry>, MessageError> {
     // Do not allocate for the announced number: the entries may not follow.
     let mut digest: Vec<DigestEntry> = Vec::new();
     for _ in 0..from.u16()? {
@@ -228,11 +270,11 @@ pub(super) fn read_digest(from: &mut Reader<'_>) -> Result<Vec<DigestEntry>, Mes
     Ok(digest)
 }
 
-pub(super) fn write_digest(digest: &[DigestEntry], to: &mut Vec<u8>) {
+fn write_digest(digest: &[DigestEntry], to: &mut Vec<u8>) {
     let count = u16::try_from(digest.len()).unwrap_or(u16::MAX);
     count.serialize(to);
     for entry in digest {
-        entry.node.serialize(to);
+        write_run(&entry.node, to);
         entry.heartbeat.count.serialize(to);
         entry.heartbeat.token.serialize(to);
         entry.version.serialize(to);
@@ -249,15 +291,15 @@ fn read_delta(bytes: &[u8]) -> Result<Vec<NodeDelta>, MessageError> {
 
 /// Parses the entries of a delta one by one.
 #[derive(Default)]
-pub(super) struct DeltaReader {
+struct DeltaReader {
     delta: Vec<NodeDelta>,
-    nodes: BTreeSet<ChitchatId>,
+    nodes: BTreeSet<NodeRun>,
     /// The keys of the last node.
     keys: BTreeSet<String>,
 }
 
 impl DeltaReader {
-    pub(super) fn read(&mut self, from: &mut Reader<'_>) -> Result<(), MessageError> {
+    fn read(&mut self, from: &mut Reader<'_>) -> Result<(), MessageError> {
         match from.byte()? {
             NODE => {
                 let node = from.node()?;
@@ -329,6 +371,13 @@ fn version_after(last: u64, from: &mut Reader<'_>) -> Result<u64, MessageError> 
 
 /// A message with a delta of at least this length may be truncated.
 pub(crate) const TRUNCATED_BYTES_MIN: usize = 16_384;
+
+/// The most bytes of values in an update that no Syn has asked for. With its header, it is shorter than
+/// [`TRUNCATED_BYTES_MIN`].
+pub(crate) const UPDATE_BYTES_MAX: usize = 16_000;
+
+/// The memory that a value takes besides its key and text.
+const VALUE_BYTES: usize = 128;
 
 /// The magic number and version of chitchat's protocol.
 const HEAD: [u8; 3] = [0x53, 0xb0, 0];

@@ -8,14 +8,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chitchat::{ChitchatId, Serializable};
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
-use tidings_identity::{SignError, Signer};
+use tidings_identity::{NodeRun, SignError, Signer};
 use tokio::time::Instant;
 
 use crate::wire::reader::COUNT_MAX;
 use crate::wire::signed_record::first;
+use crate::wire::write_run;
 
 /// The heartbeat of this node. Clones share the count.
 ///
@@ -71,11 +71,7 @@ struct HashChain([u8; 16]);
 
 impl HeartbeatSource {
     /// Starts the heartbeat of this incarnation. It advances at most once per `tick`.
-    pub(crate) fn new(
-        run: &ChitchatId,
-        signer: &Signer,
-        tick: Duration,
-    ) -> Result<Self, SignError> {
+    pub(crate) fn new(run: &NodeRun, signer: &Signer, tick: Duration) -> Result<Self, SignError> {
         let hash_chain = HashChain::of(run);
         // Only this node can make this signature, and it never publishes it.
         let secret = signer.sign(&[SECRET, &hash_chain.0].concat())?;
@@ -137,7 +133,7 @@ impl HeartbeatSource {
 
 impl HeartbeatVerifier {
     /// Creates a verifier that knows no anchor yet.
-    pub(crate) fn new(run: &ChitchatId) -> Self {
+    pub(crate) fn new(run: &NodeRun) -> Self {
         Self {
             hash_chain: HashChain::of(run),
             anchors: Vec::new(),
@@ -192,9 +188,9 @@ impl HeartbeatVerifier {
 }
 
 impl HashChain {
-    fn of(run: &ChitchatId) -> Self {
+    fn of(run: &NodeRun) -> Self {
         let mut bytes = Vec::new();
-        run.serialize(&mut bytes);
+        write_run(run, &mut bytes);
         Self(first(digest(&SHA256, &bytes).as_ref()))
     }
 
@@ -232,11 +228,11 @@ const SECRET: &[u8] = b"tidings pulse 1\0";
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gossip::test_node::{identity, node};
+    use crate::exchange::test_node::{identity, run};
 
     /// The heartbeat of a node as its signer and its guard hold it, and a verifier.
     fn source() -> (HeartbeatSource, HeartbeatSource, HeartbeatVerifier) {
-        let run = node(1, 1);
+        let run = run(1, 1);
         let source =
             HeartbeatSource::new(&run, &identity(1).signer(), Duration::from_millis(25)).unwrap();
         (source.clone(), source, HeartbeatVerifier::new(&run))
@@ -311,14 +307,14 @@ mod tests {
             assert_eq!(verifier.take(forged), HeartbeatCheck::Forged);
         }
         assert_eq!(verifier.take(true_one), HeartbeatCheck::New);
-        let mut of_another_run = HeartbeatVerifier::new(&node(1, 2));
+        let mut of_another_run = HeartbeatVerifier::new(&run(1, 2));
         of_another_run.anchor(&anchors(&source));
         assert_eq!(of_another_run.take(true_one), HeartbeatCheck::Forged);
     }
 
     #[test]
     fn invalid_anchor_is_refused() {
-        let mut verifier = HeartbeatVerifier::new(&node(1, 1));
+        let mut verifier = HeartbeatVerifier::new(&run(1, 1));
         for text in [
             "",
             "0",

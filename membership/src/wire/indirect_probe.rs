@@ -1,16 +1,17 @@
 //! The message with which two nodes show each other through a witness that they are running.
 
-use chitchat::{ChitchatId, Serializable};
-use tidings_identity::NodeId;
+use chitchat::Serializable;
+use tidings_identity::{NodeId, NodeRun};
 
 use crate::wire::heartbeat::Heartbeat;
 use crate::wire::message_error::MessageError;
 use crate::wire::reader::Reader;
+use crate::wire::write_run;
 
 /// A sign of life that goes from its origin to a witness, which passes it on to the target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct IndirectProbe {
-    pub(crate) origin: ChitchatId,
+    pub(crate) origin: NodeRun,
     /// A new heartbeat of the origin, which the witness cannot forge.
     pub(crate) heartbeat: Heartbeat,
     pub(crate) target: NodeId,
@@ -45,7 +46,7 @@ impl IndirectProbe {
 
     pub(crate) fn write(&self) -> Vec<u8> {
         let mut bytes = HEAD.to_vec();
-        self.origin.serialize(&mut bytes);
+        write_run(&self.origin, &mut bytes);
         self.heartbeat.count.serialize(&mut bytes);
         self.heartbeat.token.serialize(&mut bytes);
         self.target.as_str().serialize(&mut bytes);
@@ -61,13 +62,13 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::gossip::test_node::{node, run};
+    use crate::exchange::test_node::run;
 
     proptest! {
         #[test]
         fn probe_is_read_as_written_and_refused_when_cut(count: u32, token: u64, is_answer: bool, cut in 1..40_usize) {
             let probe = IndirectProbe {
-                origin: node(1, 7),
+                origin: run(1, 7),
                 heartbeat: Heartbeat { count: count.into(), token },
                 target: run(2, 1).node,
                 is_answer,

@@ -5,9 +5,10 @@
 //! text of a bucket, `a/<index>` a page of agent names, and `t/<number>` the description of a topic;
 //! the numbers are hexadecimal. `checkpoint` has the number of the last change in the buckets.
 //! `clients` lists the client listeners, and `left` marks a node that
-//! has left. No key is ever deleted, because a deleted key can come back after a long partition.
+//! has left. No message deletes a key, because a deleted key can come back after a long partition. A node
+//! drops keys only by [writing all others again](crate::gossip::compaction).
 //!
-//! To add a key, add it to [`KeyKind`]. `gossip/record_signer.rs` writes the first keys of a node,
+//! To add a key, add it to [`KeyKind`]. `record_signer.rs` writes the first keys of a node,
 //! and `gossip/publisher.rs` those that change. `peers/peer.rs` reads them. Older nodes reject
 //! the whole message unless they parse the key as [`KeyKind::Other`] and accept its length.
 

@@ -33,6 +33,8 @@ pub(crate) enum MessageError {
     Name(#[source] NameError),
     #[error("a node has the impossible address {0}")]
     Address(std::net::SocketAddr),
+    #[error("a range of names is empty, or its bounds are too long")]
+    Range,
     #[error("a node occurs twice or out of order")]
     NodeTwice,
     #[error("unknown key of {0} bytes")]
@@ -76,7 +78,7 @@ impl MessageError {
                 Fault::Size
             }
             Self::Cluster => Fault::Cluster,
-            Self::Name(_) | Self::Address(_) | Self::NodeTwice => Fault::Node,
+            Self::Name(_) | Self::Address(_) | Self::Range | Self::NodeTwice => Fault::Node,
             Self::Key(_) | Self::KeyTwice => Fault::Key,
             Self::Version { .. } | Self::Count(_) => Fault::Version,
             Self::Deletion => Fault::Deletion,

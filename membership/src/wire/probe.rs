@@ -28,14 +28,25 @@ pub(crate) struct Summary {
 impl Summary {
     /// Adds a live node with this version of its state. The order of nodes does not matter.
     pub(crate) fn with(self, run: &NodeRun, version: u64) -> Self {
-        let numbers = [run.incarnation.get(), version].map(u64::to_le_bytes);
-        let bytes = [numbers.as_flattened(), run.node.as_str().as_bytes()].concat();
-        let hash = u64::from_le_bytes(first(digest(&SHA256, &bytes).as_ref()));
         Self {
-            nodes: self.nodes.saturating_add(1),
-            hash: self.hash.wrapping_add(hash),
+            nodes: self.nodes.wrapping_add(1),
+            hash: self.hash.wrapping_add(hash(run, version)),
         }
     }
+
+    /// Removes a node that was added with this version.
+    pub(crate) fn without(self, run: &NodeRun, version: u64) -> Self {
+        Self {
+            nodes: self.nodes.wrapping_sub(1),
+            hash: self.hash.wrapping_sub(hash(run, version)),
+        }
+    }
+}
+
+fn hash(run: &NodeRun, version: u64) -> u64 {
+    let numbers = [run.incarnation.get(), version].map(u64::to_le_bytes);
+    let bytes = [numbers.as_flattened(), run.node.as_str().as_bytes()].concat();
+    u64::from_le_bytes(first(digest(&SHA256, &bytes).as_ref()))
 }
 
 impl Probe {
@@ -82,7 +93,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::gossip::test_node::run;
+    use crate::exchange::test_node::run;
 
     #[test]
     fn summary_depends_on_nodes_and_versions_but_not_on_their_order() {

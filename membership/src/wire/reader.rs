@@ -1,7 +1,6 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use chitchat::ChitchatId;
-use tidings_identity::NodeId;
+use tidings_identity::{NodeId, NodeRun};
 
 use crate::wire::message_error::MessageError;
 
@@ -20,6 +19,13 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn bytes(&mut self, count: usize) -> Result<&'a [u8], MessageError> {
         self.0.split_off(..count).ok_or(MessageError::CutShort)
+    }
+
+    /// Skips these bytes if they come next, and returns whether they do.
+    pub(crate) fn skip(&mut self, prefix: &[u8]) -> bool {
+        let rest = self.0.strip_prefix(prefix);
+        self.0 = rest.unwrap_or(self.0);
+        rest.is_some()
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], MessageError> {
@@ -56,7 +62,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads an incarnation of a node. Its name must be valid, and its address must be usable.
-    pub(crate) fn node(&mut self) -> Result<ChitchatId, MessageError> {
+    pub(crate) fn node(&mut self) -> Result<NodeRun, MessageError> {
         let node = NodeId::parse(self.text()?).map_err(MessageError::Name)?;
         let incarnation = self.count()?;
         let addr = self.addr()?;
@@ -68,7 +74,7 @@ impl<'a> Reader<'a> {
         if nowhere {
             return Err(MessageError::Address(addr));
         }
-        Ok(ChitchatId::new(node, incarnation, addr))
+        Ok(NodeRun::new(node, incarnation.into(), addr))
     }
 
     fn addr(&mut self) -> Result<SocketAddr, MessageError> {

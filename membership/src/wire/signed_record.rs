@@ -7,14 +7,17 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
-use chitchat::{ChitchatId, NodeState, Serializable};
+use chitchat::Serializable;
 use ring::digest::{SHA256, digest};
 use rustls_pki_types::CertificateDer;
-use tidings_identity::{SignError, Signature, Signer, Subject, Validity, VerifiedCertificate};
+use tidings_identity::{
+    NodeRun, SignError, Signature, Signer, Subject, Validity, VerifiedCertificate,
+};
 
 use crate::wire::delegation::Delegation;
 use crate::wire::message_error::MessageError;
 use crate::wire::reader::Reader;
+use crate::wire::write_run;
 
 /// A checksum of all keys in a node's state and their versions. It differs if
 /// a key is missing or outdated.
@@ -25,7 +28,7 @@ pub(crate) struct StateChecksum([u8; SUM_BYTES]);
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SignedContent<'a> {
     pub(crate) cluster: &'a str,
-    pub(crate) node: &'a ChitchatId,
+    pub(crate) node: &'a NodeRun,
     pub(crate) key: &'a str,
     pub(crate) version: u64,
     /// The checksum of the state including this record.
@@ -42,17 +45,9 @@ pub(crate) struct Record<'a> {
 }
 
 impl StateChecksum {
-    /// Computes the checksum that a state will have after these updates. If a key is updated twice,
-    /// the first entry applies. Without a state, it covers only the updates.
-    pub(crate) fn with<'a>(
-        state: Option<&'a NodeState>,
-        updates: impl IntoIterator<Item = (&'a str, u64)>,
-    ) -> Self {
-        let has = state
-            .into_iter()
-            .flat_map(NodeState::key_values_including_deleted);
-        let has = has.map(|(key, value)| (key, value.version));
-        let mut versions: Vec<_> = updates.into_iter().chain(has).collect();
+    /// Computes the checksum of these keys and versions. If a key occurs twice, the first entry applies.
+    pub(crate) fn of_latest<'a>(versions: impl IntoIterator<Item = (&'a str, u64)>) -> Self {
+        let mut versions = Vec::from_iter(versions);
         // The sort is stable, so an update stays before the old version.
         versions.sort_by_key(|&(key, _)| key);
         versions.dedup_by_key(|&mut (key, _)| key);
@@ -96,7 +91,7 @@ impl SignedContent<'_> {
     fn bytes(&self) -> Vec<u8> {
         let mut bytes = DOMAIN.to_vec();
         self.cluster.serialize(&mut bytes);
-        self.node.serialize(&mut bytes);
+        write_run(self.node, &mut bytes);
         self.key.serialize(&mut bytes);
         self.version.serialize(&mut bytes);
         bytes.extend(self.sum.0);

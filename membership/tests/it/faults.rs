@@ -183,7 +183,7 @@ fn answer_with_key(key: &str, version: u64) -> Vec<u8> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_that_would_end_the_gossip_library_does_no_harm() {
+async fn invalid_key_is_blamed_on_its_sender_and_does_no_harm() {
     let board = Switchboard::default();
     let node = Node::start(&board, 0, &[]).await;
     let failed = || timeout(SOON, node.membership.failed());

@@ -12,7 +12,6 @@ async fn node_with_a_large_state_rejoins_after_a_crash() {
     let seed = Node::start(&board, 0, &[]).await;
     let crashed = Node::start(&board, 1, &[0]).await;
     join_many(&crashed, &seed, 5_000).await;
-    // chitchat first sends the unknown state that has the lowest version.
     for _ in 0..3 {
         join_many(&seed, &crashed, 1_000).await;
     }

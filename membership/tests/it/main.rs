@@ -10,4 +10,5 @@ mod large_states;
 mod slow_link;
 mod switchboard;
 mod texts;
+mod turnover;
 mod watching;

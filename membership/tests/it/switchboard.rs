@@ -132,6 +132,7 @@ pub(crate) struct Node {
     pub(crate) events: Arc<Mutex<Vec<Event>>>,
     /// The most events that its sink received in one call.
     pub(crate) events_at_once: Arc<AtomicUsize>,
+    revocations: Revocations,
     ids: Mutex<MemberIds>,
 }
 
@@ -148,6 +149,7 @@ impl Node {
             cluster,
         } = setup;
         let credentials = credentials(&cluster, &run);
+        let revocations = credentials.revocations.clone();
         let pipe = board.connect(run.clone());
         let seeds = watch::Sender::new(seeds.iter().copied().map(addr).collect());
         let (tasks, token) = (TaskTracker::new(), CancellationToken::new());
@@ -181,6 +183,7 @@ impl Node {
             tasks,
             events,
             events_at_once,
+            revocations,
             ids: Mutex::default(),
         }
     }
@@ -210,6 +213,13 @@ impl Node {
         self.membership
             .leave(&Scope::default(), &pattern(topic), member)
             .unwrap();
+    }
+
+    /// Tells the node that the certificate of node `n` is revoked.
+    pub(crate) fn revoke(&self, n: usize) {
+        let Setup { run, cluster, .. } = setup(n);
+        let list = AUTHORITIES.lock()[&cluster].revoke(None, &run.node, NOW);
+        self.revocations.learn(&list.unwrap()).unwrap();
     }
 
     pub(crate) fn view(&self) -> Arc<View> {
@@ -320,9 +330,10 @@ const LATENCY: Duration = Duration::from_millis(1);
 /// The capacity of a pipe in each direction, in messages.
 const PIPE_MESSAGES: usize = 4096;
 
+static AUTHORITIES: Mutex<BTreeMap<ClusterName, Authority>> = Mutex::new(BTreeMap::new());
+
 /// Issues credentials from the authority of this cluster.
 fn credentials(cluster: &ClusterName, run: &NodeRun) -> Credentials {
-    static AUTHORITIES: Mutex<BTreeMap<ClusterName, Authority>> = Mutex::new(BTreeMap::new());
     let validity = Validity::starting(NOW, Duration::from_secs(86_400)).unwrap();
     let mut authorities = AUTHORITIES.lock();
     let authority = authorities

@@ -19,12 +19,12 @@ pub struct Limits {
     /// The metadata of one membership, in bytes of JSON. Default 1 KiB, at most 4 KiB. All nodes
     /// hold the metadata of all members, and any change in a bucket sends the whole bucket.
     pub metadata_bytes_max: Count<0, METADATA_BYTES_MAX>,
-    /// The bytes that the memberships of one session take in gossip. Each counts as if it were
+    /// The bytes that the memberships of one session may count. Each counts as if it were
     /// alone in its topic: 20 bytes, the names of scope, topic and agent, and its metadata. Default
-    /// 2 MiB, which is some 40,000 topics of 20 letters; at least 1.
+    /// 8 MiB, which is some 160,000 topics of 20 letters; at least 1.
     ///
     /// A higher limit lets one session take more of the room that all sessions of a node share,
-    /// which is 3,750,000 such bytes. A session never gets more of it than is left free.
+    /// which is three quarters of `gossip.memberships_bytes_max`. A session never gets more of it than is left free.
     pub membership_bytes_per_session_max: Count<1, { 1 << 30 }>,
     /// The number of sessions open at a time, clients of the gateway included. Default 10,000.
     pub sessions_max: Count<1, 100_000_000>,
@@ -79,7 +79,7 @@ impl Default for Limits {
             topic_bytes_max: Count::MAX,
             subscriptions_per_session_max: Count::of::<100_000>(),
             metadata_bytes_max: Count::of::<1_024>(),
-            membership_bytes_per_session_max: Count::of::<{ 2 << 20 }>(),
+            membership_bytes_per_session_max: Count::of::<{ 8 << 20 }>(),
             sessions_max: Count::of::<10_000>(),
             publish_wait_max: Time::of_ms::<5_000>(),
             publish_window_bytes: Count::of::<{ 32 << 20 }>(),

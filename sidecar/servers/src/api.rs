@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 pub use agents::{AgentAnswer, AgentPageAnswer};
 pub(crate) use checkup::jobs_lacking_copies;
 pub use checkup::{
-    AuthorityAnswer, CertificateAnswer, CheckupAnswer, PauseAnswer, PeerCheckupAnswer,
+    AuthorityAnswer, CertificateAnswer, CheckupAnswer, LimitAnswer, PauseAnswer, PeerCheckupAnswer,
     RenewalAnswer,
 };
 pub use drain::{DrainAnswer, DrainJobs, DrainProgress};

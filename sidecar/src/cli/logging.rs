@@ -60,7 +60,7 @@ pub(crate) enum LogFormat {
 
 /// Libraries that log more than a user needs, with the level they get unless the user names
 /// them. rmcp is off, because it logs an error whenever a client does not wait for its answer.
-const QUIET: &str = "quinn=warn,quinn_proto=warn,quinn_udp=warn,chitchat=error,rustls=warn,\
+const QUIET: &str = "quinn=warn,quinn_proto=warn,quinn_udp=warn,rustls=warn,\
                      hyper_util=warn,rmcp=off,";
 
 impl LoggingArgs {
@@ -188,7 +188,7 @@ mod tests {
             shown.contains("quinn=trace") && !shown.contains("quinn=warn"),
             "{shown}"
         );
-        assert!(shown.contains("chitchat=error"), "{shown}");
+        assert!(shown.contains("rustls=warn"), "{shown}");
     }
 
     #[test]

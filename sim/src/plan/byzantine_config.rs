@@ -53,7 +53,7 @@ pub enum Lie {
 }
 
 impl Lie {
-    /// All kinds of lies in the messages of chitchat.
+    /// All kinds of lies in the messages of gossip.
     pub const ALL: [Self; 12] = [
         Self::Garble,
         Self::Splice,

@@ -15,6 +15,7 @@ mod jobs;
 mod joining;
 mod last_values;
 mod libraries;
+mod limits;
 mod mcp;
 mod metrics;
 mod outages;

@@ -2,7 +2,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use tidings::config::{Net, SystemNet};
-use tidings::monitoring::{Checkup, OpenPorts, PeerCheckup, Reachability};
+use tidings::monitoring::{Checkup, OpenPorts, PeerCheckup, Reachability, ReachedLimit};
 use tidings::{Node, NodeId};
 
 use super::nodes::NodeAnswer;
@@ -50,6 +50,21 @@ pub struct CheckupAnswer {
     /// Its last long pause, if it has had one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_pause: Option<PauseAnswer>,
+    /// The limits that it has reached in the last five minutes, or because of which a peer has refused it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reached_limits: Vec<LimitAnswer>,
+}
+
+/// A limit on subscriptions or gossip that was reached.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LimitAnswer {
+    /// The name of the limit, as in the metric `tidings_limit_reached`.
+    pub limit: String,
+    /// What has happened.
+    pub problem: String,
+    /// What to do.
+    pub remedy: String,
 }
 
 /// A time in which a node was suspended or got no processor time.
@@ -136,6 +151,7 @@ impl CheckupAnswer {
                 .and_then(|checkup| checkup.socket_buffer_bytes),
             peers: checkup.as_ref().map(peers).unwrap_or_default(),
             jobs_lacking_copies: jobs_lacking_copies(node),
+            reached_limits: LimitAnswer::all(node),
             reachability,
             renewal: None,
             authority: None,
@@ -144,6 +160,17 @@ impl CheckupAnswer {
                 seconds_ago: pause.ended_at.elapsed().as_secs(),
             }),
         }
+    }
+}
+
+impl LimitAnswer {
+    pub(crate) fn all(node: &Node) -> Vec<Self> {
+        let answer = |reached: ReachedLimit| Self {
+            limit: reached.limit.name().into(),
+            problem: reached.problem(),
+            remedy: reached.remedy().into(),
+        };
+        node.reached_limits().into_iter().map(answer).collect()
     }
 }
 

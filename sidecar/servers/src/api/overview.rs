@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use tidings::view::Incarnation;
 use tidings::{NodeId, Scope, Topic};
 
-use super::checkup::{AuthorityAnswer, RenewalAnswer};
+use super::checkup::{AuthorityAnswer, LimitAnswer, RenewalAnswer};
 
 /// The nodes, links and busiest topics of the cluster at one moment, as far as the caller may see
 /// them. Rates are means over the last five seconds.
@@ -90,6 +90,9 @@ pub struct NodeMetrics {
     /// The authority of its certificate, if it has a TLS directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<AuthorityAnswer>,
+    /// The limits that it has reached in the last five minutes, or because of which a peer has refused it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reached_limits: Vec<LimitAnswer>,
 }
 
 /// One direction of a link.

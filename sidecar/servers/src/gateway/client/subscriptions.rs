@@ -11,6 +11,7 @@ use super::{Client, GAPS, REFUSALS, SENDERS};
 use crate::gateway::clients::connection_record::Subscription;
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::Op;
+use crate::log::with_cause;
 
 impl Client {
     pub(super) fn subscribe(
@@ -197,6 +198,6 @@ fn not_subscribed(
         SubscribeError::Ended => Ok(()),
         SubscribeError::Denied(_) => Err(ClientError::subscribe_denied(subject, queue)),
         SubscribeError::TooMany { .. } => Err(ClientError::TooManySubscriptions),
-        error => Err(ClientError::subscribe(subject, queue, error)),
+        error => Err(ClientError::subscribe(subject, queue, with_cause(&error))),
     }
 }

@@ -16,7 +16,9 @@ use crate::http::drops;
 use crate::http::state::HttpState;
 use crate::log::LostLines;
 use tidings::jobs::{JobState, JobStats};
-use tidings::monitoring::{Distribution, GossipFault, LinkInfo, LinkPath, Published};
+use tidings::monitoring::{
+    Distribution, GossipFault, LinkInfo, LinkPath, MembershipLimit, Published, ReachedLimit,
+};
 
 /// Returns the metrics of a node in this format. Each name gets the prefix `tidings_`, and a
 /// counter the suffix `_total`. Labels are few and fixed, unless the settings ask for topics or
@@ -210,8 +212,9 @@ impl Collector for HttpState {
         to.counters("gossip_malformed", help, "what", &malformed)?;
         let help = "Changes that were told to peers at once";
         to.counter("gossip_eager_rounds", help, membership.eager_rounds)?;
-        let help = "How often gossip ended by itself and was begun anew";
+        let help = "Always 0";
         to.counter("gossip_restarts", help, membership.restarts)?;
+        to.limits(&self.node.reached_limits())?;
 
         let LostLines { limited, unwritten } = LostLines::now();
         let lost = [("limited", limited), ("unwritten", unwritten)];
@@ -254,6 +257,23 @@ impl Writer<'_> {
                 help,
                 Duration::from_secs(authority.not_after_unix),
             )?;
+        }
+        Ok(())
+    }
+
+    fn limits(&mut self, reached: &[ReachedLimit]) -> fmt::Result {
+        let help = "1 if this node has reached the limit in the last five minutes, or a peer has \
+                    refused something of this node because of it";
+        let mut family =
+            self.0
+                .encode_descriptor("limit_reached", help, None, MetricType::Gauge)?;
+        for limit in MembershipLimit::ALL {
+            for (by, is_peer) in [("self", false), ("peer", true)] {
+                let is_case =
+                    |it: &ReachedLimit| it.limit == limit && it.refused_by.is_some() == is_peer;
+                let gauge = ConstGauge::new(i64::from(reached.iter().any(is_case)));
+                gauge.encode(family.encode_family(&[("limit", limit.name()), ("by", by)])?)?;
+            }
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::busiest::{self, rounded};
 use super::report::{Question, Report};
-use crate::api::{LinkOverview, NodeMetrics, TopicRate, jobs_lacking_copies};
+use crate::api::{LimitAnswer, LinkOverview, NodeMetrics, TopicRate, jobs_lacking_copies};
 use crate::gateway::Clients;
 use crate::http::drops;
 
@@ -85,6 +85,7 @@ impl Sample {
             published_per_s: rate(old.stats.broadcasts, stats.broadcasts, time),
             delivered_per_s: rate(old.stats.delivered, stats.delivered, time),
             jobs_lacking_copies: jobs_lacking_copies(node),
+            reached_limits: LimitAnswer::all(node),
             renewal: None,
             authority: None,
             dropped: dropped.map(|(why, count)| (why.into(), count)).collect(),

@@ -15,7 +15,8 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     else {
         let remedy = "To form a cluster, run `tidings init` here and `tidings join` elsewhere.";
         let alone = fine("certificate", "The node has none, so it runs alone.").advise(remedy);
-        return [alone].into_iter().chain(job_store(checkup)).collect();
+        let others = limits(checkup).chain(job_store(checkup));
+        return [alone].into_iter().chain(others).collect();
     };
     let mut findings = ports(checkup, addr);
     findings.extend(reachability(checkup));
@@ -27,6 +28,7 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     findings.push(validity(certificate, checkup));
     findings.extend(renewal(certificate, checkup));
     findings.extend(authority(checkup));
+    findings.extend(limits(checkup));
     findings.extend(job_store(checkup));
     findings.extend(job_copies(checkup.jobs_lacking_copies));
     findings
@@ -192,6 +194,15 @@ fn pause(checkup: &CheckupAnswer) -> Option<Finding> {
     let remedy = "Peers may have called it down. If this recurs, give it more processor time, or raise \
                   `gossip.silence_min` on all nodes.";
     (ago < RECENT_SECONDS).then(|| fine("pauses", fact).advise(remedy))
+}
+
+fn limits(checkup: &CheckupAnswer) -> impl Iterator<Item = Finding> {
+    let sentence = |text: &str| {
+        let (first, rest) = text.split_at(text.ceil_char_boundary(1));
+        format!("{}{rest}.", first.to_uppercase())
+    };
+    let reached = checkup.reached_limits.iter();
+    reached.map(move |it| fine("limits", sentence(&it.problem)).fail(sentence(&it.remedy)))
 }
 
 fn validity(certificate: CertificateAnswer, checkup: &CheckupAnswer) -> Finding {

@@ -81,10 +81,15 @@ function nodeCells(node, overview) {
   const { sign, text, className } = STATES[node.state];
   const { metrics } = node;
   const silent = isUp(node) && !node.reported ? ", no report" : "";
+  const limits = reachedLimits(metrics);
   const dropped = metrics && sum(Object.values(metrics.dropped));
   return [
     { text: node.node, href: place("cluster", node.node), title: node.addr ?? "" },
-    { text: `${sign} ${text}${node.node === overview.node ? ", this node" : silent}`, className },
+    {
+      text: `${sign} ${text}${node.node === overview.node ? ", this node" : silent}${limits ? ", ▲ at a limit" : ""}`,
+      className: limits ? "bad" : className,
+      title: limits,
+    },
     metrics?.version ?? "–",
     certificateCell(metrics, overview.unix_ms),
     count(metrics?.clients),
@@ -110,6 +115,10 @@ function certificateCell(metrics, now) {
   return isBad ? { text: `▲ ${text}`, className: "bad", title } : { text, title };
 }
 
+function reachedLimits(metrics) {
+  return (metrics?.reached_limits ?? []).map(({ problem, remedy }) => `${problem}: ${remedy}`).join(" · ");
+}
+
 function dropReasons(metrics) {
   return Object.entries(metrics?.dropped ?? {}).map(([reason, number]) => `${reason}: ${count(number)}`).join(", ");
 }
@@ -120,6 +129,7 @@ function renderLinks({ overview, history }, { node, addr, metrics, reported }) {
     metrics && `${bytes(metrics.waiting_bytes)} waiting`,
     dropReasons(metrics) && `dropped for ${dropReasons(metrics)}`,
     metrics?.renewal?.problem && `renewal fails: ${metrics.renewal.problem}`,
+    reachedLimits(metrics),
     !reported && "this node does not report",
   ];
   setText(byId("selected-node"), node);

@@ -2,13 +2,12 @@
 
 use proptest::prelude::*;
 
-use super::run_paused;
-use crate::gossip::message_builder::{
+use crate::exchange::message_builder::{
     ack, certificate, digest_entry, id, id_at, node_delta, signed, syn, syn_ack, u64_bytes, value,
     version as version_alone,
 };
 
-use crate::gossip::test_node::{TestNode, guard, prove_sound, record_signer, run};
+use crate::exchange::test_node::{TestNode, prove_sound, run};
 
 /// A number that is often a boundary value.
 fn number() -> impl Strategy<Value = u64> {
@@ -120,30 +119,30 @@ fn changed(mut bytes: Vec<u8>, changes: Vec<Change>) -> Vec<u8> {
     bytes
 }
 
-/// Returns real messages between nodes 2 and 3. They are uncompressed, so
+/// Returns real messages between nodes 2 and 3. They are too short to be compressed, so
 /// that an edit changes the content.
-async fn honest_messages() -> Vec<Vec<u8>> {
-    let (mut a, mut b) = (TestNode::start(2, 1).await, TestNode::start(3, 1).await);
-    let (guard, mut messages) = (guard(2, 1, &record_signer(2, 1)), Vec::new());
+fn honest_messages() -> Vec<Vec<u8>> {
+    let (mut a, mut b) = (TestNode::start(2, 1), TestNode::start(3, 1));
+    let mut messages = Vec::new();
     for round in 0..3 {
-        a.set(&format!("b/{round}"), "text").await;
-        b.set("b/0", &format!("text {round}")).await;
-        let (syn, at) = (a.gossip(b.run.addr).await.remove(0).1, a.run.clone());
-        let syn_ack = b.receive(&at, syn.clone()).await.remove(0).1;
-        let ack = a.receive(&b.run, syn_ack.clone()).await.remove(0).1;
-        b.receive(&at, ack.clone()).await;
-        messages.extend([syn, syn_ack, ack].map(|bytes| guard.read(&bytes).unwrap().write()));
+        a.set(&format!("b/{round}"), "text");
+        b.set("b/0", &format!("text {round}"));
+        let syn = a.syn(&b.run);
+        let syn_ack = b.receive(&a.run, &syn).unwrap();
+        let ack = a.receive(&b.run, &syn_ack).unwrap();
+        b.receive(&a.run, &ack);
+        messages.extend([syn, syn_ack, ack]);
     }
     messages
 }
 
-async fn feed(messages: Vec<Vec<u8>>) {
-    let (mut victim, from) = (TestNode::start(1, 1).await, run(2, 1));
+fn feed(messages: Vec<Vec<u8>>) {
+    let (mut victim, from) = (TestNode::start(1, 1), run(2, 1));
     for (n, message) in messages.into_iter().enumerate() {
-        victim.receive(&from, message).await;
-        victim.set("b/0", &n.to_string()).await;
+        victim.receive(&from, message);
+        victim.set("b/0", &n.to_string());
     }
-    prove_sound(&mut victim).await;
+    prove_sound(&mut victim);
 }
 
 proptest! {
@@ -154,17 +153,15 @@ proptest! {
         messages in proptest::collection::vec(some_message(), 1..8),
     ) {
         let first = syn(&[2, 3, 4].map(|n| digest_entry(&id(n), 1, 0)));
-        run_paused(feed([vec![first], messages].concat()));
+        feed([vec![first], messages].concat());
     }
 
     #[test]
     fn altered_honest_messages_do_not_stop_gossip(
         changes in proptest::collection::vec((0..9_usize, changes()), 1..12),
     ) {
-        run_paused(async {
-            let honest = honest_messages().await;
-            let change = |(n, changes): (usize, _)| changed(honest[n].clone(), changes);
-            feed(changes.into_iter().map(change).collect()).await;
-        });
+        let honest = honest_messages();
+        let change = |(n, changes): (usize, _)| changed(honest[n].clone(), changes);
+        feed(changes.into_iter().map(change).collect());
     }
 }

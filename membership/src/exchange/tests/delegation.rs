@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::credentials::Credentials;
-use crate::fault::Fault;
-use crate::gossip::message_builder::{ack, id, node_delta, signed_by_key};
-use crate::gossip::test_node::{
-    TestNode, cluster, credentials, issue, issue_slow, node, prove_sound, revoke, run,
+use crate::exchange::message_builder::{ack, id, node_delta, signed_by_key};
+use crate::exchange::test_node::{
+    TestNode, cluster, credentials, issue, issue_slow, prove_sound, revoke, run,
 };
+use crate::fault::Fault;
 use crate::wire::delegation::Delegation;
 use crate::wire::signed_record::write_chain;
 
@@ -16,10 +16,10 @@ use crate::wire::signed_record::write_chain;
 async fn delegated_key_speaks_only_for_the_incarnation_that_its_certificate_names() {
     let (n2, n3) = (issue_slow(2).signer(), issue(3).signer());
     let delegate = |by, run| Delegation::create(cluster().as_str(), &run, by).unwrap();
-    let (genuine, of_n2) = delegate(&n2, node(2, 1));
-    let (by_n3, of_n3) = delegate(&n3, node(2, 1));
-    let (earlier, of_earlier) = delegate(&n2, node(2, 0));
-    let other_cluster = Delegation::create("other", &node(2, 1), &n2).unwrap();
+    let (genuine, of_n2) = delegate(&n2, run(2, 1));
+    let (by_n3, of_n3) = delegate(&n3, run(2, 1));
+    let (earlier, of_earlier) = delegate(&n2, run(2, 0));
+    let other_cluster = Delegation::create("other", &run(2, 1), &n2).unwrap();
     let (n2_chain, n3_chain) = (n2.chain(), n3.chain());
     for (case, signer, delegation, chain) in [
         (
@@ -60,36 +60,34 @@ async fn delegated_key_speaks_only_for_the_incarnation_that_its_certificate_name
         ),
         ("there is no delegation", &genuine, None, n2_chain),
     ] {
-        let mut tested = TestNode::start(1, 1).await;
+        let mut tested = TestNode::start(1, 1);
         let shown = write_chain(delegation, chain);
         let records = signed_by_key(signer, 2, &[], &[("cert", &shown, 1), ("b/0", "x", 2)]);
-        tested
-            .receive(&run(3, 1), ack(&[node_delta(&id(2), 0), records]))
-            .await;
-        assert_eq!(tested.state_of(&node(2, 1)).await, None, "{case}");
+        tested.receive(&run(3, 1), ack(&[node_delta(&id(2), 0), records]));
+        assert_eq!(tested.state_of(&run(2, 1)), None, "{case}");
         assert_eq!(tested.faults().of(Fault::Seal), 1, "{case}");
     }
-    let mut tested = TestNode::start(1, 1).await;
+    let mut tested = TestNode::start(1, 1);
     let shown = write_chain(Some(&of_n2), n2_chain);
     let records = signed_by_key(&genuine, 2, &[], &[("cert", &shown, 1), ("b/0", "x", 2)]);
     let delta = [node_delta(&id(2), 0), records];
-    tested.receive(&run(3, 1), ack(&delta)).await;
+    tested.receive(&run(3, 1), ack(&delta));
     let next = signed_by_key(&genuine, 2, &[("cert", 1), ("b/0", 2)], &[("b/0", "", 3)]);
     let delta = [node_delta(&id(2), 2), next];
-    tested.receive(&run(3, 1), ack(&delta)).await;
-    let version = tested.state_of(&node(2, 1)).await.map(|(at, _)| at);
+    tested.receive(&run(3, 1), ack(&delta));
+    let version = tested.state_of(&run(2, 1)).map(|(at, _)| at);
     assert_eq!(version, Some(3));
-    prove_sound(&mut tested).await;
+    prove_sound(&mut tested);
 }
 
 #[test]
 fn delegated_key_ends_with_its_certificate() {
     let n2 = issue_slow(2).signer();
-    let (_, delegation) = Delegation::create("bench", &node(2, 1), &n2).unwrap();
+    let (_, delegation) = Delegation::create("bench", &run(2, 1), &n2).unwrap();
     let verifier = credentials(1);
     let now = (verifier.unix_time)();
     let certified = verifier.trust.check(n2.chain(), now).unwrap();
-    let delegated = delegation.apply("bench", &node(2, 1), &certified).unwrap();
+    let delegated = delegation.apply("bench", &run(2, 1), &certified).unwrap();
     assert!(verifier.is_good(&delegated));
     let later = Credentials {
         unix_time: Arc::new(move || now + Duration::from_secs(7_200)),

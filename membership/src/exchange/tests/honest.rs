@@ -1,10 +1,8 @@
-//! Messages between honest nodes pass the guard, in whatever order they arrive.
+//! Messages between honest nodes pass the in whatever order they arrive.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use tidings_identity::NodeRun;
@@ -13,12 +11,13 @@ use tokio::time::advance;
 use super::run_paused;
 use crate::bucket::Bucket;
 use crate::bucket::packed::pack;
-use crate::gossip::test_node::{TestNode, guard, prove_sound, record_signer};
+use crate::exchange::test_node::{TestNode, cluster, prove_sound};
 use crate::members::entry::MemberEntry;
 use crate::members::size::packed_bytes_max;
 use crate::names::scope::SCOPE_BYTES_MAX;
 use crate::names::topic::TOPIC_BYTES_MAX;
 use crate::wire::blocks::{BLOCK_BYTES_MAX, BLOCKS_MAX};
+use crate::wire::gossip_message::GossipMessage;
 use crate::wire::keys::{LEFT_KEY, bucket_key};
 use crate::{MemberId, Pattern, Profile, Scope};
 
@@ -63,33 +62,21 @@ fn bucket_text(members: u8) -> String {
 async fn run_cluster(count: usize, actions: Vec<Action>) {
     let mut nodes = BTreeMap::new();
     for n in 0..count {
-        nodes.insert(n, (TestNode::start(n as u8, 1).await, 1));
+        nodes.insert(n, (TestNode::start(n as u8, 1), 1));
     }
-    let at = |addr: SocketAddr| match addr.ip() {
-        std::net::IpAddr::V4(ip) => usize::from(ip.octets()[3]),
-        std::net::IpAddr::V6(_) => usize::MAX,
-    };
-    // Messages in flight: sender, destination and content.
-    let mut under_way: Vec<(NodeRun, SocketAddr, Bytes)> = Vec::new();
+    // Messages in flight: sender, the index of the receiver, and content.
+    let mut under_way: Vec<(NodeRun, usize, Vec<u8>)> = Vec::new();
     for action in actions {
-        let mut said = None;
         match action {
             Action::Change(n, index, size) => {
                 let (node, _) = nodes.get_mut(&n.index(count)).unwrap();
-                node.set(&bucket_key(index), &bucket_text(size)).await;
+                node.set(&bucket_key(index), &bucket_text(size));
             }
-            Action::Leave(n) => {
-                nodes
-                    .get_mut(&n.index(count))
-                    .unwrap()
-                    .0
-                    .set(LEFT_KEY, "1")
-                    .await
-            }
+            Action::Leave(n) => nodes.get_mut(&n.index(count)).unwrap().0.set(LEFT_KEY, "1"),
             Action::Gossip(a, b) => {
-                let to = nodes[&b.index(count)].0.run.addr;
+                let to = nodes[&b.index(count)].0.run.clone();
                 let (node, _) = nodes.get_mut(&a.index(count)).unwrap();
-                said = Some((node.run.clone(), node.gossip(to).await));
+                under_way.push((node.run.clone(), b.index(count), node.syn(&to)));
             }
             Action::Arrive(m, twice) if !under_way.is_empty() => {
                 let m = m.index(under_way.len());
@@ -98,11 +85,12 @@ async fn run_cluster(count: usize, actions: Vec<Action>) {
                 } else {
                     under_way.remove(m)
                 };
-                if let Some((node, _)) = nodes.get_mut(&at(to)) {
-                    let run = node.run.clone();
-                    said = Some((run, node.receive(&from, bytes).await));
-                    assert_eq!(node.faults().total(), 0, "{:?}", node.faults());
+                let (node, _) = nodes.get_mut(&to).unwrap();
+                if let Some(answer) = node.receive(&from, bytes) {
+                    let sender = from.node.as_str()[1..].parse().unwrap();
+                    under_way.push((node.run.clone(), sender, answer));
                 }
+                assert_eq!(node.faults().total(), 0, "{:?}", node.faults());
             }
             Action::Lose(m) if !under_way.is_empty() => {
                 under_way.remove(m.index(under_way.len()));
@@ -110,20 +98,14 @@ async fn run_cluster(count: usize, actions: Vec<Action>) {
             Action::Restart(n) => {
                 let n = n.index(count);
                 let run = nodes.remove(&n).unwrap().1 + 1;
-                nodes.insert(n, (TestNode::start(n as u8, run).await, run));
+                nodes.insert(n, (TestNode::start(n as u8, run), run));
             }
             Action::Wait(seconds) => advance(Duration::from_secs(seconds)).await,
             Action::Arrive(..) | Action::Lose(_) => {}
         }
-        if let Some((from, said)) = said {
-            under_way.extend(
-                said.into_iter()
-                    .map(|(to, bytes)| (from.clone(), to, bytes)),
-            );
-        }
     }
     for (node, _) in nodes.values_mut() {
-        prove_sound(node).await;
+        prove_sound(node);
         assert_eq!(node.faults().total(), 0, "{:?}", node.faults());
     }
 }
@@ -158,33 +140,34 @@ fn bucket_of_alike_topics(bytes: usize, topic_bytes: usize) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn honest_message_stays_within_the_limit_on_blocks() {
-    // chitchat adds a bucket only if it fits beside what is packed already. So small
+    // A node adds a bucket only if it fits beside what is packed already. So small
     // buckets fill a message better.
-    let bytes = say_all_of(&bucket_of_alike_topics(12_000, 255)).await;
+    let bytes = say_all_of(&bucket_of_alike_topics(12_000, 255));
     assert!(bytes > 40_000, "it is full");
     // These compress so well that the message is truncated long before it is full.
-    say_all_of(&bucket_of_alike_topics(12_000, TOPIC_BYTES_MAX)).await;
+    say_all_of(&bucket_of_alike_topics(12_000, TOPIC_BYTES_MAX));
 }
 
 /// Fills a node with copies of this bucket. A joining node must accept the message that sends them
 /// all. Returns the length of this message.
-async fn say_all_of(text: &str) -> usize {
-    let mut full = TestNode::start(0, 1).await;
+fn say_all_of(text: &str) -> usize {
+    let mut full = TestNode::start(0, 1);
     for n in 1..=12 {
-        let mut other = TestNode::start(n, 1).await;
+        let mut other = TestNode::start(n, 1);
         for bucket in 0..64 {
-            other.set(&bucket_key(bucket), text).await;
+            other.set(&bucket_key(bucket), text);
         }
-        let syn = full.gossip(other.run.addr).await.remove(0).1;
-        let syn_ack = other.receive(&full.run, syn).await.remove(0).1;
-        full.receive(&other.run, syn_ack).await;
+        let syn = full.syn(&other.run);
+        let syn_ack = other.receive(&full.run, syn).unwrap();
+        full.receive(&other.run, syn_ack);
     }
     assert_eq!(full.faults().total(), 0, "{:?}", full.faults());
-    let mut newcomer = TestNode::start(250, 1).await;
-    let syn = newcomer.gossip(full.run.addr).await.remove(0).1;
-    let syn_ack = full.receive(&newcomer.run, syn).await.remove(0).1;
-    let message = guard(1, 1, &record_signer(1, 1)).read(&syn_ack).unwrap();
-    let blocks = message.write().len() / BLOCK_BYTES_MAX;
+    let mut newcomer = TestNode::start(250, 1);
+    let syn = newcomer.syn(&full.run);
+    let syn_ack = full.receive(&newcomer.run, syn).unwrap();
+    let message = GossipMessage::read(&syn_ack, cluster().as_str()).unwrap();
+    let values = message.delta.iter().flat_map(|changes| &changes.values);
+    let blocks = values.map(|value| value.value.len()).sum::<usize>() / BLOCK_BYTES_MAX;
     assert!((80..BLOCKS_MAX).contains(&blocks), "{blocks}");
     syn_ack.len()
 }

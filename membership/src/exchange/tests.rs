@@ -1,11 +1,13 @@
-//! Tests of the guard together with real chitchat, as the gossip socket connects them.
+//! Tests of exchanges, and of the guard that checks their messages.
 
 mod delegation;
+mod departures;
 mod forgery;
 mod forwarding;
 mod honest;
 mod indirect_probes;
 mod malformed;
+mod pages;
 mod random;
 
 /// Runs a test with a paused clock.

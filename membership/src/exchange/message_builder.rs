@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use ring::digest::{SHA256, digest as hash};
 use tidings_identity::{Identity, Signer};
 
-use crate::gossip::test_node::{cluster, identity};
+use crate::exchange::test_node::{cluster, identity};
 use crate::wire::blocks::BLOCK_BYTES_MAX;
 
 pub(crate) fn u16_bytes(number: usize) -> Vec<u8> {

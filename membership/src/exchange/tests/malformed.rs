@@ -1,23 +1,19 @@
 //! Malformed messages that a Byzantine member may send, and the fault that each one counts as.
 
 use crate::config::BUCKET_BYTES_MAX;
-use crate::fault::Fault;
-use crate::gossip::message_builder::{
+use crate::exchange::message_builder::{
     ack, block, digest, digest_entry, id, id_at, message, node_delta, syn, syn_ack, text,
     u16_bytes, u64_bytes, value, version,
 };
-use crate::gossip::test_node::{guard, record_signer};
+use crate::exchange::test_node::cluster;
+use crate::fault::Fault;
 use crate::pipe::GOSSIP_BYTES_MAX;
 use crate::wire::blocks::{BLOCK_BYTES_MAX, BLOCKS_MAX};
 use crate::wire::gossip_message::GossipMessage;
-use crate::wire::message_error::MessageError;
 use crate::wire::signed_record::SEAL_BYTES_MAX;
 
 fn read(bytes: &[u8]) -> Result<GossipMessage, Fault> {
-    let refused = |refusal: MessageError| refusal.fault();
-    guard(1, 1, &record_signer(1, 1))
-        .read(bytes)
-        .map_err(refused)
+    GossipMessage::read(bytes, cluster().as_str()).map_err(|error| error.fault())
 }
 
 #[test]
@@ -44,6 +40,7 @@ fn malformed_messages_are_refused_with_the_right_fault() {
     let delta = |parts: &[Vec<u8>]| ack(&[vec![node_delta(n1, 7)], parts.to_vec()].concat());
     let at = |ip: &[u8], port| syn(&[digest_entry(&id_at("n1", 1, ip, port), 1, 1)]);
     let named = |name: &str| syn(&[digest_entry(&id_at(name, 1, &[10, 0, 0, 1], 1), 1, 1)]);
+    let in_range = |start: &str, end| [b"R1".to_vec(), text(start), text(end), syn(&[])].concat();
     let keyed = |key: &str| delta(&[value(key, "", 8)]);
     let gone = |kind: u8| [vec![1], text("b/0"), text(""), u64_bytes(8), vec![kind]].concat();
     let wide = "x".repeat(BUCKET_BYTES_MAX + SEAL_BYTES_MAX + 1);
@@ -149,6 +146,8 @@ fn malformed_messages_are_refused_with_the_right_fault() {
             ack(&[node_delta(n1, 0), node_delta(&id(2), 0), node_delta(n1, 0)]),
             Fault::Node,
         ),
+        ("empty range", in_range("b", "a"), Fault::Node),
+        ("long bound", in_range(&"x".repeat(65), ""), Fault::Node),
         ("no key", keyed(""), Fault::Key),
         ("not ASCII", keyed("é"), Fault::Key),
         ("no such bucket", keyed("b/400"), Fault::Key),

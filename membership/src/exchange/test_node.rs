@@ -1,0 +1,250 @@
+//! A node that only exchanges gossip, and does so only when a test asks for it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use chitchat::{ChitchatMessage, Deserializable};
+use parking_lot::Mutex;
+use tidings_identity::{
+    Authority, AuthorityError, ClusterName, Identity, NodeCertificate, NodeId, NodeRun,
+    Revocations, Validity,
+};
+use tokio::time::Instant;
+
+use crate::credentials::{Credentials, Keyring};
+use crate::exchange::{Exchange, Received};
+use crate::fault::{Fault, Faults};
+use crate::pipe::GOSSIP_BYTES_MAX;
+use crate::record_signer::RecordSigner;
+use crate::stats::Counters;
+use crate::wire::name_range::NameRange;
+#[cfg(test)]
+use crate::wire::signed_record::text;
+
+pub(crate) struct TestNode {
+    pub(crate) run: NodeRun,
+    pub(crate) record_signer: RecordSigner,
+    pub(crate) exchange: Exchange,
+    /// The nodes that it takes for down. It takes all others for running, unless they have left.
+    pub(crate) down: Vec<NodeRun>,
+    counters: Counters,
+}
+
+impl TestNode {
+    /// Starts incarnation `incarnation` of node `n`.
+    pub(crate) fn start(n: u8, incarnation: u64) -> Self {
+        Self::start_with(n, incarnation, keyring(n))
+    }
+
+    /// Starts incarnation `incarnation` of node `n` with these credentials.
+    pub(crate) fn start_with(n: u8, incarnation: u64, keyring: Keyring) -> Self {
+        let run = run(n, incarnation);
+        let record_signer = RecordSigner::new(cluster(), run.clone(), keyring.clone(), TICK);
+        let record_signer = record_signer.expect("the key signs");
+        let heartbeat = record_signer.heartbeat.clone();
+        let mut exchange = Exchange::new(cluster(), run.clone(), heartbeat, keyring);
+        let begun = record_signer.begin(&mut exchange.states.local, 64);
+        begun.expect("the key signs");
+        Self {
+            run,
+            record_signer,
+            exchange,
+            down: Vec::new(),
+            counters: Counters::default(),
+        }
+    }
+
+    /// Delivers a message, and returns the answer.
+    pub(crate) fn receive(&mut self, from: &NodeRun, bytes: impl AsRef<[u8]>) -> Option<Vec<u8>> {
+        self.take(from, bytes.as_ref()).answer
+    }
+
+    /// Returns a Syn about all names, in chitchat's format.
+    pub(crate) fn syn(&mut self, to: &NodeRun) -> Vec<u8> {
+        self.request(to, None)
+    }
+
+    pub(crate) fn request(&mut self, to: &NodeRun, range: Option<&NameRange>) -> Vec<u8> {
+        let is_running = |run: &NodeRun| !self.down.contains(run);
+        let syn = self
+            .exchange
+            .request(Some(to), range, &is_running, Instant::now());
+        check_sent(&syn);
+        syn
+    }
+
+    /// Delivers a message, and returns all its consequences.
+    pub(crate) fn take(&mut self, from: &NodeRun, bytes: &[u8]) -> Received {
+        let is_running = |run: &NodeRun| !self.down.contains(run);
+        let received = self
+            .exchange
+            .receive(from, bytes, &is_running, Instant::now());
+        let received = received.inspect_err(|error| self.counters.add_faults(error.fault(), 1));
+        let received = received.unwrap_or_default();
+        for (fault, times) in Fault::ALL.into_iter().zip(received.dropped) {
+            self.counters.add_faults(fault, times);
+        }
+        received
+            .answer
+            .as_deref()
+            .inspect(|answer| check_sent(answer));
+        received
+    }
+
+    /// Sends a Syn to a peer, and takes its answer. Returns the Ack.
+    pub(crate) fn fetch(&mut self, peer: &mut Self) -> Option<Vec<u8>> {
+        let syn_ack = peer.receive(&self.run.clone(), self.syn(&peer.run))?;
+        self.receive(&peer.run, syn_ack)
+    }
+
+    /// Writes a record of this node.
+    pub(crate) fn set(&mut self, key: &str, value: &str) {
+        let state = &mut self.exchange.states.local;
+        let written = self.record_signer.write(state, key, value);
+        written.expect("the key signs");
+    }
+
+    /// Signs all records again, with the present credentials.
+    #[cfg(test)]
+    pub(crate) async fn renew(&mut self) {
+        let state = &mut self.exchange.states.local;
+        self.record_signer.renew(state).await.unwrap();
+    }
+
+    /// The faults found in messages so far.
+    pub(crate) fn faults(&self) -> Faults {
+        self.counters.faults()
+    }
+
+    /// Returns the known state of an incarnation: its version, and each key with its text.
+    #[cfg(test)]
+    pub(crate) fn state_of(&self, run: &NodeRun) -> Option<(u64, Vec<(String, String)>)> {
+        let states = &self.exchange.states;
+        let state = if *run == self.run {
+            &states.local
+        } else {
+            states.get(run)?
+        };
+        let values = state.values().iter();
+        let texts = values.map(|value| (value.key.clone(), text(&value.value).into()));
+        Some((state.version(), texts.collect()))
+    }
+}
+
+/// Panics unless a message fits into the pipe, and chitchat reads it if it has no range.
+fn check_sent(message: &[u8]) {
+    assert!(message.len() <= GOSSIP_BYTES_MAX);
+    if !message.starts_with(b"R1") {
+        ChitchatMessage::deserialize(&mut &*message).expect("chitchat reads it");
+    }
+}
+
+/// Makes the node write something and send its whole state to a second node. Panics if the second
+/// one rejects any of it. No state that passed the guard may stop a node or get its messages rejected.
+pub(crate) fn prove_sound(tested: &mut TestNode) {
+    tested.set("b/0", "after");
+    let mut other = TestNode::start(OTHER, 1);
+    for _ in 0..3 {
+        other.fetch(tested);
+        if let Some(ack) = tested.fetch(&mut other) {
+            other.receive(&tested.run, ack);
+        }
+    }
+    let faults = other.faults();
+    let room = faults.of(Fault::Room);
+    assert_eq!(
+        faults.total(),
+        room,
+        "refused what another took: {faults:?}"
+    );
+}
+
+/// The cluster of all test nodes.
+pub(crate) fn cluster() -> ClusterName {
+    ClusterName::parse("bench").expect("it is a label")
+}
+
+pub(crate) fn credentials(n: u8) -> Credentials {
+    credentials_of(&identity(n))
+}
+
+pub(crate) fn credentials_of(identity: &Identity) -> Credentials {
+    Credentials {
+        signer: identity.signer(),
+        trust: identity.trust().expect("there is an authority"),
+        revocations: Revocations::new(identity),
+        unix_time: Arc::new(|| NOW),
+    }
+}
+
+#[cfg(test)]
+pub(crate) fn record_signer(n: u8, incarnation: u64) -> RecordSigner {
+    RecordSigner::new(cluster(), run(n, incarnation), keyring(n), TICK).expect("the key signs")
+}
+
+pub(crate) fn keyring(n: u8) -> Keyring {
+    Keyring::new(Some(credentials(n)))
+}
+
+/// Returns the identity of node `n`, which is the same at each call.
+pub(crate) fn identity(n: u8) -> Arc<Identity> {
+    static ISSUED: Mutex<BTreeMap<u8, Arc<Identity>>> = Mutex::new(BTreeMap::new());
+    let mut issued = ISSUED.lock();
+    Arc::clone(issued.entry(n).or_insert_with(|| Arc::new(issue(n))))
+}
+
+/// Issues a new certificate for node `n`.
+pub(crate) fn issue(n: u8) -> Identity {
+    issue_by(|authority, validity| authority.issue(&run(n, 1).node, validity))
+}
+
+/// Issues a new certificate for node `n`, with a key that signs slowly.
+#[cfg(test)]
+pub(crate) fn issue_slow(n: u8) -> Identity {
+    let key = include_str!("../../../identity/tests/files/p384-key.pem");
+    issue_by(|authority, validity| authority.issue_for_key(&run(n, 1).node, key, validity))
+}
+
+/// Revokes all certificates of node `n`.
+#[cfg(test)]
+pub(crate) fn revoke(n: u8) -> tidings_identity::RevocationList {
+    let list = authority().revoke(None, &run(n, 1).node, NOW);
+    list.expect("the list has room")
+}
+
+/// Returns the authority of all test nodes.
+fn authority() -> &'static Authority {
+    static AUTHORITY: OnceLock<Authority> = OnceLock::new();
+    AUTHORITY.get_or_init(|| Authority::create(&cluster(), validity()).expect("it can be made"))
+}
+
+fn validity() -> Validity {
+    Validity::starting(NOW, Duration::from_secs(3_600)).expect("it is not far")
+}
+
+/// Issues a certificate from the authority of all test nodes.
+fn issue_by(
+    issue: impl FnOnce(&Authority, Validity) -> Result<NodeCertificate, AuthorityError>,
+) -> Identity {
+    let authority = authority();
+    let node = issue(authority, validity()).expect("it can be issued");
+    let ca = authority.certificate_pem();
+    let identity = Identity::from_pem(ca, &node.certificate_pem, &node.key_pem);
+    identity.expect("it was just issued")
+}
+
+/// Incarnation `incarnation` of node `n`.
+pub(crate) fn run(n: u8, incarnation: u64) -> NodeRun {
+    let node = NodeId::parse(&format!("n{n}")).expect("it is a label");
+    NodeRun::new(node, incarnation.into(), ([10, 0, 0, n], 4_000).into())
+}
+
+/// The number of a node that no test uses.
+const OTHER: u8 = 200;
+
+/// The wall-clock time of all tests.
+const NOW: Duration = Duration::from_secs(1_800_000_000);
+
+/// The interval between heartbeats.
+const TICK: Duration = Duration::from_millis(25);

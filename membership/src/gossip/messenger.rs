@@ -1,0 +1,259 @@
+//! Decides what to send to whom in order to keep the gossip states reconciled.
+//!
+//! It reads every message that arrives, and hands the probes on. It never changes the view.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use tidings_identity::NodeRun;
+use tokio::time::Instant;
+
+use crate::config::Config;
+use crate::contact::Contact;
+use crate::exchange::Exchange;
+use crate::gossip::departure::Departure;
+use crate::gossip::port::Port;
+use crate::gossip::shared::GossipShared;
+use crate::peers::Peers;
+use crate::pipe::Pipe;
+use crate::rounds::Incoming;
+use crate::states::State;
+use crate::token_bucket::TokenBucket;
+use crate::wire::heartbeat::HeartbeatCheck;
+use crate::wire::indirect_probe::IndirectProbe;
+use crate::wire::keys::CHECKPOINT_KEY;
+use crate::wire::message_error::MessageError;
+use crate::wire::name_range::NameRange;
+use crate::wire::probe::Probe;
+use crate::wire::refusal::Refusal;
+
+pub(super) struct Messenger {
+    pub(super) port: Port,
+    pub(super) exchange: Exchange,
+    shared: Arc<GossipShared>,
+    eager_peers_max: usize,
+    /// The version of this node's state that peers have been sent.
+    sent_version: u64,
+    /// Limits the exchanges with unknown nodes, because a node that has restarted hears from all at once.
+    strangers: TokenBucket,
+    departure: Option<Departure>,
+}
+
+/// What a message leaves to do.
+pub(super) enum Followup {
+    Nothing,
+    /// A state has changed.
+    Pull,
+    Probe(Incoming),
+}
+
+impl Messenger {
+    pub(super) fn new(
+        config: &Config,
+        exchange: Exchange,
+        pipe: Pipe,
+        shared: Arc<GossipShared>,
+    ) -> Self {
+        let stranger_pause = config.interval.get() / STRANGERS_AT_ONCE;
+        Self {
+            port: Port::new(pipe, Arc::clone(&shared)),
+            exchange,
+            shared,
+            eager_peers_max: config.eager_peers_max.get(),
+            sent_version: 0,
+            strangers: TokenBucket::new(STRANGERS_AT_ONCE, stranger_pause, Instant::now()),
+            departure: None,
+        }
+    }
+
+    /// Returns this node's own state.
+    pub(super) fn local(&mut self) -> &mut State {
+        &mut self.exchange.states.local
+    }
+
+    pub(super) fn read(
+        &mut self,
+        from: &NodeRun,
+        bytes: &[u8],
+        peers: &Peers,
+        now: Instant,
+    ) -> Result<Followup, MessageError> {
+        let probe = if let Some(probe) = Probe::read(bytes) {
+            Incoming::Direct(probe?)
+        } else if let Some(probe) = IndirectProbe::read(bytes) {
+            let mut probe = probe?;
+            match self.exchange.guard.verify_probe(&mut probe) {
+                HeartbeatCheck::Forged => return Err(MessageError::Heartbeat),
+                HeartbeatCheck::Unknown => return Ok(Followup::Nothing),
+                HeartbeatCheck::New | HeartbeatCheck::Old => Incoming::Indirect(probe),
+            }
+        } else if let Some(refusal) = Refusal::read(bytes) {
+            self.shared.limits.refused_by(refusal?.limit(), &from.node);
+            return Ok(Followup::Nothing);
+        } else {
+            return self.read_gossip(from, bytes, peers, now);
+        };
+        // No other node can tell of one that is alone.
+        let is_alone = matches!(&probe, Incoming::Direct(probe) if probe.summary.nodes == 1);
+        if self.exchange.states.is_newest(from) && (is_alone || self.strangers.take(1, now)) {
+            self.gossip_with([from.clone()], peers);
+        }
+        Ok(Followup::Probe(probe))
+    }
+
+    /// Reports that this node has no room for something of a peer, and tells the peer if it can read that.
+    pub(super) fn refuse(&self, peer: &NodeRun, refusal: Refusal, reads_refusals: bool) {
+        self.shared.limits.reach(refusal.limit(), Some(&peer.node));
+        if reads_refusals && self.reaches_exactly(peer) {
+            self.port.send(&peer.clone().into(), refusal.write());
+        }
+    }
+
+    /// Takes in that a peer has a new link.
+    pub(super) fn linked(&mut self, run: &NodeRun, peers: &Peers) {
+        self.exchange.states.expect(run);
+        if self.departure.is_some() {
+            self.greet(vec![run.clone()], peers);
+        }
+    }
+
+    /// Sends this node's whole state to peers that may not know it yet.
+    pub(super) fn greet(&mut self, to: Vec<NodeRun>, peers: &Peers) {
+        self.send_update(0, to, peers);
+    }
+
+    /// Begins an exchange with each seed, which has this node's state before it answers. So of two nodes
+    /// that join at the same time, the later one learns of the earlier one.
+    pub(super) fn join(&mut self, seeds: Vec<SocketAddr>, peers: &Peers) {
+        if let Some(whole) = self.local().update(0) {
+            for seed in &seeds {
+                self.port.send(&(*seed).into(), whole.clone());
+            }
+        }
+        self.gossip_with(seeds, peers);
+    }
+
+    /// Sends live peers the values that this node has written since its last update.
+    pub(super) fn send_news(&mut self, peers: &Peers) {
+        let version = self.local().version();
+        let sent = std::mem::replace(&mut self.sent_version, version);
+        if version > sent {
+            self.shared.counters.eager_rounds.fetch_add(1, Relaxed);
+            let live = peers
+                .book
+                .sample_live(self.eager_peers_max, &mut rand::rng());
+            self.send_update(sent, live, peers);
+        }
+    }
+
+    /// Sends this node's state, which says that it leaves, to all running peers.
+    pub(super) fn announce_departure(&mut self, peers: &Peers) {
+        let lost = peers.lost().map(|peer| &peer.run);
+        let all = peers.book.live().chain(lost).cloned();
+        self.departure = Some(Departure::new(self.local().version(), all));
+        self.repeat_departure(peers);
+    }
+
+    /// Sends the announcement to the peers that have not confirmed it, and asks them for their digests.
+    pub(super) fn repeat_departure(&mut self, peers: &Peers) {
+        let Some(departure) = &mut self.departure else {
+            return;
+        };
+        let remaining = departure.remaining(|run| is_running(peers, &self.shared, run));
+        let local = &self.exchange.states.local;
+        let update = local.update(0).or_else(|| local.update(self.sent_version));
+        let own_name = NameRange::only(&local.run.node);
+        for peer in remaining.into_iter().map(Contact::from) {
+            if let Some(update) = &update {
+                self.port.send(&peer, update.clone());
+            }
+            self.request(&peer, &own_name, peers);
+        }
+    }
+
+    /// Whether all running peers have confirmed that this node leaves.
+    pub(super) fn has_departed(&self) -> bool {
+        self.departure.as_ref().is_some_and(Departure::is_confirmed)
+    }
+
+    /// Begins an exchange about all names with each of these contacts.
+    pub(super) fn gossip_with(
+        &mut self,
+        contacts: impl IntoIterator<Item: Into<Contact>>,
+        peers: &Peers,
+    ) {
+        for contact in contacts {
+            self.request(&contact.into(), &NameRange::default(), peers);
+        }
+    }
+
+    fn read_gossip(
+        &mut self,
+        from: &NodeRun,
+        bytes: &[u8],
+        peers: &Peers,
+        now: Instant,
+    ) -> Result<Followup, MessageError> {
+        if let Some(links) = self.shared.probing_links() {
+            self.exchange.guard.check_links(|run| links.is_linked(run));
+        }
+        let is_running = |run: &NodeRun| is_running(peers, &self.shared, run);
+        let received = self.exchange.receive(from, bytes, &is_running, now)?;
+        self.port.note(from, received.dropped, now);
+        if let Some(answer) = received.answer {
+            self.port.answer(from, answer);
+        }
+        for changes in received.without_room {
+            let mut keys = changes.values.iter().map(|value| &value.key);
+            let reads_refusals = self.exchange.is_of_this_release(&changes.node)
+                || keys.any(|key| key == CHECKPOINT_KEY);
+            self.refuse(&changes.node, Refusal::State, reads_refusals);
+        }
+        if let Some(departure) = &mut self.departure {
+            departure.confirm(from, received.confirmed);
+        } else if let Some(range) = received.next {
+            self.request(&from.clone().into(), &range, peers);
+        }
+        Ok(match received.has_news {
+            true => Followup::Pull,
+            false => Followup::Nothing,
+        })
+    }
+
+    /// Sends this node's values after a version. A peer that has that version is then up to date; any other
+    /// asks for the rest. A long update goes through an exchange instead, in which each peer first says what it has.
+    fn send_update(&mut self, after: u64, to: Vec<NodeRun>, peers: &Peers) {
+        let Some(update) = self.local().update(after) else {
+            return self.gossip_with(to, peers);
+        };
+        for peer in to {
+            self.port.send(&peer.into(), update.clone());
+        }
+    }
+
+    /// Sends a Syn about a range, or about all names if the contact may not read ranges.
+    fn request(&mut self, to: &Contact, range: &NameRange, peers: &Peers) {
+        let reads_ranges = |run| self.exchange.is_of_this_release(run) && self.reaches_exactly(run);
+        let range = to.peer().is_some_and(reads_ranges).then_some(range);
+        let is_running = |run: &NodeRun| is_running(peers, &self.shared, run);
+        let now = Instant::now();
+        let syn = self.exchange.request(to.peer(), range, &is_running, now);
+        self.port.send(to, syn);
+    }
+
+    /// Whether a message gets to this very incarnation. A dial may lead to another one, of release 0.4.
+    fn reaches_exactly(&self, run: &NodeRun) -> bool {
+        let links = self.shared.probing_links();
+        links.is_none_or(|links| links.is_linked(run))
+    }
+}
+
+/// Whether a peer is live, or has a link and is about to be.
+fn is_running(peers: &Peers, shared: &GossipShared, run: &NodeRun) -> bool {
+    let is_linked = || shared.links().is_some_and(|links| links.is_linked(run));
+    peers.is_shown(run) || !peers.has_ended(run) && is_linked()
+}
+
+/// The unknown nodes with which this node may begin an exchange in each interval.
+const STRANGERS_AT_ONCE: u32 = 4;

@@ -1,0 +1,134 @@
+//! The gossip task's end of the pipe. It counts all messages, and reports the faulty ones.
+
+use std::error::Error;
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use itertools::Itertools;
+use tidings_identity::NodeRun;
+use tokio::time::Instant;
+use tracing::warn;
+
+use crate::contact::Contact;
+use crate::fault::Fault;
+use crate::gossip::shared::GossipShared;
+use crate::gossip::transfers::Transfers;
+use crate::pipe::{Handover, Pipe};
+use crate::wire::gossip_message::TRUNCATED_BYTES_MIN;
+use crate::wire::message_error::MessageError;
+
+pub(super) struct Port {
+    pipe: Pipe,
+    shared: Arc<GossipShared>,
+    transfers: Transfers,
+    warned_at: Option<Instant>,
+}
+
+pub(super) enum Arrival {
+    Message(NodeRun, Bytes),
+    /// An answer to this peer was withheld, and its link has room again.
+    Unanswered(NodeRun),
+}
+
+impl Port {
+    pub(super) fn new(pipe: Pipe, shared: Arc<GossipShared>) -> Self {
+        Self {
+            pipe,
+            shared,
+            transfers: Transfers::default(),
+            warned_at: None,
+        }
+    }
+
+    /// Cancel-safe. Pends forever once the pipe is closed.
+    pub(super) async fn next(&mut self) -> Arrival {
+        let arrived = tokio::select! {
+            biased;
+            Some(peer) = self.transfers.next_unanswered() => return Arrival::Unanswered(peer),
+            arrived = self.pipe.inbound.recv() => arrived,
+        };
+        let Some((from, bytes)) = arrived else {
+            return pending().await;
+        };
+        let counters = &self.shared.counters;
+        counters.messages_in.fetch_add(1, Relaxed);
+        counters.bytes_in.fetch_add(bytes.len() as u64, Relaxed);
+        Arrival::Message(from, bytes)
+    }
+
+    /// Sends a message, by name if the links can do that. The contact is dialled if necessary.
+    pub(super) fn send(&self, to: &Contact, message: impl Into<Bytes>) {
+        let message = message.into();
+        let bytes = message.len();
+        let handover = match to {
+            Contact::Address(addr) => (self.pipe.outbound)(*addr, message),
+            Contact::Peer(run) => {
+                let by_name = self
+                    .shared
+                    .links()
+                    .and_then(|links| links.gossip(run, &message));
+                by_name.unwrap_or_else(|| (self.pipe.outbound)(run.addr, message))
+            }
+        };
+        self.count(bytes, handover);
+    }
+
+    /// Sends a SynAck or an Ack, unless it is long and another long one is on its way to this peer.
+    pub(super) fn answer(&mut self, to: &NodeRun, message: Vec<u8>) {
+        let is_long = message.len() >= TRUNCATED_BYTES_MIN;
+        if is_long && self.transfers.withhold(to) {
+            return;
+        }
+        self.send(&to.clone().into(), message);
+        let links = self.shared.links().filter(|_| is_long);
+        if let Some(delivery) = links.and_then(|links| links.gossip_delivery(to)) {
+            self.transfers.begin(to.clone(), delivery);
+        }
+    }
+
+    /// Sends a probe, which is dropped unless the peer has a link.
+    pub(super) fn probe(&self, to: &NodeRun, probe: Bytes) {
+        if let Some(links) = self.shared.probing_links() {
+            self.count(probe.len(), Handover::Sent);
+            links.probe(to, probe);
+        }
+    }
+
+    /// Blames the sender of a rejected message, because no honest node sends or forwards one.
+    pub(super) fn reject(&self, from: &NodeRun, error: &MessageError) {
+        self.shared.counters.add_faults(error.fault(), 1);
+        let mut causes = std::iter::successors(Some(error as &dyn Error), |&error| error.source());
+        (self.pipe.blame)(from, format!("bad gossip: {}", causes.join(": ")));
+    }
+
+    /// Counts the dropped parts of a message. The sender is not blamed, because it may have them from others.
+    pub(super) fn note(&mut self, from: &NodeRun, dropped: [u64; Fault::ALL.len()], now: Instant) {
+        let faults = Fault::ALL.into_iter().zip(dropped);
+        for (fault, times) in faults.filter(|(_, times)| *times > 0) {
+            self.shared.counters.add_faults(fault, times);
+            if self.warned_at.is_none_or(|at| now >= at + WARN_INTERVAL) {
+                self.warned_at = Some(now);
+                warn!(
+                    peer = %from.node, addr = %from.addr, %fault, times,
+                    "skipped a part of a gossip message"
+                );
+            }
+        }
+    }
+
+    fn count(&self, bytes: usize, handover: Handover) {
+        let counters = &self.shared.counters;
+        if handover == Handover::Dropped {
+            counters.messages_dropped.fetch_add(1, Relaxed);
+        } else {
+            counters.messages_out.fetch_add(1, Relaxed);
+            counters.bytes_out.fetch_add(bytes as u64, Relaxed);
+        }
+    }
+}
+
+/// The least time between two warnings about dropped parts.
+const WARN_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,0 +1,158 @@
+//! Remembers and logs the limits that have kept subscriptions or nodes out of a view.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidings_identity::NodeId;
+use tokio::time::Instant;
+use tracing::warn;
+
+/// A limit of membership.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Limit {
+    /// The size of a node's own memberships.
+    Memberships,
+    /// The size of the memberships of all its peers.
+    PeerMemberships,
+    /// The size of the memberships that gossip can carry for a node.
+    Checkpoint,
+    /// The memory for the gossip states of all its peers.
+    GossipStates,
+}
+
+/// A limit that was reached within the last minutes. It displays as the consequence and the remedy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReachedLimit {
+    /// The limit.
+    pub limit: Limit,
+    /// The peer that has reached the limit, and has therefore refused something of this node. `None` if
+    /// this node itself has reached it.
+    pub refused_by: Option<NodeId>,
+}
+
+/// The latest case of each limit on this node, and on any of its peers.
+#[derive(Debug, Default)]
+pub(crate) struct ReachedLimits(Mutex<BTreeMap<(Limit, bool), Case>>);
+
+#[derive(Debug)]
+struct Case {
+    reached: ReachedLimit,
+    at: Instant,
+    logged_at: Instant,
+}
+
+impl Limit {
+    /// All limits.
+    pub const ALL: [Self; 4] = [
+        Self::Memberships,
+        Self::PeerMemberships,
+        Self::Checkpoint,
+        Self::GossipStates,
+    ];
+
+    /// Returns the name that metrics use.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Memberships => "memberships",
+            Self::PeerMemberships => "peer_memberships",
+            Self::Checkpoint => "checkpoint",
+            Self::GossipStates => "gossip_states",
+        }
+    }
+}
+
+impl ReachedLimit {
+    /// Says what has happened.
+    pub fn problem(&self) -> String {
+        let (full, other) = match &self.refused_by {
+            Some(peer) => (format!("node {peer}"), "this node"),
+            None => ("this node".to_owned(), "a peer"),
+        };
+        match self.limit {
+            Limit::Memberships => {
+                format!("{full} has refused subscriptions because it has too many")
+            }
+            Limit::PeerMemberships => format!(
+                "{full} has no room for the subscriptions of {other}, and sends no messages to those that it lacks"
+            ),
+            Limit::Checkpoint => format!(
+                "the subscriptions of {full} do not fit into gossip, so nodes of release 0.4 and nodes \
+                 without a link to it lack some or all of them"
+            ),
+            Limit::GossipStates => format!(
+                "{full} has no room for the gossip state of {other}, and may not know that node or its latest changes"
+            ),
+        }
+    }
+
+    /// Says what to do.
+    pub fn remedy(&self) -> &'static str {
+        match self.limit {
+            Limit::Memberships => {
+                "raise gossip.memberships_bytes_max and upgrade all nodes of release 0.4, or move clients to other nodes"
+            }
+            Limit::PeerMemberships => "raise gossip.peer_memberships_bytes_max on all nodes",
+            Limit::Checkpoint => {
+                "upgrade all nodes of release 0.4 and repair missing links, or move clients to other nodes"
+            }
+            Limit::GossipStates => {
+                "upgrade all nodes of release 0.4 and repair missing links, or remove topic descriptions"
+            }
+        }
+    }
+}
+
+impl fmt::Display for ReachedLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.problem(), self.remedy())
+    }
+}
+
+impl ReachedLimits {
+    /// Records that this node has reached a limit. The log names the `peer` that suffers from it, if any.
+    pub(crate) fn reach(&self, limit: Limit, peer: Option<&NodeId>) {
+        let refused_by = None;
+        self.record(ReachedLimit { limit, refused_by }, peer);
+    }
+
+    /// Records that a peer has refused something of this node because of a limit.
+    pub(crate) fn refused_by(&self, limit: Limit, peer: &NodeId) {
+        let refused_by = Some(peer.clone());
+        self.record(ReachedLimit { limit, refused_by }, Some(peer));
+    }
+
+    pub(crate) fn recent(&self) -> Vec<ReachedLimit> {
+        let cases = self.0.lock();
+        let recent = cases.values().filter(|case| case.at.elapsed() < SHOWN_FOR);
+        recent.map(|case| case.reached.clone()).collect()
+    }
+
+    fn record(&self, reached: ReachedLimit, peer: Option<&NodeId>) {
+        let at = Instant::now();
+        let key = (reached.limit, reached.refused_by.is_some());
+        let mut cases = self.0.lock();
+        let logged_at = cases.get(&key).map(|case| case.logged_at);
+        let logged_at = logged_at.filter(|logged_at| at < *logged_at + LOG_INTERVAL);
+        if logged_at.is_none() {
+            let peer = peer.map(tracing::field::display);
+            warn!(limit = reached.limit.name(), peer, "{reached}");
+        }
+        let logged_at = logged_at.unwrap_or(at);
+        cases.insert(
+            key,
+            Case {
+                reached,
+                at,
+                logged_at,
+            },
+        );
+    }
+}
+
+/// Longer than the pauses after which a refused state or refused subscriptions are sent again.
+const SHOWN_FOR: Duration = Duration::from_secs(300);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,0 +1,208 @@
+//! A peer with a real link, a real signed state and a real change stream, which knows no other node.
+//!
+//! It reads no gossip, but echoes the node's digests and probes. So the node finds a peer whose view equals its
+//! own, and gets as many of these messages as it sends, as in a real cluster.
+
+use std::collections::VecDeque;
+use std::future::ready;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+
+use anyhow::Result;
+use bytes::Bytes;
+use tidings_identity::{ClusterName, Identity, Incarnation, NodeRun};
+use tidings_membership::{
+    ChangeWriter, Credentials, Handover, MemberId, MemberIds, Membership, Pattern, Pipe, Scope,
+};
+use tidings_transport::{
+    Answering, Budget, ChangeSink, ChangeSource, Credit, GossipReceiver, Local, Net, Peer, Pending,
+    Receive, SystemNet, Transport, Violation,
+};
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+pub(crate) struct LightPeer {
+    membership: Membership,
+    /// Its memberships, the oldest first.
+    joined: VecDeque<(Pattern, MemberId)>,
+    ids: MemberIds,
+}
+
+#[derive(Default)]
+struct Receiver(OnceLock<Membership>);
+
+struct OwnChanges(ChangeWriter);
+
+struct IgnoredChanges;
+
+impl LightPeer {
+    /// Starts a peer, and introduces it to the node.
+    pub(crate) async fn start(
+        identity: Identity,
+        node: &NodeRun,
+        tasks: &TaskTracker,
+    ) -> Result<Self> {
+        let local = Local {
+            listen: (node.addr.ip(), 0).into(),
+            advertise: None,
+            incarnation: 1.into(),
+            frame_bytes_max: 1 << 20,
+            budget: Arc::new(Budget::new(1 << 20)),
+        };
+        // The pace of a node that has a thousand links.
+        let config = tidings_transport::Config {
+            keep_alive: "25s".parse()?,
+            idle_timeout: "60s".parse()?,
+            tcp: false,
+            ..Default::default()
+        };
+        let (signer, trust) = (identity.signer(), identity.trust()?);
+        let receiver = Arc::<Receiver>::default();
+        let (net, token) = (Arc::new(SystemNet), CancellationToken::new());
+        let (transport, gossip) = Transport::start(
+            config,
+            local,
+            identity,
+            net,
+            receiver.clone(),
+            tasks.clone(),
+            token.clone(),
+        )?;
+        let credentials = Credentials {
+            signer,
+            trust,
+            revocations: transport.revocations().clone(),
+            unix_time: Arc::new(|| SystemNet.unix_time()),
+        };
+        let (inbox, inbound) = mpsc::channel(1);
+        let sender = transport.clone();
+        let pipe = Pipe {
+            outbound: Arc::new(move |to, message| {
+                let _ = sender.gossip(to, message);
+                Handover::Sent
+            }),
+            inbound: Box::new(inbound),
+            blame: Box::new(|_, _| {}),
+        };
+        let config = tidings_membership::Config {
+            interval: "10s".parse()?,
+            silence_min: "10s".parse()?,
+            rejoin_interval: "10m".parse()?,
+            ..Default::default()
+        };
+        let membership = Membership::start(
+            config,
+            NodeRun::new(transport.name().clone(), 1.into(), transport.advertise()),
+            ClusterName::default(),
+            Some(credentials),
+            pipe,
+            watch::channel(Vec::new()).1,
+            Box::new(drop),
+            |task| drop(tasks.spawn(task)),
+            token,
+        )
+        .await?;
+        receiver.0.get_or_init(|| membership.clone());
+        inbox
+            .send((node.clone(), Bytes::from_static(EMPTY_SYN_ACK)))
+            .await?;
+        tasks.spawn(echo(transport, gossip, node.addr));
+        Ok(Self {
+            membership,
+            joined: VecDeque::new(),
+            ids: MemberIds::default(),
+        })
+    }
+
+    /// Makes one change: it joins a new topic, or leaves the oldest one if it has more than `standing`.
+    pub(crate) fn change(&mut self, standing: usize) -> Result<()> {
+        let scope = Scope::default();
+        let has_enough = self.joined.len() > standing;
+        if let Some((pattern, member)) = self.joined.pop_front_if(|_| has_enough) {
+            return Ok(self.membership.leave(&scope, &pattern, member)?);
+        }
+        let member = self.ids.next(SystemNet.unix_time().as_secs() * 1_000);
+        let pattern = Pattern::parse(&format!("user.{member}"))?;
+        self.membership.join(&scope, &pattern, member, None)?;
+        self.joined.push_back((pattern, member));
+        Ok(())
+    }
+
+    pub(crate) fn memberships(&self) -> usize {
+        self.joined.len()
+    }
+}
+
+async fn echo(transport: Transport, mut gossip: GossipReceiver, node: SocketAddr) {
+    while let Some((_, message)) = gossip.recv().await {
+        let syn_ack = syn_ack_with_the_digest_of(&message);
+        if syn_ack.is_some() || message.starts_with(b"P1") {
+            for message in syn_ack.into_iter().chain([message]) {
+                let _ = transport.gossip(node, message);
+            }
+        }
+    }
+}
+
+/// Returns `None` if the message is no Syn.
+fn syn_ack_with_the_digest_of(syn: &[u8]) -> Option<Bytes> {
+    let head = syn
+        .windows(3)
+        .position(|bytes| bytes == &EMPTY_SYN_ACK[..3])?;
+    let kind = Some(head + 3).filter(|at| syn.get(*at) == Some(&0))?;
+    let cluster_bytes = size_of::<u16>() + ClusterName::default().as_str().len();
+    let digest = syn.get(kind + 1..syn.len().checked_sub(cluster_bytes)?)?;
+    Some([&syn[..kind], &[1], digest, &[0]].concat().into())
+}
+
+impl Receive for Receiver {
+    fn frame(&self, _: &Arc<Peer>, _: Incarnation, _: Bytes) -> Result<(), Violation> {
+        Ok(())
+    }
+
+    fn credit(&self, _: &Arc<Peer>, _: Incarnation, _: Credit) {}
+
+    fn question(&self, _: &Arc<Peer>, _: Incarnation, _: Bytes, answering: Answering) {
+        answering.answer(Bytes::from_static(NO_LAST_VALUES));
+    }
+
+    fn change_sink<'a>(&'a self, _: &'a NodeRun) -> Pending<'a, Option<Box<dyn ChangeSink>>> {
+        Box::pin(ready(Some(Box::new(IgnoredChanges) as _)))
+    }
+
+    fn change_source(&self, after: u64) -> Pending<'_, Option<Box<dyn ChangeSource>>> {
+        let writer = self
+            .0
+            .get()
+            .map(|membership| membership.change_writer(after));
+        Box::pin(ready(
+            writer.map(|writer| Box::new(OwnChanges(writer)) as _),
+        ))
+    }
+}
+
+impl ChangeSource for OwnChanges {
+    fn changed(&mut self) -> Pending<'_, ()> {
+        Box::pin(self.0.changed())
+    }
+
+    fn next_message(&mut self) -> Option<Bytes> {
+        self.0.next_message()
+    }
+}
+
+impl ChangeSink for IgnoredChanges {
+    fn last_change(&self) -> u64 {
+        0
+    }
+
+    fn apply<'a>(&'a mut self, _: &'a [Bytes]) -> Pending<'a, Result<bool, Violation>> {
+        Box::pin(ready(Ok(true)))
+    }
+}
+
+/// The answer of a node that knows nothing, to which a membership replies with its whole state.
+const EMPTY_SYN_ACK: &[u8] = &[0x53, 0xb0, 0, 1, 0, 0, 0];
+/// An empty page. The only question of an idle node asks for the kept messages, once after its start.
+const NO_LAST_VALUES: &[u8] = &[8, 0, 0];
