@@ -5,6 +5,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use tidings_identity::NodeRun;
 use tokio::time::Instant;
@@ -37,6 +38,7 @@ pub(super) struct Messenger {
     sent_version: u64,
     /// Limits the exchanges with unknown nodes, because a node that has restarted hears from all at once.
     strangers: TokenBucket,
+    stranger_pause: Duration,
     departure: Option<Departure>,
 }
 
@@ -63,6 +65,7 @@ impl Messenger {
             eager_peers_max: config.eager_peers_max.get(),
             sent_version: 0,
             strangers: TokenBucket::new(STRANGERS_AT_ONCE, stranger_pause, Instant::now()),
+            stranger_pause,
             departure: None,
         }
     }
@@ -94,9 +97,7 @@ impl Messenger {
         } else {
             return self.read_gossip(from, bytes, peers, now);
         };
-        // No other node can tell of one that is alone.
-        let is_alone = matches!(&probe, Incoming::Direct(probe) if probe.summary.nodes == 1);
-        if self.exchange.states.is_newest(from) && (is_alone || self.strangers.take(1, now)) {
+        if self.exchange.states.is_newest(from) && self.may_ask(from, &probe, now) {
             self.gossip_with([from.clone()], peers);
         }
         Ok(Followup::Probe(probe))
@@ -186,6 +187,16 @@ impl Messenger {
         for contact in contacts {
             self.request(&contact.into(), &NameRange::default(), peers);
         }
+    }
+
+    /// Returns whether to begin an exchange with an unknown node that has sent a probe.
+    fn may_ask(&mut self, from: &NodeRun, probe: &Incoming, now: Instant) -> bool {
+        // The probes that have waited for a dial arrive at once, and each answer would have the whole state.
+        let heard_at = self.shared.heard_at(from);
+        let is_burst = heard_at.is_some_and(|at| now < at + self.stranger_pause);
+        // No other node can tell of one that is alone.
+        let is_alone = matches!(probe, Incoming::Direct(probe) if probe.summary.nodes == 1);
+        !is_burst && (is_alone || self.strangers.take(1, now))
     }
 
     fn read_gossip(

@@ -56,6 +56,13 @@ impl GossipShared {
         before.is_none_or(|(before, _)| before != *from)
     }
 
+    /// Returns when this incarnation of a peer last sent a message.
+    pub(super) fn heard_at(&self, peer: &NodeRun) -> Option<Instant> {
+        let heard = self.heard.lock();
+        let (run, at) = heard.get(&peer.node)?;
+        (run == peer).then_some(*at)
+    }
+
     pub(super) fn forget_heard(&self, name: &NodeId) {
         self.heard.lock().remove(name);
     }
