@@ -42,7 +42,7 @@ pub(super) struct Messenger {
     departure: Option<Departure>,
 }
 
-/// What a message leaves to do.
+/// The work that remains for the gossip task after a message has been read.
 pub(super) enum Followup {
     Nothing,
     /// A state has changed.

@@ -10,7 +10,7 @@ use crate::wire::name_range::NameRange;
 /// Tells each peer what it need not send again, where the digest otherwise would not.
 ///
 /// A peer sends a state from its beginning for as long as the digest does not list it. A digest omits
-/// a state that is refused or has only begun to arrive, and that of a node that has left. If such states
+/// refused states, incomplete states, and the states of nodes that have left. If such states
 /// fill a message, the peer repeats that message for minutes.
 ///
 /// A receipt goes only to the peer that sent the state, so no peer can keep others from sending it.

@@ -4,7 +4,7 @@ use crate::limits::Limit;
 use crate::wire::message_error::MessageError;
 use crate::wire::reader::Reader;
 
-/// What the sender has refused.
+/// The part of the receiver's data for which the sender has no room.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refusal {
     Members = 0,

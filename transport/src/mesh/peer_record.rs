@@ -57,7 +57,7 @@ impl<C: Copy + Eq> PeerRecord<C> {
     }
 }
 
-/// What a node needs to number its links.
+/// The data from which this node derives the numbers of its links.
 #[derive(Debug)]
 pub(super) struct Numbering {
     pub(super) node: NodeId,

@@ -1,4 +1,4 @@
-//! What a witness can and cannot make a node believe.
+//! A witness can pass on a heartbeat, but cannot forge one.
 
 use tokio::time::Instant;
 

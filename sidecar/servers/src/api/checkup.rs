@@ -61,9 +61,9 @@ pub struct CheckupAnswer {
 pub struct LimitAnswer {
     /// The name of the limit, as in the metric `tidings_limit_reached`.
     pub limit: String,
-    /// What has happened.
+    /// The consequence of reaching the limit, as a sentence for operators.
     pub problem: String,
-    /// What to do.
+    /// The setting to raise, or the other steps that make room.
     pub remedy: String,
 }
 

@@ -36,7 +36,8 @@ impl Links {
             }
             if let Some(peer) = state.peers.get(name) {
                 self.busy.remove(peer);
-                // Whoever still has the handle would send into the void once the name returns.
+                // A node that returns under this name would get a new record, and frames sent through
+                // the old handle would be lost. So the record stays while anybody has that handle.
                 if Arc::strong_count(peer) > 1 {
                     peer.has_departed.store(true, SeqCst);
                     return true;
