@@ -1,41 +1,48 @@
 import asyncio
+import functools
 import os
-import re
 import signal
-from pathlib import Path
 
-import nats
 import pytest
 from nodes import PATIENCE, cluster, free_port, python, run, until
 
 import tidings
 
 
-def test_sdk_uses_no_private_member_of_nats_py():
-    private = {name for name in dir(nats.NATS()) if re.match("_[a-z]", name)}
-    # The SDK has a method of its own with this name.
-    pattern = re.compile(rf"(?:\.|def )({'|'.join(private - {'_close'})})\b")
-    assert [
-        name for file in Path(tidings.__file__).parent.rglob("*.py") for name in pattern.findall(file.read_text())
-    ] == []
+async def test_every_call_keeps_its_own_timeout_while_the_node_is_frozen_or_down(tmp_path, caplog):
+    with cluster(tmp_path) as (node,):
+        # A call that ignored its own timeout would outlast the test.
+        agent = await tidings.connect(node.client, timeout=3600, ping_interval=3600)
+        subscription = await agent.join("a")
+        job = await agent.submit("work")
+        writers = [await agent.stream(), await agent.stream(wait_for_reader=True)]
+        await agent.nats.publish("a", reply="_INBOX.x")
+        question = await anext(subscription)
+        on_topic = [agent.join, agent.members, agent.watch, agent.publish, agent.clear_kept, agent.ask, agent.submit]
+        on_topic += [agent.cancel_jobs, agent.retry_jobs, agent.delete_jobs]
+        calls = [functools.partial(call, "a") for call in on_topic]
+        calls += [agent.agents, agent.jobs, agent.stream, job.info, job.cancel, job.retry, job.delete, job.result]
+        calls += [functools.partial(agent.submit, "a", key="k"), functools.partial(subscription.set_metadata, {})]
 
+        async def all_fail(calls, kinds):
+            errors = await asyncio.gather(*(call(timeout=0.2) for call in calls), return_exceptions=True)
+            assert [(call, error) for call, error in zip(calls, errors, strict=True) if type(error) not in kinds] == []
 
-async def test_client_beneath_the_agent_keeps_its_order_and_its_subscriptions(tidings_node):
-    async with tidings.connect() as agent:
-        plain = await agent.nats.subscribe("a")
-        await agent.flush()
-        await agent.nats.force_reconnect()
-        await agent.publish("a", "first", headers={"app/id%20": "7"}, confirm=False)
-        await agent.nats.publish("a", b"second")
-        await agent.nats.flush()
-        assert plain.pending_msgs == 2
-        assert (await plain.next_msg()).headers["app/id%20"] == "7"
-        await plain.unsubscribe()
-        with pytest.raises(nats.errors.BadSubjectError):
-            await agent.nats.publish("a 0\r\n")
-        await agent.nats.drain()
-        with pytest.raises(tidings.DisconnectedError):
-            await agent.run_forever()
+        node.process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, node.process.pid, os.WSTOPPED)
+        worker = agent.worker("work")(print)
+        writes = [functools.partial(writer.write, "chunk") for writer in writers]
+        await all_fail([*calls, *writes, agent.flush, question.reply, worker.ready], [tidings.TimeoutError])
+        assert agent.connected
+
+        node.kill()
+        await until(lambda: not agent.connected)
+        assert "lost the connection to the node n1" in caplog.text
+        await all_fail([*calls, worker.stop], [tidings.DisconnectedError, tidings.TimeoutError])
+        node.start()
+        await until(lambda: agent.connected)
+        await agent.close(timeout=PATIENCE)
+        assert not agent.connected
 
 
 async def test_agent_leaves_a_frozen_node_that_has_not_read_its_messages(tmp_path):

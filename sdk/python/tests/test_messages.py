@@ -30,6 +30,21 @@ async def test_payloads_headers_and_senders_cross_nodes(servers):
             assert message.sender == tidings.Sender(identity=None, role=None, agent="alice", node="n1")
 
 
+async def test_repeated_header_gives_its_first_value_and_offers_all(servers):
+    block = b"NATS/1.0\r\nVia: a\r\nOther: x\r\nVia: b\r\n\r\n"
+    async with tidings.connect(servers[0]) as agent, agent.join("repeated") as messages:
+        _, raw = await asyncio.open_connection(*servers[0].split(":"))
+        raw.write(b'CONNECT {"headers":true,"verbose":false}\r\n')
+        for subject in (b"$TIDINGS.job.submit.repeated", b"repeated"):
+            raw.write(b"HPUB %b %d %d\r\n%b\r\n" % (subject, len(block), len(block), block))
+        message = await anext(messages)
+        while not (jobs := await agent.jobs("repeated")):
+            await asyncio.sleep(0.01)
+        raw.close()
+        for headers in (message.headers, (await agent.job(jobs[0].id).info()).headers):
+            assert (headers["Via"], headers.get_all("Via"), headers.get_all("None")) == ("a", ["a", "b"], [])
+
+
 async def test_kept_message_reaches_later_subscribers_until_it_is_cleared(servers):
     async with tidings.connect(servers[0]) as agent:
         await agent.publish("kept.a", "old", keep=True)

@@ -87,6 +87,11 @@ export class Agent implements AsyncDisposable {
     return this.#connection.link.client;
   }
 
+  /** Whether the agent has a connection to a node at the moment. */
+  get connected(): boolean {
+    return this.#connection.link.isUp;
+  }
+
   /** The node to which the agent is connected, or was connected last. */
   get node(): string {
     return this.#connection.link.node;
@@ -215,9 +220,9 @@ export class Agent implements AsyncDisposable {
     return this.#connection.flush(options);
   }
 
-  /** Gives running jobs back, flushes, and ends the connection with all its memberships. */
-  close(): Promise<void> {
-    return this.#connection.close();
+  /** Gives running jobs back, flushes, and ends the connection with all its memberships, even after a timeout. */
+  close(options: CallOptions = {}): Promise<void> {
+    return this.#connection.close(options);
   }
 
   /** Waits until the agent has closed. Raises an error if the node ends the agent or one of its workers. */

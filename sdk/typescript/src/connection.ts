@@ -8,7 +8,7 @@ import { disconnected, errorOf, type Refusal, TidingsError, warn } from "./error
 import { type Gap, type GapHandler, reportGap } from "./gaps.js";
 import { Link, type Observer } from "./link.js";
 import { headersOf, type RequestOptions, Requests } from "./requests.js";
-import { type CallOptions, Turns } from "./waiting.js";
+import { type CallOptions, limited, Turns } from "./waiting.js";
 import { encodeHeaders, hasWildcard } from "./wire.js";
 
 /** The most that waits for a connection in messages without a confirmation. One more message is refused. */
@@ -204,8 +204,8 @@ export class Connection implements Observer {
   }
 
   /** Only the first call raises an error. */
-  close(): Promise<void> {
-    return this.#closing?.catch(() => {}) ?? (this.#closing = this.#flushAndClose());
+  close(options: CallOptions): Promise<void> {
+    return this.#closing?.catch(() => {}) ?? (this.#closing = this.#flushAndClose(options));
   }
 
   disconnected(): void {
@@ -243,13 +243,20 @@ export class Connection implements Observer {
     this.#noteLoss(this.link.unflushedCount + this.#unsentCount);
   }
 
-  async #flushAndClose(): Promise<void> {
+  async #flushAndClose(options: CallOptions): Promise<void> {
+    try {
+      await limited(this.#windDown(), options, "the last flush");
+    } finally {
+      await this.link.close();
+    }
+    this.#raiseUnreported();
+  }
+
+  async #windDown(): Promise<void> {
     await Promise.all([...this.link.observers].map((observer) => observer.closing?.()));
     // A failed ping matters only if messages are at stake, and `closed` notes those.
     if (this.link.isUp || this.#unsentCount > 0)
       await this.requests.ping({ isImmediate: this.#unsentCount === 0 }).catch(() => {});
-    await this.link.close();
-    this.#raiseUnreported();
   }
 
   #postLater(subject: string, data: Encoded, headers: nats.MsgHdrs | undefined): void {

@@ -8,7 +8,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import * as nats from "@nats-io/transport-node";
 import type { Encoded } from "./encoding.js";
-import { DeniedError, describe, disconnected, type TidingsError, TooLargeError } from "./errors.js";
+import { DeniedError, describe, disconnected, type TidingsError, TooLargeError, warn } from "./errors.js";
 import type { Gap } from "./gaps.js";
 
 /** A part of the agent that has state on the node. None of its methods may throw. */
@@ -152,6 +152,8 @@ export class Link {
   }
 
   #goDown(): void {
+    // A link that is not ready is moving on purpose, or has just come back from a loss that was reported.
+    if (this.#isReady) warn(`lost the connection to the node ${this.#node}`);
     this.#isUp = this.#isReady = false;
     this.#epoch++;
     for (const observer of [...this.observers]) observer.disconnected?.();

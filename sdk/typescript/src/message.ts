@@ -78,6 +78,11 @@ export class Envelope extends Payload {
     return Object.fromEntries([...(headersOf(this.received) ?? [])].map(([name, [value = ""]]) => [name, value]));
   }
 
+  /** Returns all values of a header, in their order. */
+  headerValues(name: string): string[] {
+    return headersOf(this.received)?.values(name) ?? [];
+  }
+
   get sender(): Sender {
     const identity = this.header("Tidings-Identity");
     // Without an identity, the node has not named a sender, and `Tidings-Node` is the publisher's own header.
@@ -166,7 +171,7 @@ export class Message extends Envelope {
   }
 
   /** Acknowledges an assured message. Does nothing if the publisher does not wait for that. */
-  async ack(): Promise<void> {
-    if (this.received.reply?.startsWith(ACK_PREFIX) && !this.#isAnswered) await this.reply();
+  async ack({ timeout, signal }: CallOptions = {}): Promise<void> {
+    if (this.received.reply?.startsWith(ACK_PREFIX) && !this.#isAnswered) await this.reply(undefined, { timeout, signal });
   }
 }

@@ -85,15 +85,18 @@ export class StreamWriter implements AsyncDisposable {
     await this.#inTurn(options, (options) => this.#request("push", data, options));
   }
 
-  /** Writes every chunk of the source and finishes the stream. If the source throws, the stream fails. */
-  async writeAll(source: AsyncIterable<unknown> | Iterable<unknown>): Promise<void> {
+  /**
+   * Writes every chunk of the source and finishes the stream.
+   * If the source throws, the stream fails. A timeout applies to each chunk.
+   */
+  async writeAll(source: AsyncIterable<unknown> | Iterable<unknown>, options: CallOptions = {}): Promise<void> {
     try {
-      for await (const chunk of source) await this.write(chunk);
+      for await (const chunk of source) await this.write(chunk, options);
     } catch (error) {
-      await this.fail(error).catch(() => {});
+      await this.fail(error, { timeout: options.timeout }).catch(() => {});
       throw error;
     }
-    await this.finish();
+    await this.finish(options);
   }
 
   finish(options: CallOptions = {}): Promise<void> {

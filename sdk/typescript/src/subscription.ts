@@ -9,7 +9,7 @@ import type { Gap, GapOptions } from "./gaps.js";
 import type { Observer } from "./link.js";
 import { Mailbox } from "./mailbox.js";
 import { Message } from "./message.js";
-import type { CallOptions } from "./waiting.js";
+import { type CallOptions, limited } from "./waiting.js";
 import { checked } from "./wire.js";
 
 export interface JoinOptions extends CallOptions, GapOptions {
@@ -112,10 +112,10 @@ export class Subscription implements AsyncIterableIterator<Message>, AsyncDispos
   }
 
   /** Ends the membership. The messages that have already arrived can still be read. */
-  async leave(): Promise<void> {
+  async leave(options: CallOptions = {}): Promise<void> {
     this.#connection.link.observers.delete(this.#observer);
-    await this.#connection.drain(this.#listener);
-    this.#end();
+    const left = this.#connection.drain(this.#listener).then(() => this.#end());
+    await limited(left, options, `the subscription to ${this.topic}`);
   }
 
   next(): Promise<IteratorResult<Message, undefined>> {

@@ -1,6 +1,6 @@
 /** Timeouts, abort signals and turns. */
 
-import { invalid } from "./errors.js";
+import { invalid, TimeoutError } from "./errors.js";
 
 export interface CallOptions {
   /** The longest time to wait, in milliseconds. */
@@ -61,6 +61,15 @@ export function abortable<T>(promise: Promise<T>, signal: AbortSignal): Promise<
     const callbacks = callbacksOf(signal).add(reject);
     void promise.then(resolve, reject).finally(() => callbacks.delete(reject));
     signal.throwIfAborted();
+  });
+}
+
+/** Stops waiting for the promise when the time has passed or the signal aborts. `what` names the work, which goes on. */
+export function limited<T>(promise: Promise<T>, options: CallOptions, what: string): Promise<T> {
+  return new Promise((resolve, reject) => {
+    let stop = () => {};
+    void promise.then(resolve, reject).finally(() => stop());
+    stop = supervise(options, () => new TimeoutError("timeout", `${what} has not ended in time`), reject);
   });
 }
 

@@ -9,7 +9,7 @@ import type { Link, Observer } from "./link.js";
 import { Envelope } from "./message.js";
 import type { Requests } from "./requests.js";
 import { inTraceOf } from "./tracing.js";
-import { type CallOptions, Turns } from "./waiting.js";
+import { type CallOptions, limited, Turns } from "./waiting.js";
 import { checked, duration, encodeHeaders } from "./wire.js";
 
 export interface WorkerOptions extends CallOptions {
@@ -297,7 +297,11 @@ export class Worker implements AsyncDisposable {
   }
 
   /** Takes no more jobs, and returns when the running ones have ended. A handler must therefore not wait for it. */
-  async stop(): Promise<void> {
+  stop(options: CallOptions = {}): Promise<void> {
+    return limited(this.#stop(), options, `the worker for ${this.#pattern}`);
+  }
+
+  async #stop(): Promise<void> {
     await this.unsubscribe();
     await Promise.all(this.#running);
     workers.delete(this);

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
-import { DisconnectedError } from "tidings";
+import { DisconnectedError, TimeoutError } from "tidings";
 import { agentFor, eventually, NodeProcess, PATIENCE, readAll, within } from "./support.mjs";
 
 for (const [event, disturb] of [
@@ -111,4 +111,26 @@ test("an interrupted call is repeated if that is safe, and raises otherwise", as
     [id],
   );
   await assert.rejects(writer.write("more"), { state: "aborted" });
+});
+
+test("an agent says when it has lost its node, and its calls keep their own timeouts", async (t) => {
+  const warnings = t.mock.method(process, "emitWarning", () => {}).mock;
+  const node = await NodeProcess.alone();
+  const agent = await agentFor(t, node.address, { timeout: 3_600_000 });
+  const closing = await agentFor(t, node.address, { timeout: 3_600_000 });
+  const subscription = await agent.join("a");
+  const worker = await agent.worker("work", () => {});
+
+  await node.pause();
+  const brief = { timeout: 100 };
+  await within(assert.rejects(subscription.leave(brief), TimeoutError));
+  await within(assert.rejects(worker.stop(brief), TimeoutError));
+  await within(assert.rejects(closing.close(brief), TimeoutError));
+  assert.deepEqual([agent.connected, closing.connected], [true, false]);
+
+  await node.kill();
+  await eventually(() => !agent.connected);
+  assert.ok(warnings.calls.some((call) => call.arguments[0] === `lost the connection to the node ${agent.node}`));
+  await node.start();
+  await eventually(() => agent.connected);
 });

@@ -5,18 +5,23 @@ its fastest way.
 """
 
 import asyncio
+import itertools
 import json
 import multiprocessing
 import statistics
 import subprocess
+import sys
+import tempfile
 import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from pathlib import Path
 
 import nats
 from nats.aio.client import Client
 from nats.aio.msg import Msg
+from nats.js.api import RetentionPolicy, StorageType
 
 import tidings
 import tidings.blocking
@@ -187,6 +192,39 @@ async def in_threads(call: Callable[[], object], callers: int, count: int) -> No
             caller.result()
 
 
+async def measure_jobs(address: str, nats_server: str) -> None:
+    """Both servers keep the jobs in memory, so that the disk does not hide the cost of the clients."""
+    keys = map(str, itertools.count())
+    with tempfile.TemporaryDirectory() as directory:
+        command = [nats_server, "--addr=127.0.0.1", "--port=-1", "--jetstream", f"--store_dir={directory}"]
+        with subprocess.Popen([*command, f"--ports_file_dir={directory}"], stderr=subprocess.DEVNULL) as server:
+            try:
+                while not (ports := "".join(file.read_text() for file in Path(directory).glob("*.ports"))):
+                    if server.poll() is not None:
+                        raise SystemExit("nats-server has not started")
+                    await asyncio.sleep(0.05)
+                async with await nats.connect(json.loads(ports)["nats"]) as client, tidings.connect(address) as agent:
+                    queue = client.jetstream()
+                    await queue.add_stream(
+                        name="jobs", retention=RetentionPolicy.WORK_QUEUE, storage=StorageType.MEMORY
+                    )
+                    print(f"\n{'Jobs a second':<52}{'SDK':>10}{'JetStream':>11}{'ratio':>7}{'by CPU time':>13}")
+                    for callers, has_key in itertools.product((1, 50), (False, True)):
+
+                        def submit(has_key: bool = has_key) -> Awaitable[object]:
+                            return agent.submit("jobs", PAYLOAD, key=next(keys) if has_key else None)
+
+                        def store(has_key: bool = has_key) -> Awaitable[object]:
+                            return queue.publish(
+                                "jobs", PAYLOAD, headers={"Nats-Msg-Id": next(keys)} if has_key else None
+                            )
+
+                        name = f"submit{' with a key' if has_key else ''}, {callers} at a time"
+                        await compare(name, 1500, partial(in_tasks, submit, callers), partial(in_tasks, store, callers))
+            finally:
+                server.kill()
+
+
 def echo(address: str) -> None:
     async def respond() -> None:
         async with tidings.connect(address) as agent:
@@ -219,6 +257,7 @@ def main() -> None:
             assert node.stdout
             address = json.loads(node.stdout.readline())[0]["client"]
             asyncio.run(measure(address))
+            asyncio.run(measure_jobs(address, nats_server=sys.argv[1]))
             asyncio.run(measure_blocking(address))
         finally:
             node.kill()

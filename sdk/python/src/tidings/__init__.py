@@ -3,6 +3,7 @@
 from ._agent import Agent, Receipt, connect
 from ._assured import Answer, Answers, Outcome, Outcomes
 from ._gaps import Gap
+from ._headers import Headers
 from ._job_output import JobChunk, JobReader
 from ._jobs import JobChanges, JobHandle, JobInfo, JobState, Schedule, SubmittedJob
 from ._members import AgentInfo, Listing, Member, Recipient, WorkerInfo
@@ -43,6 +44,7 @@ __all__ = [
     "DeniedError",
     "DisconnectedError",
     "Gap",
+    "Headers",
     "InvalidError",
     "Job",
     "JobChanges",

@@ -17,8 +17,10 @@ from . import _assured, _jobs, _sigterm
 from ._assured import Answers, Outcomes
 from ._connection import Connection
 from ._gaps import GapHandler
+from ._headers import encode_headers
 from ._jobs import JobChanges, JobHandle, JobInfo, JobState, SubmittedJob
 from ._link.dialer import Dialer
+from ._link.nats_client import NatsClient
 from ._members import AgentInfo, Directory, Listing, Member, Recipient
 from ._messages import Message
 from ._opening import Opening, OpeningIterator
@@ -26,7 +28,7 @@ from ._streams import StreamReader, Streams, StreamWriter
 from ._subscriptions import Subscription, Subscriptions
 from ._tracing import with_trace
 from ._watches import Watch, WatchEvent
-from ._wire import checked_headers, checked_name, duration, encode
+from ._wire import checked_name, duration, encode
 from ._workers import JobHandler, Worker, Workers
 from .errors import DisconnectedError, InvalidError, TidingsError
 
@@ -60,6 +62,7 @@ class Agent:
     """One connection to the cluster, made by `connect`.
 
     A payload is bytes, text, or any other value, which is sent as JSON. Times are in seconds.
+    Each call that waits for the node takes a `timeout`, which replaces the one of `connect`.
     """
 
     def __init__(self, connection: Connection, name: str | None, on_gap: GapHandler | None) -> None:
@@ -71,15 +74,22 @@ class Agent:
         self._streams = Streams(connection, on_gap)
         self._workers = Workers(connection)
 
-    @property
+    @functools.cached_property
     def nats(self) -> Client:
-        """The NATS client beneath the agent."""
-        return self._connection.link.client
+        """A client of nats-py that shares the agent's connection."""
+        link = self._connection.link
+        link.guest = client = NatsClient(link)
+        return client
+
+    @property
+    def connected(self) -> bool:
+        """Whether the agent has a connection to a node at the moment."""
+        return self._connection.link.is_up and not self._connection.link.is_inherited
 
     @property
     def node(self) -> str:
         """The name of the node to which the agent is connected, or was connected last."""
-        return str(self._connection.link.info["server_name"])
+        return str(self._connection.link.session.info["server_name"])
 
     def join(
         self,
@@ -91,6 +101,7 @@ class Agent:
         on_gap: GapHandler | None = None,
         backlog_max: int = 500_000,
         backlog_bytes_max: int = 64 << 20,
+        timeout: float | None = None,
     ) -> OpeningIterator[Subscription, Message]:
         """Subscribes to a topic or pattern, and returns when every node knows the subscription and its metadata.
 
@@ -102,19 +113,19 @@ class Agent:
         """
         on_gap = on_gap or self._on_gap
         subscription = Subscription(self._subscriptions, topic, queue, on_gap, backlog_max, backlog_bytes_max)
-        return OpeningIterator(self._subscriptions.join(subscription, metadata, wait_for_all))
+        return OpeningIterator(self._subscriptions.join(subscription, metadata, wait_for_all, timeout))
 
-    async def members(self, topic: str, *, include_self: bool = False) -> list[Member]:
+    async def members(self, topic: str, *, include_self: bool = False, timeout: float | None = None) -> list[Member]:
         """Lists the other agents' subscriptions that overlap a topic or pattern."""
-        return await self._directory.members(topic, include_self)
+        return await self._directory.members(topic, include_self, timeout)
 
-    async def agents(self) -> Listing[AgentInfo]:
+    async def agents(self, *, timeout: float | None = None) -> Listing[AgentInfo]:
         """Lists the agents on all nodes."""
-        return await self._directory.agents()
+        return await self._directory.agents(timeout)
 
-    def watch(self, pattern: str) -> OpeningIterator[Watch, WatchEvent]:
+    def watch(self, pattern: str, *, timeout: float | None = None) -> OpeningIterator[Watch, WatchEvent]:
         """Follows the members of a topic or pattern, and the nodes. Returns when the present members are known."""
-        return OpeningIterator(Watch(self._subscriptions, pattern)._open())
+        return OpeningIterator(Watch(self._subscriptions, pattern)._open(timeout))
 
     async def publish(
         self,
@@ -125,6 +136,7 @@ class Agent:
         keep: bool | float = False,
         to: Recipient | str | None = None,
         confirm: bool = True,
+        timeout: float | None = None,
     ) -> Receipt | None:
         """Publishes a message, and returns its receipt.
 
@@ -136,24 +148,28 @@ class Agent:
         checked_name(topic)
         data = encode(payload)
         headers = with_trace(headers)
-        block = None
+        block = b""
         if headers or keep or to is not None:
             time = None if not keep else "true" if keep is True else duration(keep)
-            block = checked_headers(headers, {"Tidings-Keep": time, **_audience(to)})
+            block = encode_headers(headers, {"Tidings-Keep": time, **_audience(to)})
         if confirm and connection.has_inbox:
-            receipt, _ = await connection.request(f"$TIDINGS.publish.{topic}", data, block, connection.deadline())
+            receipt, _ = await connection.request(
+                f"$TIDINGS.publish.{topic}", data, block, connection.deadline(timeout)
+            )
             return _parse_receipt(receipt)
-        if not connection.is_ready:
-            await connection.ready(connection.deadline())
         if confirm:
-            await connection.send_confirmed(topic, data, block, connection.deadline())
-        else:
-            connection.send_unconfirmed(topic, data, block)
+            deadline = connection.deadline(timeout)
+            await connection.ready(deadline)
+            await connection.send_confirmed(topic, data, block, deadline)
+            return None
+        if not connection.is_ready:
+            await connection.ready(connection.deadline(timeout))
+        connection.send_unconfirmed(topic, data, block)
         return None
 
-    async def clear_kept(self, topic: str) -> None:
+    async def clear_kept(self, topic: str, *, timeout: float | None = None) -> None:
         """Removes the kept message of a topic."""
-        await self.publish(topic, headers={"Tidings-Keep": "clear"})
+        await self.publish(topic, headers={"Tidings-Keep": "clear"}, timeout=timeout)
 
     async def publish_assured(
         self,
@@ -188,7 +204,7 @@ class Agent:
             target = target.address
         connection = self._connection
         headers = with_trace(headers)
-        block = checked_headers(headers, _audience(to)) if headers or to is not None else None
+        block = encode_headers(headers, _audience(to)) if headers or to is not None else b""
         answer = await connection.request(checked_name(target), encode(payload), block, connection.deadline(timeout))
         return Message(connection, target, "", *answer)
 
@@ -207,13 +223,13 @@ class Agent:
             self._connection, checked_name(topic), encode(payload), headers, timeout, min_members
         )
 
-    def stream(self, *, wait_for_reader: bool | float = False) -> Opening[StreamWriter]:
+    def stream(self, *, wait_for_reader: bool | float = False, timeout: float | None = None) -> Opening[StreamWriter]:
         """Opens a stream. Give its `id` to the readers.
 
         With `wait_for_reader`, `write` waits instead of displacing unread chunks, so the stream can have any size.
         It fails the stream if no reader advances for five minutes, or for this many seconds.
         """
-        return Opening(self._streams.open(wait_for_reader))
+        return Opening(self._streams.open(wait_for_reader, timeout))
 
     def follow(self, id: str, offset: int = 0, *, on_gap: GapHandler | None = None) -> StreamReader:
         """Reads a stream from any node, beginning after `offset` chunks.
@@ -240,59 +256,76 @@ class Agent:
         every: float | timedelta | None = None,
         cron: str | None = None,
         zone: str | tzinfo | None = None,
+        timeout: float | None = None,
     ) -> SubmittedJob:
         """Submits a job, and returns when it is stored. With a `key`, an interrupted submission is repeated.
 
         `after` or `at` delays the job. With a `name` and `every` or `cron` it is a schedule, and replaces the one of
         that name. `zone` is the time zone of `cron` and of a text in `at`, by default UTC.
         """
-        zone = None if zone is None else str(zone)
-        timing = {
-            "Tidings-After": None if after is None else duration(after),
-            "Tidings-At": _jobs.due_time(at, zone),
-            "Tidings-Name": name,
-            "Tidings-Every": None if every is None else duration(every),
-            "Tidings-Cron": cron,
-            "Tidings-Zone": zone,
-        }
-        verb = "submit" if all(value is None for value in timing.values()) else "schedule"
-        counts = {"Copies": copies, "Attempts": attempts}
-        times = {"Backoff": backoff, "TTL": ttl, "Deadline": deadline}
         options = {
             "Tidings-Key": key,
-            **{f"Tidings-{name}": str(count) for name, count in counts.items() if count is not None},
-            **{f"Tidings-{name}": duration(time) for name, time in times.items() if time is not None},
+            "Tidings-Copies": None if copies is None else str(copies),
+            "Tidings-Attempts": None if attempts is None else str(attempts),
+            "Tidings-Backoff": None if backoff is None else duration(backoff),
+            "Tidings-TTL": None if ttl is None else duration(ttl),
+            "Tidings-Deadline": None if deadline is None else duration(deadline),
         }
+        verb = "submit"
+        if (after, at, name, every, cron, zone) != (None,) * 6:
+            verb = "schedule"
+            zone = None if zone is None else str(zone)
+            options |= {
+                "Tidings-After": None if after is None else duration(after),
+                "Tidings-At": _jobs.due_time(at, zone),
+                "Tidings-Name": name,
+                "Tidings-Every": None if every is None else duration(every),
+                "Tidings-Cron": cron,
+                "Tidings-Zone": zone,
+            }
         # All runs of a schedule would join one endless trace.
-        block = checked_headers(headers if name else with_trace(headers), options | timing)
+        block = encode_headers(headers if name else with_trace(headers), options)
         subject = f"$TIDINGS.job.{verb}.{checked_name(topic)}"
-        return await _jobs.submit(self._streams, subject, encode(payload), block, key is not None or name is not None)
+        is_repeatable = key is not None or name is not None
+        end = self._connection.deadline(timeout)
+        return await _jobs.submit(self._streams, subject, encode(payload), block, is_repeatable, end)
 
     def job(self, id: str) -> JobHandle:
         """Refers to a job that was submitted earlier, or by somebody else."""
         return JobHandle(self._streams, id)
 
     async def jobs(
-        self, pattern: str | None = None, *, state: JobState | None = None, limit: int | None = None
+        self,
+        pattern: str | None = None,
+        *,
+        state: JobState | None = None,
+        limit: int | None = None,
+        timeout: float | None = None,
     ) -> Listing[JobInfo]:
         """Lists the jobs on all nodes."""
         options = {name: value for name, value in {"pattern": pattern, "state": state}.items() if value is not None}
-        found = await self._directory.collect("$TIDINGS.job.list", "jobs", options, limit)
+        found = await self._directory.collect("$TIDINGS.job.list", "jobs", options, timeout, limit)
         jobs = Listing(map(JobInfo._of, found))
         jobs.unanswered = found.unanswered
         return jobs
 
-    async def cancel_jobs(self, pattern: str, *, state: JobState | None = None, dry_run: bool = False) -> JobChanges:
-        """Cancels the jobs of a pattern, by default the waiting and running ones. The call has no time limit."""
-        return await _jobs.change_all(self._connection, "cancel", pattern, state, dry_run)
+    async def cancel_jobs(
+        self, pattern: str, *, state: JobState | None = None, dry_run: bool = False, timeout: float | None = None
+    ) -> JobChanges:
+        """Cancels the jobs of a pattern, by default the waiting and running ones. Only `timeout` limits the call."""
+        return await _jobs.change_all(self._connection, "cancel", pattern, state, dry_run, timeout)
 
-    async def retry_jobs(self, pattern: str, *, state: JobState | None = None, dry_run: bool = False) -> JobChanges:
-        """Retries the jobs of a pattern, by default the failed and expired ones. The call has no time limit."""
-        return await _jobs.change_all(self._connection, "retry", pattern, state, dry_run)
+    async def retry_jobs(
+        self, pattern: str, *, state: JobState | None = None, dry_run: bool = False, timeout: float | None = None
+    ) -> JobChanges:
+        """Retries the jobs of a pattern, by default the failed and expired ones. Only `timeout` limits the call."""
+        return await _jobs.change_all(self._connection, "retry", pattern, state, dry_run, timeout)
 
-    async def delete_jobs(self, pattern: str, *, state: JobState | None = None, dry_run: bool = False) -> JobChanges:
-        """Deletes the jobs of a pattern, by default the ones that have ended. The call has no time limit."""
-        return await _jobs.change_all(self._connection, "delete", pattern, state, dry_run)
+    async def delete_jobs(
+        self, pattern: str, *, state: JobState | None = None, dry_run: bool = False, timeout: float | None = None
+    ) -> JobChanges:
+        """Deletes the jobs of a pattern, by default the ones that have ended. Only `timeout` limits the call."""
+        return await _jobs.change_all(self._connection, "delete", pattern, state, dry_run, timeout)
 
     def worker(self, pattern: str, *, slots: int = 1) -> Callable[[JobHandler], Worker]:
         """Decorates a coroutine function that works on the jobs of a pattern, on up to `slots` at a time.
@@ -302,9 +335,9 @@ class Agent:
         """
         return lambda handler: Worker(self._workers, pattern, slots, handler)
 
-    async def flush(self) -> None:
+    async def flush(self, *, timeout: float | None = None) -> None:
         """Waits until the node has read all messages so far. Raises the first refusal or loss of an unconfirmed one."""
-        await self._connection.flush(self._connection.deadline())
+        await self._connection.flush(self._connection.deadline(timeout))
 
     async def run_forever(self, *, grace: float = GRACE_SECONDS) -> None:
         """Waits until the agent is closed. Raises the error if the node refuses a worker.
@@ -327,9 +360,9 @@ class Agent:
         if error := next(end.result() for end in ends if end.done()):
             raise error
 
-    async def close(self) -> None:
+    async def close(self, *, timeout: float | None = None) -> None:
         """Gives running jobs back, flushes, and ends all memberships."""
-        await self._close(self._connection.timeout)
+        await self._close(self._connection.timeout if timeout is None else timeout)
 
     async def __aenter__(self) -> Self:
         return self
@@ -383,9 +416,10 @@ def connect(
 
     async def open_agent() -> Agent:
         credentials = {"token": token, "user": user, "password": password}
-        dialer = Dialer(servers, scope, start, {"name": name, "tls": tls, **credentials, **options})
+        all_options = {"name": name, "tls": tls, **credentials, **options}
+        dialer = Dialer(servers, all_options, scope=scope, start=start, senders=senders)
         prefixes = (answer_on,) if isinstance(answer_on, str) else tuple(answer_on)
-        connection = Connection(dialer, timeout=timeout, senders=senders, answer_on=prefixes)
+        connection = Connection(dialer, timeout=timeout, answer_on=prefixes)
         agent = Agent(connection, name, on_gap)
         try:
             await connection.open()

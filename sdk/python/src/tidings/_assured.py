@@ -9,10 +9,11 @@ from typing import Any, Literal, Self
 
 from . import errors
 from ._connection import Connection
+from ._headers import decode_headers, encode_headers
 from ._members import Recipient
 from ._messages import Message
 from ._tracing import with_trace
-from ._wire import Headers, checked_headers, duration
+from ._wire import duration
 
 OUTCOMES_SECONDS = 5
 """How long after the end of the node's own timeout its list of outcomes may take to arrive."""
@@ -56,13 +57,13 @@ class Answers:
     """The members that have not answered."""
 
 
-def _headers(headers: Mapping[str, str] | None, timeout: float, wait_for: str, min_members: int | None) -> Headers:
+def _headers(headers: Mapping[str, str] | None, timeout: float, wait_for: str, min_members: int | None) -> bytes:
     options = {
         "Tidings-Assured": duration(timeout),
         "Tidings-Wait-For": wait_for,
         "Tidings-Min-Members": str(min_members) if min_members else None,
     }
-    return checked_headers(with_trace(headers), options)
+    return encode_headers(with_trace(headers), options)
 
 
 def _list_of_outcomes(data: bytes) -> dict[str, Any] | None:
@@ -105,9 +106,9 @@ async def ask_all(
     under_way: set[str] = set()
     """The members whose answers may follow the list of outcomes."""
 
-    def on_answer(data: bytes, block: Headers) -> None:
+    def on_answer(data: bytes, block: bytes) -> None:
         nonlocal asked
-        if member := (block or {}).get("Tidings-From"):
+        if member := decode_headers(block).get("Tidings-From"):
             answers.setdefault(member, Answer(connection, topic, "", data, block))
             under_way.discard(member)
         elif (fields := _list_of_outcomes(data)) is None:

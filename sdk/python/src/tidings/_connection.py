@@ -5,16 +5,19 @@ It knows no feature. Features register as observers to learn of reconnects and o
 
 import asyncio
 import contextlib
+import itertools
 import json
 import os
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from . import errors
+from ._headers import encode_headers
 from ._link.dialer import Dialer
 from ._link.link import Link
-from ._link.session import FOR_EVER, Listener, Operation, Receiver
-from ._wire import Headers, logger, size_of
+from ._link.session import Operation, Receiver
+from ._wire import logger
 from .errors import (
     DeniedError,
     DisconnectedError,
@@ -26,8 +29,10 @@ from .errors import (
 )
 
 T = TypeVar("T")
-AnswerReceiver = Callable[[bytes, Headers, str], None]
-"""Takes the payload, the headers and the reply topic of an answer."""
+AnswerReceiver = Callable[[bytes, bytes, str], None]
+"""Takes the payload, the block of headers and the reply topic of an answer."""
+Deadlines = Callable[[], float]
+"""Gives the deadline for the next step of a call that has several."""
 
 UNSENT_BYTES_MAX = 1 << 20
 """While more than this waits for the socket, calls that send wait too."""
@@ -39,6 +44,24 @@ CONFIRM_SECONDS = 1
 """How long after an unconfirmed message the node is asked for it, so that a later loss does not cast doubt on it."""
 ATTEMPT_PREFIX = "$TIDINGS.job.attempt."
 PRESENCE_PREFIX = "$TIDINGS.presence."
+FOR_NEXT_SUBSCRIPTION = encode_headers({"Tidings-Subscription": "next"})
+
+_sids = map("t{}".format, itertools.count(1))
+"""The ids of subscriptions. Those of `Agent.nats` are plain numbers."""
+
+
+@dataclass(eq=False)
+class Listener:
+    """A subscription that outlives connections."""
+
+    subject: str
+    queue: str
+    receiver: Receiver
+    on_ended: Callable[[TidingsError], None]
+    metadata: bytes = b""
+    """The metadata with which it begins on each connection, if the node can attach metadata to a subscription."""
+    is_restored: bool = False
+    sid: str = field(default_factory=lambda: next(_sids))
 
 
 class Observer:
@@ -62,12 +85,12 @@ class Observer:
 
 
 class Connection:
-    def __init__(self, dialer: Dialer, *, timeout: float, senders: bool, answer_on: tuple[str, ...]) -> None:
-        self.link = Link(dialer, self, senders)
+    def __init__(self, dialer: Dialer, *, timeout: float, answer_on: tuple[str, ...]) -> None:
+        self.link = Link(dialer, self)
         self.login = dialer.login
         self.loop = asyncio.get_running_loop()
         self.timeout = timeout
-        self.has_senders = senders
+        self.has_senders = dialer.has_senders
         self.answer_on = answer_on
         self.observers: dict[Observer, None] = {}
         self.generation = 0
@@ -88,16 +111,16 @@ class Connection:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._restoring: list[asyncio.Task[None]] = []
         self._unconfirmed_until = 0
-        """The count of returned marks at which the node has read all unconfirmed messages."""
+        """The count of pongs at which the node has read all unconfirmed messages."""
         self._unconfirmed_error: TidingsError | None = None
         self._confirmation: asyncio.TimerHandle | None = None
 
     async def open(self) -> None:
         await self.link.open()
         self._is_up = True
-        self._inbox = self.link.client.new_inbox()
+        self._inbox = self.link.new_inbox()
         self.inbox_prefix = f"{self._inbox}."
-        await self._open_inbox()
+        await self._open_inbox(self.deadline())
 
     async def close(self) -> None:
         """Ends the connection at once. Flush first to lose nothing."""
@@ -123,7 +146,7 @@ class Connection:
     @property
     def attaches_metadata(self) -> bool:
         """Whether the node takes metadata together with a subscription. A node of release 0.4 does not."""
-        return bool(self.link.info.get("tidings_sub_metadata"))
+        return bool(self.link.session.info.get("tidings_sub_metadata"))
 
     @property
     def is_settling(self) -> bool:
@@ -131,23 +154,24 @@ class Connection:
 
     @property
     def is_ready(self) -> bool:
-        return self._is_up and self.link.client.is_connected and not self._is_congested
-
-    @property
-    def _is_congested(self) -> bool:
-        return self.link.session.outbox.size + self.link.client.pending_data_size >= UNSENT_BYTES_MAX
+        return self._is_up and self.link.session.unsent_bytes < UNSENT_BYTES_MAX
 
     def deadline(self, timeout: float | None = None) -> float:
         """Every call that waits for the node begins here, so this also checks the caller."""
         self.check_caller()
         return self.loop.time() + (self.timeout if timeout is None else timeout)
 
+    def deadlines(self, timeout: float | None) -> Deadlines:
+        """A call's own timeout applies to all its steps together. The agent's timeout applies to each step."""
+        end = self.deadline(timeout)
+        return self.deadline if timeout is None else lambda: end
+
     async def ready(self, deadline: float) -> None:
         """Waits until there is a connection that can take another operation."""
         while not self.is_ready:
             if self.ended.done():
                 raise DisconnectedError("the agent is closed")
-            if self._is_up and self.link.client.is_connected:
+            if self._is_up:
                 await self.ready_or_lost(self.generation, deadline)
                 continue
             try:
@@ -158,49 +182,42 @@ class Connection:
 
     async def ready_or_lost(self, generation: int, deadline: float) -> None:
         """Like `ready`, for an operation that belongs to one connection. A move to another node does not delay it."""
-        while generation == self.generation and self._is_congested:
+        while generation == self.generation and self.link.session.unsent_bytes >= UNSENT_BYTES_MAX:
             with contextlib.suppress(DisconnectedError):
                 await self.round_trip(deadline)
 
-    def send(self, subject: str, payload: bytes = b"", headers: Headers = None, reply: str = "") -> None:
-        link = self.link
-        size = len(payload) + size_of(headers) if headers else len(payload)
-        if size > link.client.max_payload:  # The node would close the connection.
-            raise TooLargeError(f"the message has {size} bytes, but the node accepts {link.client.max_payload}")
-        link.session.outbox.put((subject, payload, reply, headers), size + len(subject))
+    def send(self, subject: str, payload: bytes = b"", headers: bytes = b"", reply: str = "") -> None:
+        session = self.link.session
+        size = len(payload) + len(headers)
+        if size > session.max_payload:  # The node would close the connection.
+            raise TooLargeError(f"the message has {size} bytes, but the node accepts {session.max_payload}")
+        session.publish(subject, reply, payload, headers)
 
-    def send_unconfirmed(self, subject: str, payload: bytes, headers: Headers) -> None:
+    def send_unconfirmed(self, subject: str, payload: bytes, headers: bytes) -> None:
         """Sends a message whose refusal or loss the next `flush` raises."""
         self.check_caller()
         self.send(subject, payload, headers)
-        self._unconfirmed_until = self.link.session.marks_sent + 1
+        self._unconfirmed_until = self.link.session.pings_sent + 1
         if not self._confirmation:
             self._confirmation = self.loop.call_later(CONFIRM_SECONDS, self._confirm)
 
     def _confirm(self) -> None:
         self._confirmation = None
-        self.link.session.mark()
+        self.link.session.ping()
 
-    async def send_confirmed(self, subject: str, payload: bytes, headers: Headers, deadline: float) -> None:
+    async def send_confirmed(self, subject: str, payload: bytes, headers: bytes, deadline: float) -> None:
         """Sends a message and raises its refusal. Unlike a request, this needs no permission for an inbox."""
         self.send(subject, payload, headers)
         await self.round_trip(deadline, ("publish", subject))
 
     async def round_trip(self, deadline: float, operation: Operation | None = None) -> None:
         """Waits until the node has read everything so far. Raises the refusal of the last `operation`."""
-        await self.wait(self.link.session.mark(operation), deadline, "the node")
+        await self.wait(self.link.session.round_trip(operation), deadline, "the node")
 
     async def flush(self, deadline: float) -> None:
-        """Unlike a round trip, this also waits for the messages that the node has for the agent."""
-        if self.link.is_up:
-            flushed = self.loop.create_future()
-            flushing = asyncio.create_task(self.link.session.flush(FOR_EVER))
-            flushing.add_done_callback(lambda task: _resolve(flushed, task))
-            try:
-                with contextlib.suppress(DisconnectedError):  # `on_lost` records whether that affects a message.
-                    await self.wait(flushed, deadline, "the node")
-            finally:
-                flushing.cancel()
+        """Makes a round trip, and raises the first refusal or loss of an unconfirmed message."""
+        with contextlib.suppress(DisconnectedError):  # `on_lost` records whether that affects a message.
+            await self.round_trip(deadline)
         error, self._unconfirmed_error = self._unconfirmed_error, None
         if error:
             raise error
@@ -212,6 +229,7 @@ class Connection:
         receiver: Receiver,
         on_ended: Callable[[TidingsError], None],
         metadata: bytes = b"",
+        deadline: float | None = None,
     ) -> Listener:
         """Subscribes and raises a refusal. If the node refuses the subscription later, calls `on_ended`."""
 
@@ -227,29 +245,28 @@ class Connection:
                 raise
             return listener
 
-        return await self.repeating(attempt, self.deadline())
+        return await self.repeating(attempt, deadline or self.deadline())
 
     def _subscribe(self, listener: Listener) -> None:
         if listener.metadata and self.attaches_metadata:
             # If the node does not accept the metadata, it refuses the subscription.
-            self.send(PRESENCE_PREFIX + listener.subject, listener.metadata, {"Tidings-Subscription": "next"})
-        self.link.session.subscribe(listener)
+            self.send(PRESENCE_PREFIX + listener.subject, listener.metadata, FOR_NEXT_SUBSCRIPTION)
+        self.link.session.subscribe(listener.sid, listener.subject, listener.queue, listener.receiver)
 
     def stop_listening(self, listener: Listener | None) -> None:
         """Unsubscribes. Messages that are under way still reach the receiver until `forget` is called."""
         if listener in self._listeners:
             del self._listeners[listener]
-            self.link.session.drain(listener)
+            self.link.session.unsubscribe(listener.sid)
 
     def forget(self, listener: Listener | None) -> None:
         if listener:
-            listener.is_forgotten = True
-            self._listeners.pop(listener, None)
-            self.link.session.unsubscribe(listener)
+            self.stop_listening(listener)
+            self.link.session.forget(listener.sid)
 
-    async def request(self, subject: str, payload: bytes, headers: Headers, deadline: float) -> tuple[bytes, Headers]:
+    async def request(self, subject: str, payload: bytes, headers: bytes, deadline: float) -> tuple[bytes, bytes]:
         """Returns the payload and headers of the first answer."""
-        answer: asyncio.Future[tuple[bytes, Headers]] = self.loop.create_future()
+        answer: asyncio.Future[tuple[bytes, bytes]] = self.loop.create_future()
         await self.exchange(subject, payload, headers, deadline, answer, lambda *parts: answer.set_result(parts))
         return answer.result()
 
@@ -257,16 +274,16 @@ class Connection:
         self,
         subject: str,
         payload: bytes,
-        headers: Headers,
+        headers: bytes,
         deadline: float,
         finished: asyncio.Future[Any],
-        take: Callable[[bytes, Headers], None],
+        take: Callable[[bytes, bytes], None],
     ) -> None:
         """Sends a request, and passes its answers to `take` until that resolves `finished`."""
         if self._inbox_refusal or not self.is_ready:
             await self.ready_for_request(deadline)
 
-        def receive(data: bytes, block: Headers, _reply: str) -> None:
+        def receive(data: bytes, block: bytes, _reply: str) -> None:
             if finished.done():
                 return
             if refusal := refusal_in(data, block, subject):
@@ -282,13 +299,13 @@ class Connection:
 
     async def ready_for_request(self, deadline: float) -> None:
         if self._inbox_refusal:
-            await self._open_inbox()  # The role may have changed.
+            await self._open_inbox(deadline)  # The role may have changed.
             if self._inbox_refusal:
                 error = self._inbox_refusal
                 raise type(error)(f"this call needs an inbox for its answer, but {error}")
         await self.ready(deadline)
 
-    def begin_request(self, subject: str, payload: bytes, headers: Headers, receive: AnswerReceiver) -> str:
+    def begin_request(self, subject: str, payload: bytes, headers: bytes, receive: AnswerReceiver) -> str:
         """Sends a request, and returns its reply topic. `receive` gets all answers until `end_request`."""
         # The last token is random, so that whoever receives one question cannot answer the others.
         reply = f"{self._inbox}.{next(self._tokens)}"
@@ -299,7 +316,7 @@ class Connection:
     def end_request(self, reply: str) -> None:
         del self._requests[reply]
 
-    def on_answer(self, subject: str, reply: str, data: bytes, headers: Headers) -> None:
+    def on_answer(self, subject: str, reply: str, data: bytes, headers: bytes) -> None:
         if receive := self._requests.get(subject):
             receive(data, headers, reply)
 
@@ -307,7 +324,7 @@ class Connection:
         """Returns a reply topic for a subscription of its own."""
         return f"{self._inbox}.{next(self._tokens)}.events"
 
-    async def call(self, subject: str, payload: bytes, headers: Headers, deadline: float) -> dict[str, Any]:
+    async def call(self, subject: str, payload: bytes, headers: bytes, deadline: float) -> dict[str, Any]:
         """Sends a request to the node itself, and returns its answer."""
         data, _ = await self.request(subject, payload, headers, deadline)
         answer: dict[str, Any] = json.loads(data.decode())
@@ -315,9 +332,9 @@ class Connection:
             raise from_refusal(answer)
         return answer
 
-    async def query(self, subject: str, payload: bytes = b"") -> dict[str, Any]:
+    async def query(self, subject: str, payload: bytes, deadline: float) -> dict[str, Any]:
         """Like `call`, for a request that is safe to repeat."""
-        return await self.repeating(lambda deadline: self.call(subject, payload, None, deadline), self.deadline())
+        return await self.repeating(lambda deadline: self.call(subject, payload, b"", deadline), deadline)
 
     async def repeating(self, attempt: Callable[[float], Awaitable[T]], deadline: float) -> T:
         """Repeats an attempt that fails for a passing reason, until the deadline."""
@@ -363,7 +380,7 @@ class Connection:
         if not task.cancelled() and (error := task.exception()):
             logger.error("a background task has failed: %s", error, exc_info=error)
 
-    async def _open_inbox(self) -> None:
+    async def _open_inbox(self, deadline: float) -> None:
         def on_ended(error: TidingsError) -> None:
             self._inbox_refusal = error
             for observer in self.observers:
@@ -372,7 +389,7 @@ class Connection:
         async with self._inbox_lock:
             if self._inbox_refusal:
                 try:
-                    await self.listen(f"{self._inbox}.*", "", self.on_answer, on_ended)
+                    await self.listen(f"{self._inbox}.*", "", self.on_answer, on_ended, deadline=deadline)
                     self._inbox_refusal = None
                 except (DeniedError, errors.LimitReachedError) as error:
                     on_ended(error)
@@ -392,7 +409,7 @@ class Connection:
         """Ends a subscription that new permissions forbid, or that a new node has not accepted."""
         candidates = [listener for listener in self._listeners if listener.subject == refusal["subject"]]
         if sid := refusal.get("sid", refusal.get("refused_sid")):
-            candidates.sort(key=lambda listener: str(listener.number) == sid)
+            candidates = [listener for listener in candidates if listener.sid == sid]
         else:
             candidates = [listener for listener in candidates if listener.queue == refusal.get("queue", "")]
         if not candidates:
@@ -417,7 +434,7 @@ class Connection:
     def on_lost(self) -> None:
         if self.ended.done():
             return
-        if self.link.session.marks_returned < self._unconfirmed_until and self._unconfirmed_error is None:
+        if self.link.session.pongs_received < self._unconfirmed_until and self._unconfirmed_error is None:
             self._unconfirmed_error = DisconnectedError("unconfirmed messages may have been lost with the connection")
             logger.warning("%s", self._unconfirmed_error)
         self._unconfirmed_until = 0
@@ -466,15 +483,15 @@ class Connection:
             if self._waiting:
                 await asyncio.wait([*self._waiting], timeout=MOVE_SECONDS)
             await self.round_trip(self.deadline(MOVE_SECONDS))
-        await self.link.client.force_reconnect()
+        self.link.reconnect()
 
 
-def refusal_in(data: bytes, headers: Headers, subject: str) -> TidingsError | None:
+def refusal_in(data: bytes, headers: bytes, subject: str) -> TidingsError | None:
     """Returns the error that an answer stands for, if it is a refusal of the node."""
-    if headers and next(iter(headers)) == "Tidings-Refused":
+    if headers.startswith(b"NATS/1.0\r\nTidings-Refused:"):
         with contextlib.suppress(ValueError, LookupError, TypeError):
             return from_refusal(json.loads(data))
-    if headers and headers.get("Status") == "503" and "Nats-Subject" in headers and not data:
+    if not data and headers.startswith(b"NATS/1.0 503\r\nNats-Subject:"):
         return errors.NoRespondersError(f"nobody subscribes to {subject}")
     return None
 
@@ -482,12 +499,6 @@ def refusal_in(data: bytes, headers: Headers, subject: str) -> TidingsError | No
 def _random_tokens() -> Iterator[str]:
     while True:
         yield from os.urandom(2048).hex(" ", 8).split()
-
-
-def _resolve(future: asyncio.Future[None], task: asyncio.Task[None]) -> None:
-    """Resolves the future if the task has succeeded. The task only fails with its connection, which ends the future."""
-    if not task.cancelled() and not task.exception() and not future.done():
-        future.set_result(None)
 
 
 def _expire(future: asyncio.Future[Any], source: str) -> None:

@@ -91,7 +91,7 @@ class JobReader:
 
         async def attempt(_: float) -> dict[str, Any]:
             deadline = connection.deadline() + WAIT_SECONDS
-            return await connection.call(f"$TIDINGS.job.stream.{self.id}", request, None, deadline)
+            return await connection.call(f"$TIDINGS.job.stream.{self.id}", request, b"", deadline)
 
         try:
             return await connection.looking_up(attempt, connection.deadline())

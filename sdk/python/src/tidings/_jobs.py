@@ -10,10 +10,14 @@ from typing import Any, Literal, Self
 from . import errors
 from ._connection import Connection
 from ._gaps import GapHandler
+from ._headers import Headers
 from ._job_output import PASSING_ERRORS, WAIT_SECONDS, JobReader
 from ._messages import Payload, Sender
 from ._streams import Streams
-from ._wire import Headers, bytes_from_json, checked_name, duration, encode
+from ._wire import bytes_from_json, checked_name, duration, encode
+
+ANSWER_SECONDS = 1
+"""How long after the end of a wait on the node its answer may take to arrive."""
 
 JobState = Literal["waiting", "running", "done", "failed", "cancelled", "expired"]
 
@@ -61,7 +65,7 @@ class JobInfo:
     worker_node: str | None
     progress: str | None
     last_error: str | None
-    headers: Mapping[str, str]
+    headers: Headers
     payload: Payload | None
     result: Payload | None
     due: datetime | None = None
@@ -92,7 +96,7 @@ class JobInfo:
             submitted=time("submitted_ms"),
             changed=time("changed_ms"),
             expires=time("expires_ms") if "expires_ms" in fields else None,
-            headers=dict(reversed(fields.get("headers", []))),
+            headers=Headers(fields.get("headers", ())),
             payload=payload("payload"),
             result=payload("result"),
             due=time("due_ms") if "due_ms" in fields else None,
@@ -125,8 +129,8 @@ class JobHandle:
         async def wait(deadline: float) -> dict[str, Any]:
             await connection.ready(deadline)
             seconds = min(WAIT_SECONDS, max(end - connection.loop.time(), 0))
-            limit = connection.deadline() + seconds
-            return await connection.call(f"$TIDINGS.job.wait.{self.id}", duration(seconds).encode(), None, limit)
+            limit = min(connection.deadline() + seconds, end + ANSWER_SECONDS)
+            return await connection.call(f"$TIDINGS.job.wait.{self.id}", duration(seconds).encode(), b"", limit)
 
         while True:
             try:
@@ -145,29 +149,29 @@ class JobHandle:
                 raise errors.TimeoutError(f"the job {self.id} has no result after {timeout} s: {status}")
             await asyncio.sleep(0.01)
 
-    async def info(self) -> JobInfo:
-        return JobInfo._of(await self._connection.looking_up(self._get, self._connection.deadline()))
+    async def info(self, *, timeout: float | None = None) -> JobInfo:
+        return JobInfo._of(await self._connection.looking_up(self._get, self._connection.deadline(timeout)))
 
-    async def cancel(self) -> JobInfo:
-        return await self._change("cancel")
+    async def cancel(self, *, timeout: float | None = None) -> JobInfo:
+        return await self._change("cancel", timeout)
 
-    async def retry(self) -> JobInfo:
+    async def retry(self, *, timeout: float | None = None) -> JobInfo:
         """Starts a job again that has failed, has expired or was cancelled."""
-        return await self._change("retry")
+        return await self._change("retry", timeout)
 
-    async def delete(self) -> JobInfo:
+    async def delete(self, *, timeout: float | None = None) -> JobInfo:
         """Removes a job or a schedule in any state, and returns its last description."""
-        return await self._change("delete")
+        return await self._change("delete", timeout)
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.id!r})"
 
     async def _get(self, deadline: float) -> dict[str, Any]:
-        return await self._connection.call(f"$TIDINGS.job.get.{self.id}", b"", None, deadline)
+        return await self._connection.call(f"$TIDINGS.job.get.{self.id}", b"", b"", deadline)
 
-    async def _change(self, verb: str) -> JobInfo:
-        connection = self._connection
-        return JobInfo._of(await connection.call(f"$TIDINGS.job.{verb}.{self.id}", b"", None, connection.deadline()))
+    async def _change(self, verb: str, timeout: float | None) -> JobInfo:
+        deadline = self._connection.deadline(timeout)
+        return JobInfo._of(await self._connection.call(f"$TIDINGS.job.{verb}.{self.id}", b"", b"", deadline))
 
 
 class SubmittedJob(JobHandle):
@@ -192,21 +196,23 @@ def due_time(at: datetime | str | None, zone: str | None) -> str | None:
 
 
 async def change_all(
-    connection: Connection, action: str, pattern: str, state: JobState | None, dry_run: bool
+    connection: Connection, action: str, pattern: str, state: JobState | None, dry_run: bool, timeout: float | None
 ) -> JobChanges:
     request = encode({"action": action, "pattern": pattern, "state": state, "dry_run": dry_run})
-    await connection.ready_for_request(connection.deadline())
-    answer = await connection.call("$TIDINGS.job.change", request, None, math.inf)
+    deadline = connection.deadline(timeout)
+    await connection.ready_for_request(deadline)
+    answer = await connection.call("$TIDINGS.job.change", request, b"", math.inf if timeout is None else deadline)
     return JobChanges(answer["count"], answer["skipped"], answer["unanswered"])
 
 
-async def submit(streams: Streams, subject: str, data: bytes, headers: Headers, is_repeatable: bool) -> SubmittedJob:
+async def submit(
+    streams: Streams, subject: str, data: bytes, headers: bytes, is_repeatable: bool, deadline: float
+) -> SubmittedJob:
     connection = streams.connection
 
     async def attempt(deadline: float) -> dict[str, Any]:
         return await connection.call(subject, data, headers, deadline)
 
-    deadline = connection.deadline()
     if is_repeatable:
         return SubmittedJob(streams, await connection.repeating(attempt, deadline))
     await connection.ready(deadline)

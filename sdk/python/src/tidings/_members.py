@@ -100,28 +100,29 @@ class Directory:
         self._connection = connection
         self._slots = asyncio.Semaphore(PAGES_AT_ONCE)
 
-    async def members(self, topic: str, include_self: bool) -> list[Member]:
-        found = await self.collect(f"$TIDINGS.members.{checked_name(topic)}", "members", {"matching": True})
+    async def members(self, topic: str, include_self: bool, timeout: float | None) -> list[Member]:
+        found = await self.collect(f"$TIDINGS.members.{checked_name(topic)}", "members", {"matching": True}, timeout)
         return [Member._of(fields, topic) for fields in found if include_self or not fields.get("self")]
 
-    async def agents(self) -> Listing[AgentInfo]:
-        found = await self.collect("$TIDINGS.agents", "agents", {})
+    async def agents(self, timeout: float | None) -> Listing[AgentInfo]:
+        found = await self.collect("$TIDINGS.agents", "agents", {}, timeout)
         agents = Listing(map(AgentInfo._of, found))
         agents.unanswered = found.unanswered
         return agents
 
     async def collect(
-        self, subject: str, key: str, options: Mapping[str, object], limit: int | None = None
+        self, subject: str, key: str, options: Mapping[str, object], timeout: float | None, limit: int | None = None
     ) -> Listing[dict[str, Any]]:
         """Returns the items that the pages have under `key`: all of them, or the first `limit`."""
         items: Listing[dict[str, Any]] = Listing()
+        deadlines = self._connection.deadlines(timeout)
         request = dict(options)
         page_items = PAGE_ITEMS
         while limit is None or len(items) < limit:
             request["limit"] = page_items if limit is None else min(page_items, limit - len(items))
             try:
                 async with self._slots:
-                    page = await self._connection.query(subject, encode(request))
+                    page = await self._connection.query(subject, encode(request), deadlines())
             except TooLargeError:
                 if page_items == 1:
                     raise

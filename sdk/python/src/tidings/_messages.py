@@ -7,8 +7,9 @@ from dataclasses import dataclass
 from typing import Any, Self
 
 from ._connection import Connection
+from ._headers import Headers, decode_headers, encode_headers
 from ._tracing import trace_of, with_trace
-from ._wire import Headers, checked_headers, encode, logger
+from ._wire import encode, logger
 from .errors import DisconnectedError, InvalidError
 
 _ACK_PREFIX = "$TIDINGS.ack."
@@ -53,21 +54,23 @@ class Delivery(Payload):
 
     __slots__ = ("_connection", "_generation", "_headers", "_reply", "_topic")
 
-    def __init__(self, connection: Connection, topic: str, reply: str, data: bytes, headers: Headers) -> None:
+    def __init__(self, connection: Connection, topic: str, reply: str, data: bytes, headers: bytes) -> None:
         self.data = data
         self._connection = connection
         self._generation = connection.generation
         self._topic = topic
         self._reply = reply
-        self._headers = headers
+        self._headers: bytes | Headers = headers
 
     @property
     def topic(self) -> str:
         return self._topic
 
     @property
-    def headers(self) -> Mapping[str, str]:
-        return self._headers or {}
+    def headers(self) -> Headers:
+        if isinstance(self._headers, bytes):  # Most programs never look at them.
+            self._headers = decode_headers(self._headers)
+        return self._headers
 
     @property
     def sender(self) -> Sender:
@@ -108,7 +111,12 @@ class Message(Delivery):
         return trace_of(self.headers)
 
     async def reply(
-        self, payload: object = b"", *, headers: Mapping[str, str] | None = None, confirm: bool = True
+        self,
+        payload: object = b"",
+        *,
+        headers: Mapping[str, str] | None = None,
+        confirm: bool = True,
+        timeout: float | None = None,
     ) -> None:
         """Answers a question, which also acknowledges it. `confirm` has the same meaning as in `Agent.publish`."""
         subject = self._reply
@@ -118,9 +126,8 @@ class Message(Delivery):
             raise InvalidError(f"the reply topic {subject!r} is not an inbox: add it to `answer_on` if you trust it")
         connection = self._connection
         data = encode(payload)
-        headers = with_trace(headers)
-        block = checked_headers(headers) if headers else None
-        deadline = connection.deadline()
+        block = encode_headers(with_trace(headers))
+        deadline = connection.deadline(timeout)
         is_ack = self._reply.startswith(_ACK_PREFIX)
         try:
             await connection.ready_or_lost(self._generation, deadline)
@@ -138,7 +145,7 @@ class Message(Delivery):
         if is_ack:
             self._reply = ""
 
-    async def ack(self) -> None:
+    async def ack(self, *, timeout: float | None = None) -> None:
         """Acknowledges an assured message. Does nothing if the publisher does not wait for that."""
         if self._reply.startswith(_ACK_PREFIX):
-            await self.reply()
+            await self.reply(timeout=timeout)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from . import errors
 from ._backlog import Backlog
 from ._connection import Connection, Observer
-from ._wire import Headers, encode
+from ._wire import encode
 from .errors import DisconnectedError, TidingsError, UnavailableError, from_refusal
 
 
@@ -30,7 +30,7 @@ class _Push(Observer):
         self._backlog: Backlog[tuple[bytes, str]] = Backlog(connection)
         self._credit = ""
         self._has_ended = False
-        self._reply = connection.begin_request(subject, encode({"push": True, "from": offset}), None, self._receive)
+        self._reply = connection.begin_request(subject, encode({"push": True, "from": offset}), b"", self._receive)
         connection.observers[self] = None
 
     async def next(self) -> Page:
@@ -58,7 +58,7 @@ class _Push(Observer):
         if (self._credit or not self._has_ended) and self._generation == connection.generation:
             connection.send(self._subject, encode({"cancel": True}), reply=self._reply)
 
-    def _receive(self, data: bytes, _headers: Headers, credit: str) -> None:
+    def _receive(self, data: bytes, _headers: bytes, credit: str) -> None:
         self._backlog.put((data, credit))
 
     def _on_lost(self) -> None:

@@ -5,9 +5,11 @@ import contextlib
 import math
 import weakref
 from collections import deque
+from collections.abc import AsyncIterator
 from types import TracebackType
 from typing import Self
 
+from . import errors
 from ._connection import Connection
 from ._gaps import Gap, GapHandler, report
 from ._messages import Payload
@@ -40,14 +42,14 @@ class StreamWriter:
         self._generation = generation
         self._has_ended = False
 
-    async def write(self, chunk: object) -> None:
-        await self._send("push", encode(chunk))
+    async def write(self, chunk: object, *, timeout: float | None = None) -> None:
+        await self._send("push", encode(chunk), timeout)
 
-    async def finish(self) -> None:
-        await self._send("finish", b"")
+    async def finish(self, *, timeout: float | None = None) -> None:
+        await self._send("finish", b"", timeout)
 
-    async def fail(self, reason: str) -> None:
-        await self._send("fail", reason[:REASON_CHARACTERS_MAX].encode(errors="replace"))
+    async def fail(self, reason: str, *, timeout: float | None = None) -> None:
+        await self._send("fail", reason[:REASON_CHARACTERS_MAX].encode(errors="replace"), timeout)
 
     async def __aenter__(self) -> Self:
         return self
@@ -62,9 +64,9 @@ class StreamWriter:
         with contextlib.suppress(TidingsError):
             await self.fail(str(error) or type(error).__name__)
 
-    async def _send(self, verb: str, data: bytes) -> None:
+    async def _send(self, verb: str, data: bytes, timeout: float | None) -> None:
         connection = self._connection
-        deadline = connection.deadline()
+        deadline = connection.deadline(timeout)
         await connection.ready_or_lost(self._generation, deadline)
         if self._has_ended:
             raise InvalidError(f"the stream {self.id} has ended")
@@ -74,7 +76,7 @@ class StreamWriter:
         await self._transmit(f"$TIDINGS.stream.{verb}.{self.id}", data, deadline)
 
     async def _transmit(self, subject: str, data: bytes, deadline: float) -> None:
-        await self._connection.send_confirmed(subject, data, None, deadline)
+        await self._connection.send_confirmed(subject, data, b"", deadline)
 
 
 class _WaitingWriter(StreamWriter):
@@ -82,19 +84,28 @@ class _WaitingWriter(StreamWriter):
 
     def __init__(self, connection: Connection, generation: int, id: str) -> None:
         super().__init__(connection, generation, id)
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
-    async def write(self, chunk: object) -> None:
-        async with self._turn:
-            await super().write(chunk)
+    async def write(self, chunk: object, *, timeout: float | None = None) -> None:
+        async with self._turn(timeout):
+            await super().write(chunk, timeout=timeout)
 
-    async def finish(self) -> None:
-        async with self._turn:
-            await super().finish()
+    async def finish(self, *, timeout: float | None = None) -> None:
+        async with self._turn(timeout):
+            await super().finish(timeout=timeout)
+
+    @contextlib.asynccontextmanager
+    async def _turn(self, timeout: float | None) -> AsyncIterator[None]:
+        """Only a call's own timeout limits the wait for the reader."""
+        try:
+            async with asyncio.timeout(timeout), self._lock:
+                yield
+        except TimeoutError:
+            raise errors.TimeoutError(f"the stream {self.id} has not taken the chunk in time, but still may") from None
 
     async def _transmit(self, subject: str, data: bytes, deadline: float) -> None:
         await self._connection.ready(deadline)
-        await self._connection.call(subject, data, None, math.inf)  # The node limits the wait.
+        await self._connection.call(subject, data, b"", math.inf)  # The node limits the wait.
 
 
 class Streams:
@@ -104,9 +115,9 @@ class Streams:
         self.connection = connection
         self.on_gap = on_gap
 
-    async def open(self, wait_for_reader: bool | float) -> StreamWriter:
+    async def open(self, wait_for_reader: bool | float, timeout: float | None) -> StreamWriter:
         connection = self.connection
-        connection.check_caller()
+        deadline = connection.deadline(timeout)
         request = b""
         if wait_for_reader:
             request = encode({"wait_for_reader": wait_for_reader is True or duration(wait_for_reader)})
@@ -114,14 +125,14 @@ class Streams:
         async def attempt(deadline: float) -> StreamWriter:
             await connection.ready(deadline)
             generation = connection.generation  # The connection may be lost right after the answer.
-            answer = await connection.call("$TIDINGS.stream.open", request, None, deadline)
+            answer = await connection.call("$TIDINGS.stream.open", request, b"", deadline)
             return (_WaitingWriter if wait_for_reader else StreamWriter)(connection, generation, answer["stream"])
 
         async def discard() -> None:
             with contextlib.suppress(TidingsError):
                 await (await opening).fail("the writer was cancelled")
 
-        opening = asyncio.create_task(connection.repeating(attempt, connection.deadline()))
+        opening = asyncio.create_task(connection.repeating(attempt, deadline))
         try:
             return await asyncio.shield(opening)
         except asyncio.CancelledError:

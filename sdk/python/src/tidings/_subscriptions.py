@@ -7,11 +7,10 @@ from collections.abc import Callable, Mapping
 from typing import Any, Self
 
 from ._backlog import Backlog
-from ._connection import PRESENCE_PREFIX, Connection, Observer
+from ._connection import PRESENCE_PREFIX, Connection, Listener, Observer
 from ._gaps import Gap, GapHandler, GapReason, report
-from ._link.session import Listener
 from ._messages import Message
-from ._wire import Headers, checked_name, duration, encode, logger
+from ._wire import checked_name, duration, encode, logger
 from .errors import DeniedError, DisconnectedError, InvalidError, LimitReachedError, TidingsError
 
 BARRIER_SECONDS = 10
@@ -55,22 +54,23 @@ class Subscription:
         metadata: Mapping[str, Any] = json.loads(self._registry.metadata.get(self.topic) or b"{}")
         return metadata
 
-    async def set_metadata(self, metadata: Mapping[str, Any] | None) -> None:
+    async def set_metadata(self, metadata: Mapping[str, Any] | None, *, timeout: float | None = None) -> None:
         """Replaces the metadata of all subscriptions of this agent to the topic. None removes it."""
         if self._backlog.has_ended:
             raise InvalidError(f"the subscription to {self.topic} has ended")
-        await self._registry.set_metadata(self.topic, _encode_metadata(metadata))
-        self.everywhere = await self._registry.barrier()
+        deadlines = self._connection.deadlines(timeout)
+        await self._registry.set_metadata(self.topic, _encode_metadata(metadata), deadlines())
+        self.everywhere = await self._registry.barrier(deadlines())
 
-    async def leave(self) -> None:
+    async def leave(self, *, timeout: float | None = None) -> None:
         """Ends the membership. The iterator ends after the messages that were already under way."""
         connection = self._connection
-        connection.check_caller()
+        deadline = connection.deadline(timeout)
         connection.stop_listening(self._listener)
         try:
-            if connection.link.is_up and not self._backlog.has_ended:
+            if not self._backlog.has_ended:
                 with contextlib.suppress(DisconnectedError):
-                    await connection.round_trip(connection.deadline())
+                    await connection.round_trip(deadline)
         finally:
             self._end(None)
 
@@ -93,11 +93,11 @@ class Subscription:
             return await self.leave()
         self._end(None)
 
-    def _receive(self, topic: str, reply: str, data: bytes, headers: Headers) -> None:
+    def _receive(self, topic: str, reply: str, data: bytes, headers: bytes) -> None:
         if topic.startswith(self._connection.inbox_prefix):
             # A pattern such as `>` also matches the agent's inbox, and may get a refusal in its place.
             return self._connection.on_answer(topic, reply, data, headers)
-        size = len(topic) + len(reply) + len(data) + (len("".join([*headers, *headers.values()])) if headers else 0)
+        size = len(topic) + len(reply) + len(data) + len(headers)
         items = self._backlog.items
         while items and (len(items) >= self._backlog_max or self._bytes + size > self._bytes_max):
             self._bytes -= items.popleft()[1]
@@ -143,20 +143,21 @@ class Subscriptions(Observer):
             await self.connection.listen("$TIDINGS.gaps", "", self._on_node_gap, lambda _: None)
 
     async def join(
-        self, subscription: Subscription, metadata: Mapping[str, Any] | None, wait_for_all: bool
+        self, subscription: Subscription, metadata: Mapping[str, Any] | None, wait_for_all: bool, timeout: float | None
     ) -> Subscription:
+        deadlines = self.connection.deadlines(timeout)
         topic = checked_name(subscription.topic)
         queue = "" if subscription.queue is None else checked_name(subscription.queue, "queue group")
         encoded = _encode_metadata(metadata)
         initial = encoded or self.metadata.get(topic, b"")
         subscription._listener = await self.connection.listen(
-            topic, queue, subscription._receive, subscription._end, initial
+            topic, queue, subscription._receive, subscription._end, initial, deadlines()
         )
         self._by_topic.setdefault(topic, []).append(subscription)
         try:
-            await self._share_metadata(topic, encoded or self.metadata.get(topic, initial))
+            await self._share_metadata(topic, encoded or self.metadata.get(topic, initial), deadlines())
             if wait_for_all:
-                subscription.everywhere = await self.barrier()
+                subscription.everywhere = await self.barrier(deadlines())
         except BaseException:
             subscription._end(None)
             raise
@@ -173,43 +174,51 @@ class Subscriptions(Observer):
     def _listeners_of(self, topic: str) -> list[Listener]:
         return [sibling._listener for sibling in self._by_topic[topic] if sibling._listener]
 
-    async def _share_metadata(self, topic: str, encoded: bytes) -> None:
+    async def _share_metadata(self, topic: str, encoded: bytes, deadline: float) -> None:
         """Gives this metadata to all subscriptions to the topic, unless they have begun with it."""
         differs = any(listener.metadata != encoded for listener in self._listeners_of(topic))
         if differs or (encoded and not self.connection.attaches_metadata):
-            await self.set_metadata(topic, encoded)
+            await self.set_metadata(topic, encoded, deadline)
         elif encoded:
             self.metadata[topic] = encoded
 
-    async def set_metadata(self, topic: str, encoded: bytes | None) -> None:
+    async def set_metadata(self, topic: str, encoded: bytes | None, deadline: float) -> None:
         """Sets the metadata, or with None restores it."""
 
         async def attempt(deadline: float) -> None:
             await self.connection.ready(deadline)
             if topic in self._by_topic:
                 payload = self.metadata.get(topic, b"") if encoded is None else encoded
-                await self.connection.send_confirmed(PRESENCE_PREFIX + topic, payload, None, deadline)
+                await self.connection.send_confirmed(PRESENCE_PREFIX + topic, payload, b"", deadline)
             if topic in self._by_topic and encoded is not None:
                 self.metadata[topic] = encoded
                 for listener in self._listeners_of(topic):
                     listener.metadata = encoded
 
-        await self.connection.repeating(attempt, self.connection.deadline())
+        await self.connection.repeating(attempt, deadline)
 
-    async def barrier(self) -> bool:
+    async def barrier(self, deadline: float) -> bool:
         """Waits until all live nodes know the subscriptions so far. Concurrent callers share a request."""
         begun_before = self._barriers_begun
-        async with self._barrier_lock:
+        try:
+            async with asyncio.timeout_at(deadline):
+                await self._barrier_lock.acquire()
+        except TimeoutError:
+            return False
+        try:
             if self._last_finished_barrier <= begun_before:
                 self._barriers_begun += 1
-                self._is_everywhere = await self._request_barrier()
+                self._is_everywhere = await self._request_barrier(deadline)
                 self._last_finished_barrier = self._barriers_begun
             return self._is_everywhere
+        finally:
+            self._barrier_lock.release()
 
-    async def _request_barrier(self) -> bool:
-        limit = duration(min(BARRIER_SECONDS, self.connection.timeout / 2))
+    async def _request_barrier(self, deadline: float) -> bool:
+        remaining = max(deadline - self.connection.loop.time(), 0)
+        limit = duration(min(BARRIER_SECONDS, remaining / 2))
         try:
-            answer = await self.connection.query("$TIDINGS.barrier", limit.encode())
+            answer = await self.connection.query("$TIDINGS.barrier", limit.encode(), deadline)
         except (DeniedError, LimitReachedError):
             return False
         for node in answer.get("lacking", ()):
@@ -219,14 +228,14 @@ class Subscriptions(Observer):
     def _all(self) -> list[Subscription]:
         return [subscription for siblings in self._by_topic.values() for subscription in siblings]
 
-    def _on_node_gap(self, _subject: str, _reply: str, data: bytes, _headers: Headers) -> None:
+    def _on_node_gap(self, _subject: str, _reply: str, data: bytes, _headers: bytes) -> None:
         gap = json.loads(data)
         if gap["event"] == "missed":
             for callback in [*self.on_missed]:
                 callback()
             for subscription in self._all():
                 subscription._report("overflow", gap["messages"])
-        elif gap.get("to") == self.connection.link.info["server_name"]:
+        elif gap.get("to") == self.connection.link.session.info["server_name"]:
             for subscription in self._all():
                 subscription._report("between-nodes", gap["frames"])
 
@@ -239,13 +248,14 @@ class Subscriptions(Observer):
         if not subscriptions:
             return
         topics = [] if self.connection.attaches_metadata else [*self.metadata]
-        outcomes = await asyncio.gather(*(self.set_metadata(topic, None) for topic in topics), return_exceptions=True)
+        restoring = (self.set_metadata(topic, None, self.connection.deadline()) for topic in topics)
+        outcomes = await asyncio.gather(*restoring, return_exceptions=True)
         for topic, error in zip(topics, outcomes, strict=True):
             if error:
                 logger.error("cannot restore the metadata of %s: %s", topic, error)
         is_everywhere = False
         with contextlib.suppress(TidingsError):
-            is_everywhere = await self.barrier()
+            is_everywhere = await self.barrier(self.connection.deadline())
         # The gap is reported last, so that state which the handler reloads misses no later change.
         for subscription in subscriptions:
             if not subscription._backlog.has_ended:

@@ -8,12 +8,11 @@ from typing import Any, Literal, Self
 
 from . import errors
 from ._backlog import Backlog
-from ._connection import Observer, refusal_in
+from ._connection import Listener, Observer, refusal_in
 from ._gaps import Gap
-from ._link.session import Listener
 from ._members import Member
 from ._subscriptions import Subscriptions
-from ._wire import Headers, checked_name
+from ._wire import checked_name
 from .errors import DisconnectedError, LimitReachedError, TidingsError, UnavailableError, from_refusal
 
 WATCHES_MAX = 16
@@ -109,16 +108,16 @@ class Watch(Observer):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def _open(self) -> Self:
+    async def _open(self, timeout: float | None) -> Self:
         connection = self._connection
-        connection.check_caller()
+        deadline = connection.deadline(timeout)
         checked_name(self.pattern)
         if sum(isinstance(observer, Watch) for observer in connection.observers) >= WATCHES_MAX:
             raise LimitReachedError(f"an agent can have {WATCHES_MAX} watches: close one, or use a wider pattern")
         connection.observers[self] = None
         self._subscriptions.on_missed.add(self._is_stale.set)
         try:
-            await connection.repeating(self._request, connection.deadline())
+            await connection.repeating(self._request, deadline)
         except BaseException:
             self._on_closed(None)
             raise
@@ -130,7 +129,7 @@ class Watch(Observer):
         connection = self._connection
         connection.forget(self._listener)
         inbox = connection.new_inbox()
-        self._listener = await connection.listen(inbox, "", self._receive, self._on_closed)
+        self._listener = await connection.listen(inbox, "", self._receive, self._on_closed, deadline=deadline)
         await connection.ready(deadline)
         self._is_stale.clear()
         self._snapshot = _View()
@@ -155,7 +154,7 @@ class Watch(Observer):
             except TidingsError as error:
                 self._on_closed(error)
 
-    def _receive(self, _subject: str, _reply: str, data: bytes, headers: Headers) -> None:
+    def _receive(self, _subject: str, _reply: str, data: bytes, headers: bytes) -> None:
         self._heard_at = self._connection.loop.time()
         fields = json.loads(data)
         error = refusal_in(data, headers, self.pattern) or ("error" in fields and from_refusal(fields))

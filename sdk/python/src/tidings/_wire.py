@@ -13,23 +13,17 @@ from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from pathlib import PurePath
-from typing import Any, Self
-from urllib.parse import quote, unquote
+from typing import Any
 from uuid import UUID
 
 from .errors import InvalidError
 
 logger = logging.getLogger("tidings")
 
-Headers = dict[str, str] | None
-
 NAME_BYTES_MAX = 3800
 """A node closes the connection after a line of more than 4,096 bytes, which also holds the reply topic."""
 
 _NAME = re.compile(r"[^\s\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
-_HEADER_NAME = re.compile(r"[!-9;-~]+")
-_HEADER_DELIMITER = re.compile(r'["(),/;<=>?@[\\\]{}]')
-_HEADER_VALUE = re.compile(r"[^\r\n\ud800-\udfff]*")
 
 
 @functools.lru_cache(maxsize=1024)
@@ -97,30 +91,3 @@ def duration(seconds: float | timedelta) -> str:
     if not isinstance(seconds, int | float) or not 0 <= seconds < math.inf:
         raise InvalidError(f"{seconds!r} is not a valid number of seconds")
     return f"{math.ceil(seconds * 1000)}ms"
-
-
-class _UnusualName(str):
-    """A header name such as `app/id`, which nodes accept. It is quoted only for the stricter check of nats-py."""
-
-    def strip(self, _characters: str | None = None, /) -> Self:
-        return self
-
-    def encode(self, encoding: str = "utf-8", errors: str = "strict") -> bytes:
-        return unquote(str(self)).encode(encoding, errors)
-
-
-def checked_headers(headers: Mapping[str, str] | None, options: Mapping[str, str | None] | None = None) -> Headers:
-    """Returns the caller's headers, and those of the `options` that are set. An option replaces a header."""
-    chosen = {name: value for name, value in (options or {}).items() if value is not None}
-    checked = {}
-    for name, value in {**(headers or {}), **chosen}.items():
-        if not isinstance(name, str) or not _HEADER_NAME.fullmatch(name):
-            raise InvalidError(f"{name!r} is not a valid header name: use printable ASCII without spaces and colons")
-        if not isinstance(value, str) or not _HEADER_VALUE.fullmatch(value):
-            raise InvalidError(f"the value of the header {name} must be text without line breaks")
-        checked[_UnusualName(quote(name, safe="")) if _HEADER_DELIMITER.search(name) else name] = value
-    return checked or None
-
-
-def size_of(headers: dict[str, str]) -> int:
-    return len(b"NATS/1.0\r\n\r\n") + sum(len(f"{name}: {value}\r\n".encode()) for name, value in headers.items())

@@ -10,12 +10,13 @@ from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import Any, Self
 
-from ._connection import Connection, Observer
-from ._link.session import Listener
+from . import errors
+from ._connection import Connection, Listener, Observer
+from ._headers import encode_headers
 from ._messages import Delivery
 from ._threads import joining_threads
 from ._tracing import trace_of
-from ._wire import Headers, checked_headers, checked_name, duration, encode, logger
+from ._wire import checked_name, duration, encode, logger
 from .errors import DisconnectedError, InvalidError, Reject, RetryAfter, TidingsError, TooLargeError
 
 SLOTS_MAX = 4096
@@ -37,22 +38,22 @@ class Job(Delivery):
         """The number of this delivery. If it is greater than 1, a worker may have begun the job before."""
         return int(self.headers["Tidings-Attempt"])
 
-    async def progress(self, text: str = "") -> None:
+    async def progress(self, text: str = "", *, timeout: float | None = None) -> None:
         """Reports that the work goes on, which restarts the job's deadline. The text appears in its description."""
-        await self._connection.ready_or_lost(self._generation, self._connection.deadline())
+        await self._connection.ready_or_lost(self._generation, self._connection.deadline(timeout))
         self._answer(".progress", _shortened(text))
 
-    async def write(self, chunk: object) -> None:
+    async def write(self, chunk: object, *, timeout: float | None = None) -> None:
         """Adds a chunk to the output of this attempt, which others can `follow`. It restarts the job's deadline."""
         connection = self._connection
         data = encode(chunk)
-        deadline = connection.deadline()
+        deadline = connection.deadline(timeout)
         await connection.ready_or_lost(self._generation, deadline)
         if not self._is_current:
             raise DisconnectedError(f"the attempt at the job {self.id} has ended with its connection")
-        await connection.send_confirmed(f"{self._reply}.write", data, None, deadline)
+        await connection.send_confirmed(f"{self._reply}.write", data, b"", deadline)
 
-    def _answer(self, suffix: str, data: bytes, headers: Headers = None) -> None:
+    def _answer(self, suffix: str, data: bytes, headers: bytes = b"") -> None:
         if self._is_current:
             self._connection.send(self._reply + suffix, data, headers)
 
@@ -92,25 +93,33 @@ class Worker(Observer):
         self._starting = self._connection.spawn(self._start(f"$TIDINGS.job.work.{slots}.{pattern}"))
         self._connection.observers[self] = None
 
-    async def ready(self) -> Self:
+    async def ready(self, *, timeout: float | None = None) -> Self:
         """Waits until the node has accepted the worker, and raises its refusal."""
         self._connection.check_caller()
-        await asyncio.wait([self._starting])
+        await asyncio.wait([self._starting], timeout=timeout)
+        if not self._starting.done():
+            raise errors.TimeoutError(f"the node has not accepted the worker for {self.pattern} yet")
         if self._error:
             raise self._error
         return self
 
-    async def stop(self) -> None:
-        """Takes no more jobs, and waits until the running ones have ended."""
+    async def stop(self, *, timeout: float | None = None) -> None:
+        """Takes no more jobs, and waits until the running ones have ended. After a timeout, they go on."""
         self._connection.check_caller()
+        caller = calling_handler.get() or asyncio.current_task()
+        stopping = self._connection.spawn(self._stop(caller))
+        await asyncio.wait([stopping], timeout=timeout)
+        if not stopping.done():
+            raise errors.TimeoutError(f"the worker for {self.pattern} has not stopped yet")
+
+    async def _stop(self, caller: object) -> None:
         await asyncio.wait([self._starting])
         connection = self._connection
         connection.stop_listening(self._listener)
-        if connection.link.is_up:
-            with contextlib.suppress(DisconnectedError):
-                await connection.round_trip(connection.deadline())
+        with contextlib.suppress(TidingsError):
+            await connection.round_trip(connection.deadline())
         connection.forget(self._listener)
-        if running := self._other_tasks():
+        if running := [task for task in self._running if task is not caller]:
             await asyncio.wait(running)
         if not self._running:
             connection.observers.pop(self, None)
@@ -136,7 +145,7 @@ class Worker(Observer):
             if not self._workers.failure.done():
                 self._workers.failure.set_result(error)
 
-    def _receive(self, topic: str, reply: str, data: bytes, headers: Headers) -> None:
+    def _receive(self, topic: str, reply: str, data: bytes, headers: bytes) -> None:
         job = Job(self._connection, topic, reply, data, headers)
         task = asyncio.create_task(self._run(job))
         self._running[task] = job
@@ -153,7 +162,7 @@ class Worker(Observer):
 
     def _encode_result(self, job: Job, result: object) -> bytes:
         """Rejects the job if the result cannot be sent, because another attempt would end in the same way."""
-        limit = self._connection.link.client.max_payload
+        limit = self._connection.link.session.max_payload
         try:
             data = encode(result)
             if len(data) > limit:
@@ -173,7 +182,7 @@ class Worker(Observer):
         try:
             job._answer("", task.result())
         except RetryAfter as retry:
-            job._answer(".release", b"", checked_headers({"Tidings-After": duration(retry.seconds)}))
+            job._answer(".release", b"", encode_headers({"Tidings-After": duration(retry.seconds)}))
         except Reject as reject:
             job._answer(".reject", _shortened(str(reject)))
         except BaseException as error:
@@ -239,7 +248,7 @@ class Workers:
             worker._starting.cancel()
             connection.stop_listening(worker._listener)
             worker._on_lost()
-        if workers and connection.link.is_up:
+        if workers:
             with contextlib.suppress(TidingsError):
                 await connection.round_trip(connection.deadline(timeout))  # Jobs may have been under way.
         if running := [task for worker in workers for task in worker._other_tasks()]:
@@ -251,10 +260,8 @@ class Workers:
     def _all(self) -> list[Worker]:
         return [observer for observer in self.connection.observers if isinstance(observer, Worker)]
 
-    def _on_stop(self, _subject: str, _reply: str, data: bytes, _headers: Headers) -> None:
-        self.connection.loop.call_soon(self._stop, json.loads(data))  # nats-py may not have delivered the job yet.
-
-    def _stop(self, stop: dict[str, Any]) -> None:
+    def _on_stop(self, _subject: str, _reply: str, data: bytes, _headers: bytes) -> None:
+        stop = json.loads(data)
         for worker in self._all():
             for task, job in worker._running.items():
                 if job.id == stop["id"] and job.attempt == stop["attempt"]:

@@ -1,1 +1,1 @@
-"""The link to the node, through the public interface of nats-py. It knows no feature of the SDK."""
+"""The link to the node: an asyncio protocol, and reconnects. It knows no feature of the SDK."""

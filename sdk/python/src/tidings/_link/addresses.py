@@ -13,11 +13,11 @@ DEFAULT_PORT = 4222
 @dataclass(frozen=True)
 class Address:
     url: str
-    """The address for nats-py. It has no credentials, so it may appear in errors."""
+    """It has no credentials, so it may appear in errors."""
     local: str | None
     """The address for `tidings start`, if a node that this command starts could serve it."""
     credentials: dict[str, str] = field(repr=False)
-    """The options of nats-py for the credentials that the address had."""
+    """The options for the credentials that the address had."""
 
 
 def parse_addresses(servers: str | int | Sequence[str]) -> list[Address]:
@@ -25,6 +25,8 @@ def parse_addresses(servers: str | int | Sequence[str]) -> list[Address]:
     addresses = [_parse(text.strip()) for text in texts if text.strip()]
     if not addresses:
         raise InvalidError("the list of servers is empty")
+    if len({address.url.startswith("ws") for address in addresses}) > 1:
+        raise InvalidError("the list of servers mixes WebSocket addresses with others")
     return addresses
 
 

@@ -1,80 +1,91 @@
-"""Connects to a node, starts one if it may, and explains failures."""
+"""Opens sessions: it chooses a node, connects and logs in. It starts a node if it may, and explains failures."""
 
 import asyncio
+import json
 import os
 import ssl
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Sequence
 from typing import Any
-from urllib.parse import ParseResult
 
 from nats import errors
-from nats.aio.client import Client
+from nats.aio import client
 
 from .._program import start_node
 from .._wire import logger
 from ..errors import DeniedError, DisconnectedError, InvalidError, LimitReachedError, TidingsError, UnavailableError
-from .addresses import DEFAULT_PORT, Address, parse_addresses
+from . import websocket
+from .addresses import DEFAULT_PORT, parse_addresses
+from .options import Options
+from .servers import Server, Servers
+from .session import Session
 
 RESTART_PAUSE_SECONDS_MAX = 15
 
-_DEFAULTS = {"connect_timeout": 5, "ping_interval": 10, "reconnect_time_wait": 0.25, "max_reconnect_attempts": -1}
-_FIRST_CONNECT = {"max_reconnect_attempts": 1, "reconnect_time_wait": 0, "dont_randomize": True}
-"""With these options, nats-py tries the addresses in their order, twice and without a pause, and then gives up."""
-_FIXED = {"flusher_queue_size": 0, "skip_subject_validation": True}
-"""The flush queue needs no bound, because `Connection` bounds the unsent bytes. `NatsClient` checks the subjects."""
-_CREDENTIALS = {"token", "user", "password", "nkeys_seed", "nkeys_seed_str", "signature_cb", "user_credentials"}
+ErrorHandler = Callable[[Exception], None]
 
 
 class Dialer:
-    """The addresses and options of `tidings.connect`, checked and translated for nats-py."""
+    server: Server
+    """The node of the last session."""
 
     def __init__(
-        self, servers: str | int | Sequence[str] | None, scope: str | None, start: bool, options: dict[str, Any]
+        self,
+        servers: str | int | Sequence[str] | None,
+        options: dict[str, Any],
+        *,
+        scope: str | None,
+        start: bool,
+        senders: bool,
     ) -> None:
         if servers is None:
             servers = os.environ.get("TIDINGS_SERVER") or DEFAULT_PORT
-        self._addresses = parse_addresses(servers)
-        self._local = next((address.local for address in self._addresses if address.local), None)
-        self._start = start
-        options = {name: value for name, value in options.items() if value is not None}
-        self.options: dict[str, Any] = _DEFAULTS | options | _credentials(self._addresses, scope, options) | _FIXED
-
-    @property
-    def login(self) -> object:
+        addresses = parse_addresses(servers)
+        self.options = Options.of(options, addresses, scope)
+        self.login = (addresses, self.options.login)
         """Is equal for agents that connect to the same nodes in the same way."""
-        return self._addresses, {name: self.options.get(name) for name in ("name", *_CREDENTIALS)}
+        self.has_senders = senders
+        self.servers = Servers()
+        self.servers.replace(address.url for address in addresses)
+        self.stats = dict.fromkeys(["in_msgs", "out_msgs", "in_bytes", "out_bytes", "reconnects", "errors_received"], 0)
+        self._local = next((address.local for address in addresses if address.local), None)
+        self._start = start
+        self._needs_tls = bool(self.options.tls or self.options.tls_handshake_first)
 
-    async def dial(self, client: Client, **callbacks: Any) -> None:
-        failure: Exception = errors.NoServersError()
-
-        async def on_error(error: Exception) -> None:
-            nonlocal failure
-            failure = error
-            await report_error(error)
-
-        report_error = callbacks.pop("error_cb")
-        urls = [address.url for address in self._addresses]
-        options = self.options | _FIRST_CONNECT | callbacks | {"error_cb": on_error, "allow_reconnect": True}
-        local = self._local
+    async def dial(self, on_error: ErrorHandler) -> Session:
+        """Opens the first session. Tries the addresses in their order, twice and without a pause."""
         may_start = self._start
         while True:
-            try:
-                await client.connect(urls, **options)
-                break
-            except errors.NoServersError:
-                is_absent = isinstance(failure, OSError) and not isinstance(failure, ssl.SSLError)
-                if not (may_start and local and is_absent):
-                    raise _explain(failure, ", ".join(urls), is_local=bool(local)) from failure
-            except errors.Error as error:
-                raise InvalidError(str(error)) from error
+            for server in self.servers * 2:
+                try:
+                    return await self._open(server)
+                except (errors.Error, OSError) as error:
+                    failure = error
+                    on_error(error)
+            is_absent = isinstance(failure, OSError) and not isinstance(failure, ssl.SSLError)
+            if not (may_start and self._local and is_absent):
+                urls = ", ".join(server.uri.geturl() for server in self.servers)
+                raise _explain(failure, urls, is_local=bool(self._local)) from failure
             may_start = False
-            await start_node(local)
+            await start_node(self._local)
 
-        lasting = {"dont_randomize": False, "allow_reconnect": True} | self.options
-        client.options |= {name: lasting[name] for name in [*_FIRST_CONNECT, "allow_reconnect"]}
-
-    async def redial(self, client: Client, servers: list[ParseResult], **callbacks: Any) -> None:
-        await client.connect([server.geturl() for server in servers], **self.options | callbacks)
+    async def redial(self, last_info: dict[str, Any], on_error: ErrorHandler) -> Session:
+        """Opens another session after a loss. Raises a `TidingsError` when it gives up."""
+        self.servers.arrange(self.server, shuffles=not self.options.dont_randomize)
+        refusals = 0
+        while self.servers:
+            server = await self._choose(last_info, on_error)
+            try:
+                return await self._open(server)
+            except Exception as error:  # The application's function for a secret may raise anything.
+                on_error(error)
+                refusals += "Authorization Violation" in str(error)
+            if refusals > 2 * len(self.servers):
+                raise DeniedError("the node no longer accepts the agent's credentials")
+            server.failures += 1
+            if 0 < self.options.max_reconnect_attempts < server.failures and server in self.servers:
+                self.servers.remove(server)
+        raise DisconnectedError("the connection is closed, and the agent has given up reconnecting")
 
     async def restart_node(self) -> None:
         """Starts the local node again if it has crashed. This is cancelled when the agent has reached any node."""
@@ -87,24 +98,95 @@ class Dialer:
             except UnavailableError as error:
                 logger.info("%s", error)
 
+    async def _choose(self, last_info: dict[str, Any], on_error: ErrorHandler) -> Server:
+        """Returns the next server to try, when its time has come."""
+        if choose := self.options.reconnect_to_server_handler:
+            try:
+                chosen, delay = choose([client.Server(it.uri, it.failures) for it in self.servers], dict(last_info))
+                matching = [it for it in self.servers if not chosen or it.uri.netloc == chosen.uri.netloc]
+                if not matching:
+                    raise errors.ServerNotInPoolError
+                await asyncio.sleep(delay)
+                return matching[0]
+            except Exception as error:
+                on_error(error)
+        server = self.servers.rotate()
+        await asyncio.sleep(max(server.tried_at + self.options.reconnect_time_wait - time.monotonic(), 0))
+        return server
 
-def _credentials(addresses: list[Address], scope: str | None, options: dict[str, Any]) -> dict[str, str]:
-    is_given = not _CREDENTIALS.isdisjoint(options)
-    in_address = next((address.credentials for address in addresses if address.credentials), {})
-    if scope is not None:
-        if is_given or in_address:
-            raise InvalidError("give either a scope or credentials: the role of an identity decides its scope")
-        return {"user": f"scope={scope}", "password": ""}
-    if "user" in options and "password" not in options:
-        return {"password": os.environ.get("TIDINGS_PASSWORD", "")}
-    if is_given:
-        return {}
-    token = os.environ.get("TIDINGS_TOKEN")
-    return in_address or ({"token": token} if token else {})
+    async def _open(self, server: Server) -> Session:
+        session = Session(self.stats)
+        try:
+            async with asyncio.timeout(self.options.connect_timeout):
+                await self._connect(session, server)
+            async with asyncio.timeout(self.options.connect_timeout):
+                await self._log_in(session)
+        except BaseException:
+            session.end(errors.ConnectionClosedError())
+            raise
+        finally:
+            server.tried_at = time.monotonic()
+        server.failures = 0
+        self.server = server
+        return session
+
+    async def _connect(self, session: Session, server: Server) -> None:
+        options = self.options
+        uri = server.uri
+        loop = asyncio.get_running_loop()
+        needs_tls = self._needs_tls or any(it.uri.scheme in ("tls", "wss") for it in self.servers)
+        if uri.scheme in ("ws", "wss"):
+            url = uri._replace(scheme="wss" if needs_tls else "ws").geturl()
+            await websocket.connect(session, url, options.tls, options.ws_connection_headers or {})
+            return await session.greeting()
+
+        async def start_tls() -> None:
+            context = options.tls or ssl.create_default_context()
+            name = options.tls_hostname or server.tls_name or uri.hostname
+            plain = session.transport
+            if not (secure := plain and await loop.start_tls(plain, session, context, server_hostname=name)):
+                raise errors.UnexpectedEOF
+            session.replace_transport(secure)
+
+        await loop.create_connection(lambda: session, uri.hostname or "", uri.port or DEFAULT_PORT)
+        if options.tls_handshake_first:
+            await start_tls()
+            return await session.greeting()
+        await session.greeting()
+        if session.info.get("tls_required") or (needs_tls and session.info.get("tls_available")):
+            await start_tls()
+        elif needs_tls:
+            raise errors.SecureConnWantedError
+
+    async def _log_in(self, session: Session) -> None:
+        async def round_trip() -> None:
+            try:
+                await session.round_trip()
+            except DisconnectedError:
+                assert session.error
+            if session.error:
+                raise session.error
+
+        session.write(f"CONNECT {json.dumps(self.options.connect_fields(session.info.get('nonce')))}\r\n".encode())
+        await round_trip()
+        session.ask_for_refusals()
+        if self.has_senders:
+            session.write(b"SUB $TIDINGS.senders senders\r\n")
+        # The node describes itself again after its first pong, with the addresses of the other nodes.
+        await round_trip()
+        if not session.info.get("tidings_stream_push"):
+            raise _NotANodeError
+
+
+class _NotANodeError(errors.Error):
+    def __str__(self) -> str:
+        return "the server is not a Tidings node, or is too old for this SDK"
 
 
 def _explain(failure: Exception, urls: str, is_local: bool) -> TidingsError:
-    text = str(failure).removeprefix("nats: ").strip("'") or "no greeting arrived in time"
+    text = str(failure).removeprefix("nats: ") or "no greeting arrived in time"
+    if isinstance(failure, _NotANodeError):
+        return UnavailableError(f"cannot use {urls}: {text}; upgrade it, or connect to another address")
     if "Authorization Violation" in text:
         return DeniedError(f"the node at {urls} refuses the credentials: check the token, or the user and password")
     if "Invalid Scope" in text:

@@ -1,33 +1,22 @@
-"""Keeps an agent connected: it begins a session on each connection that nats-py makes, and ends it with the loss."""
+"""Keeps an agent connected: when a session is lost, it opens the next one. It also calls the application back."""
 
 import asyncio
-import contextlib
 import functools
-import json
 import os
 import weakref
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from typing import Any, Protocol
 
 from nats import errors
-from nats.aio.client import Client
-from nats.aio.msg import Msg
 
 from .._wire import logger
-from ..errors import DeniedError, DisconnectedError, TidingsError, UnavailableError
-from . import sockets
+from ..errors import DisconnectedError, TidingsError
 from .dialer import Dialer
-from .nats_client import NatsClient
-from .session import Session
+from .options import Callback
+from .session import CLOSE_SECONDS, Session
 
-INFO = "$TIDINGS.info"
-CHECK_SECONDS = 1
-CLOSE_SECONDS = 1
-"""How long to wait for the socket to close, which never happens if the node does not read."""
 LOGGED_PROBLEMS_MAX = 100
 """The attempts to reconnect fail in the same ways again and again, so each way is logged once."""
-
-Work = Callable[[], Coroutine[Any, Any, None]]
 
 
 class Owner(Protocol):
@@ -39,212 +28,144 @@ class Owner(Protocol):
     def on_ended(self, error: TidingsError | None) -> None: ...
 
 
+class Guest(Protocol):
+    """Another client that shares the sessions, with subscriptions of its own."""
+
+    def on_message(self, sid: bytes, subject: bytes, reply: bytes, data: bytes, headers: bytes) -> None: ...
+    def on_lost(self) -> None: ...
+    def on_restored(self) -> None: ...
+    async def on_closed(self) -> None: ...
+
+
 class Link:
     session: Session
     """The present session, or the last one."""
 
-    def __init__(self, dialer: Dialer, owner: Owner, senders: bool) -> None:
-        self.client = self._new_client()
-        self.info: dict[str, Any] = {}
-        """The greeting of the node."""
+    def __init__(self, dialer: Dialer, owner: Owner) -> None:
+        self.dialer = dialer
+        self.owner = owner
+        self.guest: Guest | None = None
         self.is_up = False
+        self.is_open = False
         self.is_inherited = False
         """Whether this process is a fork of the one that has connected."""
-        self._dialer = dialer
-        self._owner = owner
-        self._has_senders = senders
-        self._is_open = False
-        self._has_leftovers = False
-        self._reported_info: dict[str, Any] | None = None
-        self._peers: set[sockets.Peer] = set()
-        self._tasks: dict[Work, asyncio.Task[None]] = {}
+        self.last_error: Exception | None = None
+        self._options = dialer.options
+        self._reconnecting: asyncio.Task[None] | None = None
         self._logged_problems: set[str] = set()
-        self._refused_logins = 0
 
     async def open(self) -> None:
         _links.add(self)
-        await self._dialer.dial(self.client, **self._callbacks())
-        try:
-            await self._begin_session()
-        except (errors.Error, OSError) as error:
-            raise DisconnectedError(f"the connection to the node was lost at its beginning: {error!r}") from error
-        self._is_open = True
-        self._start(self._supervise)
+        self._begin(await self.dialer.dial(self.on_error))
+        self.is_open = True
 
     async def close(self) -> None:
-        was_open = self._is_open
-        self._is_open = False
-        for task in self._tasks.values():
-            task.cancel()
-        if self.is_up:
-            self.is_up = False
-            await self.session.end()
-        if not self.client.is_closed:
-            self.client.set_server_pool([])  # An attempt to reconnect can miss its cancellation.
-        # A cancelled close would leave the socket open, and the agent would stay a member once the node reads again.
-        await asyncio.wait([self._owner.spawn(self._close_client())], timeout=CLOSE_SECONDS)
-        _links.discard(self)
-        if was_open and (callback := self._dialer.options.get("closed_cb")):
+        if not self.is_open:
+            return
+        self.is_open = False
+        self.is_up = False
+        if self._reconnecting:
+            self._reconnecting.cancel()
+        self.session.end(errors.ConnectionClosedError())
+        if self.guest:
+            await self.guest.on_closed()
+        await asyncio.wait([self.session.closed], timeout=2 * CLOSE_SECONDS)
+        for callback in filter(None, [self._options.disconnected_cb, self._options.closed_cb]):
             await callback()
 
-    async def _close_client(self) -> None:
-        with contextlib.suppress(OSError):
-            await self.client.close()
+    def reconnect(self) -> None:
+        """Leaves the present node on purpose."""
+        if self._options.allow_reconnect:
+            self.session.end(errors.ConnectionReconnectingError())
 
-    def _new_client(self) -> NatsClient:
-        async def flush(timeout: int) -> None:
-            has_session = self.is_up and client.is_connected and not client.is_finished
-            await (self.session.flush(timeout) if has_session else _flush_written(client, timeout))
+    def new_inbox(self) -> str:
+        prefix = self._options.inbox_prefix
+        return f"{prefix if isinstance(prefix, str) else prefix.decode()}.{os.urandom(11).hex()}"
 
-        client = NatsClient(lambda: self.session.outbox.catch_up(), flush)
-        return client
-
-    def _callbacks(self) -> dict[str, Any]:
-        return {
-            "error_cb": self._on_error,
-            "disconnected_cb": self._on_disconnected,
-            "reconnected_cb": self._on_reconnected,
-            "lame_duck_mode_cb": self._on_draining,
-            "closed_cb": None,
-        }
-
-    def _start(self, work: Work) -> None:
-        """Runs a method in the background, in place of its previous run."""
-        self._cancel(work)
-        self._tasks[work] = self._owner.spawn(work())
-
-    def _cancel(self, work: Work) -> None:
-        if task := self._tasks.pop(work, None):
-            task.cancel()
-
-    async def _begin_session(self) -> None:
-        client = self.client
-        reconnects = client.stats["reconnects"]
-        if not (url := client.connected_url):
-            raise errors.ConnectionReconnectingError
-        self._peers = await sockets.resolve(url)
-        if not client.subscriptions_made:
-            await client.subscribe("$TIDINGS.refusals", cb=self._on_report)
-            if self._has_senders:
-                await client.subscribe("$TIDINGS.senders")
-        self._reported_info = None
-        await Client.publish(client, INFO)
-        await client.flush()
-        if not client.is_connected or client.stats["reconnects"] != reconnects:
-            raise errors.ConnectionReconnectingError
-        if not (info := self._reported_info):
-            raise UnavailableError(
-                f"the server at {url.geturl()} is not a Tidings node, or is too old for this SDK; "
-                "upgrade it, or connect to another address"
-            )
-        if (owner := info.get("tidings_owner")) and hasattr(os, "geteuid") and owner["uid"] != os.geteuid():
-            _warn_of_owner(url.netloc, owner.get("name") or owner["uid"])
-        self.info = info
-        self.session = Session(client)
+    def _begin(self, session: Session) -> None:
+        self.session = session
         self.is_up = True
+        session.handler = self
+        session.keep_alive(self._options.ping_interval, self._options.max_outstanding_pings)
+        self._discover()
+        if (owner := session.info.get("tidings_owner")) and hasattr(os, "geteuid") and owner["uid"] != os.geteuid():
+            _warn_of_owner(self.dialer.server.uri.netloc, owner.get("name") or owner["uid"])
 
-    async def _end_session(self) -> None:
-        if not self.is_up:
-            return
-        self.is_up = False
-        self._has_leftovers = self.client.is_reconnecting and self.client.pending_data_size > 0
-        logger.info("lost the connection to the node %s", self.info.get("server_name"))
-        self._owner.on_lost()
-        await self.session.end()
-        self._start(self._dialer.restart_node)
+    def _discover(self) -> bool:
+        """Returns whether the node has announced new nodes."""
+        return self.dialer.servers.discover(self.session.info.get("connect_urls", ()), self.dialer.server)
 
-    async def _restore(self) -> None:
-        if self._has_leftovers:
-            # nats-py has sent operations of the last session, which may have made subscriptions that nobody reads.
-            self._has_leftovers = False
-            return await self.client.force_reconnect()
+    async def _reconnect(self) -> None:
+        restarting = self.owner.spawn(self.dialer.restart_node())
         try:
-            await self._begin_session()
-        except (errors.Error, OSError, TidingsError) as error:
-            await self._on_error(error)
-            return await self.client.force_reconnect()
-        logger.info("reconnected to the node %s", self.info.get("server_name"))
-        self._cancel(self._dialer.restart_node)
+            self._begin(await self.dialer.redial(self.session.info, self.on_error))
+        except TidingsError as error:
+            return self._give_up(error)
+        finally:
+            restarting.cancel()
+        logger.info("reconnected to the node %s", self.session.info["server_name"])
+        self.dialer.stats["reconnects"] += 1
+        self.last_error = None
         self._logged_problems.clear()
-        self._refused_logins = 0
-        self._owner.on_restored()
-        self._call_back("reconnected_cb")
-
-    async def _supervise(self) -> None:
-        """Handles the two losses from which nats-py does not recover."""
-        while self._is_open:
-            await asyncio.sleep(CHECK_SECONDS)
-            if self.is_up and not self.client.is_connected:
-                sockets.cut_stalled(self._peers)  # nats-py waits until the node has read everything.
-                await self._end_session()
-            if self.client.is_closed and not self._give_up_if_finished():
-                await self._replace_client()
-
-    async def _replace_client(self) -> None:
-        """Connects again after an error such as `Slow Consumer`, which closes a client of nats-py for good."""
-        closed = self.client
-        await self._on_error(errors.Error(f"the node has closed the connection: {closed.last_error}"))
-        self.client = self._new_client()
-        self.client.stats = closed.stats
-        try:
-            await self._dialer.redial(self.client, closed.servers, **self._callbacks())
-        except (errors.Error, OSError):
-            return await self.client.close()
-        self.client.stats["reconnects"] += 1
-        await self._on_reconnected()
-
-    def _give_up_if_finished(self) -> bool:
-        is_finished = self.client.is_finished or not self.client.options["allow_reconnect"]
-        if is_finished:
-            self._give_up(DisconnectedError("the connection is closed, and the agent does not reconnect"))
-        return is_finished
+        self.owner.on_restored()
+        if self.guest:
+            self.guest.on_restored()
+        self._call_back(self._options.reconnected_cb)
 
     def _give_up(self, error: TidingsError) -> None:
-        self._owner.on_ended(error)
-        self._owner.spawn(self.close())
+        self.owner.on_ended(error)
+        self.owner.spawn(self.close())
 
-    async def _on_report(self, message: Msg) -> None:
-        if message.subject == INFO:
-            self._reported_info = json.loads(message.data)
-        elif self.is_up and (refusal := self.session.take_refusal(message.data)):
-            self._owner.on_refusal(refusal)
+    def on_lost(self, error: Exception) -> None:
+        if not self.is_open:
+            return
+        self.is_up = False
+        node = self.session.info["server_name"]
+        if isinstance(error, errors.ConnectionReconnectingError):
+            logger.info("leaving the node %s", node)
+        else:
+            logger.warning("lost the connection to the node %s: %s", node, _describe(error))
+            self.last_error = error
+            self._call_back(self._options.error_cb, error)
+        self.owner.on_lost()
+        if self.guest:
+            self.guest.on_lost()
+        if not self._options.allow_reconnect:
+            return self._give_up(DisconnectedError("the connection is closed, and the agent does not reconnect"))
+        self._call_back(self._options.disconnected_cb)
+        self._reconnecting = self.owner.spawn(self._reconnect())
 
-    async def _on_disconnected(self) -> None:
-        if self._is_open and not self.client.is_connected:
-            self._cancel(self._restore)
-            await self._end_session()
-            self._give_up_if_finished()
-        if callback := self._dialer.options.get("disconnected_cb"):
-            await callback()
+    def on_info(self) -> None:
+        if self._discover():
+            self._call_back(self._options.discovered_server_cb)
+        if self.session.info.get("ldm"):
+            has_other = any(it.is_listed and it is not self.dialer.server for it in self.dialer.servers)
+            if has_other and self._options.allow_reconnect:
+                self.owner.on_draining()
+            self._call_back(self._options.lame_duck_mode_cb)
 
-    async def _on_reconnected(self) -> None:
-        self._start(self._restore if self._is_open else self.client.close)
+    def on_refusal(self, refusal: dict[str, Any]) -> None:
+        self.owner.on_refusal(refusal)
 
-    async def _on_draining(self) -> None:
-        if len(self.client.servers) > 1 and self.client.options["allow_reconnect"]:
-            self._owner.on_draining()
-        self._call_back("lame_duck_mode_cb")
+    def on_other_message(self, sid: bytes, subject: bytes, reply: bytes, data: bytes, headers: bytes) -> None:
+        if self.guest:
+            self.guest.on_message(sid, subject, reply, data, headers)
 
-    async def _on_error(self, error: Exception) -> None:
+    def on_error(self, error: Exception) -> None:
         is_new = repr(error) not in self._logged_problems and len(self._logged_problems) < LOGGED_PROBLEMS_MAX
-        if self._is_open and is_new:
+        if self.is_open and is_new:
             self._logged_problems.add(repr(error))
-            logger.warning("the connection to the node has a problem: %s", str(error) or type(error).__name__)
-        self._call_back("error_cb", error)
-        if self._is_open and "authorization violation" in str(error).lower():
-            self._refused_logins += 1
-            if self._refused_logins > 2 * len(self.client.servers):
-                self._give_up(DeniedError("the node no longer accepts the agent's credentials"))
+            logger.warning("the connection to the node has a problem: %s", _describe(error))
+        self.last_error = error
+        self._call_back(self._options.error_cb, error)
 
-    def _call_back(self, option: str, *arguments: object) -> None:
-        if callback := self._dialer.options.get(option):
-            self._owner.spawn(callback(*arguments))
+    def _call_back(self, callback: Callback | None, *arguments: object) -> None:
+        if callback:
+            self.owner.spawn(callback(*arguments))
 
 
-async def _flush_written(client: Client, timeout: int) -> None:
-    """Pings after nats-py has had its turn to write, because the ping would overtake the waiting operations."""
-    await asyncio.sleep(0)
-    await Client.flush(client, timeout)
+def _describe(error: Exception) -> str:
+    return str(error).removeprefix("nats: ") or type(error).__name__
 
 
 @functools.lru_cache  # One warning for each node is enough.
@@ -257,14 +178,11 @@ def _warn_of_owner(address: str, owner: str) -> None:
     )
 
 
-def _after_fork() -> None:
-    """A copy of a socket would keep the parent's subscriptions and jobs alive after the parent has died."""
+def _mark_as_inherited() -> None:
     for link in _links:
         link.is_inherited = True
-    if peers := {peer for link in _links for peer in link._peers}:
-        sockets.disown(peers)
 
 
 _links: weakref.WeakSet[Link] = weakref.WeakSet()
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+    os.register_at_fork(after_in_child=_mark_as_inherited)

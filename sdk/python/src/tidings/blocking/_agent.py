@@ -28,6 +28,7 @@ class Agent(Closing):
 
     name: str | None
     node: str
+    connected: bool
 
     join = returning(Subscription, tidings.Agent.join)
     members = blocking(tidings.Agent.members)
@@ -84,9 +85,11 @@ class Agent(Closing):
             if self._loop.run(_sigterm.has_wound_down):
                 raise SystemExit(0)
 
-    def close(self) -> None:
+    def close(self, *, timeout: float | None = None) -> None:
         """Gives running jobs back, flushes, and ends all memberships. The end of the program does the same."""
-        self.__exit__(None, None, None)
+        _open_agents.discard(self)
+        if not self._loop.is_inherited:
+            self._run(lambda agent: agent.close(timeout=timeout))
 
     def __exit__(self, *error: object) -> None:
         _open_agents.discard(self)

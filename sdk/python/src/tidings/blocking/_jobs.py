@@ -4,7 +4,7 @@ import asyncio
 import contextvars
 import functools
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Self
 
@@ -50,7 +50,7 @@ class Job(Wrapper[tidings.Job], tidings.Payload):
     attempt: int
     data: bytes
     topic: str
-    headers: Mapping[str, str]
+    headers: tidings.Headers
     sender: tidings.Sender
 
     progress = blocking(tidings.Job.progress)
@@ -73,9 +73,9 @@ class Worker(Wrapper[tidings.Worker]):
         super().__init__(inner)
         self.handler = handler
 
-    def ready(self) -> Self:
+    def ready(self, *, timeout: float | None = None) -> Self:
         """Waits until the node has accepted the worker, and raises its refusal."""
-        self._run(tidings.Worker.ready)
+        self._run(lambda worker: worker.ready(timeout=timeout))
         return self
 
 

@@ -96,7 +96,7 @@ class Loop:
         if self.is_inherited:
             raise InvalidError("this object belongs to the parent process: get a new one from the agent")
         if threading.get_ident() == self._thread.ident:
-            raise InvalidError("a blocking call cannot be made from a callback of nats-py")
+            raise InvalidError("a blocking call cannot be made from a callback of the connection")
         pending = _Call(call)
         self._calls.append(pending)
         try:

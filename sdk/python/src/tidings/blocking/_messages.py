@@ -14,7 +14,7 @@ class Message(Wrapper[tidings.Message], tidings.Payload):
 
     data: bytes
     topic: str
-    headers: Mapping[str, str]
+    headers: tidings.Headers
     sender: tidings.Sender
     age: float | None
     expects_reply: bool
