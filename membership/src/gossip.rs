@@ -52,7 +52,7 @@ use crate::pipe::Pipe;
 use crate::record_signer::{RecordSigner, log_unsigned};
 use crate::rounds::{Outgoing, Round, Rounds};
 use crate::view::store::ViewStore;
-use crate::wire::keys::LEFT_KEY;
+use crate::wire::keys::{LACKS_KEY, LEFT_KEY};
 use crate::wire::refusal::Refusal;
 
 pub(crate) struct Gossip {
@@ -111,6 +111,17 @@ impl Gossip {
             awaiting_pull: Vec::new(),
             config,
         })
+    }
+
+    /// Adds the optional features that this node lacks to its state. Call it before [`run`](Self::run).
+    pub(crate) fn announce_lacking(&mut self, features: &[&str]) -> Result<(), SignError> {
+        if !features.is_empty() {
+            let text = features.join(" ");
+            self.views.set_lacks(&text);
+            self.record_signer
+                .write(self.messenger.local(), LACKS_KEY, &text)?;
+        }
+        Ok(())
     }
 
     /// Runs until it is cancelled.
@@ -212,7 +223,7 @@ impl Gossip {
         yield_now().await;
     }
 
-    /// Takes in what the reader of a peer's changes reports.
+    /// Handles a report from the reader of a peer's changes.
     async fn follow_stream(&mut self, run: &NodeRun, event: StreamEvent) {
         let now = Instant::now();
         match event {

@@ -89,7 +89,7 @@ impl Health {
         }
     }
 
-    /// Takes in that messages get to a peer and back, which brings it up.
+    /// Records a round trip to a peer, which brings the peer up.
     pub(crate) fn reached(&mut self, peer: &NodeRun, now: Instant) {
         let record = self.peers.entry(peer.clone());
         record.or_insert_with(|| Record::new(now));
@@ -106,7 +106,7 @@ impl Health {
         record.witness_due = None;
     }
 
-    /// Takes in that another node suspects this peer. Returns whether to probe it.
+    /// Records that another node suspects this peer. Returns whether to probe it.
     pub(crate) fn reported(&mut self, peer: &NodeRun) -> bool {
         let record = self.peers.get_mut(peer);
         record.is_some_and(|record| !std::mem::replace(&mut record.is_reported, true))

@@ -31,7 +31,6 @@ mod record_signer;
 mod rounds;
 mod states;
 mod stats;
-mod token_bucket;
 mod view;
 mod wire;
 
@@ -64,7 +63,7 @@ pub use names::topic_info::{
 };
 pub use pipe::{Blame, GOSSIP_BYTES_MAX, Handover, Inbound, Outbound, Pipe, Receiving};
 pub use stats::{Pause, Stats};
-pub use token_bucket::TokenBucket;
+pub use tidings_bounds::TokenBucket;
 pub use view::joins::Joins;
 pub use view::topic_fingerprint::{ShownVersion, TopicFingerprint};
 pub use view::watch::{ListenerWatch, TopicWatch, Watch};

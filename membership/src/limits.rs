@@ -32,6 +32,8 @@ pub struct ReachedLimit {
     /// The peer that has reached the limit, and has therefore refused something of this node. `None` if
     /// this node itself has reached it.
     pub refused_by: Option<NodeId>,
+    /// The last peer for which this node had no room, if the limit concerns peers.
+    pub refused: Option<NodeId>,
 }
 
 /// The latest case of each limit on this node, and on any of its peers.
@@ -68,10 +70,10 @@ impl Limit {
 impl ReachedLimit {
     /// Says what has happened.
     pub fn problem(&self) -> String {
-        let (full, other) = match &self.refused_by {
-            Some(peer) => (format!("node {peer}"), "this node"),
-            None => ("this node".to_owned(), "a peer"),
-        };
+        let [full, other] = [&self.refused_by, &self.refused].map(|node| {
+            node.as_ref()
+                .map_or("this node".to_owned(), |node| format!("node {node}"))
+        });
         match self.limit {
             Limit::Memberships => {
                 format!("{full} has refused subscriptions because it has too many")
@@ -93,7 +95,7 @@ impl ReachedLimit {
     pub fn remedy(&self) -> &'static str {
         match self.limit {
             Limit::Memberships => {
-                "raise gossip.memberships_bytes_max and upgrade all nodes of release 0.4, or move clients to other nodes"
+                "raise gossip.memberships_bytes_max, or move clients to other nodes; the limit is lower while a node of release 0.4 remains"
             }
             Limit::PeerMemberships => "raise gossip.peer_memberships_bytes_max on all nodes",
             Limit::Checkpoint => {
@@ -113,16 +115,22 @@ impl fmt::Display for ReachedLimit {
 }
 
 impl ReachedLimits {
-    /// Records that this node has reached a limit. The log names the `peer` that suffers from it, if any.
+    /// Records that this node has reached a limit, and has therefore refused something of a `peer`, if any.
     pub(crate) fn reach(&self, limit: Limit, peer: Option<&NodeId>) {
-        let refused_by = None;
-        self.record(ReachedLimit { limit, refused_by }, peer);
+        self.record(ReachedLimit {
+            limit,
+            refused_by: None,
+            refused: peer.cloned(),
+        });
     }
 
     /// Records that a peer has refused something of this node because of a limit.
     pub(crate) fn refused_by(&self, limit: Limit, peer: &NodeId) {
-        let refused_by = Some(peer.clone());
-        self.record(ReachedLimit { limit, refused_by }, Some(peer));
+        self.record(ReachedLimit {
+            limit,
+            refused_by: Some(peer.clone()),
+            refused: None,
+        });
     }
 
     pub(crate) fn recent(&self) -> Vec<ReachedLimit> {
@@ -131,15 +139,14 @@ impl ReachedLimits {
         recent.map(|case| case.reached.clone()).collect()
     }
 
-    fn record(&self, reached: ReachedLimit, peer: Option<&NodeId>) {
+    fn record(&self, reached: ReachedLimit) {
         let at = Instant::now();
         let key = (reached.limit, reached.refused_by.is_some());
         let mut cases = self.0.lock();
         let logged_at = cases.get(&key).map(|case| case.logged_at);
         let logged_at = logged_at.filter(|logged_at| at < *logged_at + LOG_INTERVAL);
         if logged_at.is_none() {
-            let peer = peer.map(tracing::field::display);
-            warn!(limit = reached.limit.name(), peer, "{reached}");
+            warn!(limit = reached.limit.name(), "{reached}");
         }
         let logged_at = logged_at.unwrap_or(at);
         cases.insert(

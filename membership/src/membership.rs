@@ -97,10 +97,46 @@ impl Membership {
         spawn: impl FnOnce(Task),
         token: CancellationToken,
     ) -> Result<Self, StartError> {
+        let settings = (config, &[][..]);
+        Self::start_lacking(
+            settings,
+            local_run,
+            cluster,
+            credentials,
+            pipe,
+            seeds,
+            events,
+            spawn,
+            token,
+        )
+        .await
+    }
+
+    /// Like [`start`](Self::start), for a node that lacks some optional features, each named by one word.
+    /// A peer [knows them](crate::NodeSummary::lacks) as soon as it knows the node.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start).
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "each is another part of the node, and whoever starts one has them all at hand"
+    )]
+    pub async fn start_lacking(
+        (config, lacking): (Config, &[&str]),
+        local_run: NodeRun,
+        cluster: ClusterName,
+        credentials: Option<Credentials>,
+        pipe: Pipe,
+        seeds: watch::Receiver<Vec<SocketAddr>>,
+        events: EventSink,
+        spawn: impl FnOnce(Task),
+        token: CancellationToken,
+    ) -> Result<Self, StartError> {
         config.check()?;
         let keyring = Keyring::new(credentials);
         let room = Room::new(&config);
-        let gossip = Gossip::new(config, local_run, cluster, keyring.clone(), pipe, events)?;
+        let mut gossip = Gossip::new(config, local_run, cluster, keyring.clone(), pipe, events)?;
+        gossip.announce_lacking(lacking)?;
         let (streams, stream_events) = mpsc::unbounded_channel();
         let token = token.child_token();
         let shared = Arc::new(Shared {

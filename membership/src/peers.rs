@@ -159,6 +159,7 @@ impl Peers {
             live: false,
             left: peer.state == PeerState::Left,
             door: Arc::clone(&peer.view.door),
+            lacks: Arc::clone(&peer.view.lacks),
         };
         gone.filter(|peer| peer.version > 0).map(summary).collect()
     }

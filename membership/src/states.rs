@@ -89,7 +89,7 @@ impl States {
         others.merge_by(local, |one, other| one.run < other.run)
     }
 
-    /// Takes in that an incarnation has a link. Digests then ask for its state, which may say that it has left.
+    /// Records that an incarnation has a link. Digests then ask for its state, which may say that it has left.
     pub(crate) fn expect(&mut self, run: &NodeRun) {
         if self.is_newest(run) {
             self.expected.insert(run.node.clone(), run.clone());

@@ -99,9 +99,15 @@ pub struct NodeSummary {
     pub left: bool,
     /// The client listeners that it announces.
     pub door: Arc<ClientListeners>,
+    pub(crate) lacks: Arc<str>,
 }
 
 impl NodeSummary {
+    /// Whether it has announced that it lacks an optional feature, such as `jobs`.
+    pub fn lacks(&self, feature: &str) -> bool {
+        self.lacks.split(' ').any(|lacked| lacked == feature)
+    }
+
     /// Whether one of these nodes has this name, and has announced its departure.
     pub(crate) fn has_left(nodes: &[Self], name: &NodeId) -> bool {
         Self::find(nodes, name).is_some_and(|node| node.left)
@@ -393,6 +399,7 @@ impl View {
             live: true,
             left: false,
             door: Arc::clone(&node.door),
+            lacks: Arc::clone(&node.lacks),
         });
         let mut nodes: Vec<_> = live.chain(self.gone.iter().cloned()).collect();
         nodes.sort_by(|a, b| a.run.node.cmp(&b.run.node));

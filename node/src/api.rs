@@ -129,6 +129,7 @@ pub mod identity {
 /// Jobs: messages that are stored until one worker has finished them.
 ///
 /// Start at [`Session::submit`] and [`Session::work`].
+#[cfg(feature = "jobs")]
 pub mod jobs {
     pub use crate::features::jobs::config::JobsConfig;
     pub use crate::features::jobs::error::JobError;

@@ -11,6 +11,8 @@ pub(crate) mod calls;
 pub(crate) mod changes;
 pub(crate) mod everywhere;
 pub(crate) mod explanation;
+pub(crate) mod frame_marks;
+#[cfg(feature = "jobs")]
 pub(crate) mod jobs;
 pub(crate) mod kept;
 pub(crate) mod last_values;
@@ -30,6 +32,7 @@ use self::agents::listing::LISTINGS_MAX;
 use self::assured::exchange::AssuredMessages;
 use self::changes::Changes;
 use self::everywhere::rounds::Rounds;
+#[cfg(feature = "jobs")]
 use self::jobs::router::Router;
 use self::kept::KeptMessages;
 use self::last_values::LastValues;
@@ -49,6 +52,7 @@ pub(crate) struct Features {
     pub(crate) barriers: Arc<Rounds>,
     pub(crate) changes: Arc<Changes>,
     pub(crate) feeds: Arc<InboundFeeds>,
+    #[cfg(feature = "jobs")]
     pub(crate) jobs: Arc<Router>,
     pub(crate) kept: KeptMessages,
     pub(crate) last_values: Arc<LastValues>,
@@ -65,7 +69,7 @@ impl Features {
         broker: &Arc<Broker>,
         changes: Changes,
         feeds: Arc<InboundFeeds>,
-        jobs: Arc<Router>,
+        #[cfg(feature = "jobs")] jobs: Arc<Router>,
         budget: &Arc<Budget>,
         clock: Clock,
     ) -> Self {
@@ -76,6 +80,7 @@ impl Features {
             barriers: Arc::default(),
             changes: Arc::new(changes),
             feeds,
+            #[cfg(feature = "jobs")]
             jobs,
             kept: KeptMessages::new(broker, &last_values),
             last_values,

@@ -6,6 +6,7 @@ use crate::core::broker::envelope;
 use crate::core::broker::envelope::Envelope;
 use crate::core::questions::encode_into;
 use crate::core::release_0_4::wire;
+#[cfg(feature = "jobs")]
 pub use crate::features::jobs::fuzzing::job_frame;
 
 #[cfg(test)]
@@ -62,6 +63,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(feature = "jobs")]
     fn no_frame_about_jobs_does_harm() {
         feed("jobs", 2_000, job_frame);
     }

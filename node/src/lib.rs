@@ -7,6 +7,12 @@
 //!
 //! The names on this page are enough for a first program, and the [guide] shows them at work. The
 //! modules have everything else.
+//!
+//! The Cargo features `jobs` and `schemas` are on by default. The guide says
+//! [what changes without them](guide#a-smaller-build).
+
+// The core has some parts that only jobs use. The full build finds the code that nothing uses.
+#![cfg_attr(not(feature = "jobs"), allow(unused))]
 
 mod api;
 mod core;
@@ -25,9 +31,11 @@ pub use tidings_membership::{
     AgentName, Member, MemberId, Metadata, Pattern, QueueGroup, Scope, Topic,
 };
 
+#[cfg(feature = "jobs")]
+pub use api::jobs;
 pub use api::{
-    access, agents, assured, changes, config, errors, gateway, identity, jobs, kept, monitoring,
-    policy, requests, streams, topics, view,
+    access, agents, assured, changes, config, errors, gateway, identity, kept, monitoring, policy,
+    requests, streams, topics, view,
 };
 pub use core::broker::receipt::Receipt;
 pub use core::flow::congestion::Congestion;

@@ -12,6 +12,8 @@ pub(crate) mod config;
 pub(crate) mod data_dir;
 pub(crate) mod error;
 mod expiry;
+#[cfg(feature = "jobs")]
+mod jobs;
 mod known_peers;
 mod last_values;
 pub(crate) mod policy;
@@ -52,9 +54,8 @@ use crate::core::stats::Stats;
 use crate::features::agents::listing::{AgentFilter, AgentPage, Sources};
 use crate::features::agents::wire::AgentsQuery;
 use crate::features::explanation::Explanation;
-use crate::features::jobs::guard::ScheduledRun;
+#[cfg(feature = "jobs")]
 use crate::features::jobs::service::Service;
-use crate::features::jobs::stats::{JobHandOver, JobStats};
 use crate::features::kept::file::KeptFile;
 use crate::features::{explanation, schemas};
 use crate::session::inbox::Inbox;
@@ -98,6 +99,7 @@ struct Inner {
     diagnoses: Semaphore,
     /// None without a data directory.
     kept_file: Option<Arc<KeptFile>>,
+    #[cfg(feature = "jobs")]
     jobs: Arc<Service>,
     net: Arc<dyn Net>,
     tasks: TaskTracker,
@@ -162,6 +164,7 @@ impl Node {
         let (signer, trust) = (identity.signer(), identity.trust()?);
         transport.renew(identity)?;
         let credentials = wiring::credentials(signer, trust, transport, &self.inner.net);
+        #[cfg(feature = "jobs")]
         self.inner.jobs.router.renew(credentials.clone());
         self.inner.sessions.membership.renew(credentials);
         Ok(())
@@ -331,7 +334,10 @@ impl Node {
     /// Returns why the node is alone: it has seeds, but sees no live peer. `None` if it is not alone.
     pub fn alone(&self) -> Option<String> {
         let is_alone = !self.view().has_live_peer();
-        is_alone.then(|| self.inner.search.problem()).flatten()
+        let problem = is_alone.then(|| self.inner.search.problem()).flatten()?;
+        let mut limits = self.reached_limits().into_iter();
+        let lack_of_room = limits.find(|limit| limit.refused.is_some());
+        Some(lack_of_room.map_or(problem, |limit| limit.to_string()))
     }
 
     /// Returns the links to other nodes; none for a node on its own.
@@ -366,11 +372,6 @@ impl Node {
         }
     }
 
-    /// Returns the jobs that the node stores, and what has happened to jobs since it started.
-    pub fn job_stats(&self) -> JobStats {
-        self.inner.jobs.router.stats()
-    }
-
     /// Leaves the cluster.
     ///
     /// The node sends what was published, delivers what waits for its agents, and announces that it
@@ -388,44 +389,6 @@ impl Node {
     /// to allow more time.
     pub async fn hand_over(&self, limit: Duration) {
         succession::hand_over(&self.inner.sessions, limit).await;
-    }
-
-    /// Moves this node's jobs and copies to nodes that stay, and waits for that for at most `limit`. The
-    /// node goes on handing over until it leaves, also the jobs that are submitted later.
-    ///
-    /// [`leave`](Self::leave) does the same within a quarter of its `drain` time. Call this before it to
-    /// allow more time, and to learn whether jobs [remain](JobHandOver::remaining).
-    pub async fn hand_over_jobs(&self, limit: Duration) -> JobHandOver {
-        self.inner.jobs.hand_over(limit).await
-    }
-
-    /// Asks `may_run` before each run of a schedule that this node owns. The run waits for the answer,
-    /// and the schedule fails if that is false. A node has one guard, so call this once.
-    ///
-    /// Stored schedules may run before this call, unless the node was [started guarded](Self::start_guarded).
-    pub fn guard_schedules<F: Future<Output = bool> + Send + 'static>(
-        &self,
-        may_run: impl Fn(ScheduledRun) -> F + Send + 'static,
-    ) {
-        self.inner.jobs.require_guard();
-        self.spawn(Arc::clone(&self.inner.jobs).run_guard(may_run));
-    }
-
-    /// Gives the workers on this node no more jobs, because it is about to leave. They can still answer
-    /// the jobs that they have, and an attempt that ends without an answer no longer counts as failed.
-    pub fn drain_workers(&self) {
-        self.inner.jobs.router.drain_workers();
-    }
-
-    /// Returns the number of jobs that the workers on this node have yet to answer.
-    pub fn running_attempts(&self) -> usize {
-        self.inner.jobs.router.running_attempts()
-    }
-
-    /// Resolves when a leaving node has closed its job store, so that its
-    /// [`job_stats`](Self::job_stats) are final. Its tasks still run then.
-    pub async fn jobs_closed(&self) {
-        self.inner.jobs_closed.cancelled().await;
     }
 
     /// Resolves when the node cannot go on because something in it has broken.
@@ -498,6 +461,7 @@ impl Inner {
             let until = Instant::now() + drain;
             let left = || until.saturating_duration_since(Instant::now());
             // Peers stop listening to a node's messages about jobs once it has departed.
+            #[cfg(feature = "jobs")]
             self.jobs.leave(drain / 4).await;
             self.jobs_closed.cancel();
             self.sessions.membership.depart(left() / 2).await;

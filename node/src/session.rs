@@ -14,7 +14,9 @@ mod ending;
 pub(crate) mod errors;
 pub(crate) mod inbox;
 mod instructions;
+#[cfg(feature = "jobs")]
 pub(crate) mod job_output;
+#[cfg(feature = "jobs")]
 pub(crate) mod jobs;
 pub(crate) mod joining;
 mod loops;

@@ -186,7 +186,7 @@ async fn exchange_hellos(
                     .close_reason()
                     .as_ref()
                     .and_then(Refusal::from_error);
-                return Err(refusal.map_or_else(|| "the connection broke".into(), Failure::from));
+                return Err(refusal.map_or_else(|| "the connection broke".into(), Failure::refused));
             }
         },
         Err(_) => {

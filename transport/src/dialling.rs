@@ -20,7 +20,7 @@ use crate::mesh::Target;
 use crate::wire::inquiry::Inquiry;
 use pace::{PAUSE_MAX, Pace, TURN_MIN};
 use schedule::{Queue, Schedule, Way};
-use want::{Attempt, Leads, Outcome, TcpUse, Want};
+use want::{Attempt, Leads, Need, Outcome, TcpUse, Want};
 
 #[derive(Debug)]
 pub(crate) struct Dialling {
@@ -99,6 +99,16 @@ impl Dialling {
                 .get_or_insert_with(|| now + self.pace.jitter(TURN_MIN));
             if has_woken {
                 schedule.address.due = now + PAUSE_MAX;
+            }
+        }
+    }
+
+    /// Ends all pauses, because this node has a new certificate, which its peers may accept.
+    pub(crate) fn renewed(&mut self, now: Instant) {
+        for schedule in self.schedules.values_mut() {
+            if schedule.want.need == Need::Missing {
+                schedule.address.due = now;
+                schedule.search.due = now;
             }
         }
     }

@@ -51,7 +51,7 @@ impl Socket {
         Self {
             is_ipv6: udp.local_addr().is_ok_and(|addr| addr.is_ipv6()),
             udp,
-            hops: Mutex::new(Hops::new(relay_rate, Instant::now())),
+            hops: Mutex::new(Hops::new(relay_rate)),
             tunnels: Tunnels::default(),
             arrivals: Mutex::default(),
             counters: Arc::default(),

@@ -446,6 +446,8 @@ impl Transport {
             let server = links.credentials.server();
             links.endpoint.set_server_config(Some(server));
         }
+        links.dialling(|dialling, now| dialling.renewed(now));
+        links.dialling_changed.notify_waiters();
         Ok(())
     }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use tidings_bounds::TokenBucket;
 use tidings_identity::NodeRun;
 use tokio::time::Instant;
 
@@ -20,7 +21,6 @@ use crate::peers::Peers;
 use crate::pipe::Pipe;
 use crate::rounds::Incoming;
 use crate::states::State;
-use crate::token_bucket::TokenBucket;
 use crate::wire::heartbeat::HeartbeatCheck;
 use crate::wire::indirect_probe::IndirectProbe;
 use crate::wire::keys::CHECKPOINT_KEY;
@@ -111,7 +111,7 @@ impl Messenger {
         }
     }
 
-    /// Takes in that a peer has a new link.
+    /// Expects the state of a peer that has a new link. A node that is leaving also tells the peer so.
     pub(super) fn linked(&mut self, run: &NodeRun, peers: &Peers) {
         self.exchange.states.expect(run);
         if self.departure.is_some() {

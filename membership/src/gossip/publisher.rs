@@ -62,7 +62,7 @@ impl Publisher {
         }
     }
 
-    /// Takes in whether somebody depends on checkpoints at present.
+    /// Records whether a peer or a caller depends on checkpoints at present.
     pub(crate) fn set_demand(&mut self, is_wanted: bool, views: &ViewStore, now: Instant) {
         match is_wanted {
             true => self.wanted_until = Some(now + LINGER),

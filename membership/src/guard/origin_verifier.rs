@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::time::Duration;
 
+use tidings_bounds::TokenBucket;
 use tidings_identity::{ClusterName, NodeId, NodeRun, TrustError, VerifiedCertificate};
 use tokio::time::Instant;
 
@@ -21,7 +22,6 @@ use crate::credentials::{Credentials, Keyring};
 use crate::fault::Fault;
 use crate::guard::partial_states::PartialStates;
 use crate::states::{State, States};
-use crate::token_bucket::TokenBucket;
 use crate::wire::gossip_message::{DigestEntry, GossipMessage, NodeDelta, Value};
 use crate::wire::heartbeat::{Heartbeat, HeartbeatCheck, HeartbeatVerifier};
 use crate::wire::keys::{CERTIFICATE_KEY, PULSE_KEY};

@@ -54,7 +54,7 @@ impl Tolerance {
         (f64::from(self.nodes) / UNSCALED_NODES_MAX).max(1.0).sqrt()
     }
 
-    /// Takes in that the timer of the interval has fired. Returns how late it is.
+    /// Records a tick of the gossip timer, and returns how late the tick is.
     pub(super) fn tick(&mut self, now: Instant) -> Duration {
         let elapsed = now - std::mem::replace(&mut self.ticked_at, now);
         // A larger cluster takes longer to work off an overload.
@@ -73,7 +73,7 @@ impl Tolerance {
         late
     }
 
-    /// Takes in that a timer or an answer was this late. The same delay then makes no peer a suspect.
+    /// Raises the patience after a late timer or answer, so that the same delay does not make a peer a suspect.
     pub(super) fn allow_for(&mut self, lateness: Duration) {
         if 4 * lateness > self.patience {
             self.patience = PATIENCE_MAX.mul_f64(self.scale()).min(4 * lateness);

@@ -19,7 +19,7 @@ use crate::view::node_view::NodeView;
 use crate::view::topic_records;
 use crate::view::topic_records::{RECORDS_MAX, RecordError};
 use crate::wire::keys::{
-    BUCKETS_KEY, CHECKPOINT_KEY, CLIENTS_KEY, LEFT_KEY, NAMES_PREFIX, RECORD_PREFIX,
+    BUCKETS_KEY, CHECKPOINT_KEY, CLIENTS_KEY, LACKS_KEY, LEFT_KEY, NAMES_PREFIX, RECORD_PREFIX,
     is_of_checkpoint, key_index,
 };
 
@@ -194,7 +194,7 @@ impl Peer {
         }
     }
 
-    /// Takes in the end of a stream. A new peer is then held, like one that goes down.
+    /// Records the end of a stream. A new peer is then held, like one that goes down.
     pub(crate) fn close_stream(&mut self, reservation: Option<Reservation>, held_until: Instant) {
         let was_newcomer = self.is_newcomer();
         self.streams = self.streams.saturating_sub(1);
@@ -325,6 +325,8 @@ impl Peer {
         } else if key == CLIENTS_KEY {
             let door = ClientListeners::read(value).map_err(ValueError::Clients)?;
             Arc::make_mut(&mut self.view).door = Arc::new(door);
+        } else if key == LACKS_KEY {
+            Arc::make_mut(&mut self.view).lacks = value.into();
         }
         // Ignore any other key: a newer version wrote it.
         Ok(())

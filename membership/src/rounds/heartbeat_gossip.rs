@@ -53,7 +53,7 @@ impl HeartbeatGossip {
         }
     }
 
-    /// Takes in that a node itself has sent something at this time.
+    /// Records that a node itself has sent something at this time.
     pub(super) fn heard(&mut self, run: &NodeRun, at: Instant) {
         if let Some(signs) = self.nodes.get_mut(run) {
             signs.is_fresh |= signs.last_at <= Some(at + self.interval);

@@ -26,6 +26,8 @@ pub(crate) struct NodeView {
     pub(crate) records: Arc<TopicRecords>,
     /// The client listeners of this node.
     pub(crate) door: Arc<ClientListeners>,
+    /// The optional features that this node lacks, separated by spaces.
+    pub(crate) lacks: Arc<str>,
 }
 
 impl NodeView {
@@ -40,6 +42,7 @@ impl NodeView {
             members: Members::default(),
             records: Arc::default(),
             door: Arc::default(),
+            lacks: Arc::default(),
         }
     }
 

@@ -312,6 +312,13 @@ impl ViewStore {
         });
     }
 
+    pub(crate) fn set_lacks(&self, features: &str) {
+        self.change_outline(|view| {
+            Arc::make_mut(&mut Arc::make_mut(view).local).lacks = features.into();
+            true
+        });
+    }
+
     pub(crate) fn set_peers(&self, remote: Nodes, gone: Arc<Vec<NodeSummary>>) {
         self.change_outline(|view| {
             let view = Arc::make_mut(view);

@@ -122,6 +122,8 @@ pub(crate) const LEFT_KEY: &str = "left";
 pub(crate) const CHECKPOINT_KEY: &str = "checkpoint";
 /// Release 0.4 sends indirect probes only to nodes that have this key. It counts as [`KeyKind::Other`].
 pub(crate) const WITNESS_KEY: &str = "witness";
+/// The key of the optional features that the node lacks, separated by spaces. It counts as [`KeyKind::Other`].
+pub(crate) const LACKS_KEY: &str = "lacks";
 pub(crate) const BUCKET_PREFIX: &str = "b/";
 pub(crate) const RECORD_PREFIX: &str = "t/";
 pub(crate) const NAMES_PREFIX: &str = "a/";

@@ -14,7 +14,8 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tidings_membership::{AgentName, Pattern, Scope, TokenBucket, Topic};
+use tidings_bounds::TokenBucket;
+use tidings_membership::{AgentName, Pattern, Scope, Topic};
 use tokio::time::Instant;
 
 use self::rate::Rate;

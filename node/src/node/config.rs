@@ -7,6 +7,7 @@ use tidings_identity::{ClusterName, Identity, NodeId};
 
 use super::seeds::Seed;
 use crate::core::limits::Limits;
+#[cfg(feature = "jobs")]
 use crate::features::jobs::config::JobsConfig;
 
 /// The default port for links between nodes.
@@ -55,6 +56,7 @@ pub struct Config {
     /// The limits of the node and its sessions.
     pub limits: Limits,
     /// The limits of the jobs that the node stores.
+    #[cfg(feature = "jobs")]
     pub jobs: JobsConfig,
 }
 
@@ -72,6 +74,7 @@ impl Default for Config {
             gossip: tidings_membership::Config::default(),
             links: tidings_transport::Config::default(),
             limits: Limits::default(),
+            #[cfg(feature = "jobs")]
             jobs: JobsConfig::default(),
         }
     }

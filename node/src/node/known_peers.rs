@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tidings_identity::NodeId;
-use tidings_membership::Membership;
+use tidings_identity::{NodeId, Revocations};
+use tidings_membership::{Membership, NodeSummary};
 use tokio::time::sleep;
 
 use super::data_dir;
@@ -27,18 +27,29 @@ pub(super) fn load(data_dir: &Path) -> Vec<(NodeId, SocketAddr)> {
 }
 
 /// Stores the live peers, and after them those that were live last. Peers that have left stay,
-/// because the whole cluster may be about to restart.
+/// because the whole cluster may be about to restart. Revoked peers are removed.
 pub(super) async fn store(
     data_dir: PathBuf,
     mut stored: Vec<(NodeId, SocketAddr)>,
     membership: Membership,
+    revocations: Revocations,
 ) {
     let (_, mut changes) = membership.watch_nodes();
+    let mut revocation_changes = revocations.watch();
     loop {
-        let live = live_peers(&membership.view());
+        let view = membership.view();
+        let count = stored.len();
+        for NodeSummary { run, .. } in view.nodes().iter().filter(|node| !node.live) {
+            let started = Duration::from_millis(run.incarnation.get());
+            if revocations.is_revoked(&run.node, started) {
+                stored.retain(|(name, _)| *name != run.node);
+            }
+        }
+        let live = live_peers(&view);
+        drop(view);
         let mut peers: Vec<_> = live.into_iter().map(|run| (run.node, run.addr)).collect();
         peers.truncate(PEERS_MAX);
-        if !peers.iter().all(|peer| stored.contains(peer)) {
+        if stored.len() < count || !peers.iter().all(|peer| stored.contains(peer)) {
             stored.retain(|(name, _)| peers.iter().all(|(live, _)| live != name));
             stored.splice(..0, peers);
             stored.truncate(PEERS_MAX);
@@ -47,8 +58,11 @@ pub(super) async fn store(
             data_dir::store(&data_dir.join(FILE), text.into()).await;
             sleep(PAUSE).await;
         }
-        if changes.next().await.is_none() {
-            return;
+        tokio::select! {
+            events = changes.next() => if events.is_none() {
+                return;
+            },
+            () = revocation_changes.changed() => {}
         }
     }
 }

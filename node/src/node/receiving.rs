@@ -21,10 +21,8 @@ use crate::core::broker::receipt::{Dispatch, Receipt};
 use crate::core::message::batch::BATCH_DELIVERIES_MAX;
 use crate::core::release_0_4::wire::is_announcement;
 use crate::core::routing::routes::Routes;
-use crate::features::jobs::router::Router;
 use crate::features::last_values::life::Life;
-use crate::features::streams::inbound_feeds::InboundFeeds;
-use crate::features::{Features, changes};
+use crate::features::{Features, changes, frame_marks};
 use crate::session::Sessions;
 
 /// Passes the frames, credit and questions of peers to the parts that handle them.
@@ -134,12 +132,14 @@ impl Receive for Receiver {
                 deliveries += routes * ROUTE_DELIVERIES;
                 continue;
             }
-            if Router::wants(frame) {
+            if frame.starts_with(&frame_marks::JOBS) {
+                // Only a peer of release 0.4 sends such a frame to a node without jobs.
+                #[cfg(feature = "jobs")]
                 self.features.jobs.receive(from, incarnation, frame)?;
                 deliveries += JOB_FRAME_DELIVERIES;
                 continue;
             }
-            if InboundFeeds::wants(frame) {
+            if frame.starts_with(&frame_marks::STREAMS) {
                 self.features.feeds.receive(from, incarnation, frame)?;
                 deliveries += 1;
                 continue;

@@ -31,8 +31,8 @@ use crate::core::stats::usage::UsageSwitch;
 use crate::features::Features;
 use crate::features::calls::CallReceivers;
 use crate::features::changes::Changes;
-use crate::features::jobs::service::Service;
-use crate::features::jobs::store::disk::{Directory, Disk};
+#[cfg(feature = "jobs")]
+use crate::features::jobs::service::{Service, ServiceSetup};
 use crate::features::kept::file::KeptFile;
 use crate::features::streams::inbound_feeds::InboundFeeds;
 use crate::features::streams::local_streams::LocalStreams;
@@ -48,34 +48,6 @@ impl Node {
         Self::start_on(config, identity, Arc::new(SystemNet)).await
     }
 
-    /// Like [`start`](Self::start), but schedules wait until the node has a [guard](Self::guard_schedules).
-    ///
-    /// # Errors
-    /// As [`start_on`](Self::start_on).
-    pub async fn start_guarded(
-        config: Config,
-        identity: Option<Identity>,
-    ) -> Result<Self, StartError> {
-        Self::start_guarded_with(config, LinkOptions::default(), identity).await
-    }
-
-    /// Like [`start_guarded`](Self::start_guarded), with further options for the links.
-    ///
-    /// # Errors
-    /// As [`start_on`](Self::start_on).
-    pub async fn start_guarded_with(
-        config: Config,
-        options: LinkOptions,
-        identity: Option<Identity>,
-    ) -> Result<Self, StartError> {
-        let disk = data_disk(&config);
-        let (node, stored, queues) =
-            Self::assemble_boxed(config, options, identity, Arc::new(SystemNet), disk).await?;
-        node.inner.jobs.require_guard();
-        node.spawn_tasks(stored, queues);
-        Ok(node)
-    }
-
     /// Starts a node with this identity on this network. Without an identity it runs alone.
     ///
     /// Returns once the node serves its sessions and has begun to look for its seeds. It may not
@@ -88,47 +60,25 @@ impl Node {
         identity: Option<Identity>,
         net: Arc<dyn Net>,
     ) -> Result<Self, StartError> {
-        let disk = data_disk(&config);
-        Self::start_on_disk(config, identity, net, disk).await
-    }
-
-    /// Like [`start_on`](Self::start_on), but the node stores its jobs on this disk instead of in its
-    /// data directory. Without a disk it keeps them in memory.
-    ///
-    /// # Errors
-    /// As [`start_on`](Self::start_on).
-    pub async fn start_on_disk(
-        config: Config,
-        identity: Option<Identity>,
-        net: Arc<dyn Net>,
-        disk: Option<Arc<dyn Disk>>,
-    ) -> Result<Self, StartError> {
-        let (node, stored, queues) =
-            Self::assemble_boxed(config, LinkOptions::default(), identity, net, disk).await?;
-        node.spawn_tasks(stored, queues);
-        Ok(node)
+        Self::start_with(config, identity, Setup::on(net)).await
     }
 
     /// The box makes this crate compile the future, with all tasks that it spawns. Otherwise each
     /// program that starts a node would compile them again.
-    fn assemble_boxed(
+    pub(super) fn start_with(
         config: Config,
-        options: LinkOptions,
         identity: Option<Identity>,
-        net: Arc<dyn Net>,
-        disk: Option<Arc<dyn Disk>>,
-    ) -> BoxFuture<'static, Result<(Self, Stored, Queues), StartError>> {
-        Box::pin(Self::assemble(config, options, identity, net, disk))
+        setup: Setup,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::assemble(config, identity, setup))
     }
 
-    /// Returns a node whose own tasks do not run yet, and the inputs of those tasks.
     async fn assemble(
         config: Config,
-        options: LinkOptions,
         identity: Option<Identity>,
-        net: Arc<dyn Net>,
-        disk: Option<Arc<dyn Disk>>,
-    ) -> Result<(Self, Stored, Queues), StartError> {
+        setup: Setup,
+    ) -> Result<Self, StartError> {
+        let Setup { net, options, .. } = setup;
         config.check(identity.as_ref())?;
         let name = config.name_with(identity.as_ref());
         let cluster = config.cluster_with(identity.as_ref());
@@ -144,14 +94,21 @@ impl Node {
         let (broker, session_tasks) = Broker::new(name.clone(), credit_gate, window_bytes);
         let has_run_before = stored.run.follows_another || config.incarnation_min > 0;
         let changes = Changes::new(name.clone(), incarnation, has_run_before);
-        let hold = config.links.hold.get();
-        let (jobs, job_inputs) = Service::new(&broker, disk, &config.jobs, hold, &clock);
-        let router = Arc::clone(&jobs.router);
+        #[cfg(feature = "jobs")]
+        let (jobs, job_inputs) = Service::new(
+            &broker,
+            setup.jobs,
+            config.data_dir.as_deref(),
+            &config.jobs,
+            config.links.hold.get(),
+            &clock,
+        );
         let features = Arc::new(Features::new(
             &broker,
             changes,
             InboundFeeds::new(incarnation, &broker.counters),
-            router,
+            #[cfg(feature = "jobs")]
+            Arc::clone(&jobs.router),
             &budget,
             clock.clone(),
         ));
@@ -220,6 +177,7 @@ impl Node {
                 search: Arc::new(search),
                 diagnoses: Semaphore::new(DIAGNOSES_MAX),
                 kept_file,
+                #[cfg(feature = "jobs")]
                 jobs,
                 net,
                 tasks,
@@ -235,15 +193,39 @@ impl Node {
             withheld_credit,
             questions,
             long_polls,
+            #[cfg(feature = "jobs")]
             job_inputs,
         };
-        Ok((node, stored, queues))
+        node.spawn_tasks(stored, queues);
+        Ok(node)
     }
 }
 
-fn data_disk(config: &Config) -> Option<Arc<dyn Disk>> {
-    Some(Arc::new(Directory(config.data_dir.clone()?)))
+/// The choices for a start that are not settings.
+pub(super) struct Setup {
+    pub(super) net: Arc<dyn Net>,
+    pub(super) options: LinkOptions,
+    #[cfg(feature = "jobs")]
+    pub(super) jobs: ServiceSetup,
 }
+
+impl Setup {
+    pub(super) fn on(net: Arc<dyn Net>) -> Self {
+        Self {
+            net,
+            options: LinkOptions::default(),
+            #[cfg(feature = "jobs")]
+            jobs: ServiceSetup::default(),
+        }
+    }
+}
+
+/// The optional features of which peers must know that this build lacks them.
+const LACKING: &[&str] = if cfg!(feature = "jobs") {
+    &[]
+} else {
+    &["jobs"]
+};
 
 /// The parts of a starting node that its links and its membership need.
 struct Network<'a> {
@@ -272,6 +254,7 @@ impl Network<'_> {
         let (transport, credentials, pipe, events): (_, _, _, EventSink) = match identity {
             Some(identity) => {
                 let (transport, credentials, pipe) = self.start_links(identity)?;
+                #[cfg(feature = "jobs")]
                 features.jobs.renew(credentials.clone());
                 let events =
                     wiring::events(Arc::clone(broker), Arc::clone(assured), transport.clone());
@@ -291,8 +274,8 @@ impl Network<'_> {
             transport.clone(),
         );
         let tasks = &self.tasks;
-        let membership = Membership::start(
-            config.gossip.clone(),
+        let membership = Membership::start_lacking(
+            (config.gossip.clone(), LACKING),
             NodeRun::new(broker.node.clone(), self.stored.run.incarnation, advertised),
             self.cluster.clone(),
             credentials,

@@ -15,7 +15,7 @@ use crate::core::flow::credit_gate::Withholding;
 use crate::core::questions::long_polls;
 use crate::core::questions::long_polls::LongPoll;
 use crate::core::release_0_4::takeover::GossipTakeover;
-use crate::features::jobs::peer_watch::follow_peers;
+#[cfg(feature = "jobs")]
 use crate::features::jobs::router::Inputs;
 use crate::features::streams::serving;
 use crate::session::{Remains, SessionState};
@@ -27,6 +27,7 @@ pub(super) struct Queues {
     pub(super) withheld_credit: UnboundedReceiver<Withholding>,
     pub(super) questions: UnboundedReceiver<PeerQuestion>,
     pub(super) long_polls: UnboundedReceiver<LongPoll>,
+    #[cfg(feature = "jobs")]
     pub(super) job_inputs: Inputs,
 }
 
@@ -59,13 +60,8 @@ impl Node {
             self.spawn(data_dir::store_incarnation(dir, self.incarnation()));
         }
         self.spawn(repair::offer(Arc::clone(sessions)));
-        self.spawn(Arc::clone(&self.inner.jobs).run(queues.job_inputs));
-        self.spawn(follow_peers(
-            Arc::clone(&features.jobs),
-            membership.clone(),
-            self.transport().cloned(),
-            Arc::clone(sessions).joined(),
-        ));
+        #[cfg(feature = "jobs")]
+        self.spawn_jobs(queues.job_inputs);
         self.spawn(Arc::clone(&sessions.streams).expire());
         sessions.apply_policy();
 
@@ -126,11 +122,15 @@ impl Node {
                 storing.await;
             });
             let revocations = transport.revocations().clone();
-            self.spawn(data_dir::store_revocations(dir.clone(), revocations));
+            self.spawn(data_dir::store_revocations(
+                dir.clone(),
+                revocations.clone(),
+            ));
             self.spawn(known_peers::store(
                 dir,
                 stored.peers,
                 sessions.membership.clone(),
+                revocations,
             ));
         }
         if lacks_rules {

@@ -19,6 +19,7 @@ impl Sessions {
         });
         sessions.sort_unstable_by_key(|session| session.id);
         let mut workers: HashMap<u64, Vec<AgentWorker>> = HashMap::new();
+        #[cfg(feature = "jobs")]
         for (session, pattern, slots) in self.features.jobs.local_workers() {
             let of_session = workers.entry(session).or_default();
             of_session.push(AgentWorker { pattern, slots });

@@ -25,9 +25,8 @@ use crate::features::assured::Assured;
 use crate::features::assured::outcome::AssuredOptions;
 use crate::features::assured::quorum;
 use crate::features::changes::is_change;
-use crate::features::jobs::error::JobError;
-use crate::features::jobs::options::SubmitOptions;
-use crate::features::jobs::submitting::Submitted;
+#[cfg(feature = "jobs")]
+use crate::features::jobs::{error::JobError, options::SubmitOptions, submitting::Submitted};
 use crate::features::kept::request::Keep;
 use crate::features::spans::OpenSpan;
 
@@ -144,6 +143,7 @@ impl SessionState {
     }
 
     /// Submits a job, through the same stages. Its receipt comes once it is stored.
+    #[cfg(feature = "jobs")]
     pub(super) fn submit(
         &self,
         mut message: Message,

@@ -1,6 +1,7 @@
 //! Kept messages and schemas outlive the nodes that have them.
 
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 
 use tidings::errors::BroadcastError;
 use tidings::topics::{Schema, TopicInfo};
@@ -80,4 +81,20 @@ async fn node_with_damaged_schemas_publishes_nothing_until_a_peer_has_replaced_t
     assert!(publish("weather").is_err());
     let is_stored = || std::fs::read_to_string(&file).unwrap().contains("temp");
     until("the file is replaced", is_stored).await;
+}
+
+#[tokio::test]
+async fn revoked_peer_is_not_remembered_for_the_next_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let remembers_peer = || {
+        std::fs::read_to_string(dir.path().join("peers")).is_ok_and(|peers| peers.contains("n2"))
+    };
+    let authority = authority();
+    let first = start_node(&authority, "n1", None, stored_in(dir.path())).await;
+    let second = start_node(&authority, "n2", Some(&first), Config::default()).await;
+    until("the peer is stored", remembers_peer).await;
+    let soon = SystemTime::UNIX_EPOCH.elapsed().unwrap() + Duration::from_secs(1);
+    let list = authority.revoke(None, second.name(), soon).unwrap();
+    first.revocations().unwrap().learn(&list).unwrap();
+    until("the peer is removed", || !remembers_peer()).await;
 }

@@ -14,7 +14,7 @@ async fn both_nodes_report_that_one_has_no_room_for_the_subscriptions_of_the_oth
     }
 
     for (number, node, problem) in [
-        (1, &full, "has no room for the subscriptions of a peer"),
+        (1, &full, "has no room for the subscriptions of node n2"),
         (
             2,
             &refused,

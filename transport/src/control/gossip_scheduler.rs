@@ -10,9 +10,9 @@
 //! This module uses no I/O, clock or lock.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
 
 use bytes::Bytes;
+use tidings_bounds::TokenBucket;
 use tidings_identity::{NodeId, NodeRun};
 use tokio::time::Instant;
 
@@ -47,20 +47,8 @@ struct PeerQueue {
     bytes: usize,
     /// Whether the peer is in `ready` or `throttled`.
     is_listed: bool,
-    message_rate: RateLimiter,
-    byte_rate: RateLimiter,
-}
-
-/// A rate limiter: so many units a second, and after a rest those of the time `burst` at once.
-///
-/// In any `t` seconds it allows no more than `(t + burst) * per_second` units and the last request,
-/// which may exceed what was left.
-#[derive(Debug, Clone, Copy)]
-struct RateLimiter {
-    per_second: u32,
-    burst: Duration,
-    /// The time until which the units taken so far last at the rate of `per_second`.
-    paid_until: Option<Instant>,
+    message_rate: TokenBucket,
+    byte_rate: TokenBucket,
 }
 
 impl GossipScheduler {
@@ -91,7 +79,7 @@ impl GossipScheduler {
             let Some(queue) = self.peers.get_mut(&peer) else {
                 continue;
             };
-            if let Some(at) = queue.available_at().filter(|at| *at > now) {
+            if let Some(at) = queue.throttled_until(now) {
                 self.throttled.insert((at, peer));
                 continue;
             }
@@ -101,8 +89,8 @@ impl GossipScheduler {
                 continue;
             };
             queue.bytes -= message.len();
-            queue.message_rate.charge(1, now);
-            queue.byte_rate.charge(message.len(), now);
+            queue.message_rate.overdraw(1, now);
+            queue.byte_rate.overdraw(message.len(), now);
             queue.is_listed = !queue.messages.is_empty();
             if queue.is_listed {
                 self.ready.push_back(peer);
@@ -138,11 +126,10 @@ impl GossipScheduler {
 }
 
 impl PeerQueue {
-    /// Returns the time from which on the next message is within the budget.
-    fn available_at(&self) -> Option<Instant> {
-        self.message_rate
-            .available_at()
-            .max(self.byte_rate.available_at())
+    /// Returns the time from which on the next message is within the budget, unless it is already.
+    fn throttled_until(&self, now: Instant) -> Option<Instant> {
+        let for_messages = self.message_rate.overdrawn_until(now);
+        for_messages.max(self.byte_rate.overdrawn_until(now))
     }
 }
 
@@ -152,33 +139,9 @@ impl Default for PeerQueue {
             messages: VecDeque::new(),
             bytes: 0,
             is_listed: false,
-            message_rate: RateLimiter::new(MESSAGES_PER_SECOND, MESSAGES_BURST),
-            byte_rate: RateLimiter::new(BYTES_PER_SECOND, BYTES_BURST),
+            message_rate: TokenBucket::per_second(MESSAGES_PER_SECOND.into(), MESSAGES_BURST),
+            byte_rate: TokenBucket::per_second(BYTES_PER_SECOND.into(), BYTES_BURST),
         }
-    }
-}
-
-impl RateLimiter {
-    /// Creates a limiter of which nothing has been taken.
-    const fn new(per_second: u32, burst: Duration) -> Self {
-        Self {
-            per_second,
-            burst,
-            paid_until: None,
-        }
-    }
-
-    /// Returns the time from which on units may be taken, or `None` if that was always so.
-    fn available_at(&self) -> Option<Instant> {
-        self.paid_until?.checked_sub(self.burst)
-    }
-
-    /// Takes `units`, whether they are available or not.
-    fn charge(&mut self, units: usize, now: Instant) {
-        let nanos = (units as u128 * NANOS_PER_SECOND).div_ceil(self.per_second.into());
-        let cost = Duration::from_nanos(nanos.try_into().unwrap_or(u64::MAX));
-        let begin = self.paid_until.map_or(now, |paid| paid.max(now));
-        self.paid_until = begin.checked_add(cost).or(self.paid_until);
     }
 }
 
@@ -190,16 +153,17 @@ const BYTES_MAX: usize = 1 << 20;
 /// A node announces its changes at most once a millisecond, with two messages. It answers each
 /// announcement of this node with one message, and gossips twelve times a second besides.
 const MESSAGES_PER_SECOND: u32 = 4_096;
-const MESSAGES_BURST: Duration = Duration::from_secs(1);
+const MESSAGES_BURST: u32 = MESSAGES_PER_SECOND;
 /// Four times the default budget for a node's changes, because a peer also passes on digests and
 /// the changes of other nodes.
 const BYTES_PER_SECOND: u32 = 32 << 20;
 /// A joining node receives the whole gossip state at once. This is half of the largest state.
-const BYTES_BURST: Duration = Duration::from_secs(2);
-const NANOS_PER_SECOND: u128 = 1_000_000_000;
+const BYTES_BURST: u32 = 2 * BYTES_PER_SECOND;
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -318,8 +282,8 @@ mod tests {
             }
             let nanos = (now - start).as_nanos();
             for (messages, bytes) in had {
-                let allowed = |per_second: u32, burst: Duration| {
-                    (nanos + burst.as_nanos()) * u128::from(per_second) / 1_000_000_000
+                let allowed = |per_second: u32, burst: u32| {
+                    nanos * u128::from(per_second) / 1_000_000_000 + u128::from(burst)
                 };
                 prop_assert!(messages <= allowed(MESSAGES_PER_SECOND, MESSAGES_BURST) + 1);
                 prop_assert!(bytes <= allowed(BYTES_PER_SECOND, BYTES_BURST) + 65_507);

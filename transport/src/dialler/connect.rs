@@ -37,6 +37,13 @@ impl Failure {
         let cause = Some(cause.to_string());
         Self { outcome, cause }
     }
+
+    pub(super) fn refused(refusal: Refusal) -> Self {
+        match refusal.is_for_revocation() {
+            true => Self::new(Outcome::Revoked, &refusal),
+            false => refusal.into(),
+        }
+    }
 }
 
 impl<T: Display> From<T> for Failure {
@@ -80,7 +87,7 @@ pub(super) async fn address(
                 Some(refusal) if Refusal::is_wrong_name(&reason) => {
                     Failure::new(Outcome::FoundOther, &refusal)
                 }
-                Some(refusal) => refusal.into(),
+                Some(refusal) => Failure::refused(refusal),
                 None => reason.into(),
             }
         })

@@ -99,6 +99,8 @@ pub(super) const PATIENCE_MIN: Duration = Duration::from_millis(250);
 const PATIENCE_MAX: Duration = Duration::from_secs(3);
 /// Both ends must try within the 30 s for which a NAT remembers an unanswered packet.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(8);
+/// Only a new certificate helps, and the node that gets one dials at once.
+pub(super) const REVOKED_PAUSE: Duration = Duration::from_secs(120);
 pub(super) const RECENT: Duration = Duration::from_secs(30);
 /// About an hour.
 pub(super) const AGE_MAX: u32 = 7;

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::pace::{AGE_MAX, PATIENCE_MIN, PAUSE_MAX, Pace, RECENT, TURN_MIN, age, doubled};
+use super::pace::{
+    AGE_MAX, PATIENCE_MIN, PAUSE_MAX, Pace, RECENT, REVOKED_PAUSE, TURN_MIN, age, doubled,
+};
 use super::want::{Leads, Need, Outcome, Over, Plan, TcpUse, Via, Want};
 
 #[derive(Debug)]
@@ -230,6 +232,7 @@ impl Schedule {
         let pause = match (outcome, self.want.need, way) {
             // Another handshake would cost both sides signatures, and end like this one.
             (Outcome::Suspended(left), ..) => left.min(PAUSE_MAX),
+            (Outcome::Revoked, ..) => REVOKED_PAUSE,
             (Outcome::FoundSelf | Outcome::FoundOther, ..) | (_, Need::Dormant, _) => {
                 pace.jitter(PAUSE_MAX)
             }

@@ -358,3 +358,16 @@ const SEED: u16 = 0;
 const NAT: u16 = 1_000;
 const RELAY: u16 = 1_001;
 const TIMEOUT: Duration = Duration::from_secs(3);
+
+#[test]
+fn revoked_node_dials_rarely_until_it_has_a_new_certificate() {
+    let mut world = World::new();
+    world.want(SEED, Need::Missing, false, None);
+    world.run(Duration::from_millis(1));
+    let (_, attempt, _) = world.running.remove(0);
+    world.machine.ended(&attempt, Outcome::Revoked, world.now);
+    world.run(seconds(100));
+    assert_eq!(world.begun.len(), 1);
+    world.machine.renewed(world.now);
+    assert!(world.time_to_link(SEED, Via::Udp) < seconds(1));
+}

@@ -110,6 +110,8 @@ pub(crate) enum Outcome {
     FoundSelf,
     /// Another node has answered than the wanted peer.
     FoundOther,
+    /// The certificate of one of the two nodes is revoked.
+    Revoked,
     /// One of the two nodes refuses the other for this much longer.
     Suspended(Duration),
 }

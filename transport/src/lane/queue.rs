@@ -275,7 +275,7 @@ impl LaneQueue {
         Taken::Frames { frames, bytes }
     }
 
-    /// Takes in that the peer has read this many bytes of the lane on a link. Returns how many of
+    /// Records that the peer has read this many bytes of the lane on a link. Returns how many of
     /// them it had not confirmed before.
     pub(crate) fn confirm(
         &mut self,

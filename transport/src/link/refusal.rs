@@ -84,6 +84,12 @@ impl Refusal {
         Self::from_error(error).is_some_and(|refusal| refusal.cause == alert && !refusal.by_peer)
     }
 
+    /// Returns whether the cause is a revoked certificate, of either side.
+    pub(crate) fn is_for_revocation(self) -> bool {
+        self.cause == Cause::Code(CloseCode::Revoked)
+            || self.cause == Cause::Alert(AlertDescription::CertificateRevoked.into())
+    }
+
     /// Returns whether the refusal shows a problem that someone must fix. Other
     /// refusals are normal.
     pub(crate) fn needs_attention(&self) -> bool {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quinn::{ReadError, ReadExactError, RecvStream, SendStream, WriteError};
+use tidings_bounds::TokenBucket;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 
@@ -173,25 +174,24 @@ fn take_message(bytes: &mut BytesMut) -> Option<Bytes> {
 /// The rule for batches: a change leaves at once, unless the node would send too many packets that are
 /// not full. Each link gets an equal share of them, and at least one in each [`GATHER_MAX`].
 #[derive(Debug)]
-struct Pace {
-    /// When the link's share has paid for all packets so far.
-    paid_at: Instant,
-}
+struct Pace(TokenBucket);
 
 impl Pace {
     fn new(now: Instant) -> Self {
-        Self { paid_at: now }
+        Self(TokenBucket::new(PACKETS_BURST, PACKET_INTERVAL, now))
     }
 
     /// Returns until when changes have to gather, if at all.
     fn pause(&self, now: Instant) -> Option<Instant> {
-        (self.paid_at > now + BURST).then(|| self.paid_at - BURST)
+        self.0.overdrawn_until(now)
     }
 
+    /// Counts one packet as if every link had sent it.
     fn record_packet(&mut self, links: u64, now: Instant) {
-        let cost = PACKET_INTERVAL * u32::try_from(links).unwrap_or(u32::MAX);
+        let packets_max = GATHER_MAX.div_duration_f64(PACKET_INTERVAL).round() as u64;
         // Packets that frames have hurried leave no debt beyond their own.
-        self.paid_at = self.paid_at.clamp(now, now + BURST) + cost.min(GATHER_MAX);
+        self.0.forgive(now);
+        self.0.overdraw(links.min(packets_max) as usize, now);
     }
 }
 
@@ -200,8 +200,8 @@ impl Pace {
 const PACKET_INTERVAL: Duration = Duration::from_millis(1);
 /// A new subscriber misses messages while its change waits, so a large cluster sends more packets instead.
 const GATHER_MAX: Duration = Duration::from_millis(20);
-/// The packets of this much time may leave at once.
-const BURST: Duration = Duration::from_millis(100);
+/// This many packets may leave at once.
+const PACKETS_BURST: u32 = 100;
 /// A message of this length fills a packet, so waiting would save none.
 const FULL_PACKET_BYTES: usize = 1_200;
 const STEP_BYTES: usize = CHANGE_WINDOW_BYTES / 4;

@@ -20,7 +20,8 @@ pub(crate) struct Hops {
     /// No number is used again, because other nodes may still relay packets to it.
     next_number: u32,
     tokens: BTreeMap<Token, u32>,
-    budget: Allowance,
+    /// `None` if this node relays nothing.
+    budget: Option<Allowance>,
 }
 
 /// A link that is not relayed itself, and so can be one half of a relayed path.
@@ -42,13 +43,13 @@ struct Neighbour {
 }
 
 impl Hops {
-    pub(super) fn new(rate: u64, now: Instant) -> Self {
+    pub(super) fn new(rate: u64) -> Self {
         Self {
             numbers: BTreeMap::new(),
             peers: BTreeMap::new(),
             next_number: 0,
             tokens: BTreeMap::new(),
-            budget: Allowance::new(rate, now),
+            budget: (rate > 0).then(|| Allowance::new(rate)),
         }
     }
 
@@ -97,8 +98,8 @@ impl Hops {
             return;
         };
         let rate = (rate / OWN_PER_RELAYED).max(SHARE_MIN);
-        let (allowance, until) = peer.share.get_or_insert((Allowance::new(rate, now), now));
-        allowance.rate = rate;
+        let (allowance, until) = peer.share.get_or_insert((Allowance::new(rate), now));
+        allowance.set_rate(rate, now);
         *until = now + SHARE_DURATION;
     }
 
@@ -120,13 +121,14 @@ impl Hops {
     /// Returns the link to a peer, if the limits allow these bytes to be relayed to it.
     pub(super) fn admit(&mut self, number: u32, bytes: usize, now: Instant) -> Option<Hop> {
         let peer = self.peers.get_mut(&number)?;
-        let hop = peer.hop.filter(|_| self.budget.rate > 0)?;
+        let hop = peer.hop?;
+        let budget = self.budget.as_mut()?;
         peer.share.take_if(|(_, until)| *until <= now);
         let fits_share = peer
             .share
             .as_mut()
             .is_none_or(|(share, _)| share.take(bytes, now));
-        (fits_share && self.budget.take(bytes, now)).then_some(hop)
+        (fits_share && budget.take(bytes, now)).then_some(hop)
     }
 }
 

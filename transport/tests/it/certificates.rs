@@ -52,15 +52,17 @@ async fn revoked_node_loses_all_links_and_gets_no_new_ones() {
     assert_eq!(log.lines_with("reason=the certificate is revoked"), 2);
     assert!(a.linked(&b) && b.linked(&a));
 
-    let refused = c.transport.stats().handshakes_refused;
     c.keep(&a);
     c.keep(&b);
-    eventually("it is refused again and again", || {
-        c.transport.stats().handshakes_refused > refused + 4
+    eventually("both sides have logged the refusal", || {
+        let has_logged =
+            |whose| log.lines_with(&format!("reason={whose} certificate is revoked")) > 0;
+        has_logged("our") && has_logged("its")
     })
     .await;
-    assert!(log.lines_with("reason=our certificate is revoked") > 0);
-    assert!(log.lines_with("reason=its certificate is revoked") > 0);
+    // Without the long pause, each of these seconds would bring several handshakes.
+    sleep(3 * SECOND).await;
+    assert!(c.transport.stats().handshakes_refused <= 4);
     assert!(c.links_up().is_empty());
 }
 

@@ -9,6 +9,7 @@ use bytes::{Buf, BufMut, BytesMut};
 
 use super::protocol::JobMessage;
 use crate::core::questions::{decode, encode, encode_into};
+use crate::features::frame_marks;
 
 /// One end of a channel.
 #[derive(Debug, Default)]
@@ -39,12 +40,6 @@ pub(super) struct Received {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a frame about jobs cannot be decoded")]
 pub(crate) struct Malformed;
-
-/// Whether a frame belongs to a channel, and is not an ordinary message.
-#[inline]
-pub(super) fn is_job_frame(frame: &[u8]) -> bool {
-    frame.starts_with(&MARK)
-}
 
 impl Channel {
     /// Drops everything that is under way, and begins a new epoch.
@@ -86,7 +81,7 @@ impl Channel {
     pub(super) fn flush(&mut self, mut send: impl FnMut(&[u8], &[u8]) -> bool) -> bool {
         while self.owes_frame || !self.unsent.is_empty() {
             let part = &self.unsent[..self.unsent.len().min(FRAME_BYTES)];
-            let header = encode(&(MARK, self.epoch, self.sent_frames));
+            let header = encode(&(frame_marks::JOBS, self.epoch, self.sent_frames));
             if !send(&header, part) {
                 return false;
             }
@@ -138,8 +133,6 @@ impl Channel {
     }
 }
 
-/// The first bytes of a frame: a publisher that no session is, and recipients that no message has.
-const MARK: [u8; 2] = [0, 8];
 /// Every node accepts frames of this size, whatever its limit for payloads.
 pub(super) const FRAME_BYTES: usize = 12 << 10;
 /// The largest payload that a setting allows, and room for its record.

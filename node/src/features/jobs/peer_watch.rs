@@ -1,4 +1,4 @@
-//! The task that keeps a channel to every live peer that has a link.
+//! The task that keeps a channel to every live peer that has a link, unless it was built without jobs.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -26,7 +26,9 @@ pub(crate) async fn follow_peers(
     let mut next_tick = began;
     loop {
         let nodes = membership.view().nodes();
-        let live = nodes.iter().filter(|node| node.live && !node.is_self);
+        let live = nodes
+            .iter()
+            .filter(|node| node.live && !node.is_self && !node.lacks("jobs"));
         let live =
             live.filter_map(|node| Some((&node.run, transport.as_ref()?.peer(&node.run.node))));
         let (linked, unlinked): (Vec<_>, Vec<_>) = live.partition(|(_, peer)| peer.is_linked());

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use self::end::End;
-use super::channel::{UNSENT_BYTES_MAX, is_job_frame};
+use super::channel::UNSENT_BYTES_MAX;
 use super::local_workers::LocalWorkers;
 use super::protocol::{Answer, JobMessage, Order, Query};
 use super::scheduler::{Input, Output};
@@ -99,12 +99,6 @@ impl Router {
             workers: self.state.lock().workers.count(),
             ..self.stats.lock().clone()
         }
-    }
-
-    /// Whether a frame is for [`receive`](Self::receive), and not an ordinary message.
-    #[inline]
-    pub(crate) fn wants(frame: &[u8]) -> bool {
-        is_job_frame(frame)
     }
 
     #[cold]

@@ -2,6 +2,7 @@
 //! performs the effects.
 
 use std::collections::VecDeque;
+use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -18,7 +19,7 @@ use super::router::{Inputs, Router};
 use super::scheduler::{Input, Moment, Phase};
 use super::stats::JobHandOver;
 use super::store::FILE;
-use super::store::disk::Disk;
+use super::store::disk::{Directory, Disk};
 use crate::core::broker::Broker;
 use crate::core::clock::Clock;
 
@@ -39,6 +40,22 @@ pub(crate) struct Service {
     closed: SetOnce<()>,
 }
 
+/// The choices for a service that are not settings.
+#[derive(Default)]
+pub(crate) struct ServiceSetup {
+    pub(crate) storage: Storage,
+    /// Whether schedules wait for a guard from the start.
+    pub(crate) is_guarded: bool,
+}
+
+/// Where the jobs are stored. Without a directory or a disk, they are kept in memory.
+#[derive(Default)]
+pub(crate) enum Storage {
+    #[default]
+    DataDirectory,
+    Given(Option<Arc<dyn Disk>>),
+}
+
 /// Ends all workers when it is dropped, so that none waits for ever on a node that has stopped.
 struct EndsWorkers<'a>(&'a Router);
 
@@ -54,12 +71,17 @@ impl Service {
     /// because it would turn every broken link into a takeover.
     pub(crate) fn new(
         broker: &Arc<Broker>,
-        disk: Option<Arc<dyn Disk>>,
+        setup: ServiceSetup,
+        data_dir: Option<&Path>,
         config: &JobsConfig,
         hold: Duration,
         clock: &Clock,
     ) -> (Arc<Self>, Inputs) {
         let (router, inputs) = Router::new(Arc::clone(broker));
+        let disk = match setup.storage {
+            Storage::DataDirectory => data_dir.map(|dir| Arc::new(Directory(dir.to_owned())) as _),
+            Storage::Given(disk) => disk,
+        };
         let service = Self {
             router,
             disk,
@@ -75,6 +97,9 @@ impl Service {
             close_by: SetOnce::new(),
             closed: SetOnce::new(),
         };
+        if setup.is_guarded {
+            service.require_guard();
+        }
         (Arc::new(service), inputs)
     }
 

@@ -3,7 +3,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tidings_membership::TokenBucket;
+use tidings_bounds::TokenBucket;
 use tokio::time::Instant;
 
 /// A number of messages for each period, and how many of them may go at once.

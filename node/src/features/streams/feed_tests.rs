@@ -15,8 +15,7 @@ use super::inbound_feed::{InboundFeed, Stop};
 use super::outbound_feeds::{Lanes, OutboundFeeds};
 use super::store::{Bounds, Store};
 use super::wire::{
-    Action, FeedStatus, FeedStatuses, FeedUpdate, FeedUpdates, FrameHeader, LEASE, MARK,
-    READERS_MAX,
+    Action, FeedStatus, FeedStatuses, FeedUpdate, FeedUpdates, FrameHeader, LEASE, READERS_MAX,
 };
 use crate::core::questions::Body;
 
@@ -192,7 +191,7 @@ proptest! {
     fn arbitrary_frames_cause_no_panic(frames in vec(vec(prop_oneof![9 => 0_u8..2, 1 => any::<u8>()], 0..30), 0..9)) {
         let mut feed = InboundFeed::new(0, Scope::default(), STREAM, u64::MAX - 1);
         for frame in frames {
-            if let Some((header, records)) = FrameHeader::decode(&[&MARK, &frame[..]].concat()) {
+            if let Some((header, records)) = FrameHeader::decode(&[&crate::features::frame_marks::STREAMS, &frame[..]].concat()) {
                 feed.receive_frame(header, records);
                 feed.take();
             }

@@ -17,7 +17,7 @@ use super::chunk_log::StreamSlice;
 use super::inbound_feed::{InboundFeed, Stop};
 use super::stream_id::StreamId;
 use super::wire::{
-    FeedStatuses, FeedUpdate, FeedUpdates, FrameHeader, MARK, READERS_MAX, RENEWAL_INTERVAL, Run,
+    FeedStatuses, FeedUpdate, FeedUpdates, FrameHeader, READERS_MAX, RENEWAL_INTERVAL, Run,
 };
 use crate::core::questions::Body;
 use crate::core::questions::node_questions::ASK_AGAIN;
@@ -121,12 +121,6 @@ impl InboundFeeds {
             number,
             changed,
         }
-    }
-
-    /// Whether a frame is for [`receive`](Self::receive), and not an ordinary message.
-    #[inline]
-    pub(crate) fn wants(frame: &[u8]) -> bool {
-        frame.starts_with(&MARK)
     }
 
     #[cold]

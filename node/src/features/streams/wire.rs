@@ -11,6 +11,7 @@ use tidings_membership::Scope;
 
 use super::chunk_log::StreamEnd;
 use crate::core::questions::{Body, encode};
+use crate::features::frame_marks;
 
 /// An incarnation of another node.
 pub(super) type Run = (NodeId, Incarnation);
@@ -86,17 +87,15 @@ impl Body for FeedStatuses {
 
 impl FrameHeader {
     pub(super) fn encode(&self) -> Bytes {
-        encode(&(MARK, self))
+        encode(&(frame_marks::STREAMS, self))
     }
 
     /// Splits a frame into its header and the rest. Returns none if it is malformed.
     pub(super) fn decode(frame: &[u8]) -> Option<(Self, &[u8])> {
-        postcard::take_from_bytes(frame.strip_prefix(&MARK)?).ok()
+        postcard::take_from_bytes(frame.strip_prefix(&frame_marks::STREAMS)?).ok()
     }
 }
 
-/// The first bytes of a frame. No message begins with them.
-pub(super) const MARK: [u8; 2] = [0, 9];
 /// With its header, a frame stays within the 12 KiB that every node accepts.
 pub(super) const FRAME_RECORD_BYTES: usize = 10 << 10;
 /// The number of readers on a node that may follow streams of other nodes.

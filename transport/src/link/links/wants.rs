@@ -14,7 +14,7 @@ use crate::net::canonical;
 use crate::{CloseCode, LinkPath};
 
 impl Links {
-    /// Lends out the machine, with the present time. It does not wake the dialler.
+    /// Runs a closure on the locked dialling state, with the present time. It does not wake the dialler.
     pub(crate) fn dialling<T>(&self, act: impl FnOnce(&mut Dialling, Instant) -> T) -> T {
         act(&mut self.state.lock().dialling, Instant::now())
     }

@@ -44,7 +44,7 @@ impl Outcomes {
         self.forget_old(since);
     }
 
-    /// Takes in that a scheduler no longer needs an outcome. Any holder stores a result, but only the
+    /// Records that a scheduler no longer needs an outcome. Any holder stores a result, but only the
     /// owner stores a failure. So a failure stays if a later owner has claimed the attempt.
     pub(super) fn settle(&mut self, scheduler: &NodeId, id: JobId, attempt: u32) {
         let Some(outcome) = self.of(id, attempt) else {

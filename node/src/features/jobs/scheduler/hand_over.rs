@@ -81,7 +81,7 @@ impl HandOver {
         }
     }
 
-    /// Notices a job that has come to miss a goal, or that escapes the pass by changing its state.
+    /// Notices a job that needs copying again, or that the scan would skip because its state has changed.
     pub(super) fn follow(&mut self, ledger: &mut Ledger<'_>, change: &Change) -> Result<()> {
         let Some(new) = &change.new else {
             return Ok(());
@@ -125,7 +125,7 @@ impl HandOver {
             staying: ledger.peers.staying(ledger.moment.now),
         };
         if stores != self.stores {
-            // A further store takes nothing away from copies that others have confirmed.
+            // A new peer does not invalidate the copies that other peers have confirmed.
             let is_unplaced = |placed: &Placement| self.stores.holders(placed).count() == 0;
             let stays_verified = self.secured_at.is_some()
                 && self

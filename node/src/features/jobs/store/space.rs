@@ -98,7 +98,8 @@ impl Space {
     }
 
     /// While the disk is full, returns the bytes by which the jobs may still grow. They may use half
-    /// of the reserve. Beyond that the result is negative, and wins back another quarter.
+    /// of the reserve. Past that half, the result is negative, which asks retention to free the
+    /// excess and an extra quarter of the reserve.
     pub(super) fn spare_bytes(&self) -> Option<i64> {
         let whole = self.whole_reserve_bytes() as i64;
         let spare = self.remaining_bytes()? as i64 - whole / 2;

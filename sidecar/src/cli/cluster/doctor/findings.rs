@@ -18,7 +18,9 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
         let others = limits(checkup).chain(job_store(checkup));
         return [alone].into_iter().chain(others).collect();
     };
-    let mut findings = ports(checkup, addr);
+    // A limit comes first, because it can be the cause of a lost peer.
+    let mut findings: Vec<_> = limits(checkup).collect();
+    findings.extend(ports(checkup, addr));
     findings.extend(reachability(checkup));
     findings.extend(paths(checkup));
     findings.extend(mtu(checkup));
@@ -28,7 +30,6 @@ pub(super) fn findings(checkup: &CheckupAnswer) -> Vec<Finding> {
     findings.push(validity(certificate, checkup));
     findings.extend(renewal(certificate, checkup));
     findings.extend(authority(checkup));
-    findings.extend(limits(checkup));
     findings.extend(job_store(checkup));
     findings.extend(job_copies(checkup.jobs_lacking_copies));
     findings
@@ -202,7 +203,13 @@ fn limits(checkup: &CheckupAnswer) -> impl Iterator<Item = Finding> {
         format!("{}{rest}.", first.to_uppercase())
     };
     let reached = checkup.reached_limits.iter();
-    reached.map(move |it| fine("limits", sentence(&it.problem)).fail(sentence(&it.remedy)))
+    reached.map(move |it| {
+        fine(
+            "limits",
+            format!("Seen in the last five minutes: {}.", it.problem),
+        )
+        .fail(sentence(&it.remedy))
+    })
 }
 
 fn validity(certificate: CertificateAnswer, checkup: &CheckupAnswer) -> Finding {

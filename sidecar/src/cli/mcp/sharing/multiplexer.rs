@@ -2,7 +2,7 @@
 //!
 //! A server keeps to the revision of its first request. So the multiplexer makes the handshake
 //! itself, and translates for stateless hosts. If the server refuses the handshake, their requests
-//! pass as they are. Whatever names no request or subscription reaches no caller.
+//! pass as they are. Messages that match no request or subscription are dropped.
 
 use std::collections::{BTreeMap, HashSet};
 

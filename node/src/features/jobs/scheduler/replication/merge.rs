@@ -128,7 +128,7 @@ fn merge(
     if new.is_owned {
         return ledger.decide(Some(old), new);
     }
-    // An ended job gets no heir. If its owner is replaced, a holder that has missed the end would run it again.
+    // Nobody takes over a finished job. So if its owner is replaced, a holder that has missed the end would run it again.
     if is_outranked && status.state.has_ended() {
         for holder in &status.holders {
             if ![from, &status.owner].contains(&holder) {

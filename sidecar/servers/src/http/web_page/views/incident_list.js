@@ -1,4 +1,4 @@
-// Tells of missing links, of nodes that are unreachable, and of the difference that their return has made.
+// Tells of limits, of missing links, of nodes that are unreachable, and of the difference that their return has made.
 
 import { byId, element, place } from "../dom.js";
 import { byName, count, cut, duration, plural, time } from "../format.js";
@@ -9,11 +9,20 @@ const NAMES_MAX = 8;
 
 export function renderIncidents({ incidents, overview }) {
   const list = byId("incidents");
-  const cards = incidents.all.slice(0, SHOWN_MAX).map((incident) => card(incident, overview.node));
+  const cards = incidents.all.slice(0, SHOWN_MAX).map((incident) => card(incident, overview));
   const missing = overview.links.filter((link) => link.missing_s != null);
   if (missing.length) cards.unshift(missingLinksCard(missing));
+  const limited = overview.nodes.filter((node) => node.metrics?.reached_limits?.length);
+  if (limited.length) cards.unshift(limitCard(limited));
   // Screen readers announce each replacement.
   if (list.textContent !== cards.map((one) => one.textContent).join("")) list.replaceChildren(...cards);
+}
+
+function limitCard(nodes) {
+  const [{ node, metrics }] = nodes;
+  const [{ problem, remedy }] = metrics.reached_limits;
+  const text = `${node} has reported in the last five minutes that ${problem}. To fix it, ${remedy}.`;
+  return frame("bad", `▲ ${plural(nodes.length, "node")} at a limit`, text);
 }
 
 function missingLinksCard(links) {
@@ -24,13 +33,15 @@ function missingLinksCard(links) {
   return frame("bad", `✕ ${plural(pairs.size, "link")} missing`, text);
 }
 
-function card(incident, ownNode) {
+function card(incident, overview) {
   const { began, ended, nodes, difference, isBeginKnown } = incident;
   if (!difference) {
     const away = [...nodes].filter(([, node]) => !node.isBack || ended);
     const members = sum(away.map(([, node]) => node.before?.size ?? 0));
     const when = isBeginKnown ? `and ${plural(members, "member")} there at ${time(began)}` : "before this page opened";
-    const text = `${ownNode} lost ${names(away)} ${when}. The cause is a partition or a crash.`;
+    const isAtLimit = overview.nodes.find(({ node }) => node === overview.node)?.metrics?.reached_limits?.length;
+    const causes = isAtLimit ? "the limit above, a partition" : "a partition";
+    const text = `${overview.node} lost ${names(away)} ${when}. The cause is ${causes} or a crash.`;
     return frame("bad", `✕ ${plural(away.length, "node")} unreachable`, text);
   }
   const restarted = [...nodes].filter(([, node]) => node.hasRestarted);

@@ -1,4 +1,5 @@
 //! Values of settings: numbers and durations whose bounds are part of their type, and [addresses](address).
+//! A [`TokenBucket`] bounds a rate.
 //!
 //! Building a value, in code or from a file, fails if it is out of bounds. Code that receives a
 //! value does not have to check it again.
@@ -27,9 +28,11 @@
 pub mod address;
 mod count;
 mod time;
+mod token_bucket;
 
 pub use count::{Count, CountError};
 pub use time::{Time, TimeError};
+pub use token_bucket::TokenBucket;
 
 /// Runs the program in the README as a test.
 #[cfg(doctest)]

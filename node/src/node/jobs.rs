@@ -1,0 +1,116 @@
+//! Connects a node with the feature `jobs`, and has the node's methods about jobs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidings_identity::Identity;
+use tidings_transport::{LinkOptions, Net, SystemNet};
+
+use super::Node;
+use super::config::Config;
+use super::error::StartError;
+use super::start::Setup;
+use crate::features::jobs::guard::ScheduledRun;
+use crate::features::jobs::peer_watch::follow_peers;
+use crate::features::jobs::router::Inputs;
+use crate::features::jobs::service::Storage;
+use crate::features::jobs::stats::{JobHandOver, JobStats};
+use crate::features::jobs::store::disk::Disk;
+
+impl Node {
+    /// Like [`start`](Self::start), but schedules wait until the node has a [guard](Self::guard_schedules).
+    ///
+    /// # Errors
+    /// As [`start_on`](Self::start_on).
+    pub async fn start_guarded(
+        config: Config,
+        identity: Option<Identity>,
+    ) -> Result<Self, StartError> {
+        Self::start_guarded_with(config, LinkOptions::default(), identity).await
+    }
+
+    /// Like [`start_guarded`](Self::start_guarded), with further options for the links.
+    ///
+    /// # Errors
+    /// As [`start_on`](Self::start_on).
+    pub async fn start_guarded_with(
+        config: Config,
+        options: LinkOptions,
+        identity: Option<Identity>,
+    ) -> Result<Self, StartError> {
+        let mut setup = Setup::on(Arc::new(SystemNet));
+        setup.options = options;
+        setup.jobs.is_guarded = true;
+        Self::start_with(config, identity, setup).await
+    }
+
+    /// Like [`start_on`](Self::start_on), but the node stores its jobs on this disk instead of in its
+    /// data directory. Without a disk it keeps them in memory.
+    ///
+    /// # Errors
+    /// As [`start_on`](Self::start_on).
+    pub async fn start_on_disk(
+        config: Config,
+        identity: Option<Identity>,
+        net: Arc<dyn Net>,
+        disk: Option<Arc<dyn Disk>>,
+    ) -> Result<Self, StartError> {
+        let mut setup = Setup::on(net);
+        setup.jobs.storage = Storage::Given(disk);
+        Self::start_with(config, identity, setup).await
+    }
+
+    /// Returns the jobs that the node stores, and what has happened to jobs since it started.
+    pub fn job_stats(&self) -> JobStats {
+        self.inner.jobs.router.stats()
+    }
+
+    /// Moves this node's jobs and copies to nodes that stay, and waits for that for at most `limit`. The
+    /// node goes on handing over until it leaves, also the jobs that are submitted later.
+    ///
+    /// [`leave`](Self::leave) does the same within a quarter of its `drain` time. Call this before it to
+    /// allow more time, and to learn whether jobs [remain](JobHandOver::remaining).
+    pub async fn hand_over_jobs(&self, limit: Duration) -> JobHandOver {
+        self.inner.jobs.hand_over(limit).await
+    }
+
+    /// Asks `may_run` before each run of a schedule that this node owns. The run waits for the answer,
+    /// and the schedule fails if that is false. A node has one guard, so call this once.
+    ///
+    /// Stored schedules may run before this call, unless the node was [started guarded](Self::start_guarded).
+    pub fn guard_schedules<F: Future<Output = bool> + Send + 'static>(
+        &self,
+        may_run: impl Fn(ScheduledRun) -> F + Send + 'static,
+    ) {
+        self.inner.jobs.require_guard();
+        self.spawn(Arc::clone(&self.inner.jobs).run_guard(may_run));
+    }
+
+    /// Gives the workers on this node no more jobs, because it is about to leave. They can still answer
+    /// the jobs that they have, and an attempt that ends without an answer no longer counts as failed.
+    pub fn drain_workers(&self) {
+        self.inner.jobs.router.drain_workers();
+    }
+
+    /// Returns the number of jobs that the workers on this node have yet to answer.
+    pub fn running_attempts(&self) -> usize {
+        self.inner.jobs.router.running_attempts()
+    }
+
+    /// Resolves when a leaving node has closed its job store, so that its
+    /// [`job_stats`](Self::job_stats) are final. Its tasks still run then.
+    pub async fn jobs_closed(&self) {
+        self.inner.jobs_closed.cancelled().await;
+    }
+
+    pub(super) fn spawn_jobs(&self, inputs: Inputs) {
+        let sessions = self.sessions();
+        self.spawn(Arc::clone(&self.inner.jobs).run(inputs));
+        self.spawn(follow_peers(
+            Arc::clone(&self.inner.jobs.router),
+            sessions.membership.clone(),
+            self.transport().cloned(),
+            Arc::clone(sessions).joined(),
+        ));
+    }
+}
