@@ -8,8 +8,12 @@ const HEAD: &str = "\
 <!-- This page is made from the `--help` of each command. -->
 
 This page lists every command of `tidings`, as `tidings COMMAND --help` describes it. The options of the
-first section apply to all commands. [Configuration](configuration.md) lists the settings of a node.
+first section apply to all commands, and [flags that several commands share](#shared-flags) are at the end.
+[Configuration](configuration.md) lists the settings of a node.
 ";
+
+/// The words of a command after `tidings`, and its help.
+type Command = (Vec<String>, Help);
 
 /// The help of one command.
 #[derive(Default)]
@@ -30,15 +34,93 @@ struct Argument {
     variable: String,
 }
 
-pub(super) fn page() -> String {
-    let global = Help::of(&[]).arguments;
-    HEAD.to_owned() + &sections(&[], &global)
+/// Flags that the same several commands have, with the same meaning. The page describes them once.
+struct SharedFlags<'a> {
+    /// The indexes of the commands.
+    commands: Vec<usize>,
+    arguments: Vec<&'a Argument>,
 }
 
-/// Returns the section of a command, followed by those of its subcommands.
-fn sections(path: &[&str], global: &[Argument]) -> String {
-    let mut help = Help::of(path);
-    let title = [&["tidings"], path].concat().join(" ");
+pub(super) fn page() -> String {
+    let commands = commands_from(Vec::new(), &[]);
+    let shared = shared_flags(&commands);
+    let mut text = HEAD.to_owned();
+    text.extend((0..commands.len()).map(|index| section(&commands, index, &shared)));
+    text += "\n## Shared flags\n";
+    for group in &shared {
+        text += &format!("\n### {}\n\n", group.title(&commands));
+        let names = group
+            .commands
+            .iter()
+            .map(|index| format!("`{}`", commands[*index].0.join(" ")));
+        text += &format!("For {}.\n", names.collect::<Vec<_>>().join(", "));
+        text += &table(group.arguments.iter().copied());
+    }
+    text
+}
+
+/// Returns a command and all commands below it. Only the top command keeps the global flags.
+fn commands_from(path: Vec<String>, global: &[Argument]) -> Vec<Command> {
+    let mut help = Help::of(&path);
+    help.arguments.retain(|argument| !global.contains(argument));
+    let global = if path.is_empty() {
+        &help.arguments
+    } else {
+        global
+    };
+    let below = |(name, _): &(String, String)| {
+        commands_from([&path[..], std::slice::from_ref(name)].concat(), global)
+    };
+    let below: Vec<_> = help.commands.iter().flat_map(below).collect();
+    std::iter::once((path, help)).chain(below).collect()
+}
+
+fn shared_flags(commands: &[Command]) -> Vec<SharedFlags<'_>> {
+    let mut groups: Vec<SharedFlags<'_>> = Vec::new();
+    let all = commands.iter().flat_map(|(_, help)| &help.arguments);
+    for argument in all.filter(|argument| argument.name.starts_with('-')) {
+        let has_it = |index: &usize| commands[*index].1.arguments.contains(argument);
+        let commands = (0..commands.len()).filter(has_it).collect();
+        match groups.iter_mut().find(|group| group.commands == commands) {
+            Some(group) if group.arguments.contains(&argument) => {}
+            Some(group) => group.arguments.push(argument),
+            None => groups.push(SharedFlags {
+                commands,
+                arguments: vec![argument],
+            }),
+        }
+    }
+    groups.retain(|group| (group.commands.len() - 1) * group.arguments.len() >= SAVED_ROWS_MIN);
+    groups
+}
+
+/// A link is harder to read than a row, so it must save several rows.
+const SAVED_ROWS_MIN: usize = 3;
+
+impl SharedFlags<'_> {
+    /// Names the first flag and the first command, because some flags differ between commands.
+    fn title(&self, commands: &[Command]) -> String {
+        let first_command = commands[self.commands[0]].0.join(" ");
+        format!(
+            "`{}` as in `{first_command}`",
+            self.arguments[0].long_name()
+        )
+    }
+
+    fn link(&self, commands: &[Command]) -> String {
+        let names: Vec<_> = self
+            .arguments
+            .iter()
+            .map(|it| format!("`{}`", it.long_name()))
+            .collect();
+        let anchor = self.title(commands).replace('`', "").replace(' ', "-");
+        format!("[{}](#{anchor})", names.join(", "))
+    }
+}
+
+fn section(commands: &[Command], index: usize, shared: &[SharedFlags<'_>]) -> String {
+    let (path, help) = &commands[index];
+    let title = [&["tidings".to_owned()], &path[..]].concat().join(" ");
     let level = if path.len() > 1 { "###" } else { "##" };
     let mut text = format!("\n{level} `{title}`\n\n");
     for paragraph in &help.paragraphs {
@@ -52,20 +134,40 @@ fn sections(path: &[&str], global: &[Argument]) -> String {
         let anchor = format!("{title} {name}").replace(' ', "-");
         text += &row(&[&format!("[`{name}`](#{anchor})"), summary]);
     }
-    help.arguments
-        .retain(|argument| path.is_empty() || !global.contains(argument));
-    if !help.arguments.is_empty() {
-        text += "\n| Argument | Meaning | Default | Environment |\n| --- | --- | --- | --- |\n";
-    }
-    for argument in &help.arguments {
-        let name = format!("`{}`", argument.name);
-        let meaning = argument.meaning.trim();
-        text += &row(&[&name, meaning, &argument.default, &argument.variable]);
-    }
-    for (name, _) in &help.commands {
-        text += &sections(&[path, &[name.as_str()]].concat(), global);
+    let shared: Vec<_> = shared
+        .iter()
+        .filter(|group| group.commands.contains(&index))
+        .collect();
+    let is_own = |argument: &&Argument| {
+        !shared
+            .iter()
+            .any(|group| group.arguments.contains(argument))
+    };
+    text += &table(help.arguments.iter().filter(is_own));
+    if !shared.is_empty() {
+        let links: Vec<_> = shared.iter().map(|group| group.link(commands)).collect();
+        text += &format!("\nShared flags: {}.\n", links.join(", "));
     }
     text
+}
+
+/// Returns nothing if there are no arguments.
+fn table<'a>(arguments: impl Iterator<Item = &'a Argument>) -> String {
+    let describe = |it: &Argument| {
+        row(&[
+            &format!("`{}`", it.name),
+            it.meaning.trim(),
+            &it.default,
+            &it.variable,
+        ])
+    };
+    let rows: String = arguments.map(describe).collect();
+    match rows.is_empty() {
+        true => rows,
+        false => format!(
+            "\n| Argument | Meaning | Default | Environment |\n| --- | --- | --- | --- |\n{rows}"
+        ),
+    }
 }
 
 fn row(cells: &[&str]) -> String {
@@ -82,10 +184,16 @@ fn sentence(text: &str) -> String {
 }
 
 impl Help {
-    fn of(path: &[&str]) -> Self {
+    fn of(path: &[String]) -> Self {
         let mut help = Self::default();
         let mut heading = "";
-        let output = printed(&[path, &["--help"]].concat());
+        let output = printed(
+            &path
+                .iter()
+                .map(String::as_str)
+                .chain(["--help"])
+                .collect::<Vec<_>>(),
+        );
         for line in output.lines().filter(|line| !line.trim().is_empty()) {
             let text = line.trim();
             if let Some(usage) = line.strip_prefix("Usage: ") {
@@ -116,6 +224,11 @@ impl Help {
 }
 
 impl Argument {
+    fn long_name(&self) -> &str {
+        let long = self.name.split(' ').find(|word| word.starts_with("--"));
+        long.unwrap_or(&self.name).trim_end_matches('.')
+    }
+
     /// Adds a line of the argument's description.
     fn add(&mut self, line: &str) {
         let note = |name: &str| line.strip_prefix(name)?.strip_suffix(']');
