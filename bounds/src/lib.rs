@@ -27,6 +27,8 @@
 
 pub mod address;
 mod count;
+#[cfg(feature = "schemars")]
+mod json_schema;
 mod time;
 mod token_bucket;
 

@@ -86,6 +86,12 @@ macro_rules! impl_text_newtype {
 /// exists. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String")]
+#[cfg_attr(
+    feature = "schemars",
+    derive(schemars::JsonSchema),
+    schemars(rename = "NodeName"),
+    schemars(extend("pattern" = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$"), into = "String")
+)]
 pub struct NodeId(SmolStr);
 
 impl NodeId {
@@ -200,6 +206,7 @@ pub enum NameError {
 /// they use the previous number plus one. Only the order has a meaning.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(!transparent))]
 pub struct Incarnation(u64);
 
 impl Incarnation {

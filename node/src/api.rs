@@ -10,11 +10,11 @@ use crate::{Node, Session};
 pub mod access {
     pub use crate::core::access::grant::Disallowed;
     pub use crate::core::access::handle::Access;
-    pub use crate::core::access::operations::Operation;
     pub use crate::core::access::permissions::{
         Denied, Permissions, Responses, RuleError, Rules, SubscribeRule, Visibility,
     };
     pub use crate::core::access::rights::{Right, Rights};
+    pub use crate::features::operations::Operation;
 }
 
 /// The agents of the cluster, with their identities, subscriptions and workers.

@@ -16,6 +16,7 @@ pub(crate) mod frame_marks;
 pub(crate) mod jobs;
 pub(crate) mod kept;
 pub(crate) mod last_values;
+pub(crate) mod operations;
 pub(crate) mod rates;
 pub(crate) mod schemas;
 pub(crate) mod spans;

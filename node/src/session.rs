@@ -20,8 +20,6 @@ pub(crate) mod job_output;
 pub(crate) mod jobs;
 pub(crate) mod joining;
 mod loops;
-mod node_answers;
-mod other_nodes;
 mod permissions;
 pub(crate) mod requests;
 pub(crate) mod resumable;

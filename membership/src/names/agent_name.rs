@@ -12,6 +12,7 @@ pub const AGENT_NAME_BYTES_MAX: usize = 64;
 /// At most 64 bytes, no control characters. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String")]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub struct AgentName(Arc<str>);
 
 /// A text is not a valid agent name.

@@ -7,6 +7,7 @@ use tidings_identity::impl_text_newtype;
 /// is in brackets. Nothing guarantees that a listener exists there.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub struct ClientAddr(Box<str>);
 
 /// The client listeners that a node announces, and whether the node is draining.

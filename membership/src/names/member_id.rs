@@ -11,6 +11,11 @@ use uuid::Uuid;
 /// were made. An id is no secret: others can be guessed from it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
+#[cfg_attr(
+    feature = "schemars",
+    derive(schemars::JsonSchema),
+    schemars(!transparent, with = "String", extend("format" = "uuid"))
+)]
 pub struct MemberId(Uuid);
 
 /// Creates the member ids of one incarnation of a node, in increasing order.

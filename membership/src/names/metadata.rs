@@ -27,6 +27,11 @@ pub const METADATA_BYTES_MAX: usize = 4_096;
 /// # Ok::<(), tidings_membership::MetadataError>(())
 /// ```
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(
+    feature = "schemars",
+    derive(schemars::JsonSchema),
+    schemars(inline, with = "BTreeMap<String, Value>")
+)]
 pub struct Metadata(
     /// The text of an object that is not empty. It is behind a single pointer, so that a membership
     /// without metadata takes only a pointer, and clones share the text.

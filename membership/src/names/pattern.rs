@@ -28,6 +28,7 @@ use crate::names::topic::{Topic, TopicError};
 /// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
 pub struct Pattern(SmolStr);
 
 impl Pattern {

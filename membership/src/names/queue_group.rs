@@ -12,6 +12,7 @@ pub const QUEUE_GROUP_BYTES_MAX: usize = 255;
 /// 255 bytes without white space and control characters. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub struct QueueGroup(Arc<Box<str>>);
 
 /// A text is not a valid name of a queue group.

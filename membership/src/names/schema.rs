@@ -17,6 +17,7 @@ pub const SCHEMA_BYTES_MAX: usize = 16_384;
 /// for a byte-order mark, so that its [digest](Self::digest) is the same everywhere. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub struct Schema(Arc<str>);
 
 /// The SHA-256 of a schema's text. Displayed as `sha256:` and 64 hexadecimal digits.

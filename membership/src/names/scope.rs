@@ -10,6 +10,11 @@ pub const SCOPE_BYTES_MAX: usize = 63;
 /// 1 to 63 of `A-Z`, `a-z`, `0-9`, `-`, `_` and `.`. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String")]
+#[cfg_attr(
+    feature = "schemars",
+    derive(schemars::JsonSchema),
+    schemars(into = "String", extend("pattern" = "^[A-Za-z0-9._-]{1,63}$"))
+)]
 pub struct Scope(SmolStr);
 
 /// A text is not a valid scope name.

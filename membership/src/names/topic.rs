@@ -30,6 +30,11 @@ const TOKENS_MAX: usize = 256;
 /// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String")]
+#[cfg_attr(
+    feature = "schemars",
+    derive(schemars::JsonSchema),
+    schemars(into = "String", rename = "TopicName")
+)]
 pub struct Topic(pub(crate) SmolStr);
 
 /// A text is not a valid topic or pattern.

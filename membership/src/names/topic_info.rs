@@ -18,6 +18,7 @@ pub const TOPIC_LABEL_BYTES_MAX: usize = 256;
 /// at most 1,024 bytes, each other text 256.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
 pub struct TopicInfo {
     /// The purpose of the topic, for people.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -7,7 +7,6 @@
 pub(crate) mod compiled_permissions;
 pub(crate) mod grant;
 pub(crate) mod handle;
-pub(crate) mod operations;
 pub(crate) mod permissions;
 mod reply_permits;
 pub(crate) mod rights;

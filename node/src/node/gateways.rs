@@ -10,11 +10,11 @@ use tokio::sync::mpsc;
 
 use super::Node;
 use crate::core::access::handle::Access;
-use crate::core::access::operations::Operation;
 use crate::core::access::permissions::Denied;
 use crate::features::calls::calling::{CallError, Calling};
 use crate::features::calls::wire::ANSWER_BYTES_MAX;
 use crate::features::calls::{Call, CallBody, Calls};
+use crate::features::operations::Operation;
 
 /// Methods for [gateways](crate::gateway).
 impl Node {
@@ -32,7 +32,7 @@ impl Node {
     /// # Errors
     /// When the access lacks one. The refusal is counted and logged.
     pub fn may_begin(&self, access: &Access, operation: &Operation) -> Result<(), Denied> {
-        access.authorise(operation, None, &self.sessions().broker.counters)
+        access.authorise(operation.needs, None, &self.sessions().broker.counters)
     }
 
     /// Checks that a client with this access, in the scope `home`, may see the [view](Self::view) of

@@ -15,6 +15,7 @@ use super::seeds::Seed;
 /// Whether a node reaches its seeds and lost peers, or why not.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub struct Reachability {
     /// The seeds, in the order of the settings.
     pub seeds: Vec<TestedSeed>,
@@ -25,6 +26,7 @@ pub struct Reachability {
 /// A seed and the result of its test.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub struct TestedSeed {
     /// The seed.
     pub seed: Seed,
@@ -35,6 +37,7 @@ pub struct TestedSeed {
 /// A peer that is down, and the result of its test.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub struct LostPeer {
     /// The peer's name.
     pub node: NodeId,

@@ -7,6 +7,7 @@ use tidings_identity::impl_text_newtype;
 /// is an IP address or a name.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub struct Seed(Box<str>);
 
 /// The text is not `host:port`.

@@ -8,7 +8,6 @@ use tidings_membership::{Pattern, Scope, Topic};
 use super::{Session, SessionState};
 use crate::core::access::compiled_permissions::Target;
 use crate::core::access::grant::Grant;
-use crate::core::access::operations::{COUNT_JOBS, Operation, RETRY_JOB, SEE_JOB, WITHDRAW_JOB};
 use crate::core::message::Message;
 use crate::core::message::sender::Sender;
 use crate::features::jobs::actions::BulkChange;
@@ -23,6 +22,7 @@ use crate::features::jobs::protocol::WorkerProfile;
 use crate::features::jobs::queries::Sight;
 use crate::features::jobs::router::Router;
 use crate::features::jobs::worker::{Worker, WorkerSession};
+use crate::features::operations::{COUNT_JOBS, Operation, RETRY_JOB, SEE_JOB, WITHDRAW_JOB};
 use crate::features::streams::stream_error::StreamError;
 use crate::features::streams::stream_writer::StreamWriter;
 
@@ -301,7 +301,7 @@ impl SessionState {
     fn permits(&self, operation: &Operation, topic: &Topic, is_own_job: bool) -> bool {
         let topics = &Pattern::from(topic);
         self.access
-            .permits(operation, Target { topics, is_own_job })
+            .permits(operation.needs, Target { topics, is_own_job })
             .is_ok()
     }
 
@@ -332,7 +332,7 @@ impl Sight for SessionState {
         !self.has_ended()
             && self
                 .access
-                .authorise(operation, Some(target), counters)
+                .authorise(operation.needs, Some(target), counters)
                 .is_ok()
     }
 

@@ -1,5 +1,5 @@
 //! The parts that the NATS gateway, HTTP and MCP share, so that a request means the same in each:
-//! who the caller is, how a message names its audience, how lists are paged and the cluster is
+//! who the caller is, how a message names its audience, how the cluster is
 //! watched, and how much long-running work a node accepts.
 //!
 //! Nothing here owns a connection, or depends on one of the servers.
@@ -9,12 +9,12 @@ pub(crate) mod audience;
 pub(crate) mod caller;
 pub(crate) mod job_options;
 pub(crate) mod job_times;
-pub(crate) mod job_waits;
+pub(crate) mod json_schema;
 pub(crate) mod long_answers;
 pub(crate) mod long_requests;
 pub(crate) mod mailbox_bounds;
-pub(crate) mod pager;
 pub(crate) mod publishers;
+pub(crate) mod route;
 pub(crate) mod stream_options;
 pub(crate) mod watch_feed;
 pub(crate) mod web_origin;

@@ -19,8 +19,10 @@ mod extract;
 mod feeds;
 mod host_policy;
 mod monitor;
+mod openapi;
 mod overview;
 mod process_usage;
+mod route_table;
 mod routes;
 mod server;
 mod stall_timeout;
@@ -48,6 +50,7 @@ use error::Error;
 use feeds::Feeds;
 use host_policy::HostPolicy;
 use overview::Overviews;
+use route_table::RouteTable;
 use state::HttpState;
 use tidings::Node;
 
@@ -136,9 +139,12 @@ pub(crate) fn serve_all(
 }
 
 fn router() -> Router<HttpState> {
-    routes::routes()
-        .merge(monitor::routes())
-        .merge(web_page::routes())
+    let mut table = RouteTable::default();
+    routes::add_routes(&mut table);
+    monitor::add_routes(&mut table);
+    web_page::add_routes(&mut table);
+    table
+        .into_router()
         .fallback(async || Error::new(StatusCode::NOT_FOUND, "unknown path"))
         .method_not_allowed_fallback(async || {
             let problem = "this path does not support the method; the `Allow` header lists those that it does";

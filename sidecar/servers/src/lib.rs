@@ -25,6 +25,7 @@ pub mod join;
 pub mod listeners;
 pub mod log;
 mod mcp;
+pub mod operations;
 mod otlp;
 pub mod policy;
 mod schedule_guard;

@@ -2,6 +2,7 @@
 //!
 //! The library spreads the policy and applies its schemas.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::Node;
 use tidings::identity::Document;
@@ -22,13 +23,16 @@ pub enum PolicyNeed {
 }
 
 /// A policy for people to read.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Policy")]
 pub struct ShownPolicy {
     /// The cluster.
     pub cluster: String,
     /// The version, which is the time of signing in seconds since the Unix epoch.
     pub version: u64,
-    /// The rules, without the hashes of passwords and tokens.
+    /// The rules, under the keys of a policy file: `node_roles`, `identities`, `roles`, `rates` and
+    /// `schemas`. Each password or token hash is replaced by `hidden`.
+    #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
     pub rules: Policy,
 }
 

@@ -38,7 +38,7 @@ impl HttpServer {
         Self { node, addr }
     }
 
-    async fn get(&self, path: &str) -> (u16, String) {
+    pub(crate) async fn get(&self, path: &str) -> (u16, String) {
         let response = reqwest::get(format!("http://{}{path}", self.addr))
             .await
             .unwrap();

@@ -17,6 +17,7 @@ mod http_publish_watch;
 mod mcp;
 mod metrics;
 mod monitoring;
+mod operations;
 mod test_gateway;
 mod transports;
 

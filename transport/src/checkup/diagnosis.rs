@@ -22,8 +22,10 @@ use crate::{CloseCode, TcpPath, tunnel};
 /// The result of trying to reach a seed or a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
 pub struct Diagnosis {
-    /// The likely cause.
+    /// The likely cause, such as `revoked`, `closed` or `silent`, or else `reachable`. Later versions may add causes.
+    #[cfg_attr(feature = "schemars", schemars(with = "String"))]
     pub verdict: Verdict,
     /// What the attempt has shown, for people.
     pub detail: String,

@@ -40,6 +40,7 @@ pub(crate) struct Reflection {
 /// Whether a node answered a peer that dialled its advertised address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub struct OpenPorts {
     /// Whether it answered over UDP.
     pub udp: bool,

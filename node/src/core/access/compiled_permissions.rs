@@ -1,6 +1,5 @@
 use tidings_membership::{Pattern, Topic};
 
-use super::operations::Operation;
 use super::permissions::{Denied, Rules, SubscribeRule, Visibility};
 use super::rights::{Right, Rights};
 use crate::core::pattern_tree::PatternTree;
@@ -48,14 +47,14 @@ impl CompiledPermissions {
         }
     }
 
-    /// Checks the rights that an operation needs. Without a target, it skips those that depend on one.
+    /// Checks for one right of each group. Without a target, it skips the rights that depend on one.
     pub(super) fn check(
         &self,
-        operation: &Operation,
+        needs: &[&[Right]],
         target: Option<Target<'_>>,
     ) -> Result<(), Denied> {
         let is_missing = |group: &&&[Right]| !group.iter().any(|right| self.has(*right, target));
-        let Some(missing) = operation.needs.iter().find(is_missing) else {
+        let Some(missing) = needs.iter().find(is_missing) else {
             return Ok(());
         };
         Err(match missing[0] {

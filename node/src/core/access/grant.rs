@@ -9,9 +9,9 @@ use tracing::info;
 
 use super::compiled_permissions::Target;
 use super::handle::Access;
-use super::operations::WORK;
 use super::permissions::Denied;
 use super::reply_permits::ReplyPermits;
+use super::rights::Right;
 use crate::core::stats::Counters;
 
 /// The permissions of one session, and the reply topics on which it may answer. A session that may
@@ -102,7 +102,7 @@ impl Grant {
     /// nor logged.
     pub(crate) fn work(&self, topics: &Pattern) -> Result<(), Denied> {
         self.access.permits(
-            &WORK,
+            &[&[Right::Work]],
             Target {
                 topics,
                 is_own_job: false,

@@ -11,9 +11,8 @@ use tracing::field::display;
 use tracing::info;
 
 use super::compiled_permissions::{CompiledPermissions, Target};
-use super::operations::Operation;
 use super::permissions::{Denied, Permissions, Visibility};
-use super::rights::Rights;
+use super::rights::{Right, Rights};
 use crate::core::message::sender::Sender;
 use crate::core::registry::OpenError;
 use crate::core::stats::Counters;
@@ -253,14 +252,14 @@ impl Drop for SessionSlot {
 
 /// Checks of what an identity may see of the cluster, and change in it.
 impl Access {
-    /// Checks the rights that an operation needs, and counts and logs a refusal.
+    /// Checks for one right of each group, and counts and logs a refusal.
     pub(crate) fn authorise(
         &self,
-        operation: &Operation,
+        needs: &[&[Right]],
         target: Option<Target<'_>>,
         counters: &Counters,
     ) -> Result<(), Denied> {
-        let Some(Err(denied)) = self.rules().map(|rules| rules.check(operation, target)) else {
+        let Some(Err(denied)) = self.rules().map(|rules| rules.check(needs, target)) else {
             return Ok(());
         };
         let counter = match denied {
@@ -275,9 +274,9 @@ impl Access {
     }
 
     /// Like [`authorise`](Self::authorise), but a refusal is neither counted nor logged.
-    pub(crate) fn permits(&self, operation: &Operation, target: Target<'_>) -> Result<(), Denied> {
+    pub(crate) fn permits(&self, needs: &[&[Right]], target: Target<'_>) -> Result<(), Denied> {
         self.rules()
-            .map_or(Ok(()), |rules| rules.check(operation, Some(target)))
+            .map_or(Ok(()), |rules| rules.check(needs, Some(target)))
     }
 
     /// Checks whether an identity in the scope `home` may see `scope`, or all scopes if that is

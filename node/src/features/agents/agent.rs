@@ -34,6 +34,7 @@ pub struct Agent {
 /// A subscription of an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub struct AgentSubscription {
     /// The topic or pattern.
     pub topic: Pattern,
@@ -48,6 +49,7 @@ pub struct AgentSubscription {
 /// A worker of an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub struct AgentWorker {
     /// The topics whose jobs it takes.
     pub pattern: Pattern,
@@ -58,6 +60,7 @@ pub struct AgentWorker {
 /// Identifies an agent for as long as its session is open. Its text is like `n1/17`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub struct AgentId {
     /// The agent's node.
     pub node: NodeId,

@@ -17,6 +17,7 @@ pub struct AssuredOptions {
 /// The result that the publisher of an assured message waits for from each member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
 pub enum WaitFor {
     /// The member's mailbox has the message.
     #[default]
@@ -29,6 +30,7 @@ pub enum WaitFor {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub enum Outcome {
     /// The member's mailbox has, or had, the message. This does not say that the agent
     /// has read it. The message can still be lost if the mailbox drops its oldest

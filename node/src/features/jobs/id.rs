@@ -10,6 +10,11 @@ use crate::core::questions::encode;
 
 /// The id of a job, which every node of the cluster understands. Its text is 32 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(
+    feature = "schemars",
+    derive(schemars::JsonSchema),
+    schemars(with = "String", extend("pattern" = "^[0-9a-fA-F]{32}$"))
+)]
 pub struct JobId(pub(super) u128);
 
 /// A text is not the id of a job.

@@ -32,6 +32,7 @@ pub struct JobReceipt {
 /// The state of a job. Lists show the states in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
 pub enum JobState {
     /// A worker has it.
     Running,
@@ -85,6 +86,7 @@ impl fmt::Display for JobState {
 /// A change that a user makes to a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub enum JobAction {
     /// See [`Jobs::cancel`](crate::jobs::Jobs::cancel).
     Cancel,
@@ -121,6 +123,7 @@ pub struct JobChanges {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema), schemars(inline))]
 pub enum StopReason {
     /// Somebody has cancelled the job.
     Cancelled,
@@ -192,6 +195,7 @@ pub struct JobInfo {
 /// The stream that one attempt at a job [writes](crate::jobs::Job::write).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
 pub struct JobStream {
     /// The number of the attempt.
     pub attempt: u32,

@@ -10,6 +10,11 @@ use tidings_membership::{Pattern, Topic};
 ///
 /// It is one token of a topic. A valid id does not mean that the stream exists.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(
+    feature = "schemars",
+    derive(schemars::JsonSchema),
+    schemars(with = "String", rename = "StreamId")
+)]
 pub struct StreamId {
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,

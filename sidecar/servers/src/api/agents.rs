@@ -1,22 +1,25 @@
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::agents::{Agent, AgentId, AgentPage, AgentSubscription, AgentWorker};
 use tidings::{AgentName, NodeId, Scope, Sender};
 
 /// A page of the cluster's agents.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
+#[schemars(rename = "AgentPage")]
 pub struct AgentPageAnswer {
     /// The agents, sorted by node.
     pub agents: Vec<AgentAnswer>,
-    /// The value of `after` for the next page, or `None` if this is the last.
+    /// The `after` of the next page, or null on the last one. Even an empty page may have a next one.
     pub next: Option<AgentId>,
     /// The live nodes that did not answer. Only their agents with subscriptions are listed.
     pub unanswered: Vec<NodeId>,
 }
 
 /// An agent: one session on a node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
+#[schemars(rename = "Agent")]
 pub struct AgentAnswer {
     /// Its id.
     pub id: AgentId,

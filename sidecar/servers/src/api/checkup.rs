@@ -1,5 +1,6 @@
 use std::net::SocketAddr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::config::{Net, SystemNet};
 use tidings::monitoring::{Checkup, OpenPorts, PeerCheckup, Reachability, ReachedLimit};
@@ -8,8 +9,9 @@ use tidings::{Node, NodeId};
 use super::nodes::NodeAnswer;
 
 /// The results of testing a node against its peers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
+#[schemars(rename = "Checkup")]
 pub struct CheckupAnswer {
     /// All nodes that the tested node knows, and its links to them.
     pub nodes: Vec<NodeAnswer>,
@@ -33,7 +35,7 @@ pub struct CheckupAnswer {
     pub job_store_failing: bool,
     /// The size of a UDP socket's receive buffer that its system grants, if that is known.
     pub socket_buffer_bytes: Option<usize>,
-    /// One entry for each link.
+    /// One entry for each link. Results that need an answer are null if the peer is too old or too busy.
     pub peers: Vec<PeerCheckupAnswer>,
     /// Whether it reaches its seeds and lost peers.
     #[serde(default)]
@@ -56,8 +58,9 @@ pub struct CheckupAnswer {
 }
 
 /// A limit on subscriptions or gossip that was reached.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
+#[schemars(inline)]
 pub struct LimitAnswer {
     /// The name of the limit, as in the metric `tidings_limit_reached`.
     pub limit: String,
@@ -68,8 +71,9 @@ pub struct LimitAnswer {
 }
 
 /// A time in which a node was suspended or got no processor time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
+#[schemars(inline)]
 pub struct PauseAnswer {
     /// How long the pause lasted.
     pub length_ms: u64,
@@ -78,8 +82,9 @@ pub struct PauseAnswer {
 }
 
 /// The state of a node's certificate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
+#[schemars(inline)]
 pub struct CertificateAnswer {
     /// The beginning of its validity, in seconds since the Unix epoch.
     pub not_before_unix: u64,
@@ -90,8 +95,9 @@ pub struct CertificateAnswer {
 }
 
 /// The result of a node's attempt to renew its certificate.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
+#[schemars(rename = "Renewal")]
 pub struct RenewalAnswer {
     /// The node that last offered a certificate, if any has since the start.
     pub issuer: Option<NodeId>,
@@ -100,8 +106,9 @@ pub struct RenewalAnswer {
 }
 
 /// The certificate of a node's authority: the intermediate that expires first, or else the root.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
+#[schemars(rename = "Authority")]
 pub struct AuthorityAnswer {
     /// The end of its validity, in seconds since the Unix epoch.
     pub not_after_unix: u64,
@@ -110,8 +117,9 @@ pub struct AuthorityAnswer {
 }
 
 /// The results for one peer. The fields are those of [`PeerCheckup`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
+#[schemars(inline)]
 pub struct PeerCheckupAnswer {
     /// The peer's name.
     pub node: NodeId,

@@ -1,8 +1,9 @@
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::{Node, NodeId};
 
 /// The progress of draining: the node sends its clients to other nodes before it leaves.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DrainAnswer {
     /// The node.
     pub node: NodeId,
@@ -13,8 +14,9 @@ pub struct DrainAnswer {
 }
 
 /// The progress of draining, including that of jobs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
+#[schemars(rename = "Drain")]
 pub struct DrainProgress {
     /// The node and its clients.
     #[serde(flatten)]
@@ -27,8 +29,9 @@ pub struct DrainProgress {
 }
 
 /// The jobs of a node that drains or shuts down.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
+#[schemars(inline)]
 pub struct DrainJobs {
     /// The jobs that its workers have yet to answer.
     pub running: usize,

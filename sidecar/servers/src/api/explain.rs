@@ -1,5 +1,6 @@
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::view::{
     Difference, ExplainedNode, Explanation, Incarnation, ObservedState, OtherView,
@@ -10,7 +11,8 @@ use super::nodes::LinkAnswer;
 use super::topics::MemberAnswer;
 
 /// How a node knows the members of a topic, and whether the other nodes see the same.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Explanation")]
 pub struct ExplainAnswer {
     /// The topic's scope.
     pub scope: Scope,
@@ -23,7 +25,8 @@ pub struct ExplainAnswer {
 }
 
 /// A node, its members of the topic, and how current this knowledge is.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ExplainedNode")]
 pub struct NodeExplanation {
     /// The node's name.
     pub node: NodeId,
@@ -51,13 +54,14 @@ pub struct NodeExplanation {
 }
 
 /// Another node's view of the topic, compared with that of the answering node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PeerView {
     /// The other node's name.
     pub node: NodeId,
     /// The other node's incarnation.
     pub incarnation: Incarnation,
-    /// The result of the comparison.
+    /// `same` or `differs`: the result of the comparison. `no-link`: the node could not be asked.
+    /// `no-answer`: it did not answer in time, or does not support the request.
     pub says: ViewComparison,
     /// The nodes on which the two views differ.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -65,8 +69,9 @@ pub struct PeerView {
 }
 
 /// The result of comparing two nodes' views of a topic.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
+#[schemars(inline)]
 pub enum ViewComparison {
     /// Both nodes see the same members.
     Same,
@@ -79,7 +84,8 @@ pub enum ViewComparison {
 }
 
 /// A node whose members two other nodes see differently.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct DifferenceAnswer {
     /// The node whose members differ.
     pub node: NodeId,
@@ -90,7 +96,7 @@ pub struct DifferenceAnswer {
 }
 
 /// One node's view of the topic's members on another node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ObservedMembers {
     /// The incarnation of the node with the members.
     pub incarnation: Incarnation,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::jobs::{
     JobChanges, JobError, JobId, JobInfo, JobPage, JobReceipt, JobState, JobTopics, Schedule,
@@ -12,7 +13,7 @@ use tidings::jobs::{
 use tidings::{AgentName, NodeId, Sender, Topic};
 
 /// The confirmation that a job is stored.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobReceiptAnswer {
     /// The job.
     pub id: JobId,
@@ -27,7 +28,7 @@ pub struct JobReceiptAnswer {
 }
 
 /// A job. Times are milliseconds since the Unix epoch.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobAnswer {
     /// Its id.
     pub id: JobId,
@@ -64,6 +65,7 @@ pub struct JobAnswer {
     pub last_error: Option<String>,
     /// Its headers, as names and values. They come with the payload.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<[String; 2]>")]
     pub headers: Vec<(String, String)>,
     /// Its payload, unless it is done or in a list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -73,9 +75,12 @@ pub struct JobAnswer {
     pub result: Option<JobBytes>,
 }
 
-/// A job with all that a node says about it. Unlike [`JobAnswer`], it can get further fields.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// A job. Times are milliseconds since the Unix epoch.
+///
+/// Unlike [`JobAnswer`], it can get further fields.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
+#[schemars(rename = "Job")]
 pub struct JobDetails {
     /// The fields that nodes of all versions send.
     #[serde(flatten)]
@@ -91,20 +96,22 @@ pub struct JobDetails {
     pub run_of: Option<JobId>,
 }
 
-/// A [`JobPageAnswer`] with the details of its jobs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// A page of jobs, sorted by state, then by topic, and then in the order of submission.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "JobPage")]
 pub struct JobDetailsPage {
     /// The jobs.
     pub jobs: Vec<JobDetails>,
-    /// The `after` of the next page; none if this is the last one.
+    /// The `after` of the next page, or null on the last one. Even an empty page may have a next one.
     pub next: Option<String>,
     /// Live nodes that have not answered.
     pub unanswered: Vec<NodeId>,
 }
 
 /// The name of a schedule, with either an interval or a cron expression.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
+#[schemars(inline)]
 pub struct JobScheduleAnswer {
     /// Its name.
     pub name: String,
@@ -120,8 +127,9 @@ pub struct JobScheduleAnswer {
 }
 
 /// The outcome of cancelling, retrying or deleting many jobs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
+#[schemars(rename = "JobChanges")]
 pub struct JobChangesAnswer {
     /// The number of jobs that were changed, or that a dry run would have changed.
     pub count: u64,
@@ -132,24 +140,25 @@ pub struct JobChangesAnswer {
     pub unanswered: Vec<NodeId>,
 }
 
-/// The submitter of a job, as its node vouches for it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// The submitter of a job or the publisher of a message, as its node vouches for it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Sender")]
 pub struct JobSender {
-    /// The identity that the submitter has proved, or `unverified`.
+    /// The identity that the sender has proved, or `unverified`.
     pub identity: String,
     /// The role of that identity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<String>,
-    /// The name that the submitter gave itself. It proves nothing.
+    /// The name that the sender gave itself. It proves nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<AgentName>,
-    /// The submitter's node.
+    /// The sender's node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
 }
 
 /// A payload or a result.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum JobBytes {
     /// Bytes that are UTF-8.
@@ -173,7 +182,8 @@ pub struct JobPageAnswer {
 }
 
 /// The topics that have jobs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "JobTopics")]
 pub struct JobTopicsAnswer {
     /// Up to 1,000 topics, sorted by name.
     pub topics: Vec<JobTopicAnswer>,
@@ -184,8 +194,9 @@ pub struct JobTopicsAnswer {
 }
 
 /// The number of workers for a topic, and of its jobs in each state.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[expect(missing_docs, reason = "the fields are named after the states")]
+#[schemars(inline)]
 pub struct JobTopicAnswer {
     pub topic: Topic,
     pub workers: usize,

@@ -3,28 +3,30 @@
 use std::fmt;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::{AgentName, Pattern};
 
 /// The request that attaches an MCP agent. The agent lives as long as the response.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AttachRequest {
-    /// The agent's name.
+    /// The agent's name: up to 64 bytes of letters, digits, `-` and `_`.
     pub name: McpAgentName,
     /// Whether the agent was attached before, and so may have missed messages.
     #[serde(default)]
     pub resumed: bool,
-    /// The identities whose waiting jobs are announced.
+    /// Up to 256 identities whose waiting jobs are announced.
     #[serde(default)]
     pub wake_for: Vec<String>,
-    /// The topics whose waiting jobs are announced, besides the agent's mail.
+    /// Up to 16 topics whose waiting jobs are announced, besides the agent's mail.
     #[serde(default)]
     pub jobs: Vec<Pattern>,
 }
 
 /// An [`AttachRequest`] for one of the sessions that may share a name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
+#[schemars(inline)]
 pub struct SessionAttachRequest {
     /// The agent.
     #[serde(flatten)]
@@ -69,8 +71,9 @@ impl AttachEvent {
 }
 
 /// The name of an attached agent, which is also one part of its topics.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
+#[schemars(inline)]
 pub struct McpAgentName(AgentName);
 
 /// A text is not the name of an attached agent.

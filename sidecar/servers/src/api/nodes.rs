@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::gateway::ClientAddr;
 use tidings::monitoring::LinkInfo;
@@ -18,7 +19,8 @@ pub struct Owner {
 }
 
 /// A node of the cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Node")]
 pub struct NodeAnswer {
     /// The node's name.
     pub node: NodeId,
@@ -47,7 +49,8 @@ pub struct NodeAnswer {
 }
 
 /// The link between the answering node and one of its peers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Link")]
 pub struct LinkAnswer {
     /// Whether the link is up. If not, it is being dialled.
     pub up: bool,
@@ -83,7 +86,8 @@ pub struct LinkAnswer {
 }
 
 /// The lack of a link to a live peer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct MissingLinkAnswer {
     /// For how many seconds nothing has got to the peer.
     pub seconds: u64,
@@ -92,9 +96,10 @@ pub struct MissingLinkAnswer {
 }
 
 /// The answer of a node that is ready for clients.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReadyAnswer {
     /// Always `ready`.
+    #[schemars(extend("const" = "ready"))]
     pub status: String,
     /// Whether the node has seeds, but no live peer.
     pub alone: bool,

@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::view::Incarnation;
 use tidings::{NodeId, Scope, Topic};
@@ -9,8 +10,9 @@ use super::checkup::{AuthorityAnswer, LimitAnswer, RenewalAnswer};
 
 /// The nodes, links and busiest topics of the cluster at one moment, as far as the caller may see
 /// them. Rates are means over the last five seconds.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
+#[schemars(rename = "Overview")]
 pub struct OverviewAnswer {
     /// The time on the answering node, in milliseconds since the Unix epoch.
     pub unix_ms: u64,
@@ -31,7 +33,7 @@ pub struct OverviewAnswer {
 }
 
 /// A node in an overview.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct NodeOverview {
     /// The node's name.
@@ -40,7 +42,7 @@ pub struct NodeOverview {
     pub incarnation: Incarnation,
     /// The address for its peers, or `None` for a node that runs alone.
     pub addr: Option<SocketAddr>,
-    /// Its state in the view of the answering node.
+    /// `unreachable` means that the node has crashed or is behind a partition.
     pub state: NodeState,
     /// Whether the overview includes its links and its messages.
     pub reported: bool,
@@ -49,9 +51,10 @@ pub struct NodeOverview {
 }
 
 /// The state of a node in the view of another one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
+#[schemars(inline)]
 pub enum NodeState {
     /// The node is up.
     Live,
@@ -64,7 +67,7 @@ pub enum NodeState {
 }
 
 /// The figures that a node reports about itself.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct NodeMetrics {
     /// The version of its program.
@@ -75,9 +78,9 @@ pub struct NodeMetrics {
     pub clients: usize,
     /// The bytes that wait for its subscribers and links.
     pub waiting_bytes: usize,
-    /// The messages published on it.
+    /// Messages published on it per second.
     pub published_per_s: f64,
-    /// The messages that its subscribers receive.
+    /// Messages delivered to its subscribers per second.
     pub delivered_per_s: f64,
     /// The messages that it has lost since it started, by reason. Reasons without losses are absent.
     pub dropped: BTreeMap<String, u64>,
@@ -96,7 +99,7 @@ pub struct NodeMetrics {
 }
 
 /// One direction of a link.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct LinkOverview {
     /// The node that sends, and that has reported the link.
@@ -108,10 +111,10 @@ pub struct LinkOverview {
     /// `TCP`, or `via` and the name of a relay, if the link is up and not direct.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detour: Option<String>,
-    /// For how many seconds the link has been missing although `to` is live, from five on.
+    /// For how many seconds the link has been missing although `to` is live. Present from five seconds on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_s: Option<u64>,
-    /// The messages sent, or `None` if the caller may not see metrics.
+    /// Messages sent per second. Null if the caller may not see metrics.
     pub sent_per_s: Option<f64>,
     /// The bytes that wait to be sent.
     pub queued_bytes: usize,
@@ -122,7 +125,7 @@ pub struct LinkOverview {
 }
 
 /// The messages published on a topic, on all nodes that have reported.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct TopicRate {
     /// The topic's scope.

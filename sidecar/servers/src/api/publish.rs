@@ -1,9 +1,11 @@
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::assured::{Outcome, Outcomes, WaitFor};
 use tidings::{AgentName, MemberId, NodeId, Receipt};
 
 /// The immediate result of publishing a message, on the node that took it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Receipt")]
 pub struct ReceiptAnswer {
     /// The number of subscriptions on this node that took the message.
     pub local: usize,
@@ -18,18 +20,21 @@ pub struct ReceiptAnswer {
 }
 
 /// The result of publishing an assured message.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Outcomes")]
 pub struct AssuredAnswer {
-    /// Whether every member reached the state that the publisher waits for.
+    /// Whether every member reached the state in `wait_for`. Also true if the topic has no members.
     pub complete: bool,
-    /// The state that the publisher waits for.
+    /// The state that the publisher of an assured message waits for. `taken`: the message is in the
+    /// member's mailbox. `acknowledged`: the subscriber has confirmed it.
     pub wait_for: WaitFor,
     /// The outcome for each member.
     pub members: Vec<OutcomeAnswer>,
 }
 
 /// The outcome of an assured message for one member.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct OutcomeAnswer {
     /// The member's node.
     pub node: NodeId,
@@ -37,7 +42,10 @@ pub struct OutcomeAnswer {
     pub member: MemberId,
     /// The name that its agent gave itself, if any.
     pub agent: Option<AgentName>,
-    /// The outcome.
+    /// `taken`: the message is in the member's mailbox. `acknowledged`: the subscriber confirmed it.
+    /// `refused`: the mailbox was full, or the subscriber may not receive this topic. `left`: the member
+    /// had unsubscribed. `died`: its session ended first. `node-lost`: its node left or went down.
+    /// `timed-out`: nothing was known in time. After the last two, the member may still have the message.
     pub outcome: Outcome,
 }
 

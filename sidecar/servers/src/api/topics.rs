@@ -1,3 +1,4 @@
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidings::topics::{Schema, SchemaError, TopicInfo};
@@ -5,13 +6,15 @@ use tidings::view::{TopicSummary, View};
 use tidings::{AgentName, Member, MemberId, Metadata, NodeId, Pattern, QueueGroup, Scope, Topic};
 
 /// A topic or pattern that has members or a description.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Topic")]
 pub struct TopicAnswer {
     /// The topic's scope.
     pub scope: Scope,
     /// The topic or pattern.
     pub topic: Pattern,
-    /// The number of members in the cluster.
+    /// Subscriptions to exactly this topic or pattern in the whole cluster. Other patterns that match it do
+    /// not count.
     pub members: usize,
     /// The number of members on the answering node.
     pub local: usize,
@@ -21,7 +24,7 @@ pub struct TopicAnswer {
 }
 
 /// The description of a topic.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TopicDescription {
     /// The description itself.
     #[serde(flatten)]
@@ -37,23 +40,27 @@ pub struct TopicDescription {
 
 /// A new description for a topic. It replaces the old
 /// one as a whole, so a missing field is cleared.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(rename = "NewTopicDescription")]
 pub struct DescribeRequest {
-    /// A description of the topic, in words.
+    /// The purpose of the topic, in 1 to 1,024 bytes.
     pub description: Option<String>,
-    /// The media type of the payloads, such as `application/json`.
+    /// The media type of the payloads, in 1 to 256 bytes.
     pub content_type: Option<String>,
-    /// The person or team to ask.
+    /// The person or team to ask, in 1 to 256 bytes.
     pub owner: Option<String>,
-    /// A reference to a document that describes the payloads.
+    /// A URL or name of a document that describes the payloads, in 1 to 256 bytes. If it is the
+    /// `json_schema_digest` of another topic, that topic's JSON Schema applies here too.
     pub schema: Option<String>,
-    /// A JSON Schema for the payloads, as JSON or as a string of JSON.
+    /// A JSON Schema of up to 16 KiB, as JSON or as a string of JSON. Every node then refuses to publish a
+    /// payload that does not match it.
     pub json_schema: Option<Value>,
 }
 
 /// A member: one subscription to a topic.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Member")]
 pub struct MemberAnswer {
     /// The member's node.
     pub node: NodeId,
@@ -70,7 +77,7 @@ pub struct MemberAnswer {
 }
 
 /// A member in a list of members.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ListedMember {
     /// The member itself.
     #[serde(flatten)]

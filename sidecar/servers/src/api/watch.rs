@@ -1,3 +1,4 @@
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::view::{Event, Incarnation, NodeRun, NodeSummary};
 use tidings::{MemberId, NodeId, Pattern, Scope};
@@ -9,10 +10,12 @@ use super::topics::MemberAnswer;
 ///
 /// For server-sent events, the JSON is the event's data,
 /// and its field `event` is also the event's name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "event", rename_all = "kebab-case")]
+#[schemars(rename = "WatchEvent")]
 pub enum WatchAnswer {
     /// The present state. All parts show the same moment, and no other event comes between them.
+    #[schemars(title = "SnapshotEvent")]
     Snapshot {
         /// All live nodes in the first part. Empty in the others.
         nodes: Vec<LiveNode>,
@@ -21,10 +24,12 @@ pub enum WatchAnswer {
         /// Whether another part follows.
         more: bool,
     },
-    /// A node is up. Its members follow as [`Joined`](Self::Joined).
+    /// A node is up. Its members follow as [`joined`](Self::Joined).
+    #[schemars(title = "NodeUpEvent")]
     NodeUp(LiveNode),
     /// A node is down, or this incarnation of it has ended.
-    /// [`Left`](Self::Left) was sent for each of its members before.
+    /// [`left`](Self::Left) was sent for each of its members before.
+    #[schemars(title = "NodeDownEvent")]
     NodeDown {
         /// The node's name.
         node: NodeId,
@@ -34,10 +39,16 @@ pub enum WatchAnswer {
         left: bool,
     },
     /// A member joined.
+    #[schemars(title = "MemberEvent")]
     Joined(MembershipAnswer),
     /// A member's metadata or agent name changed.
+    #[schemars(
+        title = "MemberEvent",
+        description = "A member has joined, or its metadata or agent name has changed."
+    )]
     Updated(MembershipAnswer),
     /// A member left.
+    #[schemars(title = "LeftEvent")]
     Left {
         /// The member's scope.
         scope: Scope,
@@ -49,6 +60,7 @@ pub enum WatchAnswer {
         member: MemberId,
     },
     /// Messages from one node to another were lost.
+    #[schemars(title = "GapEvent")]
     Gap {
         /// The node that published them.
         from: NodeId,
@@ -60,7 +72,8 @@ pub enum WatchAnswer {
 }
 
 /// A live node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct LiveNode {
     /// The node's name.
     pub node: NodeId,
@@ -69,7 +82,8 @@ pub struct LiveNode {
 }
 
 /// A membership: one subscription to a topic or pattern.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Membership")]
 pub struct MembershipAnswer {
     /// The member's scope.
     pub scope: Scope,

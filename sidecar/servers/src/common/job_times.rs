@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::Headers;
 use tidings::jobs::{Due, RetryDelay, Schedule, SubmitOptions};
@@ -19,13 +20,22 @@ const CRON: &str = "Tidings-Cron";
 const ZONE: &str = "Tidings-Zone";
 
 /// The times of a job, as its submitter has given them.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 pub(crate) struct JobTimes {
+    /// Delays the job, or the first run of a schedule, by a time such as `90s` or `2d`.
+    #[schemars(with = "Option<String>")]
     pub(crate) after: Option<Delay>,
+    /// Delays it until this time, such as `2030-01-31T08:00:00Z` or `tomorrow 9:00`.
     pub(crate) at: Option<String>,
+    /// Makes the job a schedule, or replaces the schedule of this name.
     pub(crate) name: Option<String>,
+    /// The interval of the schedule, at least 1 s.
+    #[schemars(with = "Option<String>")]
     pub(crate) every: Option<Interval>,
+    /// The cron expression of the schedule.
     pub(crate) cron: Option<String>,
+    /// The IANA time zone of `at` and `cron`.
+    #[schemars(extend("default" = "UTC"))]
     pub(crate) zone: Option<String>,
 }
 

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -57,10 +57,13 @@ async fn run<T: Send + 'static>(
     answer: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, LongAnswerError> {
     // The work keeps its slot even if the caller has gone, because it still uses a thread.
-    let building = spawn_blocking(move || {
-        let _slot = slot;
-        answer()
-    });
+    let (built, building) = oneshot::channel();
+    // The box lets all types of answers share one compiled copy of tokio's task.
+    spawn_blocking::<Box<dyn FnOnce() + Send>, ()>(Box::new(move || {
+        let answer = answer();
+        drop(slot);
+        let _ = built.send(answer);
+    }));
     building.await.map_err(stopped)
 }
 

@@ -4,13 +4,11 @@
 mod acks;
 mod assured;
 mod gaps;
-mod info;
 mod job_requests;
 mod jobs;
 mod missed_changes;
 mod no_responders;
 mod node_requests;
-mod pages;
 mod pending_requests;
 mod presence;
 mod questions;

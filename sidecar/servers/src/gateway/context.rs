@@ -1,12 +1,13 @@
 use std::sync::Arc;
 
-use tidings::Node;
+use tidings::{Node, Session};
 use tokio::sync::Semaphore;
 
 use super::clients::Clients;
 use super::config::GatewayConfig;
 use super::transport::tls::Tls;
 use crate::common::long_answers::LongAnswerPool;
+use crate::operations::context::Context;
 
 /// Everything that the connections of a gateway share.
 #[derive(Debug)]
@@ -20,4 +21,10 @@ pub(super) struct GatewayContext {
     pub(super) tls: Option<Arc<Tls>>,
     /// One permit for each connection, over all listeners.
     pub(super) slots: Arc<Semaphore>,
+}
+
+impl GatewayContext {
+    pub(super) fn for_operation(&self, session: &Session) -> Context {
+        Context::of_client(&self.node, session, &self.builder)
+    }
 }

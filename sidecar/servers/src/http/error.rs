@@ -8,10 +8,11 @@ use tidings::access::Denied;
 use tidings::errors::BroadcastError;
 use tidings::jobs::JobError;
 
-use crate::api::{ErrorAnswer, JobErrorAnswer};
 use crate::common::long_answers::LongAnswerError;
 use crate::common::long_requests::TooManyLongRequests;
 use crate::common::publishers::PublisherError;
+use crate::common::route::ErrorBody;
+use crate::operations::context::OperationError;
 
 /// An error response.
 #[derive(Debug)]
@@ -105,13 +106,27 @@ impl From<TooManyLongRequests> for Error {
     }
 }
 
+impl From<OperationError> for Error {
+    fn from(error: OperationError) -> Self {
+        match error {
+            OperationError::Invalid(problem) => Self::bad_request(problem),
+            OperationError::Denied(denied) => denied.into(),
+            OperationError::Job(error) => error.into(),
+            OperationError::LongAnswer(error) => error.into(),
+            OperationError::LongRequests(_)
+            | OperationError::SharedSession(_)
+            | OperationError::OwnSession(_) => Self::unavailable(error),
+        }
+    }
+}
+
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        let error = self.problem;
-        let mut response = match self.code.map(str::to_owned) {
-            Some(code) => (self.status, Json(JobErrorAnswer { error, code })).into_response(),
-            None => (self.status, Json(ErrorAnswer { error })).into_response(),
+        let body = ErrorBody {
+            error: self.problem,
+            code: self.code,
         };
+        let mut response = (self.status, Json(body)).into_response();
         if self.status == StatusCode::UNAUTHORIZED {
             let schemes = HeaderValue::from_static(SCHEMES);
             response.headers_mut().insert(WWW_AUTHENTICATE, schemes);

@@ -1,6 +1,6 @@
 //! Extractors that refuse a request with an [`Error`], so that every refusal is JSON.
 
-use axum::body::{Bytes, to_bytes};
+use axum::body::Bytes;
 use axum::extract::{self, FromRequest, FromRequestParts, Request};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
@@ -33,19 +33,6 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Query<T> {
         Ok(Self(
             query.map_err(|e| Error::bad_request(e.body_text()))?.0,
         ))
-    }
-}
-
-/// Refuses a body, so that a destructive request never ignores options that were sent there.
-pub(super) struct NoBody;
-
-impl<S: Send + Sync> FromRequest<S> for NoBody {
-    type Rejection = Error;
-
-    async fn from_request(request: Request, _: &S) -> Result<Self, Error> {
-        let problem = "this request takes no body; put its parameters into the URL";
-        let empty = to_bytes(request.into_body(), 0).await;
-        empty.map(|_| Self).map_err(|_| Error::bad_request(problem))
     }
 }
 

@@ -15,55 +15,134 @@ mod routez;
 mod subsz;
 mod varz;
 
+use axum::Json;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
-use axum::{Json, Router};
+use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Value, json};
 use tidings::errors::BroadcastError;
 
 use self::metrics_format::MetricsFormat;
 use super::error::Error;
+use super::route_table::RouteTable;
 use super::state::HttpState;
 use crate::api::ReadyAnswer;
 use crate::auth::NotAuthenticated;
 use crate::common::caller::Caller;
+use crate::common::route::Route;
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
 struct Readiness {
     #[serde(flatten)]
     ready: ReadyAnswer,
+    /// Present while the store of jobs fails. Messages and workers are not affected, so the node stays
+    /// ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<&'static str>,
 }
 
-pub(super) fn routes() -> Router<HttpState> {
-    Router::new()
-        .route("/varz", get(varz::varz))
-        .route("/connz", get(connz::connz))
-        .route("/subsz", get(subsz::subsz))
-        .route("/subscriptionsz", get(subsz::subsz))
-        .route("/routez", get(routez::routez))
-        .route("/healthz", get(healthz))
-        .route("/livez", get(live))
-        .route("/readyz", get(ready))
-        .route("/metrics", get(metrics))
+#[derive(Serialize, JsonSchema)]
+struct Health {
+    #[schemars(extend("enum" = ["ok", "unavailable"]))]
+    status: &'static str,
+    /// The reason, if the node is unavailable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'static str>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct Liveness {
+    #[schemars(extend("const" = "live"))]
+    status: &'static str,
+}
+
+pub(super) fn add_routes(table: &mut RouteTable) {
+    varz::add_routes(table);
+    connz::add_routes(table);
+    subsz::add_routes(table);
+    routez::add_routes(table);
+
+    let route = Route::new(
+        "GET /livez",
+        "monitoring",
+        "live",
+        "Check that the node runs",
+    )
+    .answers(200, "The node runs.")
+    .json::<Liveness>();
+    table.add(route, live);
+
+    let route = Route::new(
+        "GET /readyz",
+        "monitoring",
+        "ready",
+        "Check that the node is ready for clients",
+    )
+    .answers(
+        200,
+        "The node is ready. It stays ready when it loses its peers.",
+    )
+    .json::<Readiness>()
+    .refuses(
+        503,
+        "The node is still looking for its cluster or fetching kept messages, lacks its \
+             policy or schemas, or is draining or leaving.",
+    );
+    table.add(route, ready);
+
+    let route = Route::new(
+        "GET /healthz",
+        "monitoring",
+        "health",
+        "Check the node's health, as NATS tools do",
+    )
+    .answers(
+        200,
+        "The node serves clients, even if it is still looking for peers.",
+    )
+    .json::<Health>()
+    .answers(503, "The node is draining or leaving.")
+    .json::<Health>();
+    table.add(route, healthz);
+
+    let route = Route::new(
+        "GET /metrics",
+        "monitoring",
+        "getMetrics",
+        "Get the node's metrics",
+    )
+    .answers(
+        200,
+        "The Prometheus text format 0.0.4, or OpenMetrics 1.0.0 if the `Accept` header \
+             prefers it.",
+    )
+    .text("text/plain")
+    .text("application/openmetrics-text");
+    table.add(route, metrics);
 }
 
 /// Whether the node serves clients. It also does so while it looks for peers.
 async fn healthz(State(state): State<HttpState>) -> Response {
     let Some(problem) = departure(&state) else {
-        return Json(json!({ "status": "ok" })).into_response();
+        return Json(Health {
+            status: "ok",
+            error: None,
+        })
+        .into_response();
     };
-    let body = Json(json!({ "status": "unavailable", "error": problem }));
+    let body = Json(Health {
+        status: "unavailable",
+        error: Some(problem),
+    });
     (StatusCode::SERVICE_UNAVAILABLE, body).into_response()
 }
 
-async fn live() -> Json<Value> {
-    Json(json!({ "status": "live" }))
+async fn live() -> Json<Liveness> {
+    Json(Liveness { status: "live" })
 }
 
 async fn ready(State(state): State<HttpState>) -> Result<Json<Readiness>, Error> {

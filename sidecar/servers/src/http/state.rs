@@ -9,11 +9,13 @@ use super::feeds::Feeds;
 use super::overview::Overviews;
 use super::process_usage::ProcessUsage;
 use crate::auth::Identities;
+use crate::common::caller::Caller;
 use crate::common::long_answers::LongAnswerPool;
 use crate::common::long_requests::LongRequestSlots;
 use crate::common::publishers::PublisherSessions;
 use crate::gateway::{Clients, Gateway};
 use crate::mcp::Mcp;
+use crate::operations::context::Context;
 use crate::tls::status::CertificateStatus;
 
 /// The state that all requests share.
@@ -45,6 +47,13 @@ pub(super) struct HttpState {
 }
 
 impl HttpState {
+    pub(super) fn for_operation(&self, caller: &Caller) -> Context {
+        let mut context =
+            Context::of_caller(caller, &self.publishers, &self.watchers, &self.builder);
+        context.spans_scopes = true;
+        context
+    }
+
     /// Returns the node's name and incarnation. They take the place of the NATS server's ID.
     pub(super) fn id(&self) -> String {
         format!("{}-{}", self.node.name(), self.node.incarnation())

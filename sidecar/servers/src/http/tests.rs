@@ -50,7 +50,7 @@ async fn openapi_document_has_every_route_and_no_other() {
         .await
         .unwrap();
     assert_eq!(response.headers()["content-type"], "application/json");
-    let document: Value = serde_json::from_slice(&response.bytes().await.unwrap()).unwrap();
+    let document: Value = response.json().await.unwrap();
     let mut described = BTreeSet::new();
     for (path, operations) in document["paths"].as_object().unwrap() {
         let methods = operations.as_object().unwrap().keys();

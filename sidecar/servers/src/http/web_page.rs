@@ -4,7 +4,6 @@
 //! The files hold no data, so everybody may load them. The page gets all that it shows from the
 //! public API, with the credentials that its user enters.
 
-use axum::Router;
 use axum::http::HeaderName;
 use axum::http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
@@ -12,15 +11,40 @@ use axum::http::header::{
 use axum::routing::{MethodRouter, get};
 
 use super::host_policy::PAGE_PATH;
+use super::route_table::RouteTable;
 use super::state::HttpState;
+use crate::common::route::{Route, any_bytes};
 
-pub(super) fn routes() -> Router<HttpState> {
-    let index = file("text/html; charset=utf-8", INDEX);
-    let mut router = Router::new().route(PAGE_PATH, index);
+pub(super) fn add_routes(table: &mut RouteTable) {
+    let route = Route::new("GET /", "dashboard", "getDashboard", "Load the dashboard")
+        .describe(
+            "The dashboard's files hold no data. It reads the routes under `/v1` with the \
+             credentials that its user enters.",
+        )
+        .answers(200, "The HTML of the dashboard.")
+        .text("text/html");
+    table.describe(route);
+
+    let route = Route::new(
+        "GET /page/{file}",
+        "dashboard",
+        "getDashboardFile",
+        "Load a script, style sheet or image of the dashboard",
+    )
+    .parameter::<String>(
+        "file",
+        "The name of the file. Some files are in subfolders, as in `views/topic.js`.",
+    )
+    .answers(200, "The file.")
+    .content("application/octet-stream", any_bytes)
+    .content("*/*", any_bytes)
+    .refuses(404, "The dashboard has no such file.");
+    table.describe(route);
+
+    table.serve(PAGE_PATH, file("text/html; charset=utf-8", INDEX));
     for (name, text) in FILES {
-        router = router.route(&format!("/page/{name}"), file(media_type(name), text));
+        table.serve(&format!("/page/{name}"), file(media_type(name), text));
     }
-    router
 }
 
 fn file(media_type: &'static str, text: &'static str) -> MethodRouter<HttpState> {

@@ -24,7 +24,9 @@ use super::format::tool_error::InboxError;
 use super::shared::Shared;
 use crate::common::caller::Caller;
 use crate::common::long_requests::TooManyLongRequests;
-use crate::common::pager::MemberList;
+use crate::operations::cluster::{ListMembers, ListNodes, ListTopics, PageItems};
+use crate::operations::context::OperationError;
+use crate::operations::definition::Request;
 
 /// The resource that a URI names. Topics are in the caller's own scope.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,7 +58,7 @@ pub(super) enum ReadError {
     #[error("cannot read the resource: {0}")]
     TooMany(#[from] TooManyLongRequests),
     #[error(transparent)]
-    Build(#[from] crate::common::long_answers::LongAnswerError),
+    Operation(OperationError),
 }
 
 impl ResourceUri {
@@ -90,7 +92,6 @@ impl ResourceUri {
         caller: &Caller,
         uri: &str,
     ) -> Result<Vec<ResourceContents>, ReadError> {
-        let node = &shared.node;
         match self {
             Self::LastMessage(topic) => {
                 let scope = caller.publish_scope(None)?;
@@ -110,22 +111,32 @@ impl ResourceUri {
                 let (session, _) = caller.open_session(scope)?;
                 Ok(stream_page::read(session.follow(&id, from)?, uri).await?)
             }
-            shown => {
-                let (scope, view) = (caller.readable_scope(None)?, node.view());
-                let uri = uri.to_owned();
-                let build = move || match shown {
-                    Self::Topics => json(&TopicsResult::new(&view, &scope, None, ITEMS_MAX), uri),
-                    Self::Members(pattern) => {
-                        let list = MemberList {
-                            scope,
-                            pattern,
-                            is_matching: false,
-                        };
-                        json(&MembersResult::new(&view, &list, None, ITEMS_MAX), uri)
-                    }
-                    _ => json(&NodesResult::new(&view), uri),
+            Self::Nodes => {
+                let nodes = ListNodes {}.run(&shared.for_operation(caller)).await?;
+                Ok(vec![json(&NodesResult::new(nodes), uri)])
+            }
+            Self::Topics => {
+                let request = ListTopics {
+                    scope: None,
+                    described: false,
+                    limit: PageItems::of::<ITEMS_MAX>(),
+                    after: None,
+                    after_scope: None,
                 };
-                Ok(vec![shared.long_answers.build(build).await?])
+                let page = request.run(&shared.for_operation(caller)).await?;
+                Ok(vec![json(&TopicsResult::from(page), uri)])
+            }
+            Self::Members(topic) => {
+                let request = ListMembers {
+                    topic,
+                    scope: None,
+                    matching: false,
+                    limit: PageItems::of::<ITEMS_MAX>(),
+                    after: None,
+                    wants_total: true,
+                };
+                let page = request.run(&shared.for_operation(caller)).await?;
+                Ok(vec![json(&MembersResult::from(page), uri)])
             }
         }
     }
@@ -161,6 +172,15 @@ impl From<InboxError> for ReadError {
         match error {
             InboxError::Subscribe(SubscribeError::Denied(denied)) => Self::Denied(denied),
             error => Self::LastMessage(error),
+        }
+    }
+}
+
+impl From<OperationError> for ReadError {
+    fn from(error: OperationError) -> Self {
+        match error {
+            OperationError::Denied(denied) => Self::Denied(denied),
+            error => Self::Operation(error),
         }
     }
 }

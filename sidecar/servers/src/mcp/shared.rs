@@ -12,6 +12,7 @@ use crate::common::caller::Caller;
 use crate::common::long_answers::LongAnswerPool;
 use crate::common::long_requests::LongRequestSlots;
 use crate::common::publishers::PublisherSessions;
+use crate::operations::context::Context;
 
 /// The state that all requests share.
 #[derive(Debug)]
@@ -39,6 +40,15 @@ pub(crate) struct AttachedCaller {
 }
 
 impl Shared {
+    pub(super) fn for_operation(&self, caller: &Caller) -> Context {
+        Context::of_caller(
+            caller,
+            &self.publishers,
+            &self.long_requests,
+            &self.long_answers,
+        )
+    }
+
     /// Finds the agent that this caller has attached to this node.
     pub(super) fn find_attached(
         &self,

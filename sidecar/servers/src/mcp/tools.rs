@@ -1,5 +1,6 @@
 //! The tools. This file defines them as models see them, and [`calls`] and [`job_calls`]
-//! implement them. [`attached_tools`] and [`attached_calls`] derive those of an attached agent.
+//! implement them. [`operation_tools`] has those that only translate an operation.
+//! [`attached_tools`] and [`attached_calls`] derive those of an attached agent.
 //!
 //! A tool parses its arguments and calls the library or an inbox. It never decides what the caller
 //! may do.
@@ -9,29 +10,25 @@ pub(super) mod attached_tools;
 pub(super) mod calls;
 mod job_calls;
 mod mail;
+mod operation_tools;
 mod request_call;
 mod tool_schema;
 
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
-use rmcp::model::{JsonObject, Tool, ToolAnnotations};
-use rmcp::schemars::JsonSchema;
+use rmcp::model::Tool;
 
-use super::format::agents::{AgentsArguments, AgentsResult};
+use self::operation_tools::OperationTool;
+use self::tool_schema::{acts, looks, tool};
 use super::format::arguments::{
-    MembersArguments, NodesArguments, PublishArguments, ReceiveArguments, RequestArguments,
-    SubscribeArguments, TopicsArguments, UnsubscribeArguments,
+    PublishArguments, ReceiveArguments, RequestArguments, SubscribeArguments, UnsubscribeArguments,
 };
 use super::format::job_arguments::{
-    ChangeJobArguments, GetJobArguments, ListJobsArguments, ReportJobArguments, SubmitJobArguments,
-    TakeJobArguments,
+    GetJobArguments, ReportJobArguments, SubmitJobArguments, TakeJobArguments,
 };
-use super::format::job_results::{
-    JobResult, ListJobsResult, ReportJobResult, SubmitJobResult, TakeJobResult,
-};
+use super::format::job_results::{JobResult, ReportJobResult, SubmitJobResult, TakeJobResult};
 use super::format::results::{
-    MembersResult, NodesResult, PublishResult, ReceiveResult, RequestResult, SubscribeResult,
-    TopicsResult, UnsubscribeResult,
+    PublishResult, ReceiveResult, RequestResult, SubscribeResult, UnsubscribeResult,
 };
 
 /// Tells models how to use the tools together.
@@ -45,12 +42,7 @@ pub(super) const INSTRUCTIONS: &str = "Agents in a cluster send each other messa
 
 /// The list of tools, which never changes.
 pub(super) static TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
-    let looks = || {
-        let annotations = ToolAnnotations::new().read_only(true).idempotent(true);
-        annotations.open_world(false)
-    };
-    let acts = || ToolAnnotations::new().read_only(false);
-    vec![
+    let messages = [
         tool::<PublishArguments, PublishResult>(
             "publish",
             "Publish a message",
@@ -86,30 +78,8 @@ pub(super) static TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
             "Publishes a message and waits for the first answer to it.",
             acts().destructive(false).idempotent(false).open_world(true),
         ),
-        tool::<AgentsArguments, AgentsResult>(
-            "agents",
-            "List agents",
-            "Lists the agents in the whole cluster, with their identities, their topics and metadata, and the jobs that they work on.",
-            looks(),
-        ),
-        tool::<MembersArguments, MembersResult>(
-            "members",
-            "List subscribers",
-            "Lists the subscribers of a topic, in the whole cluster.",
-            looks(),
-        ),
-        tool::<TopicsArguments, TopicsResult>(
-            "topics",
-            "List topics",
-            "Lists the topics and patterns that have subscribers, in the whole cluster.",
-            looks(),
-        ),
-        tool::<NodesArguments, NodesResult>(
-            "nodes",
-            "List nodes",
-            "Lists the nodes of the cluster.",
-            looks(),
-        ),
+    ];
+    let jobs = [
         tool::<SubmitJobArguments, SubmitJobResult>(
             "submit_job",
             "Submit a job or send mail",
@@ -140,19 +110,12 @@ pub(super) static TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
              A long payload or result comes in parts.",
             looks().open_world(true),
         ),
-        tool::<ListJobsArguments, ListJobsResult>(
-            "list_jobs",
-            "List jobs",
-            "Lists the jobs in the whole cluster with their states, progress and errors. Running and failed jobs come first.",
-            looks(),
-        ),
-        tool::<ChangeJobArguments, JobResult>(
-            "change_job",
-            "Cancel, retry or delete a job",
-            "Cancels or deletes a job or a schedule, or retries one that has failed, has expired or was cancelled.",
-            acts().destructive(true).idempotent(false).open_world(true),
-        ),
-    ]
+    ];
+    let mut tools = messages.to_vec();
+    tools.extend(operation_tools::CLUSTER.iter().map(OperationTool::listed));
+    tools.extend(jobs);
+    tools.extend(operation_tools::JOBS.iter().map(OperationTool::listed));
+    tools
 });
 
 /// The same tools for an attached agent.
@@ -162,21 +125,3 @@ pub(super) static ATTACHED_TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
     let derive = |tool: &Tool| attached_tools::without_handles(tool.clone(), subscribe);
     TOOLS.iter().map(derive).collect()
 });
-
-fn tool<A: JsonSchema + 'static, R: JsonSchema + 'static>(
-    name: &'static str,
-    title: &'static str,
-    description: &'static str,
-    annotations: ToolAnnotations,
-) -> Tool {
-    let mut tool = Tool::new(name, description, JsonObject::new())
-        .with_title(title)
-        .with_input_schema::<A>()
-        .with_output_schema::<R>()
-        .with_annotations(annotations);
-    let output = tool.output_schema.as_mut();
-    for schema in std::iter::once(&mut tool.input_schema).chain(output) {
-        tool_schema::simplify(Arc::make_mut(schema));
-    }
-    tool
-}

@@ -1,11 +1,12 @@
 //! Cancels, retries or deletes one job, or all jobs of a pattern.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use clap::Args;
 use serde_json::json;
 use tidings::Pattern;
 use tidings::jobs::{JobAction, JobId, JobState};
 use tidings_servers::api::{JobChangesAnswer, JobDetails};
+use tidings_servers::operations::jobs::ChangeJobs;
 
 use super::list::state_parser;
 use super::requests::{Requests, request};
@@ -50,8 +51,12 @@ pub(super) async fn change(action: JobAction, args: ChangeArgs) -> anyhow::Resul
             _ => format!("job {id} is {}\n", job.state),
         });
     }
-    let asked = json!({
-        "action": action, "pattern": args.all, "state": args.state, "dry_run": args.dry_run,
+    let asked = json!(ChangeJobs {
+        scope: None,
+        action,
+        topic: args.all.context("name a job, or a pattern with --all")?,
+        state: args.state,
+        dry_run: args.dry_run,
     });
     let changes: JobChangesAnswer = requests.ask(request("change", asked.to_string())?).await?;
     output::write_stdout(match (args.json, args.dry_run) {

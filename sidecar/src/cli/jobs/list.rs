@@ -8,6 +8,7 @@ use serde_json::json;
 use tidings::jobs::JobState;
 use tidings::{NodeId, Pattern};
 use tidings_servers::api::{JobDetails, JobDetailsPage, JobTopicAnswer, JobTopicsAnswer};
+use tidings_servers::operations::jobs::{CountJobs, ListJobs, PageJobs};
 
 use super::requests::{Requests, request};
 use super::show;
@@ -54,8 +55,12 @@ pub(super) async fn list(args: ListArgs) -> anyhow::Result<()> {
     let (mut jobs, mut next, mut unanswered) = (Vec::new(), args.after, BTreeSet::new());
     // A page can be short although more follow.
     loop {
-        let filter = json!({
-            "pattern": args.pattern, "state": args.state, "after": next, "limit": limit - jobs.len(),
+        let filter = json!(ListJobs {
+            scope: None,
+            topic: args.pattern.clone(),
+            state: args.state,
+            limit: Some((limit - jobs.len()).try_into().unwrap_or(PageJobs::MAX)),
+            after: next,
         });
         let page: JobDetailsPage = requests.ask(request("list", filter.to_string())?).await?;
         jobs.extend(page.jobs);
@@ -97,7 +102,11 @@ async fn summarise(
     pattern: Option<Pattern>,
     as_json: bool,
 ) -> anyhow::Result<()> {
-    let filter = json!({ "pattern": pattern }).to_string();
+    let filter = json!(CountJobs {
+        scope: None,
+        topic: pattern
+    })
+    .to_string();
     let summary: JobTopicsAnswer = requests.ask(request("topics", filter)?).await?;
     warn_of_unanswered(&summary.unanswered);
     if as_json {

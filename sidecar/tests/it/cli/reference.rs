@@ -1,6 +1,6 @@
 //! Generates `tidings config example` and `docs/reference/configuration.md` from the doc comments of
 //! the settings, and `docs/reference/cli.md` from the program's help. The program embeds the example,
-//! because its package lacks the other crates.
+//! because its package lacks the other crates. `docs/reference/openapi.json` is what a node serves.
 
 mod commands;
 mod doc_comments;
@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::process::{path, printed};
+use crate::http::HttpServer;
 use tables::{Setting, Shown, Table, defaults, tables};
 
 const UPDATE: &str = "UPDATE_REFERENCE=1 cargo test --workspace --test it reference_is_current";
@@ -26,8 +27,9 @@ const EXAMPLE_HEAD: &str = "\
 # the `#` or `# Example:` before it. `tidings config check --config FILE` prints the result.
 ";
 
-#[test]
-fn reference_is_current() {
+#[tokio::test]
+async fn reference_is_current() {
+    let (_, openapi) = HttpServer::start().await.get("/v1/openapi.json").await;
     let tables = tables();
     let page = fs::read_to_string(in_repository("docs/reference/configuration.md")).unwrap();
     let (written, _) = page.split_once(MARKER).unwrap();
@@ -43,6 +45,7 @@ fn reference_is_current() {
             [EXAMPLE_HEAD, &example].concat(),
         ),
         ("docs/reference/cli.md", commands::page()),
+        ("docs/reference/openapi.json", openapi),
         (rights::PAGE, rights::page()),
     ] {
         if fs::read_to_string(in_repository(file)).unwrap_or_default() != text {

@@ -15,7 +15,7 @@ use super::jobs::{JOB_PREFIX, JobEvents};
 use super::{Client, is_dry_run, reply_to};
 use crate::common::job_times::JobTimes;
 use crate::gateway::protocol::client_error::ClientError;
-use crate::gateway::protocol::op::Publication;
+use crate::gateway::protocol::op::{Publication, SERVICE_PREFIX};
 use crate::gateway::protocol::refusal::{Operation, Refusal};
 use crate::gateway::protocol::reply;
 
@@ -64,8 +64,9 @@ impl Client {
                 Err(problem) => Some(recipient.refuse(invalid(problem))),
             }
         } else {
-            let jobs = self.session.jobs();
-            parts.queries.start(request, payload, recipient, jobs)
+            let context = self.context.for_operation(&self.session);
+            let request = &subject[SERVICE_PREFIX.len()..];
+            parts.queries.start(request, payload, recipient, context)
         };
         if let Some(answer) = answer {
             self.send_job_answer(answer);

@@ -1,5 +1,6 @@
-use std::future::{poll_fn, ready};
+use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -7,18 +8,18 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use serde::Serialize;
 use serde_json::{Value, json};
 use tidings::view::{NodeRun, NotEverywhere, UnconfirmedNode, WatchFilter};
 use tidings::{MemberId, NodeId, Pattern, Session, Topic};
 use tokio::time::Instant;
 
-use super::{missed_changes, pages};
-use crate::api::{AgentPageAnswer, NodeAnswer, WatchAnswer};
-use crate::common::long_answers::LongAnswerPool;
+use super::missed_changes;
+use crate::api::WatchAnswer;
 use crate::common::watch_feed::WatchFeed;
 use crate::gateway::context::GatewayContext;
 use crate::gateway::protocol::op::NO_SERVICE;
+use crate::operations;
+use crate::operations::definition::to_json;
 
 /// A client's requests to the node that are answered later, or repeatedly, on their reply subjects.
 /// The client's other operations go on meanwhile.
@@ -56,7 +57,7 @@ struct PendingRequest {
 enum Kind {
     Subscriber,
     Changed,
-    Page,
+    Operation,
     Stream,
     Watch,
     Gaps,
@@ -99,42 +100,15 @@ impl PendingRequests {
                 let reply = reply()?;
                 let barriers = self.barriers.get_or_insert_default();
                 ensure!(barriers.len() < BARRIERS_MAX, TooManyRequests(BARRIERS_MAX));
-                let answer = |outcome| (reply, text(&everywhere_answer(outcome)));
+                let answer = |outcome| (reply, to_json(&everywhere_answer(outcome)));
                 barriers.push(session.everywhere(limit).map(answer).boxed());
                 return Ok(());
             }
             // Returns the changes at an MCP server.
-            ("mcp", Some("changed")) => {
-                (Kind::Changed, once(missed_changes::ask(payload, session)?))
-            }
-            ("members", Some(topic)) => {
-                let pattern = Pattern::parse(topic)?;
-                let page = pages::members(
-                    node.view(),
-                    scope.clone(),
-                    pattern,
-                    payload,
-                    members.collect(),
-                )?;
-                (Kind::Page, once(build(builder.clone(), page)))
-            }
-            ("topics", None) => {
-                let page = pages::topics(node.view(), scope.clone(), payload)?;
-                (Kind::Page, once(build(builder.clone(), page)))
-            }
-            ("agents", None) => {
-                let filter = pages::agents(scope.clone(), payload)?;
-                let (node, builder) = (node.clone(), builder.clone());
-                let page = async move {
-                    let page = node.agents(filter).await;
-                    build(builder, || json!(AgentPageAnswer::from(page))).await
-                };
-                (Kind::Page, once(page))
-            }
-            ("nodes", None) => {
-                let nodes = json!({ "nodes": NodeAnswer::all(node) });
-                (Kind::Page, once(ready(nodes)))
-            }
+            ("mcp", Some("changed")) => (
+                Kind::Changed,
+                once(missed_changes::ask(payload, session)?.map(|changes| to_json(&changes))),
+            ),
             // Reports the members of a topic and then every change of them, until nobody listens.
             ("watch", Some(topic)) => {
                 let watched = WatchFilter::Topic(scope.clone(), Pattern::parse(topic)?);
@@ -143,7 +117,19 @@ impl PendingRequests {
                 let sees = move || node.may_see(&access, &scope, Some(&scope)).is_ok();
                 (Kind::Watch, watch(watching, sees))
             }
-            _ => bail!(NO_SERVICE),
+            (name, _) => {
+                let mut context = context.for_operation(session);
+                if name == "members" {
+                    context.own_members = Arc::new(members.collect());
+                }
+                let started =
+                    operations::start(request, payload, context).context(NO_SERVICE)??;
+                let answer = started.answer.map(|outcome| {
+                    outcome
+                        .unwrap_or_else(|error| json!({ "error": error.to_string() }).to_string())
+                });
+                (Kind::Operation, once(answer))
+            }
         };
         let target = AnswerTarget::Subject(reply()?);
         self.admit(kind)?;
@@ -252,19 +238,13 @@ impl PendingRequests {
 }
 
 /// Gives a single answer.
-fn once(answer: impl Future<Output: Serialize> + Send + 'static) -> Next {
+fn once(answer: impl Future<Output: ToString> + Send + 'static) -> Next {
     Box::pin(async {
         Step {
-            answers: vec![text(&answer.await)],
+            answers: vec![answer.await.to_string()],
             then: None,
         }
     })
-}
-
-/// Builds a page of a list. If that fails, returns the error as an answer.
-async fn build(builder: LongAnswerPool, page: impl FnOnce() -> Value + Send + 'static) -> Value {
-    let page = builder.build(page).await;
-    page.unwrap_or_else(|error| json!({ "error": error.to_string() }))
 }
 
 /// Reports what a watch finds, again and again, as long as the session may see it.
@@ -276,8 +256,8 @@ fn watch(mut watching: WatchFeed, sees: impl Fn() -> bool + Send + 'static) -> N
         };
         // The heartbeat also shows whether anybody still listens.
         let answers = match events.is_empty() {
-            true => vec![text(&json!({ "event": "alive" }))],
-            false => events.iter().map(text).collect(),
+            true => vec![to_json(&json!({ "event": "alive" }))],
+            false => events.iter().map(to_json).collect(),
         };
         Step {
             answers,
@@ -295,14 +275,10 @@ fn gaps(mut watching: WatchFeed) -> Next {
         let events = events.iter();
         let found = events.filter(|answer| matches!(answer, WatchAnswer::Gap { .. }));
         Step {
-            answers: found.map(text).collect(),
+            answers: found.map(to_json).collect(),
             then: Some(gaps(watching)),
         }
     })
-}
-
-fn text(answer: &impl Serialize) -> String {
-    serde_json::to_string(answer).expect("answers have nothing that JSON cannot hold")
 }
 
 /// Parses the time to wait from the payload, such as `2s`

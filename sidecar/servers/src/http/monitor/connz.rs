@@ -4,28 +4,107 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
+use schemars::JsonSchema;
 use serde::de::IntoDeserializer;
-use serde::{Deserialize, Deserializer};
-use serde_json::{Value, json};
+use serde::{Deserialize, Deserializer, Serialize};
+use tidings::{Pattern, Scope};
 
 use super::format::{ListRange, flag, format_duration, format_time, number};
-use super::subsz::describe_subscription;
+use super::subsz::{NatsSubscription, describe_subscription};
 use crate::common::caller::Caller;
+use crate::common::route::Route;
 use crate::gateway::{Clients, ConnectionSnapshot, Subscription, subscriptions};
 use crate::http::error::Error;
 use crate::http::extract::Query;
+use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
 
-#[derive(Debug, Clone, Copy, Default, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct ConnzQuery {
+struct ConnzQuery {
+    /// The sort key. `stop` and `reason` require `state=closed`.
+    #[schemars(extend("default" = "cid"))]
     sort: Sort,
     #[serde(flatten)]
     range: ListRange,
+    /// The connections to list. `any` and `all` mean the same.
+    #[schemars(extend("default" = "open"))]
     state: Which,
+    /// With `true`, lists up to 1,024 subjects of each connection. With `detail`, also says how many
+    /// messages each subscription has received.
+    #[schemars(with = "String")]
     subs: Listed,
+    /// Lists only the connection with this ID.
     #[serde(deserialize_with = "one")]
     cid: Option<u64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Connz {
+    /// The node's name and incarnation.
+    server_id: String,
+    #[schemars(extend("format" = "date-time"))]
+    now: String,
+    /// Connections in this answer.
+    num_connections: usize,
+    /// Connections that match the query.
+    total: usize,
+    offset: usize,
+    limit: usize,
+    connections: Vec<NatsConnection>,
+}
+
+/// A connection under the field names of the NATS server.
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct NatsConnection {
+    cid: u64,
+    kind: &'static str,
+    r#type: &'static str,
+    ip: String,
+    port: u16,
+    start: String,
+    last_activity: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stop: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rtt: Option<String>,
+    uptime: String,
+    idle: String,
+    pending_bytes: usize,
+    in_msgs: u64,
+    out_msgs: u64,
+    in_bytes: u64,
+    out_bytes: u64,
+    subscriptions: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<Box<str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lang: Option<Box<str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<Box<str>>,
+    /// The client's scope.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    account: Option<Scope>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    subscriptions_list: Option<Vec<Pattern>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    subscriptions_list_detail: Option<Vec<NatsSubscription>>,
+}
+
+pub(super) fn add_routes(table: &mut RouteTable) {
+    let route = Route::new(
+        "GET /connz",
+        "monitoring",
+        "getConnz",
+        "List the connections of NATS clients",
+    )
+    .query::<ConnzQuery>()
+    .answers(200, "The connections.")
+    .json::<Connz>();
+    table.add(route, connz);
 }
 
 fn one<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
@@ -55,8 +134,9 @@ impl<'de> Deserialize<'de> for Listed {
 }
 
 /// The sort key of connections. Unless stated otherwise, the highest value comes first.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(inline)]
 enum Sort {
     /// In the order in which they connected.
     #[default]
@@ -81,8 +161,9 @@ enum Sort {
 }
 
 /// Which connections to list.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(inline, extend("enum" = ["open", "closed", "any", "all"]))]
 enum Which {
     #[default]
     Open,
@@ -92,11 +173,11 @@ enum Which {
 }
 
 /// Lists the connections of clients.
-pub(super) async fn connz(
+async fn connz(
     _: Caller,
     State(state): State<HttpState>,
     Query(query): Query<ConnzQuery>,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<Connz>, Error> {
     let is_of_gone = matches!(query.sort, Sort::Stop | Sort::Reason);
     if is_of_gone && query.state != Which::Closed {
         return Err(Error::bad_request(
@@ -122,23 +203,23 @@ pub(super) async fn connz(
             if let Some(list) = subscriptions.get(&id).map(|list| list.iter()) {
                 if query.subs == Listed::Details {
                     let details = list.map(|one| describe_subscription(id, one));
-                    connection["subscriptions_list_detail"] = details.collect();
+                    connection.subscriptions_list_detail = Some(details.collect());
                 } else {
-                    let subjects = list.map(|one| one.pattern.as_str());
-                    connection["subscriptions_list"] = subjects.collect();
+                    let subjects = list.map(|one| one.pattern.clone());
+                    connection.subscriptions_list = Some(subjects.collect());
                 }
             }
             connection
         });
-        Json(json!({
-            "server_id": state.id(),
-            "now": format_time(now),
-            "num_connections": connections.len(),
-            "total": total,
-            "offset": range.offset,
-            "limit": range.limit,
-            "connections": Value::from_iter(connections),
-        }))
+        Json(Connz {
+            server_id: state.id(),
+            now: format_time(now),
+            num_connections: connections.len(),
+            total,
+            offset: range.offset,
+            limit: range.limit,
+            connections: connections.collect(),
+        })
     };
     Ok(builder.build(answer).await?)
 }
@@ -188,38 +269,36 @@ fn sorted(clients: &Clients, query: &ConnzQuery) -> Vec<ConnectionSnapshot> {
     all
 }
 
-/// Describes a connection. Leaves out fields without a value.
-fn describe(snapshot: ConnectionSnapshot, now: Duration) -> Value {
+fn describe(snapshot: ConnectionSnapshot, now: Duration) -> NatsConnection {
     let end = snapshot.stopped.unwrap_or(now);
-    let mut connection = json!({
-        "cid": snapshot.id,
-        "kind": "Client",
-        "type": "nats",
-        "ip": snapshot.peer.ip().to_canonical().to_string(),
-        "port": snapshot.peer.port(),
-        "start": format_time(snapshot.started),
-        "last_activity": format_time(snapshot.active),
-        "stop": snapshot.stopped.map(format_time),
-        "reason": snapshot.reason,
-        "rtt": snapshot.round_trip.map(|time| format!("{}µs", time.as_micros())),
-        "uptime": format_duration(end.saturating_sub(snapshot.started)),
-        "idle": format_duration(end.saturating_sub(snapshot.active)),
-        "pending_bytes": snapshot.pending_bytes,
-        "in_msgs": snapshot.counts.in_msgs,
-        "out_msgs": snapshot.counts.out_msgs,
-        "in_bytes": snapshot.counts.in_bytes,
-        "out_bytes": snapshot.counts.out_bytes,
-        "subscriptions": snapshot.subscriptions,
-        "name": snapshot.name,
-        "lang": snapshot.lang,
-        "version": snapshot.version,
-        // The client's scope.
-        "account": snapshot.scope.map(|scope| scope.to_string()),
-    });
-    if let Value::Object(fields) = &mut connection {
-        fields.retain(|_, value| !value.is_null());
+    NatsConnection {
+        cid: snapshot.id,
+        kind: "Client",
+        r#type: "nats",
+        ip: snapshot.peer.ip().to_canonical().to_string(),
+        port: snapshot.peer.port(),
+        start: format_time(snapshot.started),
+        last_activity: format_time(snapshot.active),
+        stop: snapshot.stopped.map(format_time),
+        reason: snapshot.reason,
+        rtt: snapshot
+            .round_trip
+            .map(|time| format!("{}µs", time.as_micros())),
+        uptime: format_duration(end.saturating_sub(snapshot.started)),
+        idle: format_duration(end.saturating_sub(snapshot.active)),
+        pending_bytes: snapshot.pending_bytes,
+        in_msgs: snapshot.counts.in_msgs,
+        out_msgs: snapshot.counts.out_msgs,
+        in_bytes: snapshot.counts.in_bytes,
+        out_bytes: snapshot.counts.out_bytes,
+        subscriptions: snapshot.subscriptions,
+        name: snapshot.name,
+        lang: snapshot.lang,
+        version: snapshot.version,
+        account: snapshot.scope,
+        subscriptions_list: None,
+        subscriptions_list_detail: None,
     }
-    connection
 }
 
 /// The maximum number of listed subscriptions of one connection.

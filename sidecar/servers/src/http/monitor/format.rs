@@ -2,6 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 
 /// Formats a point in time, given since the Unix epoch, as RFC 3339.
@@ -22,13 +23,16 @@ pub(super) fn format_duration(time: Duration) -> String {
     }
 }
 
-/// The requested part of a list.
-#[derive(Debug, Clone, Copy, Default, Deserialize)]
+/// `offset` and `limit` select a part of the list.
+#[derive(Debug, Clone, Copy, Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct ListRange {
+    /// The number of items to skip.
     #[serde(deserialize_with = "number")]
     pub(super) offset: usize,
+    /// The maximum number of items. Both 0 and any value above 1,024 mean 1,024.
     #[serde(deserialize_with = "number")]
+    #[schemars(extend("default" = 1024))]
     pub(super) limit: usize,
 }
 

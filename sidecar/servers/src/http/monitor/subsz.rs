@@ -3,66 +3,140 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tidings::{Pattern, QueueGroup};
 
 use super::format::{ListRange, flag, format_time};
 use crate::common::caller::Caller;
+use crate::common::route::Route;
 use crate::gateway::{ConnectionRecord, Subscription, subscriptions};
 use crate::http::error::Error;
 use crate::http::extract::Query;
+use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
 
-#[derive(Debug, Deserialize)]
-pub(super) struct SubszQuery {
+#[derive(Debug, Deserialize, JsonSchema)]
+struct SubszQuery {
     #[serde(flatten)]
     range: ListRange,
+    /// Whether to list the subscriptions.
     #[serde(default, deserialize_with = "flag")]
     subs: bool,
 }
 
+/// Statistics under the field names of the NATS server.
+#[derive(Serialize, JsonSchema)]
+struct Subsz {
+    /// The node's name and incarnation.
+    server_id: String,
+    #[schemars(extend("format" = "date-time"))]
+    now: String,
+    num_subscriptions: usize,
+    num_cache: u64,
+    num_inserts: u64,
+    num_removes: u64,
+    num_matches: u64,
+    cache_hit_rate: f64,
+    max_fanout: u64,
+    avg_fanout: f64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    total: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    offset: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    subscriptions_list: Option<Vec<NatsSubscription>>,
+}
+
+/// A subscription of a NATS client.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct NatsSubscription {
+    subject: Pattern,
+    sid: Box<str>,
+    cid: u64,
+    /// Messages delivered to it.
+    msgs: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    qgroup: Option<QueueGroup>,
+    /// The number of messages after which it ends.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max: Option<u64>,
+    /// The client's scope.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    account: Option<String>,
+}
+
+pub(super) fn add_routes(table: &mut RouteTable) {
+    let route = Route::new(
+        "GET /subsz",
+        "monitoring",
+        "getSubsz",
+        "List the subscriptions of NATS clients",
+    )
+    .query::<SubszQuery>()
+    .answers(
+        200,
+        "The number of subscriptions, and optionally their list.",
+    )
+    .json::<Subsz>();
+    let alias = Route {
+        path: "/subscriptionsz",
+        id: "getSubscriptionsz",
+        summary: "Another name for /subsz",
+        ..route.clone()
+    };
+    table.add(route, subsz);
+    table.add(alias, subsz);
+}
+
 /// Reports the subscriptions of clients.
-pub(super) async fn subsz(
+async fn subsz(
     _: Caller,
     State(state): State<HttpState>,
     Query(query): Query<SubszQuery>,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<Subsz>, Error> {
     let mut answer = summary(&state);
     if query.subs {
         let range = query.range.bounded();
         let asked = subscriptions(parts(&state, range)).await;
-        answer["total"] = answer["num_subscriptions"].clone();
-        answer["offset"] = range.offset.into();
-        answer["limit"] = range.limit.into();
+        answer.total = Some(answer.num_subscriptions);
+        answer.offset = Some(range.offset);
+        answer.limit = Some(range.limit);
         let list = asked.iter().flat_map(|(record, of_client)| {
             of_client.iter().map(|one| {
                 let mut subscription = describe_subscription(record.id, one);
-                subscription["account"] = record.scope().into();
+                subscription.account = record.scope().map(str::to_owned);
                 subscription
             })
         });
-        answer["subscriptions_list"] = list.collect();
+        answer.subscriptions_list = Some(list.collect());
     }
     Ok(Json(answer))
 }
 
-fn summary(state: &HttpState) -> Value {
+fn summary(state: &HttpState) -> Subsz {
     let subscriptions = state.clients.totals().subscriptions;
     let recipients = state.node.stats().broadcast_recipients;
     let broadcasts: u64 = recipients.buckets.iter().map(|(_, count)| count).sum();
     let fanout = recipients.sum / (broadcasts.max(1) as f64);
-    json!({
-        "server_id": state.id(),
-        "now": format_time(state.node.unix_time()),
-        "num_subscriptions": subscriptions,
-        "num_cache": 0,
-        "num_inserts": 0,
-        "num_removes": 0,
-        "num_matches": broadcasts,
-        "cache_hit_rate": 0.0,
-        "max_fanout": 0,
-        "avg_fanout": fanout,
-    })
+    Subsz {
+        server_id: state.id(),
+        now: format_time(state.node.unix_time()),
+        num_subscriptions: subscriptions,
+        num_cache: 0,
+        num_inserts: 0,
+        num_removes: 0,
+        num_matches: broadcasts,
+        cache_hit_rate: 0.0,
+        max_fanout: 0,
+        avg_fanout: fanout,
+        total: None,
+        offset: None,
+        limit: None,
+        subscriptions_list: None,
+    }
 }
 
 /// Returns the part of each client's subscriptions that is in this part of the whole list.
@@ -82,18 +156,14 @@ fn parts(state: &HttpState, range: ListRange) -> Vec<(Arc<ConnectionRecord>, Ran
 }
 
 /// Describes a subscription of the client with this id.
-pub(super) fn describe_subscription(client: u64, subscription: &Subscription) -> Value {
-    let mut description = json!({
-        "subject": subscription.pattern.as_str(),
-        "sid": subscription.sid,
-        "msgs": subscription.delivered,
-        "cid": client,
-    });
-    if let Some(queue) = &subscription.queue {
-        description["qgroup"] = queue.as_str().into();
+pub(super) fn describe_subscription(client: u64, subscription: &Subscription) -> NatsSubscription {
+    NatsSubscription {
+        subject: subscription.pattern.clone(),
+        sid: subscription.sid.clone(),
+        cid: client,
+        msgs: subscription.delivered,
+        qgroup: subscription.queue.clone(),
+        max: subscription.max,
+        account: None,
     }
-    if let Some(max) = subscription.max {
-        description["max"] = max.into();
-    }
-    description
 }

@@ -4,22 +4,68 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+use tidings::NodeId;
 
 use super::format::{format_duration, format_time};
 use crate::common::caller::Caller;
+use crate::common::route::Route;
 use crate::gateway::{GatewayConfig, NATS_VERSION, TlsOffer};
 use crate::http::error::Error;
+use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
 
+/// Settings and statistics under the field names of the NATS server. Only the main fields are listed
+/// here.
+#[derive(Serialize, JsonSchema)]
+struct Varz {
+    /// The node's name and incarnation.
+    server_id: String,
+    #[schemars(extend("format" = "date-time"))]
+    now: String,
+    server_name: NodeId,
+    /// The version of the NATS server whose client protocol the node speaks.
+    version: &'static str,
+    /// The version of Tidings.
+    tidings: &'static str,
+    connections: usize,
+    subscriptions: usize,
+    in_msgs: u64,
+    out_msgs: u64,
+    in_bytes: u64,
+    out_bytes: u64,
+    slow_consumers: u64,
+    routes: u64,
+    mem: u64,
+    cpu: f64,
+    /// Whether the node is draining.
+    lame_duck_mode: bool,
+    #[serde(flatten)]
+    others: Map<String, Value>,
+}
+
+pub(super) fn add_routes(table: &mut RouteTable) {
+    let route = Route::new(
+        "GET /varz",
+        "monitoring",
+        "getVarz",
+        "Get settings and statistics for NATS tools",
+    )
+    .answers(200, "The settings and statistics.")
+    .json::<Varz>();
+    table.add(route, varz);
+}
+
 /// Reports settings and statistics of the node.
-pub(super) async fn varz(_: Caller, State(state): State<HttpState>) -> Result<Json<Value>, Error> {
+async fn varz(_: Caller, State(state): State<HttpState>) -> Result<Json<Varz>, Error> {
     let builder = state.builder.clone();
     Ok(builder.build(move || Json(answer(&state))).await?)
 }
 
 /// The fields have the names of the NATS server. Sections that a node lacks are empty.
-fn answer(state: &HttpState) -> Value {
+fn answer(state: &HttpState) -> Varz {
     let (node, clients) = (&state.node, &state.clients);
     let (gateway, limits) = (clients.config(), &node.config().limits);
     let (started, now) = (node.started_unix(), node.unix_time());
@@ -32,10 +78,6 @@ fn answer(state: &HttpState) -> Value {
         |addr: Option<SocketAddr>| addr.map_or_else(String::new, |addr| addr.ip().to_string());
     let port = |addr: Option<SocketAddr>| addr.map_or(0, |addr| addr.port());
     let settings = json!({
-        "server_id": state.id(),
-        "server_name": node.name().as_str(),
-        "version": NATS_VERSION,
-        "tidings": env!("CARGO_PKG_VERSION"),
         "proto": 1,
         "go": "none",
         "host": host(clients.listens()),
@@ -73,32 +115,39 @@ fn answer(state: &HttpState) -> Value {
     });
     let activity = json!({
         "start": format_time(started),
-        "now": format_time(now),
         "uptime": format_duration(age),
-        "mem": state.usage.memory_bytes(),
         "cores": cores,
         "gomaxprocs": cores,
-        "cpu": state.usage.cpu_percent(age),
-        "connections": clients.connected(),
         "total_connections": totals.connections,
-        "routes": links,
         "remotes": links,
         "leafnodes": 0,
-        "in_msgs": totals.counts.in_msgs,
-        "out_msgs": totals.counts.out_msgs,
-        "in_bytes": totals.counts.in_bytes,
-        "out_bytes": totals.counts.out_bytes,
-        "slow_consumers": totals.slow_consumers,
-        "subscriptions": totals.subscriptions,
-        "lame_duck_mode": clients.is_draining(),
     });
     // One `json!` cannot hold so many fields.
     let parts = [settings, optional, activity].into_iter();
-    parts
+    let others = parts
         .filter_map(|part| part.as_object().cloned())
         .flatten()
         .filter(|(_, value)| !value.is_null())
-        .collect()
+        .collect();
+    Varz {
+        server_id: state.id(),
+        now: format_time(now),
+        server_name: node.name().clone(),
+        version: NATS_VERSION,
+        tidings: env!("CARGO_PKG_VERSION"),
+        connections: clients.connected(),
+        subscriptions: totals.subscriptions,
+        in_msgs: totals.counts.in_msgs,
+        out_msgs: totals.counts.out_msgs,
+        in_bytes: totals.counts.in_bytes,
+        out_bytes: totals.counts.out_bytes,
+        slow_consumers: totals.slow_consumers,
+        routes: links,
+        mem: state.usage.memory_bytes(),
+        cpu: state.usage.cpu_percent(age),
+        lame_duck_mode: clients.is_draining(),
+        others,
+    }
 }
 
 /// Describes the listener for WebSocket alone, if there is one.

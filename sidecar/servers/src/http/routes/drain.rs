@@ -13,17 +13,62 @@ use tokio_util::sync::CancellationToken;
 use super::events;
 use crate::api::{DrainAnswer, DrainJobs, DrainProgress};
 use crate::common::caller::Caller;
+use crate::common::route::Route;
 use crate::http::error::Error;
+use crate::http::route_table::RouteTable;
 use crate::http::server::RemoteAddr;
 use crate::http::state::HttpState;
 
+pub(super) fn add_routes(table: &mut RouteTable) {
+    let route = Route::new(
+        "GET /v1/drain",
+        "node",
+        "getDrain",
+        "Get the progress of draining",
+    )
+    .answers(200, "The progress.")
+    .json::<DrainProgress>();
+    table.add(route, state);
+
+    let route = Route::new("POST /v1/drain", "node", "drain", "Drain the node")
+        .describe(
+            "The node sends its clients and jobs to other nodes, leaves the cluster and exits.",
+        )
+        .answers(202, "Draining begins.")
+        .json::<DrainProgress>()
+        .refuses(
+            403,
+            "The request does not come from a loopback address, comes from a web page, or is not \
+             allowed by the caller's role.",
+        );
+    table.add(route, drain);
+
+    let route = Route::new(
+        "GET /v1/drain/events",
+        "node",
+        "followDrain",
+        "Follow a drain to its end",
+    )
+    .describe(
+        "Open it before you start the drain. Requires a loopback address, and a role with \
+             `operate = true` or `view = \"everything\"`.",
+    )
+    .answers(
+        200,
+        "Twice a second, an event `progress` with the answer of `GET /v1/drain`. The last \
+             one has `\"ended\": true`.",
+    )
+    .event::<DrainProgress>("progress");
+    table.add(route, follow);
+}
+
 /// Reports whether the node drains, and what it still waits for.
-pub(super) async fn state(_: Caller, State(state): State<HttpState>) -> Json<DrainProgress> {
+async fn state(_: Caller, State(state): State<HttpState>) -> Json<DrainProgress> {
     Json(progress(&state, false))
 }
 
 /// Asks that clients and jobs be sent to other nodes and that the node then leave.
-pub(super) async fn drain(
+async fn drain(
     _: Caller,
     State(state): State<HttpState>,
     Extension(remote): Extension<RemoteAddr>,
@@ -37,7 +82,7 @@ pub(super) async fn drain(
 /// gets the final figures, which polling would miss.
 ///
 /// It takes no place among the long requests, because watchers must not be able to prevent a drain.
-pub(super) async fn follow(
+async fn follow(
     _: Caller,
     State(state): State<HttpState>,
     Extension(remote): Extension<RemoteAddr>,

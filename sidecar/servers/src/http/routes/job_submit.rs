@@ -3,52 +3,67 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::State;
+use axum::handler::Handler;
 use axum::http::header::LOCATION;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodRouter, post};
 use axum::{Extension, Json};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::config::{Count, Time};
 use tidings::jobs::JobOptions;
 use tidings::{Message, Scope, Topic};
 
 use super::body;
-use super::jobs::{WaitTime, Waiter};
-use super::page::encoded;
+use super::lists::encoded;
 use super::publish::{check_unreserved, message_headers};
 use crate::api::{JobDetails, JobReceiptAnswer};
 use crate::common::caller::Caller;
 use crate::common::job_options;
 use crate::common::job_times::{JobTimes, SCHEDULE_HAS_NO_END};
+use crate::common::route::Route;
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
+use crate::http::route_table::RouteTable;
 use crate::http::server::Connection;
 use crate::http::state::HttpState;
+use crate::operations::jobs::RequestWait;
 
+type Lifetime = Time<1, { 30 * DAY_MS }>;
 type Parameters = BTreeMap<String, String>;
 
 /// Whether the jobs of a route must have a time.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Start {
+enum Start {
     Any,
     Timed,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 struct SubmitQuery {
+    /// The scope, if it is not your own.
     scope: Option<Scope>,
-    /// How long to wait for the end of the job.
-    wait: Option<WaitTime>,
+    /// Waits this long, up to 10 min, for the job to end. The request then counts as long-lived.
+    wait: Option<RequestWait>,
+    /// Makes a repeated submission harmless: the same key on the same topic from the same identity names
+    /// the first job.
     key: Option<String>,
+    /// The number of nodes that store the job.
+    #[schemars(extend("default" = 2))]
     copies: Option<Count<1, 2>>,
+    /// The number of failed attempts after which the job stays failed.
+    #[schemars(extend("default" = 5))]
     attempts: Option<Count<1, 1_000>>,
+    /// The wait after the first failure, which doubles with each further one. Defaults to 1 s.
     backoff: Option<Time<0, DAY_MS>>,
-    ttl: Option<Time<1, { 30 * DAY_MS }>>,
-    deadline: Option<Time<1, { 30 * DAY_MS }>>,
+    /// How long the job waits for a worker. Defaults to a day.
+    ttl: Option<Lifetime>,
+    /// How long a worker may have the job without reporting progress. Defaults to no limit.
+    deadline: Option<Lifetime>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "JobReceipt")]
 struct SubmitAnswer {
     #[serde(flatten)]
     receipt: JobReceiptAnswer,
@@ -57,8 +72,72 @@ struct SubmitAnswer {
     job: Option<JobDetails>,
 }
 
-pub(super) fn route(start: Start) -> MethodRouter<HttpState> {
-    post(submit).layer(Extension(start))
+pub(super) fn add_routes(table: &mut RouteTable) {
+    let route = Route::new(
+        "POST /v1/topics/{topic}/jobs",
+        "jobs",
+        "submitJob",
+        "Submit a job",
+    )
+    .describe(
+        "Stores the body as a job until one worker has finished it. The job gets the same \
+             headers as a published message. Subscribers of the topic do not get it.",
+    )
+    .query::<SubmitQuery>()
+    .parameter::<Topic>("topic", "The topic, percent-encoded.")
+    .parameter::<String>("Tidings-Key", "Like `key`, which takes precedence.")
+    .parameter::<Count<1, 2>>("Tidings-Copies", "Like `copies`, which takes precedence.")
+    .parameter::<Count<1, 1_000>>(
+        "Tidings-Attempts",
+        "Like `attempts`, which takes precedence.",
+    )
+    .parameter::<Time<0, DAY_MS>>("Tidings-Backoff", "Like `backoff`, which takes precedence.")
+    .parameter::<Lifetime>("Tidings-TTL", "Like `ttl`, which takes precedence.")
+    .parameter::<Lifetime>(
+        "Tidings-Deadline",
+        "Like `deadline`, which takes precedence.",
+    )
+    .takes_bytes("The payload, as any bytes. The node accepts every content type.")
+    .answers(
+        200,
+        "A job with this key was stored before, or a schedule was replaced.",
+    )
+    .json::<SubmitAnswer>()
+    .answers(201, "The job is stored.")
+    .json::<SubmitAnswer>()
+    .header::<String>("Location", "The address of the job.")
+    .refuses(
+        400,
+        "A parameter or header is invalid, the topic takes no jobs, or the payload does not \
+             match the topic's schema.",
+    )
+    .refuses(408, "No part of the body arrived for 10 s.")
+    .refuses(
+        413,
+        "The payload and headers exceed `limits.payload_bytes_max`, or the limit of the \
+             caller's role.",
+    )
+    .refuses(429, "A publish rate is exceeded.")
+    .header::<u64>("Retry-After", "The seconds until the next job is allowed.")
+    .refuses(
+        503,
+        "The node is leaving or busy, or its store has failed. The job may be stored \
+             nevertheless, so repeat the request only with a key.",
+    )
+    .refuses(507, "The node's job store or its disk is full.");
+    let timed = Route {
+        path: "/v1/topics/{topic}/jobs/schedule",
+        id: "scheduleJob",
+        summary: "Submit a delayed or recurring job",
+        ..route.clone()
+    };
+    let timed = timed.query::<JobTimes>().describe(
+        "Like `submitJob`, with at least one of `after`, `at`, `every` and `cron`. Each option \
+         can also be a header, such as `Tidings-After`. A schedule takes neither `key` nor \
+         `wait`.",
+    );
+    table.add(timed, submit.layer(Extension(Start::Timed)));
+    table.add(route, submit.layer(Extension(Start::Any)));
 }
 
 /// Submits the body of the request as a job. Answers when the job is stored, or after the wait.
@@ -93,8 +172,12 @@ async fn submit(
     }
     let scope = caller.publish_scope(query.scope.clone())?;
     // A caller that cannot wait is refused before its job is stored.
-    let waiter = |wait| Waiter::new(&state, &caller, &scope, wait);
-    let waiter = query.wait.map(waiter).transpose()?;
+    let borrow = |_| {
+        state
+            .for_operation(&caller)
+            .jobs_for_long(Some(scope.clone()))
+    };
+    let jobs = query.wait.map(borrow).transpose()?;
     let session = state.publishers.session(&caller, &scope)?;
     let bytes_max = state.node.config().limits.payload_bytes_max.get();
     let (payload, held) = body::read(&connection, session.hold(), body, bytes_max).await?;
@@ -104,9 +187,9 @@ async fn submit(
     // The node now counts the job where it waits for the store.
     drop((held, session));
     let receipt = stored.await?;
-    let job = match waiter {
+    let job = match jobs.zip(query.wait) {
         // The job is stored, so the caller gets its id even if the wait fails.
-        Some(waiter) => waiter.wait(receipt.id).await.ok(),
+        Some((jobs, wait)) => jobs.ended_or_after(receipt.id, wait.get()).await.ok(),
         None => None,
     };
     let status = match receipt.is_duplicate {

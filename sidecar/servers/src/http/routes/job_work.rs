@@ -13,9 +13,10 @@ use axum::response::sse::Event;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, once, unfold};
 use futures::{FutureExt, StreamExt};
-use serde::Deserialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tidings::jobs::{Job, RetryDelay, Worker};
+use tidings::jobs::{Job, JobId, RetryDelay, StopReason, Worker};
 use tidings::{AgentName, Pattern, Scope, SessionOptions};
 use tokio::time::sleep;
 
@@ -23,29 +24,37 @@ use super::body;
 use super::events::{self, HEARTBEAT};
 use crate::api::JobErrorAnswer;
 use crate::common::caller::Caller;
+use crate::common::route::{ErrorBody, Route};
 use crate::http::attempts::WorkerAttempts;
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
+use crate::http::route_table::RouteTable;
 use crate::http::server::Connection;
 use crate::http::state::HttpState;
 use crate::mcp::MessageResult;
 
-#[derive(Debug, Deserialize)]
-pub(super) struct WorkQuery {
+#[derive(Debug, Deserialize, JsonSchema)]
+struct WorkQuery {
+    /// The scope, if it is not your own.
     scope: Option<Scope>,
+    /// How many unanswered jobs the worker may have.
+    #[schemars(extend("default" = 1), range(min = 1, max = 4096))]
     slots: Option<usize>,
+    /// The worker's name in the descriptions of jobs.
     agent: Option<AgentName>,
 }
 
-#[derive(Debug, Deserialize)]
-pub(super) struct ReportQuery {
+#[derive(Debug, Deserialize, JsonSchema)]
+struct ReportQuery {
+    /// For `retry`: how long no worker gets the job, up to 30 days.
     after: Option<RetryDelay>,
 }
 
 /// A worker's report about an attempt.
-#[derive(Debug, Clone, Copy, Deserialize)]
+#[derive(Debug, Clone, Copy, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Report {
+#[schemars(inline)]
+enum Report {
     Done,
     Fail,
     Reject,
@@ -64,9 +73,101 @@ struct WorkerEvents {
     stops: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
 }
 
+/// The worker has started.
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct WorkingEvent {
+    slots: usize,
+}
+
+/// A job for this worker: a message with three more fields.
+#[derive(Serialize, JsonSchema)]
+struct JobEvent {
+    #[serde(flatten)]
+    message: MessageResult,
+    id: JobId,
+    /// The number of this delivery, from 1.
+    attempt: u32,
+    /// Names this attempt in `/v1/attempts`.
+    token: String,
+}
+
+/// The job is no longer this worker's. Stop the work, and then report `release` to free the slot.
+#[derive(Serialize, JsonSchema)]
+struct StopEvent {
+    id: JobId,
+    attempt: u32,
+    token: String,
+    reason: StopReason,
+}
+
+pub(super) fn add_routes(table: &mut RouteTable) {
+    let route = Route::new(
+        "POST /v1/topics/{topic}/workers",
+        "jobs",
+        "workOnJobs",
+        "Work on jobs",
+    )
+    .describe(
+        "The response is a worker. When its connection ends, each unanswered attempt fails, \
+             and its job goes to another worker.",
+    )
+    .query::<WorkQuery>()
+    .parameter::<Pattern>("topic", "The topic or pattern, percent-encoded.")
+    .answers(
+        200,
+        "The event `working`, then `job` and `stop` events. The response ends after an \
+             `error` event.",
+    )
+    .event::<WorkingEvent>("working")
+    .event::<JobEvent>("job")
+    .event::<StopEvent>("stop")
+    .event::<ErrorBody>("error");
+    table.add(route, work);
+
+    let route = Route::new(
+        "POST /v1/attempts/{token}/{report}",
+        "jobs",
+        "reportAttempt",
+        "Answer a job, or report progress",
+    )
+    .describe(
+        "The request must reach the worker's node, with the worker's identity. Every report \
+             except `progress` frees the slot, also when it gets status 409.",
+    )
+    .query::<ReportQuery>()
+    .parameter::<String>("token", "The token in the `job` event.")
+    .parameter::<Report>(
+        "report",
+        "`done` finishes the job. `fail` fails the attempt. `reject` fails the job without a \
+             retry. `release` gives the job back without a failure. `progress` extends its \
+             deadline. `retry` gives it back for the time in `after`.",
+    )
+    .takes_bytes(
+        "The result for `done`. For `fail`, `reject` and `progress`, a text of which the \
+             first 2 KiB are kept.",
+    )
+    .answers(204, "The node has the report.")
+    .refuses(
+        404,
+        "The attempt is answered already, its worker has ended, or the token belongs to \
+             another node or identity.",
+    )
+    .refuses(408, "No part of the body arrived for 10 s.")
+    .refuses(
+        409,
+        "The attempt was stopped, so the report changes nothing.",
+    )
+    .refuses(
+        413,
+        "The body is larger than a payload may be. The worker still has the job.",
+    );
+    table.add(route, report);
+}
+
 /// Starts a worker that lives as long as the response. The method is POST because taking a job
 /// changes it, which web pages must not do.
-pub(super) async fn work(
+async fn work(
     State(state): State<HttpState>,
     Extension(connection): Extension<Arc<Connection>>,
     caller: Caller,
@@ -91,7 +192,7 @@ pub(super) async fn work(
         attempts: WorkerAttempts::new(state.attempts, session),
         stops: FuturesUnordered::new(),
     };
-    let first = event("working", &json!({ "slots": slots }));
+    let first = event("working", &json!(WorkingEvent { slots }));
     let rest = unfold(events, async |mut events| {
         Some((events.next().await?, events))
     });
@@ -99,7 +200,7 @@ pub(super) async fn work(
 }
 
 /// Passes a worker's report on. The body is the result, the error or the text of the progress.
-pub(super) async fn report(
+async fn report(
     State(state): State<HttpState>,
     Extension(connection): Extension<Arc<Connection>>,
     caller: Caller,
@@ -158,15 +259,23 @@ impl WorkerEvents {
 
     fn deliver(&mut self, mut job: Job) -> Event {
         let (id, attempt) = (job.id(), job.attempt());
-        let mut data = json!(MessageResult::new(job.message()));
+        let message = MessageResult::new(job.message());
         drop(job.take_payload());
         let stopped = job.stopped();
         let (token, answered) = self.attempts.add(job);
-        data["id"] = json!(id);
-        data["attempt"] = json!(attempt);
-        data["token"] = json!(token);
+        let data = json!(JobEvent {
+            message,
+            id,
+            attempt,
+            token: token.clone()
+        });
         let stop = stopped.map(move |reason| {
-            let data = json!({ "id": id, "attempt": attempt, "token": token, "reason": reason });
+            let data = json!(StopEvent {
+                id,
+                attempt,
+                token,
+                reason
+            });
             event("stop", &data)
         });
         let stop = answered.run_until_cancelled_owned(stop);

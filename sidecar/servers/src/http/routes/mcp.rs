@@ -8,10 +8,11 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, StatusCode};
 use axum::response::sse::Event;
 use axum::response::{IntoResponse, Response};
+use axum::routing::any;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{once, unfold};
-use serde_json::json;
+use serde_json::{Map, Value, json};
 use tidings::errors::SubscribeError;
 use tokio::time::timeout;
 
@@ -19,18 +20,85 @@ use super::events::{self, HEARTBEAT};
 use super::{body, mcp_batch};
 use crate::api::{AttachEvent, SessionAttachRequest};
 use crate::common::caller::Caller;
+use crate::common::route::Route;
 use crate::http::error::Error;
 use crate::http::extract::{JsonBody, without_byte_order_mark};
+use crate::http::host_policy::MCP_PATH;
+use crate::http::route_table::RouteTable;
 use crate::http::server::{Connection, LongLivedResponse};
 use crate::http::state::HttpState;
 use crate::mcp::{InboxError, body_bytes_max, parsed_bytes};
+
+pub(super) fn add_routes(table: &mut RouteTable) {
+    let route = Route::new(
+        "POST /v1/mcp/agents",
+        "protocols",
+        "attachMcpAgent",
+        "Attach the agent of `tidings mcp serve`",
+    )
+    .describe(
+        "The agent is a member of `agent.NAME` for as long as the response lasts. Requests \
+             to `/mcp` on the same node act as this agent, and get tools without handles, if they \
+             have its inbox in the header `Tidings-Inbox`. A result of `receive` then has a \
+             cursor in `_meta` under `tidings/cursor`, which the next call passes in the header \
+             `Tidings-Cursor`.",
+    )
+    .takes_json::<SessionAttachRequest>("The agent.")
+    .answers(
+        200,
+        "Events whose data is JSON: first `{\"event\": \"attached\", \"inbox\": …}`, and \
+             then `{\"event\": \"waiting\", \"topics\": […]}` whenever new jobs wait.",
+    )
+    .text("text/event-stream");
+    table.add(route, attach);
+
+    let route = Route::new(
+        "POST /mcp",
+        "protocols",
+        "mcp",
+        "Call the node's MCP server",
+    )
+    .describe(
+        "Serves the Model Context Protocol over Streamable HTTP, without sessions. That \
+             protocol defines the headers and bodies, and its own errors need not have the form \
+             `{\"error\": \"…\"}`. The `Accept` header must list both `application/json` and \
+             `text/event-stream`. Other methods get 405.",
+    )
+    .takes_json::<Map<String, Value>>(
+        "A JSON-RPC message. Clients of revision 2025-03-26 may send a list of up to 64 \
+             instead.",
+    )
+    .answers(
+        200,
+        "A JSON-RPC response, or an event stream for a client that listens.",
+    )
+    .json::<Map<String, Value>>()
+    .text("text/event-stream")
+    .answers(202, "The notification was accepted.")
+    .refuses(408, "No part of the body arrived for 10 s.")
+    .refuses(
+        410,
+        "The header `Tidings-Inbox` names an agent that is not attached to this node.",
+    )
+    .refuses(
+        413,
+        "The body is too long, or has more than 20,000 JSON values.",
+    )
+    .answers(
+        "4XX",
+        "The request breaks a rule of MCP or of its transport.",
+    );
+    table.describe(route);
+    // The protocol says how to refuse the other methods.
+    table.serve(MCP_PATH, any(serve));
+}
 
 /// Answers a request of MCP. The answer may take as long as
 /// the caller wants, if a place for waiting callers is free.
 ///
 /// The request's body is bounded by [`Mcp`](crate::mcp::Mcp). A longer one gets status 413, and one
 /// for which the memory budget has no room 503.
-pub(super) async fn serve(
+async fn serve(
     State(state): State<HttpState>,
     Extension(connection): Extension<Arc<Connection>>,
     caller: Caller,
@@ -90,7 +158,7 @@ pub(super) async fn serve(
 }
 
 /// Attaches an agent, which lives as long as the response.
-pub(super) async fn attach(
+async fn attach(
     State(state): State<HttpState>,
     caller: Caller,
     JsonBody(request): JsonBody<SessionAttachRequest>,

@@ -10,7 +10,8 @@ use axum::response::Response;
 use axum::response::sse::Event;
 use futures::StreamExt;
 use futures::stream::{iter, unfold};
-use serde::Deserialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidings::config::Overflow;
 use tidings::errors::SubscribeError;
@@ -21,22 +22,71 @@ use tokio::time::sleep;
 
 use super::events::{self, HEARTBEAT, LAST_EVENT_ID};
 use crate::common::caller::Caller;
+use crate::common::route::{ErrorBody, Route};
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
 use crate::http::feeds::{FeedReader, Feeds};
+use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
 use crate::log::with_cause;
 use crate::mcp::MessageResult;
 
-#[derive(Debug, Deserialize)]
-pub(super) struct MessagesQuery {
+#[derive(Debug, Deserialize, JsonSchema)]
+struct MessagesQuery {
+    /// The scope, if it is not your own.
     scope: Option<Scope>,
-    /// Whether the subscription outlives its connection, so that the caller can continue it.
+    /// With `false`, the subscription ends with its connection and cannot be resumed.
+    #[schemars(extend("default" = true))]
     linger: Option<bool>,
 }
 
+/// The subscription is active.
+#[derive(Serialize, JsonSchema)]
+struct SubscribedEvent {
+    /// Whether all live nodes confirmed the subscription within 2 s.
+    everywhere: bool,
+}
+
+/// Messages are missing at this position.
+#[derive(Serialize, JsonSchema)]
+struct MissedMessagesEvent {
+    /// How many messages the node dropped, or null if it cannot tell.
+    messages: Option<u64>,
+}
+
+pub(super) fn add_routes(table: &mut RouteTable) {
+    let route = Route::new(
+        "GET /v1/topics/{topic}/messages",
+        "messages",
+        "followMessages",
+        "Subscribe and receive messages",
+    )
+    .describe(
+        "The subscription outlives its connection by about 30 s, so that the caller can \
+             resume it with `Last-Event-ID`. A slow caller delays no publisher: when its mailbox \
+             is full, it loses the oldest messages and gets a `missed` event.",
+    )
+    .query::<MessagesQuery>()
+    .parameter::<Pattern>("topic", "The topic or pattern, percent-encoded.")
+    .parameter::<String>(
+        "Last-Event-ID",
+        "Resumes after this event. The node, identity, scope and pattern must be the same as \
+             before. Otherwise a new subscription begins.",
+    )
+    .answers(
+        200,
+        "The event `subscribed`, then `message` and `missed` events. Each has an ID. If a \
+             subscription cannot be resumed without loss, a `missed` event comes first.",
+    )
+    .event::<SubscribedEvent>("subscribed")
+    .event::<MessageResult>("message")
+    .event::<MissedMessagesEvent>("missed")
+    .event::<ErrorBody>("busy");
+    table.add(route, follow);
+}
+
 /// Subscribes, or continues the subscription that `Last-Event-ID` names.
-pub(super) async fn follow(
+async fn follow(
     State(state): State<HttpState>,
     caller: Caller,
     Path(pattern): Path<Pattern>,
@@ -67,10 +117,14 @@ pub(super) async fn follow(
     }
     let mut first = Vec::new();
     if last.is_some_and(|last| last != (reader.feed.id, reader.position)) {
-        first.push(event("missed", &json!({ "messages": null }), &reader));
+        first.push(event(
+            "missed",
+            &json!(MissedMessagesEvent { messages: None }),
+            &reader,
+        ));
     }
     let everywhere = reader.feed.session.everywhere(BARRIER_MAX).await.is_ok();
-    let subscribed = json!({ "everywhere": everywhere });
+    let subscribed = json!(SubscribedEvent { everywhere });
     first.push(event("subscribed", &subscribed, &reader));
     let rest = unfold((reader, state.feeds), async |(mut reader, feeds)| {
         Some((next(&mut reader, &feeds).await?, (reader, feeds)))
@@ -118,7 +172,7 @@ async fn next(reader: &mut FeedReader, feeds: &Feeds) -> Option<Event> {
             None
         }
         delivery = poll_fn(|cx| reader.poll_next(cx)) => Some(match delivery? {
-            InboxItem::Missed(count) => event("missed", &json!({ "messages": count }), reader),
+            InboxItem::Missed(count) => event("missed", &json!(MissedMessagesEvent { messages: Some(count) }), reader),
             InboxItem::Message(message) => {
                 event("message", &json!(MessageResult::new(&message)), reader)
             }

@@ -13,12 +13,33 @@ use super::topic::ScopeQuery;
 use crate::api::OverviewAnswer;
 use crate::common::caller::Caller;
 use crate::common::long_answers::LongAnswerPool;
+use crate::common::route::{ErrorBody, Route};
 use crate::http::error::Error;
 use crate::http::extract::Query;
 use crate::http::overview::Latest;
+use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
 
-pub(super) async fn follow(
+pub(super) fn add_routes(table: &mut RouteTable) {
+    let route = Route::new(
+        "GET /v1/overview",
+        "cluster",
+        "followOverview",
+        "Follow nodes, links and the busiest topics",
+    )
+    .describe(
+        "Serves the data of the dashboard and of `tidings top`. A slow caller skips events. \
+             The scope selects only the topics. A caller that may see everything and names no \
+             scope gets all scopes.",
+    )
+    .query::<ScopeQuery>()
+    .answers(200, "One `overview` event every second.")
+    .event::<OverviewAnswer>("overview")
+    .event::<ErrorBody>("busy");
+    table.add(route, follow);
+}
+
+async fn follow(
     State(state): State<HttpState>,
     caller: Caller,
     Query(ScopeQuery { scope }): Query<ScopeQuery>,

@@ -4,13 +4,14 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderName, StatusCode};
-use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use serde::Deserialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tidings::assured::WaitFor;
 use tidings::config::Time;
 use tidings::errors::BroadcastError;
 use tidings::kept::KeepError;
-use tidings::{BroadcastOptions, Headers, Message, Scope, Topic};
+use tidings::{BroadcastOptions, Headers, MemberId, Message, NodeId, Scope, Topic};
 use tokio::time::timeout;
 
 use super::body;
@@ -18,27 +19,139 @@ use crate::api::{AssuredAnswer, ReceiptAnswer};
 use crate::common::assured_options::{self, ASSURED_HEADER};
 use crate::common::audience;
 use crate::common::caller::Caller;
+use crate::common::route::Route;
 use crate::gateway::SERVICE_PREFIX;
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
+use crate::http::route_table::RouteTable;
 use crate::http::server::{ANSWER_MAX, Connection};
 use crate::http::state::HttpState;
 
-#[derive(Debug, Deserialize)]
-pub(super) struct PublishQuery {
+#[derive(Debug, Deserialize, JsonSchema)]
+struct PublishQuery {
+    /// The scope, if it is not your own.
     scope: Option<Scope>,
+    /// With `local`, only subscribers on this node get the message.
+    #[schemars(with = "Option<Reach>")]
     reach: Option<String>,
+    /// Only subscribers on the named node get the message.
+    #[schemars(with = "Option<NodeId>")]
     node: Option<String>,
+    /// Only this member of the topic gets the message.
+    #[schemars(with = "Option<MemberId>")]
     member: Option<String>,
-    /// How long to wait for the outcome of an assured message.
-    assured: Option<Time<1, 600_000>>,
-    /// The least number of members for an assured message.
+    /// Makes the message assured (acknowledged), and waits this long, from 1 ms to 10 min, for the outcome
+    /// with each member. An assured message always goes to all members. With more than 30 s, the request
+    /// counts as long-lived.
+    assured: Option<AssuredWait>,
+    /// Refuses an assured message if the topic has fewer members. A queue group counts as one.
     min_members: Option<usize>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+#[schemars(inline)]
+enum PublishAnswer {
+    Plain(ReceiptAnswer),
+    Assured(AssuredAnswer),
+}
+
+/// The nodes that get a message.
+#[derive(JsonSchema)]
+#[schemars(inline, with = "String", extend("enum" = ["local", "everywhere"]))]
+struct Reach;
+
+/// The treatment of receivers that are behind.
+#[derive(JsonSchema)]
+#[schemars(inline, with = "String", extend("enum" = ["drop"]))]
+struct Congestion;
+
+type AssuredWait = Time<1, 600_000>;
+
+pub(super) fn add_routes(table: &mut RouteTable) {
+    let route = Route::new(
+        "POST /v1/topics/{topic}",
+        "messages",
+        "publish",
+        "Publish a message",
+    )
+    .describe(
+        "Publishes the body. The headers `Content-Type`, `Content-Encoding`, `traceparent`, \
+             `tracestate` and `Tidings-*` become headers of the message. The node drops the \
+             content type `application/x-www-form-urlencoded`, which curl sends by default, and \
+             headers that claim to name the sender.\n\nIf subscribers or links are behind, the \
+             node delays its answer for up to `limits.publish_wait_max`. After an error status, \
+             nobody has received the message.\n\nUse at most one of `reach`, `node` and `member`. \
+             If the query has one, the three corresponding headers do not choose the receivers.",
+    )
+    .query::<PublishQuery>()
+    .parameter::<Topic>("topic", "The topic, percent-encoded.")
+    .parameter::<Reach>("Tidings-Reach", "Like `reach`.")
+    .parameter::<NodeId>("Tidings-Node", "Like `node`.")
+    .parameter::<MemberId>("Tidings-Member", "Like `member`.")
+    .parameter::<AssuredWait>("Tidings-Assured", "Like `assured`, which takes precedence.")
+    .parameter::<u64>(
+        "Tidings-Min-Members",
+        "Like `min_members`, which takes precedence.",
+    )
+    .parameter::<WaitFor>(
+        "Tidings-Wait-For",
+        "The state to wait for with an assured message. Defaults to `taken`.",
+    )
+    .parameter::<String>(
+        "Tidings-Keep",
+        "Keeps (retains) the message for later subscribers: `true` for a day, or a duration \
+             from 1 ms to 30 days. `clear` removes the topic's kept message. A kept message \
+             cannot be assured or limited to some receivers.",
+    )
+    .parameter::<Congestion>(
+        "Tidings-Congestion",
+        "Drops the message for subscribers and nodes that are behind, instead of delaying \
+             the answer.",
+    )
+    .parameter::<String>("traceparent", "The W3C trace context of the message.")
+    .parameter::<String>("tracestate", "The vendor part of the trace context.")
+    .takes_bytes("The payload, as any bytes. The node accepts every content type.")
+    .answers(
+        200,
+        "The message was published. The answer is a receipt, or the outcomes of an assured \
+             message. Check `complete` in the outcomes, because the status is 200 even if a \
+             member did not get the message.",
+    )
+    .json::<PublishAnswer>()
+    .refuses(
+        400,
+        "A parameter or header is invalid, the topic has a wildcard or begins with \
+             `$TIDINGS.`, or the payload does not match the topic's schema.",
+    )
+    .refuses(
+        404,
+        "The chosen node or member is unknown, or the topic has fewer members than \
+             `min_members`.",
+    )
+    .refuses(408, "No part of the body arrived for 10 s.")
+    .refuses(
+        413,
+        "The payload and headers exceed `limits.payload_bytes_max`, the limit of the \
+             caller's role, or 48 KiB for a kept message.",
+    )
+    .refuses(429, "A publish rate is exceeded.")
+    .header::<u64>(
+        "Retry-After",
+        "The seconds until the next message is allowed.",
+    )
+    .refuses(
+        503,
+        "The node is leaving, is short of memory, lacks its policy or schemas, or has too \
+             many open assured messages, publishers or long-lived requests.",
+    )
+    .refuses(507, "The cluster holds as many kept messages as it may.");
+    table.add(route, publish);
 }
 
 /// Publishes the body of the request. Answers when the next message may follow, or when the outcome
 /// of an assured message is known.
-pub(super) async fn publish(
+async fn publish(
     State(state): State<HttpState>,
     Extension(connection): Extension<Arc<Connection>>,
     caller: Caller,
@@ -46,7 +159,7 @@ pub(super) async fn publish(
     Query(query): Query<PublishQuery>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Error> {
+) -> Result<Json<PublishAnswer>, Error> {
     check_unreserved(&topic)?;
     let headers = message_headers(&headers).map_err(Error::bad_request)?;
     let (reach, node, member) = (&query.reach, &query.node, &query.member);
@@ -85,7 +198,7 @@ pub(super) async fn publish(
         let outcomes = outcomes.map_err(refusal)?;
         // The node now counts the message where it waits.
         drop(held);
-        return Ok(Json(AssuredAnswer::from(outcomes.await)).into_response());
+        return Ok(Json(PublishAnswer::Assured(outcomes.await.into())));
     }
     let options = BroadcastOptions {
         to,
@@ -97,7 +210,7 @@ pub(super) async fn publish(
         // The time limit holds for all subscribers together.
         let _ = timeout(limits.publish_wait_max.get(), session.room()).await;
     }
-    Ok(Json(ReceiptAnswer::from(receipt)).into_response())
+    Ok(Json(PublishAnswer::Plain(receipt.into())))
 }
 
 pub(super) fn check_unreserved(topic: &Topic) -> Result<(), Error> {

@@ -9,7 +9,8 @@ use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt;
 use futures::future::ready;
 use futures::stream::{once, unfold};
-use serde::Deserialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidings::streams::{FollowError, Followed, Following, StreamEnd, StreamId};
 use tidings::{Node, Scope};
@@ -17,20 +18,93 @@ use tokio::time::timeout;
 
 use super::events::{self, HEARTBEAT, LAST_EVENT_ID};
 use crate::common::caller::Caller;
+use crate::common::route::{ErrorBody, Route};
 use crate::http::error::Error;
 use crate::http::extract::{Path, Query};
+use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
 
-#[derive(Debug, Deserialize)]
-pub(super) struct FollowQuery {
+#[derive(Debug, Deserialize, JsonSchema)]
+struct FollowQuery {
+    /// The scope, if it is not your own.
     scope: Option<Scope>,
+    /// The number of chunks to skip.
     #[serde(default)]
     from: u64,
 }
 
+/// Chunks that the writer's node has already discarded.
+#[derive(Serialize, JsonSchema)]
+struct MissedChunksEvent {
+    /// The offset of the first missing chunk.
+    from: u64,
+    /// The offset at which the stream continues.
+    to: u64,
+}
+
+/// The end of a stream.
+#[derive(Serialize, JsonSchema)]
+struct StreamEndEvent {
+    /// `complete`: the writer finished. `failed`: the writer gave up. `aborted`: the writer or its node is
+    /// gone.
+    #[schemars(extend("enum" = ["complete", "failed", "aborted"]))]
+    state: &'static str,
+    /// The offset after the last chunk.
+    offset: u64,
+    /// The writer's reason, if the stream failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+pub(super) fn add_routes(table: &mut RouteTable) {
+    let route = Route::new(
+        "GET /v1/streams/{id}",
+        "streams",
+        "followStream",
+        "Read a stream",
+    )
+    .describe(
+        "Works on any node. The node waits up to 250 ms for the first event, so that it can \
+             report a failure as a status. It reports later failures as `error` events.",
+    )
+    .query::<FollowQuery>()
+    .parameter::<StreamId>("id", "The ID of the stream.")
+    .parameter::<String>(
+        "Last-Event-ID",
+        "Resumes after this event. Takes precedence over `from`.",
+    )
+    .answers(
+        200,
+        "One event for each chunk, then `end`. The ID of a chunk or of a `missed` event is \
+             the offset of the next chunk, and the ID of `end` is `end`. After an `error` event \
+             the response ends, unless the writer's node is merely unreachable. A chunk is plain \
+             text in a `message` event, or base64 in a `binary` event if it is not UTF-8 or has a \
+             carriage return.",
+    )
+    .event::<String>("message")
+    .event::<String>("binary")
+    .event::<MissedChunksEvent>("missed")
+    .event::<StreamEndEvent>("end")
+    .event::<ErrorBody>("error")
+    .event::<ErrorBody>("busy")
+    .answers(
+        204,
+        "`Last-Event-ID` is `end`. This status stops a browser from reconnecting.",
+    )
+    .refuses(
+        404,
+        "The stream does not exist in this scope, or has expired.",
+    )
+    .refuses(
+        501,
+        "The writer's node does not understand the request for the stream.",
+    );
+    table.add(route, follow);
+}
+
 /// Sends the chunks of a stream as server-sent events, and then its end. Starts where the query
 /// says, or where a reconnecting browser left off.
-pub(super) async fn follow(
+async fn follow(
     State(state): State<HttpState>,
     caller: Caller,
     Path(id): Path<String>,
@@ -109,14 +183,19 @@ fn event(followed: &Followed, offset: u64) -> Event {
             Ok(chunk) if !chunk.contains('\r') => Event::default().data(chunk),
             _ => named("binary").data(STANDARD.encode(bytes)),
         },
-        Followed::Missed { from, to } => {
-            named("missed").data(json!({ "from": from, "to": to }).to_string())
+        &Followed::Missed { from, to } => {
+            named("missed").data(json!(MissedChunksEvent { from, to }).to_string())
         }
         Followed::End(end) => {
-            let mut data = json!({ "state": end.name(), "offset": offset });
-            if let StreamEnd::Failed(reason) = end {
-                data["error"] = json!(reason);
-            }
+            let error = match end {
+                StreamEnd::Failed(reason) => Some(reason.to_string()),
+                _ => None,
+            };
+            let data = json!(StreamEndEvent {
+                state: end.name(),
+                offset,
+                error
+            });
             return named("end").data(data.to_string()).id(END);
         }
     };

@@ -9,29 +9,76 @@ use axum::http::header::{CONNECTION, CONTENT_TYPE, LOCATION};
 use axum::response::{IntoResponse, Response};
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
-use serde::Deserialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tidings::streams::{StreamError, StreamWriter};
+use tidings::streams::{StreamError, StreamId, StreamWriter};
 use tidings::{Node, Scope};
 use tokio::time::timeout;
 
 use crate::common::caller::Caller;
+use crate::common::route::Route;
 use crate::common::stream_options;
 use crate::http::error::Error;
 use crate::http::extract::Query;
+use crate::http::route_table::RouteTable;
 use crate::http::server::LongLivedResponse;
 use crate::http::state::HttpState;
 
-#[derive(Debug, Deserialize)]
-pub(super) struct WriteQuery {
+#[derive(Debug, Deserialize, JsonSchema)]
+struct WriteQuery {
+    /// The scope, if it is not your own.
     scope: Option<Scope>,
+    /// Accepts the body only as fast as the stream is read. The stream fails if no reader advances for this
+    /// time, such as `30s`. `true` stands for five minutes.
     wait_for_reader: Option<String>,
+}
+
+/// The result of writing a stream.
+#[derive(Serialize, JsonSchema)]
+struct StreamResult {
+    stream: StreamId,
+    #[schemars(extend("enum" = ["complete", "failed", "aborted"]))]
+    state: &'static str,
+    /// The number of chunks, if the stream is complete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    chunks: Option<u64>,
+    /// The reason, if the stream is not complete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+pub(super) fn add_routes(table: &mut RouteTable) {
+    let route = Route::new(
+        "POST /v1/streams",
+        "streams",
+        "writeStream",
+        "Write a stream",
+    )
+    .describe(
+        "Creates a stream and appends the body as it arrives. The stream is aborted if the \
+             body breaks off or pauses for ten minutes.",
+    )
+    .query::<WriteQuery>()
+    .takes_bytes("The content of the stream, usually with chunked transfer encoding.")
+    .answers(
+        201,
+        "The status and headers arrive at once, so readers can begin while the caller still \
+             writes. The JSON follows after the end of the request's body.",
+    )
+    .json::<StreamResult>()
+    .header::<StreamId>("Tidings-Stream", "The ID of the new stream.")
+    .header::<String>(
+        "Location",
+        "The path from which any node serves the stream.",
+    );
+    table.add(route, write);
 }
 
 /// Begins a stream and pushes the body of the request to it, as it arrives. The head of the answer
 /// names the stream at once. The rest of the answer comes after the end of the body. If the body
 /// breaks off, the stream is aborted.
-pub(super) async fn write(
+async fn write(
     State(state): State<HttpState>,
     caller: Caller,
     Query(query): Query<WriteQuery>,
@@ -55,18 +102,28 @@ pub(super) async fn write(
     let answer = futures::stream::once(async move {
         // The stream needs its session until the end.
         let _held = (session, place);
-        let stream = writer.id().to_string();
+        let stream = writer.id().clone();
         let answer = match upload(&state.node, writer, body.into_data_stream()).await {
-            Ok(chunks) => json!({ "stream": stream, "chunks": chunks, "state": "complete" }),
+            Ok(chunks) => StreamResult {
+                stream,
+                state: "complete",
+                chunks: Some(chunks),
+                error: None,
+            },
             Err(error) => {
                 let state = match error.downcast_ref() {
                     Some(StreamError::NoReader { .. }) => "failed",
                     _ => "aborted",
                 };
-                json!({ "stream": stream, "state": state, "error": error.to_string() })
+                StreamResult {
+                    stream,
+                    state,
+                    chunks: None,
+                    error: Some(error.to_string()),
+                }
             }
         };
-        Ok::<_, Infallible>(Bytes::from(format!("{answer}\n")))
+        Ok::<_, Infallible>(Bytes::from(format!("{}\n", json!(answer))))
     });
     let headers = [
         (CONTENT_TYPE, "application/json".to_owned()),

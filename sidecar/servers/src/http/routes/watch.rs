@@ -5,6 +5,7 @@ use axum::response::Response;
 use axum::response::sse::Event;
 use futures::StreamExt;
 use futures::stream::{iter, unfold};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::view::WatchFilter;
 use tidings::{Pattern, Scope};
@@ -13,21 +14,56 @@ use tokio::time::Instant;
 use super::events::{self, HEARTBEAT};
 use crate::api::WatchAnswer;
 use crate::common::caller::Caller;
+use crate::common::route::{ErrorBody, Route};
 use crate::common::watch_feed::WatchFeed;
 use crate::http::error::Error;
 use crate::http::extract::Query;
+use crate::http::route_table::RouteTable;
 use crate::http::state::HttpState;
 
-#[derive(Debug, Deserialize)]
-pub(super) struct WatchQuery {
+#[derive(Debug, Deserialize, JsonSchema)]
+struct WatchQuery {
+    /// Watches the members of this topic or pattern only, in `scope` or else in the caller's own scope.
     topic: Option<Pattern>,
+    /// Limits the answer to one scope. Without it, a caller that may see everything gets all scopes, and
+    /// any other caller gets its own.
     scope: Option<Scope>,
+    /// Watches nodes only. Cannot be combined with `topic` or `scope`.
     #[serde(default)]
     nodes: bool,
 }
 
+pub(super) fn add_routes(table: &mut RouteTable) {
+    let route = Route::new(
+        "GET /v1/watch",
+        "cluster",
+        "watch",
+        "Watch nodes and members change",
+    )
+    .describe(
+        "The node queues nothing for a watcher. A slow caller gets the net difference since \
+             the last events that it read.",
+    )
+    .query::<WatchQuery>()
+    .answers(
+        200,
+        "One or more `snapshot` events, then one event for each change. The field `event` \
+             repeats the event's name. Events have no IDs: a new connection begins with a new \
+             snapshot.",
+    )
+    .event::<WatchAnswer>("snapshot")
+    .event::<WatchAnswer>("joined")
+    .event::<WatchAnswer>("updated")
+    .event::<WatchAnswer>("left")
+    .event::<WatchAnswer>("node-up")
+    .event::<WatchAnswer>("node-down")
+    .event::<WatchAnswer>("gap")
+    .event::<ErrorBody>("busy");
+    table.add(route, watch);
+}
+
 /// Nothing is queued: the next changes are computed once the caller has taken the last ones.
-pub(super) async fn watch(
+async fn watch(
     State(state): State<HttpState>,
     caller: Caller,
     Query(query): Query<WatchQuery>,

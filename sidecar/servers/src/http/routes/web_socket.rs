@@ -5,16 +5,37 @@ use axum::response::Response;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 
+use crate::common::route::Route;
 use crate::gateway::{Upgrade, WebSocket};
 use crate::http::error::Error;
+use crate::http::route_table::RouteTable;
 use crate::http::stall_timeout::StallTimeout;
 use crate::http::state::HttpState;
 
+pub(super) fn add_routes(table: &mut RouteTable) {
+    let route = Route::new(
+        "GET /nats",
+        "protocols",
+        "connectWebSocket",
+        "Connect a NATS client by WebSocket",
+    )
+    .describe(
+        "Upgrades the connection to WebSocket version 13. The client then speaks the NATS \
+             client protocol, and sends its credentials in `CONNECT`.",
+    )
+    .answers(101, "The connection is now a WebSocket.")
+    .refuses(400, "The request is not a WebSocket upgrade of version 13.")
+    .refuses(
+        403,
+        "The request comes from a web page whose origin is not in `gateway.origins`.",
+    )
+    .refuses(404, "The node has no client gateway.")
+    .refuses(503, "Too many clients are connected.");
+    table.add(route, connect);
+}
+
 /// Lets a client of the gateway connect by WebSocket.
-pub(super) async fn connect(
-    State(state): State<HttpState>,
-    mut request: Request,
-) -> Result<Response, Error> {
+async fn connect(State(state): State<HttpState>, mut request: Request) -> Result<Response, Error> {
     let Some(gateway) = state.gateway else {
         let problem = "this node has no client gateway";
         return Err(Error::new(StatusCode::NOT_FOUND, problem));

@@ -1,28 +1,14 @@
-//! The arguments and the result of the tool `agents`. Models see the comments on the fields as
+//! The result of the tool `agents`. Models see the comments on the fields as
 //! descriptions in its schemas.
 
-use rmcp::schemars::{self, JsonSchema};
-use serde::{Deserialize, Serialize};
+use schemars::JsonSchema;
+use serde::Serialize;
 use tidings::Metadata;
 use tidings::agents::AgentPage;
 
-use super::arguments::items_max;
 use super::result_size::{ITEMS_BYTES_MAX, bytes_of, count_fitting};
 use crate::api::AgentAnswer;
-use crate::common::pager;
-
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct AgentsArguments {
-    /// The scope, if it is not your own.
-    pub(crate) scope: Option<String>,
-    /// The maximum number of agents to return.
-    #[serde(default = "items_max")]
-    #[schemars(range(min = 1, max = 1000))]
-    pub(crate) items_max: usize,
-    /// The `next` of the previous answer, to continue the list.
-    pub(crate) after: Option<String>,
-}
+use crate::operations::cluster::cut_page;
 
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct AgentsResult {
@@ -91,7 +77,7 @@ impl From<AgentPage> for AgentsResult {
         let room = ITEMS_BYTES_MAX.saturating_sub(bytes_of(&unanswered));
         let count = count_fitting(&agents, room);
         let mut next = page.next.map(String::from);
-        if let Some(last) = pager::cut(&mut agents, count) {
+        if let Some(last) = cut_page(&mut agents, count) {
             next = Some(last.id.clone());
             unanswered.retain(|node| *node <= last.node);
         }

@@ -1,12 +1,13 @@
 //! The arguments of the tools. Models see the comments
 //! on the fields as descriptions in the tools' schemas.
 
-use rmcp::schemars::{self, JsonSchema, Schema, SchemaGenerator, json_schema};
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 /// The encoding of a payload.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub(crate) enum Encoding {
     /// Plain text.
     #[default]
@@ -20,6 +21,7 @@ pub(crate) enum Encoding {
 /// A header of a message.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, expecting = "an object with name and value")]
+#[schemars(inline)]
 pub(crate) struct Header {
     /// The header's name, such as `content-type`.
     pub(crate) name: String,
@@ -145,39 +147,6 @@ pub(crate) struct RequestArguments {
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct MembersArguments {
-    /// A topic, to list everybody that receives its messages. Or a pattern,
-    /// to list only those that subscribed to exactly this pattern, unless you set `matching`.
-    pub(crate) topic: String,
-    /// Whether to list everybody that receives the messages of any topic that the pattern matches,
-    /// each with its topic.
-    #[serde(default)]
-    pub(crate) matching: bool,
-    /// The scope of the topic, if it is not your own.
-    pub(crate) scope: Option<String>,
-    /// The maximum number of members to return.
-    #[serde(default = "items_max")]
-    #[schemars(range(min = 1, max = 1000))]
-    pub(crate) items_max: usize,
-    /// The `next` of the previous answer, to continue the list.
-    pub(crate) after: Option<String>,
-}
-
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct TopicsArguments {
-    /// The scope, if it is not your own.
-    pub(crate) scope: Option<String>,
-    /// The maximum number of topics to return.
-    #[serde(default = "items_max")]
-    #[schemars(range(min = 1, max = 1000))]
-    pub(crate) items_max: usize,
-    /// The `next` of the previous answer, to continue the list.
-    pub(crate) after: Option<String>,
-}
-
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
 pub(crate) struct NodesArguments {
     /// The `next` of the previous answer, to continue the list.
     pub(crate) after: Option<String>,
@@ -226,8 +195,4 @@ fn timeout_seconds() -> u64 {
 
 fn messages_max() -> usize {
     50
-}
-
-pub(super) fn items_max() -> usize {
-    100
 }

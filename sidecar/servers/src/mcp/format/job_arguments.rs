@@ -1,9 +1,9 @@
 //! The arguments of the tools for jobs. Models see the comments on the fields as descriptions in the
 //! tools' schemas.
 
-use rmcp::schemars::{self, JsonSchema};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::jobs::{JobId, JobState};
+use tidings::jobs::JobId;
 
 use super::arguments::{Encoding, Header, any_value, payload, wait_seconds};
 
@@ -125,50 +125,4 @@ pub(crate) struct GetJobArguments {
     pub(crate) offset: usize,
     /// The scope of the job, if it is not your own.
     pub(crate) scope: Option<String>,
-}
-
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct ListJobsArguments {
-    /// Lists only the jobs of this topic or pattern.
-    pub(crate) topic: Option<String>,
-    /// Lists only the jobs in this state: `waiting`, `running`, `done`, `failed`, `cancelled` or
-    /// `expired`.
-    #[schemars(with = "Option<String>")]
-    pub(crate) state: Option<JobState>,
-    /// The maximum number of jobs to return.
-    #[serde(default = "jobs_max")]
-    #[schemars(range(min = 1, max = 1000))]
-    pub(crate) items_max: usize,
-    /// The `next` of the previous answer, to continue the list.
-    pub(crate) after: Option<String>,
-    /// The scope, if it is not your own.
-    pub(crate) scope: Option<String>,
-}
-
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct ChangeJobArguments {
-    /// The id of the job.
-    #[schemars(with = "String")]
-    pub(crate) id: JobId,
-    /// `cancel` ends a job that is not done. `retry` lets a job that has failed, has expired or was
-    /// cancelled wait for a worker again. `delete` removes a job for good. For a schedule, they pause,
-    /// resume and remove it.
-    pub(crate) action: Change,
-    /// The scope of the job, if it is not your own.
-    pub(crate) scope: Option<String>,
-}
-
-/// A change of a job's state.
-#[derive(Debug, Clone, Copy, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Change {
-    Cancel,
-    Retry,
-    Delete,
-}
-
-fn jobs_max() -> usize {
-    20
 }

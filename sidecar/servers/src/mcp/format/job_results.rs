@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use rmcp::schemars::{self, JsonSchema};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::jobs::{Job, JobId, JobInfo, JobState};
 use tidings::{Message, Sender, Topic};

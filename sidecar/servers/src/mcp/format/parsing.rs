@@ -8,16 +8,15 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rmcp::model::JsonObject;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
-use tidings::{Headers, MemberId, Message, NodeId, Topic};
+use tidings::{Headers, Message, Topic};
 
 use super::arguments::{Encoding, Header, PublishArguments};
 use super::tool_error::ToolError;
 use crate::gateway::SERVICE_PREFIX;
+use crate::operations::definition;
 
 pub(crate) fn parse_arguments<T: DeserializeOwned>(given: JsonObject) -> Result<T, ToolError> {
-    let parsed = serde_path_to_error::deserialize(Value::Object(given));
-    parsed.map_err(|error| ToolError(format!("Invalid arguments: {error}.")))
+    Ok(definition::parse(given)?)
 }
 
 pub(crate) fn parse_argument<T: FromStr<Err: Display>>(
@@ -46,15 +45,6 @@ pub(crate) fn check_range<N: PartialOrd + Display>(
         return Err(ToolError::argument(argument, problem));
     }
     Ok(())
-}
-
-pub(crate) fn parse_member_cursor(text: &str) -> Result<(NodeId, MemberId), ToolError> {
-    let parts = text.split_once('/');
-    let (node, member) = parts.ok_or_else(|| {
-        ToolError::argument("after", "this is not the `next` of a previous answer")
-    })?;
-    let node = parse_argument("after", node)?;
-    Ok((node, parse_argument("after", member)?))
 }
 
 pub(crate) fn decode_payload(payload: String, encoding: Encoding) -> Result<Vec<u8>, ToolError> {

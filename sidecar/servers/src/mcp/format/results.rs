@@ -3,15 +3,14 @@
 
 use bytes::Bytes;
 use rmcp::model::ResourceContents;
-use rmcp::schemars::{self, JsonSchema};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::view::View;
-use tidings::{MemberId, NodeId, Pattern, Receipt, Scope, Topic};
+use tidings::Receipt;
 
 use super::message_result::MessageResult;
 use super::result_size::{ITEMS_BYTES_MAX, count_fitting};
 use crate::api::ListedMember;
-use crate::common::pager::{self, MemberList};
+use crate::operations::cluster::{MemberPage, NodeList, TopicPage, cut_page};
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct PublishResult {
@@ -206,23 +205,16 @@ impl MembersResult {
     /// Ends the page where it would be too long for the result of a tool.
     pub(crate) fn shortened(mut self) -> Self {
         let count = count_fitting(&self.members, ITEMS_BYTES_MAX);
-        let last = pager::cut(&mut self.members, count);
+        let last = cut_page(&mut self.members, count);
         let next = last.map(|last| format!("{}/{}", last.node, last.member));
         self.next = next.or(self.next);
         self
     }
+}
 
-    /// Lists up to `max` members, beginning after `after`.
-    pub(crate) fn new(
-        view: &View,
-        list: &MemberList,
-        after: Option<(NodeId, MemberId)>,
-        max: usize,
-    ) -> Self {
-        let mut members = list.after(view, after, max + 1);
-        let last = pager::cut(&mut members, max).map(|last| &last.member);
-        let next = last.map(|last| format!("{}/{}", last.node, last.member));
-        let members = members.into_iter();
+impl From<MemberPage> for MembersResult {
+    fn from(page: MemberPage) -> Self {
+        let members = page.members.into_iter().map(|marked| marked.listed);
         let members = members.map(|ListedMember { member, topic }| MemberResult {
             topic: topic.map(|topic| topic.to_string()),
             node: member.node.to_string(),
@@ -233,8 +225,8 @@ impl MembersResult {
         });
         Self {
             members: members.collect(),
-            total: list.total(view),
-            next,
+            total: page.total.unwrap_or_default(),
+            next: page.next.map(|next| next.to_string()),
         }
     }
 }
@@ -245,35 +237,30 @@ impl TopicsResult {
         // `next` repeats a topic, which JSON may make twice as long.
         let longest = self.topics.iter().map(|item| 2 * item.topic.len()).max();
         let count = count_fitting(&self.topics, ITEMS_BYTES_MAX - longest.unwrap_or(0));
-        let last = pager::cut(&mut self.topics, count);
+        let last = cut_page(&mut self.topics, count);
         self.next = last.map(|last| last.topic.clone()).or(self.next);
         self
     }
+}
 
-    /// Lists up to `max` topics of this scope, beginning after `after`.
-    pub(crate) fn new(view: &View, scope: &Scope, after: Option<&Pattern>, max: usize) -> Self {
-        let mut topics = view.topics_in(scope, after, max + 1);
-        let next = pager::cut(&mut topics, max).map(|last| last.pattern.to_string());
-        let topics = topics.into_iter().map(|topic| {
-            let literal = Topic::try_from(&topic.pattern).ok();
-            let record = literal.and_then(|literal| view.topic_info(scope, &literal));
-            TopicResult {
-                topic: topic.pattern.to_string(),
-                members: topic.members,
-                description: record.and_then(|record| record.info.description.clone()),
-            }
+impl From<TopicPage> for TopicsResult {
+    fn from(page: TopicPage) -> Self {
+        let topics = page.topics.into_iter().map(|topic| TopicResult {
+            topic: topic.topic.to_string(),
+            members: topic.members,
+            description: topic.info.and_then(|described| described.info.description),
         });
         Self {
             topics: topics.collect(),
-            next,
+            next: page.next.map(String::from),
         }
     }
 }
 
 impl NodesResult {
-    pub(crate) fn new(view: &View) -> Self {
-        let nodes = view.nodes().into_iter().map(|node| NodeResult {
-            node: node.run.node.to_string(),
+    pub(crate) fn new(list: NodeList) -> Self {
+        let nodes = list.nodes.into_iter().map(|node| NodeResult {
+            node: node.node.to_string(),
             live: node.live,
             is_self: node.is_self,
         });
@@ -288,7 +275,7 @@ impl NodesResult {
         self.nodes.sort_by(|a, b| a.node.cmp(&b.node));
         self.nodes.retain(|item| Some(&*item.node) > after);
         let count = count_fitting(&self.nodes, ITEMS_BYTES_MAX);
-        self.next = pager::cut(&mut self.nodes, count).map(|last| last.node.clone());
+        self.next = cut_page(&mut self.nodes, count).map(|last| last.node.clone());
         self
     }
 }

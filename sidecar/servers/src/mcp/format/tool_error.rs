@@ -12,6 +12,7 @@ use tidings::requests::RequestError;
 use crate::common::long_answers::LongAnswerError;
 use crate::common::long_requests::TooManyLongRequests;
 use crate::common::publishers::PublisherError;
+use crate::operations::context::OperationError;
 
 /// Why an inbox cannot be opened. Nothing has changed.
 #[derive(Debug, thiserror::Error)]
@@ -211,5 +212,21 @@ impl From<PublisherError> for ToolError {
 impl From<LongAnswerError> for ToolError {
     fn from(error: LongAnswerError) -> Self {
         Self(format!("There is no answer: {error}. Try again later."))
+    }
+}
+
+impl From<OperationError> for ToolError {
+    fn from(error: OperationError) -> Self {
+        match error {
+            OperationError::Invalid(problem) => Self(format!("Invalid arguments: {problem}.")),
+            OperationError::Denied(denied) => denied.into(),
+            OperationError::Job(error) => error.into(),
+            OperationError::LongAnswer(error) => error.into(),
+            OperationError::LongRequests(error) => error.into(),
+            OperationError::SharedSession(error) => error.into(),
+            OperationError::OwnSession(error) => Self(format!(
+                "Nothing was done: {error}. Call again with wait_seconds 0, or try again later."
+            )),
+        }
     }
 }

@@ -12,26 +12,21 @@ use rmcp::service::RequestContext;
 use serde::Serialize;
 use serde_json::Value;
 use tidings::access::Operation;
-use tidings::agents::AgentFilter;
 use tidings::monitoring::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
 use tidings::{AgentName, Metadata, Pattern, QueueGroup, Scope, Session, SubscribeOptions};
 use tokio::time::{Instant, interval_at};
 
+use super::operation_tools::{self, ITEMS_MAX};
 use crate::common::caller::Caller;
-use crate::common::pager::MemberList;
-use crate::mcp::format::agents::{AgentsArguments, AgentsResult};
 use crate::mcp::format::arguments::{
-    Header, MembersArguments, NodesArguments, PublishArguments, ReceiveArguments,
-    SubscribeArguments, TopicsArguments, UnsubscribeArguments,
+    Header, PublishArguments, ReceiveArguments, SubscribeArguments, UnsubscribeArguments,
 };
 use crate::mcp::format::json_size::is_too_long;
 use crate::mcp::format::parsing::{
-    build_published, check_range, parse_argument, parse_arguments, parse_member_cursor,
-    parse_optional,
+    build_published, check_range, parse_argument, parse_arguments, parse_optional,
 };
 use crate::mcp::format::results::{
-    MembersResult, NodesResult, PublishResult, ReceiveResult, SubscribeResult, TopicsResult,
-    UnsubscribeResult,
+    PublishResult, ReceiveResult, SubscribeResult, UnsubscribeResult,
 };
 use crate::mcp::format::tool_error::{InboxError, ToolError};
 use crate::mcp::inbox::agent_inbox::{self, AgentInbox};
@@ -88,17 +83,14 @@ impl Call<'_> {
             "receive" => to_value(self.receive(parse_arguments(given)?).await?),
             "unsubscribe" => to_value(self.unsubscribe(parse_arguments(given)?).await?),
             "request" => to_value(self.request(parse_arguments(given)?).await?),
-            "agents" => to_value(self.agents(parse_arguments(given)?).await?),
-            "members" => to_value(self.members(parse_arguments(given)?).await?),
-            "topics" => to_value(self.topics(parse_arguments(given)?).await?),
-            "nodes" => to_value(self.nodes(parse_arguments(given)?)?),
             "submit_job" => to_value(self.submit_job(parse_arguments(given)?).await?),
             "take_job" => to_value(self.take_job(parse_arguments(given)?).await?),
             "report_job" => to_value(self.report_job(parse_arguments(given)?).await?),
             "get_job" => to_value(self.get_job(parse_arguments(given)?).await?),
-            "list_jobs" => to_value(self.list_jobs(parse_arguments(given)?).await?),
-            "change_job" => to_value(self.change_job(parse_arguments(given)?).await?),
-            _ => return Ok(None),
+            _ => {
+                return operation_tools::call(name, given, self.shared.for_operation(self.caller))
+                    .await;
+            }
         };
         Ok(Some(result))
     }
@@ -205,47 +197,6 @@ impl Call<'_> {
         Ok(UnsubscribeResult { ended: true })
     }
 
-    async fn agents(&self, given: AgentsArguments) -> Result<AgentsResult, ToolError> {
-        check_range("items_max", given.items_max, 1..=ITEMS_MAX)?;
-        let filter = AgentFilter {
-            after: parse_optional("after", given.after)?,
-            scope: Some(self.readable_scope(given.scope)?),
-            limit: given.items_max,
-        };
-        Ok(self.shared.node.agents(filter).await.into())
-    }
-
-    async fn members(&self, given: MembersArguments) -> Result<MembersResult, ToolError> {
-        check_range("items_max", given.items_max, 1..=ITEMS_MAX)?;
-        let pattern: Pattern = parse_argument("topic", &given.topic)?;
-        let after = given.after.as_deref().map(parse_member_cursor);
-        let after = after.transpose()?;
-        let list = MemberList {
-            scope: self.readable_scope(given.scope)?,
-            pattern,
-            is_matching: given.matching,
-        };
-        let view = self.shared.node.view();
-        let build = move || MembersResult::new(&view, &list, after, given.items_max).shortened();
-        Ok(self.shared.long_answers.build(build).await?)
-    }
-
-    async fn topics(&self, given: TopicsArguments) -> Result<TopicsResult, ToolError> {
-        check_range("items_max", given.items_max, 1..=ITEMS_MAX)?;
-        let after: Option<Pattern> = parse_optional("after", given.after)?;
-        let scope = self.readable_scope(given.scope)?;
-        let view = self.shared.node.view();
-        let build =
-            move || TopicsResult::new(&view, &scope, after.as_ref(), given.items_max).shortened();
-        Ok(self.shared.long_answers.build(build).await?)
-    }
-
-    fn nodes(&self, given: NodesArguments) -> Result<NodesResult, ToolError> {
-        // Nodes belong to no scope. A caller that may see its own scope may see them.
-        self.caller.readable_scope(None)?;
-        Ok(NodesResult::new(&self.shared.node.view()).page(given.after.as_deref()))
-    }
-
     /// Parses the name that an agent gives itself. The default is the name of its client program.
     pub(super) fn agent_name(&self, given: Option<String>) -> Result<Option<AgentName>, ToolError> {
         let agent = given.as_deref().map(AgentName::parse).transpose();
@@ -267,11 +218,6 @@ impl Call<'_> {
     pub(super) fn publish_scope(&self, named: Option<String>) -> Result<Scope, ToolError> {
         let named = parse_optional("scope", named)?;
         Ok(self.caller.publish_scope(named)?)
-    }
-
-    fn readable_scope(&self, named: Option<String>) -> Result<Scope, ToolError> {
-        let named = parse_optional("scope", named)?;
-        Ok(self.caller.readable_scope(named)?)
     }
 
     pub(super) fn inbox(&self, handle: &str) -> Result<FoundInbox<'_>, ToolError> {
@@ -390,4 +336,3 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) const WAIT_SECONDS_MAX: u64 = 240;
 const CONTEXT_BYTES_MAX: usize = 512;
 const TOPICS_MAX: usize = 100;
-pub(super) const ITEMS_MAX: usize = 1_000;

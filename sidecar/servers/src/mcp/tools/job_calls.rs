@@ -4,25 +4,23 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use tidings::config::Count;
-use tidings::jobs::{Due, JobFilter, JobId, JobInfo, JobOptions, SubmitOptions};
-use tidings::{Pattern, Scope, Session};
+use tidings::jobs::{Due, JobId, JobOptions, SubmitOptions};
+use tidings::{Pattern, Scope};
 use tokio::time::{Instant, sleep};
 
-use super::calls::{Call, FoundInbox, ITEMS_MAX, WAIT_SECONDS_MAX};
+use super::calls::{Call, FoundInbox, WAIT_SECONDS_MAX};
 use crate::common::job_times::{JobTimes, SCHEDULE_HAS_NO_END};
-use crate::common::job_waits;
-use crate::common::long_requests::LongRequestSlot;
 use crate::mcp::format::job_arguments::{
-    Change, ChangeJobArguments, GetJobArguments, ListJobsArguments, ReportJobArguments,
-    SubmitJobArguments, TakeJobArguments,
+    GetJobArguments, ReportJobArguments, SubmitJobArguments, TakeJobArguments,
 };
 use crate::mcp::format::job_results::{
-    JobResult, ListJobsResult, ReportJobResult, SubmitJobResult, TakeJobResult, utc,
+    JobResult, ReportJobResult, SubmitJobResult, TakeJobResult, utc,
 };
 use crate::mcp::format::parsing::{build_message, check_range, parse_argument, parse_optional};
-use crate::mcp::format::result_size::{ITEMS_BYTES_MAX, bytes_of, count_fitting};
 use crate::mcp::format::tool_error::ToolError;
 use crate::mcp::inbox::taken_jobs::{Claim, WAIT_MIN};
+use crate::operations::definition::Request;
+use crate::operations::jobs::{GetJob, RequestWait};
 
 impl Call<'_> {
     pub(super) async fn submit_job(
@@ -35,7 +33,13 @@ impl Call<'_> {
         let message = build_message(&given.topic, given.payload, given.encoding, &given.headers)?;
         let scope = self.publish_scope(given.scope)?;
         // An agent that cannot wait is refused before its job is stored.
-        let waiter = self.waiter(&scope, given.wait_seconds)?;
+        let wait = job_wait(given.wait_seconds)?;
+        let borrow = |_| {
+            self.shared
+                .for_operation(self.caller)
+                .jobs_for_long(Some(scope.clone()))
+        };
+        let jobs = wait.map(borrow).transpose()?;
         let session = self.shared.publishers.session(self.caller, &scope)?;
         let submitter = self.attached_session(&scope).unwrap_or(&session);
         let topic = message.topic.clone();
@@ -54,11 +58,12 @@ impl Call<'_> {
         if options.due.is_some() || options.schedule.is_some() {
             result.due = self.due_time(&scope, receipt.id).await;
         }
-        let Some(waiter) = waiter else {
+        let Some((jobs, wait)) = jobs.zip(wait) else {
             return Ok(result);
         };
         // The job is stored, so the agent gets its id even if the wait fails.
-        let job = self.wait_for_end(waiter, receipt.id).await.ok();
+        let job = self.with_progress(jobs.ended_or_after(receipt.id, wait.get()));
+        let job = job.await.ok().and_then(Result::ok);
         match job.filter(|job| job.state.has_ended()) {
             Some(job) => {
                 result.job = Some(JobResult::with_content(&job, 0));
@@ -182,94 +187,32 @@ impl Call<'_> {
     }
 
     pub(super) async fn get_job(&self, given: GetJobArguments) -> Result<JobResult, ToolError> {
-        let scope = self.publish_scope(given.scope)?;
-        let job = match self.waiter(&scope, given.wait_seconds)? {
-            Some(waiter) => self.wait_for_end(waiter, given.id).await?,
-            None => {
-                let session = self.shared.publishers.session(self.caller, &scope)?;
-                session.jobs().get(given.id).await?
-            }
+        let wait = job_wait(given.wait_seconds)?;
+        let request = GetJob {
+            id: given.id,
+            scope: parse_optional("scope", given.scope)?,
+            wait,
+        };
+        let context = self.shared.for_operation(self.caller);
+        let job = match wait {
+            Some(_) => self.with_progress(request.run(&context)).await??,
+            None => request.run(&context).await?,
         };
         Ok(JobResult::with_content(&job, given.offset))
-    }
-
-    pub(super) async fn list_jobs(
-        &self,
-        given: ListJobsArguments,
-    ) -> Result<ListJobsResult, ToolError> {
-        check_range("items_max", given.items_max, 1..=ITEMS_MAX)?;
-        let mut filter = JobFilter {
-            pattern: parse_optional("topic", given.topic)?,
-            state: given.state,
-            after: given.after,
-            limit: given.items_max,
-        };
-        let scope = self.publish_scope(given.scope)?;
-        let session = self.shared.publishers.session(self.caller, &scope)?;
-        loop {
-            let page = session.jobs().list(filter.clone()).await?;
-            let jobs: Vec<_> = page.jobs.iter().map(JobResult::summary).collect();
-            let room = ITEMS_BYTES_MAX.saturating_sub(bytes_of(&page.next));
-            // Only the library can say where a shorter page ends, so it is asked again.
-            filter.limit = count_fitting(&jobs, room);
-            if filter.limit >= jobs.len() {
-                return Ok(ListJobsResult {
-                    jobs,
-                    next: page.next,
-                    nodes_unanswered: page.unanswered.len(),
-                });
-            }
-        }
-    }
-
-    pub(super) async fn change_job(
-        &self,
-        given: ChangeJobArguments,
-    ) -> Result<JobResult, ToolError> {
-        let scope = self.publish_scope(given.scope)?;
-        let session = self.shared.publishers.session(self.caller, &scope)?;
-        let job = match given.action {
-            Change::Cancel => session.jobs().cancel(given.id).await?,
-            Change::Retry => session.jobs().retry(given.id).await?,
-            Change::Delete => session.jobs().delete(given.id).await?,
-        };
-        Ok(JobResult::summary(&job))
     }
 
     fn job_inbox(&self, handle: &str) -> Result<FoundInbox<'_>, ToolError> {
         self.inbox_or(handle, ToolError::unknown_job_inbox)
     }
-
-    /// Prepares a wait for the end of a job. Returns `None` if the agent does not want to wait.
-    fn waiter(&self, scope: &Scope, seconds: u64) -> Result<Option<Waiter>, ToolError> {
-        check_range("wait_seconds", seconds, 0..=WAIT_SECONDS_MAX)?;
-        if seconds == 0 {
-            return Ok(None);
-        }
-        let place = self.shared.long_requests.acquire(&self.caller.access)?;
-        let (session, _) = self.caller.open_session(scope.clone()).map_err(|error| {
-            ToolError(format!(
-                "Nothing was done: {error}. Call again with wait_seconds 0, or try again later."
-            ))
-        })?;
-        Ok(Some(Waiter {
-            session,
-            wait: Duration::from_secs(seconds),
-            _place: place,
-        }))
-    }
-
-    async fn wait_for_end(&self, waiter: Waiter, id: JobId) -> Result<JobInfo, ToolError> {
-        let waiting = job_waits::ended_or_after(&waiter.session, id, waiter.wait);
-        Ok(self.with_progress(waiting).await??)
-    }
 }
 
-/// Everything that a call needs to wait for the end of a job.
-struct Waiter {
-    session: Session,
-    wait: Duration,
-    _place: LongRequestSlot,
+/// Returns how long to wait for the end of a job, or `None` if the agent does not want to wait.
+fn job_wait(seconds: u64) -> Result<Option<RequestWait>, ToolError> {
+    check_range("wait_seconds", seconds, 0..=WAIT_SECONDS_MAX)?;
+    convert(
+        "wait_seconds",
+        (seconds > 0).then(|| Duration::from_secs(seconds)),
+    )
 }
 
 impl FoundInbox<'_> {

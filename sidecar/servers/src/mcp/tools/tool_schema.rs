@@ -1,10 +1,44 @@
-//! Makes the generated schemas of tools plain, because hosts understand only a part of JSON Schema.
+//! Describes tools with plain schemas, because hosts understand only a part of JSON Schema.
 
-use rmcp::model::JsonObject;
-use serde_json::{Value, json};
+use std::sync::Arc;
+
+use rmcp::model::{JsonObject, Tool, ToolAnnotations};
+use schemars::JsonSchema;
+use serde_json::Value;
+
+use crate::common::json_schema::{make_non_null, make_plain, merge};
+
+/// Describes a tool with the arguments `A` and the result `R`.
+pub(super) fn tool<A: JsonSchema + 'static, R: JsonSchema + 'static>(
+    name: &'static str,
+    title: &'static str,
+    description: &'static str,
+    annotations: ToolAnnotations,
+) -> Tool {
+    let mut tool = Tool::new(name, description, JsonObject::new())
+        .with_title(title)
+        .with_input_schema::<A>()
+        .with_output_schema::<R>()
+        .with_annotations(annotations);
+    let output = tool.output_schema.as_mut();
+    for schema in std::iter::once(&mut tool.input_schema).chain(output) {
+        simplify(Arc::make_mut(schema));
+    }
+    tool
+}
+
+/// The annotations of a tool that changes nothing.
+pub(super) fn looks() -> ToolAnnotations {
+    let annotations = ToolAnnotations::new().read_only(true).idempotent(true);
+    annotations.open_world(false)
+}
+
+pub(super) fn acts() -> ToolAnnotations {
+    ToolAnnotations::new().read_only(false)
+}
 
 /// Puts each definition in the place of its references, and simplifies all parts.
-pub(crate) fn simplify(schema: &mut JsonObject) {
+fn simplify(schema: &mut JsonObject) {
     let definitions = schema.remove("$defs").unwrap_or_default();
     simplify_part(schema, &definitions);
 }
@@ -17,16 +51,9 @@ fn simplify_part(schema: &mut JsonObject, definitions: &Value) {
             &definitions[reference.trim_start_matches("#/$defs/")],
         );
     }
-    if let Some(Value::Array(cases)) = schema.remove("oneOf") {
-        // The only such cases are those of enums without fields.
-        let names: Value = cases.iter().map(|case| case["const"].clone()).collect();
-        merge(schema, &json!({ "type": "string", "enum": names }));
-    }
-    // These are Rust's own number formats, and the line breaks of comments in the code.
+    make_plain(schema);
     schema.remove("format");
-    if let Some(Value::String(text)) = schema.get_mut("description") {
-        *text = text.replace('\n', " ");
-    }
+    schema.remove("pattern");
     for (keyword, content) in schema {
         let parts: Vec<_> = match (&**keyword, content) {
             ("properties", Value::Object(named)) => named.values_mut().collect(),
@@ -36,29 +63,5 @@ fn simplify_part(schema: &mut JsonObject, definitions: &Value) {
         for part in parts.into_iter().filter_map(Value::as_object_mut) {
             simplify_part(part, definitions);
         }
-    }
-}
-
-/// Removes `null` as an alternative. An optional field is left out instead.
-fn make_non_null(schema: &mut JsonObject) {
-    if let Some(Value::Array(types)) = schema.get("type") {
-        schema.insert("type".into(), types[0].clone());
-    }
-    let cases = schema.get("anyOf").and_then(Value::as_array).cloned();
-    if let Some([only, null]) = cases.as_deref()
-        && null["type"] == "null"
-    {
-        schema.remove("anyOf");
-        merge(schema, only);
-    }
-    if schema.get("default") == Some(&Value::Null) {
-        schema.remove("default");
-    }
-}
-
-/// Adds the keywords that the schema does not have itself.
-fn merge(schema: &mut JsonObject, other: &Value) {
-    for (keyword, content) in other.as_object().into_iter().flatten() {
-        schema.entry(keyword).or_insert_with(|| content.clone());
     }
 }

@@ -1,0 +1,219 @@
+//! The caller and the resources that a handler may use, and the errors that it may return.
+
+use std::collections::HashSet;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidings::access::Denied;
+use tidings::errors::OpenError;
+use tidings::jobs::{JobError, JobId, JobInfo, Jobs};
+use tidings::{MemberId, Node, Scope, Session};
+use tokio::time::timeout;
+
+use crate::common::caller::Caller;
+use crate::common::long_answers::{LongAnswerError, LongAnswerPool};
+use crate::common::long_requests::{LongRequestSlot, LongRequestSlots, TooManyLongRequests};
+use crate::common::publishers::{PublisherError, PublisherSessions};
+
+/// The circumstances of one request.
+pub(crate) struct Context {
+    pub(crate) node: Node,
+    pub(crate) long_answers: LongAnswerPool,
+    /// The caller's own subscriptions, which a list of members marks.
+    pub(crate) own_members: Arc<HashSet<MemberId>>,
+    /// Whether a list without a scope covers all scopes that the caller may see.
+    pub(crate) spans_scopes: bool,
+    origin: Origin,
+}
+
+enum Origin {
+    /// A NATS client has its own session, and stays in the scope of that session.
+    Client { scope: Scope, jobs: Jobs },
+    /// A request over HTTP or MCP borrows a session in the scope that it names.
+    Request {
+        caller: Caller,
+        publishers: Arc<PublisherSessions>,
+        long_requests: LongRequestSlots,
+    },
+}
+
+/// The jobs of a scope, with the session and the slot that a request has borrowed for them.
+pub(crate) struct BorrowedJobs {
+    jobs: Jobs,
+    _session: Option<Arc<Session>>,
+    _slot: Option<LongRequestSlot>,
+}
+
+/// Why an operation has failed. Each interface converts this in one place.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OperationError {
+    #[error("{0}")]
+    Invalid(String),
+    #[error(transparent)]
+    Denied(#[from] Denied),
+    #[error(transparent)]
+    Job(#[from] JobError),
+    #[error(transparent)]
+    LongAnswer(#[from] LongAnswerError),
+    #[error(transparent)]
+    LongRequests(#[from] TooManyLongRequests),
+    #[error(transparent)]
+    SharedSession(#[from] PublisherError),
+    #[error(transparent)]
+    OwnSession(#[from] OpenError),
+}
+
+impl Context {
+    /// The gateway must have checked that the client [may begin](Node::may_begin) the operation.
+    pub(crate) fn of_client(node: &Node, session: &Session, long_answers: &LongAnswerPool) -> Self {
+        let origin = Origin::Client {
+            scope: session.scope().clone(),
+            jobs: session.jobs(),
+        };
+        Self::new(node, origin, long_answers)
+    }
+
+    pub(crate) fn of_caller(
+        caller: &Caller,
+        publishers: &Arc<PublisherSessions>,
+        long_requests: &LongRequestSlots,
+        long_answers: &LongAnswerPool,
+    ) -> Self {
+        let origin = Origin::Request {
+            caller: caller.clone(),
+            publishers: Arc::clone(publishers),
+            long_requests: long_requests.clone(),
+        };
+        Self::new(&caller.node, origin, long_answers)
+    }
+
+    fn new(node: &Node, origin: Origin, long_answers: &LongAnswerPool) -> Self {
+        Self {
+            node: node.clone(),
+            long_answers: long_answers.clone(),
+            own_members: Arc::default(),
+            spans_scopes: false,
+            origin,
+        }
+    }
+
+    /// Returns the named scope, or else the caller's own, if the caller may see it.
+    pub(crate) fn readable_scope(&self, named: Option<Scope>) -> Result<Scope, OperationError> {
+        match &self.origin {
+            Origin::Client { scope, .. } => refuse_scope(named).map(|()| scope.clone()),
+            Origin::Request { caller, .. } => Ok(caller.readable_scope(named)?),
+        }
+    }
+
+    /// Like [`readable_scope`](Self::readable_scope), but `None` stands for all scopes.
+    pub(crate) fn readable_scopes(
+        &self,
+        named: Option<Scope>,
+    ) -> Result<Option<Scope>, OperationError> {
+        match &self.origin {
+            Origin::Request { caller, .. } if self.spans_scopes => {
+                Ok(caller.readable_scopes(named)?)
+            }
+            _ => self.readable_scope(named).map(Some),
+        }
+    }
+
+    /// Returns the jobs of the named scope, or else of the caller's own, for a brief request.
+    pub(super) fn jobs(&self, named: Option<Scope>) -> Result<BorrowedJobs, OperationError> {
+        match &self.origin {
+            Origin::Client { jobs, .. } => {
+                refuse_scope(named)?;
+                Ok(BorrowedJobs {
+                    jobs: jobs.clone(),
+                    _session: None,
+                    _slot: None,
+                })
+            }
+            Origin::Request {
+                caller, publishers, ..
+            } => {
+                let session = publishers.session(caller, &caller.publish_scope(named)?)?;
+                Ok(BorrowedJobs {
+                    jobs: session.jobs(),
+                    _session: Some(session),
+                    _slot: None,
+                })
+            }
+        }
+    }
+
+    /// Like [`jobs`](Self::jobs), for a request that takes long. Such a request opens its own session,
+    /// because it would keep a shared one from other identities.
+    pub(crate) fn jobs_for_long(
+        &self,
+        named: Option<Scope>,
+    ) -> Result<BorrowedJobs, OperationError> {
+        let Origin::Request {
+            caller,
+            long_requests,
+            ..
+        } = &self.origin
+        else {
+            return self.jobs(named);
+        };
+        let scope = caller.publish_scope(named)?;
+        let slot = long_requests.acquire(&caller.access)?;
+        let (session, _) = caller.open_session(scope)?;
+        Ok(BorrowedJobs {
+            jobs: session.jobs(),
+            _session: Some(Arc::new(session)),
+            _slot: Some(slot),
+        })
+    }
+}
+
+fn refuse_scope(named: Option<Scope>) -> Result<(), OperationError> {
+    match named {
+        Some(_) => Err(OperationError::invalid(
+            "scope: a client always uses the scope of its connection",
+        )),
+        None => Ok(()),
+    }
+}
+
+impl BorrowedJobs {
+    /// Describes a job as soon as it has ended, or as it is after `wait`.
+    pub(crate) async fn ended_or_after(
+        &self,
+        id: JobId,
+        wait: Duration,
+    ) -> Result<JobInfo, JobError> {
+        match timeout(wait, self.wait(id)).await {
+            Ok(ended) => ended,
+            Err(_) => self.get(id).await,
+        }
+    }
+}
+
+impl Deref for BorrowedJobs {
+    type Target = Jobs;
+
+    fn deref(&self) -> &Jobs {
+        &self.jobs
+    }
+}
+
+impl OperationError {
+    pub(crate) fn invalid(problem: impl ToString) -> Self {
+        Self::Invalid(problem.to_string())
+    }
+
+    /// Returns the word by which programs tell refusals apart.
+    pub(crate) fn code(&self) -> &'static str {
+        match self {
+            Self::Invalid(_) => "invalid",
+            Self::Denied(_) => "denied",
+            Self::Job(error) => error.code(),
+            Self::LongAnswer(_)
+            | Self::LongRequests(_)
+            | Self::SharedSession(_)
+            | Self::OwnSession(_) => "busy",
+        }
+    }
+}

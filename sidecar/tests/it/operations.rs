@@ -1,0 +1,153 @@
+//! An operation means the same in each interface, and its answers are as the OpenAPI document says.
+
+use std::net::SocketAddr;
+
+use serde_json::{Value, json};
+use tidings_sidecar::GatewayConfig;
+
+use crate::DEADLINE;
+use crate::test_gateway::TestGateway;
+
+/// A node with three subscriptions to `a`, and a job on each of the topics `7` and `true`.
+struct Interfaces {
+    _gateway: TestGateway,
+    _subscriptions: Vec<async_nats::Subscriber>,
+    nats: async_nats::Client,
+    http: SocketAddr,
+}
+
+impl Interfaces {
+    async fn start() -> Self {
+        let gateway = TestGateway::open(GatewayConfig::default()).await;
+        let options = async_nats::ConnectOptions::new().request_timeout(Some(DEADLINE));
+        let nats = options.connect(gateway.addr.to_string()).await.unwrap();
+        let mut subscriptions = Vec::new();
+        for _ in 0..3 {
+            subscriptions.push(nats.subscribe("a").await.unwrap());
+        }
+        let node = Self {
+            http: gateway.http().await,
+            _gateway: gateway,
+            _subscriptions: subscriptions,
+            nats,
+        };
+        node.nats("job.submit.7", json!({})).await;
+        node.nats("job.submit.true", json!({})).await;
+        node
+    }
+
+    async fn nats(&self, subject: &str, request: Value) -> Value {
+        let answer = self
+            .nats
+            .request(format!("$TIDINGS.{subject}"), request.to_string().into());
+        serde_json::from_slice(&answer.await.unwrap().payload).unwrap()
+    }
+
+    async fn http(&self, method: &str, path: &str) -> (u16, Value) {
+        let url = format!("http://{}{path}", self.http);
+        let request = reqwest::Client::new().request(method.parse().unwrap(), url);
+        let response = request.send().await.unwrap();
+        (response.status().as_u16(), response.json().await.unwrap())
+    }
+
+    async fn tool(&self, name: &str, arguments: Value) -> Value {
+        let params = json!({ "name": name, "arguments": arguments });
+        let request = reqwest::Client::new()
+            .post(format!("http://{}/mcp", self.http))
+            .header("accept", "application/json, text/event-stream")
+            .json(&json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params }));
+        let answer: Value = request.send().await.unwrap().json().await.unwrap();
+        answer["result"]["structuredContent"].clone()
+    }
+}
+
+#[tokio::test]
+async fn same_arguments_select_the_same_jobs_in_each_interface() {
+    let node = Interfaces::start().await;
+    // In a query, these topics look like a number and a boolean.
+    for topic in ["7", "true"] {
+        let (_, page) = node
+            .http("GET", &format!("/v1/jobs?topic={topic}&limit=5"))
+            .await;
+        assert_eq!(page["jobs"].as_array().unwrap().len(), 1);
+        for name in ["topic", "pattern"] {
+            let request = json!({ name: topic, "limit": 5 });
+            assert_eq!(node.nats("job.list", request.clone()).await, page);
+            assert_eq!(
+                node.tool("list_jobs", request).await["jobs"][0]["id"],
+                page["jobs"][0]["id"]
+            );
+        }
+    }
+    let all = node.nats("job.list", json!({ "limit": 1_000_000 })).await;
+    assert_eq!(all["jobs"].as_array().unwrap().len(), 2);
+}
+
+#[tokio::test]
+async fn list_of_members_continues_in_another_interface() {
+    let node = Interfaces::start().await;
+    let (_, all) = node.http("GET", "/v1/topics/a/members").await;
+    let first = node.nats("members.a", json!({ "limit": 1 })).await;
+    let second = node
+        .tool(
+            "members",
+            json!({ "topic": "a", "limit": 1, "after": first["next"] }),
+        )
+        .await;
+    let third = node
+        .nats("members.a", json!({ "after": second["next"] }))
+        .await;
+    for (place, page) in [first, second, third].iter().enumerate() {
+        assert_eq!(
+            page["members"][0]["member"].as_str().unwrap(),
+            all[place]["member"]
+        );
+    }
+}
+
+#[tokio::test]
+async fn arguments_cannot_replace_the_path_the_action_or_the_scope_of_a_client() {
+    let node = Interfaces::start().await;
+    let (_, page) = node.http("GET", "/v1/jobs").await;
+    let [first, second] = [0, 1].map(|place| page["jobs"][place]["id"].as_str().unwrap());
+    let cancel = format!("/v1/jobs/{first}/cancel?id={second}&action=delete");
+    assert_eq!(node.http("POST", &cancel).await.0, 200);
+    assert_eq!(
+        node.http("GET", &format!("/v1/jobs/{first}")).await.1["state"],
+        "cancelled"
+    );
+    for query in ["action=delete", "dryrun=true", "dry_run=1", "topic=other"] {
+        let path = format!("/v1/jobs/cancel?topic=*&{query}");
+        assert_eq!(node.http("POST", &path).await.0, 400, "{query}");
+    }
+    for subject in ["topics", "agents", "members.a", "job.list"] {
+        let answer = node.nats(subject, json!({ "scope": "other" })).await;
+        assert!(answer["error"].is_string(), "{answer}");
+    }
+}
+
+#[tokio::test]
+async fn answers_match_the_openapi_document() {
+    let node = Interfaces::start().await;
+    let (_, document) = node.http("GET", "/v1/openapi.json").await;
+    let (_, page) = node.http("GET", "/v1/jobs").await;
+    let id = page["jobs"][0]["id"].as_str().unwrap();
+    let mut checked = 0;
+    for (template, methods) in document["paths"].as_object().unwrap() {
+        let responses = &methods["get"]["responses"];
+        let schema_of =
+            |status: u16| &responses[status.to_string()]["content"]["application/json"]["schema"];
+        if schema_of(200).is_null() {
+            continue;
+        }
+        let path = template.replace("{topic}", "a").replace("{id}", id) + "?subs=detail";
+        let (status, answer) = node.http("GET", &path).await;
+        let schema = json!({ "allOf": [schema_of(status)], "components": document["components"] });
+        let validator = jsonschema::draft202012::new(&schema).unwrap();
+        validator
+            .validate(&answer)
+            .unwrap_or_else(|error| panic!("{path}: {error}"));
+        checked += 1;
+    }
+    assert!(checked > 15, "{checked}");
+}
