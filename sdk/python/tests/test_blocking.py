@@ -104,6 +104,21 @@ def test_agent_works_on_both_sides_of_a_fork_and_flushes_at_exit(agent):
         assert program.stdout.read() == 2 * "closed\n"
 
 
+def test_health_check_passes_in_the_child_of_a_fork(tidings_node):
+    code = """
+        import tidings.blocking
+        agent = tidings.blocking.connect()
+        if os.fork():
+            os.wait()
+        print(agent.connected)
+        agent.close(timeout=30)
+        print(agent.connected)
+    """
+    with python(code) as program:
+        assert program.wait(PATIENCE) == 0
+        assert program.stdout.read().split() == 2 * ["True", "False"]
+
+
 def test_under_gevent_neither_callers_nor_handlers_see_the_event_loop(tidings_node):
     code = """
         from gevent import monkey

@@ -31,6 +31,7 @@ async def test_every_call_keeps_its_own_timeout_while_the_node_is_frozen_or_down
         node.process.send_signal(signal.SIGSTOP)
         os.waitid(os.P_PID, node.process.pid, os.WSTOPPED)
         worker = agent.worker("work")(print)
+        patient_lists = asyncio.gather(*(agent.agents() for _ in range(10)))
         writes = [functools.partial(writer.write, "chunk") for writer in writers]
         await all_fail([*calls, *writes, agent.flush, question.reply, worker.ready], [tidings.TimeoutError])
         assert agent.connected
@@ -41,6 +42,7 @@ async def test_every_call_keeps_its_own_timeout_while_the_node_is_frozen_or_down
         await all_fail([*calls, worker.stop], [tidings.DisconnectedError, tidings.TimeoutError])
         node.start()
         await until(lambda: agent.connected)
+        await patient_lists
         await agent.close(timeout=PATIENCE)
         assert not agent.connected
 

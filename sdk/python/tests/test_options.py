@@ -159,11 +159,14 @@ async def test_nats_client_serves_and_asks_as_the_same_agent(servers):
         with pytest.raises(nats.errors.NoRespondersError):
             await client.request("guest.echo", b"", PATIENCE)
         assert client.new_inbox().startswith("_INBOX.app.")
+        assert isinstance(client.ssl_context, ssl.SSLContext)
         assert client.is_connected and client.client_id and await client.rtt() > 0
 
         later = await client.subscribe("guest.later")
         await client.force_reconnect()
         assert client.is_reconnecting
         await client.publish("guest.later", b"buffered")
+        await client.flush(PATIENCE)
+        assert later.pending_msgs == 1
         assert (await later.next_msg(PATIENCE)).data == b"buffered"
     assert client.is_closed

@@ -113,7 +113,8 @@ function requestOptions(connection: Connection, options: AskAllOptions, waitFor:
     "Tidings-Wait-For": waitFor,
     "Tidings-Min-Members": minMembers || undefined,
   };
-  return { timeout: timeout + REPORT_GRACE_MS, signal, headers: encodeHeaders(traced(headers), instructions) };
+  const answerTimeout = timeout + REPORT_GRACE_MS;
+  return { timeout, answerTimeout, signal, headers: encodeHeaders(traced(headers), instructions) };
 }
 
 function outcomesOf(topic: string, { complete, members }: OutcomesAnswer): Outcomes {

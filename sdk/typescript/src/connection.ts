@@ -185,9 +185,7 @@ export class Connection implements Observer {
 
   /** The same for any subject, one message after the other. */
   sendConfirmedInTurn(subject: string, data: Encoded, options: RequestOptions): Promise<void> {
-    return this.#confirmationTurns.run(options.signal ?? new AbortController().signal, () =>
-      this.sendConfirmed(subject, data, options),
-    );
+    return this.#confirmationTurns.call(options, (rest) => this.sendConfirmed(subject, data, { ...options, ...rest }));
   }
 
   async flush(options: CallOptions): Promise<void> {
@@ -203,9 +201,10 @@ export class Connection implements Observer {
     reportGap(handler ?? this.#onGap, gap);
   }
 
-  /** Only the first call raises an error. */
+  /** Only the first call raises the errors of the last flush. */
   close(options: CallOptions): Promise<void> {
-    return this.#closing?.catch(() => {}) ?? (this.#closing = this.#flushAndClose(options));
+    const earlier = this.#closing?.catch(() => {});
+    return earlier ? limited(earlier, options, "the last flush") : (this.#closing = this.#flushAndClose(options));
   }
 
   disconnected(): void {

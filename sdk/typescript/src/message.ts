@@ -172,6 +172,7 @@ export class Message extends Envelope {
 
   /** Acknowledges an assured message. Does nothing if the publisher does not wait for that. */
   async ack({ timeout, signal }: CallOptions = {}): Promise<void> {
-    if (this.received.reply?.startsWith(ACK_PREFIX) && !this.#isAnswered) await this.reply(undefined, { timeout, signal });
+    if (this.received.reply?.startsWith(ACK_PREFIX) && !this.#isAnswered)
+      await this.reply(undefined, { timeout, signal });
   }
 }

@@ -20,6 +20,8 @@ export interface RequestOptions extends CallOptions {
   isPoll?: boolean;
   /** The request belongs to the present connection, which must be up. It does not wait for a move. */
   isImmediate?: boolean;
+  /** Once the request is sent, it has this long for its answers. `timeout` then limits only the wait for a node. */
+  answerTimeout?: number;
   /** Learns the reply subject, by which the node knows the request. */
   onSent?: (reply: string) => void;
 }
@@ -222,14 +224,19 @@ export class Requests implements Observer {
       const start = () => {
         request.isSent = true;
         try {
+          if (options.answerTimeout) {
+            endSupervision();
+            timeout = options.answerTimeout;
+            endSupervision = supervise({ timeout, signal: options.signal }, timedOut, request.fail);
+          }
           send(number);
         } catch (error) {
           request.fail(error);
         }
       };
-      const timeout = options.timeout ?? this.timeout;
+      let timeout = options.timeout ?? this.timeout;
       const timedOut = () => this.#timedOut(operation, timeout, request.isSent);
-      const endSupervision = supervise({ timeout, signal: options.signal }, timedOut, request.fail);
+      let endSupervision = supervise({ timeout, signal: options.signal }, timedOut, request.fail);
       this.#open.set(number, request);
       if (options.isImmediate) start();
       else this.#link.whenReady(start);

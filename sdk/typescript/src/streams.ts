@@ -116,9 +116,9 @@ export class StreamWriter implements AsyncDisposable {
   async #inTurn(options: CallOptions, send: (options: CallOptions) => Promise<void>): Promise<void> {
     if (!this.#turns) return send(options);
     // The node limits the wait.
-    const { timeout = Infinity, signal = new AbortController().signal } = options;
+    const { timeout = Infinity, signal } = options;
     try {
-      await this.#turns.run(signal, () => send({ timeout, signal }));
+      await this.#turns.call({ timeout, signal }, send);
     } catch (error) {
       const hasNoReader = error instanceof TidingsError && error.code === "no_reader";
       throw hasNoReader ? new StreamFailedError(this.id, "failed", error.message) : error;

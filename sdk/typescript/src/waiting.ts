@@ -64,7 +64,7 @@ export function abortable<T>(promise: Promise<T>, signal: AbortSignal): Promise<
   });
 }
 
-/** Stops waiting for the promise when the time has passed or the signal aborts. `what` names the work, which goes on. */
+/** Stops waiting when the time has passed or the signal aborts. `what` names the work, which goes on. */
 export function limited<T>(promise: Promise<T>, options: CallOptions, what: string): Promise<T> {
   return new Promise((resolve, reject) => {
     let stop = () => {};
@@ -94,6 +94,19 @@ export class Turns {
       if (next) next();
       else this.#free++;
     }
+  }
+
+  /** Runs a call in its turn. The wait counts towards the call's timeout, and `send` gets the remaining time. */
+  async call<T>({ timeout, signal }: CallOptions, send: (options: CallOptions) => Promise<T>): Promise<T> {
+    const begun = performance.now();
+    const waiting = new AbortController();
+    const timedOut = () => new TimeoutError("timeout", `the earlier calls have not ended within ${timeout} ms`);
+    const endSupervision = supervise({ timeout, signal }, timedOut, (reason) => waiting.abort(reason));
+    const begin = () => {
+      endSupervision();
+      return send({ timeout: timeout && Math.max(Math.ceil(begun + timeout - performance.now()), 0), signal });
+    };
+    return this.run(waiting.signal, begin).finally(endSupervision);
   }
 
   #wait(signal: AbortSignal): Promise<void> {

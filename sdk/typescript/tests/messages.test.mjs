@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
+import { headers as natsHeaders } from "@nats-io/transport-node";
 import { JobFailedError, NoRespondersError, Reject, TimeoutError, TooFewMembersError } from "tidings";
 import { agentFor, devCluster, eventually, PATIENCE, respond, within } from "./support.mjs";
 
@@ -26,6 +27,17 @@ test("a message arrives with its payload, headers and true sender", async (t) =>
   await alice.publish("news.c", "", { to: "n2" });
   assert.equal((await alice.publish("nobody")).nodes, 0);
   assert.equal((await incurious.receive(PATIENCE)).sender.node, undefined);
+});
+
+test("a repeated header gives its first value, and offers all", async (t) => {
+  const alice = await agentFor(t, n1);
+  const messages = await alice.join("repeated");
+  const headers = natsHeaders();
+  for (const value of ["a", "b"]) headers.append("Via", value);
+  alice.nats.publish("repeated", "", { headers });
+  const message = await messages.receive(PATIENCE);
+  assert.equal(message.headers.Via, "a");
+  assert.deepEqual([message.headerValues("Via"), message.headerValues("X")], [["a", "b"], []]);
 });
 
 test("a kept message reaches later members until it is cleared", async (t) => {

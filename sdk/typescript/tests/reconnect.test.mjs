@@ -120,9 +120,12 @@ test("an agent says when it has lost its node, and its calls keep their own time
   const closing = await agentFor(t, node.address, { timeout: 3_600_000 });
   const subscription = await agent.join("a");
   const worker = await agent.worker("work", () => {});
+  const writer = await agent.stream({ waitForReader: true });
 
   await node.pause();
   const brief = { timeout: 100 };
+  writer.write("patient").catch(() => {});
+  await within(assert.rejects(writer.write("hasty", brief), TimeoutError));
   await within(assert.rejects(subscription.leave(brief), TimeoutError));
   await within(assert.rejects(worker.stop(brief), TimeoutError));
   await within(assert.rejects(closing.close(brief), TimeoutError));
@@ -131,6 +134,8 @@ test("an agent says when it has lost its node, and its calls keep their own time
   await node.kill();
   await eventually(() => !agent.connected);
   assert.ok(warnings.calls.some((call) => call.arguments[0] === `lost the connection to the node ${agent.node}`));
+  for (const call of ["publish", "publishAssured", "ask", "askAll", "submit"])
+    await within(assert.rejects(agent[call]("a", "", brief), { code: "disconnected", message: /within 100 ms/ }));
   await node.start();
   await eventually(() => agent.connected);
 });

@@ -15,7 +15,7 @@ from nats.aio.client import Client
 
 from . import _assured, _jobs, _sigterm
 from ._assured import Answers, Outcomes
-from ._connection import Connection
+from ._connection import Connection, Deadlines
 from ._gaps import GapHandler
 from ._headers import encode_headers
 from ._jobs import JobChanges, JobHandle, JobInfo, JobState, SubmittedJob
@@ -352,7 +352,7 @@ class Agent:
 
     async def _wind_down(self, grace: float) -> None:
         await self._workers.finish_jobs(grace)
-        await self._close(HASTY_CLOSE_SECONDS)
+        await self._close_hastily()
 
     async def _wait_for_end(self) -> None:
         ends: list[asyncio.Future[Any]] = [self._workers.failure, self._connection.ended]
@@ -362,7 +362,7 @@ class Agent:
 
     async def close(self, *, timeout: float | None = None) -> None:
         """Gives running jobs back, flushes, and ends all memberships."""
-        await self._close(self._connection.timeout if timeout is None else timeout)
+        await self._close(self._connection.deadlines(timeout))
 
     async def __aenter__(self) -> Self:
         return self
@@ -373,14 +373,17 @@ class Agent:
         if error is None:
             return await self.close()
         with contextlib.suppress(TidingsError):  # The log has the refusal, which must not hide the exception.
-            await self._close(HASTY_CLOSE_SECONDS)
+            await self._close_hastily()
 
-    async def _close(self, timeout: float) -> None:
+    async def _close_hastily(self) -> None:
+        await self._close(lambda: self._connection.deadline(HASTY_CLOSE_SECONDS))
+
+    async def _close(self, deadlines: Deadlines) -> None:
         self._connection.check_caller()
         try:
             if not self._connection.ended.done():
-                await self._workers.release_jobs(timeout)
-            await self._connection.flush(self._connection.deadline(timeout))
+                await self._workers.release_jobs(deadlines)
+            await self._connection.flush(deadlines())
         finally:
             await self._connection.close()
 

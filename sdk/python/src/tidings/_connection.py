@@ -8,7 +8,7 @@ import contextlib
 import itertools
 import json
 import os
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
@@ -368,6 +368,20 @@ class Connection:
             self._waiting.discard(future)
             timer.cancel()
 
+    @contextlib.asynccontextmanager
+    async def turn(self, lock: asyncio.Lock | asyncio.Semaphore, deadline: float) -> AsyncIterator[None]:
+        """Holds a lock. The calls that hold it before may have later deadlines than this one."""
+        try:
+            async with asyncio.timeout_at(deadline):
+                await lock.acquire()
+        except TimeoutError:
+            kind = errors.TimeoutError if self._is_up else DisconnectedError
+            raise kind("the node has not answered the agent's earlier calls in time") from None
+        try:
+            yield
+        finally:
+            lock.release()
+
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Runs a task and logs its failure."""
         task = self.loop.create_task(work)
@@ -386,7 +400,7 @@ class Connection:
             for observer in self.observers:
                 observer._on_inbox_refused()
 
-        async with self._inbox_lock:
+        async with self.turn(self._inbox_lock, deadline):
             if self._inbox_refusal:
                 try:
                     await self.listen(f"{self._inbox}.*", "", self.on_answer, on_ended, deadline=deadline)

@@ -121,7 +121,8 @@ class Directory:
         while limit is None or len(items) < limit:
             request["limit"] = page_items if limit is None else min(page_items, limit - len(items))
             try:
-                async with self._slots:
+                # Without a timeout of its own, a call may queue behind any number of others.
+                async with self._slots if timeout is None else self._connection.turn(self._slots, deadlines()):
                     page = await self._connection.query(subject, encode(request), deadlines())
             except TooLargeError:
                 if page_items == 1:

@@ -37,7 +37,7 @@ class Subscription:
     ) -> None:
         self.topic = topic
         self.queue = queue
-        self.everywhere = False
+        self.everywhere: bool = False
         """Whether all live nodes have confirmed the subscription, since the last reconnect."""
         self._registry = registry
         self._connection = registry.connection

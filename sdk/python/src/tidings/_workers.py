@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from typing import Any, Self
 
 from . import errors
-from ._connection import Connection, Listener, Observer
+from ._connection import Connection, Deadlines, Listener, Observer
 from ._headers import encode_headers
 from ._messages import Delivery
 from ._threads import joining_threads
@@ -239,7 +239,7 @@ class Workers:
         ends: list[asyncio.Future[Any]] = [stopped, self.connection.ended]
         await asyncio.wait(ends, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
 
-    async def release_jobs(self, timeout: float) -> None:
+    async def release_jobs(self, deadlines: Deadlines) -> None:
         """Cancels all handlers and gives their jobs back, so that the attempts do not count as failed."""
         self.is_closing = True
         connection = self.connection
@@ -250,9 +250,9 @@ class Workers:
             worker._on_lost()
         if workers:
             with contextlib.suppress(TidingsError):
-                await connection.round_trip(connection.deadline(timeout))  # Jobs may have been under way.
+                await connection.round_trip(deadlines())  # Jobs may have been under way.
         if running := [task for worker in workers for task in worker._other_tasks()]:
-            await asyncio.wait(running, timeout=timeout)
+            await asyncio.wait(running, timeout=deadlines() - connection.loop.time())
         for worker in workers:
             for task in worker._other_tasks():
                 worker._running[task]._answer(".release", b"")

@@ -39,7 +39,7 @@ class RateExceededError(TidingsError):
     """The agent publishes faster than it may. The next message may go after `retry_after` seconds."""
 
     code = "rate"
-    retry_after = 0.0
+    retry_after: float = 0.0
 
 
 class TooLargeError(TidingsError):
@@ -100,7 +100,7 @@ class JobFailedError(TidingsError):
     """A job has ended without a result. `state` is `failed`, `cancelled` or `expired`."""
 
     code = "job_failed"
-    state = "failed"
+    state: str = "failed"
     last_error: str | None = None
 
 
@@ -108,7 +108,7 @@ class StreamFailedError(TidingsError):
     """A stream has ended early. `state` is `failed`, with the writer's `reason`, or `aborted`."""
 
     code = "stream_failed"
-    state = "failed"
+    state: str = "failed"
     reason: str | None = None
 
 

@@ -25,6 +25,8 @@ class NatsClient(Client):
         super().__init__()
         options = link.dialer.options
         self.options = {field.name: getattr(options, field.name) for field in dataclasses.fields(options)}
+        if not options.tls:
+            del self.options["tls"]  # nats-py takes the mere presence of this key for a context.
         self.stats = link.dialer.stats
         self._link = link
         self._status = self.CONNECTED if link.is_up else self.RECONNECTING if link.is_open else self.CLOSED
@@ -37,6 +39,8 @@ class NatsClient(Client):
         self._arrived: asyncio.Queue[tuple[int, bytes, bytes, bytes, bytes]] = asyncio.Queue()
         """A task empties this queue in each turn of the event loop, so it holds at most one read of the socket."""
         self._delivering: asyncio.Task[None] | None = None
+        self._deferred_pings: set[asyncio.Future[Any]] = set()
+        """The flushes that wait for the next connection. Each leaves the set at its timeout."""
 
     async def publish(
         self, subject: str, payload: bytes = b"", reply: str = "", headers: dict[str, str] | None = None
@@ -118,6 +122,8 @@ class NatsClient(Client):
             session.write(operation)
         self._pending = []
         self._pending_data_size = 0
+        while self._deferred_pings:
+            self._ping(self._deferred_pings.pop())
 
     async def on_closed(self) -> None:
         await super()._close(self.CLOSED, do_cbs=False)
@@ -157,6 +163,13 @@ class NatsClient(Client):
         """The session writes by itself."""
 
     async def _send_ping(self, future: asyncio.Future[Any] | None = None) -> None:
+        if self._link.is_up:
+            self._ping(future)
+        elif future:
+            self._deferred_pings.add(future)
+            future.add_done_callback(self._deferred_pings.discard)
+
+    def _ping(self, future: asyncio.Future[Any] | None) -> None:
         """As in nats-py, the caller runs into its timeout if the connection is lost."""
 
         def resolve(pong: asyncio.Future[None]) -> None:

@@ -1,6 +1,7 @@
 """The blocking agent, across forks and until the process exits."""
 
 import atexit
+import contextlib
 import functools
 from collections.abc import Awaitable, Callable
 from typing import Any, ParamSpec, TypeVar
@@ -28,7 +29,6 @@ class Agent(Closing):
 
     name: str | None
     node: str
-    connected: bool
 
     join = returning(Subscription, tidings.Agent.join)
     members = blocking(tidings.Agent.members)
@@ -53,6 +53,14 @@ class Agent(Closing):
         self._open_agent = open_agent
         super().__init__(Loop.current().run(open_agent))
         _open_agents.add(self)
+
+    @property
+    def connected(self) -> bool:
+        """Whether the agent has a connection to a node at the moment. In the child of a fork, it connects first."""
+        # A server that fails its health check gets no requests, so no other call would ever connect.
+        with contextlib.suppress(tidings.TidingsError):
+            self._connect_after_fork()
+        return bool(self._inner.connected)
 
     def worker(self, pattern: str, *, slots: int = 1) -> Callable[[Callable[[Job], object]], Worker]:
         """Decorates a function that works on the jobs of a pattern, in up to `slots` threads at a time.

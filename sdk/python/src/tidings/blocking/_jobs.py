@@ -58,7 +58,7 @@ class Job(Wrapper[tidings.Job], tidings.Payload):
 
     def __init__(self, inner: tidings.Job) -> None:
         super().__init__(inner)
-        self.stopped = threading.Event()
+        self.stopped: threading.Event = threading.Event()
         """Is set when the job is taken from the worker. The handler should then return, and its result is ignored."""
 
 
