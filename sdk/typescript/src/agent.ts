@@ -63,7 +63,11 @@ export async function connect(options: ConnectOptions = {}): Promise<Agent> {
   return new Agent(await untraced(() => Connection.open(options)), options.name);
 }
 
-/** A payload is bytes, text, or any other value, which is sent as JSON. Times are in milliseconds. */
+/**
+ * One connection to the cluster, made by `connect`.
+ *
+ * A payload is bytes, text, or any other value, which is sent as JSON. Times are in milliseconds.
+ */
 export class Agent implements AsyncDisposable {
   readonly name: string | undefined;
   readonly #connection: Connection;

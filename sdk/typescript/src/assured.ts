@@ -1,5 +1,6 @@
 /** Messages whose publisher learns the outcome for each member, and questions to all members. */
 
+import type { Outcomes as OutcomesAnswer } from "./answers.js";
 import type { Connection } from "./connection.js";
 import type { Recipient } from "./directory.js";
 import { encode } from "./encoding.js";
@@ -38,11 +39,6 @@ export interface Answers {
   answers: Answer[];
   /** The members that have not answered. */
   silent: Outcome[];
-}
-
-interface OutcomesAnswer {
-  complete: boolean;
-  members: { member: string; node: string; agent: string | null; outcome: Outcome["outcome"] }[];
 }
 
 /** The node ends the wait for the members itself. Its report may take this much longer. */

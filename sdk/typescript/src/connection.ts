@@ -2,6 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import * as nats from "@nats-io/transport-node";
+import type { GapEvent } from "./answers.js";
 import { type ConnectOptions, dial } from "./dial.js";
 import type { Encoded } from "./encoding.js";
 import { disconnected, errorOf, type Refusal, TidingsError, warn } from "./errors.js";
@@ -17,7 +18,7 @@ const MESSAGE_OVERHEAD_BYTES = 256;
 const GAPS = "$TIDINGS.gaps";
 const PRESENCE = "$TIDINGS.presence.";
 
-type Loss = { event: "missed"; messages: number } | { event: "gap"; to: string; frames: number | null };
+type Loss = { event: "missed"; messages: number } | GapEvent;
 
 export interface Listener {
   subject: string;

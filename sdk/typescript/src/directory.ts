@@ -1,5 +1,6 @@
 /** Lists of members and agents. */
 
+import type * as answers from "./answers.js";
 import { TooLargeError } from "./errors.js";
 import { verified } from "./message.js";
 import type { Requests } from "./requests.js";
@@ -41,24 +42,6 @@ export interface AgentInfo {
 /** A list to which every node contributes. `unanswered` names the live nodes whose part is missing. */
 export type Listing<T> = T[] & { unanswered: string[] };
 
-/** A member in the node's JSON. */
-export interface MemberAnswer {
-  member: string;
-  topic: string;
-  node: string;
-  agent: string | null;
-  metadata: Metadata;
-  queue: string | null;
-  self?: boolean;
-}
-
-interface AgentAnswer {
-  node: string;
-  agent: string | null;
-  identity: string | null;
-  topics: Omit<MemberAnswer, "node" | "agent">[];
-}
-
 interface Page {
   next: unknown;
   unanswered?: string[];
@@ -68,7 +51,8 @@ const PAGE_ITEMS = 500;
 /** The number of pages that a node builds for one client at a time. */
 const PAGES_MAX = 4;
 
-export function memberOf({ member, topic, node, agent, metadata, queue }: MemberAnswer, asked = topic): Member {
+export function memberOf(answer: answers.MarkedMember, asked: string): Member {
+  const { member, topic = asked, node, agent, metadata, queue } = answer;
   const address = [asked, topic].find((name) => !hasWildcard(name));
   return { id: member, node, agent: agent ?? undefined, address, topic, queue: queue ?? undefined, metadata };
 }
@@ -82,7 +66,7 @@ export class Directory {
   }
 
   async members(topic: string, options: MembersOptions): Promise<Member[]> {
-    const pages = await this.pages<{ members: MemberAnswer[] }>(
+    const pages = await this.pages<answers.MemberPage>(
       `$TIDINGS.members.${checked(topic)}`,
       { matching: true },
       options,
@@ -92,30 +76,30 @@ export class Directory {
   }
 
   async agents(options: CallOptions): Promise<Listing<AgentInfo>> {
-    const pages = await this.pages<{ agents: AgentAnswer[] }>("$TIDINGS.agents", {}, options);
+    const pages = await this.pages<answers.AgentPage>("$TIDINGS.agents", {}, options);
     return listingOf(pages, (page) =>
       page.agents.map(({ node, agent, identity, topics }) => ({
         node,
         name: agent ?? undefined,
         identity: verified(identity ?? undefined),
-        topics: topics.map((subscription) => memberOf({ ...subscription, node, agent })),
+        topics: topics.map((subscription) => memberOf({ ...subscription, node, agent }, subscription.topic)),
       })),
     );
   }
 
   /** Fetches the pages of a list, until there are no more or `isEnough` says so. The timeout applies to each page. */
-  async pages<T>(
+  async pages<T extends Page>(
     subject: string,
     query: object,
     options: CallOptions,
     isEnough?: (page: T) => boolean,
-  ): Promise<(T & Page)[]> {
-    const pages: (T & Page)[] = [];
+  ): Promise<T[]> {
+    const pages: T[] = [];
     let limit = PAGE_ITEMS;
     while (pages.length === 0 || pages.at(-1)?.next != null) {
       const payload = JSON.stringify({ ...query, limit, after: pages.at(-1)?.next });
       const fetch = (signal: AbortSignal) =>
-        this.#requests.call<T & Page>(subject, payload, { ...options, signal, isPoll: true });
+        this.#requests.call<T>(subject, payload, { ...options, signal, isPoll: true });
       try {
         const page = await this.#requests.repeat(subject, options, (signal) =>
           this.#turns.run(signal, () => fetch(signal)),

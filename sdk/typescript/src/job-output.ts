@@ -1,22 +1,14 @@
 /** Reads the output of a job, by following the stream of one attempt after the other. */
 
 import { setTimeout as sleep } from "node:timers/promises";
+import type { Job, JobStream, NextStream } from "./answers.js";
 import { JobFailedError, MissingChunksError, StreamFailedError, UnknownTargetError } from "./errors.js";
 import type { Requests } from "./requests.js";
 import { Chunk, type FollowOptions, type StreamReaders } from "./streams.js";
 
 export type JobFollowOptions = Omit<FollowOptions, "offset">;
 
-interface JobStream {
-  attempt: number;
-  stream: string;
-}
-
-interface EndedJob {
-  attempt: number;
-  state: "done" | JobFailedError["state"];
-  last_error?: string;
-}
+type EndedJob = Job & { state: Exclude<Job["state"], "waiting" | "running"> };
 
 /** How long the node holds one request about a job. It cannot tell when the agent has stopped waiting. */
 export const WAIT_MS = 10_000;
@@ -91,7 +83,7 @@ function nextStream(
   return requests.repeat(`the job ${id}`, { timeout: Infinity, signal }, async (signal) => {
     const options = { timeout: WAIT_MS + requests.timeout, signal, isPoll: true };
     for (;;) {
-      const answer = await requests.call<object>(`$TIDINGS.job.stream.${id}`, payload, options);
+      const answer = await requests.call<NextStream>(`$TIDINGS.job.stream.${id}`, payload, options);
       if ("attempt" in answer) return answer as JobStream | EndedJob;
     }
   });

@@ -1,5 +1,6 @@
 /** Submitting jobs, and looking at them. */
 
+import type * as answers from "./answers.js";
 import { type Listing, listingOf, type Directory } from "./directory.js";
 import { encode } from "./encoding.js";
 import { invalid, JobFailedError } from "./errors.js";
@@ -95,36 +96,10 @@ export interface JobInfo {
   result: Payload | undefined;
 }
 
-interface JobAnswer extends Pick<
-  JobInfo,
-  "id" | "topic" | "state" | "attempt" | "owner" | "holders" | "worker" | "progress"
-> {
-  sender: Sender;
-  submitted_ms: number;
-  changed_ms: number;
-  expires_ms?: number;
-  due_ms?: number;
-  schedule?: { name: string; every_ms?: number; cron?: string; zone?: string };
-  run_of?: string;
-  worker_node?: string;
-  last_error?: string;
-  headers?: [string, string][];
-  payload?: string | { base64: string };
-  result?: string | { base64: string };
-}
-
-interface ReceiptAnswer {
-  id: string;
-  copies: number;
-  copies_on_disk: number;
-  memory_only: boolean;
-  duplicate: boolean;
-}
-
 class StoredPayload extends Payload {
   readonly data: Uint8Array;
 
-  constructor(bytes: string | { base64: string }) {
+  constructor(bytes: answers.JobBytes) {
     super();
     this.data = decodeBytes(bytes);
   }
@@ -160,7 +135,7 @@ export class JobHandle {
     return this.#requests.repeat(`the job ${this.id}`, { timeout, signal }, async (signal) => {
       const options = { timeout: WAIT_MS + this.#requests.timeout, signal, isPoll: true };
       for (;;) {
-        const { state, result, last_error } = await this.#requests.call<JobAnswer>(subject, `${WAIT_MS}ms`, options);
+        const { state, result, last_error } = await this.#requests.call<answers.Job>(subject, `${WAIT_MS}ms`, options);
         if (state === "done") return new StoredPayload(result ?? "");
         if (state !== "waiting" && state !== "running") throw new JobFailedError(this.id, state, last_error);
       }
@@ -196,7 +171,7 @@ export class SubmittedJob extends JobHandle {
   readonly duplicate: boolean;
 
   /** @internal */
-  constructor(readers: StreamReaders, receipt: ReceiptAnswer) {
+  constructor(readers: StreamReaders, receipt: answers.JobReceipt) {
     super(readers, receipt.id);
     this.copies = receipt.copies;
     this.copiesOnDisk = receipt.copies_on_disk;
@@ -236,7 +211,7 @@ export async function submit(
   const request = { timeout: options.timeout, signal: options.signal, headers };
   const send = options.key === undefined && options.name === undefined ? "call" : "query";
   const { requests } = readers.connection;
-  return new SubmittedJob(readers, await requests[send]<ReceiptAnswer>(subject, encode(payload), request));
+  return new SubmittedJob(readers, await requests[send]<answers.JobReceipt>(subject, encode(payload), request));
 }
 
 export async function changeJobs(
@@ -251,7 +226,7 @@ export async function changeJobs(
   // The wait for a connection keeps its usual time limit.
   await requests.ping({ timeout, signal });
   const request = JSON.stringify({ action, pattern, state, dry_run: dryRun });
-  return requests.call("$TIDINGS.job.change", request, { timeout: timeout ?? Infinity, signal });
+  return requests.call<answers.JobChanges>("$TIDINGS.job.change", request, { timeout: timeout ?? Infinity, signal });
 }
 
 export async function listJobs(
@@ -261,14 +236,14 @@ export async function listJobs(
 ): Promise<Listing<JobInfo>> {
   const { state, limit = Infinity } = options;
   let count = 0;
-  const isEnough = (page: { jobs: JobAnswer[] }) => (count += page.jobs.length) >= limit;
+  const isEnough = (page: answers.JobPage) => (count += page.jobs.length) >= limit;
   const pages = await directory.pages("$TIDINGS.job.list", { pattern, state }, options, isEnough);
   const jobs = listingOf(pages, (page) => page.jobs.map(infoOf));
   jobs.splice(limit);
   return jobs;
 }
 
-function infoOf(job: JobAnswer): JobInfo {
+function infoOf(job: answers.Job): JobInfo {
   const { id, topic, state, attempt, owner, holders, worker, progress, sender, schedule } = job;
   return {
     id,

@@ -1,6 +1,7 @@
 /** The receipts of confirmed messages. */
 
 import type { Msg } from "@nats-io/transport-node";
+import type * as answers from "./answers.js";
 import { parseAnswer } from "./requests.js";
 
 /** Says where a message has gone. It is on its way, but need not have arrived. */
@@ -16,7 +17,7 @@ export interface Receipt {
 }
 
 /** Most receipts equal the one before, and comparing their bytes is much faster than parsing them. */
-let last: { bytes: Uint8Array; receipt: Receipt } | undefined;
+let last: { bytes: Uint8Array; receipt: answers.Receipt } | undefined;
 
 export function parseReceipt(answer: Msg): Receipt {
   const { data } = answer;

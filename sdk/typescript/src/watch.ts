@@ -2,8 +2,9 @@
 
 import { isDeepStrictEqual } from "node:util";
 import type { Msg } from "@nats-io/transport-node";
+import type * as answers from "./answers.js";
 import type { Connection, Listener } from "./connection.js";
-import { type Member, type MemberAnswer, memberOf } from "./directory.js";
+import { type Member, memberOf } from "./directory.js";
 import { disconnected, TimeoutError } from "./errors.js";
 import type { Gap, GapOptions } from "./gaps.js";
 import type { Observer } from "./link.js";
@@ -20,17 +21,8 @@ export type WatchEvent =
 
 export interface WatchOptions extends CallOptions, GapOptions {}
 
-interface NodeRun {
-  node: string;
-  incarnation: number;
-}
-
-type WatchAnswer =
-  | { event: "snapshot"; nodes: NodeRun[]; members: MemberAnswer[]; more: boolean }
-  | ({ event: "joined" | "updated" | "left" } & MemberAnswer)
-  | ({ event: "node-up" | "node-down" } & NodeRun)
-  | { event: "gap"; frames: number | null }
-  | { event: "alive" };
+type NodeRun = answers.SnapshotEvent["nodes"][number];
+type WatchAnswer = answers.WatchEvent | { event: "alive" };
 
 /** A node sends something every 10 s. It goes silent if the agent's role may no longer see the members. */
 const SILENCE_MAX_MS = 30_000;
@@ -122,7 +114,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
     return new Promise((resolve, reject) => {
       this.#closed.signal.throwIfAborted();
       const nodes: NodeRun[] = [];
-      const members: MemberAnswer[] = [];
+      const members: answers.Membership[] = [];
       const fail = (error: unknown) => (this.#isStarting ? reject(error) : this.#end(error as Error));
       const receive = (message: Msg) => {
         this.#silence.refresh();
@@ -158,7 +150,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
   }
 
   /** Reports only the differences from the known state, in the order in which a node would. */
-  #applySnapshot(nodes: NodeRun[], members: MemberAnswer[]): void {
+  #applySnapshot(nodes: NodeRun[], members: answers.Membership[]): void {
     // The events for a snapshot must fit, however large it is.
     this.#mailbox.itemsMax = ITEMS_MAX + this.#members.size + members.length;
     const presentIds = new Set(members.map(({ member }) => member));

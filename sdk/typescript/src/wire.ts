@@ -1,6 +1,7 @@
 /** Checks and encodes the topics, headers and times that an agent sends. */
 
 import { headers as emptyHeaders, type MsgHdrs } from "@nats-io/transport-node";
+import type { JobBytes } from "./answers.js";
 import { invalid } from "./errors.js";
 
 export type Headers = Record<string, string>;
@@ -30,7 +31,7 @@ export function hasWildcard(pattern: string): boolean {
 }
 
 /** Decodes bytes in the node's JSON, which are text if they are UTF-8. */
-export function decodeBytes(bytes: string | { base64: string }): Uint8Array {
+export function decodeBytes(bytes: JobBytes): Uint8Array {
   return typeof bytes === "string" ? Buffer.from(bytes) : Buffer.from(bytes.base64, "base64");
 }
 

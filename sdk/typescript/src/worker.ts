@@ -2,6 +2,7 @@
 
 import { setImmediate as nextTurn } from "node:timers/promises";
 import type { Msg, MsgHdrs } from "@nats-io/transport-node";
+import type { StopEvent } from "./answers.js";
 import type { Connection, Listener } from "./connection.js";
 import { encode, type Encoded } from "./encoding.js";
 import { describe, disconnected, invalid, TidingsError, TooLargeError, warn } from "./errors.js";
@@ -131,7 +132,7 @@ export class RunningJobs implements Observer {
   listen(): void {
     if (this.#isListening) return;
     const receive = (notice: Msg) => {
-      const { id, attempt, reason } = notice.json<{ id: string; attempt: number; reason: string }>();
+      const { id, attempt, reason } = notice.json<StopEvent>();
       this.#jobs.get(`${id} ${attempt}`)?.stop(new TidingsError("stopped", `the job was stopped: ${reason}`));
     };
     this.#connection.listen({ subject: "$TIDINGS.job.stops", receive, refused: (error) => warn(error.message) });

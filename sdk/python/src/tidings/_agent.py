@@ -13,7 +13,7 @@ from typing import Any, Literal, Self
 
 from nats.aio.client import Client
 
-from . import _assured, _jobs, _sigterm
+from . import _answers, _assured, _jobs, _sigterm
 from ._assured import Answers, Outcomes
 from ._connection import Connection, Deadlines
 from ._gaps import GapHandler
@@ -54,7 +54,7 @@ class Receipt:
 
 @functools.lru_cache(maxsize=64)  # Successive receipts are mostly equal.
 def _parse_receipt(data: bytes) -> Receipt:
-    counts = json.loads(data)
+    counts: _answers.Receipt = json.loads(data)
     return Receipt(counts["local"], counts["nodes"], counts["held"], counts["dropped"])
 
 
@@ -304,10 +304,7 @@ class Agent:
     ) -> Listing[JobInfo]:
         """Lists the jobs on all nodes."""
         options = {name: value for name, value in {"pattern": pattern, "state": state}.items() if value is not None}
-        found = await self._directory.collect("$TIDINGS.job.list", "jobs", options, timeout, limit)
-        jobs = Listing(map(JobInfo._of, found))
-        jobs.unanswered = found.unanswered
-        return jobs
+        return await self._directory.collect("$TIDINGS.job.list", _jobs.jobs_in, options, timeout, limit)
 
     async def cancel_jobs(
         self, pattern: str, *, state: JobState | None = None, dry_run: bool = False, timeout: float | None = None

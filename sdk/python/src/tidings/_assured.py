@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Literal, Self
 
-from . import errors
+from . import _answers, errors
 from ._connection import Connection
 from ._headers import decode_headers, encode_headers
 from ._members import Recipient
@@ -34,7 +34,7 @@ class Outcomes:
     members: list[Outcome]
 
     @classmethod
-    def _of(cls, fields: Mapping[str, Any], topic: str) -> Self:
+    def _of(cls, fields: _answers.Outcomes, topic: str) -> Self:
         members = [
             Outcome(Recipient(member["member"], member["node"], member["agent"], topic), member["outcome"])
             for member in fields["members"]
@@ -66,7 +66,8 @@ def _headers(headers: Mapping[str, str] | None, timeout: float, wait_for: str, m
     return encode_headers(with_trace(headers), options)
 
 
-def _list_of_outcomes(data: bytes) -> dict[str, Any] | None:
+def _list_of_outcomes(data: bytes) -> Any:
+    """Returns the node's report, which may be a refusal, or None for any other message."""
     with contextlib.suppress(ValueError):
         fields = json.loads(data)
         if isinstance(fields, dict) and {"complete", "wait_for", "members"} <= fields.keys():

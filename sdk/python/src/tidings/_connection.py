@@ -324,15 +324,15 @@ class Connection:
         """Returns a reply topic for a subscription of its own."""
         return f"{self._inbox}.{next(self._tokens)}.events"
 
-    async def call(self, subject: str, payload: bytes, headers: bytes, deadline: float) -> dict[str, Any]:
-        """Sends a request to the node itself, and returns its answer."""
+    async def call(self, subject: str, payload: bytes, headers: bytes, deadline: float) -> Any:
+        """Sends a request to the node itself, and returns its JSON. The caller gives that a type of `_answers`."""
         data, _ = await self.request(subject, payload, headers, deadline)
         answer: dict[str, Any] = json.loads(data.decode())
         if "error" in answer:
             raise from_refusal(answer)
         return answer
 
-    async def query(self, subject: str, payload: bytes, deadline: float) -> dict[str, Any]:
+    async def query(self, subject: str, payload: bytes, deadline: float) -> Any:
         """Like `call`, for a request that is safe to repeat."""
         return await self.repeating(lambda deadline: self.call(subject, payload, b"", deadline), deadline)
 

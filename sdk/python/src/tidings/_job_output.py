@@ -1,9 +1,9 @@
 """Reads the output of a job, by following the stream of one attempt after the other."""
 
 import asyncio
-from typing import Any, Self
+from typing import Self
 
-from . import errors
+from . import _answers, errors
 from ._gaps import Gap, GapHandler, report
 from ._streams import Chunk, StreamReader, Streams
 from ._wire import duration, encode
@@ -33,7 +33,7 @@ class JobReader:
         self.id = id
         self._streams = streams
         self._on_gap = on_gap
-        self._current: dict[str, Any] = {}
+        self._current: _answers.JobStream | None = None
         """The node's description of the stream that was begun last."""
         self._reader: StreamReader | None = None
         self._offset = 0
@@ -77,6 +77,7 @@ class JobReader:
         except PASSING_ERRORS:
             pass
         else:
+            assert self._current
             restarts = self._source not in (None, reader.id)
             self._source = reader.id
             return JobChunk(chunk.data, chunk.offset, self._current["attempt"], restarts)
@@ -84,14 +85,16 @@ class JobReader:
         self._reader = None
         return None
 
-    async def _ask(self) -> dict[str, Any]:
+    async def _ask(self) -> _answers.NextStream:
         """Returns the next stream, or the job if it has ended, or nothing after some time."""
         connection = self._streams.connection
+        subject = f"$TIDINGS.job.stream.{self.id}"
         request = encode({"after": self._current if self._end else None, "wait": duration(WAIT_SECONDS)})
 
-        async def attempt(_: float) -> dict[str, Any]:
+        async def attempt(_: float) -> _answers.NextStream:
             deadline = connection.deadline() + WAIT_SECONDS
-            return await connection.call(f"$TIDINGS.job.stream.{self.id}", request, b"", deadline)
+            answer: _answers.NextStream = await connection.call(subject, request, b"", deadline)
+            return answer
 
         try:
             return await connection.looking_up(attempt, connection.deadline())
@@ -102,7 +105,7 @@ class JobReader:
         await asyncio.sleep(RETRY_SECONDS)
         return {}
 
-    async def _follow(self, stream: dict[str, Any]) -> None:
+    async def _follow(self, stream: _answers.JobStream) -> None:
         if stream == self._current:
             await asyncio.sleep(RETRY_SECONDS)
         else:
@@ -111,7 +114,7 @@ class JobReader:
             self._end = None
         self._reader = StreamReader(self._streams, stream["stream"], self._offset, self._on_gap)
 
-    def _finish(self, job: dict[str, Any]) -> JobChunk | None:
+    def _finish(self, job: _answers.Job) -> JobChunk | None:
         """Returns an empty chunk if an attempt without output has replaced the one that was read."""
         if job["state"] != "done":
             raise errors.job_failure(self.id, job["state"], job.get("last_error"))

@@ -2,12 +2,11 @@
 
 import asyncio
 import math
-from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Literal, Self
 
-from . import errors
+from . import _answers, errors
 from ._connection import Connection
 from ._gaps import GapHandler
 from ._headers import Headers
@@ -32,7 +31,7 @@ class Schedule:
     zone: str | None
 
     @classmethod
-    def _of(cls, fields: Mapping[str, Any]) -> Self:
+    def _of(cls, fields: _answers.JobSchedule) -> Self:
         every = fields["every_ms"] / 1000 if "every_ms" in fields else None
         return cls(fields["name"], every, fields.get("cron"), fields.get("zone"))
 
@@ -74,13 +73,8 @@ class JobInfo:
     """The id of the schedule that has created this job. Lists leave it out."""
 
     @classmethod
-    def _of(cls, fields: Mapping[str, Any]) -> Self:
-        def time(name: str) -> datetime:
-            return datetime.fromtimestamp(fields[name] / 1000, UTC)
-
-        def payload(name: str) -> Payload | None:
-            return Payload(bytes_from_json(fields[name])) if name in fields else None
-
+    def _of(cls, fields: _answers.Job) -> Self:
+        sender = fields["sender"]
         return cls(
             id=fields["id"],
             topic=fields["topic"],
@@ -92,17 +86,25 @@ class JobInfo:
             worker_node=fields.get("worker_node"),
             progress=fields.get("progress"),
             last_error=fields.get("last_error"),
-            sender=Sender._of(*map(fields["sender"].get, ("identity", "role", "agent", "node"))),
-            submitted=time("submitted_ms"),
-            changed=time("changed_ms"),
-            expires=time("expires_ms") if "expires_ms" in fields else None,
+            sender=Sender._of(sender["identity"], sender.get("role"), sender.get("agent"), sender.get("node")),
+            submitted=_time(fields["submitted_ms"]),
+            changed=_time(fields["changed_ms"]),
+            expires=_time(fields["expires_ms"]) if "expires_ms" in fields else None,
             headers=Headers(fields.get("headers", ())),
-            payload=payload("payload"),
-            result=payload("result"),
-            due=time("due_ms") if "due_ms" in fields else None,
+            payload=Payload(bytes_from_json(fields["payload"])) if "payload" in fields else None,
+            result=Payload(bytes_from_json(fields["result"])) if "result" in fields else None,
+            due=_time(fields["due_ms"]) if "due_ms" in fields else None,
             schedule=Schedule._of(fields["schedule"]) if "schedule" in fields else None,
             run_of=fields.get("run_of"),
         )
+
+
+def _time(unix_ms: int) -> datetime:
+    return datetime.fromtimestamp(unix_ms / 1000, UTC)
+
+
+def jobs_in(page: _answers.JobPage) -> list[JobInfo]:
+    return [JobInfo._of(job) for job in page["jobs"]]
 
 
 class JobHandle:
@@ -126,7 +128,7 @@ class JobHandle:
         connection = self._connection
         end = math.inf if timeout is None else connection.deadline(timeout)
 
-        async def wait(deadline: float) -> dict[str, Any]:
+        async def wait(deadline: float) -> Any:
             await connection.ready(deadline)
             seconds = min(WAIT_SECONDS, max(end - connection.loop.time(), 0))
             limit = min(connection.deadline() + seconds, end + ANSWER_SECONDS)
@@ -166,7 +168,7 @@ class JobHandle:
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.id!r})"
 
-    async def _get(self, deadline: float) -> dict[str, Any]:
+    async def _get(self, deadline: float) -> Any:
         return await self._connection.call(f"$TIDINGS.job.get.{self.id}", b"", b"", deadline)
 
     async def _change(self, verb: str, timeout: float | None) -> JobInfo:
@@ -177,7 +179,7 @@ class JobHandle:
 class SubmittedJob(JobHandle):
     """A job that is stored, with the receipt of its submission."""
 
-    def __init__(self, streams: Streams, receipt: Mapping[str, Any]) -> None:
+    def __init__(self, streams: Streams, receipt: _answers.JobReceipt) -> None:
         super().__init__(streams, receipt["id"])
         self.copies: int = receipt["copies"]
         self.copies_on_disk: int = receipt["copies_on_disk"]
@@ -201,7 +203,8 @@ async def change_all(
     request = encode({"action": action, "pattern": pattern, "state": state, "dry_run": dry_run})
     deadline = connection.deadline(timeout)
     await connection.ready_for_request(deadline)
-    answer = await connection.call("$TIDINGS.job.change", request, b"", math.inf if timeout is None else deadline)
+    end = math.inf if timeout is None else deadline
+    answer: _answers.JobChanges = await connection.call("$TIDINGS.job.change", request, b"", end)
     return JobChanges(answer["count"], answer["skipped"], answer["unanswered"])
 
 
@@ -210,7 +213,7 @@ async def submit(
 ) -> SubmittedJob:
     connection = streams.connection
 
-    async def attempt(deadline: float) -> dict[str, Any]:
+    async def attempt(deadline: float) -> Any:
         return await connection.call(subject, data, headers, deadline)
 
     if is_repeatable:

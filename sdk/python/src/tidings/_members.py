@@ -1,15 +1,17 @@
 """Lists of members and agents."""
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Self, TypeVar
 
+from . import _answers
 from ._connection import Connection
 from ._wire import checked_name, encode, has_wildcard
 from .errors import TooLargeError
 
 T = TypeVar("T")
+Page = _answers.AgentPage | _answers.JobPage | _answers.MemberPage
 
 PAGE_ITEMS = 1000
 PAGES_AT_ONCE = 4
@@ -37,16 +39,16 @@ class Member(Recipient):
     metadata: Mapping[str, Any] = field(hash=False)
 
     @classmethod
-    def _of(cls, fields: Mapping[str, Any], asked: str) -> Self:
+    def _of(cls, fields: _answers.MarkedMember | _answers.Membership | _answers.MemberEvent, asked: str) -> Self:
         topic = fields.get("topic", asked)
         return cls(
             id=fields["member"],
             node=fields["node"],
-            agent=fields.get("agent"),
+            agent=fields["agent"],
             address=next((name for name in (asked, topic) if not has_wildcard(name)), None),
             topic=topic,
-            queue=fields.get("queue"),
-            metadata=fields.get("metadata") or {},
+            queue=fields["queue"],
+            metadata=fields["metadata"],
         )
 
 
@@ -72,14 +74,17 @@ class AgentInfo:
     workers_total: int
 
     @classmethod
-    def _of(cls, fields: Mapping[str, Any]) -> Self:
-        agent = {"node": fields["node"], "agent": fields.get("agent")}
+    def _of(cls, fields: _answers.Agent) -> Self:
+        members: list[_answers.Membership] = [
+            {**topic, "scope": fields["scope"], "node": fields["node"], "agent": fields["agent"]}
+            for topic in fields["topics"]
+        ]
         return cls(
             id=str(fields["id"]),
             node=fields["node"],
             name=fields["agent"],
             identity=None if fields["identity"] == "unverified" else fields["identity"],
-            topics=[Member._of(agent | topic, topic["topic"]) for topic in fields["topics"]],
+            topics=[Member._of(member, member["topic"]) for member in members],
             topics_total=fields["topics_total"],
             workers=[WorkerInfo(worker["pattern"], worker["slots"]) for worker in fields["workers"]],
             workers_total=fields["workers_total"],
@@ -101,20 +106,28 @@ class Directory:
         self._slots = asyncio.Semaphore(PAGES_AT_ONCE)
 
     async def members(self, topic: str, include_self: bool, timeout: float | None) -> list[Member]:
-        found = await self.collect(f"$TIDINGS.members.{checked_name(topic)}", "members", {"matching": True}, timeout)
-        return [Member._of(fields, topic) for fields in found if include_self or not fields.get("self")]
+        def members_in(page: _answers.MemberPage) -> list[Member]:
+            return [Member._of(fields, topic) for fields in page["members"] if include_self or not fields.get("self")]
+
+        subject = f"$TIDINGS.members.{checked_name(topic)}"
+        return list(await self.collect(subject, members_in, {"matching": True}, timeout))
 
     async def agents(self, timeout: float | None) -> Listing[AgentInfo]:
-        found = await self.collect("$TIDINGS.agents", "agents", {}, timeout)
-        agents = Listing(map(AgentInfo._of, found))
-        agents.unanswered = found.unanswered
-        return agents
+        def agents_in(page: _answers.AgentPage) -> list[AgentInfo]:
+            return [AgentInfo._of(fields) for fields in page["agents"]]
+
+        return await self.collect("$TIDINGS.agents", agents_in, {}, timeout)
 
     async def collect(
-        self, subject: str, key: str, options: Mapping[str, object], timeout: float | None, limit: int | None = None
-    ) -> Listing[dict[str, Any]]:
-        """Returns the items that the pages have under `key`: all of them, or the first `limit`."""
-        items: Listing[dict[str, Any]] = Listing()
+        self,
+        subject: str,
+        items_in: Callable[[Any], list[T]],
+        options: Mapping[str, object],
+        timeout: float | None,
+        limit: int | None = None,
+    ) -> Listing[T]:
+        """Returns the items of the pages: all of them, or the first `limit`."""
+        items: Listing[T] = Listing()
         deadlines = self._connection.deadlines(timeout)
         request = dict(options)
         page_items = PAGE_ITEMS
@@ -123,15 +136,17 @@ class Directory:
             try:
                 # Without a timeout of its own, a call may queue behind any number of others.
                 async with self._slots if timeout is None else self._connection.turn(self._slots, deadlines()):
-                    page = await self._connection.query(subject, encode(request), deadlines())
+                    answer = await self._connection.query(subject, encode(request), deadlines())
             except TooLargeError:
                 if page_items == 1:
                     raise
                 page_items = max(page_items // 4, 1)
                 continue
-            items += page[key]
-            items.unanswered = tuple(sorted({*items.unanswered, *page.get("unanswered", ())}))
-            if page.get("next") is None:
+            items += items_in(answer)
+            page: Page = answer
+            if "unanswered" in page:
+                items.unanswered = tuple(sorted({*items.unanswered, *page["unanswered"]}))
+            if page["next"] is None:
                 break
             request["after"] = page["next"]
         return items

@@ -4,9 +4,9 @@ import asyncio
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any, Literal, Self
+from typing import Literal, Self
 
-from . import errors
+from . import _answers, errors
 from ._backlog import Backlog
 from ._connection import Listener, Observer, refusal_in
 from ._gaps import Gap
@@ -156,8 +156,9 @@ class Watch(Observer):
 
     def _receive(self, _subject: str, _reply: str, data: bytes, headers: bytes) -> None:
         self._heard_at = self._connection.loop.time()
-        fields = json.loads(data)
-        error = refusal_in(data, headers, self.pattern) or ("error" in fields and from_refusal(fields))
+        answer = json.loads(data)
+        error = refusal_in(data, headers, self.pattern) or ("error" in answer and from_refusal(answer))
+        fields: _answers.WatchEvent = answer
         awaited = self._has_snapshot if self._has_snapshot and not self._has_snapshot.done() else None
         if error and awaited:
             awaited.set_exception(error)
@@ -170,7 +171,7 @@ class Watch(Observer):
         elif event := self._event_of(fields):
             self._put(event)
 
-    def _take_snapshot(self, part: dict[str, Any]) -> None:
+    def _take_snapshot(self, part: _answers.SnapshotEvent) -> None:
         self._snapshot.nodes.update((run["node"], run["incarnation"]) for run in part["nodes"])
         self._snapshot.members.update(
             (fields["member"], Member._of(fields, self.pattern)) for fields in part["members"]
@@ -185,7 +186,7 @@ class Watch(Observer):
             self._put(event)
         self._snapshot = _View()
 
-    def _event_of(self, fields: dict[str, Any]) -> WatchEvent | None:
+    def _event_of(self, fields: _answers.WatchEvent) -> WatchEvent | None:
         match fields["event"]:
             case "joined" | "updated":
                 return MemberEvent(fields["event"], Member._of(fields, self.pattern))

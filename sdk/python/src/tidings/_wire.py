@@ -16,6 +16,7 @@ from pathlib import PurePath
 from typing import Any
 from uuid import UUID
 
+from ._answers import JobBytes
 from .errors import InvalidError
 
 logger = logging.getLogger("tidings")
@@ -80,7 +81,7 @@ def encode(payload: object) -> bytes:
         raise InvalidError(f"the payload cannot be encoded: {error}") from error
 
 
-def bytes_from_json(value: str | Mapping[str, str]) -> bytes:
+def bytes_from_json(value: JobBytes) -> bytes:
     """Decodes the node's form of bytes in JSON."""
     return value.encode() if isinstance(value, str) else base64.b64decode(value["base64"])
 

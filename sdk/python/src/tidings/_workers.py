@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import Any, Self
 
-from . import errors
+from . import _answers, errors
 from ._connection import Connection, Deadlines, Listener, Observer
 from ._headers import encode_headers
 from ._messages import Delivery
@@ -261,7 +261,7 @@ class Workers:
         return [observer for observer in self.connection.observers if isinstance(observer, Worker)]
 
     def _on_stop(self, _subject: str, _reply: str, data: bytes, _headers: bytes) -> None:
-        stop = json.loads(data)
+        stop: _answers.StopEvent = json.loads(data)
         for worker in self._all():
             for task, job in worker._running.items():
                 if job.id == stop["id"] and job.attempt == stop["attempt"]:

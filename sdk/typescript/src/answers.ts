@@ -1,0 +1,218 @@
+/** The JSON that a node answers. sdk/generate writes this file from docs/reference/openapi.json. */
+
+export interface AgentTopic {
+  member: string;
+  metadata: Record<string, unknown>;
+  queue: string | null;
+  topic: string;
+}
+
+export interface AgentWorker {
+  pattern: string;
+  slots: number;
+}
+
+export interface Agent {
+  agent: string | null;
+  id: string;
+  identity: string | null;
+  node: string;
+  scope: string;
+  topics: Array<AgentTopic>;
+  topics_total: number;
+  workers: Array<AgentWorker>;
+  workers_total: number;
+}
+
+export interface AgentPage {
+  agents: Array<Agent>;
+  next: string | null;
+  unanswered: Array<string>;
+}
+
+export interface JobChanges {
+  count: number;
+  skipped: number;
+  unanswered: Array<string>;
+}
+
+export interface JobBytesBase64 {
+  base64: string;
+}
+
+export type JobBytes = string | JobBytesBase64;
+
+export interface JobSchedule {
+  cron?: string;
+  every_ms?: number;
+  name: string;
+  zone?: string;
+}
+
+export interface Sender {
+  agent?: string;
+  identity: string;
+  node?: string;
+  role?: string;
+}
+
+export type JobState = "running" | "failed" | "waiting" | "expired" | "cancelled" | "done";
+
+export interface Job {
+  attempt: number;
+  changed_ms: number;
+  due_ms?: number;
+  expires_ms?: number;
+  headers?: Array<[string, string]>;
+  holders: Array<string>;
+  id: string;
+  last_error?: string;
+  owner: string;
+  payload?: JobBytes;
+  progress?: string;
+  result?: JobBytes;
+  run_of?: string;
+  schedule?: JobSchedule;
+  sender: Sender;
+  state: JobState;
+  submitted_ms: number;
+  topic: string;
+  worker?: string;
+  worker_node?: string;
+}
+
+export interface JobPage {
+  jobs: Array<Job>;
+  next: string | null;
+  unanswered: Array<string>;
+}
+
+export interface JobReceipt {
+  copies: number;
+  copies_on_disk: number;
+  duplicate: boolean;
+  id: string;
+  job?: Job;
+  memory_only: boolean;
+}
+
+export interface MarkedMember {
+  agent: string | null;
+  member: string;
+  metadata: Record<string, unknown>;
+  node: string;
+  queue: string | null;
+  self?: boolean;
+  topic?: string;
+}
+
+export interface MemberPosition {
+  member: string;
+  node: string;
+}
+
+export interface MemberPage {
+  members: Array<MarkedMember>;
+  next: MemberPosition | null;
+}
+
+export interface JobStream {
+  attempt: number;
+  stream: string;
+}
+
+export type NextStreamEmpty = Record<never, never>;
+
+export type NextStream = JobStream | Job | NextStreamEmpty;
+
+export interface OutcomesMember {
+  agent: string | null;
+  member: string;
+  node: string;
+  outcome: "taken" | "acknowledged" | "refused" | "left" | "died" | "node-lost" | "timed-out";
+}
+
+export type WaitFor = "taken" | "acknowledged";
+
+export interface Outcomes {
+  complete: boolean;
+  members: Array<OutcomesMember>;
+  wait_for: WaitFor;
+}
+
+export interface Receipt {
+  dropped: number;
+  held: number;
+  local: number;
+  nodes: number;
+}
+
+export interface StopEvent {
+  attempt: number;
+  id: string;
+  reason: "cancelled" | "deadline" | "superseded" | "ended";
+  token: string;
+}
+
+export interface Membership {
+  agent: string | null;
+  member: string;
+  metadata: Record<string, unknown>;
+  node: string;
+  queue: string | null;
+  scope: string;
+  topic: string;
+}
+
+export interface SnapshotEventNode {
+  incarnation: number;
+  node: string;
+}
+
+export interface SnapshotEvent {
+  event: "snapshot";
+  members: Array<Membership>;
+  more: boolean;
+  nodes: Array<SnapshotEventNode>;
+}
+
+export interface NodeUpEvent {
+  event: "node-up";
+  incarnation: number;
+  node: string;
+}
+
+export interface NodeDownEvent {
+  event: "node-down";
+  incarnation: number;
+  left: boolean;
+  node: string;
+}
+
+export interface MemberEvent {
+  agent: string | null;
+  member: string;
+  metadata: Record<string, unknown>;
+  node: string;
+  queue: string | null;
+  scope: string;
+  topic: string;
+  event: "joined" | "updated";
+}
+
+export interface LeftEvent {
+  event: "left";
+  member: string;
+  node: string;
+  scope: string;
+  topic: string;
+}
+
+export interface GapEvent {
+  event: "gap";
+  frames: number | null;
+  from: string;
+  to: string;
+}
+
+export type WatchEvent = SnapshotEvent | NodeUpEvent | NodeDownEvent | MemberEvent | LeftEvent | GapEvent;
