@@ -8,6 +8,7 @@ import contextlib
 import itertools
 import json
 import os
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
@@ -131,6 +132,10 @@ class Connection:
         """Refuses a call that the agent's event loop would never see."""
         if self.link.is_inherited:
             raise InvalidError("this agent belongs to the parent process: connect again, or use tidings.blocking")
+        # In Python 3.11, `get_running_loop` makes a system call, which is slow for each message. The loops of asyncio
+        # name the thread in which they are running, and other loops take the slow path.
+        if getattr(self.loop, "_thread_id", None) == threading.get_ident():
+            return
         try:
             is_foreign = asyncio.get_running_loop() is not self.loop
         except RuntimeError:
