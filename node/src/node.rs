@@ -33,6 +33,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tidings_identity::{ClusterName, Identity, Incarnation, NodeId, Revocations, Validity};
 use tidings_membership::{
     DescribeError, GossipError, Member, NodeSummary, Pattern, ReachedLimit, Scope, Topic,
@@ -426,6 +427,11 @@ impl Node {
 
     /// Runs a task that ends with the node.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    /// Not generic, so that the wrappers are compiled once for all tasks.
+    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         let token = self.inner.token.clone();
         let task = self.inner.tasks.track_future(async move {
             token.run_until_cancelled_owned(task).await;

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::Net;
+use crate::net::{Net, Task};
 
 /// Runs the tasks of a transport, and ends them.
 #[derive(Debug, Clone)]
@@ -35,8 +35,13 @@ impl Tasks {
 
     /// Runs `task` until it or the transport ends.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        // Boxed first, because each wrapper would double the memory of a dozen tasks for each link.
-        let task = self.token.clone().run_until_cancelled_owned(Box::pin(task));
+        // Boxed first, because each wrapper would double the memory of a dozen tasks for each link,
+        // and would be compiled again for each kind of task.
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    fn spawn_boxed(&self, task: Task) {
+        let task = self.token.clone().run_until_cancelled_owned(task);
         let task = self.tracker.track_future(task);
         self.net.spawn(Box::pin(async move {
             task.await;

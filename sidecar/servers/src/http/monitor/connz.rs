@@ -1,4 +1,4 @@
-use std::cmp::Reverse;
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -160,6 +160,26 @@ enum Sort {
     Rtt,
 }
 
+impl Sort {
+    fn compare(self, a: &ConnectionSnapshot, b: &ConnectionSnapshot) -> Ordering {
+        match self {
+            Self::Cid | Self::Start => Ordering::Equal,
+            Self::Subs => b.subscriptions.cmp(&a.subscriptions),
+            Self::Pending => b.pending_bytes.cmp(&a.pending_bytes),
+            Self::MsgsTo => b.counts.out_msgs.cmp(&a.counts.out_msgs),
+            Self::MsgsFrom => b.counts.in_msgs.cmp(&a.counts.in_msgs),
+            Self::BytesTo => b.counts.out_bytes.cmp(&a.counts.out_bytes),
+            Self::BytesFrom => b.counts.in_bytes.cmp(&a.counts.in_bytes),
+            Self::Rtt => b.round_trip.cmp(&a.round_trip),
+            Self::Last => b.active.cmp(&a.active),
+            Self::Idle => a.active.cmp(&b.active),
+            Self::Uptime => a.started.cmp(&b.started),
+            Self::Stop => a.stopped.cmp(&b.stopped),
+            Self::Reason => a.reason.cmp(&b.reason),
+        }
+    }
+}
+
 /// Which connections to list.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -248,24 +268,7 @@ fn sorted(clients: &Clients, query: &ConnzQuery) -> Vec<ConnectionSnapshot> {
         all.extend(clients.gone());
     }
     all.retain(|snapshot| query.cid.is_none_or(|cid| snapshot.id == cid));
-    all.sort_by_key(|snapshot| snapshot.id);
-    let mut most =
-        |of: fn(&ConnectionSnapshot) -> u64| all.sort_by_key(|snapshot| Reverse(of(snapshot)));
-    match query.sort {
-        Sort::Cid | Sort::Start => {}
-        Sort::Subs => most(|snapshot| snapshot.subscriptions as u64),
-        Sort::Pending => most(|snapshot| snapshot.pending_bytes as u64),
-        Sort::MsgsTo => most(|snapshot| snapshot.counts.out_msgs),
-        Sort::MsgsFrom => most(|snapshot| snapshot.counts.in_msgs),
-        Sort::BytesTo => most(|snapshot| snapshot.counts.out_bytes),
-        Sort::BytesFrom => most(|snapshot| snapshot.counts.in_bytes),
-        Sort::Rtt => all.sort_by_key(|snapshot| Reverse(snapshot.round_trip)),
-        Sort::Last => all.sort_by_key(|snapshot| Reverse(snapshot.active)),
-        Sort::Idle => all.sort_by_key(|snapshot| snapshot.active),
-        Sort::Uptime => all.sort_by_key(|snapshot| snapshot.started),
-        Sort::Stop => all.sort_by_key(|snapshot| snapshot.stopped),
-        Sort::Reason => all.sort_by_key(|snapshot| snapshot.reason),
-    }
+    all.sort_unstable_by(|a, b| query.sort.compare(a, b).then(a.id.cmp(&b.id)));
     all
 }
 
