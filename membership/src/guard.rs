@@ -96,7 +96,7 @@ impl Guard {
         Ok(outcome)
     }
 
-    /// Takes in which peers have a link. Others cannot send the rest of a state.
+    /// Records which peers have a link. Others cannot send the rest of a state.
     pub(crate) fn check_links(&mut self, is_linked: impl Fn(&NodeRun) -> bool) {
         self.origin_verifier.partial_states.check_links(is_linked);
     }

@@ -95,7 +95,7 @@ impl Health {
         record.or_insert_with(|| Record::new(now));
     }
 
-    /// Takes in a sign of life that a witness has passed on, which also brings the peer up.
+    /// Records a sign of life that a witness has passed on, which also brings the peer up.
     pub(crate) fn witnessed(&mut self, peer: &NodeRun, witness: NodeRun, now: Instant) {
         let record = self.peers.entry(peer.clone());
         let record = record.or_insert_with(|| Record::new(now));

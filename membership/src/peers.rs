@@ -214,7 +214,7 @@ impl Peers {
         self.change(run, Peer::open_stream)
     }
 
-    /// Takes in the members that a stream has brought. Returns the peer's new view, unless it has ended.
+    /// Records the members that a stream has brought. Returns the peer's new view, unless it has ended.
     pub(crate) fn advance(
         &mut self,
         run: &NodeRun,
@@ -267,7 +267,7 @@ impl Peers {
             .revoke(|name| !self.peers.contains_key(name) && is_revoked(name));
     }
 
-    /// Takes in the states of some nodes, which must include the [`unsettled`](Self::unsettled) ones.
+    /// Reads the states of some nodes, which must include the [`unsettled`](Self::unsettled) ones.
     pub(crate) fn observe(
         &mut self,
         nodes: Vec<ObservedNode>,

@@ -173,7 +173,7 @@ impl Round<'_> {
         }
     }
 
-    /// Takes in the states of some `nodes`, and when peers were last `heard`.
+    /// Reads the states of some `nodes`, and when peers were last `heard`.
     pub(crate) fn observe(
         &mut self,
         nodes: Vec<ObservedNode>,

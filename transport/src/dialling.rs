@@ -66,7 +66,7 @@ impl Dialling {
         }
     }
 
-    /// Takes in what a target needs, if anything. Returns whether that is news.
+    /// Records what a target needs, if anything. Returns whether that is news.
     pub(crate) fn set(&mut self, target: &Target, want: Option<Want>, now: Instant) -> bool {
         let schedule = self.schedules.get_mut(target);
         match (schedule.filter(|schedule| !schedule.has_expired(now)), want) {
@@ -124,7 +124,7 @@ impl Dialling {
         }
     }
 
-    /// Takes in the answers to an inquiry. A peer that nobody reaches has no leads.
+    /// Records the answers to an inquiry. A peer that nobody reaches has no leads.
     pub(crate) fn inquired(&mut self, answers: Vec<(NodeId, Option<Leads>)>, now: Instant) {
         self.is_inquiring = false;
         let dormant = self.schedules.values().filter(|it| it.is_dormant()).count();

@@ -300,7 +300,7 @@ impl<C: Copy + Eq> Mesh<C> {
         record.pair.offer(connection)
     }
 
-    /// Takes in the peer's Hello on a connection that the peer dialled. On success this node
+    /// Handles the peer's Hello on a connection that the peer dialled. On success this node
     /// answers with its own Hello, which carries the returned number.
     pub(crate) fn answer(
         &mut self,
@@ -311,7 +311,7 @@ impl<C: Copy + Eq> Mesh<C> {
         self.choose(peer, hello, |pair| pair.answer(hello, connection))
     }
 
-    /// Takes in the peer's Hello on a connection that this node dialled. On success this node
+    /// Handles the peer's Hello on a connection that this node dialled. On success this node
     /// answers with Ready.
     pub(crate) fn answered(
         &mut self,

@@ -373,7 +373,7 @@ impl Peer {
         self.reports.push_lost(self.carried().lost);
     }
 
-    /// Takes in the peer's report of how many frames to its present incarnation were
+    /// Records the peer's report of how many frames to its present incarnation were
     /// lost with links.
     pub(crate) fn record_lost_there(&self, frames: u64) {
         let known = self.lost_there_in_run.fetch_max(frames, Relaxed);

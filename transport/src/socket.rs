@@ -79,7 +79,7 @@ impl Socket {
         }
     }
 
-    /// Takes in packets from one sender. Forwards those that are for another node, and queues the
+    /// Accepts packets from one sender. Forwards those that are for another node, and queues the
     /// others for QUIC.
     pub(crate) fn receive(&self, meta: &RecvMeta, mut packets: &mut [u8]) {
         let stride = meta.stride.max(1);

@@ -22,7 +22,7 @@ impl Departure {
         }
     }
 
-    /// Takes in the version of this node's state that a peer's digest lists.
+    /// Records the version of this node's state that a peer's digest lists.
     pub(super) fn confirm(&mut self, peer: &NodeRun, version: u64) {
         if version >= self.version {
             self.unconfirmed.remove(peer);

@@ -39,7 +39,7 @@ impl HeartbeatGossip {
         }
     }
 
-    /// Takes in the heartbeats of these nodes, and forgets all other nodes.
+    /// Records the heartbeats of these nodes, and forgets all other nodes.
     pub(super) fn observe(&mut self, nodes: &[ObservedNode], now: Instant) {
         let mut known = std::mem::take(&mut self.nodes);
         for node in nodes {

@@ -35,7 +35,7 @@ impl RepairSchedule {
         self.unsettled_until = now + self.pause / 4;
     }
 
-    /// Takes in whether the view agrees with a neighbour's. Returns whether to repair it now.
+    /// Records whether the view agrees with a neighbour's. Returns whether to repair it now.
     pub(super) fn compare(&mut self, agrees: bool, now: Instant) -> bool {
         let settled_at = self.unsettled_until.min(self.checked_at + 2 * self.pause);
         let is_due = !agrees && now >= self.paused_until.max(settled_at);

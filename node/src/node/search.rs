@@ -59,7 +59,7 @@ pub(crate) async fn follow(search: Arc<Search>, membership: Membership) {
 }
 
 impl Sought {
-    /// Takes in the result of a lookup. Returns whether its problem has changed.
+    /// Records the result of a lookup. Returns whether its problem has changed.
     fn update(&mut self, found: Result<Vec<SocketAddr>, String>) -> bool {
         let problem = match found {
             Ok(addrs) => {

@@ -53,7 +53,7 @@ impl Forger {
         }
     }
 
-    /// Takes in a message, and returns the replies. If it has news, some other
+    /// Handles a message, and returns the replies. If it has news, some other
     /// peers get it, too, possibly before any honest node sends it to them.
     pub(super) fn receive(&mut self, from: SocketAddr, bytes: &Bytes) -> Vec<OutgoingGossip> {
         let Some(message) = GossipMessage::read(bytes) else {

@@ -48,7 +48,7 @@ impl State {
 }
 
 impl Memory {
-    /// Takes in a message, and returns the incarnations about which it had news.
+    /// Handles a message, and returns the incarnations about which it had news.
     pub(super) fn receive(
         &mut self,
         from: SocketAddr,

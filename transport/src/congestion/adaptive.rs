@@ -237,7 +237,7 @@ impl BaseRoundTrip {
         }
     }
 
-    /// Takes in a round-trip time, and returns the base.
+    /// Records a round-trip time, and returns the base.
     fn update(&mut self, round_trip: Duration, now: Instant) -> Duration {
         if now.saturating_duration_since(self.period_began) >= BASE_PERIOD {
             self.period_began = now;

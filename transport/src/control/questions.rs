@@ -162,7 +162,7 @@ impl Questions {
         })
     }
 
-    /// Takes in the other end's answer to a question of this end.
+    /// Handles the other end's answer to a question of this end.
     pub(crate) fn accept_answer(&self, number: u64, body: Bytes) -> Result<(), ControlError> {
         let mut state = self.state.lock();
         // QUIC still hands out what had arrived when the link ended.

@@ -98,7 +98,7 @@ impl LinkReader {
         Ok(())
     }
 
-    /// Takes in how far the peer has read a lane, and lets the lane's writer go on.
+    /// Records how far the peer has read a lane, and lets the lane's writer go on.
     fn confirm(&self, lane: u8, bytes: u64) -> Result<(), MessageError> {
         let (link, peer) = (&*self.link, &self.link.peer);
         let lane = peer.send_lanes.get(usize::from(lane));
@@ -112,7 +112,7 @@ impl LinkReader {
         Ok(())
     }
 
-    /// Takes in a revocation list or a policy. A new one applies at once, also to this link.
+    /// Handles a revocation list or a policy. A new one applies at once, also to this link.
     fn learn<D: Document, E: Into<MessageError>>(
         &self,
         known: &Documents<D>,

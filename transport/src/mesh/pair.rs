@@ -85,7 +85,7 @@ impl<C: Copy + Eq> Pair<C> {
         Some(self.latest)
     }
 
-    /// Takes in the peer's Hello on a connection that the peer dialled. On success the caller
+    /// Handles the peer's Hello on a connection that the peer dialled. On success the caller
     /// answers with a Hello that carries the latest number, and closes the connection that is
     /// returned as replaced.
     pub(crate) fn answer(&mut self, hello: &Hello, connection: C) -> Result<Option<C>, CloseCode> {
@@ -106,7 +106,7 @@ impl<C: Copy + Eq> Pair<C> {
         Ok(self.number(connection, Some(hello.incarnation)))
     }
 
-    /// Takes in the peer's Hello on a connection that this node dialled and offered before. On
+    /// Handles the peer's Hello on a connection that this node dialled and offered before. On
     /// success the caller sends Ready, and closes the connection that is returned as replaced.
     pub(crate) fn answered(
         &mut self,

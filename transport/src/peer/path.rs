@@ -165,7 +165,7 @@ impl Path {
         self.history.lock().refusal = refusal;
     }
 
-    /// Takes in the counters of the link, if there is one. `inspection` counts the periods since the
+    /// Records the counters of the link, if there is one. `inspection` counts the periods since the
     /// node started.
     pub(crate) fn inspect(
         &self,

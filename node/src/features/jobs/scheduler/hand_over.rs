@@ -247,7 +247,7 @@ impl HandOver {
             .filter(|goal| !self.exhausted.contains(goal) && self.count(ledger, *goal) > 0)
     }
 
-    /// Counts the jobs that miss a goal of this hand-over.
+    /// Counts the jobs that have not reached this goal yet, if the hand-over pursues it.
     fn count(&self, ledger: &Ledger<'_>, goal: Goal) -> u64 {
         let summary = &ledger.tables.summary;
         summary

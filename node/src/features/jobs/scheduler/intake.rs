@@ -1,4 +1,4 @@
-//! Takes in submitted jobs, and confirms them once their copies are stored.
+//! Accepts submitted jobs, and confirms them once their copies are stored.
 
 mod key_search;
 
