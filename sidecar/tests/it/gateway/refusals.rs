@@ -238,3 +238,18 @@ async fn subscriber_of_refusals_gets_headers_that_its_library_can_read() {
     client.until("HMSG").await;
     client.expect(&["NATS/1.0"]).await;
 }
+
+#[tokio::test]
+async fn subscription_without_room_is_refused_as_full() {
+    let config = toml::from_str("gossip.memberships_bytes_max = 2000").unwrap();
+    let gateway = TestGateway::open_on(config, GatewayConfig::default()).await;
+    let mut client = Client::connect(&gateway.addr.to_string()).await;
+    let subscriptions: String = (1..100)
+        .map(|sid| format!("SUB some.long.topic.{sid} {sid}\r\n"))
+        .collect();
+    let answers = client
+        .ask(&format!("SUB $TIDINGS.refusals 0\r\n{subscriptions}"))
+        .await
+        .concat();
+    assert!(answers.contains(r#""code":"full""#), "{answers}");
+}

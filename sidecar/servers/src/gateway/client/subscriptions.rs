@@ -11,6 +11,7 @@ use super::{Client, GAPS, REFUSALS, SENDERS};
 use crate::gateway::clients::connection_record::Subscription;
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::Op;
+use crate::gateway::protocol::refusal::{Operation, Refusal};
 use crate::log::with_cause;
 
 impl Client {
@@ -198,6 +199,13 @@ fn not_subscribed(
         SubscribeError::Ended => Ok(()),
         SubscribeError::Denied(_) => Err(ClientError::subscribe_denied(subject, queue)),
         SubscribeError::TooMany { .. } => Err(ClientError::TooManySubscriptions),
+        SubscribeError::TooManyBytes { .. } | SubscribeError::Join(_) => Err(Refusal::new(
+            Operation::subscribe(queue),
+            subject,
+            "full",
+            with_cause(&error),
+        )
+        .into()),
         error => Err(ClientError::subscribe(subject, queue, with_cause(&error))),
     }
 }

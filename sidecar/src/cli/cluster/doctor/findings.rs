@@ -238,6 +238,10 @@ fn validity(certificate: CertificateAnswer, checkup: &CheckupAnswer) -> Finding 
 
 /// A failure is only advice at first, because the authority's key may be offline on purpose.
 fn renewal(certificate: CertificateAnswer, checkup: &CheckupAnswer) -> Option<Finding> {
+    // No issuer answers a revoked node, and another finding says what to do about that.
+    if certificate.revoked || is_refused_as_revoked(checkup) {
+        return None;
+    }
     let renewal = checkup.renewal.as_ref()?;
     let Some(problem) = &renewal.problem else {
         let fact = format!("{} renews the certificate.", renewal.issuer.as_ref()?);
