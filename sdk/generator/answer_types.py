@@ -80,7 +80,7 @@ class Translator:
         """An object is defined under `name`."""
         language = self._language
         match schema:
-            case {"allOf": [{"$ref": path}], **own}:
+            case {"allOf": [{"$ref": path}, {"type": "object"}], **own}:
                 base = self._components[path.rpartition("/")[2]]
                 own["properties"] = base["properties"] | own["properties"]
                 own["required"] = base.get("required", []) + own.get("required", [])

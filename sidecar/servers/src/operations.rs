@@ -12,6 +12,7 @@ pub(crate) mod cluster;
 pub(crate) mod context;
 pub(crate) mod definition;
 pub mod jobs;
+mod payload;
 
 use std::sync::LazyLock;
 
@@ -34,16 +35,20 @@ pub(crate) fn start(
     let (definition, read, in_subject) = DEFINITIONS.iter().find_map(|definition| {
         let (template, read) = definition.subject?;
         let in_subject = match template.trim_end_matches('}').split_once('{') {
-            Some((prefix, name)) => {
-                Some((name.to_owned(), Value::from(subject.strip_prefix(prefix)?)))
-            }
+            Some((prefix, name)) => Some((name, Value::from(subject.strip_prefix(prefix)?))),
             None if subject == template => None,
             None => return None,
         };
         Some((definition, read, in_subject))
     })?;
     Some(read(payload).and_then(|mut arguments| {
-        arguments.extend(in_subject);
+        if let Some((name, value)) = in_subject
+            && arguments.insert(name.into(), value).is_some()
+        {
+            return Err(OperationError::invalid(format!(
+                "{name}: give this only in the subject"
+            )));
+        }
         definition.start(arguments, context)
     }))
 }

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use tidings_sidecar::GatewayConfig;
 
 use crate::DEADLINE;
+use crate::client::Client;
 use crate::test_gateway::TestGateway;
 
 /// A node with three subscriptions to `a`, and a job on each of the topics `7` and `true`.
@@ -36,7 +37,7 @@ impl Interfaces {
         node
     }
 
-    async fn nats(&self, subject: &str, request: Value) -> Value {
+    async fn nats(&self, subject: &str, request: impl ToString) -> Value {
         let answer = self
             .nats
             .request(format!("$TIDINGS.{subject}"), request.to_string().into());
@@ -124,6 +125,37 @@ async fn arguments_cannot_replace_the_path_the_action_or_the_scope_of_a_client()
         let answer = node.nats(subject, json!({ "scope": "other" })).await;
         assert!(answer["error"].is_string(), "{answer}");
     }
+}
+
+#[tokio::test]
+async fn argument_that_is_given_twice_is_refused() {
+    let node = Interfaces::start().await;
+    let change = r#"{"action": "cancel", "topic": "7", "dry_run": true, "dry_run": false}"#;
+    assert_eq!(node.nats("job.change", change).await["code"], "invalid");
+    assert!(node.nats("members.a", r#"{"topic": "b"}"#).await["error"].is_string());
+}
+
+#[tokio::test]
+async fn released_subject_takes_its_arguments_as_an_array() {
+    let node = Interfaces::start().await;
+    assert_eq!(
+        node.nats("job.change", r#"["cancel", "7", null, true]"#)
+            .await["count"],
+        1
+    );
+}
+
+#[tokio::test]
+async fn answer_announces_that_an_unread_body_closes_the_connection() {
+    let node = Interfaces::start().await;
+    let mut caller = Client::open(node.http).await;
+    let head = format!(
+        "POST /v1/jobs/{:032}/cancel HTTP/1.1\r\nhost: localhost\r\n",
+        1
+    );
+    caller.send(head + "content-length: 2\r\n\r\n").await;
+    let answer = caller.rest().await;
+    assert!(answer.contains("connection: close"), "{answer}");
 }
 
 #[tokio::test]

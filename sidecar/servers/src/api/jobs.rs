@@ -42,7 +42,7 @@ pub struct JobAnswer {
     pub sender: JobSender,
     /// The node that hands it to workers.
     pub owner: NodeId,
-    /// The nodes that store it, including the owner.
+    /// The nodes that have stored it, including the owner. Some of them may have ended since.
     pub holders: Vec<NodeId>,
     /// The node of the worker that has it, or had it last.
     #[serde(default, skip_serializing_if = "Option::is_none")]

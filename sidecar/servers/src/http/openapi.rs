@@ -239,9 +239,9 @@ fn name_events(schema: &mut Value, schemas: &mut Map<String, Value>) {
             case,
             json!({ "$ref": format!("#/components/schemas/{title}") }),
         );
-        // Generators ignore the keywords beside a reference.
+        // Generators ignore the keywords beside a reference, and take `allOf` with one entry for an alias.
         if let Some(base) = named.as_object_mut().and_then(|named| named.remove("$ref")) {
-            named["allOf"] = json!([{ "$ref": base }]);
+            named["allOf"] = json!([{ "$ref": base }, { "type": "object" }]);
         }
         if let Some(earlier) = schemas.get(&title) {
             let names = [earlier, &named].map(|case| &case["properties"]["event"]["const"]);

@@ -16,19 +16,23 @@ use tidings::view::View;
 use tidings::{MemberId, NodeId, Pattern, Scope};
 
 use super::context::{Context, OperationError};
-use super::definition::{Definition, Effort, Request, ignored_payload, json_payload};
+use super::definition::{Definition, Effort, Request};
+use super::payload;
 use crate::api::{AgentPageAnswer, ListedMember, NodeAnswer, TopicAnswer};
 use crate::common::route::Route;
 
 pub(super) fn definitions() -> Vec<Definition> {
     let agents = Route::new("GET /v1/agents", "cluster", "listAgents", "List the agents");
     vec![
-        Definition::of::<ListNodes>().subject("nodes", ignored_payload),
+        Definition::of::<ListNodes>().subject("nodes", payload::ignored),
         Definition::of::<ListAgents>()
-            .subject("agents", json_payload)
+            .subject("agents", |json| payload::json(json, &["limit", "after"]))
             .route(agents),
-        Definition::of::<ListTopics>().subject("topics", json_payload),
-        Definition::of::<ListMembers>().subject("members.{topic}", json_payload),
+        Definition::of::<ListTopics>()
+            .subject("topics", |json| payload::json(json, &["limit", "after"])),
+        Definition::of::<ListMembers>().subject("members.{topic}", |json| {
+            payload::json(json, &["limit", "after", "matching"])
+        }),
     ]
 }
 

@@ -157,17 +157,3 @@ pub(crate) fn parameters<R: JsonSchema>() -> Map<String, Value> {
 pub(crate) fn to_json(answer: &impl Serialize) -> String {
     serde_json::to_string(answer).expect("answers have nothing that JSON cannot hold")
 }
-
-/// Reads a payload that is empty, or a JSON object of arguments.
-pub(super) fn json_payload(payload: &[u8]) -> Result<Arguments, OperationError> {
-    if payload.is_empty() {
-        return Ok(Arguments::new());
-    }
-    serde_json::from_slice(payload).map_err(|error| {
-        OperationError::invalid(format!("the payload is not a valid request: {error}"))
-    })
-}
-
-pub(super) fn ignored_payload(_: &[u8]) -> Result<Arguments, OperationError> {
-    Ok(Arguments::new())
-}

@@ -16,7 +16,8 @@ use tidings::{Pattern, Scope};
 use tokio::time::timeout;
 
 use super::context::{Context, OperationError};
-use super::definition::{Arguments, Definition, Effort, Request, ignored_payload, json_payload};
+use super::definition::{Arguments, Definition, Effort, Request};
+use super::payload;
 use crate::api::{JobChangesAnswer, JobDetails, JobDetailsPage, JobTopicsAnswer};
 use crate::common::route::Route;
 
@@ -36,42 +37,46 @@ pub(super) fn definitions() -> Vec<Definition> {
             .subject("job.list", payload_with_any_limit)
             .route(route("GET /v1/jobs", "listJobs", "List jobs")),
         Definition::of::<CountJobs>()
-            .subject("job.topics", json_payload)
+            .subject("job.topics", |json| payload::json(json, &["topic"]))
             .route(route(
                 "GET /v1/jobs/topics",
                 "listJobTopics",
                 "Count the jobs of each topic",
             )),
         Definition::of::<GetJob>()
-            .subject("job.get.{id}", ignored_payload)
+            .subject("job.get.{id}", payload::ignored)
             .route(of_one(
                 "GET /v1/jobs/{id}",
                 "getJob",
                 "Get a job and its result",
             )),
         Definition::of::<WaitForJob>().subject("job.wait.{id}", payload_as_wait),
-        Definition::of::<WaitForStream>().subject("job.stream.{id}", json_payload),
+        Definition::of::<WaitForStream>().subject("job.stream.{id}", |json| {
+            payload::json(json, &["after", "wait"])
+        }),
         change("cancel")
-            .subject("job.cancel.{id}", ignored_payload)
+            .subject("job.cancel.{id}", payload::ignored)
             .route(
                 of_one("POST /v1/jobs/{id}/cancel", "cancelJob", "Cancel a job")
                     .refuses(409, "The job cannot be cancelled in its state."),
             ),
         change("retry")
-            .subject("job.retry.{id}", ignored_payload)
+            .subject("job.retry.{id}", payload::ignored)
             .route(
                 of_one("POST /v1/jobs/{id}/retry", "retryJob", "Retry a job")
                     .refuses(409, "The job is waiting, running or done."),
             ),
         change("delete")
             .strict()
-            .subject("job.delete.{id}", ignored_payload)
+            .subject("job.delete.{id}", payload::ignored)
             .route(of_one(
                 "POST /v1/jobs/{id}/delete",
                 "deleteJob",
                 "Delete a job or a schedule",
             )),
-        Definition::of::<ChangeJobs>().subject("job.change", json_payload),
+        Definition::of::<ChangeJobs>().subject("job.change", |json| {
+            payload::json(json, &["action", "topic", "state", "dry_run"])
+        }),
         change_all(
             "cancel",
             "POST /v1/jobs/cancel",
@@ -132,7 +137,7 @@ impl Request for ListJobs {
 
 /// A NATS client may ask for any number of jobs, and gets the nearest size that a page can have.
 fn payload_with_any_limit(payload: &[u8]) -> Result<Arguments, OperationError> {
-    let mut arguments = json_payload(payload)?;
+    let mut arguments = payload::json(payload, &["topic", "state", "after", "limit"])?;
     if let Some(limit) = arguments.get_mut("limit")
         && let Some(number) = limit.as_u64()
     {

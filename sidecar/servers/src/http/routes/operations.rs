@@ -51,6 +51,9 @@ async fn serve(
         to_bytes(body, 0)
             .await
             .map_err(|_| Error::bad_request(problem))?;
+    } else {
+        // An unread body ends the connection. hyper says so in the answer only if it knows in time.
+        drop(body);
     }
     let arguments = invocation.arguments(&definition.parameters)?;
     let node = invocation.context.node.clone();

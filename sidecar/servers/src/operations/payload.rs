@@ -1,0 +1,67 @@
+//! Reads the arguments in the payload of a NATS request.
+
+use std::fmt;
+
+use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
+
+use super::context::OperationError;
+use super::definition::Arguments;
+
+pub(super) fn ignored(_: &[u8]) -> Result<Arguments, OperationError> {
+    Ok(Arguments::new())
+}
+
+/// Reads a payload that is empty, or a JSON object. Released subjects also take an array of values,
+/// whose names are in `positions`. A new subject passes no names.
+pub(super) fn json(payload: &[u8], positions: &[&str]) -> Result<Arguments, OperationError> {
+    if payload.is_empty() {
+        return Ok(Arguments::new());
+    }
+    // Parsed JSON can take a hundred times its length, and a payload may have many megabytes.
+    if payload.iter().filter(|byte| b",[{".contains(byte)).count() > SEPARATORS_MAX {
+        return Err(OperationError::invalid(
+            "the payload has too many values for a request",
+        ));
+    }
+    let mut json = serde_json::Deserializer::from_slice(payload);
+    json.deserialize_any(ArgumentsVisitor { positions })
+        .and_then(|arguments| json.end().map(|()| arguments))
+        .map_err(|error| {
+            OperationError::invalid(format!("the payload is not a valid request: {error}"))
+        })
+}
+
+/// Unlike a plain map, this refuses a repeated name, whose second value could undo a `dry_run`.
+struct ArgumentsVisitor<'a> {
+    positions: &'a [&'a str],
+}
+
+impl<'de> Visitor<'de> for ArgumentsVisitor<'_> {
+    type Value = Arguments;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object of arguments")
+    }
+
+    fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Arguments, M::Error> {
+        let mut arguments = Arguments::new();
+        while let Some(name) = map.next_key::<String>()? {
+            if arguments.contains_key(&name) {
+                return Err(Error::custom(format!("duplicate field `{name:.80}`")));
+            }
+            arguments.insert(name, map.next_value()?);
+        }
+        Ok(arguments)
+    }
+
+    fn visit_seq<S: SeqAccess<'de>>(self, mut values: S) -> Result<Arguments, S::Error> {
+        let mut arguments = Arguments::new();
+        for &name in self.positions {
+            arguments.extend(values.next_element()?.map(|value| (name.to_owned(), value)));
+        }
+        Ok(arguments)
+    }
+}
+
+/// Enough for two topics of the greatest length that consist of commas.
+const SEPARATORS_MAX: usize = 10_000;
