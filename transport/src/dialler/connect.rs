@@ -39,7 +39,7 @@ impl Failure {
     }
 
     pub(super) fn refused(refusal: Refusal) -> Self {
-        match refusal.is_for_revocation() {
+        match refusal.is_for_own_revocation() {
             true => Self::new(Outcome::Revoked, &refusal),
             false => refusal.into(),
         }

@@ -110,7 +110,7 @@ pub(crate) enum Outcome {
     FoundSelf,
     /// Another node has answered than the wanted peer.
     FoundOther,
-    /// The certificate of one of the two nodes is revoked.
+    /// The peer says that this node's certificate is revoked.
     Revoked,
     /// One of the two nodes refuses the other for this much longer.
     Suspended(Duration),

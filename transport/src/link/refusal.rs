@@ -84,10 +84,10 @@ impl Refusal {
         Self::from_error(error).is_some_and(|refusal| refusal.cause == alert && !refusal.by_peer)
     }
 
-    /// Returns whether the cause is a revoked certificate, of either side.
-    pub(crate) fn is_for_revocation(self) -> bool {
-        self.cause == Cause::Code(CloseCode::Revoked)
-            || self.cause == Cause::Alert(AlertDescription::CertificateRevoked.into())
+    /// Returns whether the peer has refused this node's certificate as revoked.
+    pub(crate) fn is_for_own_revocation(self) -> bool {
+        let alert = Cause::Alert(AlertDescription::CertificateRevoked.into());
+        self.by_peer && [Cause::Code(CloseCode::Revoked), alert].contains(&self.cause)
     }
 
     /// Returns whether the refusal shows a problem that someone must fix. Other

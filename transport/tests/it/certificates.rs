@@ -61,8 +61,10 @@ async fn revoked_node_loses_all_links_and_gets_no_new_ones() {
     })
     .await;
     // Without the long pause, each of these seconds would bring several handshakes.
+    let dials = || a.transport.stats().handshakes_admitted;
+    let before = dials();
     sleep(3 * SECOND).await;
-    assert!(c.transport.stats().handshakes_refused <= 4);
+    assert!(dials() <= before + 2);
     assert!(c.links_up().is_empty());
 }
 
