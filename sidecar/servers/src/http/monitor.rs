@@ -90,7 +90,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     .refuses(
         503,
         "The node is still looking for its cluster or fetching kept messages, lacks its \
-             policy or schemas, or is draining or leaving.",
+         policy or schemas, or is draining or leaving.",
     );
     table.add(route, ready);
 
@@ -118,7 +118,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     .answers(
         200,
         "The Prometheus text format 0.0.4, or OpenMetrics 1.0.0 if the `Accept` header \
-             prefers it.",
+         prefers it.",
     )
     .text("text/plain")
     .text("application/openmetrics-text");

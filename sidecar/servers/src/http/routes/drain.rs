@@ -51,12 +51,12 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     )
     .describe(
         "Open it before you start the drain. Requires a loopback address, and a role with \
-             `operate = true` or `view = \"everything\"`.",
+         `operate = true` or `view = \"everything\"`.",
     )
     .answers(
         200,
         "Twice a second, an event `progress` with the answer of `GET /v1/drain`. The last \
-             one has `\"ended\": true`.",
+         one has `\"ended\": true`.",
     )
     .event::<DrainProgress>("progress");
     table.add(route, follow);

@@ -81,7 +81,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     )
     .describe(
         "Stores the body as a job until one worker has finished it. The job gets the same \
-             headers as a published message. Subscribers of the topic do not get it.",
+         headers as a published message. Subscribers of the topic do not get it.",
     )
     .query::<SubmitQuery>()
     .parameter::<Topic>("topic", "The topic, percent-encoded.")
@@ -109,20 +109,20 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     .refuses(
         400,
         "A parameter or header is invalid, the topic takes no jobs, or the payload does not \
-             match the topic's schema.",
+         match the topic's schema.",
     )
     .refuses(408, "No part of the body arrived for 10 s.")
     .refuses(
         413,
         "The payload and headers exceed `limits.payload_bytes_max`, or the limit of the \
-             caller's role.",
+         caller's role.",
     )
     .refuses(429, "A publish rate is exceeded.")
     .header::<u64>("Retry-After", "The seconds until the next job is allowed.")
     .refuses(
         503,
         "The node is leaving or busy, or its store has failed. The job may be stored \
-             nevertheless, so repeat the request only with a key.",
+         nevertheless, so repeat the request only with a key.",
     )
     .refuses(507, "The node's job store or its disk is full.");
     let timed = Route {

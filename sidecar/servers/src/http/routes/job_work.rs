@@ -110,14 +110,14 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     )
     .describe(
         "The response is a worker. When its connection ends, each unanswered attempt fails, \
-             and its job goes to another worker.",
+         and its job goes to another worker.",
     )
     .query::<WorkQuery>()
     .parameter::<Pattern>("topic", "The topic or pattern, percent-encoded.")
     .answers(
         200,
         "The event `working`, then `job` and `stop` events. The response ends after an \
-             `error` event.",
+         `error` event.",
     )
     .event::<WorkingEvent>("working")
     .event::<JobEvent>("job")
@@ -133,25 +133,25 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     )
     .describe(
         "The request must reach the worker's node, with the worker's identity. Every report \
-             except `progress` frees the slot, also when it gets status 409.",
+         except `progress` frees the slot, also when it gets status 409.",
     )
     .query::<ReportQuery>()
     .parameter::<String>("token", "The token in the `job` event.")
     .parameter::<Report>(
         "report",
         "`done` finishes the job. `fail` fails the attempt. `reject` fails the job without a \
-             retry. `release` gives the job back without a failure. `progress` extends its \
-             deadline. `retry` gives it back for the time in `after`.",
+         retry. `release` gives the job back without a failure. `progress` extends its \
+         deadline. `retry` gives it back for the time in `after`.",
     )
     .takes_bytes(
         "The result for `done`. For `fail`, `reject` and `progress`, a text of which the \
-             first 2 KiB are kept.",
+         first 2 KiB are kept.",
     )
     .answers(204, "The node has the report.")
     .refuses(
         404,
         "The attempt is answered already, its worker has ended, or the token belongs to \
-             another node or identity.",
+         another node or identity.",
     )
     .refuses(408, "No part of the body arrived for 10 s.")
     .refuses(

@@ -38,16 +38,16 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     )
     .describe(
         "The agent is a member of `agent.NAME` for as long as the response lasts. Requests \
-             to `/mcp` on the same node act as this agent, and get tools without handles, if they \
-             have its inbox in the header `Tidings-Inbox`. A result of `receive` then has a \
-             cursor in `_meta` under `tidings/cursor`, which the next call passes in the header \
-             `Tidings-Cursor`.",
+         to `/mcp` on the same node act as this agent, and get tools without handles, if they \
+         have its inbox in the header `Tidings-Inbox`. A result of `receive` then has a \
+         cursor in `_meta` under `tidings/cursor`, which the next call passes in the header \
+         `Tidings-Cursor`.",
     )
     .takes_json::<SessionAttachRequest>("The agent.")
     .answers(
         200,
         "Events whose data is JSON: first `{\"event\": \"attached\", \"inbox\": …}`, and \
-             then `{\"event\": \"waiting\", \"topics\": […]}` whenever new jobs wait.",
+         then `{\"event\": \"waiting\", \"topics\": […]}` whenever new jobs wait.",
     )
     .text("text/event-stream");
     table.add(route, attach);
@@ -60,13 +60,13 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     )
     .describe(
         "Serves the Model Context Protocol over Streamable HTTP, without sessions. That \
-             protocol defines the headers and bodies, and its own errors need not have the form \
-             `{\"error\": \"…\"}`. The `Accept` header must list both `application/json` and \
-             `text/event-stream`. Other methods get 405.",
+         protocol defines the headers and bodies, and its own errors need not have the form \
+         `{\"error\": \"…\"}`. The `Accept` header must list both `application/json` and \
+         `text/event-stream`. Other methods get 405.",
     )
     .takes_json::<Map<String, Value>>(
         "A JSON-RPC message. Clients of revision 2025-03-26 may send a list of up to 64 \
-             instead.",
+         instead.",
     )
     .answers(
         200,

@@ -63,20 +63,20 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     )
     .describe(
         "The subscription outlives its connection by about 30 s, so that the caller can \
-             resume it with `Last-Event-ID`. A slow caller delays no publisher: when its mailbox \
-             is full, it loses the oldest messages and gets a `missed` event.",
+         resume it with `Last-Event-ID`. A slow caller delays no publisher: when its mailbox \
+         is full, it loses the oldest messages and gets a `missed` event.",
     )
     .query::<MessagesQuery>()
     .parameter::<Pattern>("topic", "The topic or pattern, percent-encoded.")
     .parameter::<String>(
         "Last-Event-ID",
         "Resumes after this event. The node, identity, scope and pattern must be the same as \
-             before. Otherwise a new subscription begins.",
+         before. Otherwise a new subscription begins.",
     )
     .answers(
         200,
         "The event `subscribed`, then `message` and `missed` events. Each has an ID. If a \
-             subscription cannot be resumed without loss, a `missed` event comes first.",
+         subscription cannot be resumed without loss, a `missed` event comes first.",
     )
     .event::<SubscribedEvent>("subscribed")
     .event::<MessageResult>("message")

@@ -29,8 +29,8 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     )
     .describe(
         "Serves the data of the dashboard and of `tidings top`. A slow caller skips events. \
-             The scope selects only the topics. A caller that may see everything and names no \
-             scope gets all scopes.",
+         The scope selects only the topics. A caller that may see everything and names no \
+         scope gets all scopes.",
     )
     .query::<ScopeQuery>()
     .answers(200, "One `overview` event every second.")

@@ -77,12 +77,12 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     )
     .describe(
         "Publishes the body. The headers `Content-Type`, `Content-Encoding`, `traceparent`, \
-             `tracestate` and `Tidings-*` become headers of the message. The node drops the \
-             content type `application/x-www-form-urlencoded`, which curl sends by default, and \
-             headers that claim to name the sender.\n\nIf subscribers or links are behind, the \
-             node delays its answer for up to `limits.publish_wait_max`. After an error status, \
-             nobody has received the message.\n\nUse at most one of `reach`, `node` and `member`. \
-             If the query has one, the three corresponding headers do not choose the receivers.",
+         `tracestate` and `Tidings-*` become headers of the message. The node drops the \
+         content type `application/x-www-form-urlencoded`, which curl sends by default, and \
+         headers that claim to name the sender.\n\nIf subscribers or links are behind, the \
+         node delays its answer for up to `limits.publish_wait_max`. After an error status, \
+         nobody has received the message.\n\nUse at most one of `reach`, `node` and `member`. \
+         If the query has one, the three corresponding headers do not choose the receivers.",
     )
     .query::<PublishQuery>()
     .parameter::<Topic>("topic", "The topic, percent-encoded.")
@@ -101,13 +101,13 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     .parameter::<String>(
         "Tidings-Keep",
         "Keeps (retains) the message for later subscribers: `true` for a day, or a duration \
-             from 1 ms to 30 days. `clear` removes the topic's kept message. A kept message \
-             cannot be assured or limited to some receivers.",
+         from 1 ms to 30 days. `clear` removes the topic's kept message. A kept message \
+         cannot be assured or limited to some receivers.",
     )
     .parameter::<Congestion>(
         "Tidings-Congestion",
         "Drops the message for subscribers and nodes that are behind, instead of delaying \
-             the answer.",
+         the answer.",
     )
     .parameter::<String>("traceparent", "The W3C trace context of the message.")
     .parameter::<String>("tracestate", "The vendor part of the trace context.")
@@ -115,25 +115,25 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     .answers(
         200,
         "The message was published. The answer is a receipt, or the outcomes of an assured \
-             message. Check `complete` in the outcomes, because the status is 200 even if a \
-             member did not get the message.",
+         message. Check `complete` in the outcomes, because the status is 200 even if a \
+         member did not get the message.",
     )
     .json::<PublishAnswer>()
     .refuses(
         400,
         "A parameter or header is invalid, the topic has a wildcard or begins with \
-             `$TIDINGS.`, or the payload does not match the topic's schema.",
+         `$TIDINGS.`, or the payload does not match the topic's schema.",
     )
     .refuses(
         404,
         "The chosen node or member is unknown, or the topic has fewer members than \
-             `min_members`.",
+         `min_members`.",
     )
     .refuses(408, "No part of the body arrived for 10 s.")
     .refuses(
         413,
         "The payload and headers exceed `limits.payload_bytes_max`, the limit of the \
-             caller's role, or 48 KiB for a kept message.",
+         caller's role, or 48 KiB for a kept message.",
     )
     .refuses(429, "A publish rate is exceeded.")
     .header::<u64>(
@@ -143,7 +143,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     .refuses(
         503,
         "The node is leaving, is short of memory, lacks its policy or schemas, or has too \
-             many open assured messages, publishers or long-lived requests.",
+         many open assured messages, publishers or long-lived requests.",
     )
     .refuses(507, "The cluster holds as many kept messages as it may.");
     table.add(route, publish);

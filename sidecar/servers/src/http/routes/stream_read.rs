@@ -65,7 +65,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     )
     .describe(
         "Works on any node. The node waits up to 250 ms for the first event, so that it can \
-             report a failure as a status. It reports later failures as `error` events.",
+         report a failure as a status. It reports later failures as `error` events.",
     )
     .query::<FollowQuery>()
     .parameter::<StreamId>("id", "The ID of the stream.")
@@ -76,10 +76,10 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     .answers(
         200,
         "One event for each chunk, then `end`. The ID of a chunk or of a `missed` event is \
-             the offset of the next chunk, and the ID of `end` is `end`. After an `error` event \
-             the response ends, unless the writer's node is merely unreachable. A chunk is plain \
-             text in a `message` event, or base64 in a `binary` event if it is not UTF-8 or has a \
-             carriage return.",
+         the offset of the next chunk, and the ID of `end` is `end`. After an `error` event \
+         the response ends, unless the writer's node is merely unreachable. A chunk is plain \
+         text in a `message` event, or base64 in a `binary` event if it is not UTF-8 or has a \
+         carriage return.",
     )
     .event::<String>("message")
     .event::<String>("binary")

@@ -57,14 +57,14 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     )
     .describe(
         "Creates a stream and appends the body as it arrives. The stream is aborted if the \
-             body breaks off or pauses for ten minutes.",
+         body breaks off or pauses for ten minutes.",
     )
     .query::<WriteQuery>()
     .takes_bytes("The content of the stream, usually with chunked transfer encoding.")
     .answers(
         201,
         "The status and headers arrive at once, so readers can begin while the caller still \
-             writes. The JSON follows after the end of the request's body.",
+         writes. The JSON follows after the end of the request's body.",
     )
     .json::<StreamResult>()
     .header::<StreamId>("Tidings-Stream", "The ID of the new stream.")

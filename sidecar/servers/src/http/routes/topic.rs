@@ -48,7 +48,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     )
     .describe(
         "The caller's role must allow it to describe the topic, to publish on it, and to see \
-             its scope. An empty object removes the description.",
+         its scope. An empty object removes the description.",
     )
     .query::<ScopeQuery>()
     .parameter::<Topic>("topic", "The topic, percent-encoded.")
@@ -58,7 +58,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     .refuses(
         400,
         "A parameter is invalid, the body is not JSON in UTF-8, a text is empty or too long, \
-             or the JSON Schema cannot be used.",
+         or the JSON Schema cannot be used.",
     )
     .refuses(413, "The body is longer than 64 KiB.")
     .refuses(415, "The content type is not JSON.")

@@ -42,14 +42,14 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     )
     .describe(
         "The node queues nothing for a watcher. A slow caller gets the net difference since \
-             the last events that it read.",
+         the last events that it read.",
     )
     .query::<WatchQuery>()
     .answers(
         200,
         "One or more `snapshot` events, then one event for each change. The field `event` \
-             repeats the event's name. Events have no IDs: a new connection begins with a new \
-             snapshot.",
+         repeats the event's name. Events have no IDs: a new connection begins with a new \
+         snapshot.",
     )
     .event::<WatchAnswer>("snapshot")
     .event::<WatchAnswer>("joined")

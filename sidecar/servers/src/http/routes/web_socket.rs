@@ -21,7 +21,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     )
     .describe(
         "Upgrades the connection to WebSocket version 13. The client then speaks the NATS \
-             client protocol, and sends its credentials in `CONNECT`.",
+         client protocol, and sends its credentials in `CONNECT`.",
     )
     .answers(101, "The connection is now a WebSocket.")
     .refuses(400, "The request is not a WebSocket upgrade of version 13.")
