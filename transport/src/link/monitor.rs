@@ -119,7 +119,11 @@ fn check_relay(links: &Links, link: &Link, relay: &NodeId) {
         return link.peer.path().excuse_silence(now);
     };
     match hop.peer.path().silent_from(Some(hop.measure())) {
-        Some(since) if since < now => link.peer.path().excuse_silence(now),
+        // An acknowledgement that is only just overdue is ordinary jitter. Excusing the peer for that would
+        // start its silence again, and delay the news of its death by seconds.
+        Some(since) if since + Path::INSPECTION_PERIOD / 2 < now => {
+            link.peer.path().excuse_silence(now)
+        }
         Some(_) => {}
         None => {
             links.await_answer(&hop);
