@@ -11,7 +11,7 @@
 //!   have missed. This is the only recovery mechanism, whether a link, a node or a disk has failed.
 //!
 //! Nodes never vote. If two of them own one job, for example in a partition, the
-//! [ranks](record::Status::outranks) of their records decide later. A node runs none of this until
+//! [ranks](status::Status::outranks) of their records decide later. A node runs none of this until
 //! it or a peer first uses jobs.
 
 pub(crate) mod actions;
@@ -28,6 +28,7 @@ mod listing;
 mod local_workers;
 pub(crate) mod options;
 pub(crate) mod peer_watch;
+mod placement;
 pub(crate) mod protocol;
 pub(crate) mod queries;
 mod record;
@@ -37,6 +38,7 @@ mod scheduler;
 mod seal;
 pub(crate) mod service;
 pub(crate) mod stats;
+mod status;
 pub(crate) mod store;
 mod stream_search;
 pub(crate) mod submitting;

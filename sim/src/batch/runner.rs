@@ -1,6 +1,7 @@
 use std::io::{Read, Write};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::OnceLock;
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
@@ -164,8 +165,20 @@ pub fn run_in_process(request: RunRequest) -> anyhow::Result<RunReport> {
         })
     })?;
     // The panic has printed its message already.
-    running.join().map_err(|_| anyhow!("the run panicked"))?
+    let outcome = running.join().ok().filter(|_| HAS_PANICKED.get().is_none());
+    outcome.ok_or_else(|| anyhow!("the run panicked"))?
 }
+
+/// Lets every panic fail the run. A node catches those of its scheduler, and tokio those of its tasks.
+pub fn fail_on_any_panic() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let _ = HAS_PANICKED.set(());
+        print(panic);
+    }));
+}
+
+static HAS_PANICKED: OnceLock<()> = OnceLock::new();
 
 /// Returns the processor time of this thread, or zero if the kernel does not report it.
 fn thread_cpu() -> Duration {

@@ -27,6 +27,7 @@ impl One {
         let mut request = Vec::new();
         std::io::stdin().read_to_end(&mut request)?;
         let request: RunRequest = serde_json::from_slice(&request)?;
+        runner::fail_on_any_panic();
         let ran = runner::run_in_process(request)?;
         std::io::stdout().write_all(&serde_json::to_vec(&ran)?)?;
         Ok(true)

@@ -228,7 +228,7 @@ fn refuse(input: Input, failure: &JobError, output: &mut Output) {
             });
             (node, answers.collect())
         }
-        Input::Disconnected { .. } | Input::Resumed => return,
+        Input::Disconnected { .. } | Input::Resumed(_) => return,
     };
     output.messages.entry(node).or_default().extend(answers);
 }

@@ -1,18 +1,19 @@
 //! The record of a job, as the nodes that hold the job store it and send it to each other.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tidings_identity::NodeId;
-use tidings_membership::{AgentName, Scope, Topic};
+use tidings_membership::{Scope, Topic};
 
 use super::id::JobId;
 use super::info::{JobInfo, JobState};
 use super::options::JobOptions;
+use super::placement::goals::Placement;
 use super::schedule::Schedule;
+use super::status::{HOLDERS_MAX, Status};
 use crate::core::message::Message;
 use crate::core::message::headers::Headers;
 use crate::core::message::sender::Sender;
@@ -46,57 +47,12 @@ pub(super) struct Submitter {
     names: [String; 3],
 }
 
-/// The part of a record that its owner changes. Times are milliseconds since the Unix epoch.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Status {
-    pub(super) state: JobState,
-    /// The place in the queue: the time of submission in microseconds, or later if the clock of the
-    /// submitter's node has stepped back.
-    pub(super) order: u64,
-    pub(super) owner: Holder,
-    /// Every store that has or should have the job, including the owner's.
-    pub(super) holders: Vec<Holder>,
-    /// How often somebody has retried the job after its end. For a schedule, the time of the last change by a
-    /// user, in seconds.
-    pub(super) round: u32,
-    /// How often the owner has changed.
-    pub(super) term: u32,
-    /// How often an owner has changed the record.
-    pub(super) version: u64,
-    pub(super) attempt: u32,
-    /// The attempts of this round that have failed.
-    pub(super) failures: u32,
-    /// The attempts of this round that were lost with a node, and may never have begun.
-    pub(super) losses: u32,
-    pub(super) changed_ms: u64,
-    pub(super) expires_ms: u64,
-    /// The backoff or the delay of a waiting job, from `changed_ms` on.
-    pub(super) delay_ms: u64,
-    pub(super) worker: Option<WorkerName>,
-    pub(super) error: Option<String>,
-}
-
-/// The store of a node. A node that has lost its data directory comes back as another holder.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Holder {
-    pub(super) node: NodeId,
-    /// A random number that the store keeps.
-    pub(super) store: u64,
-    pub(super) is_on_disk: bool,
-}
-
 /// A commit of a store. A store from a backup uses numbers again, but with another opening.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Commit {
     pub(super) number: u64,
     /// A random number that the store draws whenever it is opened.
     pub(super) opening: u32,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct WorkerName {
-    pub(super) node: NodeId,
-    pub(super) agent: Option<AgentName>,
 }
 
 /// The large part of a job. The result replaces the task.
@@ -212,85 +168,11 @@ impl Spec {
     }
 }
 
-impl Status {
-    pub(super) fn new(owner: Holder, order: u64) -> Self {
-        Self {
-            state: JobState::Waiting,
-            order,
-            holders: vec![owner.clone()],
-            owner,
-            round: 0,
-            term: 0,
-            version: 0,
-            attempt: 0,
-            failures: 0,
-            losses: 0,
-            changed_ms: 0,
-            expires_ms: 0,
-            delay_ms: 0,
-            worker: None,
-            error: None,
-        }
-    }
-
-    /// Whether this status replaces the other one. All holders apply the same order, so they end up
-    /// with the same status, in whatever order they hear of each other's.
-    ///
-    /// A result outranks everything, and an earlier result outranks a later one. After that come a
-    /// retry, a cancellation, and the newer owner.
-    pub(super) fn outranks(&self, other: &Self) -> bool {
-        self.rank() > other.rank()
-    }
-
-    fn rank(&self) -> impl Ord + '_ {
-        let result = Reverse((self.changed_ms, self.worker_node()));
-        (
-            (self.state == JobState::Done).then_some(result),
-            self.round,
-            self.state == JobState::Cancelled,
-            self.term,
-            &self.owner,
-            self.version,
-        )
-    }
-
-    /// Whether more has happened to the job here than the other owner knows of.
-    pub(super) fn is_ahead_of(&self, other: &Self) -> bool {
-        let progress = |status: &Self| (status.attempt, status.state != JobState::Waiting);
-        self.round == other.round && !other.state.has_ended() && progress(self) > progress(other)
-    }
-
-    /// Whether the job has not ended, and this attempt on this node is its latest.
-    pub(super) fn is_at(&self, attempt: u32, node: Option<&NodeId>) -> bool {
-        !self.state.has_ended() && self.attempt == attempt && self.worker_node() == node
-    }
-
-    /// Returns the end of the backoff or the delay, if the job waits for one.
-    pub(super) fn due_ms(&self) -> Option<u64> {
-        (self.state == JobState::Waiting && self.delay_ms > 0)
-            .then(|| self.changed_ms.saturating_add(self.delay_ms))
-    }
-
-    pub(super) fn worker_node(&self) -> Option<&NodeId> {
-        self.worker.as_ref().map(|worker| &worker.node)
-    }
-
-    /// Names this node as that of the worker. The agent's name stays if the node does.
-    pub(super) fn run_on(&mut self, node: &NodeId) {
-        if self.worker_node() != Some(node) {
-            let node = node.clone();
-            self.worker = Some(WorkerName { node, agent: None });
-        }
-    }
-
-    /// Returns the node on which the job is running, if it is.
-    pub(super) fn running_on(&self) -> Option<&NodeId> {
-        self.worker_node()
-            .filter(|_| self.state == JobState::Running)
-    }
-}
-
 impl Record {
+    pub(super) fn placement(&self) -> Placement {
+        Placement::of(&self.status, self.spec.copies)
+    }
+
     /// Whether the parts that a peer could inflate are within their bounds.
     pub(super) fn is_bounded(&self) -> bool {
         self.spec.is_bounded()
@@ -386,6 +268,4 @@ pub(super) fn shorten(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
 }
 
-/// A job has more holders than copies only after faults, when holders that were gone come back.
-pub(super) const HOLDERS_MAX: usize = 8;
 const TEXT_BYTES_MAX: usize = 2_048;

@@ -50,9 +50,9 @@ use self::twins::Twins;
 use super::config::JobsConfig;
 use super::id::JobId;
 use super::protocol::JobMessage;
-use super::record::Holder;
 use super::seal::Sealer;
 use super::stats::JobStats;
+use super::status::Holder;
 use super::store::Store;
 use super::store::error::Result;
 
@@ -135,6 +135,7 @@ impl Scheduler {
             effects,
             changes: VecDeque::new(),
             debts: Vec::new(),
+            twin_sources: Vec::new(),
         };
         if !std::mem::replace(&mut self.is_loaded, true) {
             self.parts.load(&mut ledger)?;
@@ -177,7 +178,7 @@ impl Parts {
             Input::Disconnected { node, has_left } => {
                 self.replicator.disconnect(ledger, &node, has_left);
                 self.dispatch.disconnect(ledger, &node, has_left)?;
-                self.intake.disconnect(&node);
+                self.intake.disconnect(&node, has_left);
             }
             Input::Messages(node, messages) => {
                 for message in messages {
@@ -193,7 +194,13 @@ impl Parts {
                 }
             }
             Input::Submit(submission) => self.intake.add(ledger, *submission)?,
-            Input::Resumed => self.replicator.resume(ledger),
+            Input::Resumed(pause) => {
+                self.intake.resume(ledger);
+                // Others may have taken over this node's jobs.
+                if pause > ledger.peers.hold {
+                    self.replicator.resume(ledger);
+                }
+            }
         }
         self.spread(ledger)
     }
@@ -308,7 +315,7 @@ impl Parts {
             schedules::follow(ledger, change)?;
         }
         self.replicator.follow(ledger);
-        Ok(())
+        self.twins.add_suspects(ledger)
     }
 
     fn count(&self, ledger: &mut Ledger<'_>, limits: &Limits) {

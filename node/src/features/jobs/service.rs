@@ -123,8 +123,8 @@ impl Service {
             let is_closing = moment.phase == Phase::Closing;
             let asleep = (moment.now - last_began.0).max(moment.unix.saturating_sub(last_began.1));
             last_began = (moment.now, moment.unix);
-            if asleep > self.hold {
-                pending.push_front(Input::Resumed);
+            if asleep > PAUSE_MIN {
+                pending.push_front(Input::Resumed(asleep));
             }
             for (input, permit) in batch.drain(..) {
                 pending.push_back(input);
@@ -277,6 +277,8 @@ impl Service {
 
 /// The precision of deadlines, expiries and holds.
 pub(super) const TICK: Duration = Duration::from_millis(250);
+/// After a longer time between two steps, peers may have stopped waiting for this node.
+const PAUSE_MIN: Duration = Duration::from_millis(1_250);
 /// How often a leaving node looks whether its peers have stored everything.
 const LEAVING_TICK: Duration = Duration::from_millis(5);
 /// It outlasts a broken link, and keeps takeovers quick for those who have set zero to get them.

@@ -8,7 +8,8 @@ use tracing::{info, warn};
 use crate::features::jobs::config::DELAY_MAX;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::options::Due;
-use crate::features::jobs::record::{Record, Status};
+use crate::features::jobs::record::Record;
+use crate::features::jobs::status::Status;
 
 /// Compares the wall clock with the monotonic one, and believes a step only once it has lasted.
 #[derive(Default)]

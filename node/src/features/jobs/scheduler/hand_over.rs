@@ -7,14 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::dispatch::Dispatch;
-use super::holders;
 use super::ledger::{Change, Ledger};
 use super::replication::Replicator;
 use super::step::BATCH_MAX;
+use crate::features::jobs::placement::Event;
+use crate::features::jobs::placement::goals::{Goal, Placement, Stores};
 use crate::features::jobs::stats::JobHandOver;
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::search::Sweep;
-use crate::features::jobs::store::summary::{Placement, Row};
 
 pub(super) struct HandOver {
     goals: &'static [Goal],
@@ -29,27 +29,6 @@ pub(super) struct HandOver {
     secured_by: Vec<Vec<u64>>,
 }
 
-/// The goals of a hand-over, the most urgent one first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Goal {
-    /// A staying holder confirms that it has the job. An owner that does not stay may have named the
-    /// holder, but never sent the copy.
-    Verified,
-    /// The job has a staying holder.
-    OneCopy,
-    /// An unfinished job has all its copies on staying nodes.
-    AllCopies,
-    /// An unfinished job of this node has a new owner, and so does not wait for a takeover.
-    NewOwner,
-}
-
-#[derive(PartialEq)]
-struct Stores {
-    mine: u64,
-    /// The stores that stay, and whether each takes copies.
-    staying: BTreeMap<u64, bool>,
-}
-
 struct Pass {
     goal: Goal,
     sweep: Sweep,
@@ -62,12 +41,7 @@ impl HandOver {
         Self {
             goals: match ledger.me.is_on_disk && is_large {
                 true => &[Goal::Verified, Goal::OneCopy],
-                false => &[
-                    Goal::Verified,
-                    Goal::OneCopy,
-                    Goal::AllCopies,
-                    Goal::NewOwner,
-                ],
+                false => &Goal::ALL,
             },
             stores: Stores {
                 mine: ledger.me.store,
@@ -97,7 +71,7 @@ impl HandOver {
         if !has_moved && !may_escape {
             return Ok(());
         }
-        let placed = Placement::of(&new.record);
+        let placed = new.record.placement();
         for goal in self
             .goals
             .iter()
@@ -106,7 +80,9 @@ impl HandOver {
             if *goal == Goal::Verified {
                 // A further pass would send all records again.
                 self.secured_at = None;
-                verify(ledger, new)?;
+                if let Some(row) = ledger.tables.row(new.record.id)? {
+                    ledger.reconcile(row, Event::HandOver(Goal::Verified))?;
+                }
             } else {
                 self.exhausted.remove(goal);
             }
@@ -191,12 +167,8 @@ impl HandOver {
             return Ok(());
         };
         for row in pass.sweep.next(&mut ledger.tables, BATCH_MAX)? {
-            if self.stores.misses(pass.goal, &Placement::of(&row.record)) {
-                match pass.goal {
-                    Goal::Verified => verify(ledger, &row)?,
-                    Goal::OneCopy | Goal::AllCopies => add_copy(ledger, row)?,
-                    Goal::NewOwner => give_away(ledger, row)?,
-                }
+            if self.stores.misses(pass.goal, &row.record.placement()) {
+                ledger.reconcile(row, Event::HandOver(pass.goal))?;
             }
         }
         if pass.sweep.is_complete() {
@@ -255,36 +227,6 @@ impl HandOver {
     }
 }
 
-impl Stores {
-    /// Returns the staying holders of a job.
-    fn holders(&self, placed: &Placement) -> impl Iterator<Item = u64> {
-        placed
-            .holders
-            .iter()
-            .copied()
-            .filter(|store| self.staying.contains_key(store))
-    }
-
-    /// Whether a job misses a goal that it can reach.
-    fn misses(&self, goal: Goal, placed: &Placement) -> bool {
-        let holding = self.holders(placed).count();
-        let is_mine = placed.owner == self.mine;
-        let can_copy = || {
-            self.staying
-                .iter()
-                .any(|(store, takes)| *takes && !placed.holders.contains(store))
-        };
-        match goal {
-            Goal::Verified => holding > 0 && !is_mine && !self.staying.contains_key(&placed.owner),
-            Goal::OneCopy => holding == 0 && can_copy(),
-            Goal::AllCopies => {
-                placed.is_open && holding < placed.copies.min(2).into() && can_copy()
-            }
-            Goal::NewOwner => placed.is_open && is_mine && holding > 0,
-        }
-    }
-}
-
 /// Whether a store may soon appear. A peer that has left may just as well stay away, so only a node
 /// whose jobs would end with it waits for such a peer.
 fn expects_taker(ledger: &Ledger<'_>) -> bool {
@@ -292,39 +234,6 @@ fn expects_taker(ledger: &Ledger<'_>) -> bool {
     ledger.moment.awaits_links
         || ledger.peers.expects_store(now)
         || !ledger.me.is_on_disk && ledger.peers.awaits_restart(now)
-}
-
-/// Sends the record to the staying holders. One that lacks the job asks for its content.
-fn verify(ledger: &mut Ledger<'_>, row: &Row) -> Result<()> {
-    for holder in &row.record.status.holders {
-        if ledger.peers.is_staying(holder) {
-            ledger.owe(holder, row.record.id, false)?;
-        }
-    }
-    Ok(())
-}
-
-fn add_copy(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
-    match ledger.peers.choose(&old.record, ledger.moment.now) {
-        Some(holder) => holders::copy_to(ledger, old, &holder),
-        None => Ok(()),
-    }
-}
-
-/// Makes a staying holder the owner.
-fn give_away(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
-    let holders = old.record.status.holders.iter();
-    let Some(heir) = holders
-        .filter(|holder| ledger.peers.is_staying(holder))
-        .max()
-    else {
-        return Ok(());
-    };
-    let mut new = old.clone();
-    new.is_owned = false;
-    new.record.status.owner = heir.clone();
-    new.record.status.term = old.record.status.term.saturating_add(1);
-    ledger.decide(Some(old), new)
 }
 
 /// A node cannot know whether it comes back. With a disk and more unfinished jobs than this, it only

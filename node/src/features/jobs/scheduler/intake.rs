@@ -11,13 +11,15 @@ use self::key_search::{KeySearches, PEER_WAIT, receipt};
 use super::dispatch::Dispatch;
 use super::ledger::Ledger;
 use super::retention::limits::Limits;
+use super::schedules;
 use super::step::{Phase, Reply, Submission};
-use super::{holders, schedules};
 use crate::features::jobs::error::JobError;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobReceipt;
+use crate::features::jobs::placement::Event;
 use crate::features::jobs::protocol::{NewJob, Replication};
-use crate::features::jobs::record::{Content, Record, Status};
+use crate::features::jobs::record::{Content, Record};
+use crate::features::jobs::status::Status;
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
 
@@ -51,8 +53,12 @@ impl Intake {
         self.searches.ask(ledger, node);
     }
 
-    pub(super) fn disconnect(&mut self, node: &NodeId) {
-        self.searches.stop_waiting_for(node);
+    pub(super) fn resume(&mut self, ledger: &mut Ledger<'_>) {
+        self.searches.resume(ledger);
+    }
+
+    pub(super) fn disconnect(&mut self, node: &NodeId, has_left: bool) {
+        self.searches.disconnect(node, has_left);
         self.to_check.extend(self.unconfirmed.keys());
     }
 
@@ -64,7 +70,7 @@ impl Intake {
     ) -> Result<()> {
         match *message {
             Replication::Seek(id) => self.searches.answer(ledger, node, id)?,
-            Replication::Sought(id, found) => self.searches.record_answer(node, id, found),
+            Replication::Sought(id, found) => self.searches.record_answer(ledger, node, id, found),
             Replication::Hello(_) => self.to_check.extend(self.unconfirmed.keys()),
             Replication::Copied(id, ..) if self.unconfirmed.contains_key(&id) => {
                 _ = self.to_check.insert(id)
@@ -239,7 +245,6 @@ fn store(
     }
     ledger.tables.summary.last_order = order;
     ledger.stats.submitted += 1;
-    holders::add_missing(ledger, &mut record);
     let mut row = Row::new(record, true);
     ledger.tables.write_content(&mut row, content)?;
     ledger.decide(None, row).map(|()| None)
@@ -255,10 +260,10 @@ fn expects_copy(ledger: &mut Ledger<'_>, old: Row) -> Result<bool> {
     }
     let Some(holder) = ledger
         .peers
-        .choose(&old.record, now)
+        .choose(&old.record.status.holders, now)
         .filter(|_| old.is_owned)
     else {
         return Ok(ledger.peers.awaits_greeting(now));
     };
-    holders::copy_to(ledger, old, &holder).map(|()| true)
+    ledger.reconcile(old, Event::Share(&holder)).map(|()| true)
 }

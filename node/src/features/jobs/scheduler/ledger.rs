@@ -12,16 +12,18 @@ use super::step::{Effects, Moment};
 use crate::features::jobs::config::{DAY_MS, JobsConfig};
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
+use crate::features::jobs::placement::{self, Event, Kept, Knowledge, Plan, Presence, invariants};
 use crate::features::jobs::protocol::JobMessage;
-use crate::features::jobs::record::{Commit, HOLDERS_MAX, Holder, Status, Tombstone};
+use crate::features::jobs::record::{Commit, Content, Record, Tombstone};
 use crate::features::jobs::seal::Sealer;
 use crate::features::jobs::stats::JobStats;
+use crate::features::jobs::status::{Holder, Status};
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
 use crate::features::jobs::store::tables::{Tables, Timer};
 
-/// The store and the surroundings of one step. It writes each change, records which holders have to
-/// hear of it, and lists it for the parts of the scheduler.
+/// The store and the surroundings of one step. It carries out the plans of the [reconciler](placement),
+/// and lists each change for the parts of the scheduler.
 pub(crate) struct Ledger<'a> {
     pub(super) tables: Tables<'a>,
     /// This store.
@@ -33,9 +35,10 @@ pub(crate) struct Ledger<'a> {
     pub(super) sealer: &'a Sealer,
     pub(super) stats: &'a mut JobStats,
     pub(super) effects: &'a mut Effects,
-    /// The changes and the debts that the parts have not seen yet.
+    /// The changes, debts and possible twins that the parts have not seen yet.
     pub(super) changes: VecDeque<Change>,
     pub(super) debts: Vec<(Holder, Debt)>,
+    pub(super) twin_sources: Vec<(JobId, Holder)>,
 }
 
 /// A job before and after a change. A new job has no `old` row, and a forgotten one no `new` row.
@@ -53,25 +56,112 @@ pub(super) enum Debt {
 
 impl Ledger<'_> {
     /// Stores a change that this node has decided, and owes it to the other holders.
-    pub(super) fn decide(&mut self, old: Option<Row>, mut new: Row) -> Result<()> {
-        let status = &mut new.record.status;
-        status.version = status.version.saturating_add(1);
-        if new.is_owned && status.owner != self.me {
-            status.owner = self.me.clone();
-            status.term = status.term.saturating_add(1);
+    pub(super) fn decide(&mut self, old: Option<Row>, new: Row) -> Result<()> {
+        let plan = self.plan(
+            old.as_ref(),
+            &new.record,
+            Event::Decided(&new.record.status),
+        );
+        self.carry_out(old, new, plan)
+    }
+
+    /// Does what an event requires for a stored job.
+    pub(super) fn reconcile(&mut self, row: Row, event: Event<'_>) -> Result<()> {
+        let plan = self.plan(Some(&row), &row.record, event);
+        self.carry_out(Some(row.clone()), row, plan)
+    }
+
+    /// Merges another store's record with this store's. A job that is new here needs its content.
+    pub(super) fn merge(
+        &mut self,
+        old: Option<Row>,
+        from: &Holder,
+        theirs: Record,
+        content: Option<Content>,
+    ) -> Result<()> {
+        let plan = self.plan(old.as_ref(), &theirs, Event::Copy(from, &theirs.status));
+        let spec = theirs.spec.clone();
+        let mut new = old.clone().unwrap_or_else(|| Row::new(theirs, false));
+        if let (Plan::Keep(kept), Some(content)) = (&plan, content)
+            && kept.is_from_copy
+        {
+            if content.task().is_some() {
+                new.record.spec = spec;
+            }
+            self.tables.write_content(&mut new, content)?;
         }
-        if new.is_owned && !status.holders.contains(&self.me) {
-            self.add_holder(status, self.me.clone());
+        self.carry_out(old, new, plan)
+    }
+
+    /// Forgets a job that has ended.
+    pub(super) fn purge(&mut self, row: Row) -> Result<()> {
+        let unaware = self.unaware_holders(&row.record)?;
+        self.reconcile(row, Event::Purge(&unaware))
+    }
+
+    /// Forgets a job that a user has deleted or another holder has purged.
+    pub(super) fn bury(&mut self, row: Row, tombstone: Tombstone) -> Result<()> {
+        let event = match tombstone.is_deletion {
+            true => Event::Deleted,
+            false => Event::Purged,
+        };
+        match self.plan(Some(&row), &row.record, event) {
+            Plan::Forget(stores) => self.forget(row, &stores, tombstone),
+            Plan::Keep(kept) => self.keep(Some(row.clone()), row, kept),
         }
-        let old_status = old.as_ref().map(|old| &old.record.status);
-        if status.state.has_ended() && old_status.is_none_or(|old| old.state != status.state) {
-            self.stats.ended.add(status.state, 1);
+    }
+
+    fn plan(&self, old: Option<&Row>, record: &Record, event: Event<'_>) -> Plan {
+        placement::reconcile(old.map(Row::held), record.spec.copies, event, self)
+    }
+
+    /// `new` has everything of the job that the plan does not decide.
+    fn carry_out(&mut self, old: Option<Row>, new: Row, plan: Plan) -> Result<()> {
+        match plan {
+            Plan::Keep(kept) => self.keep(old, new, kept),
+            Plan::Forget(stores) => {
+                let tombstone = Tombstone::of(&new.record, false);
+                self.forget(new, &stores, tombstone)
+            }
         }
-        for holder in &new.record.status.holders {
-            let is_new = old_status.is_none_or(|old| !old.holders.contains(holder));
-            self.owe(holder, new.record.id, is_new)?;
+    }
+
+    fn keep(&mut self, old: Option<Row>, mut new: Row, kept: Kept) -> Result<()> {
+        let id = new.record.id;
+        let state = kept.status.state;
+        let has_new_state = old
+            .as_ref()
+            .is_some_and(|old| old.record.status.state != state);
+        if kept.is_decision && has_new_state && state.has_ended() {
+            self.stats.ended.add(state, 1);
+        }
+        self.stats.taken_over += u64::from(kept.is_takeover && !state.has_ended());
+        self.tables.summary.lacks_copies |= kept.lacks_copy;
+        self.twin_sources
+            .extend(kept.twin_source.map(|source| (id, source)));
+        for (holder, needs_content) in &kept.tell {
+            self.owe(holder, id, *needs_content)?;
+        }
+        new.record.status = kept.status;
+        new.is_owned = kept.is_owned;
+        if old.as_ref() == Some(&new) {
+            return Ok(());
         }
         self.save(old, new)
+    }
+
+    fn forget(&mut self, row: Row, stores: &[Holder], tombstone: Tombstone) -> Result<()> {
+        for store in stores {
+            self.owe_tombstone(store, tombstone)?;
+        }
+        self.write(Some(row), None)
+    }
+
+    /// Sets the time at which retention looks at a job again.
+    pub(super) fn postpone(&mut self, old: Row, due_ms: u64) -> Result<()> {
+        let mut new = old.clone();
+        new.due_ms = due_ms;
+        self.write(Some(old), Some(new))
     }
 
     /// Stores a row, and tells no other holder.
@@ -101,9 +191,12 @@ impl Ledger<'_> {
     }
 
     /// Replaces the row `old` of a job with `new`, as it is.
-    pub(super) fn write(&mut self, old: Option<Row>, new: Option<Row>) -> Result<()> {
+    fn write(&mut self, old: Option<Row>, new: Option<Row>) -> Result<()> {
         if let Some(row) = new.as_ref().or(old.as_ref()) {
             trace!(job = %row.record.id, is_kept = new.is_some(), status = ?row.record.status, "a job has changed");
+        }
+        if cfg!(debug_assertions) {
+            self.assert_invariants(old.as_ref(), new.as_ref())?;
         }
         self.effects.commits = true;
         self.tables.write(old.as_ref(), new.as_ref())?;
@@ -120,45 +213,40 @@ impl Ledger<'_> {
         Ok(())
     }
 
-    /// Forgets a job that has ended. Each holder that has not heard of the end gets a tombstone.
-    pub(super) fn forget(&mut self, row: Row) -> Result<()> {
-        for holder in &row.record.status.holders {
-            if self.tables.owed(holder.store, row.record.id)?.is_some() {
-                self.owe_tombstone(holder, Tombstone::of(&row.record, false))?;
-            }
+    fn assert_invariants(&self, old: Option<&Row>, new: Option<&Row>) -> Result<()> {
+        let Some(id) = new.or(old).map(|row| row.record.id) else {
+            return Ok(());
+        };
+        assert_eq!(
+            self.tables.row(id)?.as_ref(),
+            old,
+            "a change begins with the stored row"
+        );
+        if let Some(new) = new {
+            let unaware = self.unaware_holders(&new.record)?;
+            let is_owed = |holder: &Holder| unaware.contains(holder);
+            let broken = invariants::broken_by(old.map(Row::held), new.held(), &self.me, is_owed);
+            assert_eq!(broken, None, "{:?} writes {new:?} over {old:?}", self.me);
         }
-        self.write(Some(row), None)
+        Ok(())
     }
 
-    /// Forgets a job, and passes its tombstone to all holders.
-    ///
-    /// This store keeps the tombstone of a deletion too if others may speak of the job again: a worker's node
-    /// that has missed the order to stop, or a node to which an absent or leaving holder has given the job.
-    pub(super) fn bury(&mut self, row: Row, tombstone: Tombstone) -> Result<()> {
-        let status = &row.record.status;
-        for holder in &status.holders {
-            self.owe_tombstone(holder, tombstone)?;
+    /// Returns the holders that have not confirmed the present record of a job.
+    pub(super) fn unaware_holders(&self, record: &Record) -> Result<Vec<Holder>> {
+        let mut unaware = Vec::new();
+        for holder in &record.status.holders {
+            let owed = self.tables.owed(holder.store, record.id)?;
+            unaware.extend(owed.map(|_| holder.clone()));
         }
-        let may_run = status.worker.is_some()
-            && matches!(status.state, JobState::Running | JobState::Cancelled);
-        let is_away = |holder: &Holder| *holder != self.me && !self.peers.is_staying(holder);
-        let may_have_moved = is_away(&status.owner) || status.holders.iter().any(is_away);
-        if tombstone.is_deletion && (may_run || may_have_moved) {
-            let tombstones = &mut self.tables.tombstones;
-            tombstones.add(self.me.store, tombstone, self.time.latest_ms)?;
-        }
-        self.write(Some(row), None)
+        Ok(unaware)
     }
 
-    /// Returns the tombstone that this store has [kept](Self::bury) of a job.
+    /// Returns the tombstone that this store has kept of a deleted job.
     pub(super) fn deletion(&self, id: JobId) -> Result<Option<Tombstone>> {
         self.tables.tombstones.get(self.me.store, id)
     }
 
     pub(super) fn owe_tombstone(&mut self, holder: &Holder, tombstone: Tombstone) -> Result<()> {
-        if holder.node == self.me.node {
-            return Ok(());
-        }
         self.debts
             .push((holder.clone(), Debt::Tombstone(tombstone)));
         self.tables
@@ -168,9 +256,6 @@ impl Ledger<'_> {
 
     /// Records that a holder has to hear of a job's present record.
     pub(super) fn owe(&mut self, holder: &Holder, id: JobId, lacks_content: bool) -> Result<()> {
-        if holder.node == self.me.node {
-            return Ok(());
-        }
         if lacks_content || self.tables.owed(holder.store, id)?.is_none() {
             self.tables
                 .set_owed(holder.store, id, Some(lacks_content))?;
@@ -207,35 +292,6 @@ impl Ledger<'_> {
         ready_ms.saturating_add(2 * DAY_MS)
     }
 
-    /// Adds a holder. If the list is full, it replaces another, preferably an absent one.
-    pub(super) fn add_holder(&self, status: &mut Status, holder: Holder) {
-        if status.holders.len() >= HOLDERS_MAX {
-            let is_spare = |holder: &Holder| *holder != self.me && *holder != status.owner;
-            let mut holders = status.holders.iter();
-            let absent =
-                holders.position(|holder| is_spare(holder) && !self.peers.is_staying(holder));
-            let last = || status.holders.iter().rposition(is_spare);
-            status.holders.remove(absent.or_else(last).unwrap_or(0));
-        }
-        status.holders.push(holder);
-    }
-
-    pub(super) fn is_gone(&self, holder: &Holder) -> bool {
-        match holder.node == self.me.node {
-            true => holder.store != self.me.store,
-            false => self.peers.is_holder_gone(holder, self.moment.now),
-        }
-    }
-
-    /// Whether the holder's node has another store now, so that this one never comes back.
-    pub(super) fn is_replaced(&self, holder: &Holder) -> bool {
-        let store = match holder.node == self.me.node {
-            true => Some(self.me.store),
-            false => self.peers.store_of(&holder.node),
-        };
-        store.is_some_and(|store| store != holder.store)
-    }
-
     /// Returns the commit that has, or will have, all changes so far.
     pub(super) fn commit(&self) -> Commit {
         self.tables.summary.commit(self.effects.commits)
@@ -254,6 +310,24 @@ impl Ledger<'_> {
     /// Asks for another step at once, because work is left.
     pub(super) fn wake(&mut self) {
         self.wake_at(self.moment.now);
+    }
+}
+
+impl Knowledge for Ledger<'_> {
+    fn me(&self) -> &Holder {
+        &self.me
+    }
+
+    fn presence(&self, holder: &Holder) -> Presence {
+        match holder.node == self.me.node {
+            true if holder.store == self.me.store => Presence::Here,
+            true => Presence::Replaced,
+            false => self.peers.presence(holder, self.moment.now),
+        }
+    }
+
+    fn choose(&self, holders: &[Holder]) -> Option<Holder> {
+        self.peers.choose(holders, self.moment.now)
     }
 }
 

@@ -9,14 +9,15 @@ use tokio::time::Instant;
 
 use crate::core::questions::encode;
 use crate::features::jobs::id::fingerprint;
+use crate::features::jobs::placement::Presence;
 use crate::features::jobs::protocol::Greeting;
-use crate::features::jobs::record::{Holder, Record};
+use crate::features::jobs::status::Holder;
 
 /// The connected peers, and those that have disconnected within the hold.
 pub(super) struct Peers {
     this_node: NodeId,
     by_name: BTreeMap<NodeId, Peer>,
-    hold: Duration,
+    pub(super) hold: Duration,
     started: Instant,
     /// Whether this node has no time left to wait for a peer that may have a disk.
     pub(super) is_closing: bool,
@@ -148,12 +149,16 @@ impl Peers {
         *node != self.this_node && since.is_some_and(|since| since + self.hold <= now)
     }
 
-    /// Whether the holder's node has another store, or has had none for the whole hold.
-    pub(super) fn is_holder_gone(&self, holder: &Holder, now: Instant) -> bool {
-        self.has_lacked_store(&holder.node, now)
-            || self
-                .store_of(&holder.node)
-                .is_some_and(|store| store != holder.store)
+    pub(super) fn presence(&self, holder: &Holder, now: Instant) -> Presence {
+        let peer = self.by_name.get(&holder.node);
+        match peer.and_then(|peer| peer.store.ok()) {
+            Some(greeting) if greeting.store != holder.store => Presence::Replaced,
+            Some(_) if peer.is_some_and(Peer::stays) => Presence::Staying,
+            Some(_) => Presence::Leaving,
+            None if self.has_lacked_store(&holder.node, now) => Presence::Gone,
+            None if self.has_just_left(&holder.node, now) => Presence::Left,
+            None => Presence::Absent,
+        }
     }
 
     /// Whether no store of the node has been known for the whole hold, with or without a channel.
@@ -164,7 +169,7 @@ impl Peers {
     }
 
     /// Returns the store that a connected peer has now.
-    pub(super) fn store_of(&self, node: &NodeId) -> Option<u64> {
+    fn store_of(&self, node: &NodeId) -> Option<u64> {
         Some(self.by_name.get(node)?.store.ok()?.store)
     }
 
@@ -230,11 +235,10 @@ impl Peers {
     }
 
     /// Returns the best store for a further copy. One in memory is chosen only if no disk is in sight.
-    pub(super) fn choose(&self, record: &Record, now: Instant) -> Option<Holder> {
+    pub(super) fn choose(&self, holders: &[Holder], now: Instant) -> Option<Holder> {
         let candidates = self.by_name.iter().filter_map(|(node, peer)| {
             let greeting = peer.store.ok().filter(|greeting| greeting.takes_copies)?;
-            let mut holders = record.status.holders.iter();
-            let is_new = holders.all(|holder| holder.store != greeting.store);
+            let is_new = holders.iter().all(|holder| holder.store != greeting.store);
             (is_new && peer.stays()).then_some((greeting.is_on_disk, peer.preference, node))
         });
         let (is_on_disk, _, node) = candidates.max()?;

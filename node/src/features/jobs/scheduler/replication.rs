@@ -20,8 +20,10 @@ use super::ledger::{Debt, Ledger};
 use super::retention::limits::Limits;
 use super::step::Phase;
 use crate::features::jobs::id::JobId;
+use crate::features::jobs::placement::{Knowledge, Presence};
 use crate::features::jobs::protocol::{Copied, Greeting, Replication};
-use crate::features::jobs::record::{Commit, Holder};
+use crate::features::jobs::record::Commit;
+use crate::features::jobs::status::Holder;
 use crate::features::jobs::store::error::Result;
 
 pub(super) struct Replicator {
@@ -146,7 +148,9 @@ impl Replicator {
                 link.receive_greeting(ledger, node, greeting);
                 // The peer's former store may have handed its jobs to any node, unknown to this one.
                 let mut holders = ledger.tables.summary.holders.keys();
-                if holders.any(|holder| holder.node == *node && ledger.is_replaced(holder)) {
+                if holders.any(|holder| {
+                    holder.node == *node && ledger.presence(holder) == Presence::Replaced
+                }) {
                     self.catching_up.rejoin(ledger.moment.now);
                     self.ask_for_round_trips();
                 }

@@ -11,6 +11,7 @@ use tracing::warn;
 use self::limits::Limits;
 use super::ledger::Ledger;
 use crate::features::jobs::info::JobState;
+use crate::features::jobs::placement::Event;
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
 use crate::features::jobs::store::tables::Timer;
@@ -99,34 +100,21 @@ fn purge(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
     let until_ms = status
         .expires_ms
         .min(status.changed_ms.saturating_add(old.record.spec.ttl_ms));
-    for holder in status.holders.iter().filter(|_| until_ms > now_ms) {
-        if ledger.tables.owed(holder.store, old.record.id)?.is_some() {
-            let wait_ms = if ledger.peers.is_present(holder) {
-                1_000
-            } else {
-                600_000
-            };
-            return postpone(ledger, old, until_ms.min(now_ms + wait_ms));
-        }
-    }
-    ledger.forget(old)
+    let unaware = ledger.unaware_holders(&old.record)?;
+    let wait_ms = match unaware.first().filter(|_| until_ms > now_ms) {
+        Some(holder) if ledger.peers.is_present(holder) => 1_000,
+        Some(_) => 600_000,
+        None => return ledger.purge(old),
+    };
+    ledger.postpone(old, until_ms.min(now_ms + wait_ms))
 }
 
-/// Sends an old copy to its owner. An owner that has ended the job answers with its record, and one
-/// that has lost the job takes it again. So no copy stays for ever.
+/// Asks the owner of an old copy whether it still knows the job.
 fn inquire(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
-    let status = &old.record.status;
-    if status.holders.contains(&status.owner) {
-        ledger.owe(&status.owner, old.record.id, false)?;
-    }
-    let due_ms = ledger.next_inquiry_ms(status);
-    postpone(ledger, old, due_ms)
-}
-
-fn postpone(ledger: &mut Ledger<'_>, old: Row, due_ms: u64) -> Result<()> {
-    let mut new = old.clone();
-    new.due_ms = due_ms;
-    ledger.write(Some(old), Some(new))
+    let id = old.record.id;
+    let due_ms = ledger.next_inquiry_ms(&old.record.status);
+    ledger.postpone(old, due_ms)?;
+    ledger.reconcile(ledger.tables.indexed_row(id)?, Event::Stale)
 }
 
 /// A job that has not changed for this long enters the indexes of the store, and so its timer can fire.

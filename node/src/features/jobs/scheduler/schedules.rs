@@ -12,14 +12,16 @@ use tracing::warn;
 use super::clock::Time;
 use super::ledger::{Change, Ledger};
 use super::retention::limits::Limits;
-use super::{holders, twins};
+use super::twins;
 use crate::features::jobs::guard::ScheduledRun;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::options::Due;
+use crate::features::jobs::placement::{Event, Knowledge};
 use crate::features::jobs::protocol::NewJob;
-use crate::features::jobs::record::{Content, Record, Status, Task, shorten};
+use crate::features::jobs::record::{Content, Record, Task, shorten};
 use crate::features::jobs::schedule::Schedule;
+use crate::features::jobs::status::Status;
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
 
@@ -149,7 +151,7 @@ pub(super) fn follow(ledger: &mut Ledger<'_>, change: &Change) -> Result<()> {
             && let Some(run) = ledger.tables.last_run(new.record.id)?
             && !run.record.status.holders.contains(holder)
         {
-            holders::copy_to(ledger, run, holder)?;
+            ledger.reconcile(run, Event::Share(holder))?;
         }
     }
     Ok(())
@@ -177,7 +179,9 @@ fn create_run(
     let mut status = Status::new(ledger.me.clone(), unix_ms.saturating_mul(1_000));
     // Whichever holder takes over the schedule must know whether its last run has ended.
     status.holders.clone_from(&schedule.status.holders);
-    status.holders.retain(|holder| !ledger.is_gone(holder));
+    status
+        .holders
+        .retain(|holder| !ledger.presence(holder).is_gone());
     let mut run = Row::new(
         Record {
             id,
@@ -187,7 +191,6 @@ fn create_run(
         true,
     );
     ledger.time.requeue(&mut run.record, None);
-    holders::add_missing(ledger, &mut run.record);
     ledger.tables.write_content(&mut run, content)?;
     ledger.decide(None, run)
 }
@@ -208,9 +211,6 @@ pub(super) fn replace(
     let has_start = matches!(job.due, Some(Due::At(_)));
     if has_start || record.status.state.has_ended() || schedule != read(ledger, record.id)? {
         start(ledger.time, record, schedule, job.due);
-    }
-    if new.is_owned {
-        holders::add_missing(ledger, record);
     }
     ledger
         .tables

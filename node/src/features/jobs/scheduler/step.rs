@@ -30,8 +30,8 @@ pub(crate) enum Input {
     },
     Messages(NodeId, Vec<JobMessage>),
     Submit(Box<Submission>),
-    /// This node has been suspended for so long that others may have taken over its jobs.
-    Resumed,
+    /// This node has been paused or suspended for this time.
+    Resumed(Duration),
 }
 
 /// A job on its way from a session to the store.

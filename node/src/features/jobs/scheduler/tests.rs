@@ -19,7 +19,8 @@ use crate::features::jobs::options::{Due, JobOptions};
 use crate::features::jobs::protocol::{
     NewJob, Offer, Order, Outcome, Query, Replication, Report, WorkerProfile,
 };
-use crate::features::jobs::record::{Spec, Status, Task};
+use crate::features::jobs::record::{Spec, Task};
+use crate::features::jobs::status::Status;
 
 const HOLD: Duration = Duration::from_secs(30);
 const HOUR: Duration = Duration::from_hours(1);
@@ -126,7 +127,7 @@ impl Cluster {
                 self.connect(from, to);
             }
             if std::mem::take(&mut self.nodes[from].is_suspended) {
-                self.nodes[from].inputs.push(Input::Resumed);
+                self.nodes[from].inputs.push(Input::Resumed(2 * HOLD));
             }
         }
         self.run();

@@ -8,17 +8,18 @@ use std::collections::BTreeMap;
 
 use tidings_identity::NodeId;
 
-use super::holders;
 use super::ledger::{Change, Ledger};
 use crate::features::jobs::id::JobId;
+use crate::features::jobs::placement::{Event, may_have_twin};
 use crate::features::jobs::protocol::{Copied, Replication};
-use crate::features::jobs::record::{Holder, Record, Status};
+use crate::features::jobs::record::Record;
+use crate::features::jobs::status::Holder;
 use crate::features::jobs::store::error::Result;
 
 #[derive(Default)]
 pub(super) struct Twins {
-    /// The copies that have arrived while their owner was absent, and the jobs that were inherited while a
-    /// holder was, each with the absent store. Beyond [`SUSPECTS_MAX`], further ones rely on its return.
+    /// The jobs that may have a twin, each with the store that may have made it. Beyond [`SUSPECTS_MAX`],
+    /// further jobs rely on the return of that store.
     suspects: BTreeMap<JobId, Holder>,
 }
 
@@ -37,9 +38,7 @@ impl Twins {
                 let Some(row) = ledger.tables.row(id)? else {
                     continue;
                 };
-                let status = &row.record.status;
-                let is_inherited = status.term > 0 && !status.state.has_ended();
-                if is_inherited || status.owner == holder {
+                if may_have_twin(&row.record.status, &holder) {
                     self.suspects.insert(id, holder.clone());
                 }
             }
@@ -49,31 +48,28 @@ impl Twins {
 
     pub(super) fn follow(&mut self, ledger: &mut Ledger<'_>, change: &Change) {
         match (&change.old, &change.new) {
-            (None, Some(new)) if !new.is_owned => {
-                let owner = &new.record.status.owner;
-                if !ledger.peers.is_present(owner) {
-                    self.suspect(ledger, &new.record, owner);
-                }
-            }
-            (old, Some(new)) if new.is_owned && old.as_ref().is_none_or(|old| !old.is_owned) => {
-                let inherited = &old.as_ref().unwrap_or(new).record.status;
-                if self.suspects.contains_key(&new.record.id) {
-                    // The owner may have come back just long enough to choose another heir.
-                    seek(ledger, &new.record);
-                } else if let Some(holder) = cut_off_holder(ledger, inherited) {
-                    self.suspect(ledger, &new.record, holder);
-                }
+            // The owner may have come back just long enough to choose another heir.
+            (Some(old), Some(new))
+                if new.is_owned && !old.is_owned && self.suspects.contains_key(&new.record.id) =>
+            {
+                seek(ledger, &new.record);
             }
             (Some(old), None) => _ = self.suspects.remove(&old.record.id),
             _ => {}
         }
     }
 
-    fn suspect(&mut self, ledger: &mut Ledger<'_>, record: &Record, absent: &Holder) {
-        if self.suspects.len() < SUSPECTS_MAX {
-            self.suspects.insert(record.id, absent.clone());
-            seek(ledger, record);
+    /// Begins to look for the twins that the reconciler has found possible.
+    pub(super) fn add_suspects(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
+        for (id, source) in std::mem::take(&mut ledger.twin_sources) {
+            if self.suspects.len() < SUSPECTS_MAX
+                && let Some(row) = ledger.tables.row(id)?
+            {
+                self.suspects.insert(id, source);
+                seek(ledger, &row.record);
+            }
         }
+        Ok(())
     }
 
     pub(super) fn receive(
@@ -104,7 +100,7 @@ impl Twins {
                 if let Some(row) = ledger.tables.row(id)?
                     && let Some(store) = other_store(ledger, &row.record, node)
                 {
-                    holders::copy_to(ledger, row, &store)?;
+                    ledger.reconcile(row, Event::Share(&store))?;
                 }
             }
             _ => {}
@@ -122,17 +118,6 @@ pub(super) fn seek(ledger: &mut Ledger<'_>, record: &Record) {
     for store in stores {
         ledger.send(&store.node, Replication::Seek(record.id));
     }
-}
-
-/// Returns a holder of an unfinished job that may have passed the job on, unknown to its owner.
-fn cut_off_holder<'a>(ledger: &Ledger<'_>, status: &'a Status) -> Option<&'a Holder> {
-    let is_cut_off = |holder: &&Holder| {
-        ![&ledger.me, &status.owner].contains(holder)
-            && !ledger.peers.is_present(holder)
-            && !ledger.peers.has_just_left(&holder.node, ledger.moment.now)
-    };
-    let holder = status.holders.iter().find(is_cut_off);
-    holder.filter(|_| !status.state.has_ended())
 }
 
 /// Returns the store of a peer that could hold the job, but is not known to.

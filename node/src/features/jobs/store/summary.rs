@@ -4,7 +4,10 @@ use serde::{Deserialize, Serialize};
 use tidings_identity::NodeId;
 
 use crate::features::jobs::info::JobCounts;
-use crate::features::jobs::record::{Commit, Holder, Record};
+use crate::features::jobs::placement::Held;
+use crate::features::jobs::placement::goals::Placement;
+use crate::features::jobs::record::{Commit, Record};
+use crate::features::jobs::status::Holder;
 
 /// A record, with the facts about it that concern only this store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +32,7 @@ pub(crate) struct Summary {
     pub(super) commits: u64,
     /// The first commit of each of the last [`OPENINGS_MAX`] openings, the latest first.
     openings: Vec<Commit>,
-    /// The [order](crate::features::jobs::record::Status::order) of the last submission.
+    /// The [order](crate::features::jobs::status::Status::order) of the last submission.
     pub(crate) last_order: u64,
     /// Whether some jobs may have fewer copies than they should.
     pub(crate) lacks_copies: bool,
@@ -43,27 +46,6 @@ pub(crate) struct Summary {
     pub(super) chains: BTreeMap<u128, u64>,
     /// The number of jobs with each placement.
     pub(crate) placements: BTreeMap<Placement, u64>,
-}
-
-/// The stores that have a job. Most jobs share a few placements, so a node can count those that lack a
-/// copy without reading them.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Placement {
-    pub(crate) is_open: bool,
-    pub(crate) copies: u8,
-    pub(crate) owner: u64,
-    pub(crate) holders: Vec<u64>,
-}
-
-impl Placement {
-    pub(crate) fn of(Record { spec, status, .. }: &Record) -> Self {
-        Self {
-            is_open: !status.state.has_ended(),
-            copies: spec.copies,
-            owner: status.owner.store,
-            holders: status.holders.iter().map(|holder| holder.store).collect(),
-        }
-    }
 }
 
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -83,6 +65,13 @@ pub(crate) struct Shared {
 }
 
 impl Row {
+    pub(crate) fn held(&self) -> Held<'_> {
+        Held {
+            status: &self.record.status,
+            is_owned: self.is_owned,
+        }
+    }
+
     pub(crate) fn new(record: Record, is_owned: bool) -> Self {
         Self {
             record,
@@ -166,14 +155,14 @@ impl Summary {
         (self.holders.len() < KNOWN_HOLDERS_MAX
             || holders.all(|holder| self.holders.contains_key(holder)))
             && (self.placements.len() < PLACEMENTS_MAX
-                || self.placements.contains_key(&Placement::of(record)))
+                || self.placements.contains_key(&record.placement()))
     }
 
     pub(super) fn count_placement(&mut self, record: &Record, sign: i64) {
-        let jobs = self.placements.entry(Placement::of(record)).or_default();
+        let jobs = self.placements.entry(record.placement()).or_default();
         add(jobs, sign);
         if *jobs == 0 {
-            self.placements.remove(&Placement::of(record));
+            self.placements.remove(&record.placement());
         }
     }
 

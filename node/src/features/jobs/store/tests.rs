@@ -15,7 +15,8 @@ use crate::core::message::sender::Sender;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::options::JobOptions;
-use crate::features::jobs::record::{Content, Holder, Record, Spec, Status};
+use crate::features::jobs::record::{Content, Record, Spec};
+use crate::features::jobs::status::{Holder, Status};
 
 type Jobs = BTreeMap<JobId, Content>;
 

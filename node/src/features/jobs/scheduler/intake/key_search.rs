@@ -1,5 +1,9 @@
 //! Looks for the key of a job on all connected nodes. If two nodes seek the same key at the same time,
 //! the one with the smaller name goes first.
+//!
+//! While this node is paused, submitters give up and repeat their jobs on other nodes. So around a pause, a
+//! search is *thorough*: it trusts neither earlier answers nor a key that was new, and it also waits for the
+//! peers whose links the pause has broken.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,18 +13,27 @@ use tokio::time::Instant;
 
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobReceipt;
+use crate::features::jobs::placement::Knowledge;
 use crate::features::jobs::protocol::Replication;
-use crate::features::jobs::record::Holder;
 use crate::features::jobs::scheduler::ledger::Ledger;
+use crate::features::jobs::scheduler::peers::GREETING_WAIT;
+use crate::features::jobs::status::Holder;
 use crate::features::jobs::store::error::Result;
 
 #[derive(Default)]
-pub(super) struct KeySearches(BTreeMap<JobId, Search>);
+pub(super) struct KeySearches {
+    by_id: BTreeMap<JobId, Search>,
+    /// Until when new searches are thorough, because their submissions may have waited through a pause.
+    thorough_until: Option<Instant>,
+}
 
 struct Search {
     /// Whether this node knows the answer without asking.
     is_settled: bool,
+    is_thorough: bool,
     awaited: BTreeSet<NodeId>,
+    /// The awaited nodes whose next answers may be from before a pause.
+    outdated: BTreeSet<NodeId>,
     until: Instant,
     /// The answer with the most copies. The holder of an early copy cannot vouch for the owner's.
     found: Option<JobReceipt>,
@@ -36,38 +49,37 @@ impl KeySearches {
         id: JobId,
         is_key_new: bool,
     ) -> Result<()> {
-        if let Some(search) = self.0.get_mut(&id) {
+        if let Some(search) = self.by_id.get_mut(&id) {
             search.submissions += 1;
             return Ok(());
         }
-        let is_settled = is_key_new
+        let is_thorough = self
+            .thorough_until
+            .is_some_and(|until| ledger.moment.now < until);
+        let is_settled = is_key_new && !is_thorough
             || match ledger.tables.row(id)? {
                 Some(row) => !ledger.lacks(&row.record.status.owner, id)?,
                 None => false,
             };
-        let awaited: BTreeSet<_> = ledger
-            .peers
-            .connected()
-            .take_while(|_| !is_settled)
-            .cloned()
-            .collect();
-        for node in &awaited {
-            ledger.send(node, Replication::Seek(id));
-        }
-        let search = Search {
+        let mut search = Search {
             is_settled,
-            awaited,
+            is_thorough,
+            awaited: BTreeSet::new(),
+            outdated: BTreeSet::new(),
             until: ledger.moment.now + PEER_WAIT,
             found: None,
             rivals: BTreeSet::new(),
             submissions: 1,
         };
-        self.0.insert(id, search);
+        if !is_settled {
+            search.ask_all(ledger, id);
+        }
+        self.by_id.insert(id, search);
         Ok(())
     }
 
     pub(super) fn is_over(&self, id: JobId, now: Instant) -> bool {
-        self.0.get(&id).is_none_or(|search| {
+        self.by_id.get(&id).is_none_or(|search| {
             search.awaited.is_empty()
                 || search.found.is_some_and(|found| found.copies > 1)
                 || search.until <= now
@@ -76,7 +88,7 @@ impl KeySearches {
 
     /// Returns the receipt of the job that a search has found, here or on another node.
     pub(super) fn found(&self, ledger: &Ledger<'_>, id: JobId) -> Result<Option<JobReceipt>> {
-        match self.0.get(&id) {
+        match self.by_id.get(&id) {
             Some(search) => Ok(better(search.found, duplicate(ledger, id)?)),
             None => Ok(None),
         }
@@ -84,7 +96,7 @@ impl KeySearches {
 
     /// Ends the search for one submission.
     pub(super) fn end(&mut self, ledger: &mut Ledger<'_>, id: JobId) -> Result<()> {
-        let ended = self.0.extract_if(id..=id, |_, search| {
+        let ended = self.by_id.extract_if(id..=id, |_, search| {
             search.submissions -= 1;
             search.submissions == 0
         });
@@ -96,23 +108,52 @@ impl KeySearches {
 
     /// Asks a node whose channel has started. It is new to the searches, or has lost their questions.
     pub(super) fn ask(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) {
-        for (id, search) in &mut self.0 {
+        for (id, search) in &mut self.by_id {
             if !search.is_settled && *node != ledger.me.node {
+                search.outdated.remove(node);
                 search.awaited.insert(node.clone());
                 ledger.send(node, Replication::Seek(*id));
             }
         }
     }
 
-    pub(super) fn stop_waiting_for(&mut self, node: &NodeId) {
-        for search in self.0.values_mut() {
+    /// Repeats the searches after a pause. Each is repeated only once, so that it ends on a starved node.
+    pub(super) fn resume(&mut self, ledger: &mut Ledger<'_>) {
+        self.thorough_until = Some(ledger.moment.now + GREETING_WAIT);
+        for (id, search) in self
+            .by_id
+            .iter_mut()
+            .filter(|(_, search)| !search.is_thorough)
+        {
+            search.is_thorough = true;
+            search.is_settled = false;
+            search.outdated.clone_from(&search.awaited);
+            search.ask_all(ledger, *id);
+        }
+    }
+
+    pub(super) fn disconnect(&mut self, node: &NodeId, has_left: bool) {
+        for search in self
+            .by_id
+            .values_mut()
+            .filter(|search| has_left || !search.is_thorough)
+        {
             search.awaited.remove(node);
         }
     }
 
-    pub(super) fn record_answer(&mut self, node: &NodeId, id: JobId, found: Option<JobReceipt>) {
-        if let Some(search) = self.0.get_mut(&id) {
-            search.awaited.remove(node);
+    pub(super) fn record_answer(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        node: &NodeId,
+        id: JobId,
+        found: Option<JobReceipt>,
+    ) {
+        if let Some(search) = self.by_id.get_mut(&id) {
+            match search.outdated.remove(node) {
+                true => ledger.send(node, Replication::Seek(id)),
+                false => _ = search.awaited.remove(node),
+            }
             search.found = better(search.found, found.map(|found| JobReceipt { id, ..found }));
         }
     }
@@ -124,7 +165,7 @@ impl KeySearches {
         id: JobId,
     ) -> Result<()> {
         let found = duplicate(ledger, id)?;
-        if let Some(search) = self.0.get_mut(&id).filter(|_| found.is_none()) {
+        if let Some(search) = self.by_id.get_mut(&id).filter(|_| found.is_none()) {
             if ledger.me.node < *node {
                 search.rivals.insert(node.clone());
                 return Ok(());
@@ -136,6 +177,25 @@ impl KeySearches {
         }
         ledger.send(node, Replication::Sought(id, found));
         Ok(())
+    }
+}
+
+impl Search {
+    fn ask_all(&mut self, ledger: &mut Ledger<'_>, id: JobId) {
+        let now = ledger.moment.now;
+        let peers = &ledger.peers;
+        let may_return = |node: &&NodeId| self.is_thorough && peers.is_awaited(node, now);
+        let nodes: Vec<_> = peers
+            .connected()
+            .chain(peers.known().filter(may_return))
+            .cloned()
+            .collect();
+        for node in nodes {
+            if self.awaited.insert(node.clone()) {
+                ledger.send(&node, Replication::Seek(id));
+            }
+        }
+        self.until = now + PEER_WAIT;
     }
 }
 
@@ -165,7 +225,10 @@ pub(super) fn receipt(ledger: &Ledger<'_>, id: JobId, holders: &[Holder]) -> Res
         is_duplicate: false,
     };
     for holder in holders {
-        if *holder != ledger.me && !ledger.is_gone(holder) && !ledger.lacks(holder, id)? {
+        if *holder != ledger.me
+            && !ledger.presence(holder).is_gone()
+            && !ledger.lacks(holder, id)?
+        {
             receipt.copies += 1;
             receipt.copies_on_disk += usize::from(holder.is_on_disk);
         }

@@ -1,11 +1,11 @@
-//! Merges the records and tombstones of other holders into this store.
+//! Checks the records and tombstones of other holders, and passes those that apply to the ledger.
 
 use crate::features::jobs::info::{JobState, StopReason};
 use crate::features::jobs::protocol::{Copied, JobCopy, Order};
-use crate::features::jobs::record::{Content, HOLDERS_MAX, Holder, Record, Tombstone};
-use crate::features::jobs::scheduler::holders;
+use crate::features::jobs::record::{Content, Tombstone};
 use crate::features::jobs::scheduler::ledger::Ledger;
 use crate::features::jobs::scheduler::retention::limits::Limits;
+use crate::features::jobs::status::Holder;
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
 
@@ -43,104 +43,16 @@ pub(super) fn store_copy(
     if let Some(Content::Task(task)) = &content {
         ledger.sealer.verify(&from.node, id, &mut record.spec, task);
     }
-    match (old, content) {
-        (Some(old), content) => merge(ledger, from, old, record, content)?,
-        (None, None) => return Ok(Copied::LacksContent),
-        (None, Some(content)) => {
-            if !limits.has_room_for_copy(ledger, Row::bytes_with(&record, content.bytes()))? {
-                return Ok(Copied::NoRoom);
-            }
-            insert(ledger, from, record, content)?;
+    if old.is_none() {
+        let Some(content) = &content else {
+            return Ok(Copied::LacksContent);
+        };
+        if !limits.has_room_for_copy(ledger, Row::bytes_with(&record, content.bytes()))? {
+            return Ok(Copied::NoRoom);
         }
     }
-    holders::review(ledger, ledger.tables.indexed_row(id)?)?;
+    ledger.merge(old, from, record, content)?;
     Ok(Copied::Stored)
-}
-
-fn insert(ledger: &mut Ledger<'_>, from: &Holder, record: Record, content: Content) -> Result<()> {
-    let status = &record.status;
-    // The owner may not know of a copy that a leaving holder has made. Neither do absent holders, which
-    // the leaving one can no longer tell. A leaving holder passes an ended job on only after it has
-    // given up on the other holders, so they may not know that the job has ended.
-    let is_from_leaver = !ledger.peers.is_staying(from);
-    for holder in status.holders.iter().filter(|holder| *holder != from) {
-        let may_lag = status.state.has_ended() || !ledger.peers.is_present(holder);
-        if *holder == status.owner || is_from_leaver && may_lag {
-            ledger.owe(holder, record.id, false)?;
-        }
-    }
-    let is_owned = status.owner == ledger.me;
-    let mut row = Row::new(record, is_owned);
-    ledger.tables.write_content(&mut row, content)?;
-    ledger.save(None, row)
-}
-
-/// Keeps the status that outranks the other, and the holders of both.
-fn merge(
-    ledger: &mut Ledger<'_>,
-    from: &Holder,
-    old: Row,
-    record: Record,
-    content: Option<Content>,
-) -> Result<()> {
-    let Record {
-        id,
-        spec,
-        status: theirs,
-    } = record;
-    let ours = &old.record.status;
-    let mut new = old.clone();
-    let is_outranked = theirs.outranks(ours);
-    // The other node took over without knowing of a later attempt here, which must not be wasted.
-    let takes_back = is_outranked && old.is_owned && ours.is_ahead_of(&theirs);
-    if takes_back {
-        new.record.status.term = theirs.term.saturating_add(1);
-    } else if is_outranked {
-        new.is_owned = theirs.owner == ledger.me;
-        new.record.status = theirs.clone();
-        if let Some(content) = content {
-            if content.task().is_some() {
-                new.record.spec = spec;
-            }
-            ledger.tables.write_content(&mut new, content)?;
-        }
-    }
-    let holders = &mut new.record.status.holders;
-    // An owner that has dropped a holder must not get it back from the others.
-    let is_update = is_outranked && (&ours.owner, ours.term) == (from, theirs.term);
-    for holder in ours
-        .holders
-        .iter()
-        .chain(&theirs.holders)
-        .filter(|_| !is_update)
-    {
-        if holders.len() < HOLDERS_MAX && !holders.contains(holder) && !ledger.is_replaced(holder) {
-            holders.push(holder.clone());
-        }
-    }
-    let status = &new.record.status;
-    if ours.outranks(&theirs) && status.holders.contains(from) {
-        ledger.owe(from, id, false)?;
-    }
-    if new == old {
-        return Ok(());
-    }
-    if new.is_owned {
-        return ledger.decide(Some(old), new);
-    }
-    // Nobody takes over a finished job. So if its owner is replaced, a holder that has missed the end would run it again.
-    if is_outranked && status.state.has_ended() {
-        for holder in &status.holders {
-            if ![from, &status.owner].contains(&holder) {
-                ledger.owe(holder, id, false)?;
-            }
-        }
-    }
-    // The owner keeps all holders current, so it has to know them.
-    if status.holders.len() > theirs.holders.len() && status.holders.contains(&status.owner) {
-        ledger.owe(&status.owner, id, false)?;
-    }
-    ledger.save(Some(old), new)
 }
 
 /// Forgets a job that another holder has forgotten. A result stays for its time, unless it is deleted.

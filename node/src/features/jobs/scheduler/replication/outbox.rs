@@ -12,11 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
+use crate::features::jobs::placement::Event;
 use crate::features::jobs::protocol::{Copied, JobCopy, JobMessage, Replication};
-use crate::features::jobs::record::{Commit, Content, Holder, Tombstone};
-use crate::features::jobs::scheduler::holders;
+use crate::features::jobs::record::{Commit, Content, Tombstone};
 use crate::features::jobs::scheduler::ledger::{Debt, Ledger};
 use crate::features::jobs::scheduler::step::{BATCH_MAX, Phase};
+use crate::features::jobs::status::Holder;
 use crate::features::jobs::store::error::Result;
 
 /// The progress of sending to one connected holder.
@@ -250,6 +251,19 @@ impl Outbox {
             return Ok(());
         };
         self.sent_bytes -= sent.bytes;
+        // This counts even if the job has dropped the holder meanwhile, or it would be chosen again.
+        let is_full = match copied {
+            Copied::Stored => false,
+            Copied::LacksContent => sent.has_content,
+            Copied::NoRoom => true,
+            Copied::Refused => ledger
+                .tables
+                .row(id)?
+                .is_some_and(|row| row.record.status.owner != *holder),
+        };
+        if is_full {
+            ledger.peers.set_full(&holder.node);
+        }
         let Some(lacks_content) = ledger.tables.owed(holder.store, id)? else {
             return Ok(());
         };
@@ -261,12 +275,13 @@ impl Outbox {
                     false => Ok(()),
                 }
             }
-            Copied::Refused => match ledger.tables.indexed_row(id)? {
-                row if row.record.status.owner == *holder => ledger.write(Some(row), None),
-                _ => holders::replace(ledger, holder, id),
-            },
-            Copied::LacksContent if !sent.has_content => ledger.owe(holder, id, true),
-            Copied::LacksContent | Copied::NoRoom => holders::replace(ledger, holder, id),
+            Copied::LacksContent if !is_full => ledger.owe(holder, id, true),
+            Copied::Refused => {
+                ledger.reconcile(ledger.tables.indexed_row(id)?, Event::Withdrawn(holder))
+            }
+            Copied::LacksContent | Copied::NoRoom => {
+                ledger.reconcile(ledger.tables.indexed_row(id)?, Event::NoRoom(holder))
+            }
         }
     }
 

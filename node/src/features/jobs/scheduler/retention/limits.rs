@@ -106,7 +106,7 @@ fn evict(ledger: &mut Ledger<'_>) -> Result<bool> {
         return Ok(false);
     };
     ledger.stats.evicted += 1;
-    ledger.forget(ledger.tables.indexed_row(id)?).map(|()| true)
+    ledger.purge(ledger.tables.indexed_row(id)?).map(|()| true)
 }
 
 fn exceeded(ledger: &Ledger<'_>, load: Load, more_jobs: u64, more_bytes: u64) -> Option<JobError> {
