@@ -253,12 +253,6 @@ impl DiskFile for OpenFile {
         Ok(())
     }
 
-    fn discard(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        self.mount.count_operation()?;
-        self.file()?.discard(offset, bytes);
-        Ok(())
-    }
-
     fn sync(&self) -> io::Result<()> {
         self.mount.count_operation()?;
         self.file()?.sync();

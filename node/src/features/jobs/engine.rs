@@ -17,7 +17,7 @@ use super::id::JobId;
 use super::protocol::{Answer, JobMessage, Replication};
 use super::router::Router;
 use super::scheduler::{Effects, Input, Moment, Output, Phase, Scheduler};
-use super::store::disk::{Disk, stamp};
+use super::store::disk::{Disk, Stamp, stamp};
 use super::store::error::StoreError;
 use super::store::{FILE, Store};
 
@@ -35,7 +35,7 @@ pub(super) struct Engine {
     /// The new jobs of the last step that has failed with any. Other nodes may have copies of them.
     refused: BTreeSet<JobId>,
     /// The [`stamp`] of a damaged file. The store stays closed until the file changes.
-    damaged: Option<(u64, Vec<u8>)>,
+    damaged: Option<Stamp>,
     /// When to try again to open the store.
     retry_at: Option<Instant>,
 }
@@ -132,7 +132,7 @@ impl Engine {
         Ok(has_failed)
     }
 
-    fn stamp(&self) -> Option<(u64, Vec<u8>)> {
+    fn stamp(&self) -> Option<Stamp> {
         stamp(self.disk.as_deref()?, FILE).ok()
     }
 

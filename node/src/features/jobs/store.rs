@@ -10,7 +10,6 @@ pub(super) mod error;
 mod journal;
 pub(super) mod keys;
 mod migration;
-mod pages;
 mod recent;
 pub(crate) mod repair;
 pub(super) mod search;
@@ -23,15 +22,15 @@ mod tests;
 mod tombstones;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use redb::{Builder, CompactionMode, Database, ReadableTable, TableDefinition, WriteTransaction};
 use tidings_identity::NodeId;
 use tokio::time::Instant;
 
-use self::disk::{Disk, open_database, open_when_free};
+use self::disk::{BLOCK_BYTES, Disk, open_database, open_when_free};
 use self::error::{Result, StoreError};
-use self::pages::BLOCK_BYTES;
 use self::recent::Recent;
 use self::space::memory::MemoryFile;
 use self::space::{Backend, Space};
@@ -45,8 +44,9 @@ pub(super) struct Store {
     transaction: Option<WriteTransaction>,
     database: Database,
     space: Arc<Mutex<Space>>,
-    /// The bytes of all jobs at the last commit.
-    committed_bytes: u64,
+    /// The most bytes that the jobs have had since the store last considered a compaction.
+    peak_bytes: u64,
+    tidied_at: Option<Instant>,
     pub(super) summary: Summary,
     recent: Recent,
     pub(super) is_on_disk: bool,
@@ -56,10 +56,19 @@ impl Store {
     /// Opens or creates the store of this node. It reads and checks the whole file.
     pub(super) fn open(disk: Option<&dyn Disk>, node: &NodeId) -> Result<Self> {
         let space = match disk {
-            Some(disk) => Space::new(
-                open_database(disk, FILE)?,
-                Some(open_when_free(disk, RESERVE_FILE)?),
-            )?,
+            Some(disk) => {
+                // The reserve grows only after the first commit. So it tells a store that was cut to
+                // nothing from one whose creation was interrupted.
+                let reserve = open_when_free(disk, RESERVE_FILE)?;
+                if !disk.has(FILE) && reserve.size()? > 0 {
+                    reserve.resize(0)?;
+                    reserve.sync()?;
+                }
+                Space::new(
+                    open_database(disk, FILE, reserve.size()? == 0)?,
+                    Some(reserve),
+                )?
+            }
             None => Space::new(Box::<MemoryFile>::default(), None)?,
         };
         Self::open_in(space, disk.is_some(), node)
@@ -71,8 +80,6 @@ impl Store {
             .set_check_integrity_on_open(true)
             .set_cache_size(CACHE_BYTES / if is_on_disk { 1 } else { 4 })
             .create_with_backend(Backend(Arc::clone(&space)))?;
-        // On a full disk, the first commit needs the space that an interrupted one has left behind.
-        space.lock().discard_free_pages();
         let transaction = database.begin_write()?;
         let (mut summary, format) = match transaction.open_table(SUMMARY)?.get(())? {
             None => (Summary::new(node), FORMAT),
@@ -92,7 +99,8 @@ impl Store {
             transaction: Some(transaction),
             database,
             space,
-            committed_bytes: 0,
+            peak_bytes: 0,
+            tidied_at: None,
             summary,
             recent: Recent::default(),
             is_on_disk,
@@ -124,7 +132,7 @@ impl Store {
             // Any step may settle all recent jobs. At worst, that copies the whole file and the journal.
             let recent = self.recent.jobs.len();
             let mut space = self.space.lock();
-            let settling = (recent as u64 * bytes_to_change(0)).min(2 * space.allocated_bytes());
+            let settling = (recent as u64 * bytes_to_change(0)).min(2 * space.file_bytes);
             let secured = space.secure(settling + bytes)?;
             drop(space);
             if secured >= settling + bytes || recent <= SETTLED_AT_ONCE {
@@ -141,8 +149,7 @@ impl Store {
 
     /// While the disk is full, returns the bytes that all jobs together may have.
     pub(super) fn full_disk_bytes(&self) -> Option<u64> {
-        let spare = self.space.lock().spare_bytes()?;
-        Some(self.committed_bytes.saturating_add_signed(spare))
+        self.space.lock().job_bytes_max()
     }
 
     /// Whether the disk has only the space to cancel and delete jobs.
@@ -151,19 +158,52 @@ impl Store {
     }
 
     fn tidy(&mut self, now: Instant) -> Result<()> {
-        let mut space = self.space.lock();
-        if !space.is_sweep_due(now) {
+        self.peak_bytes = self.peak_bytes.max(self.summary.all.bytes);
+        let is_first = self.tidied_at.is_none();
+        let has_shrunk = self.summary.all.bytes < self.peak_bytes / 8 * 7;
+        let is_urgent = has_shrunk && self.space.lock().is_full;
+        if !is_urgent && self.tidied_at.is_some_and(|at| now < at + TIDY_PAUSE) {
             return Ok(());
         }
-        space.sweep(now)?;
-        if self.is_on_disk && space.prepare_compaction()? {
-            drop(space);
+        self.tidied_at = Some(now);
+        self.space.lock().refill()?;
+        if is_first || has_shrunk {
+            self.peak_bytes = self.summary.all.bytes;
+            self.compact_if_sparse(has_shrunk)?;
+        }
+        Ok(())
+    }
+
+    /// Lets redb shorten its file once all pages fit into the first half. redb doubles the file only when it
+    /// is full, so that half is allocated, and the compaction also works on a full disk.
+    fn compact_if_sparse(&mut self, has_shrunk: bool) -> Result<()> {
+        let Space {
+            file_bytes,
+            is_full,
+            ..
+        } = *self.space.lock();
+        let is_worthwhile = |used: u64| match is_full {
+            true => used / 4 * 9 < file_bytes,
+            false => 3 * used + SMALL_FILE_BYTES < file_bytes && used <= QUICK_COMPACTION_BYTES_MAX,
+        };
+        // redb reads all pages to count them, so the bytes of the jobs come first.
+        if !is_worthwhile(self.summary.all.bytes / 2) {
+            return Ok(());
+        }
+        self.commit()?;
+        let stats = self
+            .transaction
+            .as_ref()
+            .ok_or(StoreError::Damaged)?
+            .stats()?;
+        let used = stats.allocated_pages() * BLOCK_BYTES;
+        // Release 0.4 left holes anywhere in the file. A compaction that fails for them must not be
+        // repeated at each opening.
+        if is_worthwhile(used) && (self.space.lock().secure(used)? >= used || has_shrunk) {
             self.commit_and(|database| {
                 Ok(database.compact(CompactionMode::Balanced).map(drop)?)
             })?;
-            let mut space = self.space.lock();
-            space.sweep(now)?;
-            space.record_compaction()?;
+            self.space.lock().refill()?;
         }
         Ok(())
     }
@@ -174,7 +214,7 @@ impl Store {
         let summary = encode(&(FORMAT, &self.summary));
         transaction.open_table(SUMMARY)?.insert((), &*summary)?;
         transaction.commit()?;
-        self.committed_bytes = self.summary.all.bytes;
+        self.space.lock().record_commit(self.summary.all.bytes);
         between(&mut self.database)?;
         self.transaction = Some(self.database.begin_write()?);
         Ok(())
@@ -195,4 +235,8 @@ const SETTLED_AT_ONCE: usize = 64;
 /// One row: the format, followed by the [`Summary`].
 const SUMMARY: TableDefinition<'_, (), &[u8]> = TableDefinition::new("summary");
 const FORMAT: u8 = 2;
+const TIDY_PAUSE: Duration = Duration::from_secs(2);
+const SMALL_FILE_BYTES: u64 = 8 << 20;
+/// Jobs wait for a compaction, so a larger store is compacted only on a full disk.
+const QUICK_COMPACTION_BYTES_MAX: u64 = 64 << 20;
 const CACHE_BYTES: usize = 16 << 20;

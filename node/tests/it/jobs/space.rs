@@ -212,8 +212,11 @@ impl DiskFile for SmallFile {
     }
 
     fn resize(&self, bytes: u64) -> io::Result<()> {
-        self.discard(bytes, u64::MAX)?;
-        self.with(|blocks, _| blocks.resize((bytes as usize).div_ceil(BLOCK), Vec::new()));
+        self.with(|blocks, used| {
+            let count = (bytes as usize).div_ceil(BLOCK);
+            *used -= blocks.iter().skip(count).map(Vec::len).sum::<usize>() / BLOCK;
+            blocks.resize(count, Vec::new());
+        });
         Ok(())
     }
 
@@ -251,19 +254,6 @@ impl DiskFile for SmallFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn discard(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        self.with(|blocks, used| {
-            for block in blocks
-                .iter_mut()
-                .skip(offset as usize / BLOCK)
-                .take(bytes as usize / BLOCK)
-            {
-                *used -= std::mem::take(block).len() / BLOCK;
-            }
-        });
         Ok(())
     }
 }

@@ -89,14 +89,6 @@ impl File {
         }
     }
 
-    /// A crash does not bring the pages back, which is the harder case for the store.
-    pub(super) fn discard(&mut self, offset: u64, bytes: u64) {
-        for (number, ..) in pieces(offset, bytes as usize) {
-            self.current.pages.remove(&number);
-            self.synced.pages.remove(&number);
-        }
-    }
-
     pub(super) fn sync(&mut self) {
         self.synced = self.current.clone();
     }

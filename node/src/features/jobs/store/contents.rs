@@ -3,8 +3,9 @@
 //! redb checks its pages only when it opens a file, so a content is followed by a checksum of its own.
 //! Release 0.3 wrote none.
 
+use twox_hash::XxHash3_128;
+
 use super::error::{Result, StoreError};
-use super::pages::checksum;
 use crate::core::questions::encode_into;
 use crate::features::jobs::record::Content;
 
@@ -27,6 +28,11 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Content> {
 fn short_checksum(bytes: &[u8]) -> [u8; 5] {
     let checksum = checksum(bytes).to_le_bytes();
     std::array::from_fn(|index| checksum[index])
+}
+
+/// redb uses the same function for its pages.
+pub(super) fn checksum(bytes: &[u8]) -> u128 {
+    XxHash3_128::oneshot(bytes)
 }
 
 /// Lengths, a seal and the checksum.

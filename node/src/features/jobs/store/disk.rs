@@ -48,8 +48,7 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     fn allocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
         write_filler(self, offset, bytes)
     }
-    /// Frees the space of these bytes, which then read as zeros. The size of the file stays. Both
-    /// numbers are multiples of 4,096. By default it fails with `Unsupported`.
+    /// Frees the space of these bytes. A node does not call this method, so there is no need to implement it.
     fn discard(&self, offset: u64, bytes: u64) -> io::Result<()> {
         let _ = (offset, bytes);
         Err(io::ErrorKind::Unsupported.into())
@@ -132,12 +131,6 @@ impl DiskFile for SystemFile {
             result => Ok(result?),
         }
     }
-
-    #[cfg(target_os = "linux")]
-    fn discard(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        Ok(fallocate(&self.file, flags, offset, bytes)?)
-    }
 }
 
 fn io_error(error: BackendError) -> io::Error {
@@ -177,19 +170,24 @@ pub(super) fn open_when_free(disk: &dyn Disk, name: &str) -> io::Result<Box<dyn 
     disk.open(name)
 }
 
-/// Opens the file of a database, and empties it if a crash or a full disk has interrupted its
-/// creation. redb writes its magic number last, and refuses a file that lacks it.
-pub(super) fn open_database(disk: &dyn Disk, name: &str) -> io::Result<Box<dyn DiskFile>> {
+/// Opens the file of a database. If it `may_be_new`, it is emptied when a crash or a full disk has
+/// interrupted its creation. redb writes its magic number last, and refuses a file that lacks it.
+pub(super) fn open_database(
+    disk: &dyn Disk,
+    name: &str,
+    may_be_new: bool,
+) -> io::Result<Box<dyn DiskFile>> {
     let file = open_when_free(disk, name)?;
     let size = file.size()?;
-    if (HEADER_BYTES as u64..=NEW_FILE_BYTES_MAX).contains(&size) {
+    if size == 0 && !may_be_new {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    if may_be_new && (HEADER_BYTES as u64..=NEW_FILE_BYTES_MAX).contains(&size) {
         let mut bytes = vec![0; size as usize];
-        file.read(0, &mut bytes[..MAGIC_BYTES])?;
-        if bytes[..MAGIC_BYTES] == [0; MAGIC_BYTES] {
-            file.read(0, &mut bytes)?;
-            if bytes[HEADER_BYTES..].iter().all(|byte| *byte == 0) {
-                file.resize(0)?;
-            }
+        file.read(0, &mut bytes)?;
+        let mut content = bytes[..MAGIC_BYTES].iter().chain(&bytes[HEADER_BYTES..]);
+        if content.all(|byte| *byte == 0) {
+            file.resize(0)?;
         }
     }
     // redb is about to check all pages in the order of its trees. If they are not in the system's
@@ -202,18 +200,23 @@ pub(super) fn open_database(disk: &dyn Disk, name: &str) -> io::Result<Box<dyn D
     Ok(file)
 }
 
-/// Returns the size and the header of a database, which change when somebody replaces the file.
-pub(crate) fn stamp(disk: &dyn Disk, name: &str) -> io::Result<(u64, Vec<u8>)> {
+/// The size and the header of a database, which change when somebody replaces the file. A missing file has
+/// no header.
+pub(crate) type Stamp = (u64, Option<Vec<u8>>);
+
+pub(crate) fn stamp(disk: &dyn Disk, name: &str) -> io::Result<Stamp> {
     if !disk.has(name) {
-        return Ok((0, Vec::new()));
+        return Ok((0, None));
     }
     let file = disk.open(name)?;
     let size = file.size()?;
     let mut header = vec![0; size.min(HEADER_BYTES as u64) as usize];
     file.read(0, &mut header)?;
-    Ok((size, header))
+    Ok((size, Some(header)))
 }
 
+/// The size of redb's smallest page.
+pub(super) const BLOCK_BYTES: u64 = 4_096;
 const MAGIC_BYTES: usize = 9;
 const READ_AHEAD_BYTES: u64 = 1 << 20;
 /// The first page of a database, which has no jobs.

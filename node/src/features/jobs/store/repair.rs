@@ -3,6 +3,7 @@
 //! It needs only the rows, the contents and the journal, and builds all indexes anew. It never writes
 //! to the damaged file. The new store is another holder, so other nodes take over the jobs that it lacks.
 
+mod pages;
 mod salvage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,11 +13,11 @@ use std::{fs, io};
 use bytes::Bytes;
 use tidings_identity::NodeId;
 
+use self::pages::Link;
 use self::salvage::{Remains, Salvage};
 use super::disk::{Directory, Disk, DiskFile, open_when_free};
 use super::error::{Result, StoreError};
 use super::journal::replay;
-use super::pages::Link;
 use super::space::Space;
 use super::summary::Row;
 use super::tables::Tables;

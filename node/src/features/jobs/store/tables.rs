@@ -6,9 +6,9 @@ use bytes::Bytes;
 use redb::{ReadableTable, Table, TableDefinition, WriteTransaction};
 use serde::de::DeserializeOwned;
 
+use super::disk::BLOCK_BYTES;
 use super::error::{Result, StoreError};
 pub(crate) use super::keys::{Place, Queue, Timer};
-use super::pages::BLOCK_BYTES;
 use super::recent::{CONTENT_BYTES_MAX, Recent};
 use super::summary::{Row, Summary};
 use super::tombstones::Tombstones;

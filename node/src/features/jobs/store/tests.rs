@@ -1,11 +1,8 @@
-//! The store against the real redb: sweeps, crashes and damage.
+//! The store against the real redb: migration, compaction and damage.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
-
-use rand::prelude::*;
 
 use super::disk::Directory;
 use super::repair::{StoreRepairError, repair_store};
@@ -125,37 +122,22 @@ fn directory_with(file: &[u8]) -> tempfile::TempDir {
     dir
 }
 
-/// This guards the assumptions about redb. The small cache makes it write pages before their commit.
 #[test]
-fn redb_needs_no_page_that_a_sweep_takes_for_free() {
-    let mut random = StdRng::seed_from_u64(1);
+fn store_that_was_cut_to_nothing_is_damaged_until_it_is_repaired_or_moved_away() {
     let dir = tempfile::tempdir().unwrap();
-    let file = Directory(dir.path().into()).open(FILE).unwrap();
-    let mut store = Store::open_in(Space::new(file, None).unwrap(), false, &node()).unwrap();
-    let mut jobs = Jobs::new();
-    for round in 0..24 {
-        let committed = jobs.clone();
-        let changes = (0..600).map(|_| {
-            let bytes = [0, 300, 2_000, 3_000, 40_000][random.random_range(0..5)];
-            (
-                random.random_range(0..1_500),
-                (round % 8 < 5).then_some(bytes),
-            )
-        });
-        change(&mut store, &mut jobs, changes);
-        store.space.lock().overwrite_free_pages();
-        let crashed = directory_with(&fs::read(dir.path().join(FILE)).unwrap());
-        assert_has(&mut open(crashed.path()).unwrap(), &committed);
-        store
-            .commit_and(|database| {
-                if round % 8 == 7 {
-                    database.compact(CompactionMode::Balanced)?;
-                }
-                Ok(())
-            })
+    let path = dir.path().join(FILE);
+    for is_repaired in [true, false] {
+        open(dir.path())
+            .unwrap()
+            .prepare(0, Instant::now())
             .unwrap();
-        store.space.lock().overwrite_free_pages();
-        assert_has(&mut store, &jobs);
+        fs::write(&path, []).unwrap();
+        assert!(matches!(open(dir.path()), Err(StoreError::Damaged)));
+        match is_repaired {
+            true => assert!(repair_store(dir.path()).unwrap().has_gaps),
+            false => fs::remove_file(&path).unwrap(),
+        }
+        open(dir.path()).unwrap();
     }
 }
 
@@ -173,8 +155,10 @@ fn store_shrinks_after_its_jobs_have_gone_and_then_rests() {
                 now += Duration::from_secs(60);
             }
         }
-        assert!(store.space.lock().allocated_bytes() < 10 << 20);
-        assert!(!store.space.lock().is_sweep_due(now));
+        assert!(store.space.lock().file_bytes < 10 << 20);
+        let commits = store.summary.commits;
+        store.prepare(0, now).unwrap();
+        assert_eq!(store.summary.commits, commits);
         assert!(fs::metadata(dir.path().join(FILE)).unwrap().len() < 10 << 20);
         assert_has(&mut store, &jobs);
     }
@@ -228,7 +212,7 @@ fn repair_saves_the_jobs_beside_a_lost_page_and_admits_each_loss() {
         });
         assert_has(&mut store, &saved);
         // Only a branch has the checksums of its leaves, so it takes them with it.
-        let is_leaf = intact[at] == pages::LEAF;
+        let is_leaf = intact[at] == 1;
         assert!(
             !is_leaf || saved.len() >= jobs.len() / 2,
             "byte {at}: {}",

@@ -4,10 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::RangeInclusive;
 
-use crate::features::jobs::store::disk::DiskFile;
-use crate::features::jobs::store::pages::{
-    BLOCK_BYTES, COMMITS, HEADER_BYTES, Link, Page, Roots, Shape, read_intact, table,
-};
+use super::pages::{COMMITS, HEADER_BYTES, Link, Page, Roots, Shape, read_intact, table};
+use crate::features::jobs::store::disk::{BLOCK_BYTES, DiskFile};
 
 pub(super) struct Salvage<'a> {
     file: &'a dyn DiskFile,

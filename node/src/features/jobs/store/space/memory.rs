@@ -3,8 +3,7 @@ use std::ops::Range;
 
 use parking_lot::Mutex;
 
-use crate::features::jobs::store::disk::DiskFile;
-use crate::features::jobs::store::pages::BLOCK_BYTES;
+use crate::features::jobs::store::disk::{BLOCK_BYTES, DiskFile};
 
 /// The sparse file of a node without a disk.
 ///
@@ -49,12 +48,6 @@ impl DiskFile for MemoryFile {
 
     fn sync(&self) -> io::Result<()> {
         Ok(())
-    }
-
-    fn discard(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        self.each_block(offset, bytes as usize, |block, _, _| {
-            *block = Box::default()
-        })
     }
 }
 
@@ -120,14 +113,12 @@ mod tests {
     }
 
     #[test]
-    fn growth_padding_and_discarded_blocks_take_no_memory() {
+    fn growth_and_padding_take_no_memory() {
         let file = MemoryFile::default();
         let taken = || file.0.lock().iter().map(|block| block.len()).sum::<usize>();
         file.resize(1 << 20).unwrap();
         file.write(0, &[vec![1; 33 << 10], vec![0; 31 << 10]].concat())
             .unwrap();
         assert_eq!(taken(), 33 << 10);
-        file.discard(0, 64 << 10).unwrap();
-        assert_eq!(taken(), 0);
     }
 }

@@ -1,5 +1,4 @@
-//! Reads the pages of a redb file directly, because redb tells neither which pages are free nor which
-//! are damaged.
+//! Reads the pages of a redb file directly, because redb does not tell which of them are damaged.
 //!
 //! This follows version 3 of redb's documented file format. The header has two commits. Each commit
 //! links to two B-trees of tables, each table is a B-tree, and every link has the checksum of its page.
@@ -7,9 +6,8 @@
 
 use std::ops::Range;
 
-use twox_hash::XxHash3_128;
-
-use super::disk::DiskFile;
+use crate::features::jobs::store::contents::checksum;
+use crate::features::jobs::store::disk::{BLOCK_BYTES, DiskFile};
 
 /// The place and the checksum of a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +34,6 @@ pub(super) enum Page<'a> {
 pub(super) struct Roots {
     pub(super) transaction: u64,
     pub(super) tables: Option<Link>,
-    system_tables: Option<Link>,
 }
 
 impl Link {
@@ -155,11 +152,10 @@ impl Roots {
     /// Parses and checks one of the [`COMMITS`].
     pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
         let (fields, stored) = bytes.split_last_chunk()?;
-        let [version, has_tables, has_system_tables] = array(fields, 0)?;
+        let [version, has_tables] = array(fields, 0)?;
         (version == 3 && checksum(fields).to_le_bytes() == *stored).then_some(Self {
             transaction: u64::from_le_bytes(array(fields, 104)?),
             tables: Link::parse(fields, 8, 16).filter(|_| has_tables != 0),
-            system_tables: Link::parse(fields, 40, 48).filter(|_| has_system_tables != 0),
         })
     }
 }
@@ -176,57 +172,8 @@ pub(super) fn table(definition: &[u8]) -> Option<(Option<Link>, Shape)> {
     (definition[0] == PLAIN_TABLE).then_some((root, shape))
 }
 
-/// Calls `mark` with all blocks that the last commit needs. It reads no page of a table that
-/// `is_known_leaf`, which leaves about one in a hundred. Returns none if anything is not as expected.
-pub(super) fn mark_used(
-    file: &dyn DiskFile,
-    is_known_leaf: impl Fn(u64) -> bool,
-    mut mark: impl FnMut(Range<u64>),
-) -> Option<()> {
-    let mut header = [0; HEADER_BYTES];
-    file.read(0, &mut header).ok()?;
-    let layout = [size(&header, 12)?, size(&header, 16)?, size(&header, 20)?];
-    if layout != [BLOCK_BYTES as usize, 0, REGION_BLOCKS as usize] {
-        return None;
-    }
-    mark(0..1);
-    let primary = usize::from(header[9] & 1);
-    let roots = Roots::parse(&header[COMMITS[primary].clone()])?;
-    let mut links: Vec<_> = roots
-        .tables
-        .into_iter()
-        .chain(roots.system_tables)
-        .collect();
-    let mut pages = Vec::new();
-    while let Some(link) = links.pop() {
-        mark(link.blocks());
-        match Shape::TABLES.parse(&read_intact(file, link, Shape::TABLES)?)? {
-            Page::Branch(children, _) => links.extend(children),
-            Page::Leaf(tables) => {
-                for (_, definition) in tables {
-                    let (root, shape) = table(definition)?;
-                    pages.extend(root.zip(Some(shape)));
-                }
-            }
-        }
-    }
-    while let Some((link, shape)) = pages.pop() {
-        mark(link.blocks());
-        if !is_known_leaf(link.blocks().start)
-            && let Page::Branch(children, _) = shape.parse(&read_intact(file, link, shape)?)?
-        {
-            pages.extend(children.into_iter().map(|child| (child, shape)));
-        }
-    }
-    Some(())
-}
-
 pub(super) fn read_intact(file: &dyn DiskFile, link: Link, shape: Shape) -> Option<Vec<u8>> {
     link.read(file).filter(|bytes| link.matches(bytes, shape))
-}
-
-pub(super) fn checksum(bytes: &[u8]) -> u128 {
-    XxHash3_128::oneshot(bytes)
 }
 
 fn array<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
@@ -237,8 +184,6 @@ fn size(bytes: &[u8], at: usize) -> Option<usize> {
     Some(u32::from_le_bytes(array(bytes, at)?) as usize)
 }
 
-/// The size of the smallest page. The first block of a file holds only the header.
-pub(super) const BLOCK_BYTES: u64 = 4_096;
 pub(super) const HEADER_BYTES: usize = 320;
 pub(super) const COMMITS: [Range<usize>; 2] = [64..192, 192..HEADER_BYTES];
 const REGION_BLOCKS: u64 = 1 << 20;
