@@ -58,14 +58,19 @@ impl Space {
         })
     }
 
-    /// While the disk is full, returns the bytes that all jobs together may have. They may use half of the
-    /// reserve. Past that half, retention has to free the excess and an extra quarter of the reserve.
+    /// While the disk is full, returns the bytes that all jobs together may have.
+    ///
+    /// They may grow by a quarter of the reserve. Past that, retention has to free the excess and another
+    /// quarter, for redb to reuse. If redb takes new space nevertheless, only a compaction helps, so finished
+    /// jobs go until one is possible.
     pub(super) fn job_bytes_max(&self) -> Option<u64> {
-        let reserve = self.reserve.as_ref().filter(|_| self.is_full)?;
-        let whole = self.whole_reserve_bytes() as i64;
-        let spare = reserve.bytes() as i64 - whole / 2;
-        let growth = if spare < 0 { spare - whole / 4 } else { spare };
-        Some(self.job_bytes.saturating_add_signed(growth))
+        let reserve = self.reserve.as_ref().filter(|_| self.is_full)?.bytes();
+        let quarter = self.whole_reserve_bytes() / 4;
+        Some(match reserve / quarter {
+            0 | 1 => 0,
+            2 => (self.job_bytes + reserve).saturating_sub(4 * quarter),
+            _ => self.job_bytes + reserve - 3 * quarter,
+        })
     }
 
     /// Whether the remaining space is only enough to cancel and delete jobs.
@@ -89,7 +94,8 @@ impl Space {
         };
         self.wanted_bytes = self.wanted_bytes.max(bytes + margin);
         reserve.grow_to(bytes + margin)?;
-        Ok(reserve.bytes().saturating_sub(margin))
+        // What a commit takes on a full disk returns only with a compaction, so none may take it all.
+        Ok(reserve.bytes().saturating_sub(margin) / if self.is_full { 2 } else { 1 })
     }
 
     pub(super) fn record_commit(&mut self, job_bytes: u64) {
