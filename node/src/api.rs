@@ -131,13 +131,14 @@ pub mod identity {
 /// Start at [`Session::submit`] and [`Session::work`].
 #[cfg(feature = "jobs")]
 pub mod jobs {
+    pub use crate::features::jobs::actions::BulkChange;
     pub use crate::features::jobs::config::JobsConfig;
     pub use crate::features::jobs::error::JobError;
     pub use crate::features::jobs::guard::ScheduledRun;
     pub use crate::features::jobs::id::{JobId, JobIdError};
     pub use crate::features::jobs::info::{
         JobAction, JobChanges, JobCounts, JobFilter, JobInfo, JobPage, JobReceipt, JobState,
-        JobStream, JobTopic, JobTopics, NextStream, StopReason,
+        JobStream, JobTopic, JobTopics, NextStream, ScheduleHistory, StopReason,
     };
     pub use crate::features::jobs::options::{Due, JobOptions, SubmitOptions};
     pub use crate::features::jobs::schedule::{Schedule, ScheduleError};

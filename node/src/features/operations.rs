@@ -202,8 +202,16 @@ pub(crate) const WITHDRAW_JOB: Operation = Operation {
 };
 
 pub(crate) const RETRY_JOB: Operation = Operation {
-    nats: &["$TIDINGS.job.retry.{job}", "$TIDINGS.job.change"],
-    http: &["POST /v1/jobs/{job}/retry", "POST /v1/jobs/retry"],
+    nats: &[
+        "$TIDINGS.job.retry.{job}",
+        "$TIDINGS.job.run.{job}",
+        "$TIDINGS.job.change",
+    ],
+    http: &[
+        "POST /v1/jobs/{job}/retry",
+        "POST /v1/jobs/{job}/run",
+        "POST /v1/jobs/retry",
+    ],
     mcp: &["change_job"],
     ..Operation::new("Retry a job", &[&[Subscribe, Work, Submitter], &[Publish]])
 };

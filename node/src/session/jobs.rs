@@ -221,8 +221,20 @@ impl Jobs {
         self.change(id, JobAction::Retry).await
     }
 
-    /// Removes a job with its result and its key, and describes it for the last time. A job that has not
-    /// ended is cancelled first.
+    /// Lets a job that waits for its time, or for the end of a backoff, go to a worker now.
+    ///
+    /// A schedule creates an extra run, even while it is paused, and the answer describes that run. If its
+    /// last run has not ended, that run takes the place of a new one.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get). Also when the job has ended, its owner is unreachable, or the session may not
+    /// retry it.
+    pub async fn run_now(&self, id: JobId) -> Result<JobInfo, JobError> {
+        self.while_open(self.0.router().run_now(&*self.0, id)).await
+    }
+
+    /// Removes a job with its result and its key, and describes it as it was before. A worker that has the job
+    /// is told to stop, and those who wait for it see it as cancelled.
     ///
     /// # Errors
     /// As [`get`](Self::get). Also when the session may not change the job.
@@ -243,13 +255,7 @@ impl Jobs {
         pattern: Pattern,
         state: Option<JobState>,
     ) -> Result<JobChanges, JobError> {
-        let bulk = BulkChange {
-            action,
-            pattern,
-            state,
-            is_dry_run: false,
-        };
-        self.while_open(self.0.router().change_all(&*self.0, bulk))
+        self.change_many(BulkChange::new(action, pattern, state))
             .await
     }
 
@@ -263,12 +269,16 @@ impl Jobs {
         pattern: Pattern,
         state: Option<JobState>,
     ) -> Result<JobChanges, JobError> {
-        let bulk = BulkChange {
-            action,
-            pattern,
-            state,
-            is_dry_run: true,
-        };
+        let mut bulk = BulkChange::new(action, pattern, state);
+        bulk.is_dry_run = true;
+        self.change_many(bulk).await
+    }
+
+    /// Like [`change_all`](Self::change_all), with further options.
+    ///
+    /// # Errors
+    /// As `change_all`.
+    pub async fn change_many(&self, bulk: BulkChange) -> Result<JobChanges, JobError> {
         self.while_open(self.0.router().change_all(&*self.0, bulk))
             .await
     }

@@ -40,6 +40,21 @@ async def test_schedule_is_replaced_and_has_no_result(servers):
         assert (await schedule.delete()).schedule.every == 3600
 
 
+async def test_schedule_runs_now_shows_its_runs_and_is_spared(servers):
+    async with tidings.connect(servers[0]) as agent:
+
+        @agent.worker("yearly")
+        async def work(job):
+            return "ok"
+
+        schedule = await agent.submit("yearly", name="n", every=timedelta(days=365))
+        assert len(schedule.runs.next) == 3
+        await agent.job((await schedule.run_now()).id).result()
+        assert (await schedule.info()).runs.last_outcome == "done"
+        assert (await agent.cancel_jobs("yearly", keep_schedules=True)).count == 0
+        assert (await agent.cancel_jobs("yearly")).schedules == [tidings.ChangedSchedule(schedule.id, "yearly", "n")]
+
+
 async def test_previous_release_runs_no_job_early(mixed_servers):
     begun = []
     async with tidings.connect(mixed_servers[1]) as agent:

@@ -30,8 +30,16 @@ export interface AgentPage {
   unanswered: Array<string>;
 }
 
+export interface ChangedSchedule {
+  id: string;
+  name: string;
+  topic: string;
+}
+
 export interface JobChanges {
   count: number;
+  schedule_count?: number;
+  schedules?: Array<ChangedSchedule>;
   skipped: number;
   unanswered: Array<string>;
 }
@@ -41,6 +49,16 @@ export interface JobBytesBase64 {
 }
 
 export type JobBytes = string | JobBytesBase64;
+
+export type JobState = "running" | "failed" | "waiting" | "expired" | "cancelled" | "done";
+
+export interface JobRuns {
+  failed_in_a_row: number;
+  last_outcome?: JobState;
+  next_ms: Array<number>;
+  skipped: number;
+  warnings: Array<string>;
+}
 
 export interface JobSchedule {
   cron?: string;
@@ -56,8 +74,6 @@ export interface Sender {
   role?: string;
 }
 
-export type JobState = "running" | "failed" | "waiting" | "expired" | "cancelled" | "done";
-
 export interface Job {
   attempt: number;
   changed_ms: number;
@@ -72,6 +88,7 @@ export interface Job {
   progress?: string;
   result?: JobBytes;
   run_of?: string;
+  runs?: JobRuns;
   schedule?: JobSchedule;
   sender: Sender;
   state: JobState;
@@ -94,6 +111,7 @@ export interface JobReceipt {
   id: string;
   job?: Job;
   memory_only: boolean;
+  runs?: JobRuns;
 }
 
 export interface MarkedMember {

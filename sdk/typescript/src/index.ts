@@ -37,6 +37,7 @@ export type {
   JobsOptions,
   JobState,
   Schedule,
+  ScheduleRuns,
   SubmitOptions,
   SubmittedJob,
 } from "./jobs.js";

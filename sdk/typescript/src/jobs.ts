@@ -46,6 +46,8 @@ export interface ChangeJobsOptions extends CallOptions {
   state?: JobState | undefined;
   /** Only counts the jobs. */
   dryRun?: boolean | undefined;
+  /** Leaves schedules as they are. */
+  keepSchedules?: boolean | undefined;
 }
 
 export interface JobChanges {
@@ -53,6 +55,21 @@ export interface JobChanges {
   /** The jobs that the agent may not change, that changed meanwhile, or whose node was unreachable. */
   skipped: number;
   unanswered: string[];
+  /** The number of schedules among the counted jobs, if there are any. */
+  scheduleCount?: number;
+  /** The first 100 of these schedules. */
+  schedules?: { id: string; topic: string; name: string }[];
+}
+
+/** The next and the past runs of a schedule. */
+export interface ScheduleRuns {
+  /** The times of the next three runs. A paused schedule has none. */
+  next: Date[];
+  lastOutcome: JobState | undefined;
+  failedInARow: number;
+  skipped: number;
+  /** Reasons why the times may differ from what the cron expression seems to say. */
+  warnings: string[];
 }
 
 /** The name of a recurring job, with either its interval in milliseconds or its cron expression and time zone. */
@@ -84,7 +101,8 @@ export interface JobInfo {
   expires: Date | undefined;
   due?: Date | undefined;
   schedule?: Schedule | undefined;
-  /** The id of the schedule that has created this job. Lists leave it out. */
+  runs?: ScheduleRuns | undefined;
+  /** The id of the schedule that has created this job. */
   runOf?: string | undefined;
   worker: string | undefined;
   workerNode: string | undefined;
@@ -155,6 +173,11 @@ export class JobHandle {
     return infoOf(await this.#requests.call(`$TIDINGS.job.retry.${this.id}`, "", options));
   }
 
+  /** Lets a delayed job run now. A schedule starts an extra run, which the answer describes. */
+  async runNow(options: CallOptions = {}): Promise<JobInfo> {
+    return infoOf(await this.#requests.call(`$TIDINGS.job.run.${this.id}`, "", options));
+  }
+
   /** Removes a job or a schedule in any state, and returns its last description. */
   async delete(options: CallOptions = {}): Promise<JobInfo> {
     return infoOf(await this.#requests.call(`$TIDINGS.job.delete.${this.id}`, "", options));
@@ -169,6 +192,7 @@ export class SubmittedJob extends JobHandle {
   readonly memoryOnly: boolean;
   /** Whether a job with the same key or name was stored before. This handle then refers to that job. */
   readonly duplicate: boolean;
+  readonly runs: ScheduleRuns | undefined;
 
   /** @internal */
   constructor(readers: StreamReaders, receipt: answers.JobReceipt) {
@@ -177,6 +201,7 @@ export class SubmittedJob extends JobHandle {
     this.copiesOnDisk = receipt.copies_on_disk;
     this.memoryOnly = receipt.memory_only;
     this.duplicate = receipt.duplicate;
+    this.runs = receipt.runs && runsOf(receipt.runs);
   }
 }
 
@@ -218,15 +243,19 @@ export async function changeJobs(
   requests: Requests,
   action: "cancel" | "retry" | "delete",
   pattern: string,
-  { state, dryRun, timeout, signal, ...others }: ChangeJobsOptions,
+  { state, dryRun, keepSchedules, timeout, signal, ...others }: ChangeJobsOptions,
 ): Promise<JobChanges> {
   // A misspelt `dryRun` or `state` would destroy jobs.
   const [unknown] = Object.keys(others);
-  if (unknown) throw invalid(`${unknown} is not an option: use state, dryRun, timeout or signal`);
+  if (unknown) throw invalid(`${unknown} is not an option: use state, dryRun, keepSchedules, timeout or signal`);
   // The wait for a connection keeps its usual time limit.
   await requests.ping({ timeout, signal });
-  const request = JSON.stringify({ action, pattern, state, dry_run: dryRun });
-  return requests.call<answers.JobChanges>("$TIDINGS.job.change", request, { timeout: timeout ?? Infinity, signal });
+  // A node of release 0.4 refuses the option.
+  const option = keepSchedules ? { keep_schedules: true } : {};
+  const request = JSON.stringify({ action, pattern, state, dry_run: dryRun, ...option });
+  const limit = { timeout: timeout ?? Infinity, signal };
+  const { schedule_count, ...changes } = await requests.call<answers.JobChanges>("$TIDINGS.job.change", request, limit);
+  return schedule_count === undefined ? changes : { ...changes, scheduleCount: schedule_count };
 }
 
 export async function listJobs(
@@ -241,6 +270,11 @@ export async function listJobs(
   const jobs = listingOf(pages, (page) => page.jobs.map(infoOf));
   jobs.splice(limit);
   return jobs;
+}
+
+function runsOf({ next_ms, last_outcome, failed_in_a_row, skipped, warnings }: answers.JobRuns): ScheduleRuns {
+  const next = next_ms.map((time) => new Date(time));
+  return { next, lastOutcome: last_outcome, failedInARow: failed_in_a_row, skipped, warnings };
 }
 
 function infoOf(job: answers.Job): JobInfo {
@@ -260,6 +294,7 @@ function infoOf(job: answers.Job): JobInfo {
     expires: job.expires_ms === undefined ? undefined : new Date(job.expires_ms),
     due: job.due_ms === undefined ? undefined : new Date(job.due_ms),
     schedule: schedule && { name: schedule.name, every: schedule.every_ms, cron: schedule.cron, zone: schedule.zone },
+    runs: job.runs && runsOf(job.runs),
     runOf: job.run_of,
     workerNode: job.worker_node,
     lastError: job.last_error,

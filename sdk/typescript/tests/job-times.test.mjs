@@ -38,6 +38,18 @@ test("a schedule is replaced, and has no result", async (t) => {
   assert.equal((await schedule.delete()).schedule.every, HOUR);
 });
 
+test("a schedule runs now, shows its runs, and is spared", async (t) => {
+  const agent = await agentFor(t, node.client);
+  await agent.worker("hourly", () => "ok");
+  const schedule = await agent.submit("hourly", "", { name: "n", every: HOUR });
+  assert.equal(schedule.runs.next.length, 3);
+  await agent.job((await schedule.runNow()).id).result(PATIENCE);
+  assert.equal((await schedule.info()).runs.lastOutcome, "done");
+  assert.equal((await agent.cancelJobs("hourly", { keepSchedules: true })).count, 0);
+  const { scheduleCount, schedules } = await agent.cancelJobs("hourly");
+  assert.deepEqual([scheduleCount, schedules], [1, [{ id: schedule.id, topic: "hourly", name: "n" }]]);
+});
+
 test("the previous release runs no job early", async (t) => {
   const [old] = await devCluster(1, process.env.PREVIOUS_PROGRAM);
   const agent = await agentFor(t, old.client);

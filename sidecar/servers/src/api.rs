@@ -27,8 +27,9 @@ pub use explain::{
     DifferenceAnswer, ExplainAnswer, NodeExplanation, ObservedMembers, PeerView, ViewComparison,
 };
 pub use jobs::{
-    JobAnswer, JobBytes, JobChangesAnswer, JobDetails, JobDetailsPage, JobErrorAnswer,
-    JobPageAnswer, JobReceiptAnswer, JobScheduleAnswer, JobSender, JobTopicAnswer, JobTopicsAnswer,
+    ChangedSchedule, JobAnswer, JobBytes, JobChangesAnswer, JobConfirmation, JobDetails,
+    JobDetailsPage, JobErrorAnswer, JobPageAnswer, JobReceiptAnswer, JobRunsAnswer,
+    JobScheduleAnswer, JobSender, JobTopicAnswer, JobTopicsAnswer,
 };
 pub use mcp_agent::{
     AttachEvent, AttachRequest, McpAgentName, McpAgentNameError, SessionAttachRequest,

@@ -8,6 +8,7 @@ pub(crate) mod assured_options;
 pub(crate) mod audience;
 pub(crate) mod caller;
 pub(crate) mod job_options;
+pub(crate) mod job_receipt;
 pub(crate) mod job_times;
 pub(crate) mod json_schema;
 pub(crate) mod long_answers;

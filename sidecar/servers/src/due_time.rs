@@ -7,7 +7,7 @@ use std::time::Duration;
 use jiff::civil::{Date, DateTime, Time, Weekday};
 use jiff::fmt::strtime;
 use jiff::fmt::temporal::DateTimeParser;
-use jiff::tz::TimeZone;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ZonedDateTime};
 use serde::Deserialize;
 use tidings::config;
@@ -36,10 +36,17 @@ impl<const MIN_MS: u64> FromStr for Span<MIN_MS> {
     type Err = DueTimeError;
 
     fn from_str(text: &str) -> Result<Self, DueTimeError> {
-        if text.contains('M') && humantime::parse_duration(text).is_ok() {
+        if text
+            .split(|letter: char| !letter.is_alphabetic())
+            .any(|unit| unit == "M")
+            && !text.starts_with('P')
+        {
             return Err(DueTimeError::AmbiguousUnit(text.into()));
         }
-        Ok(Self(text.parse()?))
+        Ok(Self(match duration(text) {
+            Some(duration) => duration.try_into()?,
+            None => text.parse()?,
+        }))
     }
 }
 
@@ -91,15 +98,32 @@ pub enum DueTimeError {
     Span(#[from] config::TimeError),
 }
 
-/// Returns the time zone with this IANA name.
+/// Reads a duration such as `90s`, `2H`, `in 10 minutes` or `PT10M`.
+fn duration(text: &str) -> Option<Duration> {
+    let text = text.trim().to_lowercase();
+    if text == "now" {
+        return Some(Duration::ZERO);
+    }
+    let Some(iso) = text.strip_prefix('p') else {
+        return humantime::parse_duration(text.strip_prefix("in ").unwrap_or(&text)).ok();
+    };
+    // In ISO 8601, an M before the T means months.
+    let (date, time) = iso.split_once('t').unwrap_or((iso, ""));
+    humantime::parse_duration(&(date.replace('m', "M") + time)).ok()
+}
+
+/// Returns the time zone with this IANA name. The zones that come with the program go before the machine's.
 ///
 /// # Errors
 /// When there is none.
 pub fn zone(name: &str) -> Result<TimeZone, DueTimeError> {
-    TimeZone::get(name).map_err(|_| DueTimeError::Zone(name.into()))
+    let found = TimeZoneDatabase::bundled()
+        .get(name)
+        .or_else(|_| TimeZone::get(name));
+    found.map_err(|_| DueTimeError::Zone(name.into()))
 }
 
-/// Reads RFC 3339, `@` with Unix seconds, or a day and a time of day. `zone` applies unless the text
+/// Reads RFC 3339, `@` with Unix seconds, `now`, `in` with a delay, or a day and a time of day. `zone` applies unless the text
 /// ends with its own. A weekday, or a time without a day, means the next one after `now`.
 ///
 /// # Errors
@@ -109,13 +133,17 @@ pub fn parse(text: &str, zone: &TimeZone, now: Timestamp) -> Result<Timestamp, D
     const BYTES_MAX: usize = 128;
     Some(text.trim())
         .filter(|text| text.len() <= BYTES_MAX)
-        .and_then(|text| instant(text).or_else(|| local_time(text, zone, now)))
+        .and_then(|text| {
+            instant(text)
+                .or_else(|| from_now(text, now))
+                .or_else(|| local_time(text, zone, now))
+        })
         .ok_or_else(|| mistake(text))
 }
 
 fn mistake(text: &str) -> DueTimeError {
     match text.rsplit_once(' ') {
-        _ if humantime::parse_duration(text).is_ok() => DueTimeError::Duration(text.into()),
+        _ if duration(text).is_some() => DueTimeError::Duration(text.into()),
         Some((time, offset)) if instant(&format!("{time}+{offset}")).is_some() => {
             DueTimeError::OffsetSign(text.into())
         }
@@ -126,8 +154,23 @@ fn mistake(text: &str) -> DueTimeError {
 fn instant(text: &str) -> Option<Timestamp> {
     match text.strip_prefix('@') {
         Some(seconds) => Timestamp::from_second(seconds.parse().ok()?).ok(),
-        None if text.ends_with(']') => Some(text.parse::<ZonedDateTime>().ok()?.timestamp()),
+        None if text.ends_with(']') => {
+            let time =
+                DateTimeParser::new().parse_zoned_datetime_with(&TimeZoneDatabase::bundled(), text);
+            Some(
+                time.or_else(|_| text.parse::<ZonedDateTime>())
+                    .ok()?
+                    .timestamp(),
+            )
+        }
         None => text.parse().ok(),
+    }
+}
+
+fn from_now(text: &str, now: Timestamp) -> Option<Timestamp> {
+    match text.split_once(' ') {
+        Some(("in" | "In", delay)) => now.checked_add(delay.parse::<Delay>().ok()?.get()).ok(),
+        _ => text.eq_ignore_ascii_case("now").then_some(now),
     }
 }
 
@@ -218,6 +261,8 @@ mod tests {
         for (text, utc) in [
             ("17:30", "03-30 16:30"),
             ("5:30 PM", "03-30 16:30"),
+            ("now", "03-30 10:00"),
+            ("in 10 minutes", "03-30 10:10"),
             ("noon", "03-30 11:00"),
             ("12am", "03-30 23:00"),
             ("9:00", "03-31 07:00"),
@@ -278,6 +323,20 @@ mod tests {
         }
         for text in ["10m", "10months"] {
             assert_eq!(text.parse::<Delay>().unwrap().to_string(), text);
+        }
+    }
+
+    #[test]
+    fn durations_mean_what_people_expect() {
+        for (text, meant) in [
+            ("in 10 minutes", "10m"),
+            ("10 Min", "10m"),
+            ("2H", "2h"),
+            ("PT10M", "10m"),
+            ("P1M2DT3M", "1month 2days 3m"),
+            ("now", "0s"),
+        ] {
+            assert_eq!(text.parse::<Delay>().unwrap().to_string(), meant);
         }
     }
 

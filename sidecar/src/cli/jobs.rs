@@ -32,6 +32,10 @@ pub(crate) enum JobCommand {
     ///
     /// This resumes a schedule. With --all and without --state, it retries failed and expired jobs.
     Retry(change::ChangeArgs),
+    /// Let a delayed job run now, or start an extra run of a schedule, and print the id of that job or run
+    ///
+    /// A schedule keeps its times, and stays paused if it is. It starts no run while its last run has not ended.
+    Run(show::JobArgs),
     /// Delete a job or a schedule in any state, and tell its worker to stop
     ///
     /// With --all and without --state, it deletes the jobs that have ended.
@@ -50,6 +54,7 @@ impl JobCommand {
             Self::Wait(args) => submit::wait(args).await?,
             Self::Cancel(args) => change::change(JobAction::Cancel, args).await?,
             Self::Retry(args) => change::change(JobAction::Retry, args).await?,
+            Self::Run(args) => change::run_now(args).await?,
             Self::Delete(args) => change::change(JobAction::Delete, args).await?,
         }
         Ok(ExitCode::SUCCESS)

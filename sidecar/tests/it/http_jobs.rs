@@ -170,6 +170,8 @@ async fn http_worker_gets_jobs_in_order_and_their_submitter_gets_the_results() {
     let metrics = metrics.text().await.unwrap();
     for line in [
         "tidings_jobs_submitted_total 3",
+        "tidings_jobs_delayed 0",
+        r#"tidings_schedule_runs_total{outcome="skipped"} 0"#,
         r#"tidings_jobs{state="failed"} 1"#,
         r#"tidings_jobs_ended_total{state="failed"} 1"#,
         "tidings_job_workers 1",

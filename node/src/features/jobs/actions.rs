@@ -13,12 +13,20 @@ use super::queries::{Sight, visible};
 use super::router::Router;
 use crate::core::access::permissions::Denied;
 
-/// An action for all jobs of a pattern.
-pub(crate) struct BulkChange {
-    pub(crate) action: JobAction,
-    pub(crate) pattern: Pattern,
-    pub(crate) state: Option<JobState>,
-    pub(crate) is_dry_run: bool,
+/// An action for all jobs of a pattern. See [`Jobs::change_many`](crate::jobs::Jobs::change_many).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BulkChange {
+    /// The change.
+    pub action: JobAction,
+    /// The topics whose jobs are changed.
+    pub pattern: Pattern,
+    /// Only jobs in this state. See [`Jobs::change_all`](crate::jobs::Jobs::change_all) for the default.
+    pub state: Option<JobState>,
+    /// Whether to only count the jobs. Default false.
+    pub is_dry_run: bool,
+    /// Whether schedules stay as they are. Their runs are ordinary jobs. Default false.
+    pub keeps_schedules: bool,
 }
 
 impl Router {
@@ -34,9 +42,25 @@ impl Router {
         Ok(JobInfo {
             message: job.message,
             result: job.result,
-            run_of: job.run_of,
             ..changed
         })
+    }
+
+    pub(crate) async fn run_now(&self, sight: &impl Sight, id: JobId) -> Result<JobInfo, JobError> {
+        let (node, job) = self.find(sight, id).await?;
+        self.check(sight, JobAction::Retry, &job)?;
+        match self
+            .apply(sight, &node, id, JobAction::Retry, Some(JobState::Waiting))
+            .await
+        {
+            Err(JobError::State {
+                state: JobState::Waiting,
+                ..
+            }) => Err(JobError::Invalid(
+                "the node that owns this job is too old to run it early; upgrade that node",
+            )),
+            changed => changed,
+        }
     }
 
     /// Works page by page, so its memory does not depend on the number of jobs.
@@ -55,7 +79,11 @@ impl Router {
                 after,
                 limit: PAGE_MAX,
             };
-            let page = self.list(sight, filter).await?;
+            let mut page = self.list(sight, filter).await?;
+            page.jobs
+                .retain(|job| !(bulk.keeps_schedules && job.id.is_schedule()));
+            // Deleting a schedule changes its run, which would then count as skipped.
+            page.jobs.sort_by_key(|job| job.id.is_schedule());
             let mut answering = self.connected();
             answering.retain(|node| !page.unanswered.contains(node));
             let jobs = page.jobs.iter();
@@ -64,7 +92,7 @@ impl Router {
                 .collect();
             while let Some(result) = results.next().await {
                 match result {
-                    Ok(()) => changes.count += 1,
+                    Ok(job) => changes.add(job),
                     Err(JobError::State { state, .. }) if later.contains(&state) => {}
                     Err(_) => changes.skipped += 1,
                 }
@@ -80,16 +108,16 @@ impl Router {
         Ok(changes)
     }
 
-    async fn change_listed(
+    async fn change_listed<'a>(
         &self,
         sight: &impl Sight,
         bulk: &BulkChange,
-        job: &JobInfo,
+        job: &'a JobInfo,
         answering: &[NodeId],
-    ) -> Result<(), JobError> {
+    ) -> Result<&'a JobInfo, JobError> {
         self.check(sight, bulk.action, job)?;
         if bulk.is_dry_run {
-            return Ok(());
+            return Ok(job);
         }
         let node = std::iter::once(&job.owner)
             .chain(&job.holders)
@@ -97,7 +125,7 @@ impl Router {
         let node = node.ok_or(JobError::Unreachable(job.id))?;
         self.apply(sight, node, job.id, bulk.action, Some(job.state))
             .await
-            .map(drop)
+            .map(|_| job)
     }
 
     fn check(&self, sight: &impl Sight, action: JobAction, job: &JobInfo) -> Result<(), JobError> {
@@ -122,12 +150,37 @@ impl Router {
             Some(Answer::Job(found)) => visible(sight, *found, id),
             Some(Answer::Unchanged(state)) => Err(JobError::State { id, state }),
             Some(Answer::Unknown) => Err(JobError::Unknown(id)),
+            Some(Answer::NoRoom) => Err(JobError::Invalid(
+                "the node that stores this schedule has no room for a run",
+            )),
             _ => Err(JobError::Unreachable(id)),
         }
     }
 }
 
+impl JobChanges {
+    fn add(&mut self, job: &JobInfo) {
+        const SCHEDULES_MAX: usize = 100;
+        self.count += 1;
+        self.schedule_count += u64::from(job.id.is_schedule());
+        if job.id.is_schedule() && self.schedules.len() < SCHEDULES_MAX {
+            self.schedules.push(job.clone());
+        }
+    }
+}
+
 impl BulkChange {
+    /// Creates a change of the jobs in this state, including schedules.
+    pub fn new(action: JobAction, pattern: Pattern, state: Option<JobState>) -> Self {
+        Self {
+            action,
+            pattern,
+            state,
+            is_dry_run: false,
+            keeps_schedules: false,
+        }
+    }
+
     fn states(&self) -> Result<&[JobState], JobError> {
         use JobState::{Cancelled, Done, Expired, Failed, Running, Waiting};
         match (self.state, self.action) {

@@ -117,6 +117,10 @@ pub struct JobChanges {
     pub skipped: u64,
     /// Live nodes that have not answered. Jobs that only they store are unchanged.
     pub unanswered: Vec<NodeId>,
+    /// The number of schedules among the jobs that `count` counts.
+    pub schedule_count: u64,
+    /// The first 100 of these schedules.
+    pub schedules: Vec<JobInfo>,
 }
 
 /// Why a worker no longer has a job.
@@ -180,7 +184,9 @@ pub struct JobInfo {
     pub due: Option<Duration>,
     /// Its name and times, if it is a schedule. [`attempt`](Self::attempt) then counts its runs.
     pub schedule: Option<Schedule>,
-    /// The schedule that has created it. Lists leave this out, and a job that is done no longer has it.
+    /// What has become of its runs, if it is a schedule. [`error`](Self::error) is that of the last run.
+    pub history: Option<ScheduleHistory>,
+    /// The schedule that has created it.
     pub run_of: Option<JobId>,
     /// The last progress report of the running attempt.
     pub progress: Option<String>,
@@ -190,6 +196,29 @@ pub struct JobInfo {
     pub message: Option<Message>,
     /// Its result, if it is done. Lists leave it out.
     pub result: Option<Bytes>,
+}
+
+impl JobInfo {
+    /// Returns the times of the next runs, if this is a schedule that is not paused.
+    pub fn next_runs(&self) -> impl Iterator<Item = Duration> {
+        let first = self.due.filter(|_| self.schedule.is_some());
+        std::iter::successors(first, |last| {
+            let next_ms = self.schedule.as_ref()?.next_ms(last.as_millis() as u64, 0);
+            next_ms.map(Duration::from_millis)
+        })
+    }
+}
+
+/// What has become of the runs of a schedule.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ScheduleHistory {
+    /// The state of the last run that has ended.
+    pub last_outcome: Option<JobState>,
+    /// The number of runs that have failed or expired since the last one that was done.
+    pub failed_in_a_row: u32,
+    /// The number of runs that were left out, because the previous run had not ended or the store was full.
+    pub skipped: u32,
 }
 
 /// The stream that one attempt at a job [writes](crate::jobs::Job::write).

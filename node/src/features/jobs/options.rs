@@ -53,6 +53,10 @@ pub struct SubmitOptions {
     /// When a worker may get the job, or when a schedule begins. The job's
     /// [`ttl`](JobOptions::ttl) begins then. Default now, or the schedule's next time.
     pub due: Option<Due>,
+    /// The words from which the caller has computed [`Due::At`] for a schedule, such as `9:00`. Declaring the
+    /// schedule again with the same words does not move it, although they mean another day by then.
+    /// Default none.
+    pub due_text: Option<String>,
     /// Makes the job recur. Default none.
     pub schedule: Option<Schedule>,
     /// Whether the caller has just made up the [key](JobOptions::key), so that the node need not look

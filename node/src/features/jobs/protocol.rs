@@ -176,7 +176,8 @@ pub(crate) enum Query {
     Watch(JobId, u32, Option<NodeId>),
     /// A query for the workers of a node, instead of its scheduler.
     Stream(StreamSearch),
-    /// Changes a job if it is in this state, or in any. The answer has no content.
+    /// Changes a job if it is in this state, or in any. The answer has no content. A retry in the state
+    /// `Waiting` means "run now", which release 0.4 answers with `Unchanged`.
     Change(JobId, JobAction, Option<JobState>),
     /// Replaces a schedule.
     Replace(JobId, Box<NewJob>),
@@ -225,7 +226,7 @@ pub(crate) enum Answer {
     Topics(Vec<TopicRow>, Option<Topic>),
     /// The stream of an attempt; none if the attempt has written nothing.
     Stream(Option<JobStream>),
-    /// The store has no room for the new task of a schedule.
+    /// The store has no room for the new task or run of a schedule.
     NoRoom,
 }
 

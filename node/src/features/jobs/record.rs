@@ -1,5 +1,6 @@
 //! The record of a job, as the nodes that hold the job store it and send it to each other.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,14 +10,15 @@ use tidings_identity::NodeId;
 use tidings_membership::{Scope, Topic};
 
 use super::id::JobId;
-use super::info::{JobInfo, JobState};
+use super::info::{JobInfo, JobState, ScheduleHistory};
 use super::options::JobOptions;
 use super::placement::goals::Placement;
-use super::schedule::Schedule;
+use super::schedule::{START_HEADER, Schedule};
 use super::status::{HOLDERS_MAX, Status};
 use crate::core::message::Message;
 use crate::core::message::headers::Headers;
 use crate::core::message::sender::Sender;
+use crate::features::spans::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
 
 /// Everything about a job except its [`Content`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,6 +142,16 @@ impl Spec {
         }
     }
 
+    /// Whether a job is stored and retried alike, whoever has submitted it.
+    pub(super) fn has_options_of(&self, other: &Self) -> bool {
+        let submitter = other.submitter.clone();
+        *other
+            == Self {
+                submitter,
+                ..self.clone()
+            }
+    }
+
     pub(super) fn sender(&self) -> Option<Sender> {
         let Submitter { node, names } = self.submitter.as_ref()?;
         Some(Sender::new(node, names.each_ref().map(String::as_bytes)))
@@ -173,6 +185,29 @@ impl Record {
         Placement::of(&self.status, self.spec.copies)
     }
 
+    /// Returns the schedule that has created this job. Only a run has its place in the queue at the end of its id.
+    pub(super) fn run_of(&self) -> Option<JobId> {
+        let is_run = !self.id.is_schedule() && self.status.order == self.id.run_ms() * 1_000;
+        is_run.then(|| self.id.schedule())
+    }
+
+    /// A schedule has no attempts, so it keeps its history in the counters for their failures and losses.
+    /// Release 0.4 copies those unchanged. The last outcome takes the lowest three bits of the failures.
+    pub(super) fn history(&self) -> ScheduleHistory {
+        let outcome = JobState::ALL.get(self.status.failures as usize % 8);
+        ScheduleHistory {
+            last_outcome: outcome.copied().filter(|state| state.has_ended()),
+            failed_in_a_row: self.status.failures / 8,
+            skipped: self.status.losses,
+        }
+    }
+
+    pub(super) fn set_history(&mut self, history: ScheduleHistory) {
+        let outcome = history.last_outcome.map_or(0, |state| state as u32);
+        self.status.failures = history.failed_in_a_row.min(u32::MAX / 8) * 8 + outcome;
+        self.status.losses = history.skipped;
+    }
+
     /// Whether the parts that a peer could inflate are within their bounds.
     pub(super) fn is_bounded(&self) -> bool {
         self.spec.is_bounded()
@@ -185,6 +220,8 @@ impl Record {
     }
 
     pub(super) fn info(self, content: Option<Content>, progress: Option<String>) -> JobInfo {
+        let run_of = self.run_of();
+        let history = self.id.is_schedule().then(|| self.history());
         let Self { id, spec, status } = self;
         let (message, result) = match content {
             Some(Content::Task(task)) => (Some(task.message(&spec)), None),
@@ -192,23 +229,16 @@ impl Record {
             None => (None, None),
         };
         let is_waiting = status.state == JobState::Waiting;
-        let sender = spec.sender();
-        let identity = sender
-            .as_ref()
-            .and_then(|sender| sender.identity.as_deref());
         let schedule = message
             .as_ref()
             .and_then(|message| Schedule::read(&message.headers));
-        // A worker may have passed the headers of a run on to an ordinary job.
-        let run_of = schedule.as_ref().map(|schedule| {
-            JobId::of_schedule(&spec.scope, &spec.topic, identity, schedule.name())
-        });
         JobInfo {
             id,
-            sender,
+            sender: spec.sender(),
             due: status.due_ms().map(Duration::from_millis),
             schedule: schedule.filter(|_| id.is_schedule()),
-            run_of: run_of.filter(|of| *of == id.schedule() && *of != id),
+            history,
+            run_of,
             topic: spec.topic.clone(),
             state: status.state,
             attempt: status.attempt,
@@ -236,6 +266,26 @@ impl Record {
 impl Task {
     pub(super) fn schedule(&self) -> Option<Schedule> {
         Schedule::read(&Headers::from_block(self.headers.clone()))
+    }
+
+    /// Returns the start of a schedule, in the words of its declaration.
+    pub(super) fn start(&self) -> Option<String> {
+        let headers = Headers::from_block(self.headers.clone());
+        headers.get(START_HEADER).map(Into::into)
+    }
+
+    /// Whether two declarations have the same message. Each may belong to another trace.
+    pub(super) fn has_message_of(&self, other: &Self) -> bool {
+        let headers = [self, other].map(|task| {
+            let headers = Headers::from_block(task.headers.clone());
+            headers
+                .without(TRACEPARENT_HEADER)
+                .without(TRACESTATE_HEADER)
+        });
+        let [ours, theirs] = headers
+            .each_ref()
+            .map(|headers| BTreeSet::from_iter(headers.pairs()));
+        self.payload == other.payload && ours == theirs
     }
 
     pub(super) fn message(self, spec: &Spec) -> Message {

@@ -1,10 +1,11 @@
-//! The times of a recurring job. They travel in two headers of its task.
+//! The times of a recurring job. They travel in headers of its task.
+
+mod cron;
 
 use std::time::Duration;
 
-use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
 
 use super::config::DELAY_MAX;
 use crate::core::message::headers::Headers;
@@ -65,16 +66,38 @@ impl Schedule {
 
     /// Creates a schedule from a cron expression and the IANA name of a time zone.
     ///
-    /// A fixed time that daylight saving skips runs right after the change, and one that it repeats
-    /// runs once. An expression with `*` or `/` in its minute or hour follows the real time.
+    /// A time that daylight saving skips runs right after the change, and one that it repeats
+    /// runs once. An expression that matches every hour keeps its rhythm instead.
+    ///
+    /// The expression may begin with `CRON_TZ=` and a zone, which replaces `zone`. Ranges such as `FRI-MON`
+    /// wrap around, and `@every 5m` means an interval.
     ///
     /// # Errors
     /// When the name, the expression or the zone is invalid, or no day has such a time.
     pub fn cron(name: &str, expression: &str, zone: &str) -> Result<Self, ScheduleError> {
-        let expression = expression.split_whitespace().collect::<Vec<_>>().join(" ");
-        let zone = zone.trim().to_owned();
-        next_by_cron(&expression, &zone, Timestamp::UNIX_EPOCH)?;
-        Self::new(name, Times::Cron { expression, zone })
+        let words: Vec<_> = expression.split_whitespace().collect();
+        let (zone, words) = match words.first().and_then(|first| first.split_once('=')) {
+            Some(("CRON_TZ" | "TZ", zone)) => (zone, &words[1..]),
+            _ => (zone.trim(), &words[..]),
+        };
+        if let ["@every", interval @ ..] = words {
+            // A capital M would be read as months.
+            let interval = humantime::parse_duration(&interval.join(" ").to_lowercase());
+            let problem = "`@every` takes a time such as 5m";
+            return Self::every(
+                name,
+                interval.map_err(|_| ScheduleError::Cron(problem.into()))?,
+            );
+        }
+        let expression = cron::standardise(words).map_err(ScheduleError::Cron)?;
+        next_by_cron(&expression, zone, Timestamp::UNIX_EPOCH)?;
+        Self::new(
+            name,
+            Times::Cron {
+                expression,
+                zone: zone.into(),
+            },
+        )
     }
 
     fn new(name: &str, times: Times) -> Result<Self, ScheduleError> {
@@ -117,10 +140,25 @@ impl Schedule {
         }
     }
 
-    /// Returns the first time from `start_ms` on. A start in the past only sets the phase of an interval.
+    /// Describes the parts of its cron expression that are valid, but rarely mean what their author wants.
+    pub fn warnings(&self) -> Vec<String> {
+        self.expression().map(cron::warnings).unwrap_or_default()
+    }
+
+    /// Checks that this node understands a schedule which another node has accepted.
+    pub(super) fn check(&self) -> Result<(), ScheduleError> {
+        match &self.times {
+            Times::Every { .. } => Ok(()),
+            Times::Cron { expression, zone } => {
+                next_by_cron(expression, zone, Timestamp::UNIX_EPOCH).map(drop)
+            }
+        }
+    }
+
+    /// Returns the first time from `start_ms` on. A start further in the past only sets the phase of an interval.
     pub(super) fn first_ms(&self, start_ms: u64, now_ms: u64) -> Option<u64> {
         match self.times {
-            Times::Every { .. } if start_ms >= now_ms => Some(start_ms),
+            Times::Every { .. } if start_ms.saturating_add(NOW_MS) >= now_ms => Some(start_ms),
             Times::Every { .. } => self.next_ms(start_ms, now_ms),
             Times::Cron { .. } => self.next_ms(start_ms.saturating_sub(1), now_ms),
         }
@@ -182,30 +220,20 @@ fn next_by_cron(
     zone: &str,
     after: Timestamp,
 ) -> Result<Timestamp, ScheduleError> {
-    if expression.len() > EXPRESSION_BYTES_MAX || !expression.is_ascii() {
-        return Err(ScheduleError::Cron(
-            "it may have up to 512 ASCII characters".into(),
-        ));
-    }
-    let zone = TimeZone::get(zone).map_err(|_| ScheduleError::Zone(zone.into()))?;
-    let parser = CronParser::builder()
-        .seconds(Seconds::Disallowed)
-        .year(Year::Disallowed)
-        .fixed_time_rule(FixedTimeRule::NoWildcard)
-        .sloppy_ranges(true)
-        .build();
-    let cron = parser
-        .parse(expression)
-        .map_err(|error| ScheduleError::Cron(error.to_string()))?;
-    let next = cron.find_next_occurrence(&jiff::ZonedDateTime::new(after, zone), false);
-    next.map(|next| next.timestamp())
-        .map_err(|_| ScheduleError::Cron("no day has such a time".into()))
+    // Machines have different names and rules, so the zones that come with the program go first.
+    let found = TimeZoneDatabase::bundled()
+        .get(zone)
+        .or_else(|_| TimeZone::get(zone));
+    let zone = found.map_err(|_| ScheduleError::Zone(zone.into()))?;
+    cron::next(expression, zone, after).map_err(ScheduleError::Cron)
 }
 
+pub(super) const START_HEADER: &str = "Tidings-Schedule-Start";
 const NAME_HEADER: &str = "Tidings-Schedule";
 const TIMES_HEADER: &str = "Tidings-Schedule-Times";
+/// A start that means "now" has passed by the time that it reaches the store.
+const NOW_MS: u64 = 5_000;
 const NAME_BYTES_MAX: usize = 128;
-const EXPRESSION_BYTES_MAX: usize = 512;
 
 #[cfg(test)]
 mod tests {
@@ -238,6 +266,80 @@ mod tests {
             times("30 * * * *", "2025-10-26T00:00Z"),
             ["26T00:30", "26T01:30", "26T02:30"]
         );
+    }
+
+    #[test]
+    fn daylight_saving_neither_skips_nor_doubles_a_run_with_steps() {
+        assert_eq!(
+            times("0 2/12 * * *", "2025-03-29T14:00Z"),
+            ["30T01:00", "30T12:00"]
+        );
+        assert_eq!(
+            times("0 2/12 * * *", "2025-10-25T14:00Z"),
+            ["26T00:00", "26T13:00"]
+        );
+    }
+
+    #[test]
+    fn zones_do_not_depend_on_the_machine() {
+        for zone in ["Asia/Calcutta", "US/Eastern", "Europe/Kyiv"] {
+            TimeZoneDatabase::bundled().get(zone).unwrap();
+            Schedule::cron("s", "@daily", zone).unwrap();
+        }
+    }
+
+    #[test]
+    fn spellings_of_other_schedulers_are_understood() {
+        let cron = |expression, zone| Schedule::cron("s", expression, zone).unwrap();
+        for (typed, meant) in [
+            (
+                "CRON_TZ=Asia/Tokyo 0 9 * * *",
+                cron("0 9 * * *", "Asia/Tokyo"),
+            ),
+            (
+                "@every 5m",
+                Schedule::every("s", Duration::from_mins(5)).unwrap(),
+            ),
+            (
+                "0 9 * nov-Feb FRI-MON",
+                cron("0 9 * 11,12,1,2 5,6,0,1", "UTC"),
+            ),
+            (
+                "0 12,22-6/2 * * MON-FRI",
+                cron("0 12,22,0,2,4,6 * * MON-FRI", "UTC"),
+            ),
+        ] {
+            assert_eq!(cron(typed, "UTC"), meant);
+        }
+        for (typed, advice) in [
+            ("0 30 9 * * MON", "write `30 9 * * MON`"),
+            ("*/10 * * * * *", "`every`"),
+            ("30 9 * * ? *", "write `30 9 * * ?`"),
+        ] {
+            let refusal = Schedule::cron("s", typed, "UTC").unwrap_err().to_string();
+            assert!(refusal.contains(advice), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn misleading_expressions_get_a_warning() {
+        for (expression, count) in [
+            ("*/90 * * * *", 1),
+            ("*/45 */36 * * *", 2),
+            ("0 9 13 * FRI", 1),
+            ("*/15 9-17/5 ? */3 MON", 0),
+            ("@daily", 0),
+        ] {
+            let warnings = Schedule::cron("s", expression, "UTC").unwrap().warnings();
+            assert_eq!(warnings.len(), count, "{expression}: {warnings:?}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn no_expression_panics(expression in "(([0-9]{1,2}|\\*|FRI|é)(-[0-9]{1,2})?(/[0-9]{1,2})?[ ,]){4,7}") {
+            let _ = Schedule::cron("s", &expression, "UTC").map(|schedule| schedule.warnings());
+        }
     }
 
     #[test]

@@ -20,6 +20,7 @@ mod ledger;
 mod peers;
 mod replication;
 mod retention;
+mod runs;
 mod schedules;
 mod step;
 #[cfg(test)]
@@ -145,7 +146,7 @@ impl Scheduler {
         }
         self.parts.take_due_results(&mut ledger, &mut self.limits)?;
         self.parts.advance(&mut ledger, &self.limits)?;
-        self.parts.count(&mut ledger, &self.limits);
+        self.parts.count(&mut ledger, &self.limits)?;
         ledger.tables.close()
     }
 
@@ -160,6 +161,7 @@ impl Parts {
         self.replicator.catch_up(ledger);
         holders::load(ledger);
         self.twins.load(ledger)?;
+        self.retention.load(ledger)?;
         self.dispatch.load(ledger)?;
         self.delays.load(ledger)
     }
@@ -196,6 +198,7 @@ impl Parts {
             Input::Submit(submission) => self.intake.add(ledger, *submission)?,
             Input::Resumed(pause) => {
                 self.intake.resume(ledger);
+                self.retention.resume();
                 // Others may have taken over this node's jobs.
                 if pause > ledger.peers.hold {
                     self.replicator.resume(ledger);
@@ -289,7 +292,12 @@ impl Parts {
             self.spread(ledger)?;
         }
         let mut offers = self.dispatch.begin_offers();
-        while is_current && !limits.is_exhausted && self.dispatch.offer_next(ledger, &mut offers)? {
+        while is_current
+            && !limits.is_exhausted
+            && self
+                .dispatch
+                .offer_next(ledger, &self.retention, &mut offers)?
+        {
             self.spread(ledger)?;
         }
         self.dispatch.end_offers(ledger);
@@ -312,17 +320,18 @@ impl Parts {
             if let Some(row) = &change.new {
                 self.delays.follow(ledger, row);
             }
-            schedules::follow(ledger, change)?;
+            runs::follow(ledger, change)?;
         }
         self.replicator.follow(ledger);
         self.twins.add_suspects(ledger)
     }
 
-    fn count(&self, ledger: &mut Ledger<'_>, limits: &Limits) {
+    fn count(&self, ledger: &mut Ledger<'_>, limits: &Limits) -> Result<()> {
         let lacking = holders::count_single(ledger) + self.replicator.count_unsent(ledger);
         let summary = &*ledger.tables.summary;
         let stats = &mut *ledger.stats;
         stats.owned = summary.owned;
+        stats.ready = ledger.tables.count_queued()?;
         stats.copies = summary.all.jobs - summary.owned.total();
         stats.bytes = summary.all.bytes;
         stats.lacking_copies = lacking.min(summary.open.jobs);
@@ -330,5 +339,6 @@ impl Parts {
         if let Some(hand_over) = &self.hand_over {
             hand_over.report(ledger, &self.replicator);
         }
+        Ok(())
     }
 }

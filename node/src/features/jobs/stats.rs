@@ -7,6 +7,9 @@ use super::info::{JobCounts, JobState};
 pub struct JobStats {
     /// The jobs that this node owns.
     pub owned: JobCounts,
+    /// The waiting jobs among them that a worker could get now. The others are schedules, or wait for
+    /// their time or for the end of a backoff.
+    pub ready: u64,
     /// The jobs of other nodes of which this node has a copy.
     pub copies: u64,
     /// The bytes of all these jobs, as [`bytes_max`](crate::jobs::JobsConfig::bytes_max) counts them.
@@ -34,6 +37,10 @@ pub struct JobStats {
     pub taken_over: u64,
     /// Ended jobs that were forgotten before their time, to make room for new ones.
     pub evicted: u64,
+    /// Runs of this node's schedules that have ended, by the state in which they ended.
+    pub runs_ended: JobCounts,
+    /// Runs that this node's schedules have [skipped](crate::jobs::ScheduleHistory::skipped).
+    pub runs_skipped: u64,
 }
 
 /// The progress of a node that hands its jobs over.

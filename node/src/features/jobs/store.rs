@@ -20,6 +20,7 @@ pub(super) mod tables;
 #[cfg(test)]
 mod tests;
 mod tombstones;
+pub(super) mod uptime;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -15,6 +15,7 @@ use super::protocol::{Answer, NewJob, Query};
 use super::queries::Sight;
 use super::record::{Spec, Task};
 use super::router::{Router, SUBMITTED_BYTES_MAX};
+use super::schedule::START_HEADER;
 use super::scheduler::{Input, Reply, Submission};
 use crate::core::message::Message;
 use crate::core::message::sender::Sender;
@@ -71,6 +72,10 @@ impl Router {
         let keyed_id = match &options.schedule {
             Some(schedule) => {
                 schedule.write(&mut message.headers);
+                message.headers = message.headers.without(START_HEADER);
+                if let Some(start) = start_text(options) {
+                    message.headers.set(START_HEADER, &start);
+                }
                 Some(JobId::of_schedule(scope, topic, identity, schedule.name()))
             }
             None => options
@@ -138,4 +143,16 @@ impl Router {
     }
 }
 
+/// Returns the start of a schedule as a text that fits into a header.
+fn start_text(options: &SubmitOptions) -> Option<String> {
+    let Due::At(time) = options.due? else {
+        return None;
+    };
+    Some(match &options.due_text {
+        Some(text) => text.escape_debug().take(START_CHARACTERS_MAX).collect(),
+        None => format!("@{}", time.as_secs_f64()),
+    })
+}
+
+const START_CHARACTERS_MAX: usize = 256;
 const KEY_BYTES_MAX: usize = 1_024;

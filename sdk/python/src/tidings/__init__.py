@@ -5,7 +5,7 @@ from ._assured import Answer, Answers, Outcome, Outcomes
 from ._gaps import Gap
 from ._headers import Headers
 from ._job_output import JobChunk, JobReader
-from ._jobs import JobChanges, JobHandle, JobInfo, JobState, Schedule, SubmittedJob
+from ._jobs import ChangedSchedule, JobChanges, JobHandle, JobInfo, JobState, Schedule, ScheduleRuns, SubmittedJob
 from ._members import AgentInfo, Listing, Member, Recipient, WorkerInfo
 from ._messages import Message, Payload, Sender
 from ._program import find_program
@@ -40,6 +40,7 @@ __all__ = [
     "AgentInfo",
     "Answer",
     "Answers",
+    "ChangedSchedule",
     "Chunk",
     "DeniedError",
     "DisconnectedError",
@@ -72,6 +73,7 @@ __all__ = [
     "Reject",
     "RetryAfter",
     "Schedule",
+    "ScheduleRuns",
     "SchemaMismatchError",
     "Sender",
     "StreamFailedError",

@@ -307,22 +307,40 @@ class Agent:
         return await self._directory.collect("$TIDINGS.job.list", _jobs.jobs_in, options, timeout, limit)
 
     async def cancel_jobs(
-        self, pattern: str, *, state: JobState | None = None, dry_run: bool = False, timeout: float | None = None
+        self,
+        pattern: str,
+        *,
+        state: JobState | None = None,
+        dry_run: bool = False,
+        keep_schedules: bool = False,
+        timeout: float | None = None,
     ) -> JobChanges:
         """Cancels the jobs of a pattern, by default the waiting and running ones. Only `timeout` limits the call."""
-        return await _jobs.change_all(self._connection, "cancel", pattern, state, dry_run, timeout)
+        return await _jobs.change_all(self._connection, "cancel", pattern, state, dry_run, keep_schedules, timeout)
 
     async def retry_jobs(
-        self, pattern: str, *, state: JobState | None = None, dry_run: bool = False, timeout: float | None = None
+        self,
+        pattern: str,
+        *,
+        state: JobState | None = None,
+        dry_run: bool = False,
+        keep_schedules: bool = False,
+        timeout: float | None = None,
     ) -> JobChanges:
         """Retries the jobs of a pattern, by default the failed and expired ones. Only `timeout` limits the call."""
-        return await _jobs.change_all(self._connection, "retry", pattern, state, dry_run, timeout)
+        return await _jobs.change_all(self._connection, "retry", pattern, state, dry_run, keep_schedules, timeout)
 
     async def delete_jobs(
-        self, pattern: str, *, state: JobState | None = None, dry_run: bool = False, timeout: float | None = None
+        self,
+        pattern: str,
+        *,
+        state: JobState | None = None,
+        dry_run: bool = False,
+        keep_schedules: bool = False,
+        timeout: float | None = None,
     ) -> JobChanges:
         """Deletes the jobs of a pattern, by default the ones that have ended. Only `timeout` limits the call."""
-        return await _jobs.change_all(self._connection, "delete", pattern, state, dry_run, timeout)
+        return await _jobs.change_all(self._connection, "delete", pattern, state, dry_run, keep_schedules, timeout)
 
     def worker(self, pattern: str, *, slots: int = 1) -> Callable[[JobHandler], Worker]:
         """Decorates a coroutine function that works on the jobs of a pattern, on up to `slots` at a time.

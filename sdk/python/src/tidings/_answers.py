@@ -38,8 +38,17 @@ class AgentPage(TypedDict):
 
 
 @final
+class ChangedSchedule(TypedDict):
+    id: str
+    name: str
+    topic: str
+
+
+@final
 class JobChanges(TypedDict):
     count: int
+    schedule_count: NotRequired[int]
+    schedules: NotRequired[list[ChangedSchedule]]
     skipped: int
     unanswered: list[str]
 
@@ -50,6 +59,17 @@ class JobBytesBase64(TypedDict):
 
 
 JobBytes = str | JobBytesBase64
+
+JobState = Literal["running", "failed", "waiting", "expired", "cancelled", "done"]
+
+
+@final
+class JobRuns(TypedDict):
+    failed_in_a_row: int
+    last_outcome: NotRequired[JobState]
+    next_ms: list[int]
+    skipped: int
+    warnings: list[str]
 
 
 @final
@@ -68,9 +88,6 @@ class Sender(TypedDict):
     role: NotRequired[str]
 
 
-JobState = Literal["running", "failed", "waiting", "expired", "cancelled", "done"]
-
-
 @final
 class Job(TypedDict):
     attempt: int
@@ -86,6 +103,7 @@ class Job(TypedDict):
     progress: NotRequired[str]
     result: NotRequired[JobBytes]
     run_of: NotRequired[str]
+    runs: NotRequired[JobRuns]
     schedule: NotRequired[JobSchedule]
     sender: Sender
     state: JobState
@@ -110,6 +128,7 @@ class JobReceipt(TypedDict):
     id: str
     job: NotRequired[Job]
     memory_only: bool
+    runs: NotRequired[JobRuns]
 
 
 @final

@@ -2,7 +2,7 @@
 
 import asyncio
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any, Literal, Self
 
@@ -37,6 +37,33 @@ class Schedule:
 
 
 @dataclass(frozen=True, slots=True)
+class ScheduleRuns:
+    """The next and the past runs of a schedule."""
+
+    next: list[datetime]
+    """The times of the next three runs. A paused schedule has none."""
+    last_outcome: JobState | None
+    failed_in_a_row: int
+    skipped: int
+    warnings: list[str]
+    """Reasons why the times may differ from what the cron expression seems to say."""
+
+    @classmethod
+    def _of(cls, fields: _answers.JobRuns) -> Self:
+        times = [_time(unix_ms) for unix_ms in fields["next_ms"]]
+        return cls(times, fields.get("last_outcome"), fields["failed_in_a_row"], fields["skipped"], fields["warnings"])
+
+
+@dataclass(frozen=True, slots=True)
+class ChangedSchedule:
+    """A schedule that a change of many jobs includes."""
+
+    id: str
+    topic: str
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
 class JobChanges:
     """The outcome of cancelling, retrying or deleting many jobs."""
 
@@ -44,6 +71,9 @@ class JobChanges:
     skipped: int
     """The jobs that the agent may not change, that changed meanwhile, or whose node was unreachable."""
     unanswered: list[str]
+    schedule_count: int = field(default=0, compare=False)
+    schedules: list[ChangedSchedule] = field(default_factory=list, compare=False)
+    """The first 100 of the schedules among the counted jobs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +100,8 @@ class JobInfo:
     due: datetime | None = None
     schedule: Schedule | None = None
     run_of: str | None = None
-    """The id of the schedule that has created this job. Lists leave it out."""
+    """The id of the schedule that has created this job."""
+    runs: ScheduleRuns | None = None
 
     @classmethod
     def _of(cls, fields: _answers.Job) -> Self:
@@ -96,6 +127,7 @@ class JobInfo:
             due=_time(fields["due_ms"]) if "due_ms" in fields else None,
             schedule=Schedule._of(fields["schedule"]) if "schedule" in fields else None,
             run_of=fields.get("run_of"),
+            runs=ScheduleRuns._of(fields["runs"]) if "runs" in fields else None,
         )
 
 
@@ -161,6 +193,10 @@ class JobHandle:
         """Starts a job again that has failed, has expired or was cancelled."""
         return await self._change("retry", timeout)
 
+    async def run_now(self, *, timeout: float | None = None) -> JobInfo:
+        """Lets a delayed job run now. A schedule starts an extra run, which the answer describes."""
+        return await self._change("run", timeout)
+
     async def delete(self, *, timeout: float | None = None) -> JobInfo:
         """Removes a job or a schedule in any state, and returns its last description."""
         return await self._change("delete", timeout)
@@ -186,6 +222,7 @@ class SubmittedJob(JobHandle):
         self.memory_only: bool = receipt["memory_only"]
         self.duplicate: bool = receipt["duplicate"]
         """Whether a job with this key existed already, so that nothing new was stored, or a schedule was replaced."""
+        self.runs: ScheduleRuns | None = ScheduleRuns._of(receipt["runs"]) if "runs" in receipt else None
 
 
 def due_time(at: datetime | str | None, zone: str | None) -> str | None:
@@ -198,14 +235,23 @@ def due_time(at: datetime | str | None, zone: str | None) -> str | None:
 
 
 async def change_all(
-    connection: Connection, action: str, pattern: str, state: JobState | None, dry_run: bool, timeout: float | None
+    connection: Connection,
+    action: str,
+    pattern: str,
+    state: JobState | None,
+    dry_run: bool,
+    keep_schedules: bool,
+    timeout: float | None,
 ) -> JobChanges:
-    request = encode({"action": action, "pattern": pattern, "state": state, "dry_run": dry_run})
+    # A node of release 0.4 refuses the option.
+    option = {"keep_schedules": True} if keep_schedules else {}
+    request = encode({"action": action, "pattern": pattern, "state": state, "dry_run": dry_run, **option})
     deadline = connection.deadline(timeout)
     await connection.ready_for_request(deadline)
     end = math.inf if timeout is None else deadline
     answer: _answers.JobChanges = await connection.call("$TIDINGS.job.change", request, b"", end)
-    return JobChanges(answer["count"], answer["skipped"], answer["unanswered"])
+    named = [ChangedSchedule(one["id"], one["topic"], one["name"]) for one in answer.get("schedules", ())]
+    return JobChanges(answer["count"], answer["skipped"], answer["unanswered"], answer.get("schedule_count", 0), named)
 
 
 async def submit(

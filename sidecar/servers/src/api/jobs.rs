@@ -27,6 +27,26 @@ pub struct JobReceiptAnswer {
     pub duplicate: bool,
 }
 
+/// A receipt. Unlike [`JobReceiptAnswer`], it can get further fields.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+#[schemars(description = "The confirmation that a job is stored.")]
+pub struct JobConfirmation {
+    /// The fields that nodes of all versions send.
+    #[serde(flatten)]
+    pub receipt: JobReceiptAnswer,
+    /// The next and the past runs, if the job is a schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runs: Option<JobRunsAnswer>,
+}
+
+impl JobConfirmation {
+    /// Joins the parts.
+    pub fn new(receipt: JobReceiptAnswer, runs: Option<JobRunsAnswer>) -> Self {
+        Self { receipt, runs }
+    }
+}
+
 /// A job. Times are milliseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobAnswer {
@@ -91,7 +111,10 @@ pub struct JobDetails {
     /// Its name and times, if it is a schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<JobScheduleAnswer>,
-    /// The schedule that has created it. Lists leave this out.
+    /// Its next and past runs, if it is a schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runs: Option<JobRunsAnswer>,
+    /// The schedule that has created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_of: Option<JobId>,
 }
@@ -126,6 +149,36 @@ pub struct JobScheduleAnswer {
     pub zone: Option<String>,
 }
 
+/// The next and the past runs of a schedule.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+#[schemars(rename = "JobRuns")]
+pub struct JobRunsAnswer {
+    /// The times of the next three runs. A paused schedule has none.
+    pub next_ms: Vec<u64>,
+    /// The state of the last run that has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_outcome: Option<JobState>,
+    /// The number of runs that have failed or expired since the last one that was done.
+    pub failed_in_a_row: u32,
+    /// The number of runs that were left out, because the previous run had not ended or the store was full.
+    pub skipped: u32,
+    /// Reasons why the times may differ from what the cron expression seems to say.
+    pub warnings: Vec<String>,
+}
+
+/// A schedule that a change of many jobs includes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ChangedSchedule {
+    /// Its id.
+    pub id: JobId,
+    /// Its topic.
+    pub topic: Topic,
+    /// Its name.
+    pub name: String,
+}
+
 /// The outcome of cancelling, retrying or deleting many jobs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
@@ -138,6 +191,12 @@ pub struct JobChangesAnswer {
     pub skipped: u64,
     /// Live nodes that have not answered.
     pub unanswered: Vec<NodeId>,
+    /// The number of schedules among the counted jobs, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule_count: Option<u64>,
+    /// The first 100 of these schedules.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schedules: Vec<ChangedSchedule>,
 }
 
 /// The submitter of a job or the publisher of a message, as its node vouches for it.
@@ -300,6 +359,7 @@ impl From<JobInfo> for JobDetails {
         Self {
             due_ms: job.due.map(millis),
             schedule: job.schedule.as_ref().map(Into::into),
+            runs: JobRunsAnswer::of(&job),
             run_of: job.run_of,
             job: job.into(),
         }
@@ -350,9 +410,44 @@ impl fmt::Display for JobScheduleAnswer {
     }
 }
 
+impl JobRunsAnswer {
+    pub(crate) fn of(job: &JobInfo) -> Option<Self> {
+        let history = job.history?;
+        Some(Self {
+            next_ms: job.next_runs().take(3).map(millis).collect(),
+            last_outcome: history.last_outcome,
+            failed_in_a_row: history.failed_in_a_row,
+            skipped: history.skipped,
+            warnings: job.schedule.as_ref()?.warnings(),
+        })
+    }
+
+    /// Describes the past runs in a few words, if there are any.
+    pub fn history(&self) -> Option<String> {
+        let parts = [
+            self.last_outcome.map(|state| format!("last run {state}")),
+            (self.failed_in_a_row > 1).then(|| format!("{} failed in a row", self.failed_in_a_row)),
+            (self.skipped > 0).then(|| format!("{} skipped", self.skipped)),
+        ];
+        parts
+            .into_iter()
+            .flatten()
+            .reduce(|all, part| format!("{all}, {part}"))
+    }
+}
+
 impl From<JobChanges> for JobChangesAnswer {
     fn from(changes: JobChanges) -> Self {
+        let schedules = changes.schedules.into_iter().filter_map(|job| {
+            Some(ChangedSchedule {
+                id: job.id,
+                topic: job.topic,
+                name: job.schedule?.name().into(),
+            })
+        });
         Self {
+            schedule_count: Some(changes.schedule_count).filter(|count| *count > 0),
+            schedules: schedules.collect(),
             count: changes.count,
             skipped: changes.skipped,
             unanswered: changes.unanswered,

@@ -14,6 +14,7 @@ use crate::due_time::{self, Delay, Interval};
 
 const AFTER: &str = "Tidings-After";
 const AT: &str = "Tidings-At";
+const AT_TEXT: &str = "Tidings-At-Text";
 const NAME: &str = "Tidings-Name";
 const EVERY: &str = "Tidings-Every";
 const CRON: &str = "Tidings-Cron";
@@ -27,6 +28,9 @@ pub(crate) struct JobTimes {
     pub(crate) after: Option<Delay>,
     /// Delays it until this time, such as `2030-01-31T08:00:00Z` or `tomorrow 9:00`.
     pub(crate) at: Option<String>,
+    /// The words from which the client has computed `at`.
+    #[serde(skip)]
+    pub(crate) at_text: Option<String>,
     /// Makes the job a schedule, or replaces the schedule of this name.
     pub(crate) name: Option<String>,
     /// The interval of the schedule, at least 1 s.
@@ -50,6 +54,7 @@ impl JobTimes {
         Ok(Self {
             after: parse(headers, AFTER)?,
             at: parse(headers, AT)?,
+            at_text: parse(headers, AT_TEXT)?,
             name: parse(headers, NAME)?,
             every: parse(headers, EVERY)?,
             cron: parse(headers, CRON)?,
@@ -66,7 +71,7 @@ impl JobTimes {
 
     /// Returns the headers without those that [`read`](Self::read) uses.
     pub(crate) fn remove_from(headers: &Headers) -> Headers {
-        without(headers, &[AFTER, AT, NAME, EVERY, CRON, ZONE])
+        without(headers, &[AFTER, AT, AT_TEXT, NAME, EVERY, CRON, ZONE])
     }
 
     /// Fills the missing options from `fallback`.
@@ -74,6 +79,7 @@ impl JobTimes {
         Self {
             after: self.after.or(fallback.after),
             at: self.at.or(fallback.at),
+            at_text: self.at_text.or(fallback.at_text),
             name: self.name.or(fallback.name),
             every: self.every.or(fallback.every),
             cron: self.cron.or(fallback.cron),
@@ -99,6 +105,10 @@ impl JobTimes {
             (None, Some(text)) => {
                 let now = Timestamp::UNIX_EPOCH.checked_add(now)?;
                 let time = due_time::parse(text, &due_time::zone(zone)?, now)?;
+                options.due_text = self
+                    .at_text
+                    .clone()
+                    .or_else(|| Some(format!("{text} in {zone}")));
                 Some(Due::At(time.as_duration().try_into().unwrap_or_default()))
             }
             (None, None) => None,

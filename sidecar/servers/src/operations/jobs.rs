@@ -9,8 +9,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidings::config::{Count, Time};
 use tidings::jobs::{
-    JobAction, JobChanges, JobFilter, JobId, JobInfo, JobPage, JobState, JobStream, JobTopics,
-    NextStream,
+    BulkChange, JobAction, JobChanges, JobFilter, JobId, JobInfo, JobPage, JobState, JobStream,
+    JobTopics, NextStream,
 };
 use tidings::{Pattern, Scope};
 use tokio::time::timeout;
@@ -66,6 +66,17 @@ pub(super) fn definitions() -> Vec<Definition> {
                 of_one("POST /v1/jobs/{id}/retry", "retryJob", "Retry a job")
                     .refuses(409, "The job is waiting, running or done."),
             ),
+        change("run")
+            .strict()
+            .subject("job.run.{id}", payload::ignored)
+            .route(
+                of_one(
+                    "POST /v1/jobs/{id}/run",
+                    "runJob",
+                    "Run a delayed job or a schedule now",
+                )
+                .refuses(409, "The job has ended."),
+            ),
         change("delete")
             .strict()
             .subject("job.delete.{id}", payload::ignored)
@@ -75,7 +86,10 @@ pub(super) fn definitions() -> Vec<Definition> {
                 "Delete a job or a schedule",
             )),
         Definition::of::<ChangeJobs>().subject("job.change", |json| {
-            payload::json(json, &["action", "topic", "state", "dry_run"])
+            payload::json(
+                json,
+                &["action", "topic", "state", "dry_run", "keep_schedules"],
+            )
         }),
         change_all(
             "cancel",
@@ -288,10 +302,21 @@ pub(crate) struct ChangeJob {
     id: JobId,
     /// `cancel` ends a job that is not done. `retry` lets a job that has failed, has expired or was
     /// cancelled wait for a worker again. `delete` removes a job for good. For a schedule, they pause,
-    /// resume and remove it.
-    action: JobAction,
+    /// resume and remove it. `run` lets a delayed job run now, or starts an extra run of a schedule and
+    /// describes that run.
+    action: Change,
     /// The scope, if it is not your own.
     scope: Option<Scope>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+enum Change {
+    Cancel,
+    Retry,
+    Delete,
+    Run,
 }
 
 impl Request for ChangeJob {
@@ -301,9 +326,10 @@ impl Request for ChangeJob {
     async fn run(self, context: &Context) -> Result<Self::Output, OperationError> {
         let jobs = context.jobs(self.scope)?;
         Ok(match self.action {
-            JobAction::Cancel => jobs.cancel(self.id).await?,
-            JobAction::Retry => jobs.retry(self.id).await?,
-            JobAction::Delete => jobs.delete(self.id).await?,
+            Change::Cancel => jobs.cancel(self.id).await?,
+            Change::Retry => jobs.retry(self.id).await?,
+            Change::Delete => jobs.delete(self.id).await?,
+            Change::Run => jobs.run_now(self.id).await?,
         })
     }
 }
@@ -327,6 +353,9 @@ pub struct ChangeJobs {
     /// Only counts the jobs.
     #[serde(default)]
     pub dry_run: bool,
+    /// Leaves schedules as they are. Without this, a schedule counts as waiting, or as cancelled while it is paused.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_schedules: bool,
 }
 
 impl Request for ChangeJobs {
@@ -342,9 +371,9 @@ impl Request for ChangeJobs {
 
     async fn run(self, context: &Context) -> Result<Self::Output, OperationError> {
         let jobs = context.jobs_for_long(self.scope)?;
-        Ok(match self.dry_run {
-            true => jobs.count_all(self.action, self.topic, self.state).await?,
-            false => jobs.change_all(self.action, self.topic, self.state).await?,
-        })
+        let mut bulk = BulkChange::new(self.action, self.topic, self.state);
+        bulk.is_dry_run = self.dry_run;
+        bulk.keeps_schedules = self.keep_schedules;
+        Ok(jobs.change_many(bulk).await?)
     }
 }

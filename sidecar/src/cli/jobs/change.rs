@@ -1,15 +1,16 @@
-//! Cancels, retries or deletes one job, or all jobs of a pattern.
+//! Runs, cancels, retries or deletes one job, or all jobs of a pattern.
 
 use anyhow::{Context, ensure};
 use clap::Args;
 use serde_json::json;
 use tidings::Pattern;
 use tidings::jobs::{JobAction, JobId, JobState};
-use tidings_servers::api::{JobChangesAnswer, JobDetails};
+use tidings_servers::api::{ChangedSchedule, JobChangesAnswer, JobDetails};
 use tidings_servers::operations::jobs::ChangeJobs;
 
 use super::list::state_parser;
 use super::requests::{Requests, request};
+use super::show::JobArgs;
 use crate::cli::client::nats::ClientArgs;
 use crate::cli::client::retry::RetryArgs;
 use crate::cli::output;
@@ -17,7 +18,7 @@ use crate::cli::output;
 #[derive(Debug, Args)]
 pub(crate) struct ChangeArgs {
     /// The id of the job, which may be on any node
-    #[arg(required_unless_present = "all", conflicts_with_all = ["all", "state", "dry_run"])]
+    #[arg(required_unless_present = "all", conflicts_with_all = ["all", "state", "dry_run", "keep_schedules"])]
     id: Option<JobId>,
     /// Change the jobs of all topics that match this pattern, and print their number. The command
     /// takes as long as it needs, and fails if a node has not answered
@@ -29,6 +30,9 @@ pub(crate) struct ChangeArgs {
     /// With --all: only count the jobs
     #[arg(long, requires = "all")]
     dry_run: bool,
+    /// With --all: leave schedules as they are
+    #[arg(long, requires = "all")]
+    keep_schedules: bool,
     /// Print the job or the counts as JSON
     #[arg(long)]
     json: bool,
@@ -57,13 +61,17 @@ pub(super) async fn change(action: JobAction, args: ChangeArgs) -> anyhow::Resul
         topic: args.all.context("name a job, or a pattern with --all")?,
         state: args.state,
         dry_run: args.dry_run,
+        keep_schedules: args.keep_schedules,
     });
     let changes: JobChangesAnswer = requests.ask(request("change", asked.to_string())?).await?;
     output::write_stdout(match (args.json, args.dry_run) {
         (true, _) => serde_json::to_string(&changes)? + "\n",
-        (false, true) => format!("would {verb} {}\n", jobs(changes.count)),
-        (false, false) => format!("{participle} {}\n", jobs(changes.count)),
+        (false, true) => format!("would {verb} {}\n", summary(&changes)),
+        (false, false) => format!("{participle} {}\n", summary(&changes)),
     })?;
+    if args.dry_run && changes.schedule_count.is_some() {
+        output::write_stderr("add --keep-schedules to leave the schedules as they are");
+    }
     if changes.count + changes.skipped == 0 && args.state.is_none() {
         output::write_stderr(format_args!("without --state, this takes only {states}"));
     }
@@ -80,6 +88,29 @@ pub(super) async fn change(action: JobAction, args: ChangeArgs) -> anyhow::Resul
         silent.join(", ")
     );
     Ok(())
+}
+
+pub(super) async fn run_now(args: JobArgs) -> anyhow::Result<()> {
+    args.print("run", |job| format!("{}\n", job.id)).await
+}
+
+/// Counts the jobs, and names the schedules among them.
+fn summary(changes: &JobChangesAnswer) -> String {
+    let mut lines = vec![jobs(changes.count)];
+    for ChangedSchedule {
+        id, topic, name, ..
+    } in &changes.schedules
+    {
+        lines.push(output::printable(&format!(
+            "including the schedule {name} on {topic} ({id})"
+        )));
+    }
+    let unnamed = changes
+        .schedule_count
+        .unwrap_or(0)
+        .saturating_sub(changes.schedules.len() as u64);
+    lines.extend((unnamed > 0).then(|| format!("and further schedules: {unnamed}")));
+    lines.join("\n")
 }
 
 fn jobs(count: u64) -> String {

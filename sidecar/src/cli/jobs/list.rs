@@ -7,7 +7,9 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde_json::json;
 use tidings::jobs::JobState;
 use tidings::{NodeId, Pattern};
-use tidings_servers::api::{JobDetails, JobDetailsPage, JobTopicAnswer, JobTopicsAnswer};
+use tidings_servers::api::{
+    JobDetails, JobDetailsPage, JobRunsAnswer, JobTopicAnswer, JobTopicsAnswer,
+};
 use tidings_servers::operations::jobs::{CountJobs, ListJobs, PageJobs};
 
 use super::requests::{Requests, request};
@@ -143,16 +145,18 @@ fn job_row(job: &JobDetails) -> Vec<String> {
 
 fn note(job: &JobDetails) -> Option<String> {
     let report = job.progress.as_deref().or(job.last_error.as_deref());
-    let due = || job.due_ms.map(|due| format!("due {}", show::time(due)));
-    let status = report.map(in_one_cell).or_else(due);
-    let schedule = job
-        .schedule
-        .as_ref()
-        .map(|schedule| in_one_cell(&schedule.to_string()));
-    match (schedule, status) {
-        (Some(schedule), Some(status)) => Some(format!("{schedule}, {status}")),
-        (schedule, status) => schedule.or(status),
-    }
+    let parts = [
+        job.schedule
+            .as_ref()
+            .map(|schedule| in_one_cell(&schedule.to_string())),
+        job.due_ms.map(|due| format!("due {}", show::time(due))),
+        job.runs.as_ref().and_then(JobRunsAnswer::history),
+        report.map(in_one_cell),
+    ];
+    parts
+        .into_iter()
+        .flatten()
+        .reduce(|all, part| format!("{all}, {part}"))
 }
 
 fn topic_row(topic: &JobTopicAnswer) -> Vec<String> {

@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
 use tidings::jobs::JobId;
-use tidings_servers::api::{JobBytes, JobDetails};
+use tidings_servers::api::{JobBytes, JobDetails, JobRunsAnswer};
 
 use super::requests::{Requests, request};
 use crate::cli::client::nats::ClientArgs;
@@ -22,15 +22,26 @@ pub(crate) struct JobArgs {
     client: ClientArgs,
 }
 
+impl JobArgs {
+    /// Sends a request about the job, and prints the answer.
+    pub(super) async fn print(
+        self,
+        verb: &str,
+        as_text: fn(&JobDetails) -> String,
+    ) -> anyhow::Result<()> {
+        let mut requests = Requests::connect(self.client, RetryArgs::default()).await?;
+        let job: JobDetails = requests
+            .ask(request(&format!("{verb}.{}", self.id), "")?)
+            .await?;
+        output::write_stdout(match self.json {
+            true => serde_json::to_string(&job)? + "\n",
+            false => as_text(&job),
+        })
+    }
+}
+
 pub(super) async fn show(args: JobArgs) -> anyhow::Result<()> {
-    let mut requests = Requests::connect(args.client, RetryArgs::default()).await?;
-    let job: JobDetails = requests
-        .ask(request(&format!("get.{}", args.id), "")?)
-        .await?;
-    output::write_stdout(match args.json {
-        true => serde_json::to_string(&job)? + "\n",
-        false => describe(&job),
-    })
+    args.print("get", describe).await
 }
 
 fn describe(job: &JobDetails) -> String {
@@ -51,6 +62,11 @@ fn describe(job: &JobDetails) -> String {
         ("submitted", Some(time(job.submitted_ms))),
         ("changed", Some(time(job.changed_ms))),
         ("schedule", job.schedule.as_ref().map(ToString::to_string)),
+        ("runs", job.runs.as_ref().and_then(JobRunsAnswer::history)),
+        (
+            "warning",
+            job.runs.as_ref().map(|runs| runs.warnings.join("\n")),
+        ),
         ("run of", job.run_of.map(|id| id.to_string())),
         ("due", job.due_ms.map(time)),
         ("expires", job.expires_ms.map(time)),

@@ -7,7 +7,9 @@ use clap::{Args, value_parser};
 use tidings::Message;
 use tidings::config::Time;
 use tidings::jobs::{JobId, JobOptions, JobState};
-use tidings_servers::api::{JobAnswer, JobDetails, JobReceiptAnswer};
+use tidings_servers::api::{
+    JobAnswer, JobConfirmation, JobDetails, JobReceiptAnswer, JobRunsAnswer,
+};
 
 use super::follow::follow;
 use super::requests::{Requests, request};
@@ -97,7 +99,9 @@ pub(super) async fn submit(args: SubmitArgs) -> anyhow::Result<()> {
         option("Tidings-TTL", args.ttl),
         option("Tidings-Deadline", args.deadline),
     ];
-    let mut job = args.message.read(&[options, times.headers()?].concat())?;
+    let mut job = args
+        .message
+        .read(&[&options[..], &times.headers()?].concat())?;
     let has_key = job.headers.get(KEY).is_some();
     // The name of a schedule already makes it safe to repeat.
     let is_key_new = !has_key && !times.is_schedule();
@@ -118,11 +122,12 @@ pub(super) async fn submit(args: SubmitArgs) -> anyhow::Result<()> {
     let mut requests = Requests::connect(args.client, args.retry).await?;
     let receipt = store(&mut requests, &submission, is_key_new).await?;
     if receipt.duplicate && times.is_schedule() {
-        output::write_stderr("this replaces the schedule of the same name");
+        output::write_stderr("this replaces the schedule of the same name, if it differs");
     }
-    if times.is_timed() {
-        announce_due_time(&mut requests, receipt.id, &times).await;
-    }
+    let runs = match times.is_timed() {
+        true => announce_times(&mut requests, receipt.id, &times).await,
+        false => None,
+    };
     if receipt.duplicate && has_key {
         output::write_stderr("a job with this key was submitted before; nothing new is stored");
     }
@@ -142,7 +147,9 @@ pub(super) async fn submit(args: SubmitArgs) -> anyhow::Result<()> {
             let job = ended(&mut requests, receipt.id, args.follow).await?;
             print_outcome(&job, args.json)
         }
-        (false, true) => output::write_stdout(serde_json::to_string(&receipt)? + "\n"),
+        (false, true) => output::write_stdout(
+            serde_json::to_string(&JobConfirmation::new(receipt, runs))? + "\n",
+        ),
         (false, false) => output::write_stdout(format!("{}\n", receipt.id)),
     }
 }
@@ -177,8 +184,13 @@ async fn store(
     repeated.context("the first node may have stored the job, and repeating it has failed")
 }
 
-/// Says when a job is due. The job is stored, so a failure to look it up must not fail the command.
-async fn announce_due_time(requests: &mut Requests, id: JobId, times: &TimeArgs) -> Option<()> {
+/// Says when a job is due, and returns the runs of a schedule. The job is stored, so a failure to look it up
+/// must not fail the command.
+async fn announce_times(
+    requests: &mut Requests,
+    id: JobId,
+    times: &TimeArgs,
+) -> Option<JobRunsAnswer> {
     let get = request(&format!("get.{id}"), "").ok()?;
     let job: JobDetails = requests.ask(get).await.ok()?;
     let subject = if times.is_schedule() {
@@ -186,11 +198,27 @@ async fn announce_due_time(requests: &mut Requests, id: JobId, times: &TimeArgs)
     } else {
         "job"
     };
-    output::write_stderr(format_args!(
-        "the {subject} is due on {}",
-        times.local(job.due_ms?)?
-    ));
-    Some(())
+    if let Some(due) = job.due_ms.and_then(|due_ms| times.local(due_ms)) {
+        output::write_stderr(format_args!("the {subject} is due on {due}"));
+    }
+    let runs = job.runs.as_ref()?;
+    for later in runs
+        .next_ms
+        .iter()
+        .skip(1)
+        .filter_map(|due_ms| times.local(*due_ms))
+    {
+        output::write_stderr(format_args!("then on {later}"));
+    }
+    for warning in &runs.warnings {
+        output::write_stderr(format_args!("warning: {warning}"));
+    }
+    if job.state == JobState::Cancelled {
+        output::write_stderr(format_args!(
+            "the schedule stays paused; `tidings job retry {id}` resumes it"
+        ));
+    }
+    job.runs
 }
 
 /// Waits for the end of a job that exists, and prints its output meanwhile if the caller `follows`.

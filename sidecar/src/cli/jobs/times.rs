@@ -50,7 +50,7 @@ impl TimeArgs {
     }
 
     /// Returns the headers for the flags. They do not depend on the node's time zone.
-    pub(super) fn headers(&self) -> anyhow::Result<[Option<(&'static str, String)>; 6]> {
+    pub(super) fn headers(&self) -> anyhow::Result<[Option<(&'static str, String)>; 7]> {
         let at = self
             .at
             .as_deref()
@@ -60,6 +60,7 @@ impl TimeArgs {
         Ok([
             option("Tidings-After", self.after),
             option("Tidings-At", at),
+            option("Tidings-At-Text", self.start_text()),
             option("Tidings-Name", self.name.as_ref()),
             option("Tidings-Every", self.every),
             option("Tidings-Cron", self.cron.as_ref()),
@@ -72,6 +73,13 @@ impl TimeArgs {
         let time = Timestamp::from_millisecond(unix_ms.try_into().ok()?).ok()?;
         let time = time.to_zoned_datetime(self.zone().ok()?);
         Some(time.strftime("%a %F %T %Z").to_string())
+    }
+
+    /// The node compares these words with those of the last declaration, because `9:00` is another instant each day.
+    fn start_text(&self) -> Option<String> {
+        let text = self.at.as_ref().filter(|_| self.is_schedule())?;
+        let zone = self.zone_name().unwrap_or_else(|_| "local time".into());
+        Some(format!("{} in {zone}", text.trim().escape_debug()))
     }
 
     fn resolve(&self, text: &str) -> anyhow::Result<Timestamp> {

@@ -128,7 +128,7 @@ impl Probe {
         let waits = [".job.wait.", ".job.stream."]
             .iter()
             .any(|part| attempt.request.contains(part));
-        if is_retry(attempt.operation) || waits {
+        if is_retry(attempt.operation) && !attempt.request.contains("run") || waits {
             let mut worker = session.work(&attempt.topic.parse().unwrap(), 1).unwrap();
             worker.next().await.unwrap().reject("no").unwrap();
             session.jobs().wait(job).await.unwrap();

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::dispatch::Dispatch;
 use super::ledger::{Change, Ledger};
 use super::retention::limits::Limits;
-use super::schedules;
+use super::{runs, schedules};
 use crate::core::message::headers::Headers;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::{JobAction, JobState, StopReason};
@@ -64,6 +64,9 @@ impl Answers {
                 .and_then(|answer| with_content(ledger, answer))?,
             Query::Retry(id) => change(ledger, dispatch, id, JobAction::Retry, None)
                 .and_then(|answer| with_content(ledger, answer))?,
+            Query::Change(id, JobAction::Retry, Some(JobState::Waiting)) => {
+                run_now(ledger, limits, dispatch, id)?
+            }
             Query::Change(id, action, state) => change(ledger, dispatch, id, action, state)?,
             Query::Replace(id, mut job) => {
                 ledger.sealer.verify(&asker.0, id, &mut job.spec, &job.task);
@@ -157,6 +160,7 @@ fn change(
     if !action.is_possible_in(state) || expected.is_some_and(|expected| expected != state) {
         return Ok(Answer::Unchanged(state));
     }
+    let before = describe(ledger, dispatch, id)?;
     let mut new = old.clone();
     match action {
         JobAction::Retry => retry(ledger, &mut new.record)?,
@@ -190,16 +194,24 @@ fn change(
             Some(JobState::Waiting),
         )?;
     }
-    let answer = describe(ledger, dispatch, id)?;
-    if action == JobAction::Delete {
-        let row = ledger.tables.indexed_row(id)?;
-        let tombstone = Tombstone::of(&row.record, true);
-        ledger.bury(row, tombstone)?;
+    if action != JobAction::Delete {
+        return describe(ledger, dispatch, id);
     }
-    Ok(answer)
+    let row = ledger.tables.indexed_row(id)?;
+    let tombstone = Tombstone::of(&row.record, true);
+    ledger.bury(row, tombstone).map(|()| before)
 }
 
 fn retry(ledger: &Ledger<'_>, record: &mut Record) -> Result<()> {
+    if record.id.is_schedule() {
+        schedules::start(
+            ledger.time,
+            record,
+            schedules::read(ledger, record.id)?,
+            None,
+        );
+        return Ok(());
+    }
     let status = &mut record.status;
     status.round = status.round.saturating_add(1);
     status.failures = 0;
@@ -208,16 +220,41 @@ fn retry(ledger: &Ledger<'_>, record: &mut Record) -> Result<()> {
     let due_ms = status.expires_ms.saturating_sub(record.spec.ttl_ms);
     let due = (status.attempt == 0 && due_ms > status.changed_ms)
         .then(|| Due::At(Duration::from_millis(due_ms)));
-    match record.id.is_schedule() {
-        true => schedules::start(
-            ledger.time,
-            record,
-            schedules::read(ledger, record.id)?,
-            None,
-        ),
-        false => ledger.time.requeue(record, due),
-    }
+    ledger.time.requeue(record, due);
     Ok(())
+}
+
+/// Ends the delay or the backoff of a job, or of a schedule's run. Only the owner knows that no worker has it.
+fn run_now(
+    ledger: &mut Ledger<'_>,
+    limits: &Limits,
+    dispatch: &Dispatch,
+    id: JobId,
+) -> Result<Answer> {
+    let Some(mut old) = ledger.tables.row(id)? else {
+        return Ok(Answer::Unknown);
+    };
+    let state = old.record.status.state;
+    let is_paused = id.is_schedule() && state == JobState::Cancelled;
+    if state.has_ended() && !is_paused {
+        return Ok(Answer::Unchanged(state));
+    }
+    if !old.is_owned {
+        return Ok(Answer::Failing);
+    }
+    if id.is_schedule() {
+        match runs::current(ledger, limits, old)? {
+            Some(run) => old = ledger.tables.indexed_row(run)?,
+            None => return Ok(Answer::NoRoom),
+        }
+    }
+    let id = old.record.id;
+    if old.is_owned && old.record.status.due_ms().is_some() {
+        let mut new = old.clone();
+        ledger.time.requeue(&mut new.record, None);
+        ledger.decide(Some(old), new)?;
+    }
+    describe(ledger, dispatch, id)
 }
 
 fn replace(
@@ -235,10 +272,7 @@ fn replace(
     if growth > 0 && limits.make_room(ledger, growth)?.is_some() {
         return Ok(Answer::NoRoom);
     }
-    // Making room may have evicted a schedule that had stopped.
-    if let Some(old) = ledger.tables.row(id)? {
-        schedules::replace(ledger, limits, old, job)?;
-    }
+    schedules::replace(ledger, limits, ledger.tables.indexed_row(id)?, job)?;
     describe(ledger, dispatch, id)
 }
 

@@ -92,7 +92,11 @@ impl Delays {
             _ if !id.is_schedule() => {
                 // Another holder that takes over sees for itself that the time has come.
                 let mut new = old.clone();
-                new.record.status.delay_ms = 0;
+                let status = &mut new.record.status;
+                status.delay_ms = 0;
+                // No worker could get the job before now, however long it has been due.
+                let expires_ms = ledger.time.latest_ms.saturating_add(old.record.spec.ttl_ms);
+                status.expires_ms = status.expires_ms.max(expires_ms);
                 ledger.save(Some(old), new)?;
             }
             None => schedules::run(ledger, limits, old)?,

@@ -14,7 +14,7 @@ use tidings_membership::{Scope, Topic};
 use self::attempts::Attempts;
 use self::matcher::{Match, Matcher};
 use super::ledger::{Change, Ledger};
-use super::retention::expire;
+use super::retention::Retention;
 use super::step::{BATCH_MAX, Phase};
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::{JobState, StopReason};
@@ -114,6 +114,7 @@ impl Dispatch {
     pub(super) fn offer_next(
         &mut self,
         ledger: &mut Ledger<'_>,
+        retention: &Retention,
         offers: &mut Offers,
     ) -> Result<bool> {
         if self.is_paused || ledger.moment.phase == Phase::Closing {
@@ -130,7 +131,7 @@ impl Dispatch {
             return Ok(false);
         };
         offers.jobs += 1;
-        offers.bytes += self.offer(ledger, found)?;
+        offers.bytes += self.offer(ledger, retention, found)?;
         Ok(true)
     }
 
@@ -141,7 +142,12 @@ impl Dispatch {
     }
 
     /// Begins an attempt. Returns the bytes of its task.
-    fn offer(&mut self, ledger: &mut Ledger<'_>, found: Match) -> Result<usize> {
+    fn offer(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        retention: &Retention,
+        found: Match,
+    ) -> Result<usize> {
         let Match {
             place: (_, id),
             node,
@@ -156,7 +162,7 @@ impl Dispatch {
             if is_invited {
                 self.matcher.invite(&node, worker);
             }
-            return expire(ledger, old).map(|()| 0);
+            return retention.expire(ledger, old).map(|()| 0);
         }
         let content = ledger.tables.content(id)?;
         let bytes = content.bytes();

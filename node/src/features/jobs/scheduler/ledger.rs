@@ -20,7 +20,7 @@ use crate::features::jobs::stats::JobStats;
 use crate::features::jobs::status::{Holder, Status};
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
-use crate::features::jobs::store::tables::{Tables, Timer};
+use crate::features::jobs::store::tables::{NEVER_MS, Tables, Timer};
 
 /// The store and the surroundings of one step. It carries out the plans of the [reconciler](placement),
 /// and lists each change for the parts of the scheduler.
@@ -93,8 +93,11 @@ impl Ledger<'_> {
         self.carry_out(old, new, plan)
     }
 
-    /// Forgets a job that has ended.
+    /// Forgets a job that has ended. A schedule is configuration, so it stays until a user deletes it.
     pub(super) fn purge(&mut self, row: Row) -> Result<()> {
+        if row.record.id.is_schedule() {
+            return self.postpone(row, NEVER_MS);
+        }
         let unaware = self.unaware_holders(&row.record)?;
         self.reconcile(row, Event::Purge(&unaware))
     }

@@ -2,6 +2,7 @@
 //! [limits].
 
 pub(super) mod limits;
+mod outages;
 
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use self::limits::Limits;
+use self::outages::Outages;
 use super::ledger::Ledger;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::placement::Event;
@@ -21,6 +23,7 @@ pub(super) struct Retention {
     settle_at: Instant,
     /// The number of expiries that the log has reported, and when it may report more.
     logged: Option<(u64, Instant)>,
+    outages: Outages,
 }
 
 impl Retention {
@@ -28,7 +31,16 @@ impl Retention {
         Self {
             settle_at: now,
             logged: None,
+            outages: Outages::default(),
         }
+    }
+
+    pub(super) fn load(&mut self, ledger: &Ledger<'_>) -> Result<()> {
+        self.outages.load(ledger)
+    }
+
+    pub(super) fn resume(&mut self) {
+        self.outages.resume();
     }
 
     pub(super) fn advance(
@@ -37,6 +49,7 @@ impl Retention {
         limits: &Limits,
         may_expire: bool,
     ) -> Result<()> {
+        self.outages.advance(ledger)?;
         self.log_expiries(ledger);
         // If possible, jobs settle in a step whose commit nobody is waiting for.
         let patience = if ledger.effects.commits {
@@ -64,12 +77,28 @@ impl Retention {
                 let row = ledger.tables.indexed_row(id)?;
                 match timer {
                     Timer::Purge => purge(ledger, row)?,
-                    _ if row.is_owned => expire(ledger, row)?,
+                    _ if row.is_owned => self.expire(ledger, row)?,
                     _ => inquire(ledger, row)?,
                 }
             }
         }
         limits.enforce(ledger)
+    }
+
+    /// Ends a job whose TTL has passed, unless it has time left because this node was out meanwhile.
+    pub(super) fn expire(&self, ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
+        let mut new = old.clone();
+        let status = &mut new.record.status;
+        let ready_ms = status.expires_ms.saturating_sub(old.record.spec.ttl_ms);
+        // Entering the state again marks the outages so far as counted.
+        let lost_ms = self.outages.total_ms_since(ready_ms.max(status.changed_ms));
+        status.expires_ms = status.expires_ms.saturating_add(lost_ms);
+        let state = match status.expires_ms > ledger.time.earliest_ms {
+            true => JobState::Waiting,
+            false => JobState::Expired,
+        };
+        ledger.time.enter(status, state);
+        ledger.decide(Some(old), new)
     }
 
     fn log_expiries(&mut self, ledger: &Ledger<'_>) {
@@ -84,12 +113,6 @@ impl Retention {
             self.logged = Some((expired, now + LOG_INTERVAL));
         }
     }
-}
-
-pub(super) fn expire(ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
-    let mut new = old.clone();
-    ledger.time.enter(&mut new.record.status, JobState::Expired);
-    ledger.decide(Some(old), new)
 }
 
 /// Forgets a job. For a holder that has not heard of its end, the record stays until the TTL has passed,

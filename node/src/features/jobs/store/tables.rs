@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use redb::{ReadableTable, Table, TableDefinition, WriteTransaction};
+use redb::{ReadableTable, ReadableTableMetadata, Table, TableDefinition, WriteTransaction};
 use serde::de::DeserializeOwned;
 
 use super::disk::BLOCK_BYTES;
@@ -23,6 +23,7 @@ type Blob = &'static [u8];
 /// The tables of a store. Values are encoded with `postcard`. A recent job is in none of the indexes,
 /// and takes precedence over its row and its content.
 pub(crate) struct Tables<'a> {
+    pub(super) transaction: &'a WriteTransaction,
     pub(super) recent: &'a mut Recent,
     pub(super) journal: Table<'a, u128, Blob>,
     /// The [`Row`] of each job.
@@ -53,6 +54,7 @@ impl<'a> Tables<'a> {
         recent: &'a mut Recent,
     ) -> Result<Self> {
         Ok(Self {
+            transaction,
             recent,
             journal: transaction.open_table(TableDefinition::new("recent"))?,
             rows: transaction.open_table(TableDefinition::new("rows"))?,
@@ -208,6 +210,11 @@ impl<'a> Tables<'a> {
         Ok(())
     }
 
+    /// Counts the jobs that may go to a worker now.
+    pub(crate) fn count_queued(&self) -> Result<u64> {
+        Ok(self.queue.len()? + self.recent.queue.len() as u64)
+    }
+
     /// Returns the place of the first job in a queue.
     pub(crate) fn first_queued(&self, queue: &Queue) -> Result<Option<Place>> {
         let (start, end) = queue.bounds();
@@ -241,14 +248,14 @@ impl<'a> Tables<'a> {
         due.map(|entry| Ok(JobId(entry?.0.value().2))).collect()
     }
 
-    /// Returns up to `count` jobs with a timer of this kind, however far away it is.
+    /// Returns up to `count` jobs with a timer of this kind, unless it is set to [`NEVER_MS`].
     pub(crate) fn with_timer(&mut self, timer: Timer, count: usize) -> Result<Vec<JobId>> {
-        let settled = self.due(timer, u64::MAX, count)?;
+        let settled = self.due(timer, NEVER_MS - 1, count)?;
         if settled.len() == count || self.recent.jobs.is_empty() {
             return Ok(settled);
         }
         self.settle_all_but(0)?;
-        self.due(timer, u64::MAX, count)
+        self.due(timer, NEVER_MS - 1, count)
     }
 
     /// Returns whether another store lacks the content of a job; none if it has confirmed the record.
@@ -287,5 +294,7 @@ pub(super) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     decode(bytes).ok_or(StoreError::Damaged)
 }
 
+/// The time of a timer that does not fire.
+pub(crate) const NEVER_MS: u64 = u64::MAX;
 /// With more chains than this, further tasks lose their seals.
 const CHAINS_MAX: usize = 1_024;

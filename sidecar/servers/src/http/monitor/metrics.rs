@@ -325,6 +325,11 @@ impl Writer<'_> {
             let jobs = i64::try_from(stats.owned.of(state)).unwrap_or(i64::MAX);
             ConstGauge::new(jobs).encode(family.encode_family(&[("state", state.name())])?)?;
         }
+        let help = "Waiting jobs of this node that a worker could get now";
+        self.gauge("jobs_ready", help, stats.ready)?;
+        let help = "Waiting jobs of this node that are not due yet, including schedules";
+        let waiting = stats.owned.of(JobState::Waiting);
+        self.gauge("jobs_delayed", help, waiting.saturating_sub(stats.ready))?;
         let help = "Jobs of other nodes of which this node has a copy";
         self.gauge("job_copies", help, stats.copies)?;
         let help = "Bytes of the jobs and copies that this node stores";
@@ -340,9 +345,15 @@ impl Writer<'_> {
         let help = "Submissions refused because the job store was full or had failed";
         self.counter("jobs_refused", help, stats.refused)?;
         let ends = JobState::ALL.into_iter().filter(|state| state.has_ended());
-        let ended = ends.map(|state| ([("state", state.name())], stats.ended.of(state)));
+        let ended = ends
+            .clone()
+            .map(|state| ([("state", state.name())], stats.ended.of(state)));
         let help = "Jobs that ended while this node owned them, by state";
         self.family("jobs_ended", help, ended)?;
+        let runs = ends.map(|state| ([("outcome", state.name())], stats.runs_ended.of(state)));
+        let skipped = ([("outcome", "skipped")], stats.runs_skipped);
+        let help = "Runs of this node's schedules that ended or were skipped";
+        self.family("schedule_runs", help, runs.chain([skipped]))?;
         let help = "Attempts that failed or lost their worker, after which the job waited again";
         self.counter("jobs_retried", help, stats.retried)?;
         let help = "Jobs that this node took over from an owner that was gone";

@@ -17,9 +17,10 @@ use tidings::{Message, Scope, Topic};
 use super::body;
 use super::lists::encoded;
 use super::publish::{check_unreserved, message_headers};
-use crate::api::{JobDetails, JobReceiptAnswer};
+use crate::api::{JobConfirmation, JobDetails};
 use crate::common::caller::Caller;
 use crate::common::job_options;
+use crate::common::job_receipt;
 use crate::common::job_times::{JobTimes, SCHEDULE_HAS_NO_END};
 use crate::common::route::Route;
 use crate::http::error::Error;
@@ -66,7 +67,7 @@ struct SubmitQuery {
 #[schemars(rename = "JobReceipt")]
 struct SubmitAnswer {
     #[serde(flatten)]
-    receipt: JobReceiptAnswer,
+    confirmation: JobConfirmation,
     /// The job after the wait, if the caller has asked for one.
     #[serde(skip_serializing_if = "Option::is_none")]
     job: Option<JobDetails>,
@@ -183,16 +184,18 @@ async fn submit(
     let (payload, held) = body::read(&connection, session.hold(), body, bytes_max).await?;
     let _open = connection.keep_open();
     let message = Message::new(topic, payload).with_headers(job_options::for_worker(&headers));
-    let stored = session.submit_with(message, &options);
+    let stored = job_receipt::submit(&session, message, &options);
     // The node now counts the job where it waits for the store.
-    drop((held, session));
-    let receipt = stored.await?;
+    drop(held);
+    let confirmation = stored.await?;
+    drop(session);
+    let receipt = &confirmation.receipt;
     let job = match jobs.zip(query.wait) {
         // The job is stored, so the caller gets its id even if the wait fails.
         Some((jobs, wait)) => jobs.ended_or_after(receipt.id, wait.get()).await.ok(),
         None => None,
     };
-    let status = match receipt.is_duplicate {
+    let status = match receipt.duplicate {
         true => StatusCode::OK,
         false => StatusCode::CREATED,
     };
@@ -201,7 +204,7 @@ async fn submit(
         None => format!("/v1/jobs/{}", receipt.id),
     };
     let answer = SubmitAnswer {
-        receipt: receipt.into(),
+        confirmation,
         job: job.map(Into::into),
     };
     Ok((status, [(LOCATION, location)], Json(answer)).into_response())

@@ -36,6 +36,11 @@ export function scheduleText({ name, every_ms, cron, zone }) {
   return `${name}: every ${count(every_ms / ms)} ${unit}`;
 }
 
+export function runsText({ last_outcome, failed_in_a_row, skipped }) {
+  const failed = failed_in_a_row > 1 && `${count(failed_in_a_row)} failed in a row`;
+  return [last_outcome && `last run ${last_outcome}`, failed, skipped > 0 && `${count(skipped)} skipped`].filter(Boolean).join(", ");
+}
+
 /** Compares names so that `n2` comes before `n10`. */
 export const byName = new Intl.Collator("en", { numeric: true }).compare;
 

@@ -14,7 +14,7 @@ use super::message_result::{
     PART_BYTES_MIN, SenderResult, count_fitting, encode, encoding_of, fitting_headers,
 };
 use super::result_size::{ITEMS_BYTES_MAX, bytes_of};
-use crate::api::JobScheduleAnswer;
+use crate::api::{JobRunsAnswer, JobScheduleAnswer};
 
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct SubmitJobResult {
@@ -30,6 +30,9 @@ pub(crate) struct SubmitJobResult {
     /// When a delayed job is due, or a schedule runs next, in UTC.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) due: Option<String>,
+    /// The next three runs of a schedule, in UTC.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) next_runs: Vec<String>,
     /// The job after the wait, with its result if it is done.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) job: Option<JobResult>,
@@ -88,6 +91,9 @@ pub(crate) struct JobResult {
     /// The name and times of a schedule. It never ends, and each of its runs is a job of its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     schedule: Option<String>,
+    /// What has become of a schedule's runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    runs: Option<String>,
     /// The name of the agent that has the job, or had it last.
     #[serde(skip_serializing_if = "Option::is_none")]
     worker: Option<String>,
@@ -127,6 +133,7 @@ impl JobResult {
             last_error: job.error.as_deref().map(shortened),
             state: job.state,
             due: job.due.map(utc),
+            runs: JobRunsAnswer::of(job).and_then(|runs| runs.history()),
             schedule: job
                 .schedule
                 .as_ref()
@@ -163,6 +170,7 @@ impl JobResult {
             sender: SenderResult::new(sender),
             due: None,
             schedule: None,
+            runs: None,
             worker: None,
             progress: None,
             last_error: None,

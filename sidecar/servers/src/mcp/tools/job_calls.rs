@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use tidings::config::Count;
-use tidings::jobs::{Due, JobId, JobOptions, SubmitOptions};
+use tidings::jobs::{Due, JobOptions, JobState, SubmitOptions};
 use tidings::{Pattern, Scope};
 use tokio::time::{Instant, sleep};
 
@@ -52,11 +52,12 @@ impl Call<'_> {
             memory_only: receipt.copies_on_disk == 0,
             duplicate: receipt.is_duplicate,
             due: None,
+            next_runs: Vec::new(),
             job: None,
             hint: self.advice_on_mail(&scope, &topic).await,
         };
         if options.due.is_some() || options.schedule.is_some() {
-            result.due = self.due_time(&scope, receipt.id).await;
+            self.add_times(&scope, &mut result).await;
         }
         let Some((jobs, wait)) = jobs.zip(wait) else {
             return Ok(result);
@@ -77,10 +78,18 @@ impl Call<'_> {
         Ok(result)
     }
 
-    /// Returns the due time of a job, so that a model can check how its words were understood.
-    async fn due_time(&self, scope: &Scope, id: JobId) -> Option<String> {
+    /// Adds the times of a job to its receipt, so that a model can check how its words were understood.
+    async fn add_times(&self, scope: &Scope, result: &mut SubmitJobResult) -> Option<()> {
         let session = self.shared.publishers.session(self.caller, scope).ok()?;
-        session.jobs().get(id).await.ok()?.due.map(utc)
+        let job = session.jobs().get(result.id).await.ok()?;
+        result.due = job.due.map(utc);
+        result.next_runs = job.next_runs().take(3).map(utc).collect();
+        let warnings = job.schedule?.warnings().into_iter();
+        let warnings = warnings.map(|warning| format!("Check the schedule: {warning}."));
+        let pause = (job.state == JobState::Cancelled).then(|| STAYS_PAUSED.into());
+        let hints = warnings.chain(pause).chain(result.hint.take());
+        result.hint = hints.reduce(|all, hint| format!("{all} {hint}"));
+        Some(())
     }
 
     pub(super) async fn take_job(
@@ -287,6 +296,7 @@ fn set_times(
     let times = JobTimes {
         after: convert("after_seconds", time(given.after_seconds))?,
         at: text(&given.at),
+        at_text: None,
         name: text(&given.name),
         every: convert("every_seconds", time(given.every_seconds))?,
         cron: text(&given.cron),
@@ -297,7 +307,7 @@ fn set_times(
         applied.map_err(|error| ToolError(format!("Nothing was stored: {error}.")))?;
     }
     // A model often does not know today's date, and its reminder must not come at once for that.
-    if matches!(options.due, Some(Due::At(due)) if due < now) {
+    if matches!(options.due, Some(Due::At(due)) if due < now) && options.schedule.is_none() {
         let problem = format!("this time has passed. It is now {}", utc(now));
         return Err(ToolError::argument("at", problem));
     }
@@ -315,6 +325,8 @@ fn convert<V, T: TryFrom<V, Error: Display>>(
     converted.map_err(|error| ToolError::argument(argument, error))
 }
 
+const STAYS_PAUSED: &str =
+    "The schedule stays paused. To resume it, call change_job with the action retry.";
 const NOT_ENDED: &str = "The job is stored, but has not ended yet. Do not submit it again: call get_job with its id and wait_seconds.";
 /// The number of stopped jobs that the advice of one result names. `report_job` tells of the others.
 const STOPS_TOLD_MAX: usize = 4;

@@ -67,8 +67,8 @@ pub(super) static JOBS: LazyLock<Vec<OperationTool>> = LazyLock::new(|| {
         .paged(20),
         OperationTool::new(
             "change_job",
-            "Cancel, retry or delete a job",
-            "Cancels or deletes a job or a schedule, or retries one that has failed, has expired or was cancelled.",
+            "Cancel, retry, run or delete a job",
+            "Cancels or deletes a job or a schedule, runs it now, or retries one that has failed, has expired or was cancelled.",
             acts().destructive(true).idempotent(false).open_world(true),
             change_job,
         ),

@@ -64,3 +64,43 @@ fn dry_run_counts_jobs_and_never_changes_one() {
     );
     assert_eq!(json(&node, &["delete", "--all=>"])["count"], 1);
 }
+
+#[test]
+fn same_declaration_keeps_the_next_run_and_a_pause() {
+    let node = Node::start(&[]);
+    let declare = |at| {
+        json(
+            &node,
+            &["submit", "a", "x", "--name=n", "--every=1h", "--at", at],
+        )
+    };
+    let first = declare("in 10 minutes");
+    assert_eq!(first["runs"]["next_ms"].as_array().unwrap().len(), 3);
+    assert_eq!(declare("in 10 minutes")["runs"], first["runs"]);
+    assert_ne!(declare("in 20 minutes")["runs"], first["runs"]);
+    let id = first["id"].as_str().unwrap();
+    run(&node, &["cancel", id]);
+    declare("in 20 minutes");
+    assert_eq!(json(&node, &["show", id])["state"], "cancelled");
+}
+
+#[test]
+fn clean_up_names_schedules_or_spares_them() {
+    let node = Node::start(&[]);
+    run(&node, &["submit", "a", "x"]);
+    let id = run(&node, &["submit", "a", "x", "--name=digest", "--every=1h"]);
+    let delete = |option| run(&node, &["delete", "--all=>", "--state=waiting", option]);
+    assert!(delete("--dry-run").contains("2 jobs\nincluding the schedule digest on a"));
+    assert_eq!(delete("--keep-schedules"), "deleted 1 job");
+    assert_eq!(json(&node, &["delete", &id])["state"], "waiting");
+}
+
+#[test]
+fn schedule_runs_now_and_shows_the_outcome() {
+    let node = Node::start(&[]);
+    let schedule = run(&node, &["submit", "a", "x", "--name=n", "--every=1h"]);
+    let id = run(&node, &["run", &schedule]);
+    run(&node, &["work", "a", "--count=1"]);
+    assert_eq!(json(&node, &["wait", &id])["run_of"], schedule);
+    assert!(run(&node, &["show", &schedule]).contains("last run done"));
+}

@@ -39,6 +39,10 @@ pub(super) fn apply(time: Time, record: &mut Record, outcome: &Outcome) -> bool 
             status.worker = None;
         }
     }
+    // The run of a deleted schedule has no attempts left, even if its last one was not a failure.
+    if record.status.state == JobState::Waiting && record.status.failures >= record.spec.attempts {
+        time.enter(&mut record.status, JobState::Cancelled);
+    }
     matches!(
         outcome,
         Outcome::Failed(_) | Outcome::Abandoned | Outcome::Lost

@@ -40,13 +40,18 @@ impl Limits {
             if ledger.tables.summary.open.bytes + bytes > max {
                 return Ok(Some(JobError::DiskFull));
             }
-            while ledger.tables.summary.all.bytes + bytes > max && evict(ledger)? {}
+            while ledger.tables.summary.all.bytes + bytes > max {
+                if !evict(ledger)? {
+                    return Ok(Some(JobError::DiskFull));
+                }
+            }
         }
         if let Some(refusal) = exceeded(ledger, ledger.tables.summary.open, 1, bytes) {
             return Ok(Some(refusal));
         }
         while exceeded(ledger, ledger.tables.summary.all, 1, bytes).is_some() && evict(ledger)? {}
-        Ok(None)
+        // Paused schedules have ended, but are not evicted.
+        Ok(exceeded(ledger, ledger.tables.summary.all, 1, bytes))
     }
 
     /// Forgets ended jobs and tombstones while there are too many. A result is never refused, so it
@@ -105,7 +110,7 @@ fn evict(ledger: &mut Ledger<'_>) -> Result<bool> {
     let [id] = ledger.tables.with_timer(Timer::Purge, 1)?[..] else {
         return Ok(false);
     };
-    ledger.stats.evicted += 1;
+    ledger.stats.evicted += u64::from(!id.is_schedule());
     ledger.purge(ledger.tables.indexed_row(id)?).map(|()| true)
 }
 

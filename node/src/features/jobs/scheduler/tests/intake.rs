@@ -55,3 +55,15 @@ fn a_job_does_not_overtake_the_search_for_an_earlier_key() {
     cluster.submit(job());
     assert_eq!(cluster.answer(0, done()).id, KEY);
 }
+
+#[test]
+fn after_a_pause_a_search_waits_for_the_links_to_return() {
+    let mut cluster = Cluster::new(2);
+    cluster.isolate(0);
+    cluster.receipt(1, job(), Some(KEY));
+    cluster.nodes[0].inputs.push(Input::Resumed(HOLD / 2));
+    let mut receipt = cluster.begin_submission(0, job(), Some(KEY), false);
+    cluster.pass(Duration::from_secs(1));
+    cluster.link(0..2);
+    assert!(receipt.try_recv().unwrap().unwrap().is_duplicate);
+}

@@ -1,14 +1,15 @@
 use super::*;
 
 #[test]
-fn the_ttl_begins_when_a_job_is_due() {
+fn the_ttl_begins_when_a_delayed_job_can_go_to_a_worker() {
     let mut cluster = Cluster::new(1);
     let id = cluster.submit(NewJob {
         due: Some(Due::After(10 * DAY)),
         ..job()
     });
     for (time, state) in [
-        (11 * DAY - HOUR, Some(JobState::Waiting)),
+        (12 * DAY, Some(JobState::Waiting)),
+        (DAY - HOUR, Some(JobState::Waiting)),
         (2 * HOUR, Some(JobState::Expired)),
         (7 * DAY, None),
     ] {
@@ -18,15 +19,40 @@ fn the_ttl_begins_when_a_job_is_due() {
 }
 
 #[test]
-fn a_wrong_clock_expires_a_job_only_if_it_stays_wrong() {
-    for (seconds, state) in [(5, JobState::Waiting), (65, JobState::Expired)] {
+fn a_wrong_clock_expires_no_job() {
+    for seconds in [5, 65] {
         let mut cluster = Cluster::new(1);
         let id = cluster.submit(job());
         cluster.unix += 2 * DAY;
         cluster.pass(Duration::from_secs(seconds));
         cluster.unix -= 2 * DAY;
         cluster.pass(HOUR);
-        assert_eq!(cluster.state(0, id), Some(state));
+        assert_eq!(cluster.state(0, id), Some(JobState::Waiting));
+    }
+}
+
+#[test]
+fn the_ttl_stands_still_while_the_node_sleeps_or_is_stopped() {
+    for is_stopped in [false, true] {
+        let mut cluster = Cluster::new(1);
+        let id = cluster.submit(job());
+        for outage in [HOUR, 3 * DAY, 3 * DAY] {
+            cluster.pass(7 * HOUR);
+            cluster.now += outage;
+            cluster.unix += outage;
+            let node = &mut cluster.nodes[0];
+            match is_stopped {
+                true => {
+                    node.scheduler =
+                        Scheduler::new(&node.store, JobsConfig::default(), HOLD, cluster.now)
+                }
+                false => node.inputs.push(Input::Resumed(outage)),
+            }
+        }
+        for (time, state) in [(5 * HOUR / 2, JobState::Waiting), (HOUR, JobState::Expired)] {
+            cluster.pass(time);
+            assert_eq!(cluster.state(0, id), Some(state));
+        }
     }
 }
 

@@ -233,3 +233,103 @@ fn a_new_holder_of_a_schedule_gets_its_last_run() {
     assert_eq!(cluster.status(2, SCHEDULE).unwrap().owner.node, name(2));
     assert_eq!(cluster.state(2, run), Some(JobState::Done));
 }
+
+#[test]
+fn a_paused_schedule_outlasts_retention_and_eviction() {
+    let mut cluster = Cluster::new(2);
+    cluster.nodes[0].scheduler.config.count_max = 1_usize.try_into().unwrap();
+    cluster.receipt(0, hourly(""), Some(SCHEDULE));
+    cluster.change(0, SCHEDULE, JobAction::Cancel);
+    let mut refusal = cluster.begin_submission(0, job(), None, false);
+    cluster.pass(400 * DAY);
+    assert!(matches!(refusal.try_recv(), Ok(Err(JobError::Full { .. }))));
+    for node in 0..2 {
+        assert_eq!(cluster.state(node, SCHEDULE), Some(JobState::Cancelled));
+    }
+}
+
+#[test]
+fn a_schedule_counts_skipped_and_failed_runs_on_all_holders() {
+    let mut cluster = Cluster::new(2);
+    cluster.add_worker(0, 8);
+    cluster.receipt(0, hourly(""), Some(SCHEDULE));
+    let failure = || Outcome::Rejected("no".into());
+    for (hours, outcome, expected) in [
+        (3, failure(), (JobState::Failed, 1, Some("no"))),
+        (1, failure(), (JobState::Failed, 2, Some("no"))),
+        (1, done(), (JobState::Done, 0, None)),
+    ] {
+        (0..hours).for_each(|_| cluster.pass(HOUR + MINUTE));
+        cluster.answer(0, outcome);
+        let copy = cluster.nodes[1]
+            .store
+            .tables()
+            .unwrap()
+            .indexed_row(SCHEDULE)
+            .unwrap()
+            .record;
+        let history = copy.history();
+        let error = copy.status.error.as_deref();
+        assert_eq!(
+            (
+                history.last_outcome.unwrap(),
+                history.failed_in_a_row,
+                error
+            ),
+            expected
+        );
+        assert_eq!(history.skipped, 2);
+    }
+    let stats = &cluster.nodes[0].stats;
+    assert_eq!(
+        (stats.runs_skipped, stats.runs_ended.of(JobState::Failed)),
+        (2, 2)
+    );
+}
+
+#[test]
+fn the_run_of_a_deleted_schedule_is_not_retried() {
+    for outcome in [Outcome::Failed("no".into()), Outcome::Postponed(MINUTE)] {
+        for is_running in [false, true] {
+            let mut cluster = Cluster::new(2);
+            cluster.add_worker(0, 8);
+            cluster.receipt(0, hourly(""), Some(SCHEDULE));
+            cluster.pass(HOUR + MINUTE);
+            if is_running {
+                cluster.change(1, SCHEDULE, JobAction::Delete);
+            }
+            cluster.answer(0, outcome.clone());
+            cluster.change(1, SCHEDULE, JobAction::Delete);
+            cluster.pass(HOUR);
+            assert!(cluster.offers.is_empty());
+        }
+    }
+}
+
+#[test]
+fn a_delayed_job_is_not_ready_until_it_is_run_now() {
+    let mut cluster = Cluster::new(1);
+    let id = cluster.submit(NewJob {
+        due: Some(Due::After(DAY)),
+        ..job()
+    });
+    assert_eq!(cluster.nodes[0].stats.ready, 0);
+    let run_now = Query::Change(id, JobAction::Retry, Some(JobState::Waiting));
+    cluster.tell(0, JobMessage::Query(1, run_now));
+    assert_eq!(cluster.nodes[0].stats.ready, 1);
+}
+
+#[test]
+fn a_schedule_in_an_unknown_zone_fails_with_that_cause() {
+    let mut job = hourly("");
+    let mut headers = Headers::from_block(job.task.headers);
+    headers.set("Tidings-Schedule-Times", "0 9 * * * in Mars/Gale");
+    job.task.headers = headers.as_block().clone();
+    let mut cluster = Cluster::new(1);
+    cluster.receipt(0, job, Some(SCHEDULE));
+    let error = cluster.status(0, SCHEDULE).unwrap().error.unwrap();
+    assert!(
+        error.contains("n0, Mars/Gale is not a time zone"),
+        "{error}"
+    );
+}

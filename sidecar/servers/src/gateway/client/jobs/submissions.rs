@@ -8,13 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tidings::jobs::{JobError, JobReceipt, SubmitOptions};
+use tidings::jobs::{JobError, SubmitOptions};
 use tidings::{Headers, Message, Session, Topic};
 use tokio::time::{Sleep, sleep};
 
 use super::answer::{Answer, Recipient};
-use crate::api::JobReceiptAnswer;
+use crate::api::JobConfirmation;
 use crate::common::job_options;
+use crate::common::job_receipt;
 use crate::common::job_times::JobTimes;
 
 /// A job as a client has sent it.
@@ -34,7 +35,7 @@ pub(crate) struct Submissions {
 }
 
 struct Unconfirmed {
-    receipt: BoxFuture<'static, Result<JobReceipt, JobError>>,
+    receipt: BoxFuture<'static, Result<JobConfirmation, JobError>>,
     recipient: Recipient,
     bytes: usize,
 }
@@ -71,15 +72,13 @@ impl Submissions {
         recipient: Recipient,
         session: &Session,
     ) -> Option<Answer> {
-        let mut receipt = session
-            .submit_with(job.message.clone(), &job.options)
-            .boxed();
+        let mut receipt = job_receipt::submit(session, job.message.clone(), &job.options).boxed();
         match (&mut receipt).now_or_never() {
             // The submissions of other clients have filled the node's queue.
             Some(Err(JobError::Busy)) => {
                 self.postponed = Some((job, recipient, Box::pin(sleep(BUSY_PAUSE))));
             }
-            Some(outcome) => return Some(recipient.answer(outcome.map(JobReceiptAnswer::from))),
+            Some(outcome) => return Some(recipient.answer(outcome)),
             None => {
                 let bytes = job.message.size_bytes() + job.message.topic.as_str().len();
                 self.bytes += bytes;
@@ -117,7 +116,7 @@ impl Submissions {
         if self.unconfirmed.is_empty() {
             self.unconfirmed.shrink_to(COUNT_MAX / 64);
         }
-        Poll::Ready(oldest.recipient.answer(outcome.map(JobReceiptAnswer::from)))
+        Poll::Ready(oldest.recipient.answer(outcome))
     }
 }
 

@@ -1,8 +1,8 @@
-// The selected job, with the buttons that cancel, retry and delete it.
+// The selected job, with the buttons that run, cancel, retry and delete it.
 
 import { address, get, post } from "../api.js";
 import { byId, element, resize, setText } from "../dom.js";
-import { count, cut, dateAndTime, JOB_ACTIONS, JOB_STATES, scheduleText } from "../format.js";
+import { count, cut, dateAndTime, JOB_ACTIONS, JOB_STATES, runsText, scheduleText } from "../format.js";
 
 /** The page shows the beginning of a longer payload or result. */
 const TEXT_MAX = 20_000;
@@ -18,7 +18,7 @@ export class JobDetail {
   /** Calls `onChange(isDeleted)` when the node has answered a change. */
   constructor(onChange) {
     this.#onChange = onChange;
-    for (const action of Object.keys(JOB_ACTIONS)) byId(`${action}-job`).addEventListener("click", () => this.#change(action));
+    for (const action of ["run", ...Object.keys(JOB_ACTIONS)]) byId(`${action}-job`).addEventListener("click", () => this.#change(action));
   }
 
   open(id) {
@@ -44,6 +44,7 @@ export class JobDetail {
     const problem = this.#refusal || this.#problem;
     setText(byId("job-refusal"), problem && `✕ ${problem}`);
     for (const [action, { states }] of Object.entries(JOB_ACTIONS)) byId(`${action}-job`).hidden = !states.includes(job?.state);
+    byId("run-job").hidden = !(job?.due_ms || (job?.schedule && job.state === "cancelled"));
     const facts = job ? factsOf(job).filter(([, value]) => value) : [];
     const list = byId("job-facts");
     resize(list, facts.length, () => element("div", "", element("dt", "muted"), element("dd")));
@@ -74,6 +75,8 @@ function factsOf(job) {
     ["State", `${JOB_STATES[job.state].sign} ${job.state} since ${dateAndTime(job.changed_ms)}`],
     ["Schedule", job.schedule && scheduleText(job.schedule)],
     [job.schedule ? "Next run" : "Due", job.due_ms && dateAndTime(job.due_ms)],
+    ["Runs", job.runs && runsText(job.runs)],
+    ["Warning", job.runs?.warnings.join("\n")],
     ["Run of", job.run_of],
     ["Attempt", job.attempt > 0 && count(job.attempt)],
     ["Worker", job.worker_node && words(job.worker, `on ${job.worker_node}`)],

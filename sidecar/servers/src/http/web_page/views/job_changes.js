@@ -2,7 +2,7 @@
 
 import { address, post } from "../api.js";
 import { byId, setText } from "../dom.js";
-import { count, JOB_ACTIONS, plural } from "../format.js";
+import { count, cut, JOB_ACTIONS, plural } from "../format.js";
 
 export class JobChanges {
   #filter = {};
@@ -19,12 +19,14 @@ export class JobChanges {
   open(topic, state) {
     this.#filter = { topic: topic || ">", state };
     for (const [action, { states }] of Object.entries(JOB_ACTIONS)) byId(`${action}-jobs`).hidden = !states.includes(state);
+    byId("keep-schedules").parentElement.hidden = !["waiting", "cancelled", "failed"].includes(state);
     if (!this.#isBusy) say("");
   }
 
   async #run(action) {
     this.#setBusy(true);
-    say(await confirmAndChange(action, this.#filter).catch(({ message }) => `✕ ${message}`));
+    const filter = { ...this.#filter, keep_schedules: byId("keep-schedules").checked };
+    say(await confirmAndChange(action, filter).catch(({ message }) => `✕ ${message}`));
     this.#setBusy(false);
     this.#onChange();
   }
@@ -37,6 +39,11 @@ export class JobChanges {
 
 const say = (text) => setText(byId("job-changes"), text);
 
+function schedules({ schedule_count, schedules = [] }) {
+  const names = cut(schedules.map(({ name, topic }) => `${name} on ${topic}`).join(", "), 500);
+  return schedule_count ? ` That includes ${plural(schedule_count, "schedule")}: ${names}.` : "";
+}
+
 /** Returns the outcome in words. */
 async function confirmAndChange(action, filter) {
   const { verb, past } = JOB_ACTIONS[action];
@@ -44,11 +51,11 @@ async function confirmAndChange(action, filter) {
   say("Counting …");
   let changes = await post(address(["jobs", action], { ...filter, dry_run: true }));
   if (changes.count > 0) {
-    if (!confirm(`${verb} ${jobs(changes)}?`)) return "";
+    if (!confirm(`${verb} ${jobs(changes)}?${schedules(changes)}`)) return "";
     say(`Changing ${jobs(changes)} … This goes on if you leave the page.`);
     changes = await post(address(["jobs", action], filter));
   }
   const skipped = changes.skipped > 0 ? ` Skipped ${count(changes.skipped)}: not permitted, changed meanwhile or unreachable.` : "";
   const silent = changes.unanswered.length > 0 ? ` No answer from ${changes.unanswered.join(", ")}.` : "";
-  return `${past} ${jobs(changes)}.${skipped}${silent}`;
+  return `${past} ${jobs(changes)}.${schedules(changes)}${skipped}${silent}`;
 }

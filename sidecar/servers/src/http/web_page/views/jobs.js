@@ -4,7 +4,7 @@
 
 import { address, get } from "../api.js";
 import { byId, element, fillTable, place, setText } from "../dom.js";
-import { count, cut, duration, JOB_STATES, plural, scheduleText } from "../format.js";
+import { count, cut, duration, JOB_STATES, plural, runsText, scheduleText } from "../format.js";
 import { JobDetail } from "./job.js";
 import { JobChanges } from "./job_changes.js";
 
@@ -93,7 +93,8 @@ export class JobsView {
     const cells = (job) => {
       const { sign, className } = JOB_STATES[job.state];
       const due = job.due_ms && `due in ${duration(Math.max(0, job.due_ms - now))}`;
-      const note = [job.schedule && scheduleText(job.schedule), job.progress ?? job.last_error, due].filter(Boolean).join(", ");
+      const schedule = [job.schedule && scheduleText(job.schedule), job.runs && runsText(job.runs)];
+      const note = [...schedule, job.progress ?? job.last_error, due].filter(Boolean).join(", ");
       // Ids begin with the order of submission, so their ends differ most. Those of schedules end in zeros.
       const shortId = job.schedule ? `${job.id.slice(0, 8)}…` : `…${job.id.slice(-8)}`;
       return [
