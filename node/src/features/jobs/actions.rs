@@ -59,6 +59,12 @@ impl Router {
             }) => Err(JobError::Invalid(
                 "the node that owns this job is too old to run it early; upgrade that node",
             )),
+            Err(JobError::State {
+                state: JobState::Failed,
+                ..
+            }) if id.is_schedule() && job.state != JobState::Failed => Err(JobError::Invalid(
+                "the submitter of this schedule may no longer publish on its topic",
+            )),
             changed => changed,
         }
     }

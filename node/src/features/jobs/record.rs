@@ -13,7 +13,7 @@ use super::id::JobId;
 use super::info::{JobInfo, JobState, ScheduleHistory};
 use super::options::JobOptions;
 use super::placement::goals::Placement;
-use super::schedule::{START_HEADER, Schedule};
+use super::schedule::{START_HEADER, Schedule, TIMES_HEADER};
 use super::status::{HOLDERS_MAX, Status};
 use crate::core::message::Message;
 use crate::core::message::headers::Headers;
@@ -185,6 +185,12 @@ impl Record {
         Placement::of(&self.status, self.spec.copies)
     }
 
+    /// Returns when the TTL of a job begins. For a delayed job or a schedule, that is the time at which it was
+    /// last due, also after a cancellation.
+    pub(super) fn ready_ms(&self) -> u64 {
+        self.status.expires_ms.saturating_sub(self.spec.ttl_ms)
+    }
+
     /// Returns the schedule that has created this job. Only a run has its place in the queue at the end of its id.
     pub(super) fn run_of(&self) -> Option<JobId> {
         let is_run = !self.id.is_schedule() && self.status.order == self.id.run_ms() * 1_000;
@@ -274,13 +280,17 @@ impl Task {
         headers.get(START_HEADER).map(Into::into)
     }
 
-    /// Whether two declarations have the same message. Each may belong to another trace.
+    /// Whether two declarations have the same message, apart from their times and their traces.
     pub(super) fn has_message_of(&self, other: &Self) -> bool {
         let headers = [self, other].map(|task| {
             let headers = Headers::from_block(task.headers.clone());
-            headers
-                .without(TRACEPARENT_HEADER)
-                .without(TRACESTATE_HEADER)
+            let ignored = [
+                START_HEADER,
+                TIMES_HEADER,
+                TRACEPARENT_HEADER,
+                TRACESTATE_HEADER,
+            ];
+            ignored.into_iter().fold(headers, Headers::without)
         });
         let [ours, theirs] = headers
             .each_ref()

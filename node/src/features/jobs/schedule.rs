@@ -145,6 +145,15 @@ impl Schedule {
         self.expression().map(cron::warnings).unwrap_or_default()
     }
 
+    /// Many machines call their zone `Etc/UTC`, where other interfaces say `UTC`.
+    pub(super) fn has_times_of(&self, other: &Self) -> bool {
+        let [ours, theirs] = [self, other].map(|schedule| {
+            let zone = schedule.zone().map(|zone| zone.trim_start_matches("Etc/"));
+            (schedule.interval(), schedule.expression(), zone)
+        });
+        ours == theirs
+    }
+
     /// Checks that this node understands a schedule which another node has accepted.
     pub(super) fn check(&self) -> Result<(), ScheduleError> {
         match &self.times {
@@ -230,7 +239,7 @@ fn next_by_cron(
 
 pub(super) const START_HEADER: &str = "Tidings-Schedule-Start";
 const NAME_HEADER: &str = "Tidings-Schedule";
-const TIMES_HEADER: &str = "Tidings-Schedule-Times";
+pub(super) const TIMES_HEADER: &str = "Tidings-Schedule-Times";
 /// A start that means "now" has passed by the time that it reaches the store.
 const NOW_MS: u64 = 5_000;
 const NAME_BYTES_MAX: usize = 128;
@@ -314,6 +323,7 @@ mod tests {
         for (typed, advice) in [
             ("0 30 9 * * MON", "write `30 9 * * MON`"),
             ("*/10 * * * * *", "`every`"),
+            ("0 9 * * * 2030", "write `0 9 * * *`"),
             ("30 9 * * ? *", "write `30 9 * * ?`"),
         ] {
             let refusal = Schedule::cron("s", typed, "UTC").unwrap_err().to_string();
@@ -327,6 +337,8 @@ mod tests {
             ("*/90 * * * *", 1),
             ("*/45 */36 * * *", 2),
             ("0 9 13 * FRI", 1),
+            ("0 9-5 * * *", 1),
+            ("0 22-6 1-7 * +FRI-MON", 0),
             ("*/15 9-17/5 ? */3 MON", 0),
             ("@daily", 0),
         ] {

@@ -197,7 +197,7 @@ impl Parts {
             }
             Input::Submit(submission) => self.intake.add(ledger, *submission)?,
             Input::Resumed(pause) => {
-                self.intake.resume(ledger);
+                self.intake.resume(ledger, pause);
                 self.retention.resume();
                 // Others may have taken over this node's jobs.
                 if pause > ledger.peers.hold {
@@ -280,6 +280,7 @@ impl Parts {
         let is_current = !self.replicator.is_catching_up(ledger);
         if is_current {
             self.delays.advance(ledger, limits)?;
+            self.answers.end_checks(ledger, limits, &self.dispatch)?;
         }
         self.retention.advance(ledger, limits, is_current)?;
         self.spread(ledger)?;
@@ -288,7 +289,12 @@ impl Parts {
         }
         if ledger.moment.phase != Phase::Staying {
             let hand_over = self.hand_over.get_or_insert_with(|| HandOver::new(ledger));
-            hand_over.advance(ledger, &mut self.replicator, &mut self.dispatch)?;
+            hand_over.advance(
+                ledger,
+                &mut self.replicator,
+                &mut self.dispatch,
+                &self.retention,
+            )?;
             self.spread(ledger)?;
         }
         let mut offers = self.dispatch.begin_offers();

@@ -48,6 +48,8 @@ pub(super) struct Store {
     /// The most bytes that the jobs have had since the store last considered a compaction.
     peak_bytes: u64,
     tidied_at: Option<Instant>,
+    /// Whether the disk was full at that time.
+    was_full: bool,
     pub(super) summary: Summary,
     recent: Recent,
     pub(super) is_on_disk: bool,
@@ -102,6 +104,7 @@ impl Store {
             space,
             peak_bytes: 0,
             tidied_at: None,
+            was_full: false,
             summary,
             recent: Recent::default(),
             is_on_disk,
@@ -168,16 +171,18 @@ impl Store {
         }
         self.tidied_at = Some(now);
         self.space.lock().refill()?;
-        if is_first || has_shrunk {
+        let is_full = self.space.lock().is_full;
+        let has_filled = !std::mem::replace(&mut self.was_full, is_full) && is_full;
+        if is_first || has_shrunk || has_filled {
             self.peak_bytes = self.summary.all.bytes;
-            self.compact_if_sparse(has_shrunk)?;
+            self.compact_if_sparse(is_first)?;
         }
         Ok(())
     }
 
     /// Lets redb shorten its file once all pages fit into the first half. redb doubles the file only when it
     /// is full, so that half is allocated, and the compaction also works on a full disk.
-    fn compact_if_sparse(&mut self, has_shrunk: bool) -> Result<()> {
+    fn compact_if_sparse(&mut self, is_opening: bool) -> Result<()> {
         let Space {
             file_bytes,
             is_full,
@@ -200,7 +205,7 @@ impl Store {
         let used = stats.allocated_pages() * BLOCK_BYTES;
         // Release 0.4 left holes anywhere in the file. A compaction that fails for them must not be
         // repeated at each opening.
-        if is_worthwhile(used) && (self.space.lock().secure(used)? >= used || has_shrunk) {
+        if is_worthwhile(used) && (self.space.lock().secure(used)? >= used || !is_opening) {
             self.commit_and(|database| {
                 Ok(database.compact(CompactionMode::Balanced).map(drop)?)
             })?;

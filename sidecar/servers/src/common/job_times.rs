@@ -99,6 +99,19 @@ impl JobTimes {
             "the job has no time: give `after`, `at`, `every` or `cron`"
         );
         let zone = self.zone.as_deref().unwrap_or("UTC");
+        options.schedule = match (&self.name, self.every, &self.cron) {
+            (None, None, None) => None,
+            (None, ..) => bail!("a recurring job needs a `name`"),
+            (Some(name), Some(interval), None) => Some(Schedule::every(name, interval.get())?),
+            (Some(name), None, Some(expression)) => Some(Schedule::cron(name, expression, zone)?),
+            (Some(_), ..) => bail!("a job with a `name` recurs, so give either `every` or `cron`"),
+        };
+        // A cron expression may name a zone of its own.
+        let zone = options
+            .schedule
+            .as_ref()
+            .and_then(Schedule::zone)
+            .unwrap_or(zone);
         options.due = match (self.after, &self.at) {
             (Some(_), Some(_)) => bail!("give either `after` or `at`, not both"),
             (Some(delay), None) => Some(Due::After(delay.get())),
@@ -112,13 +125,6 @@ impl JobTimes {
                 Some(Due::At(time.as_duration().try_into().unwrap_or_default()))
             }
             (None, None) => None,
-        };
-        options.schedule = match (&self.name, self.every, &self.cron) {
-            (None, None, None) => None,
-            (None, ..) => bail!("a recurring job needs a `name`"),
-            (Some(name), Some(interval), None) => Some(Schedule::every(name, interval.get())?),
-            (Some(name), None, Some(expression)) => Some(Schedule::cron(name, expression, zone)?),
-            (Some(_), ..) => bail!("a job with a `name` recurs, so give either `every` or `cron`"),
         };
         Ok(())
     }

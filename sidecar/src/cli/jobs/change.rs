@@ -91,7 +91,13 @@ pub(super) async fn change(action: JobAction, args: ChangeArgs) -> anyhow::Resul
 }
 
 pub(super) async fn run_now(args: JobArgs) -> anyhow::Result<()> {
-    args.print("run", |job| format!("{}\n", job.id)).await
+    args.print("run", |job| {
+        if job.state == JobState::Running {
+            output::write_stderr("nothing new has started, because this job is still running");
+        }
+        format!("{}\n", job.id)
+    })
+    .await
 }
 
 /// Counts the jobs, and names the schedules among them.

@@ -4,6 +4,7 @@ use anyhow::Context;
 use clap::{ArgGroup, Args};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use tidings::jobs::Schedule;
 use tidings_servers::due_time::{self, Delay, Interval};
 
 use crate::cli::output;
@@ -79,6 +80,7 @@ impl TimeArgs {
     fn start_text(&self) -> Option<String> {
         let text = self.at.as_ref().filter(|_| self.is_schedule())?;
         let zone = self.zone_name().unwrap_or_else(|_| "local time".into());
+        let zone = zone.trim_start_matches("Etc/");
         Some(format!("{} in {zone}", text.trim().escape_debug()))
     }
 
@@ -94,6 +96,14 @@ impl TimeArgs {
     }
 
     fn zone(&self) -> anyhow::Result<TimeZone> {
+        // Without a default zone, only an expression that names its own is valid.
+        let schedule = self
+            .cron
+            .as_ref()
+            .and_then(|cron| Schedule::cron("any", cron, "").ok());
+        if let Some(name) = schedule.as_ref().and_then(Schedule::zone) {
+            return Ok(due_time::zone(name)?);
+        }
         match self.zone.clone().map_or_else(TimeZone::try_system, Ok) {
             // Many containers have no time zone at all.
             Err(_) if std::env::var_os("TZ").is_none() => Ok(TimeZone::UTC),

@@ -24,15 +24,21 @@ pub(super) fn standardise(words: &[&str]) -> Result<String, String> {
             Ok(fields.collect::<Vec<_>>().join(" "))
         }
         // Schedulers disagree on whether the sixth field is the second or the year.
-        [_, _, "?", _, _, _] | [_, _, _, _, "?", _] => Err(format!(
-            "it has a field for the year; write `{}`, where Sunday is 0",
-            words[..5].join(" ")
-        )),
-        [_, _, _, _, _, _] | [_, _, _, _, _, _, _] => Err(format!(
-            "it has {} fields; if the first is the second, write `{}`, or give an interval of seconds as `every`",
-            words.len(),
-            words[1..6].join(" ")
-        )),
+        [_, _, _, _, _, _, ..] => {
+            let after_first = words[1..6].join(" ");
+            let has_seconds = words[2] != "?"
+                && words[4] != "?"
+                && parse(&after_first, FixedTimeRule::All).is_ok();
+            Err(match has_seconds {
+                true => format!(
+                    "it seems to begin with the second; write `{after_first}`, where Sunday is 0, or give an interval of seconds as `every`"
+                ),
+                false => format!(
+                    "it has more than five fields; write `{}`, where Sunday is 0",
+                    words[..5].join(" ")
+                ),
+            })
+        }
         _ => Ok(expression),
     }
 }
@@ -70,6 +76,9 @@ pub(super) fn warnings(expression: &str) -> Vec<String> {
             ));
         }
     }
+    if hour.contains("12,13") && hour.contains("23,0") {
+        warnings.push("the hours go on past midnight; for nine to five, write `9-17`".into());
+    }
     let is_set = |word| !["*", "?"].contains(&word);
     if is_set(day) && is_set(weekday) && !weekday.starts_with('+') {
         warnings.push(format!(
@@ -103,6 +112,9 @@ struct Field(Range<usize>, &'static str);
 impl Field {
     /// Lists the values of a range that wraps around, such as `22-6`.
     fn spell_out(&self, item: &str) -> Option<String> {
+        if let Some(required) = item.strip_prefix('+') {
+            return Some(format!("+{}", self.spell_out(required)?));
+        }
         let (range, step) = item.split_once('/').unwrap_or((item, "1"));
         let step = step.parse().ok().filter(|step| *step > 0)?;
         let (first, last) = range.split_once('-')?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidings_identity::NodeId;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::dispatch::Dispatch;
@@ -31,6 +32,16 @@ pub(super) struct Answers {
     waiters: BTreeMap<JobId, Vec<(Asker, Query)>>,
     /// When to answer the waiters of a job although it has not ended.
     deadlines: VecDeque<(Instant, JobId)>,
+    /// Up to [`CHECKS_MAX`]. Further requests fail.
+    checks: Vec<Check>,
+}
+
+/// A request to run a schedule now. The run has the schedule's sender, so it waits for the guard too.
+struct Check {
+    asker: Asker,
+    id: JobId,
+    until: Instant,
+    verdict: oneshot::Receiver<bool>,
 }
 
 impl Answers {
@@ -65,7 +76,21 @@ impl Answers {
             Query::Retry(id) => change(ledger, dispatch, id, JobAction::Retry, None)
                 .and_then(|answer| with_content(ledger, answer))?,
             Query::Change(id, JobAction::Retry, Some(JobState::Waiting)) => {
-                run_now(ledger, limits, dispatch, id)?
+                match ledger.moment.guard.as_ref().zip(ledger.tables.row(id)?) {
+                    Some(_) if self.checks.len() >= CHECKS_MAX => Answer::Failing,
+                    Some((guard, row)) if id.is_schedule() => {
+                        let verdict = guard.ask(schedules::next_run(ledger, &row.record)?);
+                        let until = ledger.moment.now + QUERY_WAIT;
+                        self.checks.push(Check {
+                            asker,
+                            id,
+                            until,
+                            verdict,
+                        });
+                        return Ok(());
+                    }
+                    _ => run_now(ledger, limits, dispatch, id)?,
+                }
             }
             Query::Change(id, action, state) => change(ledger, dispatch, id, action, state)?,
             Query::Replace(id, mut job) => {
@@ -123,6 +148,30 @@ impl Answers {
         }
         if waiters.is_empty() {
             self.waiters.remove(&record.id);
+        }
+        Ok(())
+    }
+
+    /// Starts the runs that the guard has allowed, unless their askers may have given up.
+    pub(super) fn end_checks(
+        &mut self,
+        ledger: &mut Ledger<'_>,
+        limits: &Limits,
+        dispatch: &Dispatch,
+    ) -> Result<()> {
+        for mut check in self
+            .checks
+            .extract_if(.., |check| !check.verdict.is_empty())
+        {
+            let answer = match check.verdict.try_recv() {
+                Ok(true) if ledger.moment.now < check.until => {
+                    run_now(ledger, limits, dispatch, check.id)?
+                }
+                Ok(false) => Answer::Unchanged(JobState::Failed),
+                _ => Answer::Failing,
+            };
+            let (node, number) = check.asker;
+            ledger.send(&node, JobMessage::Answer(number, answer));
         }
         Ok(())
     }
@@ -203,12 +252,14 @@ fn change(
 }
 
 fn retry(ledger: &Ledger<'_>, record: &mut Record) -> Result<()> {
+    let due_ms = record.ready_ms();
     if record.id.is_schedule() {
+        let last_due = Due::At(Duration::from_millis(due_ms));
         schedules::start(
             ledger.time,
             record,
             schedules::read(ledger, record.id)?,
-            None,
+            Some(last_due),
         );
         return Ok(());
     }
@@ -217,7 +268,6 @@ fn retry(ledger: &Ledger<'_>, record: &mut Record) -> Result<()> {
     status.failures = 0;
     status.losses = 0;
     // A delayed job that was cancelled before its time keeps that time, at which its TTL was to begin.
-    let due_ms = status.expires_ms.saturating_sub(record.spec.ttl_ms);
     let due = (status.attempt == 0 && due_ms > status.changed_ms)
         .then(|| Due::At(Duration::from_millis(due_ms)));
     ledger.time.requeue(record, due);
@@ -318,4 +368,5 @@ fn keeps_waiting(query: &Query, record: &Record) -> bool {
     }
 }
 
+const CHECKS_MAX: usize = 1_024;
 const WAITERS_MAX: usize = 1_000_000;

@@ -171,6 +171,8 @@ impl Dispatch {
         };
         let mut new = old.clone();
         let status = &mut new.record.status;
+        // The worker may decline the job.
+        status.expires_ms = retention.expires_ms(&old.record);
         ledger.time.enter(status, JobState::Running);
         status.attempt = status.attempt.saturating_add(1);
         status.worker = Some(WorkerName {

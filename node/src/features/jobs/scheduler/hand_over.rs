@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::dispatch::Dispatch;
 use super::ledger::{Change, Ledger};
 use super::replication::Replicator;
+use super::retention::Retention;
 use super::step::BATCH_MAX;
 use crate::features::jobs::placement::Event;
 use crate::features::jobs::placement::goals::{Goal, Placement, Stores};
@@ -95,6 +96,7 @@ impl HandOver {
         ledger: &mut Ledger<'_>,
         replicator: &mut Replicator,
         dispatch: &mut Dispatch,
+        retention: &Retention,
     ) -> Result<()> {
         let stores = Stores {
             mine: ledger.me.store,
@@ -168,6 +170,7 @@ impl HandOver {
         };
         for row in pass.sweep.next(&mut ledger.tables, BATCH_MAX)? {
             if self.stores.misses(pass.goal, &row.record.placement()) {
+                let row = retention.credit_outages(ledger, row)?;
                 ledger.reconcile(row, Event::HandOver(pass.goal))?;
             }
         }

@@ -3,6 +3,7 @@
 mod key_search;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use tidings_identity::NodeId;
 use tokio::time::Instant;
@@ -53,8 +54,8 @@ impl Intake {
         self.searches.ask(ledger, node);
     }
 
-    pub(super) fn resume(&mut self, ledger: &mut Ledger<'_>) {
-        self.searches.resume(ledger);
+    pub(super) fn resume(&mut self, ledger: &mut Ledger<'_>, pause: Duration) {
+        self.searches.resume(ledger, pause);
     }
 
     pub(super) fn disconnect(&mut self, node: &NodeId, has_left: bool) {

@@ -118,6 +118,14 @@ impl Peers {
         peers.filter_map(|(node, peer)| peer.disconnected.is_none().then_some(node))
     }
 
+    /// Returns the connected peers, and those that have become unreachable since this time.
+    pub(super) fn connected_since(&self, since: Option<Instant>) -> impl Iterator<Item = &NodeId> {
+        self.by_name.iter().filter_map(move |(node, peer)| {
+            let may_return = !peer.is_leaving && peer.disconnected >= since;
+            (peer.disconnected.is_none() || may_return).then_some(node)
+        })
+    }
+
     pub(super) fn has_greeted(&self, node: &NodeId) -> bool {
         self.by_name.get(node).is_some_and(|peer| peer.has_greeted)
     }

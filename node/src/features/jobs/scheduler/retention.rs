@@ -14,6 +14,7 @@ use self::outages::Outages;
 use super::ledger::Ledger;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::placement::Event;
+use crate::features::jobs::record::Record;
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::summary::Row;
 use crate::features::jobs::store::tables::Timer;
@@ -85,20 +86,36 @@ impl Retention {
         limits.enforce(ledger)
     }
 
-    /// Ends a job whose TTL has passed, unless it has time left because this node was out meanwhile.
+    /// Adds the outages of this node to the TTL of a job, and ends the job unless it has time left.
     pub(super) fn expire(&self, ledger: &mut Ledger<'_>, old: Row) -> Result<()> {
         let mut new = old.clone();
         let status = &mut new.record.status;
-        let ready_ms = status.expires_ms.saturating_sub(old.record.spec.ttl_ms);
-        // Entering the state again marks the outages so far as counted.
-        let lost_ms = self.outages.total_ms_since(ready_ms.max(status.changed_ms));
-        status.expires_ms = status.expires_ms.saturating_add(lost_ms);
+        status.expires_ms = self.expires_ms(&old.record);
         let state = match status.expires_ms > ledger.time.earliest_ms {
             true => JobState::Waiting,
             false => JobState::Expired,
         };
         ledger.time.enter(status, state);
         ledger.decide(Some(old), new)
+    }
+
+    /// Returns when a waiting job expires, given the outages since its state last changed.
+    pub(super) fn expires_ms(&self, record: &Record) -> u64 {
+        let since_ms = record.ready_ms().max(record.status.changed_ms);
+        record
+            .status
+            .expires_ms
+            .saturating_add(self.outages.total_ms_since(since_ms))
+    }
+
+    /// Writes the outages into a job that is about to get another owner, which does not know them.
+    pub(super) fn credit_outages(&self, ledger: &mut Ledger<'_>, row: Row) -> Result<Row> {
+        if !row.is_queued() || self.expires_ms(&row.record) == row.record.status.expires_ms {
+            return Ok(row);
+        }
+        let id = row.record.id;
+        self.expire(ledger, row)?;
+        ledger.tables.indexed_row(id)
     }
 
     fn log_expiries(&mut self, ledger: &Ledger<'_>) {

@@ -164,14 +164,16 @@ pub(super) fn follow(ledger: &mut Ledger<'_>, change: &Change) -> Result<()> {
 /// Gives the last run of a deleted schedule no further attempt. A worker may finish the present attempt,
 /// because that worker may be the one that has deleted the schedule.
 fn end_last(ledger: &mut Ledger<'_>, schedule: JobId) -> Result<()> {
-    let Some(old) = ledger.tables.last_run(schedule)?.filter(|run| run.is_owned) else {
+    let run = ledger.tables.last_run(schedule)?;
+    let Some(old) = run.filter(|run| !ledger.peers.is_present(&run.record.status.owner)) else {
         return Ok(());
     };
     let mut new = old.clone();
     let status = &mut new.record.status;
     match status.state {
-        JobState::Waiting => ledger.time.enter(status, JobState::Cancelled),
-        JobState::Running => status.failures = old.record.spec.attempts,
+        JobState::Running if old.is_owned => status.failures = old.record.spec.attempts,
+        // Only a cancellation outranks the changes of an owner that is away.
+        JobState::Running | JobState::Waiting => ledger.time.enter(status, JobState::Cancelled),
         _ => return Ok(()),
     }
     ledger.decide(Some(old), new)

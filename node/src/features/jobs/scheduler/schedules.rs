@@ -12,6 +12,7 @@ use super::clock::Time;
 use super::ledger::Ledger;
 use super::retention::limits::Limits;
 use super::{runs, twins};
+use crate::features::jobs::config::DAY_MS;
 use crate::features::jobs::guard::ScheduledRun;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
@@ -139,24 +140,34 @@ pub(super) fn replace(
     };
     let state = old.record.status.state;
     let schedule = job.task.schedule();
-    // Release 0.4 does not send the words of a start.
-    let has_new_start = matches!(job.due, Some(Due::At(_)))
-        && (task.start().is_none() || task.start() != job.task.start());
-    let is_same = !has_new_start
+    let both = schedule.as_ref().zip(task.schedule());
+    let has_new_times = both.is_none_or(|(new, old)| !new.has_times_of(&old))
+        || has_new_start(ledger.time, &old.record, &task, &job);
+    let is_same = !has_new_times
         && state != JobState::Failed
         && task.has_message_of(&job.task)
         && old.record.spec.has_options_of(&job.spec);
-    if is_same && !old.is_owned {
+    // A new round could undo a pause that this holder has missed. Only a revoked submitter is worth that.
+    if is_same && !old.is_owned && next_run(ledger, &old.record)?.sender.is_some() {
         return Ok(());
     }
-    let mut new = old.clone();
+    let due_ms = old.record.ready_ms();
+    let mut new = old;
     let record = &mut new.record;
     record.spec = job.spec;
-    if !is_same {
+    record.status.expires_ms = due_ms.saturating_add(record.spec.ttl_ms);
+    if !is_same || !new.is_owned {
         begin_round(ledger.time, &mut record.status);
-        if has_new_start || state.has_ended() || schedule != task.schedule() {
-            start(ledger.time, record, schedule, job.due);
-        }
+    }
+    if has_new_times {
+        start(ledger.time, record, schedule, job.due);
+    } else if !is_same && state.has_ended() {
+        start(
+            ledger.time,
+            record,
+            schedule,
+            Some(Due::At(Duration::from_millis(due_ms))),
+        );
     }
     ledger
         .tables
@@ -166,7 +177,29 @@ pub(super) fn replace(
     {
         runs::create(ledger, limits, &mut new.record, run.run_ms() + 1)?;
     }
-    ledger.decide(Some(old), new)
+    // Making room for that run may have changed the timer of a paused schedule.
+    ledger.decide(ledger.tables.row(new.record.id)?, new)
+}
+
+fn has_new_start(time: Time, stored: &Record, task: &Task, declared: &NewJob) -> bool {
+    let Some(Due::At(start)) = declared.due else {
+        return false;
+    };
+    if let (Some(old), Some(new)) = (task.start(), declared.task.start()) {
+        return old != new;
+    }
+    // Release 0.4 keeps no words. A start is the same if it leads to the same run, or if it is a time of day or
+    // a weekday in the schedule's rhythm.
+    let start_ms = start.as_millis() as u64;
+    let due_ms = stored.ready_ms();
+    task.schedule().is_none_or(|schedule| {
+        let first_ms = |from_ms| schedule.first_ms(from_ms, time.earliest_ms);
+        let is_in_rhythm = |interval: Duration| {
+            (due_ms..time.latest_ms + 7 * DAY_MS).contains(&start_ms)
+                && (start_ms - due_ms).is_multiple_of(interval.as_millis() as u64)
+        };
+        first_ms(start_ms) != first_ms(due_ms) && !schedule.interval().is_some_and(is_in_rhythm)
+    })
 }
 
 /// An owner looks for twins with the first run in each period of this length.

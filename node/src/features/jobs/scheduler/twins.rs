@@ -62,7 +62,9 @@ impl Twins {
     /// Begins to look for the twins that the reconciler has found possible.
     pub(super) fn add_suspects(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
         for (id, source) in std::mem::take(&mut ledger.twin_sources) {
-            if self.suspects.len() < SUSPECTS_MAX
+            // No confirmation clears the suspects of this store itself, so they must leave room for the others.
+            let max = SUSPECTS_MAX / if source == ledger.me { 2 } else { 1 };
+            if self.suspects.len() < max
                 && let Some(row) = ledger.tables.row(id)?
             {
                 self.suspects.insert(id, source);

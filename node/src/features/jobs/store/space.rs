@@ -61,15 +61,15 @@ impl Space {
     /// While the disk is full, returns the bytes that all jobs together may have.
     ///
     /// They may grow by a quarter of the reserve. Past that, retention has to free the excess and another
-    /// quarter, for redb to reuse. If redb takes new space nevertheless, only a compaction helps, so finished
-    /// jobs go until one is possible.
+    /// quarter, for redb to reuse. If the reserve runs low nevertheless, no finished job stays. Otherwise workers
+    /// would soon stop, and never free enough for a compaction.
     pub(super) fn job_bytes_max(&self) -> Option<u64> {
         let reserve = self.reserve.as_ref().filter(|_| self.is_full)?.bytes();
         let quarter = self.whole_reserve_bytes() / 4;
-        Some(match reserve / quarter {
-            0 | 1 => 0,
-            2 => (self.job_bytes + reserve).saturating_sub(4 * quarter),
-            _ => self.job_bytes + reserve - 3 * quarter,
+        Some(match reserve.checked_sub(3 * quarter) {
+            Some(spare) => self.job_bytes + spare,
+            None if reserve < LOW_RESERVE_BYTES => 0,
+            None => (self.job_bytes + reserve).saturating_sub(4 * quarter),
         })
     }
 
@@ -199,5 +199,6 @@ impl StorageBackend for Backend {
 
 /// The size of the reserve for an empty store, and for the largest.
 const RESERVE_BYTES: Range<u64> = 8 << 20..64 << 20;
+const LOW_RESERVE_BYTES: u64 = 9 * OPENING_BYTES / 2;
 /// The last part of the reserve. It lets the store open again after a commit has used up the rest.
 const OPENING_BYTES: u64 = 1 << 20;

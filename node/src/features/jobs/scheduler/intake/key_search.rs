@@ -25,12 +25,14 @@ pub(super) struct KeySearches {
     by_id: BTreeMap<JobId, Search>,
     /// Until when new searches are thorough, because their submissions may have waited through a pause.
     thorough_until: Option<Instant>,
+    paused_at: Option<Instant>,
 }
 
 struct Search {
     /// Whether this node knows the answer without asking.
     is_settled: bool,
-    is_thorough: bool,
+    /// The search is thorough if this is not zero.
+    pauses: u8,
     awaited: BTreeSet<NodeId>,
     /// The awaited nodes whose next answers may be from before a pause.
     outdated: BTreeSet<NodeId>,
@@ -63,7 +65,7 @@ impl KeySearches {
             };
         let mut search = Search {
             is_settled,
-            is_thorough,
+            pauses: is_thorough.into(),
             awaited: BTreeSet::new(),
             outdated: BTreeSet::new(),
             until: ledger.moment.now + PEER_WAIT,
@@ -72,7 +74,7 @@ impl KeySearches {
             submissions: 1,
         };
         if !is_settled {
-            search.ask_all(ledger, id);
+            search.ask_all(ledger, id, self.paused_at);
         }
         self.by_id.insert(id, search);
         Ok(())
@@ -117,18 +119,20 @@ impl KeySearches {
         }
     }
 
-    /// Repeats the searches after a pause. Each is repeated only once, so that it ends on a starved node.
-    pub(super) fn resume(&mut self, ledger: &mut Ledger<'_>) {
-        self.thorough_until = Some(ledger.moment.now + GREETING_WAIT);
+    /// Repeats the searches after a pause.
+    pub(super) fn resume(&mut self, ledger: &mut Ledger<'_>, pause: Duration) {
+        let now = ledger.moment.now;
+        self.thorough_until = Some(now + GREETING_WAIT);
+        self.paused_at = now.checked_sub(pause);
         for (id, search) in self
             .by_id
             .iter_mut()
-            .filter(|(_, search)| !search.is_thorough)
+            .filter(|(_, search)| search.pauses < PAUSES_MAX)
         {
-            search.is_thorough = true;
+            search.pauses += 1;
             search.is_settled = false;
             search.outdated.clone_from(&search.awaited);
-            search.ask_all(ledger, *id);
+            search.ask_all(ledger, *id, self.paused_at);
         }
     }
 
@@ -136,7 +140,7 @@ impl KeySearches {
         for search in self
             .by_id
             .values_mut()
-            .filter(|search| has_left || !search.is_thorough)
+            .filter(|search| has_left || search.pauses == 0)
         {
             search.awaited.remove(node);
         }
@@ -181,15 +185,12 @@ impl KeySearches {
 }
 
 impl Search {
-    fn ask_all(&mut self, ledger: &mut Ledger<'_>, id: JobId) {
+    fn ask_all(&mut self, ledger: &mut Ledger<'_>, id: JobId, paused_at: Option<Instant>) {
         let now = ledger.moment.now;
-        let peers = &ledger.peers;
-        let may_return = |node: &&NodeId| self.is_thorough && peers.is_awaited(node, now);
-        let nodes: Vec<_> = peers
-            .connected()
-            .chain(peers.known().filter(may_return))
-            .cloned()
-            .collect();
+        let nodes: Vec<_> = match self.pauses {
+            0 => ledger.peers.connected().cloned().collect(),
+            _ => ledger.peers.connected_since(paused_at).cloned().collect(),
+        };
         for node in nodes {
             if self.awaited.insert(node.clone()) {
                 ledger.send(&node, Replication::Seek(id));
@@ -236,5 +237,7 @@ pub(super) fn receipt(ledger: &Ledger<'_>, id: JobId, holders: &[Holder]) -> Res
     Ok(receipt)
 }
 
+/// A search must end even on a node that is paused all the time.
+const PAUSES_MAX: u8 = 4;
 /// How long a submission waits for a peer: for its answer about a key, and again for its copy.
 pub(super) const PEER_WAIT: Duration = Duration::from_secs(4);

@@ -36,13 +36,15 @@ impl Outages {
         let expected_ms = std::mem::replace(last_ms, now_ms).saturating_add(awake_ms);
         // A clock that was ahead has been corrected.
         outages.retain(|outage| outage.end <= ledger.time.latest_ms.saturating_add(OUTAGE_MS_MIN));
-        let was_out = now_ms > expected_ms.saturating_add(OUTAGE_MS_MIN)
-            && ledger.tables.summary.open.jobs > 0;
+        if ledger.tables.summary.open.jobs == 0 {
+            return Ok(());
+        }
+        let was_out = now_ms > expected_ms.saturating_add(OUTAGE_MS_MIN);
         if was_out {
             outages.insert(0, expected_ms..now_ms);
             outages.truncate(OUTAGES_MAX);
         }
-        if was_out || now_ms.abs_diff(self.saved_ms) >= SAVE_INTERVAL_MS && ledger.stats.ready > 0 {
+        if was_out || now_ms.abs_diff(self.saved_ms) >= SAVE_INTERVAL_MS {
             self.saved_ms = now_ms;
             ledger.tables.write_uptime(&self.uptime)?;
             ledger.effects.commits = true;

@@ -333,3 +333,53 @@ fn a_schedule_in_an_unknown_zone_fails_with_that_cause() {
         "{error}"
     );
 }
+
+#[test]
+fn a_schedule_keeps_its_start_and_its_rhythm_through_a_pause() {
+    let mut cluster = Cluster::new(1);
+    let start = cluster.unix + DAY;
+    cluster.receipt(
+        0,
+        NewJob {
+            due: Some(Due::At(start)),
+            ..hourly("")
+        },
+        Some(SCHEDULE),
+    );
+    for (pause, due) in [(MINUTE, start), (DAY, start + HOUR)] {
+        cluster.change(0, SCHEDULE, JobAction::Cancel);
+        cluster.pass(pause);
+        cluster.change(0, SCHEDULE, JobAction::Retry);
+        assert_eq!(
+            cluster.status(0, SCHEDULE).unwrap().due_ms(),
+            Some(due.as_millis() as u64)
+        );
+    }
+}
+
+#[test]
+fn a_start_without_words_is_the_same_on_the_next_day() {
+    let mut cluster = Cluster::new(1);
+    let start = cluster.unix + MINUTE;
+    let from = |start| NewJob {
+        due: Some(Due::At(start)),
+        ..hourly("")
+    };
+    cluster.receipt(0, from(start), Some(SCHEDULE));
+    cluster.pass(2 * MINUTE);
+    for (shift, due) in [
+        (DAY, HOUR),
+        (30 * DAY, 30 * DAY),
+        (HOUR, HOUR),
+        (DAY + MINUTE, DAY + MINUTE),
+    ] {
+        cluster.tell(
+            0,
+            JobMessage::Query(1, Query::Replace(SCHEDULE, from(start + shift).into())),
+        );
+        assert_eq!(
+            cluster.status(0, SCHEDULE).unwrap().due_ms(),
+            Some((start + due).as_millis() as u64)
+        );
+    }
+}

@@ -116,3 +116,21 @@ fn overdue_schedule_neither_runs_nor_fails_before_its_node_has_the_policy() {
         );
     }
 }
+
+#[test]
+fn paused_schedule_of_a_removed_identity_cannot_be_run() {
+    let ca = two_nodes();
+    let node = start(&ca, "n1", &rules(&["ann", "bob"]), None);
+    let [ann, bob] = ["ann", "bob"].map(|name| schedule(&node, name));
+    job(&node, "cancel", &ann);
+    stop(node);
+    let node = start(&ca, "n1", &rules(&["bob"]), None);
+    assert_eq!(job(&node, "run", &bob)["run_of"], bob);
+    let refused = tidings(&["job", "run", &ann, "--server", &node.client])
+        .output()
+        .unwrap();
+    assert!(
+        text(&refused.stderr).contains("may no longer publish"),
+        "{refused:?}"
+    );
+}
