@@ -209,11 +209,11 @@ impl Cluster {
             Action::EndHold { on, of } => {
                 self.nodes[on].peers[of].presence = Presence::Gone;
                 self.nodes[on].notice_gone(of);
-                // The owner has stayed away, or the news of its heir takes as long as a hold.
+                // The owner has stayed away, or a message takes as long as a hold.
                 let owner = self.nodes[on]
                     .status()
                     .map(|status| node_of(id(&status.owner)));
-                self.has_had_fault |= owner == Some(of);
+                self.has_had_fault |= owner == Some(of) || self.has_messages();
             }
             Action::Review(on) => self.nodes[on].review(),
             Action::HandOver(on) => self.hand_over(on),
