@@ -47,9 +47,10 @@ pub struct BugWorkspace {
 }
 
 /// The parts of the workspace to copy: everything that the simulator is built from.
-const PARTS: [&str; 8] = [
+const PARTS: [&str; 9] = [
     "Cargo.toml",
     "Cargo.lock",
+    "bounds",
     "identity",
     "membership",
     "transport",
