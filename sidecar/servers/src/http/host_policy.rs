@@ -123,7 +123,7 @@ fn is_link_to_the_page<B>(request: &Request<B>) -> bool {
     request.uri().path() == PAGE_PATH && destination.is_some_and(|to| to == "document")
 }
 
-/// Whether a page of the node's own origin cancels, retries or deletes jobs.
+/// Whether a page of the node's own origin runs, cancels, retries or deletes jobs.
 ///
 /// Browsers omit `Sec-Fetch-Site` over plain HTTP to another machine, so the proof is the header
 /// [`PAGE_HEADER`]. A page of another origin can add it only with the node's permission, which the
@@ -132,7 +132,7 @@ fn is_job_button<B>(request: &Request<B>) -> bool {
     let job_path = request.uri().path().strip_prefix("/v1/jobs/");
     let mut sites = request.headers().get_all("sec-fetch-site").iter();
     let action = job_path.and_then(|path| path.rsplit('/').next());
-    matches!(action, Some("cancel" | "retry" | "delete"))
+    matches!(action, Some("run" | "cancel" | "retry" | "delete"))
         && request.headers().contains_key(PAGE_HEADER)
         && sites.all(|site| site == "same-origin")
 }
