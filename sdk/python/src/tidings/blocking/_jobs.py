@@ -31,6 +31,7 @@ class JobHandle(Wrapper[tidings.JobHandle]):
     info = blocking(tidings.JobHandle.info)
     cancel = blocking(tidings.JobHandle.cancel)
     retry = blocking(tidings.JobHandle.retry)
+    run_now = blocking(tidings.JobHandle.run_now)
     delete = blocking(tidings.JobHandle.delete)
 
 
@@ -41,6 +42,7 @@ class SubmittedJob(JobHandle):
     copies_on_disk: int
     memory_only: bool
     duplicate: bool
+    runs: tidings.ScheduleRuns | None
 
 
 class Job(Wrapper[tidings.Job], tidings.Payload):
