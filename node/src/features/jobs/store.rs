@@ -181,7 +181,7 @@ impl Store {
     }
 
     /// Lets redb shorten its file once all pages fit into the first half. redb doubles the file only when it
-    /// is full, so that half is allocated, and the compaction also works on a full disk.
+    /// is full, so that half is usually allocated, and the compaction then also works on a full disk.
     fn compact_if_sparse(&mut self, is_opening: bool) -> Result<()> {
         let Space {
             file_bytes,
@@ -203,9 +203,16 @@ impl Store {
             .ok_or(StoreError::Damaged)?
             .stats()?;
         let used = stats.allocated_pages() * BLOCK_BYTES;
-        // Release 0.4 left holes anywhere in the file. A compaction that fails for them must not be
-        // repeated at each opening.
-        if is_worthwhile(used) && (self.space.lock().secure(used)? >= used || !is_opening) {
+        let has_space = || match is_opening {
+            // A compaction that fails here would fail again at each opening, so assume the worst.
+            true => self
+                .space
+                .lock()
+                .secure(used)
+                .map(|secured| secured >= used),
+            false => self.space.lock().can_compact(used),
+        };
+        if is_worthwhile(used) && has_space()? {
             self.commit_and(|database| {
                 Ok(database.compact(CompactionMode::Balanced).map(drop)?)
             })?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
 #[cfg(target_os = "linux")]
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use tidings_transport::Task;
 use tokio::task::spawn_blocking;
 
@@ -47,6 +47,12 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     /// matter. By default it writes and syncs them.
     fn allocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
         write_filler(self, offset, bytes)
+    }
+    /// Returns how many bytes before this offset are holes, which take no space until they are written.
+    /// By default it reports none.
+    fn hole_bytes(&self, end: u64) -> io::Result<u64> {
+        let _ = end;
+        Ok(0)
     }
     /// Frees the space of these bytes. A node does not call this method, so there is no need to implement it.
     fn discard(&self, offset: u64, bytes: u64) -> io::Result<()> {
@@ -130,6 +136,22 @@ impl DiskFile for SystemFile {
             Err(error) if !is_full(&error.into()) => write_filler(self, offset, bytes),
             result => Ok(result?),
         }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn hole_bytes(&self, end: u64) -> io::Result<u64> {
+        let mut offset = 0;
+        let mut holes = 0;
+        while offset < end {
+            let hole = seek(&self.file, SeekFrom::Hole(offset))?.min(end);
+            offset = match seek(&self.file, SeekFrom::Data(hole)) {
+                // No data follows this hole.
+                Err(rustix::io::Errno::NXIO) => end,
+                data => data?.min(end),
+            };
+            holes += offset - hole;
+        }
+        Ok(holes)
     }
 }
 

@@ -98,6 +98,17 @@ impl Space {
         Ok(reserve.bytes().saturating_sub(margin) / if self.is_full { 2 } else { 1 })
     }
 
+    /// Whether there is enough space to move so many bytes to the start of the file. Holes there need new
+    /// space, and release 0.4 left holes anywhere.
+    pub(super) fn can_compact(&mut self, used_bytes: u64) -> io::Result<bool> {
+        let holes = self
+            .file
+            .hole_bytes(used_bytes / 8 * 9)
+            .unwrap_or(used_bytes);
+        // The margin of the reserve covers a few pages.
+        Ok(holes <= OPENING_BYTES / 2 || self.secure(holes)? >= holes)
+    }
+
     pub(super) fn record_commit(&mut self, job_bytes: u64) {
         if std::mem::take(&mut self.has_drawn) || !self.is_full {
             self.job_bytes = job_bytes;

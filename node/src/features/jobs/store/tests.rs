@@ -230,3 +230,21 @@ fn repair_refuses_a_store_that_is_open() {
         Err(StoreRepairError::InUse)
     ));
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn compaction_sets_space_aside_for_the_holes_that_it_will_fill() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory(dir.path().into());
+    let file = directory.open(FILE).unwrap();
+    file.resize(64 << 20).unwrap();
+    for offset in [0, 10 << 20] {
+        file.write(offset, &vec![1; 2 << 20]).unwrap();
+    }
+    let mut space = Space::new(file, directory.open(RESERVE_FILE).ok()).unwrap();
+    for (used, reserved) in [(1 << 20, 0..1), (16 << 20, 14 << 20..u64::MAX)] {
+        assert!(space.can_compact(used).unwrap());
+        let reserve = fs::metadata(dir.path().join(RESERVE_FILE)).unwrap();
+        assert!(reserved.contains(&reserve.len()), "{reserve:?}");
+    }
+}
