@@ -122,8 +122,11 @@ impl KeySearches {
     /// Repeats the searches after a pause.
     pub(super) fn resume(&mut self, ledger: &mut Ledger<'_>, pause: Duration) {
         let now = ledger.moment.now;
+        // A second pause must not hide the peers whose links the first pause has broken.
+        if self.thorough_until.is_none_or(|until| until + pause < now) {
+            self.paused_at = now.checked_sub(pause);
+        }
         self.thorough_until = Some(now + GREETING_WAIT);
-        self.paused_at = now.checked_sub(pause);
         for (id, search) in self
             .by_id
             .iter_mut()

@@ -57,11 +57,15 @@ fn a_job_does_not_overtake_the_search_for_an_earlier_key() {
 }
 
 #[test]
-fn after_a_pause_a_search_waits_for_the_links_to_return() {
+fn after_pauses_a_search_waits_for_the_links_to_return() {
     let mut cluster = Cluster::new(2);
     cluster.isolate(0);
     cluster.receipt(1, job(), Some(KEY));
     cluster.nodes[0].inputs.push(Input::Resumed(HOLD / 2));
+    cluster.pass(Duration::from_secs(3));
+    cluster.nodes[0]
+        .inputs
+        .push(Input::Resumed(Duration::from_secs(2)));
     let mut receipt = cluster.begin_submission(0, job(), Some(KEY), false);
     cluster.pass(Duration::from_secs(1));
     cluster.link(0..2);
