@@ -290,14 +290,6 @@ mod tests {
     }
 
     #[test]
-    fn zones_do_not_depend_on_the_machine() {
-        for zone in ["Asia/Calcutta", "US/Eastern", "Europe/Kyiv"] {
-            TimeZoneDatabase::bundled().get(zone).unwrap();
-            Schedule::cron("s", "@daily", zone).unwrap();
-        }
-    }
-
-    #[test]
     fn spellings_of_other_schedulers_are_understood() {
         let cron = |expression, zone| Schedule::cron("s", expression, zone).unwrap();
         for (typed, meant) in [

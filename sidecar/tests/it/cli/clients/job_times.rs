@@ -104,3 +104,29 @@ fn schedule_runs_now_and_shows_the_outcome() {
     assert_eq!(json(&node, &["wait", &id])["run_of"], schedule);
     assert!(run(&node, &["show", &schedule]).contains("last run done"));
 }
+
+#[test]
+fn time_zones_do_not_depend_on_the_machine() {
+    // The machine has one zone, whose file wrongly says UTC.
+    let zones = tempfile::tempdir().unwrap();
+    let counts = [0_u32, 0, 0, 0, 1, 4].map(u32::to_be_bytes).concat();
+    let utc = [&b"TZif"[..], &[0; 16], &counts, &[0; 6], b"UTC\0"].concat();
+    std::fs::write(zones.path().join("Japan"), utc).unwrap();
+    let node = Node::start_with(&[("TZDIR", zones.path().to_str().unwrap())]);
+    for (zone, due) in [("Japan", "T00:00:00Z"), ("Asia/Calcutta", "T03:30:00Z")] {
+        let id = run(
+            &node,
+            &[
+                "submit",
+                "a",
+                "x",
+                "--name=n",
+                "--cron=0 9 * * *",
+                "--zone",
+                zone,
+            ],
+        );
+        let shown = run(&node, &["show", &id]);
+        assert!(shown.contains(due), "{shown}");
+    }
+}
