@@ -28,7 +28,7 @@ pub(crate) struct Node {
     pub(crate) broken_rule: Option<&'static str>,
 }
 
-/// What survives a crash.
+/// The state that survives a crash.
 #[derive(Debug, Clone, Default, PartialEq, Hash)]
 pub(crate) struct Disk {
     pub(crate) store: StoreId,

@@ -1,4 +1,4 @@
-//! What must hold in every state of the model.
+//! The promises that must hold in every state of the model.
 
 use crate::cluster::Cluster;
 use crate::jobs::placement::Knowledge;

@@ -169,7 +169,7 @@ pub fn run_in_process(request: RunRequest) -> anyhow::Result<RunReport> {
     outcome.ok_or_else(|| anyhow!("the run panicked"))?
 }
 
-/// Lets every panic fail the run. A node catches those of its scheduler, and tokio those of its tasks.
+/// Makes every panic fail the run, even a panic that tokio or a node's job engine catches.
 pub fn fail_on_any_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -184,7 +184,7 @@ pub struct JobInfo {
     pub due: Option<Duration>,
     /// Its name and times, if it is a schedule. [`attempt`](Self::attempt) then counts its runs.
     pub schedule: Option<Schedule>,
-    /// What has become of its runs, if it is a schedule. [`error`](Self::error) is that of the last run.
+    /// The outcomes of its runs, if it is a schedule. [`error`](Self::error) then has the last run's error.
     pub history: Option<ScheduleHistory>,
     /// The schedule that has created it.
     pub run_of: Option<JobId>,
@@ -209,7 +209,7 @@ impl JobInfo {
     }
 }
 
-/// What has become of the runs of a schedule.
+/// The outcomes of a schedule's past runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScheduleHistory {

@@ -10,7 +10,7 @@ pub(crate) mod invariants;
 use self::goals::Goal;
 use super::status::{HOLDERS_MAX, Holder, Status};
 
-/// What a node knows of the stores of its cluster.
+/// A node's view of the stores in its cluster.
 pub(crate) trait Knowledge {
     /// Returns this node's store.
     fn me(&self) -> &Holder;
@@ -54,7 +54,7 @@ pub(crate) enum Event<'a> {
     Copy(&'a Holder, &'a Status),
     /// Stores have come or gone.
     PeersChanged,
-    /// This store has to become a holder, for example because it has a twin of the job.
+    /// The given store has to become a holder, for example because it has a twin of the job.
     Share(&'a Holder),
     /// This holder has no room for the job.
     NoRoom(&'a Holder),
@@ -72,7 +72,7 @@ pub(crate) enum Event<'a> {
     Deleted,
 }
 
-/// What a store has to do about a job.
+/// The changes that a store has to make for a job.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "no plan is stored")]
 pub(crate) enum Plan {
@@ -152,8 +152,8 @@ pub(crate) fn may_have_twin(status: &Status, unaware: &Holder) -> bool {
 }
 
 impl Event<'_> {
-    /// Only such an event leads to a takeover, because the others also happen on a node that has just
-    /// returned, and takes its peers for gone.
+    /// Whether the event may cause a takeover. Other events also happen on a node that has just returned,
+    /// and that still believes that its peers are gone.
     fn is_news_of_peers(self) -> bool {
         matches!(
             self,
@@ -248,7 +248,7 @@ impl<'a, K: Knowledge> Draft<'a, K> {
     }
 
     /// Returns the store that takes over, if the owner is gone, or has lost the job and has no room to take
-    /// it back. All holders choose the greatest one.
+    /// it back. All holders choose the holder with the greatest name.
     fn successor(&self) -> Option<&Holder> {
         let Status { owner, holders, .. } = &self.status;
         if holders.contains(owner) && !self.peers.presence(owner).is_gone() {
@@ -257,7 +257,7 @@ impl<'a, K: Knowledge> Draft<'a, K> {
         self.others_that_remain().chain([self.peers.me()]).max()
     }
 
-    /// Does the duties of the owner: it names itself, and keeps enough holders.
+    /// Names this store as the owner, drops replaced holders, and adds a holder if a copy is missing.
     fn maintain(&mut self, copies: u8) {
         let me = self.peers.me();
         let may_return = |holder: &Holder| self.peers.presence(holder) != Presence::Replaced;
@@ -393,7 +393,7 @@ impl<'a, K: Knowledge> Draft<'a, K> {
         }
         let me = self.peers.me();
         let is_inherited = self.is_owned && (self.is_new || owner != me) && !state.has_ended();
-        // A holder that had no room for the owner's copy may have stored that of this store later.
+        // A holder that had no room for the owner's copy may have accepted a later copy from this store.
         let is_dropped = |holder| {
             !self.status.holders.contains(holder)
                 && self.peers.presence(holder) != Presence::Replaced

@@ -142,7 +142,7 @@ impl Spec {
         }
     }
 
-    /// Whether a job is stored and retried alike, whoever has submitted it.
+    /// Whether two specs are equal apart from their submitters.
     pub(super) fn has_options_of(&self, other: &Self) -> bool {
         let submitter = other.submitter.clone();
         *other
@@ -191,7 +191,7 @@ impl Record {
         self.status.expires_ms.saturating_sub(self.spec.ttl_ms)
     }
 
-    /// Returns the schedule that has created this job. Only a run has its place in the queue at the end of its id.
+    /// Returns the schedule that has created this job. A run's id ends in its due time, which is also its `order`.
     pub(super) fn run_of(&self) -> Option<JobId> {
         let is_run = !self.id.is_schedule() && self.status.order == self.id.run_ms() * 1_000;
         is_run.then(|| self.id.schedule())

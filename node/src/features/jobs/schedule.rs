@@ -145,7 +145,7 @@ impl Schedule {
         self.expression().map(cron::warnings).unwrap_or_default()
     }
 
-    /// Many machines call their zone `Etc/UTC`, where other interfaces say `UTC`.
+    /// Whether two schedules run at the same times. `Etc/UTC`, as many machines call their zone, counts as `UTC`.
     pub(super) fn has_times_of(&self, other: &Self) -> bool {
         let [ours, theirs] = [self, other].map(|schedule| {
             let zone = schedule.zone().map(|zone| zone.trim_start_matches("Etc/"));
@@ -240,7 +240,7 @@ fn next_by_cron(
 pub(super) const START_HEADER: &str = "Tidings-Schedule-Start";
 const NAME_HEADER: &str = "Tidings-Schedule";
 pub(super) const TIMES_HEADER: &str = "Tidings-Schedule-Times";
-/// A start that means "now" has passed by the time that it reaches the store.
+/// A start that is this recent still runs, because "now" is in the past when it reaches the store.
 const NOW_MS: u64 = 5_000;
 const NAME_BYTES_MAX: usize = 128;
 

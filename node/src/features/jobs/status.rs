@@ -116,7 +116,7 @@ impl Status {
         self.worker.as_ref().map(|worker| &worker.node)
     }
 
-    /// Names this node as that of the worker. The agent's name stays if the node does.
+    /// Sets the worker's node. If the node changes, the agent's name is cleared.
     pub(crate) fn run_on(&mut self, node: &NodeId) {
         if self.worker_node() != Some(node) {
             let node = node.clone();

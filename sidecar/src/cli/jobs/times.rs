@@ -76,7 +76,8 @@ impl TimeArgs {
         Some(time.strftime("%a %F %T %Z").to_string())
     }
 
-    /// The node compares these words with those of the last declaration, because `9:00` is another instant each day.
+    /// Returns `--at` as it was typed. The node compares declarations by this text, because `9:00` means a
+    /// different instant each day.
     fn start_text(&self) -> Option<String> {
         let text = self.at.as_ref().filter(|_| self.is_schedule())?;
         let zone = self.zone_name().unwrap_or_else(|_| "local time".into());

@@ -1,4 +1,4 @@
-//! What a leaving node has to achieve for each of its jobs.
+//! The goals that a leaving node has for each of its jobs.
 
 use std::collections::BTreeMap;
 

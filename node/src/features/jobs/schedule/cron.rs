@@ -31,7 +31,7 @@ pub(super) fn standardise(words: &[&str]) -> Result<String, String> {
                 && parse(&after_first, FixedTimeRule::All).is_ok();
             Err(match has_seconds {
                 true => format!(
-                    "it seems to begin with the second; write `{after_first}`, where Sunday is 0, or give an interval of seconds as `every`"
+                    "its first field seems to be the seconds; write `{after_first}`, where Sunday is 0, or give an interval of seconds as `every`"
                 ),
                 false => format!(
                     "it has more than five fields; write `{}`, where Sunday is 0",

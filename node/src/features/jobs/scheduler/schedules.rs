@@ -147,7 +147,7 @@ pub(super) fn replace(
         && state != JobState::Failed
         && task.has_message_of(&job.task)
         && old.record.spec.has_options_of(&job.spec);
-    // A new round could undo a pause that this holder has missed. Only a revoked submitter is worth that.
+    // A new round could undo a pause that this holder has missed. So it happens only to replace a revoked submitter.
     if is_same && !old.is_owned && next_run(ledger, &old.record)?.sender.is_some() {
         return Ok(());
     }
@@ -188,7 +188,7 @@ fn has_new_start(time: Time, stored: &Record, task: &Task, declared: &NewJob) ->
     if let (Some(old), Some(new)) = (task.start(), declared.task.start()) {
         return old != new;
     }
-    // Release 0.4 keeps no words. A start is the same if it leads to the same run, or if it is a time of day or
+    // Release 0.4 does not store the text of a start. Then a start is the same if it leads to the same run, or if it is a time of day or
     // a weekday in the schedule's rhythm.
     let start_ms = start.as_millis() as u64;
     let due_ms = stored.ready_ms();

@@ -62,7 +62,7 @@ impl Twins {
     /// Begins to look for the twins that the reconciler has found possible.
     pub(super) fn add_suspects(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
         for (id, source) in std::mem::take(&mut ledger.twin_sources) {
-            // No confirmation clears the suspects of this store itself, so they must leave room for the others.
+            // A suspect whose source is this store stays until its job is deleted, so it gets a lower limit.
             let max = SUSPECTS_MAX / if source == ledger.me { 2 } else { 1 };
             if self.suspects.len() < max
                 && let Some(row) = ledger.tables.row(id)?

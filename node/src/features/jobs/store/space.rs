@@ -94,7 +94,7 @@ impl Space {
         };
         self.wanted_bytes = self.wanted_bytes.max(bytes + margin);
         reserve.grow_to(bytes + margin)?;
-        // What a commit takes on a full disk returns only with a compaction, so none may take it all.
+        // On a full disk, only a compaction refills the reserve. So one commit may use only half of it.
         Ok(reserve.bytes().saturating_sub(margin) / if self.is_full { 2 } else { 1 })
     }
 

@@ -91,7 +91,7 @@ pub(crate) struct JobResult {
     /// The name and times of a schedule. It never ends, and each of its runs is a job of its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     schedule: Option<String>,
-    /// What has become of a schedule's runs.
+    /// The outcomes of a schedule's past runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     runs: Option<String>,
     /// The name of the agent that has the job, or had it last.
