@@ -27,6 +27,12 @@ pub enum JobError {
         /// Its value.
         max: usize,
     },
+    /// The cluster has unfinished jobs with as many serial keys as it may have.
+    #[error("{max} serial keys have unfinished jobs, which is the limit; let workers finish some")]
+    TooManySerialKeys {
+        /// The limit.
+        max: usize,
+    },
     /// The disk of the data directory is full.
     #[error("the node's disk is full, so it cannot store jobs; free some space")]
     DiskFull,
@@ -57,7 +63,9 @@ pub enum JobError {
         state: JobState,
     },
     /// The result is larger than a payload may be. The job has failed with this error.
-    #[error("the result has {bytes} bytes, the limit (payload_bytes_max) is {max}")]
+    #[error(
+        "the result has {bytes} bytes, the limit (payload_bytes_max) is {max}; raise that setting, or write the data to the job's stream"
+    )]
     ResultTooLarge {
         /// Its size.
         bytes: usize,
@@ -93,7 +101,7 @@ impl JobError {
             Self::Ended => "ended",
             Self::Store(_) => "unavailable",
             Self::Invalid(_) => "invalid",
-            Self::Full { .. } | Self::DiskFull => "full",
+            Self::Full { .. } | Self::TooManySerialKeys { .. } | Self::DiskFull => "full",
             Self::Busy | Self::TooManyWorkers { .. } => "busy",
             Self::Unknown(_) => "unknown",
             Self::Unreachable(_) => "unreachable",

@@ -59,6 +59,7 @@ pub fn job_frame(frame: &[u8]) {
         Input::Connected {
             node: peer.clone(),
             start: 1,
+            knows_serial: true,
         },
         Input::Messages(peer, messages),
     ];

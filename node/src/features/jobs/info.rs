@@ -188,6 +188,10 @@ pub struct JobInfo {
     pub history: Option<ScheduleHistory>,
     /// The schedule that has created it.
     pub run_of: Option<JobId>,
+    /// Its [serial key](crate::jobs::SubmitOptions::serial).
+    pub serial: Option<String>,
+    /// If it waits for its turn, the job with the same serial key that is running or goes next.
+    pub waits_for: Option<JobId>,
     /// The last progress report of the running attempt.
     pub progress: Option<String>,
     /// The error of the last attempt that failed.

@@ -389,7 +389,7 @@ impl LocalWorkers {
             session: worker.session,
             schedulers: vec![(from.clone(), number)],
             stop: Arc::default(),
-            deadline: offer.spec.deadline_ms.map(Duration::from_millis),
+            deadline: offer.spec.deadline_ms().map(Duration::from_millis),
             last_sign: now,
             progress: None,
             has_unsent_progress: false,

@@ -62,6 +62,10 @@ pub struct SubmitOptions {
     /// Whether the caller has just made up the [key](JobOptions::key), so that the node need not look
     /// for it on other nodes. Never set this when you repeat a submission. Default false.
     pub is_key_new: bool,
+    /// Jobs with the same topic and serial key run one at a time, and a job that was confirmed before
+    /// another was submitted runs first. A job keeps its place through its delay and its retries. The key
+    /// has 1 to 1,024 bytes. Default none.
+    pub serial: Option<String>,
 }
 
 /// The time from which a job may run, at most ten years ahead.

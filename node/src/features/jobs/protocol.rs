@@ -1,6 +1,7 @@
 //! The messages about jobs that nodes send each other, and that the parts of one node send each
 //! other. `docs/reference/protocol.md` describes their encoding. Add new variants only at the end.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use tidings_membership::{AgentName, Pattern, Scope, Topic};
 use super::id::JobId;
 use super::info::{JobAction, JobCounts, JobReceipt, JobState, JobStream, StopReason};
 use super::options::Due;
-use super::record::{Commit, Content, OwedTombstone, Record, Spec, Task, Tombstone};
+use super::record::{Commit, Content, LineId, OwedTombstone, Record, Spec, Task, Tombstone};
 
 /// A message on a channel.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -132,6 +133,21 @@ pub(crate) enum Replication {
     Forgotten(Tombstone),
     /// A leaving node passes on a tombstone that it owes to another store.
     Entrust(OwedTombstone),
+    /// The sender's heads of some serial keys; none if it has no unfinished job with a key any more.
+    Heads(Vec<(LineId, Option<Head>)>),
+    /// Asks for [`RoundConfirmed`](Self::RoundConfirmed).
+    Round(u64),
+    /// The sender has the receiver's heads up to this round, and has sent its own.
+    RoundConfirmed(u64),
+}
+
+/// A summary of the unfinished jobs that one store has with one serial key. A job is named by its order and id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Head {
+    pub(super) first: (u64, JobId),
+    pub(super) first_owned: Option<(u64, JobId)>,
+    pub(super) running: Option<JobId>,
+    pub(super) last_order: u64,
 }
 
 /// A node's description of its store.
@@ -244,6 +260,29 @@ pub(crate) struct TopicRow {
     pub(super) owner: NodeId,
     pub(super) counts: JobCounts,
     pub(super) workers: usize,
+}
+
+impl JobMessage {
+    /// Makes the message readable for release 0.4. Such a node works on serial jobs and shows them, but is
+    /// never chosen to hold one.
+    pub(super) fn remove_serial_keys(&mut self) {
+        let remove = |spec: &mut Arc<Spec>| {
+            if let Cow::Owned(plain) = spec.without_serial() {
+                *spec = Arc::new(plain);
+            }
+        };
+        match self {
+            Self::Order(Order::Offer(offer) | Order::OfferAlone(offer)) => remove(&mut offer.spec),
+            Self::Replication(Replication::Copy(copy) | Replication::EarlyCopy(copy)) => {
+                remove(&mut copy.record.spec)
+            }
+            Self::Answer(_, Answer::Job(found)) => remove(&mut found.record.spec),
+            Self::Answer(_, Answer::Page(page, _)) => page
+                .iter_mut()
+                .for_each(|found| remove(&mut found.record.spec)),
+            _ => {}
+        }
+    }
 }
 
 impl Outcome {

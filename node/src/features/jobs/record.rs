@@ -1,5 +1,6 @@
 //! The record of a job, as the nodes that hold the job store it and send it to each other.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tidings_identity::NodeId;
 use tidings_membership::{Scope, Topic};
 
-use super::id::JobId;
+use super::id::{JobId, fingerprint};
 use super::info::{JobInfo, JobState, ScheduleHistory};
 use super::options::JobOptions;
 use super::placement::goals::Placement;
@@ -18,6 +19,7 @@ use super::status::{HOLDERS_MAX, Status};
 use crate::core::message::Message;
 use crate::core::message::headers::Headers;
 use crate::core::message::sender::Sender;
+use crate::core::questions::encode;
 use crate::features::spans::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
 
 /// Everything about a job except its [`Content`].
@@ -38,8 +40,22 @@ pub(crate) struct Spec {
     pub(super) attempts: u32,
     pub(super) backoff_ms: u64,
     pub(super) ttl_ms: u64,
-    pub(super) deadline_ms: Option<u64>,
+    pub(super) extras: Extras,
 }
+
+/// The rare options of a job. The first two variants have the encoding of release 0.4's optional deadline.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Extras {
+    None,
+    DeadlineMs(u64),
+    Serial {
+        key: String,
+        deadline_ms: Option<u64>,
+    },
+}
+
+/// The fingerprint of a scope, a topic and a serial key.
+pub(crate) type LineId = u128;
 
 /// A [`Sender`] in the form that is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,8 +154,50 @@ impl Spec {
             attempts: options.attempts.get() as u32,
             backoff_ms: options.backoff.get().as_millis() as u64,
             ttl_ms: options.ttl.get().as_millis() as u64,
-            deadline_ms: options.deadline.map(|time| time.get().as_millis() as u64),
+            extras: options.deadline.map_or(Extras::None, |time| {
+                Extras::DeadlineMs(time.get().as_millis() as u64)
+            }),
         }
+    }
+
+    pub(super) fn deadline_ms(&self) -> Option<u64> {
+        match self.extras {
+            Extras::None => None,
+            Extras::DeadlineMs(deadline_ms) => Some(deadline_ms),
+            Extras::Serial { deadline_ms, .. } => deadline_ms,
+        }
+    }
+
+    pub(super) fn serial(&self) -> Option<&str> {
+        match &self.extras {
+            Extras::Serial { key, .. } => Some(key),
+            _ => None,
+        }
+    }
+
+    pub(super) fn with_serial(mut self, key: Option<String>) -> Self {
+        let deadline_ms = self.deadline_ms();
+        self.extras = match key {
+            Some(key) => Extras::Serial { key, deadline_ms },
+            None => deadline_ms.map_or(Extras::None, Extras::DeadlineMs),
+        };
+        self
+    }
+
+    /// Returns the spec as release 0.4 can read it.
+    pub(super) fn without_serial(&self) -> Cow<'_, Self> {
+        match self.serial() {
+            Some(_) => Cow::Owned(self.clone().with_serial(None)),
+            None => Cow::Borrowed(self),
+        }
+    }
+
+    pub(super) fn line(&self) -> Option<LineId> {
+        Some(fingerprint(&encode(&(
+            self.serial()?,
+            &self.scope,
+            &self.topic,
+        ))))
     }
 
     /// Whether two specs are equal apart from their submitters.
@@ -171,6 +229,7 @@ impl Spec {
     pub(super) fn is_bounded(&self) -> bool {
         let mut names = self.submitter.iter().flat_map(|from| &from.names);
         names.all(|name| name.len() <= TEXT_BYTES_MAX)
+            && self.serial().is_none_or(|key| key.len() <= TEXT_BYTES_MAX)
     }
 
     /// Whether the job was submitted on this node.
@@ -261,7 +320,12 @@ impl Record {
             expires: (is_waiting && !id.is_schedule())
                 .then(|| Duration::from_millis(status.expires_ms)),
             is_in_backoff: is_waiting && status.delay_ms > 0,
-            progress,
+            serial: spec.serial().map(Into::into),
+            waits_for: progress
+                .as_ref()
+                .filter(|_| is_waiting)
+                .and_then(|text| text.strip_prefix(WAITS_FOR)?.parse().ok()),
+            progress: progress.filter(|_| !is_waiting),
             error: status.error,
             message,
             result,
@@ -328,4 +392,7 @@ pub(super) fn shorten(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
 }
 
+/// Answers between nodes have no field for the job that has a serial key, so its id follows this text in
+/// the progress of a waiting job. Release 0.4 shows it there.
+pub(super) const WAITS_FOR: &str = "waits for job ";
 const TEXT_BYTES_MAX: usize = 2_048;

@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicBool;
 use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::{Credentials, NodeSummary};
-use tidings_transport::{Peer, Violation};
+use tidings_transport::{CHANGES_VERSION, Peer, Violation};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SetOnce, mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::warn;
@@ -228,8 +228,14 @@ impl Router {
             }
             for (node, (peer, incarnation)) in reachable {
                 let end = state.ends.entry(node.clone()).or_default();
+                let knows_serial = peer.version() >= CHANGES_VERSION;
+                let has_other_version =
+                    std::mem::replace(&mut end.knows_serial, knows_serial) != knows_serial;
                 let former = end.peer.replace((peer, incarnation));
-                if end.start.is_none() || former.is_none_or(|former| former.1 != incarnation) {
+                if end.start.is_none()
+                    || has_other_version
+                    || former.is_none_or(|former| former.1 != incarnation)
+                {
                     state.restart(&node);
                 }
             }
@@ -305,6 +311,7 @@ impl State {
         let input = Input::Connected {
             node: node.clone(),
             start: self.last_number,
+            knows_serial: end.knows_serial,
         };
         let _ = self.inputs.send((input, None));
         self.workers.connect(node);
@@ -350,7 +357,10 @@ impl State {
         if end.peer.is_none() {
             return self.deliver(node, messages, 0);
         }
-        for message in messages {
+        for mut message in messages {
+            if !end.knows_serial {
+                message.remove_serial_keys();
+            }
             end.channel.push(&message);
             if end.channel.unsent_bytes() > UNSENT_BYTES_MAX {
                 warn!(peer = %node, "a peer does not read the messages about jobs; restarting the channel");

@@ -22,6 +22,7 @@ mod replication;
 mod retention;
 mod runs;
 mod schedules;
+mod serial;
 mod step;
 #[cfg(test)]
 mod tests;
@@ -171,9 +172,16 @@ impl Parts {
             self.take_results(ledger, limits)?;
         }
         match input {
-            Input::Connected { node, .. } => {
+            Input::Connected {
+                node, knows_serial, ..
+            } => {
                 ledger.effects.after_commit.messages.remove(&node);
+                match knows_serial {
+                    true => self.dispatch.serial.connect(ledger, &node),
+                    false => self.dispatch.serial.disconnect(&node),
+                }
                 self.replicator.connect(ledger, limits, &node);
+                ledger.peers.set_knows_serial(&node, knows_serial);
                 self.dispatch.connect(ledger, &node);
                 self.intake.connect(ledger, &node);
             }
@@ -216,7 +224,7 @@ impl Parts {
         let now = ledger.moment.now;
         let mut sessions = self.intake.sessions().into_iter();
         let commits =
-            ledger.effects.commits || sessions.any(|session| self.intake.is_ready(session, now));
+            ledger.effects.commits || sessions.any(|session| self.intake.is_ready(session, ledger));
         let is_awaited = self.dispatch.has_queued_jobs()
             || self.answers.has_waiters()
             || ledger.moment.phase != Phase::Staying;
@@ -246,6 +254,7 @@ impl Parts {
             JobMessage::Report(report) => self.dispatch.receive(ledger, node, report),
             JobMessage::Replication(message) => {
                 self.intake.receive(ledger, node, &message)?;
+                self.dispatch.serial.receive(node, &message);
                 self.twins.receive(ledger, node, &message)?;
                 self.replicator.receive(ledger, limits, node, message)
             }
@@ -263,11 +272,15 @@ impl Parts {
 
     /// Lets each part do what has become due.
     fn advance(&mut self, ledger: &mut Ledger<'_>, limits: &Limits) -> Result<()> {
+        self.intake.follow_rounds(ledger, &self.dispatch);
         self.intake.confirm_committed(ledger)?;
         let mut admitted = BTreeSet::new();
         for session in self.intake.sessions() {
-            while self.intake.is_ready(session, ledger.moment.now) {
-                admitted.extend(self.intake.admit(ledger, limits, &self.dispatch, session)?);
+            while self.intake.is_ready(session, ledger) {
+                admitted.extend(
+                    self.intake
+                        .admit(ledger, limits, &mut self.dispatch, session)?,
+                );
                 self.spread(ledger)?;
             }
         }
@@ -297,7 +310,7 @@ impl Parts {
             )?;
             self.spread(ledger)?;
         }
-        let mut offers = self.dispatch.begin_offers();
+        let mut offers = self.dispatch.begin_offers(ledger)?;
         while is_current
             && !limits.is_exhausted
             && self
@@ -307,8 +320,10 @@ impl Parts {
             self.spread(ledger)?;
         }
         self.dispatch.end_offers(ledger);
+        self.intake.follow_rounds(ledger, &self.dispatch);
         self.intake.confirm(ledger)?;
         self.spread(ledger)?;
+        self.dispatch.serial.announce(ledger);
         self.answers.advance(ledger, &self.dispatch)?;
         self.replicator.advance(ledger, limits, &admitted)
     }
@@ -337,7 +352,7 @@ impl Parts {
         let summary = &*ledger.tables.summary;
         let stats = &mut *ledger.stats;
         stats.owned = summary.owned;
-        stats.ready = ledger.tables.count_queued()?;
+        stats.ready = ledger.tables.count_queued()? + self.dispatch.serial.count_turns() as u64;
         stats.copies = summary.all.jobs - summary.owned.total();
         stats.bytes = summary.all.bytes;
         stats.lacking_copies = lacking.min(summary.open.jobs);

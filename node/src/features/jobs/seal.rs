@@ -145,7 +145,12 @@ fn tree(mut level: Vec<Hash>) -> (Hash, Vec<Vec<u8>>) {
 }
 
 fn leaf(id: JobId, spec: &Spec, task: &Task) -> Hash {
-    hash(&[&[0], &encode(&(id, spec, &task.headers)), &task.payload])
+    // A worker on a node of release 0.4 gets the spec without its serial key.
+    hash(&[
+        &[0],
+        &encode(&(id, &*spec.without_serial(), &task.headers)),
+        &task.payload,
+    ])
 }
 
 /// Sorts the children, so that a path need not say on which side each hash is.

@@ -87,7 +87,7 @@ impl Store {
         let (mut summary, format) = match transaction.open_table(SUMMARY)?.get(())? {
             None => (Summary::new(node), FORMAT),
             Some(stored) => match stored.value() {
-                [FORMAT, summary @ ..] => (read(summary)?, FORMAT),
+                [format @ (FORMAT | SERIAL_FORMAT), summary @ ..] => (read(summary)?, *format),
                 [1, summary @ ..] => (migration::read_summary(summary)?, 1),
                 [format, ..] => return Err(StoreError::Format(*format)),
                 [] => return Err(StoreError::Damaged),
@@ -97,6 +97,7 @@ impl Store {
         if summary.node != *node {
             summary.become_another(node);
         }
+        summary.has_serial_jobs = format == SERIAL_FORMAT;
         summary.record_opening();
         let mut store = Self {
             transaction: Some(transaction),
@@ -224,7 +225,12 @@ impl Store {
     fn commit_and(&mut self, between: impl FnOnce(&mut Database) -> Result<()>) -> Result<()> {
         let transaction = self.transaction.take().ok_or(StoreError::Damaged)?;
         self.summary.commits += 1;
-        let summary = encode(&(FORMAT, &self.summary));
+        let format = if self.summary.has_serial_jobs {
+            SERIAL_FORMAT
+        } else {
+            FORMAT
+        };
+        let summary = encode(&(format, &self.summary));
         transaction.open_table(SUMMARY)?.insert((), &*summary)?;
         transaction.commit()?;
         self.space.lock().record_commit(self.summary.all.bytes);
@@ -248,6 +254,8 @@ const SETTLED_AT_ONCE: usize = 64;
 /// One row: the format, followed by the [`Summary`].
 const SUMMARY: TableDefinition<'_, (), &[u8]> = TableDefinition::new("summary");
 const FORMAT: u8 = 2;
+/// The same format, with rows that release 0.4 cannot read. That release refuses the store by this number.
+const SERIAL_FORMAT: u8 = 3;
 const TIDY_PAUSE: Duration = Duration::from_secs(2);
 const SMALL_FILE_BYTES: u64 = 8 << 20;
 /// Jobs wait for a compaction, so a larger store is compacted only on a full disk.

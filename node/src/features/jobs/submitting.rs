@@ -44,6 +44,18 @@ impl Router {
         if key_bytes.is_some() && options.schedule.is_some() {
             return Err(JobError::Invalid("a schedule has a name, and takes no key"));
         }
+        if options
+            .serial
+            .as_ref()
+            .is_some_and(|key| !(1..=KEY_BYTES_MAX).contains(&key.len()))
+        {
+            return Err(JobError::Invalid("a serial key has 1 to 1,024 bytes"));
+        }
+        if options.serial.is_some() && options.schedule.is_some() {
+            return Err(JobError::Invalid(
+                "a schedule takes no serial key, because its runs never overlap",
+            ));
+        }
         let delay = options.due.map(|due| match due {
             Due::After(delay) => delay,
             Due::At(time) => time.saturating_sub(now),
@@ -85,7 +97,9 @@ impl Router {
                 .map(|key| JobId::of_key(scope, topic, identity, key)),
         };
         let job = NewJob {
-            spec: Spec::new(scope, topic, sender, &options.job).into(),
+            spec: Spec::new(scope, topic, sender, &options.job)
+                .with_serial(options.serial.clone())
+                .into(),
             task: Task {
                 headers: message.headers.as_block().clone(),
                 payload: message.payload,

@@ -1,6 +1,7 @@
 use futures::FutureExt;
 
 use super::*;
+use crate::features::jobs::record::Extras;
 use crate::features::jobs::record::{Spec, Task};
 
 const DEADLINE: Duration = Duration::from_secs(1);
@@ -34,7 +35,7 @@ impl LocalWorkers {
             attempts: 5,
             backoff_ms: 0,
             ttl_ms: 1,
-            deadline_ms: Some(DEADLINE.as_millis() as u64),
+            extras: Extras::DeadlineMs(DEADLINE.as_millis() as u64),
         };
         let task = Task {
             headers: Default::default(),

@@ -17,6 +17,8 @@ pub(super) struct End {
     pub(super) peer: Option<(Arc<Peer>, Incarnation)>,
     /// The number of the channel's last start; none while the peer cannot be reached.
     pub(super) start: Option<u64>,
+    /// Whether the other end is a peer that knows serial jobs, which release 0.4 does not.
+    pub(super) knows_serial: bool,
     pub(super) channel: Channel,
     /// A job must not overtake the subscriptions of its submitter, which may be any session.
     announced: Progress,
@@ -35,6 +37,7 @@ impl Default for End {
         Self {
             peer: None,
             start: None,
+            knows_serial: false,
             channel: Channel::default(),
             announced: Progress::default(),
             full_lane_bytes: None,

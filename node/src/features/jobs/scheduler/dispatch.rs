@@ -15,11 +15,12 @@ use self::attempts::Attempts;
 use self::matcher::{Match, Matcher};
 use super::ledger::{Change, Ledger};
 use super::retention::Retention;
+use super::serial::Serial;
 use super::step::{BATCH_MAX, Phase};
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::{JobState, StopReason};
 use crate::features::jobs::protocol::{Offer, Order, Outcome, Report, WorkerNumber};
-use crate::features::jobs::record::{Content, Record, Spec};
+use crate::features::jobs::record::{Content, Record, Spec, WAITS_FOR};
 use crate::features::jobs::status::WorkerName;
 use crate::features::jobs::store::error::{Result, StoreError};
 use crate::features::jobs::store::summary::Row;
@@ -29,6 +30,7 @@ use crate::features::jobs::store::tables::{Queue, Timer};
 pub(super) struct Dispatch {
     matcher: Matcher,
     attempts: Attempts,
+    pub(super) serial: Serial,
     /// Whether jobs wait for their new owner instead of going to workers.
     is_paused: bool,
 }
@@ -50,7 +52,7 @@ impl Dispatch {
             self.attempts
                 .follow(ledger, &ledger.tables.indexed_row(id)?.record);
         }
-        Ok(())
+        self.serial.load(ledger)
     }
 
     pub(super) fn connect(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) {
@@ -65,6 +67,7 @@ impl Dispatch {
         has_left: bool,
     ) -> Result<()> {
         self.matcher.remove_node(node);
+        self.serial.disconnect(node);
         self.give_up(ledger, self.attempts.on(|other| has_left && other == node))
     }
 
@@ -102,12 +105,35 @@ impl Dispatch {
         ledger.peers.connected().any(|node| claimed.contains(node))
     }
 
-    pub(super) fn begin_offers(&self) -> Offers {
-        Offers {
+    pub(super) fn begin_offers(&mut self, ledger: &mut Ledger<'_>) -> Result<Offers> {
+        self.serial.review(ledger)?;
+        self.follow_turns(ledger)?;
+        Ok(Offers {
             claimed: self.attempts.claimed_nodes(),
             jobs: 0,
             bytes: 0,
-        }
+        })
+    }
+
+    fn follow_turns(&mut self, ledger: &Ledger<'_>) -> Result<()> {
+        let mut queues = std::mem::take(&mut self.serial.changed_queues);
+        queues.dedup();
+        queues
+            .iter()
+            .try_for_each(|queue| self.find_first(ledger, queue))
+    }
+
+    /// Shows the matcher the first job of a queue, among those in the store and the serial jobs whose turn it is.
+    fn find_first(&mut self, ledger: &Ledger<'_>, queue: &Queue) -> Result<()> {
+        let stored = ledger.tables.first_queued(queue)?;
+        self.matcher.set_first(
+            queue,
+            stored
+                .into_iter()
+                .chain(self.serial.first_turn(queue))
+                .min(),
+        );
+        Ok(())
     }
 
     /// Offers a waiting job to a worker with a free slot. Returns false if there is none for this step.
@@ -268,12 +294,13 @@ impl Dispatch {
     }
 
     pub(super) fn follow(&mut self, ledger: &mut Ledger<'_>, change: &Change) -> Result<()> {
+        self.serial.follow(change);
+        self.follow_turns(ledger)?;
         match &change.old {
-            Some(old) if old.is_queued() => {
+            Some(old) if old.is_in_queue() => {
                 let queue = Queue::of(&old.record.spec);
                 if self.matcher.first(&queue) == Some(old.record.place()) {
-                    self.matcher
-                        .set_first(&queue, ledger.tables.first_queued(&queue)?);
+                    self.find_first(ledger, &queue)?;
                 }
             }
             Some(old) if old.is_owned => {
@@ -282,7 +309,7 @@ impl Dispatch {
             _ => {}
         }
         match &change.new {
-            Some(new) if new.is_queued() => {
+            Some(new) if new.is_in_queue() => {
                 let queue = Queue::of(&new.record.spec);
                 if self
                     .matcher
@@ -317,10 +344,16 @@ impl Dispatch {
     }
 
     pub(super) fn has_queued_jobs(&self) -> bool {
-        self.matcher.topics() > 0
+        self.matcher.topics() > 0 || self.serial.has_jobs()
     }
 
     pub(super) fn progress(&self, record: &Record) -> Option<String> {
+        if record.status.state == JobState::Waiting {
+            return self
+                .serial
+                .blocker(record)
+                .map(|job| format!("{WAITS_FOR}{job}"));
+        }
         self.attempts
             .progress(record.status.running_on()?, record.id)
     }

@@ -7,7 +7,7 @@ use tracing::info;
 use super::ledger::{Change, Ledger};
 use super::step::BATCH_MAX;
 use crate::features::jobs::id::JobId;
-use crate::features::jobs::placement::{Event, Knowledge, Presence};
+use crate::features::jobs::placement::{Event, Presence};
 use crate::features::jobs::status::Holder;
 use crate::features::jobs::store::error::Result;
 use crate::features::jobs::store::search::Sweep;

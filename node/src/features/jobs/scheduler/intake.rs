@@ -13,6 +13,7 @@ use super::dispatch::Dispatch;
 use super::ledger::Ledger;
 use super::retention::limits::Limits;
 use super::schedules;
+use super::serial::KEYS_MAX;
 use super::step::{Phase, Reply, Submission};
 use crate::features::jobs::error::JobError;
 use crate::features::jobs::id::JobId;
@@ -34,6 +35,9 @@ pub(super) struct Intake {
     /// The submitters of stored jobs that wait for a copy, and whether they repeated a key.
     unconfirmed: BTreeMap<JobId, Vec<(Reply, bool)>>,
     deadlines: VecDeque<(Instant, JobId)>,
+    /// The serial jobs that some peers do not know yet, each with its round. A job that is submitted there
+    /// after the receipt has to go behind them.
+    unannounced: BTreeMap<JobId, u64>,
     /// The unconfirmed jobs for which something has changed.
     to_check: BTreeSet<JobId>,
 }
@@ -87,12 +91,17 @@ impl Intake {
         self.lines.keys().copied().collect()
     }
 
-    pub(super) fn is_ready(&self, session: u64, now: Instant) -> bool {
+    pub(super) fn is_ready(&self, session: u64, ledger: &Ledger<'_>) -> bool {
+        let now = ledger.moment.now;
         let first = self.lines.get(&session).and_then(VecDeque::front);
         first.is_some_and(|first| {
-            first
-                .keyed_id
-                .is_none_or(|id| self.searches.is_over(id, now))
+            // A peer's serial jobs are known once it has greeted.
+            let is_order_known =
+                first.job.spec.serial().is_none() || !ledger.peers.awaits_greeting(now);
+            is_order_known
+                && first
+                    .keyed_id
+                    .is_none_or(|id| self.searches.is_over(id, now))
         })
     }
 
@@ -101,7 +110,7 @@ impl Intake {
         &mut self,
         ledger: &mut Ledger<'_>,
         limits: &Limits,
-        dispatch: &Dispatch,
+        dispatch: &mut Dispatch,
         session: u64,
     ) -> Result<Option<JobId>> {
         let first = self.lines.get_mut(&session).and_then(VecDeque::pop_front);
@@ -121,6 +130,7 @@ impl Intake {
         let replies = self.unconfirmed.entry(id).or_default();
         let is_under_way = !replies.is_empty();
         replies.push((reply, is_under_way));
+        let is_serial = job.spec.serial().is_some();
         let mut admitted = None;
         if is_under_way {
             // This submitter gets its receipt together with the first one.
@@ -137,10 +147,20 @@ impl Intake {
             self.deadlines
                 .push_back((ledger.moment.now + PEER_WAIT, id));
             self.to_check.insert(id);
+            self.unannounced
+                .extend(is_serial.then(|| (id, dispatch.serial.rounds.request())));
             admitted = Some(id);
         }
         self.searches.end(ledger, id)?;
         Ok(admitted)
+    }
+
+    pub(super) fn follow_rounds(&mut self, ledger: &Ledger<'_>, dispatch: &Dispatch) {
+        let confirmed = dispatch.serial.rounds.confirmed(ledger);
+        let announced = self
+            .unannounced
+            .extract_if(.., |_, round| *round <= confirmed);
+        self.to_check.extend(announced.map(|(id, _)| id));
     }
 
     /// Like [`confirm`](Self::confirm), before this step has admitted jobs. The receipts need not wait
@@ -174,6 +194,10 @@ impl Intake {
     }
 
     fn check(&mut self, ledger: &mut Ledger<'_>, id: JobId, is_overdue: bool) -> Result<()> {
+        if !is_overdue && self.unannounced.contains_key(&id) {
+            return Ok(());
+        }
+        self.unannounced.remove(&id);
         // Without a row, the job has ended and is forgotten already.
         let row = ledger.tables.row(id)?;
         let holders = row
@@ -228,7 +252,10 @@ fn store(
             max,
         }));
     }
-    let status = Status::new(ledger.me.clone(), order);
+    let Some(least_order) = dispatch.serial.least_order(&job.spec) else {
+        return Ok(Some(JobError::TooManySerialKeys { max: KEYS_MAX }));
+    };
+    let status = Status::new(ledger.me.clone(), order.max(least_order));
     let mut record = Record {
         id,
         spec: job.spec,
@@ -261,7 +288,7 @@ fn expects_copy(ledger: &mut Ledger<'_>, old: Row) -> Result<bool> {
     }
     let Some(holder) = ledger
         .peers
-        .choose(&old.record.status.holders, now)
+        .choose(&old.record.spec, &old.record.status.holders, now)
         .filter(|_| old.is_owned)
     else {
         return Ok(ledger.peers.awaits_greeting(now));

@@ -14,7 +14,7 @@ use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
 use crate::features::jobs::placement::{self, Event, Kept, Knowledge, Plan, Presence, invariants};
 use crate::features::jobs::protocol::JobMessage;
-use crate::features::jobs::record::{Commit, Content, Record, Tombstone};
+use crate::features::jobs::record::{Commit, Content, Record, Spec, Tombstone};
 use crate::features::jobs::seal::Sealer;
 use crate::features::jobs::stats::JobStats;
 use crate::features::jobs::status::{Holder, Status};
@@ -114,8 +114,24 @@ impl Ledger<'_> {
         }
     }
 
+    pub(super) fn presence(&self, holder: &Holder) -> Presence {
+        match holder.node == self.me.node {
+            true if holder.store == self.me.store => Presence::Here,
+            true => Presence::Replaced,
+            false => self.peers.presence(holder, self.moment.now),
+        }
+    }
+
     fn plan(&self, old: Option<&Row>, record: &Record, event: Event<'_>) -> Plan {
-        placement::reconcile(old.map(Row::held), record.spec.copies, event, self)
+        placement::reconcile(
+            old.map(Row::held),
+            record.spec.copies,
+            event,
+            &StoresFor {
+                ledger: self,
+                spec: &record.spec,
+            },
+        )
     }
 
     /// `new` has everything of the job that the plan does not decide.
@@ -316,21 +332,25 @@ impl Ledger<'_> {
     }
 }
 
-impl Knowledge for Ledger<'_> {
+/// The stores of the cluster, as candidates for one job.
+struct StoresFor<'a, 'b> {
+    ledger: &'a Ledger<'b>,
+    spec: &'a Spec,
+}
+
+impl Knowledge for StoresFor<'_, '_> {
     fn me(&self) -> &Holder {
-        &self.me
+        &self.ledger.me
     }
 
     fn presence(&self, holder: &Holder) -> Presence {
-        match holder.node == self.me.node {
-            true if holder.store == self.me.store => Presence::Here,
-            true => Presence::Replaced,
-            false => self.peers.presence(holder, self.moment.now),
-        }
+        self.ledger.presence(holder)
     }
 
     fn choose(&self, holders: &[Holder]) -> Option<Holder> {
-        self.peers.choose(holders, self.moment.now)
+        self.ledger
+            .peers
+            .choose(self.spec, holders, self.ledger.moment.now)
     }
 }
 

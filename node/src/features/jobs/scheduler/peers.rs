@@ -11,6 +11,7 @@ use crate::core::questions::encode;
 use crate::features::jobs::id::fingerprint;
 use crate::features::jobs::placement::Presence;
 use crate::features::jobs::protocol::Greeting;
+use crate::features::jobs::record::Spec;
 use crate::features::jobs::status::Holder;
 
 /// The connected peers, and those that have disconnected within the hold.
@@ -30,6 +31,7 @@ struct Peer {
     store: Result<Greeting, Instant>,
     has_greeted: bool,
     is_leaving: bool,
+    knows_serial: bool,
     /// Whether a closing node has stopped waiting for the peer's answer.
     is_silent: bool,
     /// How much the node is preferred for copies. Nodes differ in this, so copies spread.
@@ -63,6 +65,7 @@ impl Peers {
             store: Err(former.and_then(|peer| peer.store.err()).unwrap_or(now)),
             has_greeted: false,
             is_leaving: false,
+            knows_serial: false,
             is_silent: false,
             preference: fingerprint(&encode(&(&self.this_node, node))),
         };
@@ -90,6 +93,12 @@ impl Peers {
     pub(super) fn set_leaving(&mut self, node: &NodeId) {
         if let Some(peer) = self.by_name.get_mut(node) {
             peer.is_leaving = true;
+        }
+    }
+
+    pub(super) fn set_knows_serial(&mut self, node: &NodeId, knows_serial: bool) {
+        if let Some(peer) = self.by_name.get_mut(node) {
+            peer.knows_serial = knows_serial;
         }
     }
 
@@ -243,11 +252,17 @@ impl Peers {
     }
 
     /// Returns the best store for a further copy. One in memory is chosen only if no disk is in sight.
-    pub(super) fn choose(&self, holders: &[Holder], now: Instant) -> Option<Holder> {
+    pub(super) fn choose(&self, spec: &Spec, holders: &[Holder], now: Instant) -> Option<Holder> {
         let candidates = self.by_name.iter().filter_map(|(node, peer)| {
             let greeting = peer.store.ok().filter(|greeting| greeting.takes_copies)?;
             let is_new = holders.iter().all(|holder| holder.store != greeting.store);
-            (is_new && peer.stays()).then_some((greeting.is_on_disk, peer.preference, node))
+            // After a takeover, a node of release 0.4 would run a serial job out of turn.
+            let is_able = peer.knows_serial || spec.serial().is_none();
+            (is_new && is_able && peer.stays()).then_some((
+                greeting.is_on_disk,
+                peer.preference,
+                node,
+            ))
         });
         let (is_on_disk, _, node) = candidates.max()?;
         self.holder(node)

@@ -20,7 +20,7 @@ use super::ledger::{Debt, Ledger};
 use super::retention::limits::Limits;
 use super::step::Phase;
 use crate::features::jobs::id::JobId;
-use crate::features::jobs::placement::{Knowledge, Presence};
+use crate::features::jobs::placement::Presence;
 use crate::features::jobs::protocol::{Copied, Greeting, Replication};
 use crate::features::jobs::record::Commit;
 use crate::features::jobs::status::Holder;

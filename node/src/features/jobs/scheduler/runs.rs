@@ -6,7 +6,7 @@ use super::ledger::{Change, Ledger};
 use super::retention::limits::Limits;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
-use crate::features::jobs::placement::{Event, Knowledge};
+use crate::features::jobs::placement::Event;
 use crate::features::jobs::record::{Content, Record, shorten};
 use crate::features::jobs::status::Status;
 use crate::features::jobs::store::error::Result;

@@ -22,6 +22,8 @@ pub(crate) enum Input {
         node: NodeId,
         /// The router's number for this start.
         start: u64,
+        /// Whether the node is a peer that can hold serial jobs.
+        knows_serial: bool,
     },
     /// There is no channel to this node any more.
     Disconnected {

@@ -33,6 +33,8 @@ struct Cluster {
     nodes: Vec<TestNode>,
     now: Instant,
     unix: Duration,
+    /// The nodes that stand for release 0.4.
+    older: Vec<usize>,
     /// Pairs of a sender and a receiver.
     links: BTreeSet<(usize, usize)>,
     /// The offers that the test has not looked at, each with whether its job is to run alone.
@@ -108,6 +110,7 @@ impl Cluster {
             nodes: nodes.collect(),
             now,
             unix: 20_000 * DAY,
+            older: Vec::new(),
             links: BTreeSet::new(),
             offers: Vec::new(),
             sent: Vec::new(),
@@ -139,6 +142,9 @@ impl Cluster {
             self.nodes[from].inputs.push(Input::Connected {
                 node: name(to),
                 start: 0,
+                knows_serial: from != to
+                    && !self.older.contains(&to)
+                    && !self.older.contains(&from),
             });
         }
     }

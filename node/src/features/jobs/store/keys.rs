@@ -75,10 +75,15 @@ impl Queue {
 }
 
 impl Row {
-    /// Whether the job may go to a worker now.
+    /// Whether the job may go to a worker now, or in its turn if it is a serial job.
     pub(crate) fn is_queued(&self) -> bool {
         let status = &self.record.status;
         self.is_owned && status.state == JobState::Waiting && status.delay_ms == 0
+    }
+
+    /// Whether the job is in the store's queue. The scheduler keeps the turns of serial jobs in memory.
+    pub(crate) fn is_in_queue(&self) -> bool {
+        self.is_queued() && self.record.spec.serial().is_none()
     }
 
     pub(crate) fn timer(&self) -> Timer {
@@ -120,7 +125,7 @@ fn with_place(record: &Record, before_place: &[u8]) -> Vec<u8> {
 
 /// The key in the queue, if the job belongs there.
 pub(super) fn queued(row: &Row) -> Option<Vec<u8>> {
-    row.is_queued().then(|| queue(&row.record))
+    row.is_in_queue().then(|| queue(&row.record))
 }
 
 /// The key of a topic's counts: scope, topic and owner.

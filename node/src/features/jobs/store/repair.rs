@@ -21,7 +21,7 @@ use super::journal::replay;
 use super::space::Space;
 use super::summary::Row;
 use super::tables::Tables;
-use super::{FILE, FORMAT, Store, contents};
+use super::{FILE, SERIAL_FORMAT, Store, contents};
 use crate::core::questions::decode;
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobState;
@@ -121,7 +121,7 @@ fn replace(path: &Path, new_path: &Path) -> io::Result<PathBuf> {
 fn rebuild(damaged: &dyn DiskFile, new: Box<dyn DiskFile>) -> Result<StoreRepair> {
     let mut salvage = Salvage::new(damaged);
     if let Some([format, ..]) = salvage.only_value("summary").as_deref()
-        && *format > FORMAT
+        && *format > SERIAL_FORMAT
     {
         return Err(StoreError::Format(*format));
     }

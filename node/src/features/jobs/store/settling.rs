@@ -117,7 +117,7 @@ impl Tables<'_> {
         }
         self.list.remove(&*row.record.list_key())?;
         self.timers.remove(keys::timer(&row))?;
-        if row.is_queued() {
+        if row.is_in_queue() {
             self.queue.remove(&*keys::queue(&row.record))?;
         }
         self.count_topic(&row, -1);

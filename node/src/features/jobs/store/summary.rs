@@ -46,6 +46,9 @@ pub(crate) struct Summary {
     pub(super) chains: BTreeMap<u128, u64>,
     /// The number of jobs with each placement.
     pub(crate) placements: BTreeMap<Placement, u64>,
+    /// Whether the store has had a serial job since it was last empty. Its format says so.
+    #[serde(skip)]
+    pub(crate) has_serial_jobs: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -88,7 +91,10 @@ impl Row {
 
     /// Returns the bytes that a job with so large a content counts for. Indexes repeat its topic.
     pub(crate) fn bytes_with(record: &Record, content_bytes: usize) -> u64 {
-        (content_bytes + 4 * record.spec.topic.as_str().len() + 480) as u64
+        (content_bytes
+            + record.spec.serial().map_or(0, str::len)
+            + 4 * record.spec.topic.as_str().len()
+            + 480) as u64
     }
 }
 
@@ -107,6 +113,7 @@ impl Summary {
             holders: BTreeMap::new(),
             chains: BTreeMap::new(),
             placements: BTreeMap::new(),
+            has_serial_jobs: false,
         }
     }
 
@@ -172,6 +179,8 @@ impl Summary {
         let is_open = !status.state.has_ended();
         self.count_placement(&row.record, sign);
         self.all.count(row, sign);
+        self.has_serial_jobs =
+            self.all.jobs > 0 && (self.has_serial_jobs || row.record.spec.serial().is_some());
         if is_open {
             self.open.count(row, sign);
         }

@@ -13,7 +13,6 @@ use tokio::time::Instant;
 
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::info::JobReceipt;
-use crate::features::jobs::placement::Knowledge;
 use crate::features::jobs::protocol::Replication;
 use crate::features::jobs::scheduler::ledger::Ledger;
 use crate::features::jobs::scheduler::peers::GREETING_WAIT;

@@ -75,6 +75,7 @@ fn a_silent_peer_does_not_keep_a_closing_node_from_a_store_in_memory() {
     cluster.nodes[0].inputs.push(Input::Connected {
         node: name(2),
         start: 0,
+        knows_serial: true,
     });
     cluster.nodes[0].phase = Phase::Closing;
     cluster.run();
@@ -143,6 +144,7 @@ fn a_store_that_appears_late_does_not_undo_a_confirmed_hand_over() {
         Input::Connected {
             node: name(3),
             start: 0,
+            knows_serial: true,
         },
         Input::Messages(name(3), vec![JobMessage::Replication(hello)]),
     ]);

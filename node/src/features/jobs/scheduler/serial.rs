@@ -1,0 +1,273 @@
+//! Lets the jobs with one serial key run one at a time, in their order, whichever nodes own them.
+//!
+//! Serial jobs are stored and copied like any others, but stay out of the store's queue. Each store tells
+//! all peers the [head](Head) of its unfinished jobs for each key. A job gets its *turn* once all peers have
+//! confirmed a [round](rounds) that covers it, and no store has an earlier job or a running one.
+//!
+//! Copies count too. So a job starts only after all connected holders have stored the end of the job before
+//! it, and the jobs of a crashed owner keep their places until another holder takes over.
+
+mod line;
+mod rounds;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidings_identity::NodeId;
+
+use self::line::Line;
+use self::rounds::Rounds;
+use super::ledger::{Change, Ledger};
+use super::step::BATCH_MAX;
+use crate::features::jobs::id::JobId;
+use crate::features::jobs::protocol::{Head, Replication};
+use crate::features::jobs::record::{LineId, Record, Spec};
+use crate::features::jobs::store::error::Result;
+use crate::features::jobs::store::search::Sweep;
+use crate::features::jobs::store::summary::Row;
+use crate::features::jobs::store::tables::{Place, Queue};
+
+#[derive(Default)]
+pub(super) struct Serial {
+    /// The keys with unfinished jobs in the cluster. Beyond [`KEYS_MAX`], jobs with further keys are refused.
+    lines: BTreeMap<LineId, Box<Line>>,
+    pub(super) rounds: Rounds,
+    unannounced: BTreeSet<LineId>,
+    unreviewed: BTreeSet<LineId>,
+    /// The lines whose first jobs wait only for a round, with its number.
+    awaiting_round: BTreeSet<(u64, LineId)>,
+    /// The jobs whose turn it is. Each is placed by the start of its turn, so that a key with an old backlog
+    /// does not go before all other keys.
+    turns: BTreeSet<(Queue, Place)>,
+    last_turn: u64,
+    /// The queues whose turns have changed since the dispatch last looked.
+    pub(super) changed_queues: Vec<Queue>,
+    /// The peers whose last heads are from an earlier channel.
+    outdated: BTreeSet<NodeId>,
+}
+
+impl Serial {
+    pub(super) fn load(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
+        let mut sweep = Sweep::open();
+        while ledger.tables.summary.has_serial_jobs && !sweep.is_complete() {
+            for row in sweep.next(&mut ledger.tables, BATCH_MAX)? {
+                self.follow(&Change {
+                    old: None,
+                    new: Some(row),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn follow(&mut self, change: &Change) {
+        let Some(id) = change
+            .new
+            .as_ref()
+            .or(change.old.as_ref())
+            .and_then(|row| row.record.spec.line())
+        else {
+            return;
+        };
+        let [old, new] = [&change.old, &change.new].map(|row| {
+            row.as_ref()
+                .filter(|row| !row.record.status.state.has_ended())
+        });
+        let Some(job) = old.or(new).map(|row| row.record.id) else {
+            return;
+        };
+        let line = self.lines.entry(id).or_default();
+        line.change(old, new, || self.rounds.request());
+        if line.turn.as_ref().is_some_and(|(_, place)| place.1 == job)
+            && !new.is_some_and(Row::is_queued)
+        {
+            self.set_turn(id, None);
+        }
+        self.unannounced.insert(id);
+        self.unreviewed.insert(id);
+    }
+
+    /// Sends a peer all heads. They come before the greeting, which tells the peer that they are complete.
+    pub(super) fn connect(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) {
+        self.disconnect(node);
+        let heads = self
+            .lines
+            .iter()
+            .filter_map(|(id, line)| Some((*id, Some(line.announced?))));
+        send_heads(ledger, node, &heads.collect::<Vec<_>>());
+        self.rounds.connect(ledger, node);
+    }
+
+    pub(super) fn disconnect(&mut self, node: &NodeId) {
+        self.rounds.disconnect(node);
+        for (id, line) in &mut self.lines {
+            if line.outdate(node) {
+                self.outdated.insert(node.clone());
+                self.unreviewed.insert(*id);
+            }
+        }
+    }
+
+    pub(super) fn receive(&mut self, node: &NodeId, message: &Replication) {
+        match message {
+            Replication::Heads(heads) => {
+                for (id, head) in heads {
+                    // Only a faulty peer, or the healing of many partitions, exceeds the limit so far.
+                    if self.lines.len() < 4 * KEYS_MAX || self.lines.contains_key(id) {
+                        self.lines.entry(*id).or_default().set_head(node, *head);
+                        self.unreviewed.insert(*id);
+                    }
+                }
+            }
+            Replication::Hello(Some(_)) => self.forget_outdated(node),
+            Replication::Hello(None) => self.disconnect(node),
+            Replication::Round(number) => self.rounds.receive_question(node, *number),
+            Replication::RoundConfirmed(number) => self.rounds.receive_answer(node, *number),
+            _ => {}
+        }
+    }
+
+    fn forget_outdated(&mut self, node: &NodeId) {
+        if self.outdated.remove(node) {
+            self.rounds.invalidate();
+            let lines = self.lines.iter_mut();
+            self.unreviewed
+                .extend(lines.filter_map(|(id, line)| line.forget_outdated(node).then_some(*id)));
+        }
+    }
+
+    /// Begins and ends turns. Call it after the inputs of a step, and before its offers.
+    pub(super) fn review(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
+        if self.lines.is_empty() {
+            return Ok(());
+        }
+        while let Some(gone) = self
+            .outdated
+            .iter()
+            .find(|node| ledger.peers.has_lacked_store(node, ledger.moment.now))
+            .cloned()
+        {
+            self.forget_outdated(&gone);
+        }
+        let confirmed = if rounds::may_be_cut_off(ledger) {
+            0
+        } else {
+            self.rounds.confirmed(ledger)
+        };
+        let awaiting = self
+            .awaiting_round
+            .extract_if(..=(confirmed, LineId::MAX), |_| true);
+        self.unreviewed.extend(awaiting.map(|(_, id)| id));
+        for id in std::mem::take(&mut self.unreviewed) {
+            self.review_line(ledger, id, confirmed)?;
+        }
+        Ok(())
+    }
+
+    fn review_line(&mut self, ledger: &Ledger<'_>, id: LineId, confirmed: u64) -> Result<()> {
+        let Some(line) = self.lines.get(&id) else {
+            return Ok(());
+        };
+        let next = line.next_job();
+        let is_unused = line.is_unused();
+        let current = line.turn.as_ref().map(|(_, place)| place.1);
+        if current.is_some() {
+            if current == next.map(|(job, _)| job) {
+                return Ok(());
+            }
+            self.set_turn(id, None);
+        }
+        if is_unused {
+            self.lines.remove(&id);
+        }
+        let Some((job, round)) = next else {
+            return Ok(());
+        };
+        let round = self.rounds.require(round);
+        if round > confirmed {
+            self.awaiting_round.insert((round, id));
+        } else if let Some(row) = ledger.tables.row(job)?.filter(Row::is_queued) {
+            self.last_turn = (self.last_turn + 1).max(ledger.moment.unix.as_micros() as u64);
+            self.set_turn(
+                id,
+                Some((Queue::of(&row.record.spec), (self.last_turn, job))),
+            );
+        }
+        Ok(())
+    }
+
+    fn set_turn(&mut self, id: LineId, turn: Option<(Queue, Place)>) {
+        let Some(line) = self.lines.get_mut(&id) else {
+            return;
+        };
+        if let Some(former) = std::mem::replace(&mut line.turn, turn.clone()) {
+            self.turns.remove(&former);
+            self.changed_queues.push(former.0);
+        }
+        if let Some(turn) = turn {
+            self.changed_queues.push(turn.0.clone());
+            self.turns.insert(turn);
+        }
+    }
+
+    /// Sends the heads that have changed. Call it after the offers of a step, so that a peer hears of a
+    /// running job before it gets the confirmation of its round.
+    pub(super) fn announce(&mut self, ledger: &mut Ledger<'_>) {
+        let mut heads = Vec::new();
+        for id in std::mem::take(&mut self.unannounced) {
+            let Some(line) = self.lines.get_mut(&id) else {
+                continue;
+            };
+            let head = line.head();
+            if std::mem::replace(&mut line.announced, head) != head {
+                heads.push((id, head));
+            }
+            if line.is_unused() {
+                self.lines.remove(&id);
+            }
+        }
+        for node in self.rounds.peers() {
+            send_heads(ledger, node, &heads);
+        }
+        self.rounds.send(ledger);
+    }
+
+    pub(super) fn first_turn(&self, queue: &Queue) -> Option<Place> {
+        self.turns.first()?;
+        let (of, place) = self.turns.range((queue.clone(), (0, JobId(0)))..).next()?;
+        (of == queue).then_some(*place)
+    }
+
+    pub(super) fn count_turns(&self) -> usize {
+        self.turns.len()
+    }
+
+    pub(super) fn has_jobs(&self) -> bool {
+        !self.lines.is_empty()
+    }
+
+    /// Returns the least order for a new job, which goes behind all known jobs with its key whatever the
+    /// clocks of their nodes say. Returns none if there are too many keys.
+    pub(super) fn least_order(&self, spec: &Spec) -> Option<u64> {
+        match spec.line().map(|id| self.lines.get(&id)) {
+            Some(Some(line)) => Some(line.last_order().saturating_add(1)),
+            Some(None) if self.lines.len() >= KEYS_MAX => None,
+            _ => Some(0),
+        }
+    }
+
+    /// Returns the job that has the key of this one.
+    pub(super) fn blocker(&self, record: &Record) -> Option<JobId> {
+        self.lines
+            .get(&record.spec.line()?)?
+            .blocker(record.place())
+    }
+}
+
+fn send_heads(ledger: &mut Ledger<'_>, node: &NodeId, heads: &[(LineId, Option<Head>)]) {
+    for some in heads.chunks(BATCH_MAX) {
+        ledger.send(node, Replication::Heads(some.to_vec()));
+    }
+}
+
+/// Each key takes about a kilobyte of memory on every node.
+pub(super) const KEYS_MAX: usize = 250_000;

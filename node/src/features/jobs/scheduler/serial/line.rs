@@ -1,0 +1,146 @@
+//! The unfinished jobs of one serial key: all those in this store, and the heads of the other stores.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidings_identity::NodeId;
+
+use crate::features::jobs::id::JobId;
+use crate::features::jobs::info::JobState;
+use crate::features::jobs::protocol::Head;
+use crate::features::jobs::store::summary::Row;
+use crate::features::jobs::store::tables::{Place, Queue};
+
+#[derive(Default)]
+pub(super) struct Line {
+    /// Each job with the round that shows it to the peers as a job of this node.
+    owned: BTreeMap<Place, u64>,
+    copies: BTreeSet<Place>,
+    /// More than one job runs only after a partition.
+    running: Vec<JobId>,
+    heads: Vec<PeerHead>,
+    /// The head of this store, as the peers know it.
+    pub(super) announced: Option<Head>,
+    pub(super) turn: Option<(Queue, Place)>,
+}
+
+struct PeerHead {
+    node: NodeId,
+    head: Head,
+    /// Whether the channel that has brought it has ended.
+    is_outdated: bool,
+}
+
+impl Line {
+    pub(super) fn change(
+        &mut self,
+        old: Option<&Row>,
+        new: Option<&Row>,
+        next_round: impl FnOnce() -> u64,
+    ) {
+        let position = |row: &Row| (row.record.place(), row.is_owned);
+        if old.map(position) != new.map(position) {
+            if let Some((place, _)) = old.map(position) {
+                self.owned.remove(&place);
+                self.copies.remove(&place);
+            }
+            match new.map(position) {
+                Some((place, true)) => _ = self.owned.insert(place, next_round()),
+                Some((place, false)) => _ = self.copies.insert(place),
+                None => {}
+            }
+        }
+        self.running
+            .retain(|job| old.is_none_or(|old| old.record.id != *job));
+        let running = new.filter(|new| new.record.status.state == JobState::Running);
+        self.running.extend(running.map(|row| row.record.id));
+    }
+
+    pub(super) fn head(&self) -> Option<Head> {
+        let first_owned = self.owned.keys().next().copied();
+        Some(Head {
+            first: self
+                .copies
+                .first()
+                .copied()
+                .into_iter()
+                .chain(first_owned)
+                .min()?,
+            first_owned,
+            running: self.running.first().copied(),
+            last_order: self.copies.last().max(self.owned.keys().next_back())?.0,
+        })
+    }
+
+    pub(super) fn set_head(&mut self, node: &NodeId, head: Option<Head>) {
+        self.heads.retain(|peer| peer.node != *node);
+        self.heads.extend(head.map(|head| PeerHead {
+            node: node.clone(),
+            head,
+            is_outdated: false,
+        }));
+    }
+
+    /// Lets only the jobs that an absent peer owns hold up the key. The owners of its copies speak for those.
+    /// Returns whether the peer had a head.
+    pub(super) fn outdate(&mut self, node: &NodeId) -> bool {
+        let Some(index) = self.heads.iter().position(|peer| peer.node == *node) else {
+            return false;
+        };
+        let peer = &mut self.heads[index];
+        peer.is_outdated = true;
+        match peer.head.first_owned {
+            Some(first) => {
+                peer.head
+                    .running
+                    .take_if(|job| *job == peer.head.first.1 && *job != first.1);
+                peer.head.first = first;
+            }
+            None => _ = self.heads.swap_remove(index),
+        }
+        true
+    }
+
+    /// Returns whether the peer had an outdated head.
+    pub(super) fn forget_outdated(&mut self, node: &NodeId) -> bool {
+        self.heads
+            .extract_if(.., |peer| peer.is_outdated && peer.node == *node)
+            .count()
+            > 0
+    }
+
+    /// Returns the job of this node that no other job holds up, and its round.
+    pub(super) fn next_job(&self) -> Option<(JobId, u64)> {
+        let (place, round) = self.owned.first_key_value()?;
+        (self.running.is_empty() && self.blocker(*place).is_none()).then_some((place.1, *round))
+    }
+
+    /// Returns another job that is running, or else the first job if it comes before this place.
+    pub(super) fn blocker(&self, place: Place) -> Option<JobId> {
+        let running = self
+            .all_heads()
+            .filter_map(|head| head.running)
+            .find(|job| *job != place.1);
+        let earlier = self
+            .all_heads()
+            .map(|head| head.first)
+            .filter(|first| *first < place && first.1 != place.1);
+        running.or_else(|| Some(earlier.min()?.1))
+    }
+
+    pub(super) fn last_order(&self) -> u64 {
+        self.all_heads()
+            .map(|head| head.last_order)
+            .max()
+            .unwrap_or(0)
+    }
+
+    pub(super) fn is_unused(&self) -> bool {
+        self.announced.is_none() && self.all_heads().next().is_none()
+    }
+
+    fn all_heads(&self) -> impl Iterator<Item = Head> {
+        self.head()
+            .into_iter()
+            .chain(self.heads.iter().map(|peer| peer.head))
+    }
+}
