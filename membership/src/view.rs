@@ -236,6 +236,14 @@ impl View {
         self.page(Some(after), Some(scope), count_max)
     }
 
+    /// Returns up to `count_max` [`topics`](Self::topics) of one scope that do not sort before a text.
+    pub fn topics_from(&self, scope: &Scope, start: &str, count_max: usize) -> Vec<TopicSummary> {
+        let start = Pattern::bound(start);
+        let first = Some(self.topic(scope, &start)).filter(|first| first.members > 0);
+        let later = self.topics_in(scope, Some(&start), count_max);
+        first.into_iter().chain(later).take(count_max).collect()
+    }
+
     /// Returns up to `count_max` [`topics`](Self::topics), from the one after `after`. The cost of
     /// a page hardly depends on the number of other topics.
     pub fn topics_after(

@@ -48,6 +48,17 @@ pub mod changes {
     pub use crate::features::changes::recall::{Recall, Recalled};
 }
 
+/// Claims: one holder for a topic, which makes the topic both a lock and an address.
+///
+/// Start at [`Session::claim`].
+pub mod claims {
+    pub use crate::features::claims::error::ClaimError;
+    pub use crate::features::claims::listing::{ClaimInfo, ClaimPage};
+    pub use crate::features::claims::options::{ClaimOptions, ClaimTtl};
+    pub use crate::features::claims::ticket::Claimant;
+    pub use crate::session::claims::Claim;
+}
+
 /// The parts of a node's [`Config`](crate::Config) and of a session's mailbox.
 pub mod config {
     pub use tidings_bounds::{Count, CountError, Time, TimeError};

@@ -9,6 +9,7 @@ pub(crate) mod assured;
 pub(crate) mod broadcast_error;
 pub(crate) mod calls;
 pub(crate) mod changes;
+pub(crate) mod claims;
 pub(crate) mod everywhere;
 pub(crate) mod explanation;
 pub(crate) mod frame_marks;

@@ -8,6 +8,7 @@ mod start;
 
 mod answering;
 mod change_streams;
+mod claims;
 pub(crate) mod config;
 pub(crate) mod data_dir;
 pub(crate) mod error;
@@ -41,7 +42,7 @@ use tidings_membership::{
 };
 use tidings_transport::{Checkup, LinkInfo, Net, Transport};
 use tokio::sync::{OnceCell, Semaphore};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
@@ -380,7 +381,10 @@ impl Node {
     /// kept messages and its [jobs](Self::hand_over_jobs). Then all tasks end, at the latest after the
     /// configured `drain` time. A second call waits for the first one to finish.
     pub async fn leave(&self) {
-        self.inner.left.get_or_init(|| self.inner.leave()).await;
+        self.inner
+            .left
+            .get_or_init(|| self.inner.leave(self.drain_claims()))
+            .await;
     }
 
     /// Waits until a peer has all kept messages and schemas of this node, for at most `limit`. Logs
@@ -458,13 +462,15 @@ impl Node {
 }
 
 impl Inner {
-    async fn leave(&self) {
+    async fn leave(&self, claims_released: impl Future<Output = ()>) {
         let drain = self.config.drain.get();
+        let until = Instant::now() + drain;
         self.sessions.leaving.cancel();
+        // Holders need their sessions to finish their work. Successors of slower ones wait for the TTL.
+        let _ = timeout(drain / 4, claims_released).await;
         self.sessions.stop();
         self.draining.close();
         let goodbye = async {
-            let until = Instant::now() + drain;
             let left = || until.saturating_duration_since(Instant::now());
             // Peers stop listening to a node's messages about jobs once it has departed.
             #[cfg(feature = "jobs")]
@@ -479,7 +485,7 @@ impl Inner {
             }
         };
         // Clients that do not read their messages in time are closed regardless.
-        let _ = tokio::join!(timeout(drain, self.draining.wait()), goodbye);
+        let _ = tokio::join!(timeout_at(until, self.draining.wait()), goodbye);
         self.token.cancel();
         if let Some(kept_file) = &self.kept_file
             && timeout(FLUSH_MAX, kept_file.flush()).await.is_err()

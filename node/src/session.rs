@@ -10,6 +10,7 @@ mod subscriptions;
 
 mod admission;
 mod agents;
+pub(crate) mod claims;
 mod ending;
 pub(crate) mod errors;
 pub(crate) mod inbox;
@@ -63,6 +64,7 @@ use crate::core::routing::scopes::HeldRoutes;
 use crate::core::stats::usage::UsageSwitch;
 use crate::features::Features;
 use crate::features::calls::CallReceivers;
+use crate::features::claims::service::Claims;
 use crate::features::streams::local_streams::LocalStreams;
 
 /// How a session is opened.
@@ -167,6 +169,7 @@ pub(crate) struct Sessions {
     pub(crate) streams: Arc<LocalStreams>,
     pub(crate) polls: LongPolls,
     pub(crate) calls: CallReceivers,
+    pub(crate) claims: Arc<Claims>,
     /// Sends ended sessions with many memberships or waiting messages to the task that cleans them
     /// up. Their number is bounded by `sessions_max`, because a session counts as open until the
     /// task is done with it.
@@ -196,6 +199,7 @@ pub(crate) struct SessionState {
     /// Whether it has ended. It subscribes to nothing and publishes nothing from then on.
     pub(crate) ended: AtomicBool,
     subscriptions: Mutex<Subscriptions>,
+    claims: Mutex<ClaimUsage>,
     /// The number of the last change that made or updated one of its memberships, or 0.
     last_change: AtomicU64,
     /// The queues that ask this session to wait before its next message.
@@ -217,6 +221,13 @@ struct Subscriptions {
     made: HashMap<MemberId, Subscription>,
     /// The metadata of those memberships that have any.
     metadata: HashMap<MemberId, Metadata>,
+    share: MembershipQuota,
+}
+
+/// The number of a session's claims, and the room that their tickets take.
+#[derive(Debug, Default)]
+struct ClaimUsage {
+    count: usize,
     share: MembershipQuota,
 }
 
@@ -256,6 +267,7 @@ impl Sessions {
                 metadata: HashMap::new(),
                 share: self.membership.share(),
             }),
+            claims: Mutex::default(),
             last_change: AtomicU64::new(0),
             full_queues: FullQueues::default(),
             inbox: OnceLock::new(),

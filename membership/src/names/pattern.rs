@@ -35,6 +35,11 @@ impl Pattern {
     /// Sorts before every pattern. It is not valid, and serves only as the bound of a search.
     pub(crate) const LOWEST: Self = Self(SmolStr::new_static(""));
 
+    /// Returns a bound for a search among sorted patterns. The text need not be a valid pattern.
+    pub(crate) fn bound(text: &str) -> Self {
+        Self(text.into())
+    }
+
     /// Parses a pattern.
     ///
     /// # Errors

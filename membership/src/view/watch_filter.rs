@@ -18,6 +18,8 @@ pub enum WatchFilter {
     /// matches. For a topic, these are all members that a broadcast reaches, including those with
     /// wildcards. For `a.*` they include the members of `a.b`, `a.*` and `>`.
     Topic(Scope, Pattern),
+    /// The memberships, in all scopes, whose topic or pattern begins with this text.
+    Prefix(&'static str),
 }
 
 impl WatchFilter {
@@ -26,6 +28,7 @@ impl WatchFilter {
         match self {
             Self::Everything => true,
             Self::Nodes => false,
+            Self::Prefix(prefix) => pattern.as_str().starts_with(prefix),
             Self::Scope(watched) => watched == scope,
             Self::Topic(watched, topic) => watched == scope && topic.overlaps(pattern),
         }

@@ -16,7 +16,9 @@ pub enum BroadcastError {
     Denied(#[from] Denied),
     /// Payload and headers are larger than `payload_bytes_max` of the node or of the
     /// session's permissions.
-    #[error("payload and headers have {bytes} bytes, the limit (payload_bytes_max) is {max}")]
+    #[error(
+        "payload and headers have {bytes} bytes, the limit (payload_bytes_max) is {max}; raise that setting, or send the data as a stream"
+    )]
     PayloadTooLarge {
         /// Their size.
         bytes: usize,

@@ -133,6 +133,15 @@ impl KeptMessages {
         }
     }
 
+    pub(crate) fn get(&self, scope: &Scope, topic: &Topic) -> Option<Arc<Message>> {
+        let now = self.values.now_us();
+        let map = self.values.kept.read();
+        let value = map
+            .get(scope, topic)
+            .filter(|value| !value.life.is_over(now))?;
+        Some(value.to_message(now))
+    }
+
     /// Removes the kept messages and tombstones that are no longer needed.
     pub(crate) fn tidy(&self) {
         let (mut map, now) = (self.values.kept.write(), self.values.now_us());

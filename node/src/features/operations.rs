@@ -34,6 +34,8 @@ impl Operation {
     pub const ALL: &[Self] = &[
         PUBLISH,
         SUBSCRIBE,
+        GET_KEPT,
+        CLAIM,
         CONTINUE,
         MANAGE_SUBSCRIPTIONS,
         SUBMIT_JOB,
@@ -114,6 +116,20 @@ const SUBSCRIBE: Operation = Operation {
     ..Operation::new("Receive messages", &[&[Subscribe]])
 };
 
+const GET_KEPT: Operation = Operation {
+    nats: &["$TIDINGS.get.{topic}"],
+    http: &["GET /v1/topics/{topic}/kept"],
+    mcp: &["get"],
+    ..Operation::new("Read a kept message", &[&[Subscribe]])
+};
+
+const CLAIM: Operation = Operation {
+    nats: &["$TIDINGS.claim.{topic}"],
+    http: &["POST /v1/topics/{topic}/claims"],
+    mcp: &["claim"],
+    ..Operation::new("Claim a topic", &[&[Subscribe], &[Work]])
+};
+
 const CONTINUE: Operation = Operation {
     nats: &[
         "$TIDINGS.ack.{number}",
@@ -124,9 +140,13 @@ const CONTINUE: Operation = Operation {
         "$TIDINGS.refusals",
         "$TIDINGS.senders",
     ],
-    http: &["POST /v1/attempts/{token}/{report}", "/mcp"],
-    mcp: &["receive", "unsubscribe", "report_job"],
-    ..Operation::new("Use one's own connection, inbox or taken job", &[])
+    http: &[
+        "POST /v1/attempts/{token}/{report}",
+        "POST /v1/claims/{token}/renew",
+        "/mcp",
+    ],
+    mcp: &["receive", "unsubscribe", "report_job", "release"],
+    ..Operation::new("Use one's own connection, inbox, claim or taken job", &[])
 };
 
 const MANAGE_SUBSCRIPTIONS: Operation = Operation {
@@ -143,10 +163,12 @@ const SUBMIT_JOB: Operation = Operation {
     nats: &[
         "$TIDINGS.job.submit.{topic}",
         "$TIDINGS.job.schedule.{topic}",
+        "$TIDINGS.job.serial.{topic}",
     ],
     http: &[
         "POST /v1/topics/{topic}/jobs",
         "POST /v1/topics/{topic}/jobs/schedule",
+        "POST /v1/topics/{topic}/jobs/serial",
     ],
     mcp: &["submit_job"],
     ..Operation::new("Submit a job", &[&[Publish]])
@@ -241,6 +263,7 @@ const SEE_CLUSTER: Operation = Operation {
         "$TIDINGS.nodes",
         "$TIDINGS.agents",
         "$TIDINGS.topics",
+        "$TIDINGS.claims",
         "$TIDINGS.members.{topic}",
         "$TIDINGS.watch.{topic}",
     ],
@@ -249,6 +272,7 @@ const SEE_CLUSTER: Operation = Operation {
         "GET /v1/nodes",
         "GET /v1/agents",
         "GET /v1/topics",
+        "GET /v1/claims",
         "GET /v1/topics/{topic}",
         "GET /v1/topics/{topic}/members",
         "GET /v1/topics/{topic}/explain",
@@ -260,11 +284,15 @@ const SEE_CLUSTER: Operation = Operation {
         "agents",
         "topics",
         "members",
+        "claims",
         "tidings://nodes",
         "tidings://topics",
         "tidings://topics/{topic}/members",
     ],
-    ..Operation::new("See nodes, agents, topics and members", &[&[ViewScope]])
+    ..Operation::new(
+        "See nodes, agents, topics, members and claims",
+        &[&[ViewScope]],
+    )
 };
 
 const DESCRIBE: Operation = Operation {

@@ -19,6 +19,7 @@ use crate::core::release_0_4::takeover::{RoutesQuery, VersionQuery};
 use crate::features::agents::wire::{AgentsQuery, AgentsReply};
 use crate::features::calls::wire::{Answer, LongCall, PullPart, PushPart, Query};
 use crate::features::changes::recall::ChangesQuery;
+use crate::features::claims::wire::ClaimQuery;
 use crate::features::everywhere::rounds::ChangeQuery;
 use crate::features::explanation::TopicQuery;
 use crate::features::last_values::repair::{HandOver, Offer, PeerOffer, Pull};
@@ -156,6 +157,10 @@ impl OpenQuestions {
             let question = StreamQuestion((node, incarnation), updates, answering);
             // Fails only when the node has stopped.
             return drop(self.streams.send(question));
+        } else if let Some(query) = ClaimQuery::decode(&question) {
+            return sessions
+                .claims
+                .receive((node, incarnation), query, answering);
         } else if let Some(query) = Query::decode(&question) {
             return calls.receive(node, query, answering);
         } else if let Some(call) = LongCall::decode(&question) {

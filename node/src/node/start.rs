@@ -31,6 +31,7 @@ use crate::core::stats::usage::UsageSwitch;
 use crate::features::Features;
 use crate::features::calls::CallReceivers;
 use crate::features::changes::Changes;
+use crate::features::claims::service::Claims;
 #[cfg(feature = "jobs")]
 use crate::features::jobs::service::{Service, ServiceSetup};
 use crate::features::kept::file::KeptFile;
@@ -146,6 +147,7 @@ impl Node {
         let (ended, ended_sessions) = mpsc::unbounded_channel();
         let token = unfinished.disarm();
         let sessions = Arc::new(Sessions {
+            claims: Arc::new(Claims::new(name.clone(), membership.clone(), clock.clone())),
             broker,
             features,
             membership,

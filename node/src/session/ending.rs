@@ -155,6 +155,7 @@ impl SessionState {
         }
         let memberships = std::mem::take(&mut subscriptions.made);
         drop(subscriptions);
+        self.end_claims();
         #[cfg(feature = "jobs")]
         if self.has_worked.load(SeqCst) {
             self.node.features.jobs.end_session(self.id.number());

@@ -46,6 +46,7 @@ impl Holder for SessionState {
     /// meanwhile is either checked against the new permissions or found here.
     fn review(&self) {
         let Some(grant) = &self.grant else { return };
+        self.review_claims(grant);
         #[cfg(feature = "jobs")]
         if self.has_worked.load(SeqCst) {
             let jobs = &self.node.features.jobs;

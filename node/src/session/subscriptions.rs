@@ -16,7 +16,9 @@ use super::errors::{PresenceError, SubscribeError, UnsubscribeError};
 use super::{
     ENDED_AT_ONCE_MAX, Session, SessionState, SubscribeOptions, Subscription, Subscriptions,
 };
+use crate::core::access::permissions::Denied;
 use crate::core::mailbox::Subscriber;
+use crate::core::message::Message;
 use crate::core::release_0_4::wire::Announced;
 use crate::core::routing::inbox_locations::is_private;
 use crate::core::routing::route::RouteChange;
@@ -95,14 +97,23 @@ impl Session {
         self.state.subscribe(&patterns, SubscribeOptions::default())
     }
 
+    /// Returns the [kept](crate::Message::kept) message of a topic, as this node has it now.
+    ///
+    /// # Errors
+    /// When the session may not subscribe to the topic.
+    pub fn kept(&self, topic: &Topic) -> Result<Option<Arc<Message>>, Denied> {
+        if let Some(grant) = &self.state.grant {
+            grant.subscribe(&topic.into(), None)?;
+        }
+        Ok(self.state.node.features.kept.get(self.scope(), topic))
+    }
+
     /// Ends one membership. The inbox still delivers the messages that wait in it.
     ///
     /// # Errors
     /// When the session has no such membership; nothing has changed then.
     pub fn unsubscribe(&self, member: MemberId) -> Result<(), UnsubscribeError> {
-        let subscribed = self.state.take(member).ok_or(UnsubscribeError { member })?;
-        self.state.end_memberships(&[(subscribed, member)]);
-        Ok(())
+        self.state.unsubscribe(member)
     }
 
     /// Ends many memberships at once. The results are in the order of the members: each says
@@ -242,7 +253,7 @@ impl Session {
 
 impl SessionState {
     /// Makes a membership for each of these patterns. The results are in their order.
-    fn subscribe(
+    pub(super) fn subscribe(
         &self,
         patterns: &[&Pattern],
         options: SubscribeOptions,
@@ -381,6 +392,12 @@ impl SessionState {
             mailbox: Arc::clone(&self.mailbox),
             grant: grant.cloned(),
         }
+    }
+
+    pub(super) fn unsubscribe(&self, member: MemberId) -> Result<(), UnsubscribeError> {
+        let subscribed = self.take(member).ok_or(UnsubscribeError { member })?;
+        self.end_memberships(&[(subscribed, member)]);
+        Ok(())
     }
 
     /// Removes a subscription and frees its share of the room for memberships.

@@ -1,0 +1,135 @@
+//! All tickets that this node knows, by name and in their order.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidings_identity::{Incarnation, NodeId};
+use tidings_membership::MemberId;
+use tokio::time::Instant;
+
+use super::ticket::{Name, Terms, Ticket};
+use super::wire::Run;
+
+/// The limits on memberships bound the number of tickets.
+#[derive(Debug, Default)]
+pub(super) struct Lines(BTreeMap<Name, Vec<Entry>>);
+
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) ticket: Ticket,
+    pub(super) origin: Origin,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// A session of this node.
+    Local(u64),
+    Peer(Incarnation),
+    /// The ticket's node is down, but its claimant may believe until this time that it holds the claim.
+    Orphan(Incarnation, Instant),
+}
+
+impl Entry {
+    pub(super) fn is_orphan(&self) -> bool {
+        matches!(self.origin, Origin::Orphan(..))
+    }
+
+    fn run(&self) -> Option<(&NodeId, Incarnation)> {
+        match self.origin {
+            Origin::Local(_) => None,
+            Origin::Peer(incarnation) | Origin::Orphan(incarnation, _) => {
+                Some((&self.ticket.node, incarnation))
+            }
+        }
+    }
+
+    fn is_from(&self, run: &Run) -> bool {
+        self.run() == Some((&run.0, run.1))
+    }
+}
+
+impl Lines {
+    pub(super) fn of(&self, name: &Name) -> &[Entry] {
+        self.0.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn find(&self, name: &Name, node: &NodeId, id: MemberId) -> Option<&Ticket> {
+        let mut tickets = self.of(name).iter().map(|entry| &entry.ticket);
+        tickets.find(|ticket| ticket.id == id && ticket.node == *node)
+    }
+
+    /// Returns the first ticket of this node, and its session.
+    pub(super) fn first_local(&self, name: &Name) -> Option<(u64, &Ticket)> {
+        self.of(name).iter().find_map(|entry| match entry.origin {
+            Origin::Local(session) => Some((session, &entry.ticket)),
+            _ => None,
+        })
+    }
+
+    /// Returns the peers, live or not, that have tickets for a name.
+    pub(super) fn runs_except(&self, name: &Name, asker: &Run) -> Vec<Run> {
+        let others = self.of(name).iter().filter(|entry| !entry.is_from(asker));
+        let runs: BTreeSet<_> = others.filter_map(Entry::run).collect();
+        runs.into_iter()
+            .map(|(node, incarnation)| (node.clone(), incarnation))
+            .collect()
+    }
+
+    /// Adds a ticket, or replaces it.
+    pub(super) fn insert(&mut self, name: &Name, ticket: Ticket, origin: Origin) {
+        let line = self
+            .0
+            .entry(name.clone())
+            .or_insert_with(|| Vec::with_capacity(1));
+        line.retain(|other| other.ticket.id != ticket.id || other.ticket.node != ticket.node);
+        let place = line.partition_point(|other| other.ticket.rank() < ticket.rank());
+        line.insert(place, Entry { ticket, origin });
+    }
+
+    pub(super) fn remove(&mut self, name: &Name, is_removed: impl Fn(&Entry) -> bool) {
+        if let Some(line) = self.0.get_mut(name) {
+            line.retain(|entry| !is_removed(entry));
+            if line.is_empty() {
+                self.0.remove(name);
+            }
+        }
+    }
+
+    /// Turns the tickets of a peer that has gone down into orphans. Returns their names, and when they end.
+    pub(super) fn orphan(
+        &mut self,
+        run: &Run,
+        now: Instant,
+        end_of: impl Fn(&Terms) -> Instant,
+    ) -> Vec<(Instant, Name)> {
+        let mut ends = Vec::new();
+        for (name, line) in &mut self.0 {
+            let is_held_elsewhere = line.first().is_some_and(|first| {
+                first.ticket.terms.fence.is_some() && !first.is_orphan() && !first.is_from(run)
+            });
+            for entry in line.iter_mut().filter(|entry| entry.is_from(run)) {
+                // A standby behind a live holder can get the claim only in a partition.
+                let terms = &entry.ticket.terms;
+                let is_harmless =
+                    is_held_elsewhere && terms.fence.is_none() && !terms.needs_quorum();
+                let end = if is_harmless { now } else { end_of(terms) };
+                entry.origin = Origin::Orphan(run.1, end);
+                ends.push((end, name.clone()));
+            }
+        }
+        ends
+    }
+
+    /// Removes the orphans of a peer that has returned, and returns their names.
+    pub(super) fn remove_orphans(&mut self, run: &Run) -> Vec<Name> {
+        let mut names = Vec::new();
+        self.0.retain(|name, line| {
+            let removed = line.extract_if(.., |entry| entry.is_from(run)).count();
+            names.extend((removed > 0).then(|| name.clone()));
+            !line.is_empty()
+        });
+        names
+    }
+}
+
+/// The most claimants of one name. Each change of a line takes time in proportion to its length.
+pub(super) const LINE_MAX: usize = 10_000;

@@ -1,0 +1,37 @@
+use tidings_bounds::{Count, Time};
+
+/// The time for which a silent holder keeps its claim: 1 s to an hour.
+pub type ClaimTtl = Time<1_000, 3_600_000>;
+
+/// How a session claims a topic. All claimants of a topic should use the same `ttl` and `min_nodes`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClaimOptions {
+    /// How long the holder may be frozen before it loses the claim. Default 5 s. A successor also waits
+    /// this long after the holder's node has gone down, so choose little more than the longest pause
+    /// that the holder should survive.
+    pub ttl: ClaimTtl,
+    /// The number of nodes, including this one, that must reach each other while the claim is held.
+    /// Default 1, so each side of a partition may have a holder. With a majority of the cluster, there
+    /// are never two holders. `ttl` is then at most a minute.
+    pub min_nodes: Count<1, 1_024>,
+    /// Whether to wait as a standby if the claim is taken. Default true.
+    pub waits: bool,
+    /// Whether the session has to [renew](crate::Session::renew_claims) the claim within each `ttl`.
+    /// Default false: the node renews it for as long as this process runs.
+    pub needs_renewal: bool,
+    /// The [tag](crate::SubscribeOptions::tag) of the holder's subscription.
+    pub tag: u64,
+}
+
+impl Default for ClaimOptions {
+    fn default() -> Self {
+        Self {
+            ttl: Time::of_ms::<5_000>(),
+            min_nodes: Count::MIN,
+            waits: true,
+            needs_renewal: false,
+            tag: 0,
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! The claims of a node as its sessions use them. It runs the arbiter under a lock, and tells claimants at
+//! once what has happened. Changes of memberships are left to the [task](super::task), in portions.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidings_identity::NodeId;
+use tidings_membership::{AgentName, MemberId, Membership, MembershipQuota, Pattern, Profile};
+use tidings_transport::Answering;
+use tokio::sync::{Notify, SetOnce, watch};
+use tokio::time::{Instant, sleep};
+
+use super::arbiter::{Arbiter, Effect};
+use super::error::ClaimError;
+pub(crate) use super::leases::ClaimKey;
+use super::options::ClaimOptions;
+use super::ticket::{Name, Terms};
+use super::wire::{ClaimQuery, Run};
+use crate::core::clock::Clock;
+use crate::core::routing::inbox_locations::is_inbox;
+
+/// The fencing number of a holder, none for a standby, or why the claim has ended.
+pub(crate) type Status = Result<Option<u64>, ClaimError>;
+
+type Unsubscribe = Box<dyn FnOnce() + Send>;
+
+pub(crate) struct Claims {
+    pub(super) membership: Membership,
+    clock: Clock,
+    state: Mutex<State>,
+    /// Set when this node or a peer first uses claims.
+    pub(super) is_used: SetOnce<()>,
+    /// Wakes the task.
+    pub(super) changed: Notify,
+}
+
+pub(super) struct State {
+    pub(super) arbiter: Arbiter,
+    listeners: BTreeMap<ClaimKey, Listener>,
+    /// At most three for each ticket, which takes its room among the memberships until the last is done.
+    pub(super) chores: VecDeque<Chore>,
+    /// The questions of peers whose changes have not arrived. Each link allows only a few open questions.
+    pub(super) questions: Vec<(Run, ClaimQuery, Answering)>,
+    /// Set once the node takes no more claims.
+    refusal: Option<ClaimError>,
+}
+
+struct Listener {
+    status: watch::Sender<Status>,
+    unsubscribe: Option<Unsubscribe>,
+}
+
+/// A change of a membership.
+pub(super) enum Chore {
+    Update(ClaimKey, Name, Terms),
+    Unsubscribe(Unsubscribe),
+    Withdraw(Name, MemberId),
+}
+
+/// A claimant's end of its ticket.
+#[derive(Debug)]
+pub(crate) struct Entered {
+    pub(crate) status: watch::Receiver<Status>,
+    /// The ticket as it counts towards the session's share of the room for memberships.
+    pub(crate) line: Pattern,
+    pub(crate) profile: Profile,
+}
+
+impl Claims {
+    pub(crate) fn new(node: NodeId, membership: Membership, clock: Clock) -> Self {
+        Self {
+            membership,
+            clock,
+            state: Mutex::new(State {
+                arbiter: Arbiter::new(node, Instant::now()),
+                listeners: BTreeMap::new(),
+                chores: VecDeque::new(),
+                questions: Vec::new(),
+                refusal: None,
+            }),
+            is_used: SetOnce::new(),
+            changed: Notify::new(),
+        }
+    }
+
+    pub(crate) fn enter(
+        &self,
+        key: ClaimKey,
+        name: &Name,
+        agent: Option<AgentName>,
+        options: &ClaimOptions,
+        share: &mut MembershipQuota,
+    ) -> Result<Entered, ClaimError> {
+        let line = check(name, options)?;
+        let _ = self.is_used.set(());
+        self.change(|state| {
+            state.refusal.clone().map_or(Ok(()), Err)?;
+            let profile = state.arbiter.enter(key, name, agent, options)?.profile();
+            if let Err(error) =
+                self.membership
+                    .join_within(share, &name.scope, &line, key.1, &profile)
+            {
+                state.arbiter.release(key);
+                return Err(ClaimError::Full(error.to_string()));
+            }
+            let (sender, status) = watch::channel(Ok(None));
+            state.listeners.insert(
+                key,
+                Listener {
+                    status: sender,
+                    unsubscribe: None,
+                },
+            );
+            Ok(Entered {
+                status,
+                line,
+                profile,
+            })
+        })
+    }
+
+    /// Arranges for the holder's subscription to end with its claim.
+    pub(crate) fn attach(&self, key: ClaimKey, unsubscribe: Unsubscribe) {
+        self.change(|state| match state.listeners.get_mut(&key) {
+            Some(listener) => listener.unsubscribe = Some(unsubscribe),
+            None => state.chores.push_back(Chore::Unsubscribe(unsubscribe)),
+        });
+    }
+
+    /// Ends the claims that have expired, without waiting for the task.
+    pub(crate) fn expire(&self) {
+        self.step(|_| {});
+    }
+
+    pub(crate) fn renew(&self, session: u64) {
+        self.step(|state| state.arbiter.renew(session));
+    }
+
+    pub(crate) fn release(&self, key: ClaimKey) {
+        self.change(|state| {
+            state.end(key, ClaimError::Ended);
+            state.arbiter.release(key);
+        });
+    }
+
+    pub(crate) fn revoke(&self, key: ClaimKey, reason: ClaimError) {
+        self.change(|state| state.arbiter.revoke(key, reason));
+    }
+
+    /// Revokes the claims of a session for which `reason` returns an error.
+    pub(crate) fn revoke_of(&self, session: u64, reason: impl Fn(&Name) -> Option<ClaimError>) {
+        self.change(|state| state.arbiter.revoke_all(Some(session), reason));
+    }
+
+    /// Revokes all claims, and refuses new ones.
+    pub(crate) fn close(&self, reason: ClaimError) {
+        self.change(|state| {
+            state.arbiter.revoke_all(None, |_| Some(reason.clone()));
+            state.refusal = Some(reason);
+        });
+    }
+
+    /// Waits until all holders have released their claims, and the peers know that. Otherwise the peers would
+    /// wait for the TTL once this node has left.
+    pub(crate) async fn released(&self) {
+        if !self.is_used.initialized() {
+            return;
+        }
+        while self.step(|state| state.arbiter.count_claims() + state.chores.len()) > 0 {
+            sleep(RELEASE_CHECK).await;
+        }
+        self.change(|state| state.arbiter.polls.ask_all());
+        while !self.step(|state| state.arbiter.polls.have_all_answered()) {
+            sleep(RELEASE_CHECK).await;
+        }
+    }
+
+    pub(crate) fn receive(&self, asker: Run, query: ClaimQuery, answering: Answering) {
+        let _ = self.is_used.set(());
+        self.change(|state| state.questions.push((asker, query, answering)));
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let result = self.step(change);
+        self.changed.notify_one();
+        result
+    }
+
+    /// Runs a closure on the state at the present time, and then handles the arbiter's effects.
+    pub(super) fn step<T>(&self, step: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.state.lock();
+        state.arbiter.advance(Instant::now(), self.clock.unix());
+        let result = step(&mut state);
+        for effect in std::mem::take(&mut state.arbiter.effects) {
+            match effect {
+                Effect::Grant(key, name, terms) => {
+                    if let Some(listener) = state.listeners.get(&key) {
+                        listener
+                            .status
+                            .send_modify(|status| *status = Ok(terms.fence));
+                    }
+                    state.chores.push_back(Chore::Update(key, name, terms));
+                }
+                Effect::End(key, reason) => state.end(key, reason),
+                Effect::Withdraw(name, id) => state.chores.push_back(Chore::Withdraw(name, id)),
+            }
+        }
+        result
+    }
+
+    pub(super) fn perform(&self, chore: Chore) {
+        match chore {
+            Chore::Unsubscribe(unsubscribe) => unsubscribe(),
+            Chore::Withdraw(name, id) => self
+                .membership
+                .leave_many(name.line().map(|line| (name.scope, line, id))),
+            Chore::Update(key, name, terms) => {
+                // The few bytes of the fencing number count only towards the node's limit.
+                let share = &mut self.membership.share();
+                if let Some(line) = name.line()
+                    && let Err(error) = self.membership.update_within(
+                        share,
+                        &name.scope,
+                        &line,
+                        &[key.1],
+                        &terms.metadata(),
+                    )
+                {
+                    self.revoke(key, ClaimError::Full(error.to_string()));
+                }
+            }
+        }
+    }
+}
+
+impl State {
+    fn end(&mut self, key: ClaimKey, reason: ClaimError) {
+        if let Some(listener) = self.listeners.remove(&key) {
+            listener.status.send_modify(|status| *status = Err(reason));
+            self.chores
+                .extend(listener.unsubscribe.map(Chore::Unsubscribe));
+        }
+    }
+}
+
+impl fmt::Debug for Claims {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Claims").finish_non_exhaustive()
+    }
+}
+
+/// Returns the topic of the claim's ticket, unless the claim is invalid.
+fn check(name: &Name, options: &ClaimOptions) -> Result<Pattern, ClaimError> {
+    if is_inbox(&name.topic) || name.topic.as_str().starts_with("$TIDINGS.") {
+        return Err(ClaimError::Invalid(
+            "a topic that begins with _INBOX. or $TIDINGS. cannot be claimed",
+        ));
+    }
+    // A node counts towards a quorum only once it has run for longer than the TTL.
+    if options.min_nodes.get() > 1 && options.ttl.get() > Duration::from_mins(1) {
+        return Err(ClaimError::Invalid(
+            "a claim with min_nodes has a TTL of at most a minute",
+        ));
+    }
+    name.line().ok_or(ClaimError::Invalid(
+        "the topic of a claim has at most 4,082 bytes and 254 tokens",
+    ))
+}
+
+const RELEASE_CHECK: Duration = Duration::from_millis(10);

@@ -1,0 +1,217 @@
+//! The task that shows the arbiter the tickets of peers, and carries its questions and answers. It does
+//! nothing until claims are used.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use tidings_identity::{NodeId, NodeRun};
+use tidings_membership::{Event, Joins, View, Watch, WatchFilter};
+use tidings_transport::Transport;
+use tokio::task::{consume_budget, yield_now};
+use tokio::time::{Instant, sleep_until};
+
+use super::error::ClaimError;
+use super::service::Claims;
+use super::ticket::{LINE_PREFIX, Name, Ticket};
+use super::wire::{ClaimQuery, ClaimReply};
+use crate::core::questions::Body;
+use crate::core::questions::node_questions::NodeQuestions;
+use crate::features::everywhere::rounds::live_peers;
+
+/// Ends all claims when it is dropped with its node.
+pub(crate) struct ClaimTask {
+    claims: Arc<Claims>,
+    node: NodeId,
+    transport: Option<Transport>,
+    questions: NodeQuestions<Option<ClaimReply>>,
+}
+
+impl ClaimTask {
+    pub(crate) fn new(claims: Arc<Claims>, node: NodeId, transport: Option<Transport>) -> Self {
+        Self {
+            claims,
+            node,
+            transport,
+            questions: NodeQuestions::default(),
+        }
+    }
+
+    /// Grants no claim before `joined` resolves, because a holder may be on a peer that is not known yet.
+    pub(crate) async fn run(mut self, joined: impl Future<Output = ()>) {
+        self.claims.is_used.wait().await;
+        let mut watch = self.start_watching().await;
+        let mut joined = pin!(joined);
+        let mut has_joined = false;
+        loop {
+            let events = watch.try_next();
+            self.follow(events, &watch.view()).await;
+            self.answer(&watch.view());
+            if has_joined {
+                self.claims.step(|state| state.arbiter.review_due(PORTION));
+            }
+            self.do_chores();
+            let deadline = self.ask(has_joined);
+            let now = Instant::now();
+            let is_busy = deadline.is_some_and(|at| at <= now);
+            tokio::select! {
+                biased;
+                () = &mut joined, if !has_joined => has_joined = true,
+                Some((run, reply)) = self.questions.next() => self.claims.step(|state| state.arbiter.receive(&run.node, reply)),
+                () = yield_now(), if is_busy => {}
+                () = self.claims.changed.notified(), if !is_busy => {}
+                true = watch.changed(), if !is_busy => {}
+                () = sleep_until(deadline.unwrap_or(now)), if !is_busy && deadline.is_some() => {}
+            }
+            consume_budget().await;
+        }
+    }
+
+    async fn start_watching(&mut self) -> Watch {
+        let tickets = WatchFilter::Prefix(LINE_PREFIX);
+        let (view, watch) = self.claims.membership.watch_only(tickets.clone());
+        let peers = live_peers(&view)
+            .into_iter()
+            .map(|run| Event::NodeUp { run });
+        self.follow(peers.collect(), &view).await;
+        for events in Joins::new(&view, tickets) {
+            self.follow(events, &view).await;
+            yield_now().await;
+        }
+        watch
+    }
+
+    async fn follow(&mut self, events: Vec<Event>, view: &View) {
+        // The members of a node leave before it goes down, and that must not count as releases.
+        for event in &events {
+            if let Event::NodeDown { run, .. } = event {
+                self.questions.retain(|asked| asked != run);
+                self.claims.step(|state| {
+                    state
+                        .arbiter
+                        .peer_down(&(run.node.clone(), run.incarnation))
+                });
+            }
+        }
+        for (index, event) in events.into_iter().enumerate() {
+            self.apply(event, view);
+            if index % PORTION == PORTION - 1 {
+                yield_now().await;
+            }
+        }
+    }
+
+    fn apply(&self, event: Event, view: &View) {
+        match event {
+            // Release 0.4, which does not number its changes, has no claims.
+            Event::NodeUp { run } if view.last_change(&run.node, run.incarnation).is_some() => {
+                self.claims.step(|state| state.arbiter.peer_up(run));
+            }
+            Event::Joined {
+                scope,
+                pattern,
+                node,
+                member,
+                agent,
+                metadata,
+                ..
+            }
+            | Event::Updated {
+                scope,
+                pattern,
+                node,
+                member,
+                agent,
+                metadata,
+                ..
+            } if node != self.node => {
+                if let Some((name, ticket)) =
+                    Name::of_line(scope, &pattern).zip(Ticket::read(member, node, agent, &metadata))
+                {
+                    self.claims
+                        .step(|state| state.arbiter.add_ticket(name, ticket));
+                }
+            }
+            Event::Left {
+                scope,
+                pattern,
+                node,
+                member,
+                ..
+            } if node != self.node => {
+                if let Some(name) = Name::of_line(scope, &pattern) {
+                    self.claims
+                        .step(|state| state.arbiter.remove_ticket(name, &node, member));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Answers the peers whose changes the arbiter has seen, which are those in `view`.
+    fn answer(&self, view: &View) {
+        self.claims.step(|state| {
+            state
+                .questions
+                .retain(|(.., answering)| answering.is_wanted());
+            let ready = state
+                .questions
+                .extract_if(.., |((node, incarnation), query, _)| {
+                    view.last_change(node, *incarnation) >= Some(query.change)
+                });
+            for (asker, query, answering) in ready {
+                answering.answer(state.arbiter.answer(&asker, &query.tickets).encode());
+            }
+        });
+    }
+
+    fn do_chores(&self) {
+        let chores: Vec<_> = self.claims.step(|state| {
+            state
+                .chores
+                .drain(..PORTION.min(state.chores.len()))
+                .collect()
+        });
+        chores
+            .into_iter()
+            .for_each(|chore| self.claims.perform(chore));
+    }
+
+    /// Sends the questions that are due, and returns the next deadline.
+    fn ask(&mut self, has_joined: bool) -> Option<Instant> {
+        let now = Instant::now();
+        let (questions, deadline) = self.claims.step(|state| {
+            let questions = state.arbiter.polls.questions(now);
+            let has_chores = !state.chores.is_empty() || !state.arbiter.effects.is_empty();
+            (
+                questions,
+                has_chores
+                    .then_some(now)
+                    .or(state.arbiter.next_deadline(has_joined)),
+            )
+        });
+        let change = self.claims.membership.last_change();
+        for (run, tickets) in questions {
+            let query = ClaimQuery { change, tickets };
+            self.questions
+                .add(run.clone(), ask(self.transport.clone(), run, query));
+        }
+        deadline
+    }
+}
+
+impl Drop for ClaimTask {
+    fn drop(&mut self) {
+        self.claims.close(ClaimError::Ended);
+    }
+}
+
+async fn ask(transport: Option<Transport>, run: NodeRun, query: ClaimQuery) -> Option<ClaimReply> {
+    let reply = transport?
+        .ask(&run.node, run.incarnation, query.encode())
+        .await;
+    ClaimReply::decode(&reply.ok()?)
+        .filter(|reply| reply.verdicts.is_empty() == query.tickets.is_empty())
+}
+
+/// So many events, reviews or chores take about a millisecond.
+const PORTION: usize = 256;

@@ -1,0 +1,137 @@
+//! A claimant's place in the line for a name, and its form as a membership.
+//!
+//! The tickets for the topic `t` are members of `$TIDINGS.line.t`. Their ids are UUIDs of version 8, which
+//! no subscription gets, so a session cannot forge a ticket.
+
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tidings_identity::NodeId;
+use tidings_membership::{AgentName, MemberId, Metadata, Pattern, Profile, Scope, Topic};
+
+/// A claimed topic.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Name {
+    pub(crate) scope: Scope,
+    pub(crate) topic: Topic,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Ticket {
+    pub(super) id: MemberId,
+    pub(super) node: NodeId,
+    pub(super) agent: Option<AgentName>,
+    pub(super) terms: Terms,
+}
+
+/// The metadata of a ticket.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Terms {
+    /// Greater than every number that the claimant's node knew when it made the ticket.
+    pub(super) number: u64,
+    /// Set once the claimant holds the claim.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) fence: Option<u64>,
+    pub(super) ttl_ms: u32,
+    pub(super) min_nodes: usize,
+}
+
+/// The holder of a claim, or a standby.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
+pub struct Claimant {
+    /// Its node.
+    pub node: NodeId,
+    /// The agent's name, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agent: Option<AgentName>,
+    /// Its fencing number, if it holds the claim.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fence: Option<u64>,
+}
+
+impl Name {
+    /// Returns the name whose tickets are members of this pattern.
+    pub(super) fn of_line(scope: Scope, pattern: &Pattern) -> Option<Self> {
+        let topic = Topic::parse(pattern.as_str().strip_prefix(LINE_PREFIX)?).ok()?;
+        Some(Self { scope, topic })
+    }
+
+    /// Returns the topic of the tickets, unless it would be too long.
+    pub(super) fn line(&self) -> Option<Pattern> {
+        Pattern::parse(&[LINE_PREFIX, self.topic.as_str()].concat()).ok()
+    }
+}
+
+impl Ticket {
+    /// Turns the id of a subscription into the id of a ticket.
+    pub(crate) fn id_from(member: MemberId) -> MemberId {
+        let mut bytes = member.to_bytes();
+        bytes[6] = 0x80 | bytes[6] & 0x0f;
+        MemberId::from_bytes(bytes)
+    }
+
+    pub(super) fn read(
+        id: MemberId,
+        node: NodeId,
+        agent: Option<AgentName>,
+        metadata: &Metadata,
+    ) -> Option<Self> {
+        let terms: Terms = serde_json::from_str(metadata.as_json()).ok()?;
+        let is_valid = id == Self::id_from(id) && terms.ttl() <= Duration::from_hours(1);
+        is_valid.then_some(Self {
+            id,
+            node,
+            agent,
+            terms,
+        })
+    }
+
+    pub(super) fn profile(&self) -> Profile {
+        Profile {
+            agent: self.agent.clone(),
+            queue: None,
+            metadata: self.terms.metadata(),
+        }
+    }
+
+    /// Holders come first, the oldest one before the others.
+    pub(super) fn rank(&self) -> impl Ord + use<> {
+        let Terms { number, fence, .. } = self.terms;
+        (fence.is_none(), fence.unwrap_or(number), self.id)
+    }
+
+    pub(super) fn claimant(&self) -> Claimant {
+        Claimant {
+            node: self.node.clone(),
+            agent: self.agent.clone(),
+            fence: self.terms.fence,
+        }
+    }
+}
+
+impl Terms {
+    pub(super) fn ttl(&self) -> Duration {
+        Duration::from_millis(self.ttl_ms.into())
+    }
+
+    pub(super) fn needs_quorum(&self) -> bool {
+        self.min_nodes > 1
+    }
+
+    pub(super) fn metadata(&self) -> Metadata {
+        let json = serde_json::to_string(self).expect("numbers always serialise");
+        Metadata::parse(&json).expect("four numbers are valid metadata")
+    }
+}
+
+impl fmt::Display for Claimant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let agent = self.agent.as_ref().map_or("an agent", AgentName::as_str);
+        write!(f, "{agent} on {}", self.node)
+    }
+}
+
+pub(super) const LINE_PREFIX: &str = "$TIDINGS.line.";

@@ -1,0 +1,63 @@
+//! The question with which a node polls a peer about its tickets.
+
+use serde::{Deserialize, Serialize};
+use tidings_identity::{Incarnation, NodeId};
+use tidings_membership::MemberId;
+
+use super::ticket::Name;
+use crate::core::questions::Body;
+
+/// An incarnation of a node.
+pub(crate) type Run = (NodeId, Incarnation);
+
+/// Asks for a verdict on each of the asker's tickets, once the peer has the asker's changes up to a number.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ClaimQuery {
+    pub(super) change: u64,
+    pub(super) tickets: Vec<(Name, MemberId)>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ClaimReply {
+    /// The greatest ticket number or fencing number that the peer knows.
+    pub(super) last_number: u64,
+    pub(super) uptime_ms: u64,
+    /// The verdicts on the first tickets, as many as fit into an answer.
+    pub(super) verdicts: Vec<Verdict>,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Verdict {
+    /// The peer lacks the ticket.
+    Unknown,
+    /// This ticket of the peer itself goes first.
+    Behind(MemberId),
+    /// No ticket of the peer goes first. These other nodes have tickets too, and must speak for themselves.
+    Clear(Vec<Run>),
+}
+
+impl Body for ClaimQuery {
+    const KIND: u8 = 15;
+}
+
+impl Body for ClaimReply {
+    const KIND: u8 = 13;
+}
+
+impl Verdict {
+    pub(super) fn bytes_max(&self) -> usize {
+        match self {
+            Self::Clear(runs) => {
+                runs.iter()
+                    .map(|run| run.0.as_str().len() + 11)
+                    .sum::<usize>()
+                    + 4
+            }
+            _ => 20,
+        }
+    }
+}
+
+/// The transport allows 16 KiB for a question, and 64 KiB for an answer.
+pub(super) const QUERY_BYTES_MAX: usize = 16_000;
+pub(super) const REPLY_BYTES_MAX: usize = 65_000;
