@@ -4,6 +4,7 @@
 
 mod agents;
 mod checkup;
+mod claims;
 mod drain;
 mod explain;
 mod jobs;
@@ -22,6 +23,7 @@ pub use checkup::{
     AuthorityAnswer, CertificateAnswer, CheckupAnswer, LimitAnswer, PauseAnswer, PeerCheckupAnswer,
     RenewalAnswer,
 };
+pub use claims::{ClaimEnd, ClaimNotice};
 pub use drain::{DrainAnswer, DrainJobs, DrainProgress};
 pub use explain::{
     DifferenceAnswer, ExplainAnswer, NodeExplanation, ObservedMembers, PeerView, ViewComparison,

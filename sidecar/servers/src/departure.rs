@@ -21,6 +21,7 @@ pub(crate) async fn drain(node: &Node, clients: &Clients) {
     };
     let steps = async {
         let _ = tokio::join!(
+            timeout(period, node.drain_claims()),
             clients.drain(),
             timeout(period, workers_are_idle),
             node.hand_over(KEPT_HAND_OVER_MAX),
@@ -33,7 +34,11 @@ pub(crate) async fn drain(node: &Node, clients: &Clients) {
 /// See [`Sidecar::shut_down`](crate::Sidecar::shut_down).
 pub(crate) async fn shut_down(node: &Node) -> DrainJobs {
     node.drain_workers();
-    with_progress(node, node.hand_over_jobs(JOB_HAND_OVER_MAX)).await;
+    let claims = timeout(CLAIM_RELEASE_MAX, node.drain_claims());
+    let _ = tokio::join!(
+        claims,
+        with_progress(node, node.hand_over_jobs(JOB_HAND_OVER_MAX))
+    );
     node.leave().await;
     DrainJobs::of(node)
 }
@@ -64,6 +69,8 @@ const KEPT_HAND_OVER_MAX: Duration = Duration::from_secs(30);
 /// Together with the default of `drain`, it fits into the 30 s that Kubernetes and most autoscalers
 /// allow between SIGTERM and SIGKILL.
 const JOB_HAND_OVER_MAX: Duration = Duration::from_secs(20);
+/// The default TTL of a claim. The successor of a holder that needs longer waits for that holder's TTL.
+const CLAIM_RELEASE_MAX: Duration = Duration::from_secs(5);
 const IDLE_CHECK: Duration = Duration::from_millis(50);
 /// The scheduler needs a moment to count the jobs.
 const FIRST_LOG_DELAY: Duration = Duration::from_millis(250);

@@ -117,6 +117,12 @@ pub struct JobDetails {
     /// The schedule that has created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_of: Option<JobId>,
+    /// Its serial key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub serial: Option<String>,
+    /// If it waits for its turn, the job with the same serial key that is running or goes next.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<JobId>,
 }
 
 /// A page of jobs, sorted by state, then by topic, and then in the order of submission.
@@ -361,6 +367,8 @@ impl From<JobInfo> for JobDetails {
             schedule: job.schedule.as_ref().map(Into::into),
             runs: JobRunsAnswer::of(&job),
             run_of: job.run_of,
+            serial: job.serial.clone(),
+            waits_for: job.waits_for,
             job: job.into(),
         }
     }

@@ -9,6 +9,7 @@ use tidings::jobs::{JobOptions, SubmitOptions};
 
 const KEY: &str = "Tidings-Key";
 const KEY_IS_NEW: &str = "Tidings-Key-Is-New";
+const SERIAL: &str = "Tidings-Serial";
 const COPIES: &str = "Tidings-Copies";
 const ATTEMPTS: &str = "Tidings-Attempts";
 const BACKOFF: &str = "Tidings-Backoff";
@@ -20,7 +21,9 @@ const DEADLINE: &str = "Tidings-Deadline";
 pub(crate) fn for_worker(headers: &Headers) -> Headers {
     without(
         headers,
-        &[KEY, KEY_IS_NEW, COPIES, ATTEMPTS, BACKOFF, TTL, DEADLINE],
+        &[
+            KEY, KEY_IS_NEW, SERIAL, COPIES, ATTEMPTS, BACKOFF, TTL, DEADLINE,
+        ],
     )
 }
 
@@ -54,6 +57,7 @@ pub(crate) fn read(headers: &Headers) -> Result<SubmitOptions, String> {
         deadline: parse(headers, DEADLINE)?,
     });
     options.is_key_new = parse(headers, KEY_IS_NEW)?.unwrap_or_default();
+    options.serial = parse(headers, SERIAL)?;
     Ok(options)
 }
 

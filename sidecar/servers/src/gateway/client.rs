@@ -3,6 +3,8 @@
 
 mod acks;
 mod assured;
+mod claim_requests;
+mod claims;
 mod gaps;
 mod job_requests;
 mod jobs;
@@ -40,6 +42,7 @@ use crate::api::ReceiptAnswer;
 use crate::common::assured_options::ASSURED_HEADER;
 use crate::common::audience;
 use acks::PendingAcks;
+use claims::ClientClaims;
 use jobs::ClientJobs;
 use pending_requests::PendingRequests;
 use presence::NextMetadata;
@@ -74,6 +77,8 @@ pub(super) struct Client {
     pub(super) requests: PendingRequests,
     /// The jobs that the client submits, works on and asks about.
     pub(super) jobs: ClientJobs,
+    /// The topics that the client holds or waits for.
+    pub(super) claims: ClientClaims,
     /// The streams that the client writes and follows.
     pub(super) streams: ClientStreams,
     /// Messages that the client has not acknowledged yet.
@@ -116,6 +121,7 @@ impl Client {
             receipts: None,
             requests: PendingRequests::default(),
             jobs: ClientJobs::default(),
+            claims: ClientClaims::default(),
             streams: ClientStreams::default(),
             acks: Box::default(),
             questions: None,
@@ -142,6 +148,7 @@ impl Client {
     ) -> Result<usize, ClientError> {
         let outcome = match op {
             Op::Ping => {
+                self.confirm_claims();
                 if let Some(sum) = self.receipts.take() {
                     reply::receipt(&mut self.out, &sum);
                 }

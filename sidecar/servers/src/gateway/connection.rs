@@ -52,6 +52,18 @@ pub(super) async fn run(
     // A node that stops waits for its sessions. So the client gets all messages that the node
     // accepted for it before the session ends.
     let is_stopping = reason == CloseReason::NodeStopped;
+    // Otherwise the client may not know that its connection has ended.
+    let is_closed_by_client = matches!(
+        reason,
+        CloseReason::Disconnected(
+            io::ErrorKind::UnexpectedEof
+                | io::ErrorKind::ConnectionReset
+                | io::ErrorKind::BrokenPipe
+        )
+    );
+    if !is_closed_by_client {
+        connection.client.claims.abandon_all();
+    }
     connection.client.release_jobs_if_sent_away(is_stopping);
     if is_stopping {
         registration.announce_leave(&mut connection.client);
@@ -253,6 +265,7 @@ impl Connection {
             session,
             requests,
             jobs,
+            claims,
             streams,
             assured,
             ..
@@ -283,6 +296,7 @@ impl Connection {
                 let record = &self.registration.record;
                 self.client.deliver_stream_events(events, |bytes| record.count_out(bytes));
             }
+            event = claims.next() => self.client.handle_claim_event(event),
             ended = session.disallowed() => self.client.disallow(&ended),
             Some(Ok((reply_to, outcomes))) = assured.join_next() => self.client.send_outcomes(&reply_to, outcomes),
             () = self.registration.record.notified() => if self.registration.take_notification(&mut self.client) {
@@ -401,6 +415,7 @@ impl Connection {
             Ok(bytes) => {
                 self.has_received = true;
                 self.client.jobs.hear();
+                self.client.claims.renew(&self.client.session);
                 self.paused_since = None;
                 if bytes >= self.read_bytes {
                     self.read_bytes *= 2;

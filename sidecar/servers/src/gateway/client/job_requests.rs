@@ -43,7 +43,8 @@ impl Client {
         }
         let recipient = Recipient::new(reply_to, subject);
         let request = &subject[JOB_PREFIX.len()..];
-        let answer = if let Some((verb @ ("submit" | "schedule"), topic)) = request.split_once('.')
+        let answer = if let Some((verb @ ("submit" | "schedule" | "serial"), topic)) =
+            request.split_once('.')
         {
             if publication.headers.is_some() && !self.options.headers {
                 return Err(ClientError::HeadersNotAnnounced);
@@ -54,12 +55,15 @@ impl Client {
                 return Ok(());
             }
             let job = match verb {
-                "submit" if !JobTimes::are_in(&headers) => {
+                "submit" | "serial" if !JobTimes::are_in(&headers) => {
                     Submission::parse(topic, &headers, payload)
                 }
                 _ => Submission::timed(topic, &headers, payload, self.context.node.unix_time()),
             };
             match job {
+                Ok(job) if verb == "serial" && job.options.serial.is_none() => {
+                    Some(recipient.refuse(invalid("a serial job needs the header Tidings-Serial")))
+                }
                 Ok(job) => parts.submissions.submit(job, recipient, &self.session),
                 Err(problem) => Some(recipient.refuse(invalid(problem))),
             }

@@ -4,7 +4,7 @@ use anyhow::anyhow;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use tidings::access::Operation;
-use tidings::errors::BroadcastError;
+use tidings::errors::{BroadcastError, TopicError};
 use tidings::{Headers, Message, Pattern, Receipt, Topic};
 use tracing::debug;
 
@@ -16,6 +16,7 @@ use super::streams::follows::CREDIT_PREFIX;
 use super::{Client, PUBLISH_PREFIX, not_published, refusals, reply_to};
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::{NO_SERVICE, Publication};
+use crate::gateway::protocol::refusal::{self, Refusal};
 use crate::gateway::protocol::repeats::Repeats;
 use crate::gateway::protocol::reply;
 
@@ -174,6 +175,9 @@ impl Client {
         if let Some(topic) = subject.strip_prefix(PUBLISH_PREFIX) {
             return self.publish_with_receipt(topic, publication);
         }
+        if let Some(topic) = subject.strip_prefix(GET_PREFIX) {
+            return self.send_kept(topic, publication).map(|()| 0);
+        }
         let reply_to = reply_to(publication)?;
         let session = &self.session;
         let served = match request.split_once('.') {
@@ -245,6 +249,37 @@ impl Client {
         Ok(recipients)
     }
 
+    /// Answers with the kept message of a topic, or with a refusal.
+    fn send_kept(&mut self, topic: &str, request: &Publication<'_>) -> Result<(), ClientError> {
+        let Some(reply_to) = reply_to(request)? else {
+            return Err(ClientError::publish(
+                request.subject,
+                "the request needs a reply subject",
+            ));
+        };
+        let (code, reason) = match Topic::parse(topic).map(|topic| self.session.kept(&topic)) {
+            Ok(Ok(Some(kept))) => {
+                let headers = kept.headers.with_sender(kept.sender());
+                self.answer_directly(
+                    &Message::new(reply_to, kept.payload.clone()).with_headers(headers),
+                );
+                return Ok(());
+            }
+            Ok(Ok(None)) => ("unknown", format!("{topic} has no kept message")),
+            Ok(Err(denied)) => ("denied", denied.to_string()),
+            Err(TopicError::Wildcard(_)) => (
+                "invalid",
+                format!(
+                    "{topic} is a pattern; subscribe to get the kept messages of several topics"
+                ),
+            ),
+            Err(error) => ("invalid", error.to_string()),
+        };
+        let refusal = Refusal::new(refusal::Operation::Publish, request.subject, code, reason);
+        self.send_refusal(refusal, Some(reply_to));
+        Ok(())
+    }
+
     /// Passes an acknowledgement on to the publisher of the message, if it wants an answer.
     fn acknowledge(
         &mut self,
@@ -285,4 +320,5 @@ impl Client {
     }
 }
 
+const GET_PREFIX: &str = "$TIDINGS.get.";
 const INFO: &str = "$TIDINGS.info";

@@ -73,7 +73,9 @@ impl Client {
             ClientError::PermissionsViolation(refusal) => return Some(Refusal::clone(refusal)),
             ClientError::PayloadTooLarge => {
                 let max = self.session.payload_bytes_max();
-                let reason = format!("payload and headers exceed the limit of {max} bytes");
+                let reason = format!(
+                    "payload and headers exceed the limit of {max} bytes (payload_bytes_max); raise that setting, or send the data as a stream"
+                );
                 ("too_large", reason)
             }
             ClientError::TooManySubscriptions => {

@@ -7,6 +7,7 @@ use tidings::access::Disallowed;
 use tidings::errors::{SubscribeError, TopicError};
 use tidings::{Pattern, QueueGroup, SubscribeOptions};
 
+use super::claims::CLAIM_PREFIX;
 use super::{Client, GAPS, REFUSALS, SENDERS};
 use crate::gateway::clients::connection_record::Subscription;
 use crate::gateway::protocol::client_error::ClientError;
@@ -23,7 +24,8 @@ impl Client {
     ) -> Result<(), ClientError> {
         let metadata = self.next_metadata.take(subject, queue);
         let mut to_the_node = self.senders.iter().chain(&self.gaps).chain(&self.refusals);
-        let is_used = self.tags.contains_key(sid) || self.jobs.has_subscription(sid);
+        let is_used =
+            self.tags.contains_key(sid) || self.jobs.has_subscription(sid) || self.claims.has(sid);
         if is_used || to_the_node.any(|used| **used == *sid) {
             return self.subscribe_again(subject, queue);
         }
@@ -36,6 +38,10 @@ impl Client {
         }
         if subject == SENDERS {
             return self.subscribe_to_senders(queue, sid);
+        }
+        if let Some(request) = subject.strip_prefix(CLAIM_PREFIX) {
+            self.claim(request, queue, sid);
+            return Ok(());
         }
         if let Some(subscribed) = self.subscribe_to_jobs(subject, queue, sid) {
             return subscribed;
@@ -116,6 +122,9 @@ impl Client {
         self.senders = senders.filter(|used| **used != *sid).collect();
         self.refusals.take_if(|used| **used == *sid);
         self.jobs.unsubscribe(sid, max);
+        if max.is_none() {
+            self.claims.release(sid);
+        }
         if let Some(&tag) = self.tags.get(sid)
             && let Some(subscription) = self.subscriptions.get_mut(&tag)
         {
@@ -180,6 +189,7 @@ impl Client {
     pub(super) fn end_subscription(&mut self, tag: u64) {
         if let Some(subscription) = self.subscriptions.remove(&tag) {
             self.tags.remove(&subscription.sid);
+            self.claims.release(&subscription.sid);
             self.requests.end_watches(&subscription.pattern);
             self.end_follows(tag);
             // If the session was cut off, the subscription is already gone.

@@ -38,6 +38,8 @@ pub(crate) struct Info<'a> {
     tidings_stream_push: bool,
     /// The node takes metadata for the next SUB. An older one would apply it to earlier subscriptions.
     tidings_sub_metadata: bool,
+    /// The node serves claims. An older one would take a claim for an ordinary subscription.
+    tidings_claims: bool,
     /// The address of the HTTP listener, so that one address selects a node for all commands.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tidings_http: Option<SocketAddr>,
@@ -123,6 +125,7 @@ impl<'a> Info<'a> {
             tidings_refusals: true,
             tidings_stream_push: true,
             tidings_sub_metadata: true,
+            tidings_claims: true,
             tidings_http: None,
             tidings_owner: None,
             proto: 1,

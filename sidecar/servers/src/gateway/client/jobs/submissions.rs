@@ -21,7 +21,7 @@ use crate::common::job_times::JobTimes;
 /// A job as a client has sent it.
 pub(crate) struct Submission {
     message: Message,
-    options: SubmitOptions,
+    pub(crate) options: SubmitOptions,
 }
 
 /// The submissions that wait for their receipts, up to [`COUNT_MAX`] and [`BYTES_MAX`]. Beyond that,

@@ -1,0 +1,122 @@
+//! Translates a subscription into a claim, and the changes of a claim into notices on that subscription.
+
+use anyhow::{Context, anyhow, bail, ensure};
+use futures::FutureExt;
+use tidings::claims::ClaimOptions;
+use tidings::errors::TopicError;
+use tidings::{Message, Topic};
+
+use super::Client;
+use super::claims::ClaimEvent;
+use crate::api::ClaimNotice;
+use crate::gateway::clients::connection_record::Subscription;
+use crate::gateway::protocol::reply;
+
+impl Client {
+    /// Refusals are notices too, because client libraries cannot connect an `-ERR` with its subscription.
+    pub(super) fn claim(&mut self, request: &str, queue: Option<&str>, sid: &str) {
+        let (topic, mut options) = match parse(request, queue) {
+            Ok(parsed) => parsed,
+            Err(error) => return self.notify(sid, &ClaimNotice::invalid(format!("{error:#}"))),
+        };
+        self.last_tag += 1;
+        options.tag = self.last_tag;
+        options.needs_renewal = true;
+        let ttl = options.ttl.get();
+        match self.session.stand_by(&topic, options) {
+            Ok(claim) => self.claims.add(sid, claim, self.last_tag, ttl),
+            Err(error) => self.notify(sid, &ClaimNotice::of_end(&error, false)),
+        }
+    }
+
+    /// Sends all notices that are due, because the PONG that follows confirms the claims that have none.
+    pub(super) fn confirm_claims(&mut self) {
+        while let Some(event) = self.claims.next().now_or_never() {
+            self.write_claim_event(event);
+        }
+    }
+
+    pub(in crate::gateway) fn handle_claim_event(&mut self, event: ClaimEvent) {
+        self.write_claim_event(event);
+        // Many claims change at once when a node returns, and one write can carry many notices.
+        for _ in 0..NOTICES_AT_ONCE {
+            match self.claims.next().now_or_never() {
+                Some(event) => self.write_claim_event(event),
+                None => return,
+            }
+        }
+    }
+
+    fn write_claim_event(&mut self, event: ClaimEvent) {
+        let ClaimEvent::Changed(sid, tag) = event else {
+            return self.out.extend_from_slice(b"PING\r\n");
+        };
+        let Some(claim) = self.claims.get(&sid, tag) else {
+            return;
+        };
+        match (claim.check(), claim.member()) {
+            (Err(error), member) => {
+                return self.notify(&sid, &ClaimNotice::of_end(&error, member.is_some()));
+            }
+            (Ok(Some(fence)), Some(member)) => {
+                let subscription = Subscription {
+                    sid: sid.clone(),
+                    pattern: claim.topic().into(),
+                    queue: None,
+                    member,
+                    delivered: 0,
+                    max: None,
+                };
+                self.subscriptions.insert(tag, subscription);
+                self.tags.insert(sid.clone(), tag);
+                self.notify(&sid, &ClaimNotice::Held { fence });
+            }
+            (Ok(_), _) => {}
+        }
+        self.claims.watch(sid);
+    }
+
+    fn notify(&mut self, sid: &str, notice: &ClaimNotice) {
+        let json = serde_json::to_vec(notice).expect("texts and numbers always serialise");
+        let message = Message::new(
+            Topic::parse(ClaimNotice::SUBJECT).expect("it is a topic"),
+            json,
+        );
+        reply::message(&mut self.out, sid, &message, "", false);
+    }
+}
+
+/// Parses a topic that may follow settings, such as `ttl=10s,wait=false.planner`.
+fn parse(request: &str, queue: Option<&str>) -> anyhow::Result<(Topic, ClaimOptions)> {
+    ensure!(queue.is_none(), "a claim cannot be in a queue group");
+    let with_settings = request
+        .split_once('.')
+        .filter(|(first, _)| first.contains('='));
+    let (settings, topic) = with_settings.unwrap_or(("", request));
+    let mut options = ClaimOptions::default();
+    for setting in settings.split_terminator(',') {
+        match setting.split_once('=') {
+            // A dot ends the settings, so `ttl=1.5s` must not pass for one second.
+            Some(("ttl", value)) if value.ends_with(char::is_alphabetic) => {
+                options.ttl = value.parse().context("ttl")?
+            }
+            Some(("ttl", _)) => bail!("ttl: give a whole number and a unit, such as 1500ms"),
+            Some(("min_nodes", value)) => {
+                options.min_nodes = value
+                    .parse::<u64>()
+                    .context("min_nodes")?
+                    .try_into()
+                    .context("min_nodes")?
+            }
+            Some(("wait", value)) => options.waits = value.parse().context("wait")?,
+            _ => bail!("{setting:?} is not a setting of a claim; use ttl=, min_nodes= or wait="),
+        }
+    }
+    let topic = Topic::parse(topic).map_err(|error| match error {
+        TopicError::Wildcard(_) => anyhow!("{topic} is a pattern, and only a topic can be claimed"),
+        error => error.into(),
+    })?;
+    Ok((topic, options))
+}
+
+const NOTICES_AT_ONCE: usize = 64;

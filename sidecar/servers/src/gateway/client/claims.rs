@@ -1,0 +1,130 @@
+//! The claims of a client. Any input renews them, and a quiet client gets a PING in time.
+
+use std::collections::HashMap;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use tidings::Session;
+use tidings::claims::Claim;
+use tokio::time::{Instant, Sleep, sleep};
+
+/// A subscription to this prefix, optional settings and a topic claims that topic.
+pub(super) const CLAIM_PREFIX: &str = "$TIDINGS.claim.";
+
+/// Takes no memory while the client has no claim. The session bounds their number.
+#[derive(Default)]
+pub(crate) struct ClientClaims(Option<Box<Open>>);
+
+struct Open {
+    /// Each claim with the tag of its subscription. A lost claim stays until the client unsubscribes.
+    by_sid: HashMap<Box<str>, (Claim, u64)>,
+    changes: FuturesUnordered<BoxFuture<'static, ClaimEvent>>,
+    /// A part of the shortest TTL.
+    ping_after: Duration,
+    ping_timer: Pin<Box<Sleep>>,
+    is_pinged: bool,
+}
+
+pub(crate) enum ClaimEvent {
+    /// The claim with this `sid` and tag is held now, or has ended.
+    Changed(Box<str>, u64),
+    PingDue,
+}
+
+impl ClientClaims {
+    /// Cancelling the call loses nothing.
+    pub(crate) fn next(&mut self) -> impl Future<Output = ClaimEvent> {
+        poll_fn(|cx| self.poll_next(cx))
+    }
+
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<ClaimEvent> {
+        let Some(open) = &mut self.0 else {
+            return Poll::Pending;
+        };
+        if let Poll::Ready(Some(event)) = open.changes.poll_next_unpin(cx) {
+            return Poll::Ready(event);
+        }
+        if open.is_pinged {
+            return Poll::Pending;
+        }
+        ready!(open.ping_timer.as_mut().poll(cx));
+        open.is_pinged = true;
+        Poll::Ready(ClaimEvent::PingDue)
+    }
+
+    pub(crate) fn renew(&mut self, session: &Session) {
+        if let Some(open) = &mut self.0 {
+            session.renew_claims();
+            open.restart_timer();
+        }
+    }
+
+    pub(crate) fn abandon_all(&mut self) {
+        let all = self
+            .0
+            .take()
+            .into_iter()
+            .flat_map(|open| open.by_sid.into_values());
+        all.for_each(|(claim, _)| claim.abandon());
+    }
+
+    pub(super) fn add(&mut self, sid: &str, claim: Claim, tag: u64, ttl: Duration) {
+        let open = self.0.get_or_insert_with(|| {
+            Box::new(Open {
+                by_sid: HashMap::new(),
+                changes: FuturesUnordered::new(),
+                ping_after: ttl,
+                ping_timer: Box::pin(sleep(ttl)),
+                is_pinged: false,
+            })
+        });
+        open.by_sid.insert(sid.into(), (claim, tag));
+        open.ping_after = open.ping_after.min(ttl / 4);
+        open.restart_timer();
+        self.watch(sid.into());
+    }
+
+    /// Asks for an event at the claim's next change.
+    pub(super) fn watch(&mut self, sid: Box<str>) {
+        if let Some(open) = &mut self.0
+            && let Some(&(ref claim, tag)) = open.by_sid.get(&sid)
+        {
+            // Without tokio's budget, no change can stay hidden when the client's PING is answered.
+            let changed = tokio::task::unconstrained(claim.changed());
+            open.changes.push(Box::pin(async move {
+                changed.await;
+                ClaimEvent::Changed(sid, tag)
+            }));
+        }
+    }
+
+    pub(super) fn get(&mut self, sid: &str, tag: u64) -> Option<&mut Claim> {
+        let (claim, current) = self.0.as_mut()?.by_sid.get_mut(sid)?;
+        (*current == tag).then_some(claim)
+    }
+
+    pub(super) fn has(&self, sid: &str) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|open| open.by_sid.contains_key(sid))
+    }
+
+    pub(super) fn release(&mut self, sid: &str) {
+        self.0
+            .take_if(|open| open.by_sid.remove(sid).is_some() && open.by_sid.is_empty());
+    }
+}
+
+impl Open {
+    fn restart_timer(&mut self) {
+        self.is_pinged = false;
+        self.ping_timer
+            .as_mut()
+            .reset(Instant::now() + self.ping_after);
+    }
+}
