@@ -31,7 +31,8 @@ pub use http::{Http, Member, NodeInfo, TopicInfo};
 pub use inbox::{Agent, Inbox};
 pub use metrics::Metrics;
 pub use program::{
-    Language, Program, binary, example, installed, isolated, previous_binary, repository, tidings,
+    Language, Program, binary, example, installed, isolated, parameter, previous_binary,
+    repository, tidings,
 };
 pub use raw_mcp::RawMcp;
 pub use traffic::{Outcome, Traffic, pairs};

@@ -102,6 +102,12 @@ pub fn previous_binary() -> Result<PathBuf> {
     installed("../scripts/previous")
 }
 
+/// Returns the number in an environment variable, with which a long run enlarges a test.
+pub fn parameter(variable: &str, default: usize) -> Result<usize> {
+    let value = std::env::var(variable).map_or(Ok(default), |text| text.parse());
+    value.with_context(|| format!("{variable} is not a number"))
+}
+
 /// Returns a command that inherits neither our own `TIDINGS_…` variables nor this machine's proxy.
 pub fn isolated(program: impl AsRef<std::ffi::OsStr>) -> Command {
     let mut command = Command::new(program);

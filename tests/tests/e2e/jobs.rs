@@ -4,6 +4,7 @@
 //! uses 10,000 jobs and a new seed.
 
 mod hand_over;
+mod serial;
 mod store;
 mod workers;
 
@@ -18,7 +19,7 @@ use async_nats::{Client, HeaderMap, Request};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
 use tidings_tests::Language::Python;
-use tidings_tests::{Cluster, Program, in_time, tidings, wait_until};
+use tidings_tests::{Cluster, Program, in_time, parameter, tidings, wait_until};
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::sleep;
 
@@ -109,9 +110,8 @@ async fn every_confirmed_job_is_done_although_workers_nodes_and_a_disk_are_lost(
     cluster.down()
 }
 
-fn parameter(variable: &str, default: usize) -> Result<usize> {
-    let value = std::env::var(variable).map_or(Ok(default), |text| text.parse());
-    value.with_context(|| format!("{variable} is not a number"))
+fn has_id(answer: &Value) -> bool {
+    answer["id"].is_string()
 }
 
 fn worker(cluster: &Cluster, number: usize) -> Result<Program> {
@@ -124,7 +124,7 @@ fn worker(cluster: &Cluster, number: usize) -> Result<Program> {
 struct Dice(DefaultHasher);
 
 impl Dice {
-    fn new(seed: usize) -> Self {
+    fn new(seed: impl Hash) -> Self {
         let mut hasher = DefaultHasher::new();
         seed.hash(&mut hasher);
         Self(hasher)

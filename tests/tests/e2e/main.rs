@@ -5,6 +5,7 @@
 //! [`tidings_tests::DEADLINE`].
 
 mod agents;
+mod claims;
 mod cluster;
 mod differential;
 mod first_packets;

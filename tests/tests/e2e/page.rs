@@ -25,6 +25,11 @@ fn page_shows_due_times_and_asks_before_it_changes_many_jobs() -> Result<()> {
 }
 
 #[test]
+fn page_shows_claims_and_what_a_serial_job_waits_for() -> Result<()> {
+    browse("claims", Cluster::up(1)?)
+}
+
+#[test]
 fn page_lists_agents_with_whole_metadata_and_counts_wildcard_subscribers() -> Result<()> {
     browse("agents", Cluster::up(1)?)
 }

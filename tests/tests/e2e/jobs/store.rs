@@ -1,4 +1,4 @@
-//! The store's file on a lone node: after an upgrade, and after damage.
+//! The store's file on a lone node: after an upgrade or a downgrade, and after damage.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use futures::StreamExt;
 use serde_json::Value;
 use tidings_tests::{Cluster, Program, binary, in_time, previous_binary, tidings, wait_until};
 
-use super::Agent;
+use super::{Agent, has_id};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn store_of_the_previous_release_opens_whole() -> Result<()> {
@@ -62,6 +62,37 @@ async fn store_of_the_previous_release_opens_whole() -> Result<()> {
             .await?;
         let job = in_time("a job", worker.next()).await?.context("no job")?;
         ensure!(job.payload == "running");
+        cluster.down()?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn previous_release_refuses_a_store_with_serial_jobs_and_leaves_it_whole() -> Result<()> {
+    for end in [Cluster::stop, Cluster::kill] {
+        let cluster = Cluster::up(1)?;
+        let agent = Agent::connect(&cluster, &[1]).await?;
+        for number in 0..JOBS {
+            let mut headers = HeaderMap::new();
+            headers.insert("Tidings-Serial", "conversation");
+            headers.insert("Tidings-Key", number.to_string());
+            agent
+                .ask("serial.queued", headers, &payload(number), 0, has_id)
+                .await?;
+        }
+        end(&cluster, "n1")?;
+        cluster.start_as("n1", &previous_binary()?)?;
+        wait_until("the log says to upgrade", async || {
+            let log = cluster.log("n1").unwrap_or_default();
+            log.contains("a later version has written it in format 3; upgrade this node")
+        })
+        .await;
+        cluster.stop("n1")?;
+
+        cluster.start("n1")?;
+        cluster.wait_agreed(&[1]).await?;
+        run_in_order(&cluster.node(1)?.connect().await?).await?;
+        ensure!(cluster.metric(&[1], "tidings_job_store_damaged").await? == 0.0);
         cluster.down()?;
     }
     Ok(())
@@ -125,10 +156,6 @@ async fn get(agent: &Agent, id: &str) -> Result<Value> {
     agent
         .ask(&format!("get.{id}"), HeaderMap::new(), "", 0, has_id)
         .await
-}
-
-fn has_id(answer: &Value) -> bool {
-    answer["id"].is_string()
 }
 
 /// The store keeps small and large payloads in different places at first.

@@ -1,0 +1,212 @@
+//! Claims of a stock NATS client: in a race, across a partition, and beside the previous release.
+//!
+//! `CLAIM_NAMES` sets the number of names in the race. `scripts/test long jobs` uses 1,000.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use async_nats::Client;
+use futures::future::try_join_all;
+use serde_json::Value;
+use tidings_tests::{Cluster, Inbox, parameter, previous_binary, wait_until};
+use tokio::time::sleep;
+
+const AGENTS: usize = 30;
+const NAMES_AT_ONCE: usize = 10;
+/// No test machine is slow enough to let such a claim expire.
+const LONG_TTL: &str = "ttl=10m";
+/// How long a test listens for a notice that must not come.
+const QUIET: Duration = Duration::from_millis(200);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn agents_that_race_for_names_lose_no_increment() -> Result<()> {
+    let names = parameter("CLAIM_NAMES", 40)?;
+    let cluster = Cluster::up(3)?;
+    let nodes = cluster.nodes()?;
+    let homes = nodes.iter().cycle().take(AGENTS);
+    let mut agents = try_join_all(homes.map(|node| node.connect())).await?;
+    let counters: Vec<_> = (0..names).map(Counter::new).collect();
+    // Agents at their own pace would drift apart, and seldom ask for a free name at the same moment.
+    for wave in counters.chunks(NAMES_AT_ONCE) {
+        let increments = wave
+            .iter()
+            .flat_map(|counter| agents.iter().map(|agent| counter.increment(agent)));
+        try_join_all(increments).await?;
+        agents.rotate_left(1);
+    }
+    for counter in counters {
+        ensure!(counter.value.get() == AGENTS, "{counter:?}");
+    }
+    cluster.down()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_side_of_a_partition_has_a_holder_and_the_older_one_stays() -> Result<()> {
+    let cluster = Cluster::up(3)?;
+    // The older holder has neither the larger side nor the first node name in its favour.
+    let mut older = Claim::at(&cluster, 3, "planner").await?;
+    let fence = older.held().await?;
+    let mut younger = Claim::at(&cluster, 1, "planner").await?;
+    wait_for_line(&cluster, 2).await?;
+
+    cluster.partition(&["n3"])?;
+    ensure!(younger.held().await? > fence);
+    cluster.wait_agreed(&[3]).await?;
+    cluster.wait_agreed(&[1, 2]).await?;
+    older.is_reached_from(&cluster, 3).await?;
+    younger.is_reached_from(&cluster, 2).await?;
+
+    cluster.heal()?;
+    let loss = younger.notice("lost").await?;
+    ensure!(loss["code"] == "superseded", "{loss}");
+    let winner = &loss["holder"];
+    ensure!(winner["node"] == "n3" && winner["fence"] == fence, "{loss}");
+    cluster.wait_agreed(&cluster.all()).await?;
+    for number in cluster.all() {
+        older.is_reached_from(&cluster, number).await?;
+    }
+    younger.0.stays_empty(QUIET).await?;
+    cluster.down()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn claim_that_needs_a_majority_never_has_two_holders() -> Result<()> {
+    const MAJORITY: &str = "min_nodes=2.planner";
+    let cluster = Cluster::up(3)?;
+    let mut first = Claim::at(&cluster, 3, MAJORITY).await?;
+    let first_fence = first.held().await?;
+    let mut second = Claim::at(&cluster, 1, MAJORITY).await?;
+    wait_for_line(&cluster, 2).await?;
+
+    cluster.partition(&["n3"])?;
+    let loss = tokio::select! {
+        biased;
+        loss = first.notice("lost") => loss?,
+        early = second.0.next() => bail!("the first holder has not been told: {early:?}"),
+    };
+    ensure!(loss["code"] == "too_few_nodes", "{loss}");
+    first.release().await?;
+    let mut third = Claim::at(&cluster, 3, MAJORITY).await?;
+    let second_fence = second.held().await?;
+    ensure!(second_fence > first_fence);
+
+    cluster.heal()?;
+    wait_for_line(&cluster, 2).await?;
+    third.0.stays_empty(QUIET).await?;
+    second.release().await?;
+    ensure!(third.held().await? > second_fence);
+    cluster.down()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_of_the_previous_release_reach_the_holder() -> Result<()> {
+    let cluster = Cluster::up(3)?;
+    cluster.stop("n3")?;
+    cluster.start_as("n3", &previous_binary()?)?;
+    cluster.wait_agreed(&cluster.all()).await?;
+    let request = format!("{LONG_TTL}.planner");
+    let mut first = Claim::at(&cluster, 1, &request).await?;
+    first.held().await?;
+    let mut second = Claim::at(&cluster, 2, &request).await?;
+    wait_for_line(&cluster, 2).await?;
+    first.is_reached_from(&cluster, 3).await?;
+    first.release().await?;
+    second.held().await?;
+    second.is_reached_from(&cluster, 3).await?;
+    cluster.down()
+}
+
+/// Waits until all nodes know this many claimants of `planner`.
+async fn wait_for_line(cluster: &Cluster, claimants: usize) -> Result<()> {
+    let line = "$TIDINGS.line.planner";
+    cluster.wait_members(&cluster.all(), line, claimants).await
+}
+
+/// A number that only its claim protects.
+#[derive(Debug, Default)]
+struct Counter {
+    name: String,
+    value: Cell<usize>,
+    last_fence: Cell<u64>,
+}
+
+impl Counter {
+    fn new(number: usize) -> Self {
+        Self {
+            name: format!("counter.{number}"),
+            ..Self::default()
+        }
+    }
+
+    async fn increment(&self, agent: &Client) -> Result<()> {
+        let request = format!("{LONG_TTL}.{}", self.name);
+        let mut claim = Claim::on(agent.clone(), &request).await?;
+        let fence = claim.held().await.with_context(|| format!("{self:?}"))?;
+        ensure!(fence > self.last_fence.get(), "{fence} follows {self:?}");
+        self.last_fence.set(fence);
+        let value = self.value.get();
+        sleep(Duration::from_millis(10)).await;
+        self.value.set(value + 1);
+        claim.release().await
+    }
+}
+
+/// The subscription of a holder or a standby.
+struct Claim(Inbox);
+
+impl Claim {
+    async fn at(cluster: &Cluster, number: usize, request: &str) -> Result<Self> {
+        Self::on(cluster.node(number)?.connect().await?, request).await
+    }
+
+    async fn on(client: Client, request: &str) -> Result<Self> {
+        let subject = format!("$TIDINGS.claim.{request}");
+        Inbox::on(client, &subject).await.map(Self)
+    }
+
+    /// Returns the next message, which must be a notice of this event.
+    async fn notice(&mut self, event: &'static str) -> Result<Value> {
+        let message = self.0.next().await.context(event)?;
+        ensure!(&*message.subject == "$TIDINGS.claim", "{message:?}");
+        let notice: Value = serde_json::from_slice(&message.payload)?;
+        ensure!(notice["event"] == event, "{notice}");
+        Ok(notice)
+    }
+
+    /// Waits until the claim is held, and returns its fencing number.
+    async fn held(&mut self) -> Result<u64> {
+        let notice = self.notice("held").await?;
+        notice["fence"].as_u64().context(notice)
+    }
+
+    /// Checks that a node comes to see only this holder of `planner`, and that it delivers a request.
+    async fn is_reached_from(&mut self, cluster: &Cluster, number: usize) -> Result<()> {
+        let sender = cluster.node(number)?;
+        let http = sender.http()?;
+        let home = self.0.client.server_info().server_name;
+        let what = format!("n{number} sees only the holder on {home}");
+        wait_until(&what, async || {
+            let members = http.members("planner").await.unwrap_or_default();
+            members.iter().map(|member| &member.node).eq([&home])
+        })
+        .await;
+        // A broadcast would also be held for the other side of a partition, and arrive there later.
+        let client = sender.connect().await?;
+        let asking = async { Ok(client.request("planner", "".into()).await?) };
+        let answering = async {
+            let request = self.0.next().await?;
+            let reply = request
+                .reply
+                .clone()
+                .with_context(|| format!("{request:?}"))?;
+            anyhow::Ok(self.0.client.publish(reply, "".into()).await?)
+        };
+        tokio::try_join!(asking, answering)?;
+        Ok(())
+    }
+
+    async fn release(self) -> Result<()> {
+        self.0.unsubscribe().await.map(drop)
+    }
+}
