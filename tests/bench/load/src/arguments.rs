@@ -23,8 +23,8 @@ pub(crate) struct Arguments {
     /// root, ip and /dev/net/tun, and add a warm-up to --seconds
     #[arg(long)]
     pub(crate) links: bool,
-    /// Choose from the workloads with jobs instead. They store the jobs in TMPDIR, which should be
-    /// on a disk
+    /// Choose from the workloads with jobs and claims instead. They store the jobs in TMPDIR, which
+    /// should be on a disk
     #[arg(long, conflicts_with = "links")]
     pub(crate) jobs: bool,
     /// Choose from the workloads with the traffic of agents instead: many topics, headers, requests
@@ -36,6 +36,9 @@ pub(crate) struct Arguments {
     /// How many jobs the workloads jobs-waiting and jobs-delayed submit
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..2_000_000))]
     pub(crate) waiting_jobs: u64,
+    /// How many claims the workload claims-held takes
+    #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=500_000))]
+    pub(crate) held_claims: u64,
     /// Print the names of the workloads and exit
     #[arg(long)]
     pub(crate) list: bool,

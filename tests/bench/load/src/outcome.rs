@@ -48,7 +48,12 @@ pub(crate) struct Outcome {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) waiting_jobs: Option<WaitingJobs>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) delayed_jobs: Option<DelayedJobs>,
+    pub(crate) delayed_jobs: Option<CostAtRest>,
+    /// In a row about serial jobs, the rate of the same jobs without serial keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) plain_jobs_per_second: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) held_claims: Option<CostAtRest>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) churn: Option<ChurnCost>,
     /// The losses that the server itself counts.
@@ -88,14 +93,14 @@ pub(crate) struct WaitingJobs {
     pub(crate) restart_seconds: f64,
 }
 
-/// The cost of many jobs that are not due.
+/// The cost of many jobs that are not due, or of many held claims.
 #[derive(Debug, Clone, Copy, Serialize)]
-pub(crate) struct DelayedJobs {
-    /// The most by which the peak memory of a node exceeds its memory without jobs.
+pub(crate) struct CostAtRest {
+    /// The most by which the peak memory of a node exceeds its memory without them.
     pub(crate) growth_kib: u64,
-    /// The share of one core that all nodes use together while the jobs wait.
+    /// The share of one core that all nodes use together.
     pub(crate) cpu_percent: f64,
-    /// The same before the jobs were submitted.
+    /// The same without the jobs or claims.
     pub(crate) idle_cpu_percent: f64,
 }
 
@@ -133,6 +138,15 @@ impl Outcome {
         let cpu = |usages: &[ProcessUsage]| usages.iter().map(|usage| usage.cpu_ms).sum::<u64>();
         self.cpu_seconds = cpu(after).saturating_sub(cpu(before)) as f64 / 1e3;
         self.memory_peak_kib = after.iter().map(|usage| usage.memory_peak_kib).collect();
+    }
+}
+
+impl CostAtRest {
+    pub(crate) fn growth_kib(empty: &[ProcessUsage], filled: &[ProcessUsage]) -> u64 {
+        let nodes = empty.iter().zip(filled);
+        nodes
+            .map(|(empty, filled)| filled.memory_peak_kib.saturating_sub(empty.memory_kib))
+            .fold(0, u64::max)
     }
 }
 

@@ -14,8 +14,9 @@ use crate::link::network::Layout;
 use crate::link::scenario::Scenario;
 use crate::outcome::Outcome;
 use crate::sockets::churn::Churn;
+use crate::sockets::claims::ClaimLoad;
 use crate::sockets::exchange::Exchange;
-use crate::sockets::job_queue::JobKind::{NewKey, Plain, UserKey};
+use crate::sockets::job_queue::JobKind::{NewKey, Plain, Serial, UserKey};
 use crate::sockets::jobs::{JobLoad, WINDOW_MAX};
 use crate::sockets::paced::PacedLoad;
 use crate::sockets::workload::Workload;
@@ -52,6 +53,8 @@ pub(crate) enum Work {
     Library(Load),
     /// Clients submit and finish jobs over sockets. The goals belong to [`Row::figures`].
     Jobs(JobLoad),
+    /// Clients take claims over sockets. The row runs with those about jobs, which also need JetStream.
+    Claims(ClaimLoad),
     /// A caller and a tool send at a fixed pace. The goals belong to [`Row::figures`], too.
     Paced(PacedLoad),
     /// Subscriptions are replaced at a fixed pace. The row is one of the paced rows.
@@ -80,6 +83,7 @@ pub(crate) enum Goal {
     MicrosAtMost(f64),
     /// A limit in the unit of the figure.
     AtMost(f64),
+    AtLeast(f64),
     /// The median latency of the bystander.
     BystanderMillisBelow(f64),
     /// Only what every goal includes: each message arrives once and in order.
@@ -100,7 +104,7 @@ impl Row {
     pub(crate) fn measure(&self) -> Measure {
         match &self.work {
             Work::Flood(workload) if workload.idle > 0 => Measure::IdleMemory,
-            Work::Flood(_) => Measure::Deliveries,
+            Work::Flood(_) | Work::Claims(_) => Measure::Deliveries,
             Work::Latency { .. } | Work::Exchange(_) | Work::Paced(_) | Work::Churn(_) => {
                 Measure::Latency
             }
@@ -123,6 +127,18 @@ impl Row {
         };
         let cpu_percent = |round: &Outcome| Some(round.cpu_seconds * 1e2 / round.seconds);
         match self.work {
+            Work::Jobs(JobLoad::Flood {
+                kind: Serial { .. },
+                ..
+            }) => vec![
+                ("jobs/s", |round| Some(round.delivered_per_second), None),
+                ("plain jobs/s", |round| round.plain_jobs_per_second, None),
+                (
+                    "% of the plain rate",
+                    |round| Some(1e2 * round.delivered_per_second / round.plain_jobs_per_second?),
+                    Some(Goal::AtLeast(80.0)),
+                ),
+            ],
             Work::Jobs(JobLoad::Flood { .. }) => vec![(
                 "jobs/s",
                 |round| Some(round.delivered_per_second),
@@ -166,6 +182,28 @@ impl Row {
                 (
                     "CPU without jobs, %",
                     |round| Some(round.delayed_jobs?.idle_cpu_percent),
+                    None,
+                ),
+            ],
+            Work::Claims(ClaimLoad::Cycle { .. }) => vec![(
+                "claims/s",
+                |round| Some(round.delivered_per_second),
+                Some(Goal::RatioAtLeast(1.0)),
+            )],
+            Work::Claims(ClaimLoad::Held) => vec![
+                (
+                    "memory of a node, MiB",
+                    |round| Some(round.held_claims?.growth_kib as f64 / 1024.0),
+                    None,
+                ),
+                (
+                    "CPU while they are held, %",
+                    |round| Some(round.held_claims?.cpu_percent),
+                    None,
+                ),
+                (
+                    "CPU without claims, %",
+                    |round| Some(round.held_claims?.idle_cpu_percent),
                     None,
                 ),
             ],
@@ -220,6 +258,7 @@ impl Row {
             Work::Latency { .. } | Work::Exchange(_) => latency::PAYLOAD_BYTES,
             Work::Library(load) => load.payload_bytes,
             Work::Jobs(_) => job_queue::PAYLOAD_BYTES,
+            Work::Claims(_) => 0,
             Work::Paced(load) => load.payload_bytes(),
             Work::Churn(_) => churn::PROBE_BYTES,
         }
@@ -247,9 +286,9 @@ pub(crate) fn select_traffic(names: &[String]) -> Result<Vec<Row>> {
     named(traffic_rows(), names)
 }
 
-/// Returns the rows about jobs with these names, or all of them without names.
+/// Returns the rows about jobs and claims with these names, or all of them without names.
 pub(crate) fn select_jobs(names: &[String]) -> Result<Vec<Row>> {
-    named(job_rows(), names)
+    named([job_rows(), claim_rows()].concat(), names)
 }
 
 /// Returns the paced rows with these names, or all of them without names.
@@ -465,16 +504,35 @@ fn job_rows() -> Vec<Row> {
         floor: None,
     };
     let flood = |window, kind| JobLoad::Flood { window, kind };
+    let serial = |window, keys| flood(window, Serial { keys });
     vec![
         row("jobs-flood", flood(WINDOW_MAX, Plain), &[NatsServer]),
         row("jobs-one-by-one", flood(1, Plain), &[NatsServer]),
         row("jobs-key-flood", flood(WINDOW_MAX, NewKey), &[NatsServer]),
         row("jobs-key-one-by-one", flood(1, NewKey), &[NatsServer]),
         row("jobs-user-key", flood(1, UserKey), &[NatsServer]),
+        row("jobs-serial-flood", serial(WINDOW_MAX, 10_000), &[]),
+        row("jobs-serial-backlog", serial(WINDOW_MAX, 500), &[]),
+        row("jobs-serial-one-by-one", serial(1, 10_000), &[]),
         row("jobs-latency", JobLoad::Steady, &[NatsServer]),
         row("jobs-killed-worker", JobLoad::KilledWorker, &[]),
         row("jobs-waiting", JobLoad::Waiting, &[]),
         row("jobs-delayed", JobLoad::Delayed, &[]),
+    ]
+}
+
+fn claim_rows() -> Vec<Row> {
+    let row = |name: &str, load, rivals: &[Contender]| Row {
+        name: name.to_owned(),
+        work: Work::Claims(load),
+        rivals: rivals.iter().map(|rival| (*rival, None)).collect(),
+        floor: None,
+    };
+    let cycle = |window| ClaimLoad::Cycle { window };
+    vec![
+        row("claims-flood", cycle(WINDOW_MAX), &[NatsServer]),
+        row("claims-one-by-one", cycle(1), &[NatsServer]),
+        row("claims-held", ClaimLoad::Held, &[]),
     ]
 }
 

@@ -19,7 +19,7 @@ use crate::rows::{Measure, Row, Work};
 use crate::sockets::jobs::{JobLoad, JobRun};
 use crate::sockets::running_servers::RunningServers;
 use crate::sockets::server_program::ServerProgram;
-use crate::sockets::{exchange, flood, latency};
+use crate::sockets::{claims, exchange, flood, latency};
 
 /// The common settings of all runs.
 #[derive(Debug)]
@@ -106,6 +106,15 @@ impl Runner<'_> {
             Work::Paced(load) => load.run(&servers(load.nodes(), None)?, duration),
             Work::Churn(churn) => churn.run(&servers(churn.nodes, None)?, duration),
             Work::Library(load) => peers.run(*load, duration),
+            Work::Claims(load) => {
+                let data = tempfile::tempdir_in(dir)?;
+                let server = ServerProgram {
+                    data: Some(data.path().to_owned()),
+                    ..server
+                };
+                let servers = RunningServers::start(&server, processes, claims::NODES, None, dir)?;
+                load.run(&servers, duration, self.arguments.held_claims)
+            }
             Work::Jobs(load) => {
                 let run = JobRun {
                     server: &server,

@@ -2,6 +2,7 @@
 //! for every server. They never use a client library, which would cost more than the server.
 
 pub(crate) mod churn;
+pub(crate) mod claims;
 mod client;
 mod counters;
 pub(crate) mod exchange;

@@ -26,7 +26,7 @@ const TOKEN_ROWS: [&str; 5] = [
     "churn-50-of-1000-on-3",
 ];
 
-const JOB_ROWS: [&str; 7] = [
+const JOB_ROWS: [&str; 10] = [
     "jobs-flood",
     "jobs-key-flood",
     "jobs-user-key",
@@ -34,6 +34,9 @@ const JOB_ROWS: [&str; 7] = [
     "jobs-killed-worker",
     "jobs-waiting",
     "jobs-delayed",
+    "jobs-serial-one-by-one",
+    "claims-one-by-one",
+    "claims-held",
 ];
 
 /// Runs these rows briefly, and returns their results.
@@ -58,7 +61,10 @@ fn run(rows: &[&str], options: &[&str]) -> Vec<Value> {
 
 #[test]
 fn every_kind_of_job_row_runs_and_loses_no_job() {
-    for row in run(&JOB_ROWS, &["--jobs", "--waiting-jobs=100"]) {
+    for row in run(
+        &JOB_ROWS,
+        &["--jobs", "--waiting-jobs=100", "--held-claims=100"],
+    ) {
         let round = &row["tidings"]["rounds"][0];
         assert!(round["published"].as_u64().unwrap() > 0, "{row}");
         assert_eq!(round["delivered"], round["published"], "{row}");

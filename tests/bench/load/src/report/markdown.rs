@@ -12,7 +12,7 @@ use crate::rows::Goal;
 /// The columns that a page leaves out.
 const GOAL_COLUMNS: &[&str] = &["Goal", "Verdict"];
 /// The titles of the tables with several figures for each row, and the names of their rivals.
-const JOBS: (&str, &str) = ("Jobs on three nodes", "JetStream");
+const JOBS: (&str, &str) = ("Jobs and claims on three nodes", "JetStream");
 const TOKENS: (&str, &str) = ("At a fixed pace", "nats-server");
 
 /// Returns the tables of the loopback rows for a terminal.
@@ -216,6 +216,7 @@ fn goal(goal: Goal) -> String {
         Goal::RatioAtMost(ratio) => format!("≤ {ratio}"),
         Goal::MicrosAtMost(micros) => format!("≤ {micros} µs"),
         Goal::AtMost(limit) => format!("≤ {limit}"),
+        Goal::AtLeast(limit) => format!("≥ {limit}"),
         Goal::BystanderMillisBelow(millis) => format!("p50 < {millis} ms"),
         Goal::NoLoss => "no loss".to_owned(),
     }

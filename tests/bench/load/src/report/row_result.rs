@@ -165,6 +165,7 @@ impl RowResult {
             Goal::RatioAtLeast(least) => ratio? >= least,
             Goal::RatioAtMost(most) => ratio? <= most,
             Goal::MicrosAtMost(most) | Goal::AtMost(most) => figure <= most,
+            Goal::AtLeast(least) => figure >= least,
             Goal::BystanderMillisBelow(limit) => bystander_ms.is_some_and(|ms| ms < limit),
             Goal::NoLoss => true,
         };
@@ -185,7 +186,7 @@ impl Serialize for RowResult {
         for (contender, rounds) in &self.rounds {
             value[contender.name()] = json!({"summary": Summary::of(rounds), "rounds": rounds});
         }
-        if let Work::Jobs(_) | Work::Paced(_) | Work::Churn(_) = self.row.work {
+        if let Work::Jobs(_) | Work::Claims(_) | Work::Paced(_) | Work::Churn(_) = self.row.work {
             value["comparisons"] = json!(self.figure_comparisons());
         }
         if let Some(ratios) = self.ratios() {

@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -147,6 +148,19 @@ impl AsFd for Client {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.stream.as_fd()
     }
+}
+
+/// Waits until a client has input or the time has passed, and returns for each whether it has input.
+pub(crate) fn readable<'a>(
+    clients: impl Iterator<Item = &'a Client>,
+    wait: Duration,
+) -> Result<Vec<bool>> {
+    let mut sockets: Vec<_> = clients
+        .map(|client| PollFd::new(client, PollFlags::IN))
+        .collect();
+    poll(&mut sockets, Some(&Timespec::try_from(wait)?))?;
+    let is_readable = |socket: &PollFd<'_>| !socket.revents().is_empty();
+    Ok(sockets.iter().map(is_readable).collect())
 }
 
 fn is_timeout(kind: ErrorKind) -> bool {

@@ -26,6 +26,7 @@ pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// JetStream does not answer while it elects a leader, so requests are repeated after this time.
 const REPEAT_AFTER: Duration = Duration::from_millis(250);
 const SUBMIT: &str = "$TIDINGS.job.submit.load";
+const SUBMIT_SERIAL: &str = "$TIDINGS.job.serial.load";
 const PULL: &str = "$JS.API.CONSUMER.MSG.NEXT.load.workers";
 
 /// A queue of jobs on running servers.
@@ -47,6 +48,10 @@ pub(crate) enum JobKind {
     UserKey,
     /// Each job is due in a day.
     Delayed,
+    /// The jobs have this many serial keys in rotation.
+    Serial {
+        keys: u64,
+    },
 }
 
 /// The state of a queue, as its owner has stored it.
@@ -105,13 +110,17 @@ impl JobQueue {
         kind: JobKind,
         stamps: impl Iterator<Item = Stamp>,
     ) -> Result<()> {
-        let subject = if self.is_jetstream { "load" } else { SUBMIT };
+        let subject = match kind {
+            _ if self.is_jetstream => "load",
+            JobKind::Serial { .. } => SUBMIT_SERIAL,
+            _ => SUBMIT,
+        };
         let line = format!("PUB {subject} _INBOX.receipts {PAYLOAD_BYTES}\r\n");
         let mut payload = [b'x'; PAYLOAD_BYTES];
         let mut bytes = Vec::new();
         for stamp in stamps {
             stamp.write(&mut payload);
-            match self.headers(kind) {
+            match self.headers(kind, stamp.sequence) {
                 Some(headers) => {
                     let block = format!("NATS/1.0\r\n{headers}\r\n\r\n");
                     let size = block.len();
@@ -130,11 +139,12 @@ impl JobQueue {
     }
 
     /// Returns the header lines of one job.
-    fn headers(&self, kind: JobKind) -> Option<String> {
+    fn headers(&self, kind: JobKind, sequence: u64) -> Option<String> {
         let key = || format!("{:032x}", rand::random::<u128>());
         Some(match kind {
             JobKind::Plain => return None,
             JobKind::Delayed => "Tidings-After: 24h".to_owned(),
+            JobKind::Serial { keys } => format!("Tidings-Serial: conversation-{}", sequence % keys),
             _ if self.is_jetstream => format!("Nats-Msg-Id: {}", key()),
             JobKind::NewKey => format!("Tidings-Key: {}\r\nTidings-Key-Is-New: true", key()),
             JobKind::UserKey => format!("Tidings-Key: {}", key()),
@@ -277,29 +287,35 @@ fn create_stream(control: &mut Client) -> Result<()> {
         "stream_name": "load",
         "config": {"durable_name": "workers", "ack_policy": "explicit"},
     });
+    create_led_by_owner(control, "STREAM", "load", &stream)?;
+    create_led_by_owner(control, "CONSUMER", "load.workers", &consumer)
+}
+
+/// Creates a stream or a consumer of JetStream, and moves its leader to the node of the submitter.
+pub(crate) fn create_led_by_owner(
+    control: &mut Client,
+    kind: &str,
+    name: &str,
+    config: &Value,
+) -> Result<()> {
     let owner = node_name(OWNER);
     let placement = json!({"placement": {"preferred": owner}}).to_string();
-    for (kind, name, config) in [
-        ("STREAM", "load", stream.to_string()),
-        ("CONSUMER", "load.workers", consumer.to_string()),
-    ] {
-        let [create, info, step_down] = ["CREATE", "INFO", "LEADER.STEPDOWN"]
-            .map(|verb| format!("$JS.API.{kind}.{verb}.{name}"));
-        ask(control, &request(&create, &config), succeeds)?;
-        let leader = |info: &Value| Some(info["cluster"]["leader"].as_str()?.to_owned());
-        let start = Instant::now();
-        while ask(control, &request(&info, ""), leader)? != owner {
-            ensure!(start.elapsed() < WAIT_MAX, "{owner} does not lead {name}");
-            ask(control, &request(&step_down, &placement), |_| Some(()))?;
-            sleep(REPEAT_AFTER);
-        }
+    let [create, info, step_down] =
+        ["CREATE", "INFO", "LEADER.STEPDOWN"].map(|verb| format!("$JS.API.{kind}.{verb}.{name}"));
+    ask(control, &request(&create, &config.to_string()), succeeds)?;
+    let leader = |info: &Value| Some(info["cluster"]["leader"].as_str()?.to_owned());
+    let start = Instant::now();
+    while ask(control, &request(&info, ""), leader)? != owner {
+        ensure!(start.elapsed() < WAIT_MAX, "{owner} does not lead {name}");
+        ask(control, &request(&step_down, &placement), |_| Some(()))?;
+        sleep(REPEAT_AFTER);
     }
     Ok(())
 }
 
 /// Repeats a request until `accept` returns something for the answer. `operation` returns the
 /// request for a reply subject.
-fn ask<T>(
+pub(crate) fn ask<T>(
     client: &mut Client,
     operation: &impl Fn(&str) -> String,
     accept: impl Fn(&Value) -> Option<T>,
@@ -341,7 +357,7 @@ fn succeeds(answer: &Value) -> Option<()> {
     (answer.is_object() && answer["error"].is_null()).then_some(())
 }
 
-fn request(subject: &str, payload: &str) -> impl Fn(&str) -> String {
+pub(crate) fn request(subject: &str, payload: &str) -> impl Fn(&str) -> String {
     move |inbox| format!("PUB {subject} {inbox} {}\r\n{payload}\r\n", payload.len())
 }
 

@@ -9,14 +9,13 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::time::Instant;
 
 use crate::certificates::node_name;
 use crate::contender::Contender;
-use crate::outcome::{DelayedJobs, Latency, Outcome, WaitingJobs};
+use crate::outcome::{CostAtRest, Latency, Outcome, WaitingJobs};
 use crate::processes::{Processes, output};
-use crate::sockets::client::Client;
+use crate::sockets::client::{Client, readable};
 use crate::sockets::job_queue::{JobKind, JobQueue, OWNER, PAYLOAD_BYTES, WAIT_MAX, Worker};
 use crate::sockets::running_servers::RunningServers;
 use crate::sockets::sequence::Sequences;
@@ -30,8 +29,6 @@ const WORKER_NODES: [usize; 2] = [1, 2];
 /// The slots of each worker. Together they stay below JetStream's default limit of 1,000.
 const SLOTS: u64 = 256;
 const STEADY_INTERVAL: Duration = Duration::from_millis(5);
-/// The kernel counts processor time coarsely, so idle nodes are measured for this many rounds' time.
-const REST_ROUNDS: u32 = 5;
 
 /// The work of a row about jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,13 +66,31 @@ struct Clients {
     /// The receipts that show two copies on disk.
     confirmed: u64,
     started: Sequences,
+    /// For each serial key, the number of the job that has started last.
+    last_turns: Vec<u64>,
+    disordered: u64,
     /// The time from the submission of each job until its start.
     latencies: Vec<Duration>,
 }
 
 impl JobRun<'_> {
-    /// Runs a load on new nodes with empty data directories.
+    /// Runs a load. Serial jobs have no rival, so the same flood of plain jobs follows them.
     pub(crate) fn run(&self, load: JobLoad) -> Result<Outcome> {
+        let mut outcome = self.run_on_new_nodes(load)?;
+        if let JobLoad::Flood {
+            window,
+            kind: JobKind::Serial { .. },
+        } = load
+        {
+            let kind = JobKind::Plain;
+            let plain = self.run_on_new_nodes(JobLoad::Flood { window, kind })?;
+            ensure!(plain.lost == 0, "{} plain jobs were lost", plain.lost);
+            outcome.plain_jobs_per_second = Some(plain.delivered_per_second);
+        }
+        Ok(outcome)
+    }
+
+    fn run_on_new_nodes(&self, load: JobLoad) -> Result<Outcome> {
         let data = tempfile::tempdir_in(self.dir)?;
         let server = ServerProgram {
             data: Some(data.path().to_owned()),
@@ -191,40 +206,28 @@ impl JobRun<'_> {
     fn delay(&self, servers: &RunningServers) -> Result<Outcome> {
         let empty = servers.usage()?;
         let mut clients = Clients::with_workers(servers)?;
-        let idle_cpu_percent = self.cpu_percent_at_rest(servers)?;
+        let rest = |time| {
+            sleep(time);
+            Ok(())
+        };
+        let idle_cpu_percent = servers.cpu_percent_at_rest(self.duration, rest)?;
         let start = Instant::now();
         clients.submit_all(JobKind::Delayed, self.waiting_jobs)?;
         let took = start.elapsed();
-        let cpu_percent = self.cpu_percent_at_rest(servers)?;
+        let cpu_percent = servers.cpu_percent_at_rest(self.duration, rest)?;
         clients.exchange(Duration::ZERO)?;
         ensure!(clients.latencies.is_empty(), "a delayed job started early");
 
         let filled = servers.usage()?;
-        let growth_kib = |node: usize| {
-            filled[node]
-                .memory_peak_kib
-                .saturating_sub(empty[node].memory_kib)
-        };
         let kept = clients.queue.wait_until(|_| true)?.unfinished;
         let mut outcome = clients.outcome(kept, took);
         outcome.set_usage(&empty, &filled);
-        outcome.delayed_jobs = Some(DelayedJobs {
-            growth_kib: (0..NODES).map(growth_kib).fold(0, u64::max),
+        outcome.delayed_jobs = Some(CostAtRest {
+            growth_kib: CostAtRest::growth_kib(&empty, &filled),
             cpu_percent,
             idle_cpu_percent,
         });
         Ok(outcome)
-    }
-
-    /// Lets the nodes finish their work, and then measures the share of a core that they use together.
-    fn cpu_percent_at_rest(&self, servers: &RunningServers) -> Result<f64> {
-        sleep(self.duration);
-        let before = servers.usage()?;
-        let start = Instant::now();
-        sleep(self.duration * REST_ROUNDS);
-        let mut rest = Outcome::default();
-        rest.set_usage(&before, &servers.usage()?);
-        Ok(100.0 * rest.cpu_seconds / start.elapsed().as_secs_f64())
     }
 }
 
@@ -238,6 +241,8 @@ impl Clients {
             receipts: 0,
             confirmed: 0,
             started: Sequences::of(&[0]),
+            last_turns: Vec::new(),
+            disordered: 0,
             latencies: Vec::new(),
         }
     }
@@ -261,6 +266,9 @@ impl Clients {
     }
 
     fn submit(&mut self, kind: JobKind, count: u64) -> Result<()> {
+        if let JobKind::Serial { keys } = kind {
+            self.last_turns.resize(keys as usize, 0);
+        }
         let sent_nanos = self.start.elapsed().as_nanos() as u64;
         let sequences = self.submitted..self.submitted + count;
         self.submitted += count;
@@ -292,12 +300,8 @@ impl Clients {
     fn exchange(&mut self, wait: Duration) -> Result<bool> {
         let workers = self.workers.iter().map(|worker| &worker.client);
         let clients = workers.chain([self.queue.submitter()]);
-        let mut sockets: Vec<_> = clients
-            .map(|client| PollFd::new(client, PollFlags::IN))
-            .collect();
-        let ready = poll(&mut sockets, Some(&Timespec::try_from(wait)?))?;
-        let is_readable = |socket: &PollFd<'_>| !socket.revents().is_empty();
-        let mut readable: Vec<_> = sockets.iter().map(is_readable).collect();
+        let mut readable = readable(clients, wait)?;
+        let has_input = readable.contains(&true);
         let has_receipts = readable.pop() == Some(true);
         for (worker, has_jobs) in self.workers.iter_mut().zip(readable) {
             if has_jobs {
@@ -305,6 +309,11 @@ impl Clients {
                     let sent = Duration::from_nanos(stamp.sent_nanos);
                     self.latencies.push(self.start.elapsed() - sent);
                     self.started.note(stamp.publisher, stamp.sequence);
+                    if let Some(key) = (stamp.sequence as usize).checked_rem(self.last_turns.len())
+                    {
+                        self.disordered += u64::from(stamp.sequence < self.last_turns[key]);
+                        self.last_turns[key] = stamp.sequence;
+                    }
                 })?;
             }
         }
@@ -314,7 +323,7 @@ impl Clients {
                 self.confirmed += u64::from(has_two_copies);
             })?;
         }
-        Ok(ready > 0)
+        Ok(has_input)
     }
 
     /// Waits for the remaining receipts and jobs, and until the owner has stored all results.
@@ -343,6 +352,7 @@ impl Clients {
             delivered,
             lost: self.submitted.saturating_sub(delivered),
             duplicated: self.started.tally().duplicated,
+            disordered: self.disordered,
             unconfirmed: self.submitted - self.confirmed,
             ..Outcome::default()
         };

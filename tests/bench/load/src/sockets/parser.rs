@@ -29,6 +29,7 @@ pub(crate) enum Event<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Message<'a> {
     pub(crate) subject: &'a str,
+    pub(crate) sid: &'a str,
     /// The reply subject, or an empty string.
     pub(crate) reply: &'a str,
     pub(crate) payload: &'a [u8],
@@ -187,6 +188,7 @@ fn whole_operation(
     }
     on(Event::Whole(Message {
         subject,
+        sid: words[2],
         reply,
         payload: body.get(header_bytes..total_bytes).ok_or_else(malformed)?,
     }));

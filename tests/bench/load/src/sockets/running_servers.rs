@@ -10,7 +10,7 @@ use crate::addresses::Addresses;
 use crate::certificates::node_name;
 use crate::contender::Contender;
 use crate::link::network::{Layout, Network};
-use crate::outcome::Counters;
+use crate::outcome::{Counters, Outcome};
 use crate::processes::{Process, Processes};
 use crate::sockets::client::Client;
 use crate::sockets::counters;
@@ -19,6 +19,8 @@ use crate::usage::ProcessUsage;
 
 /// How long a server may take until it answers its first client.
 const START_MAX: Duration = Duration::from_secs(30);
+/// The kernel counts processor time coarsely, so idle nodes are measured for this many rounds' time.
+const REST_ROUNDS: u32 = 5;
 
 /// The running nodes of one server. Dropping this ends them.
 #[derive(Debug)]
@@ -117,6 +119,22 @@ impl RunningServers {
     /// Returns the usage of each node. Fails if a node has ended.
     pub(crate) fn usage(&self) -> Result<Vec<ProcessUsage>> {
         self.nodes.iter().map(Process::usage).collect()
+    }
+
+    /// Lets the nodes finish their work for a round's time, and then measures the share of a core that
+    /// they use together. `rest` lets a given time pass.
+    pub(crate) fn cpu_percent_at_rest(
+        &self,
+        round: Duration,
+        mut rest: impl FnMut(Duration) -> Result<()>,
+    ) -> Result<f64> {
+        rest(round)?;
+        let before = self.usage()?;
+        let start = Instant::now();
+        rest(round * REST_ROUNDS)?;
+        let mut outcome = Outcome::default();
+        outcome.set_usage(&before, &self.usage()?);
+        Ok(100.0 * outcome.cpu_seconds / start.elapsed().as_secs_f64())
     }
 
     /// Returns the sums of the losses that the nodes themselves count.
