@@ -1,10 +1,11 @@
 //! The commands of the `tidings` program.
 //!
 //! [`setup`] prepares a machine, [`run`] starts nodes, and [`local`] keeps one in the background.
-//! The commands in [`messages`], [`jobs`],
+//! The commands in [`messages`], [`jobs`], [`claim`],
 //! [`mcp`] and [`cluster`] reach a running node through [`client`]. [`tls`], [`passwd`], [`config`] and [`help`]
 //! work without a node. No command contains a server: those are in [`tidings_servers`].
 
+mod claim;
 mod client;
 mod cluster;
 mod config;
@@ -31,12 +32,12 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tidings_servers::address::unquoted;
 use tokio::runtime::Builder;
 
-use cluster::{agents, doctor, drain, explain, members, nodes, ready, top, topics, watch};
+use cluster::{agents, claims, doctor, drain, explain, members, nodes, ready, top, topics, watch};
 use config::ConfigCommand;
 use jobs::JobCommand;
 use logging::LoggingArgs;
 use mcp::sharing;
-use messages::{notify, process_one, publish, reply, request, stream, subscribe};
+use messages::{get, notify, process_one, publish, reply, request, stream, subscribe};
 use run::background::Background;
 use run::dev;
 
@@ -68,6 +69,8 @@ pub(crate) enum Command {
     Subscribe(subscribe::SubscribeArgs),
     Request(request::RequestArgs),
     Reply(reply::ReplyArgs),
+    Get(get::GetArgs),
+    Claim(claim::ClaimArgs),
     /// Submit, work on and inspect jobs: messages that are stored until a worker has finished them
     #[command(subcommand)]
     Job(JobCommand),
@@ -78,6 +81,7 @@ pub(crate) enum Command {
     Agents(agents::AgentsArgs),
     Topics(topics::TopicsArgs),
     Members(members::MembersArgs),
+    Claims(claims::ClaimsArgs),
     Explain(explain::ExplainArgs),
     Watch(watch::WatchArgs),
     Top(top::TopArgs),
@@ -163,6 +167,7 @@ impl Command {
         match self {
             Self::Subscribe(_)
             | Self::Reply(_)
+            | Self::Claim(_)
             | Self::Watch(_)
             | Self::Mcp(McpCommand::Share(_))
             | Self::Job(JobCommand::Work(_))
@@ -183,12 +188,15 @@ impl Command {
             Self::Subscribe(args) => block_on(client(), subscribe::subscribe(args)),
             Self::Request(args) => block_on(client(), request::request(args)).map(done),
             Self::Reply(args) => block_on(client(), reply::reply(args)),
+            Self::Get(args) => block_on(client(), get::get(args)).map(done),
+            Self::Claim(args) => block_on(client(), claim::claim(args)),
             Self::Job(command) => block_on(client(), command.execute()),
             Self::Stream(command) => block_on(client(), command.execute()).map(done),
             Self::Nodes(args) => block_on(client(), nodes::nodes(&args)).map(done),
             Self::Agents(args) => block_on(client(), agents::agents(&args)).map(done),
             Self::Topics(args) => block_on(client(), topics::topics(&args)).map(done),
             Self::Members(args) => block_on(client(), members::members(&args)).map(done),
+            Self::Claims(args) => block_on(client(), claims::claims(&args)).map(done),
             Self::Explain(args) => block_on(client(), explain::explain(&args)).map(done),
             Self::Watch(args) => block_on(client(), watch::watch(&args)).map(done),
             Self::Top(args) => block_on(client(), top::top(&args)),

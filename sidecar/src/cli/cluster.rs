@@ -3,6 +3,7 @@
 //! They call the HTTP API of one node and print its answers. They never publish a message.
 
 pub(super) mod agents;
+pub(super) mod claims;
 pub(super) mod doctor;
 pub(super) mod drain;
 pub(super) mod explain;

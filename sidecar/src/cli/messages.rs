@@ -2,6 +2,7 @@
 //!
 //! They are NATS clients of a running node, and never start a node themselves.
 
+pub(super) mod get;
 pub(super) mod notify;
 pub(super) mod process_one;
 pub(super) mod program;

@@ -31,6 +31,14 @@ pub(crate) fn write_stdout(text: impl AsRef<[u8]>) -> anyhow::Result<()> {
     }
 }
 
+/// Writes a payload as it is. Only a terminal gets a line end after it.
+pub(crate) fn write_payload(mut payload: Vec<u8>) -> anyhow::Result<()> {
+    if io::stdout().is_terminal() && payload.last().is_some_and(|last| *last != b'\n') {
+        payload.push(b'\n');
+    }
+    write_stdout(payload)
+}
+
 /// Prints a line for the user on standard error. Ignores errors,
 /// so a closed standard error does not stop the program.
 pub(crate) fn write_stderr(line: impl fmt::Display) {
@@ -93,6 +101,16 @@ pub(crate) fn counted(number: usize, one: &str, several: &str) -> String {
 /// Formats the value, or a dash if there is none.
 pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".into(), |value| value.to_string())
+}
+
+/// Joins the first items of a list with commas, and counts the others.
+pub(crate) fn first_of(total: usize, items: impl IntoIterator<Item = String>) -> String {
+    const ITEMS_MAX: usize = 8;
+    let mut shown: Vec<_> = items.into_iter().take(ITEMS_MAX).collect();
+    if total > shown.len() {
+        shown.push(format!("+{}", total - shown.len()));
+    }
+    or_dash((total > 0).then(|| shown.join(",")))
 }
 
 #[cfg(test)]

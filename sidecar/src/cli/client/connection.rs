@@ -3,6 +3,7 @@ mod presence;
 use std::collections::VecDeque;
 use std::fmt::{self, Debug};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -31,6 +32,8 @@ impl<S: AsyncRead + AsyncWrite + Debug + Send + Unpin> Stream for S {}
 #[derive(Debug)]
 pub(crate) struct Client {
     stream: Box<dyn Stream>,
+    /// The socket below `stream`.
+    pub(super) socket: Option<OwnedFd>,
     /// Bytes that have arrived and are not parsed yet.
     input: BytesMut,
     /// Bytes that are not sent yet.
@@ -59,6 +62,7 @@ pub(super) struct Info {
     tidings_job_times: bool,
     tidings_stream_push: bool,
     tidings_sub_metadata: bool,
+    tidings_claims: bool,
     pub(super) tidings_owner: Option<Owner>,
     pub(super) tls_required: bool,
     pub(super) tls_available: bool,
@@ -94,6 +98,9 @@ impl Refusal {
     fn in_words(text: &str) -> String {
         match text.strip_prefix("Permissions Violation for Publish to ") {
             Some(rest) if rest.contains(": ") => format!(" the message to {rest}"),
+            _ if text == "Maximum Payload Violation" => {
+                format!(" a message above its limit (payload_bytes_max); {TOO_LARGE_ADVICE}")
+            }
             _ => format!(": {text}"),
         }
     }
@@ -108,6 +115,8 @@ const OUTPUT_BYTES: usize = 64 << 10;
 /// How many bytes to read at once.
 const INPUT_BYTES: usize = 16 << 10;
 
+/// Ends an error that has named `payload_bytes_max`.
+pub(crate) const TOO_LARGE_ADVICE: &str = "raise that setting, or send the data as a stream";
 const UNAUTHORIZED: &str = "Authorization Violation";
 /// The errors after which a retry can succeed. For all others, the client itself is the cause.
 const TEMPORARY_ERRORS: [&str; 5] = [
@@ -123,6 +132,7 @@ impl Client {
     pub(super) async fn open(stream: impl Stream + 'static) -> anyhow::Result<Self> {
         let mut client = Self {
             stream: Box::new(stream),
+            socket: None,
             input: BytesMut::new(),
             output: BytesMut::new(),
             info: Info::default(),
@@ -168,7 +178,7 @@ impl Client {
         let (bytes, max) = (message.size_bytes(), self.info.max_payload);
         ensure!(
             bytes <= max,
-            "payload and headers have {bytes} bytes, the node's limit is {max}"
+            "payload and headers have {bytes} bytes, the limit (payload_bytes_max) is {max}; {TOO_LARGE_ADVICE}"
         );
         let subject = match &message.reply_to {
             Some(reply_to) => format!("{} {reply_to}", message.topic),
@@ -234,6 +244,21 @@ impl Client {
         Ok(())
     }
 
+    /// Fails unless the node serves claims, and thus serial jobs and requests for kept messages.
+    pub(crate) fn require_claims(&self, feature: &str) -> anyhow::Result<()> {
+        ensure!(
+            self.info.tidings_claims,
+            "this server does not support {feature}: upgrade it to a Tidings node of this version"
+        );
+        Ok(())
+    }
+
+    /// Returns a handle that keeps the connection open, even in another process.
+    pub(crate) fn duplicate_socket(&self) -> io::Result<OwnedFd> {
+        let socket = self.socket.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+        socket.try_clone()
+    }
+
     /// Makes the headers of all further messages name their senders.
     pub(crate) async fn ask_for_senders(&mut self) -> anyhow::Result<()> {
         ensure!(
@@ -294,18 +319,28 @@ impl Client {
     /// reports an error is returned as one.
     pub(crate) async fn ask<T: DeserializeOwned>(
         &mut self,
-        mut request: Message,
+        request: Message,
         inbox: &Topic,
         wait_max: Duration,
     ) -> anyhow::Result<T> {
-        request.reply_to = Some(inbox.clone());
-        self.publish(&request).await?;
-        self.flush().await?;
-        let answer = self.answer(inbox, wait_max).await?;
+        let answer = self.request(request, inbox, wait_max).await?;
         if let Ok(ErrorAnswer { error }) = serde_json::from_slice(&answer.payload) {
             bail!(error);
         }
         serde_json::from_slice(&answer.payload).context("cannot parse the node's answer")
+    }
+
+    /// Like [`ask`](Self::ask), but returns the answer as it is.
+    pub(crate) async fn request(
+        &mut self,
+        mut request: Message,
+        inbox: &Topic,
+        wait_max: Duration,
+    ) -> anyhow::Result<Message> {
+        request.reply_to = Some(inbox.clone());
+        self.publish(&request).await?;
+        self.flush().await?;
+        self.answer(inbox, wait_max).await
     }
 
     /// Waits for the next message on this topic. Allows
@@ -366,14 +401,19 @@ impl Client {
         Ok(self.early.pop_front())
     }
 
-    async fn ping(&mut self) -> anyhow::Result<()> {
+    /// Whether the PONG for a [PING](Self::ping) has not been [received](Self::receive) yet.
+    pub(crate) fn awaits_pong(&self) -> bool {
+        self.unanswered_pings > 0
+    }
+
+    pub(crate) async fn ping(&mut self) -> anyhow::Result<()> {
         self.unanswered_pings += 1;
         self.write("PING\r\n").await?;
         self.send().await
     }
 
     /// Reads and handles the next operation. Returns it if it is a message.
-    async fn receive(&mut self) -> anyhow::Result<Option<Message>> {
+    pub(crate) async fn receive(&mut self) -> anyhow::Result<Option<Message>> {
         match self.read().await? {
             Operation::Message(message) => return Ok(Some(message)),
             Operation::Ping => {
@@ -572,7 +612,8 @@ mod tests {
         let error = client.publish(&message).await.unwrap_err().to_string();
         assert_eq!(
             error,
-            "payload and headers have 12 bytes, the node's limit is 10"
+            "payload and headers have 12 bytes, the limit (payload_bytes_max) is 10; \
+             raise that setting, or send the data as a stream"
         );
     }
 

@@ -76,6 +76,11 @@ impl Failover {
         })
     }
 
+    /// Records that the command closes a connection that works.
+    pub(crate) fn leave(&mut self, server: &Address, client: &Client) {
+        self.others.learn(server, client);
+    }
+
     /// Records that a connection has failed. Returns the error if no other connection can help.
     pub(crate) fn lose(
         &mut self,

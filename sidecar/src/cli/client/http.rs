@@ -212,6 +212,8 @@ impl HttpArgs {
         // A node that is asked to drain does so even if its answer gets lost.
         let is_post = request.method() == Method::POST;
         let is_repeatable = !is_post || is_for_events;
+        let needs_new_node =
+            (is_post && is_for_events) || request.url().path().ends_with("/v1/claims");
         let has_credentials = request.headers().contains_key(AUTHORIZATION);
         let answer = client.execute(request).await;
         let answer = answer.map_err(|error| failure(node, error, is_repeatable))?;
@@ -230,8 +232,8 @@ impl HttpArgs {
             | StatusCode::SERVICE_UNAVAILABLE
             | StatusCode::GATEWAY_TIMEOUT => temporary(refusal),
             StatusCode::UNAUTHORIZED if !has_credentials => refusal.context(MISSING_CREDENTIALS),
-            StatusCode::NOT_FOUND if is_post && is_for_events => {
-                refusal.context("the node may be older than this program")
+            StatusCode::NOT_FOUND if needs_new_node => {
+                refusal.context("the node may be older than this program, and need an upgrade")
             }
             _ => refusal,
         })

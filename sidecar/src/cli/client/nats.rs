@@ -5,6 +5,7 @@
 //! which takes one queue for all subscriptions. Applications should use a regular NATS client.
 
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::sync::Once;
 
 use anyhow::{Context, ensure};
@@ -91,7 +92,9 @@ impl ClientArgs {
         let stream = TcpStream::connect((&server.host[..], server.port)).await;
         let stream = stream.map_err(|error| temporary(not_connected(error)))?;
         stream.set_nodelay(true)?;
+        let socket = stream.as_fd().try_clone_to_owned()?;
         let mut client = Client::open(stream).await?;
+        client.socket = Some(socket);
         if let Some(warning) = foreign_node_warning(client.info.tidings_owner.as_ref()) {
             static WARNED: Once = Once::new();
             WARNED.call_once(|| output::write_stderr(format_args!("warning: {warning}")));

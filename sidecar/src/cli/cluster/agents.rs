@@ -4,7 +4,7 @@ use tidings::Scope;
 use tidings_servers::api::{AgentAnswer, AgentPageAnswer};
 
 use crate::cli::client::http::HttpArgs;
-use crate::cli::output::{self, or_dash, table};
+use crate::cli::output::{self, first_of, or_dash, table};
 
 /// List the agents of the cluster, with their identities, topics and metadata
 ///
@@ -77,16 +77,6 @@ fn cells(agent: &AgentAnswer) -> Vec<String> {
     ]
 }
 
-/// Joins the first items of a list with commas, and counts the others.
-fn first_of(total: usize, items: impl IntoIterator<Item = String>) -> String {
-    let mut shown: Vec<_> = items.into_iter().take(ITEMS_MAX).collect();
-    if total > shown.len() {
-        shown.push(format!("+{}", total - shown.len()));
-    }
-    or_dash((total > 0).then(|| shown.join(",")))
-}
-
 const HEADING: [&str; 7] = [
     "NODE", "AGENT", "IDENTITY", "SCOPE", "TOPICS", "JOBS", "METADATA",
 ];
-const ITEMS_MAX: usize = 8;

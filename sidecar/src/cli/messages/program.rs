@@ -12,6 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{ChildStderr, ChildStdout, Command};
 use tokio::time::timeout;
 
+use crate::cli::client::connection::TOO_LARGE_ADVICE;
 use crate::cli::output;
 use crate::cli::process_group::ProcessGroup;
 
@@ -143,7 +144,11 @@ async fn finish(
         read.and(status).map_err(|error| error.to_string())?
     };
     if bytes.len() as u64 > OUTPUT_BYTES_MAX {
-        return Err("the output is too long".into());
+        return Err(
+            "the output exceeds 64 MiB, the highest possible payload_bytes_max; \
+            send the data with `tidings stream write`"
+                .into(),
+        );
     }
     Ok(Exit {
         status,
@@ -193,7 +198,9 @@ pub(crate) fn answer(
     if let Ok(bytes) = result.as_ref().map(Bytes::len)
         && bytes + headers.as_block().len() > bytes_max
     {
-        let problem = format!("the output has {bytes} bytes, the node's limit is {bytes_max}");
+        let problem = format!(
+            "the output has {bytes} bytes, the limit (payload_bytes_max) is {bytes_max}; {TOO_LARGE_ADVICE}"
+        );
         output::write_stderr(format_args!(
             "cannot answer on {}: {problem}",
             question.topic

@@ -1,6 +1,7 @@
 //! The commands that are clients of a running node.
 
 mod agents;
+mod claims;
 mod failover;
 mod job_times;
 mod jobs;

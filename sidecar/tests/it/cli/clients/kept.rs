@@ -1,8 +1,8 @@
-//! `tidings pub --keep`, and kept messages over HTTP.
+//! `tidings pub --keep`, `tidings get`, and kept messages over HTTP.
 
 use serde_json::Value;
 
-use super::process::{Node, lines};
+use super::process::{Node, complaint, lines, printed, tidings};
 
 #[tokio::test]
 async fn late_subscriber_gets_what_was_kept_and_not_cleared() {
@@ -44,4 +44,16 @@ async fn late_subscriber_gets_what_was_kept_and_not_cleared() {
             .unwrap();
         text += str::from_utf8(&chunk.unwrap().unwrap()).unwrap();
     }
+}
+
+#[test]
+fn get_prints_the_kept_payload_even_if_it_looks_like_a_refusal() {
+    let node = Node::start(&[]);
+    let get = ["get", "w.a", "--server", &node.client];
+    assert_eq!(complaint(tidings(&get)), "error: w.a has no kept message");
+    let payload = r#"{"error": "rain"}"#;
+    node.publish(&["w.a", payload, "--keep", "--header=Tidings-Refused:unknown"]);
+    assert_eq!(printed(&get), payload);
+    let json = printed(&[&get[..], &["--json"]].concat());
+    assert!(json.contains(r#""topic":"w.a""#), "{json}");
 }

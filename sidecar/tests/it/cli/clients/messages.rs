@@ -102,7 +102,8 @@ fn refused_command_fails_with_the_reason() {
     ]));
     assert_eq!(
         refused,
-        "error: payload and headers have 12 bytes, the node's limit is 10"
+        "error: payload and headers have 12 bytes, the limit (payload_bytes_max) is 10; \
+         raise that setting, or send the data as a stream"
     );
     let refused = complaint(tidings(&["sub", "--server", &node.client, "a", "b"]));
     assert!(

@@ -59,7 +59,7 @@ fn no_job_stops_an_answerer() {
     let answer: serde_json::Value = serde_json::from_str(&answer).unwrap();
     let child = Pid::from_raw(answer["payload"].as_str().unwrap().parse().unwrap());
     kill_process(child.unwrap(), Signal::KILL).unwrap();
-    assert!(request(&node, "yes | head -c 3000000").contains("limit is 1048576"));
+    assert!(request(&node, "yes | head -c 3000000").contains("(payload_bytes_max) is 1048576"));
     assert!(request(&node, "printf on").contains(r#""payload":"on""#));
 }
 

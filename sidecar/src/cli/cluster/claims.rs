@@ -1,0 +1,59 @@
+use clap::Args;
+use reqwest::Method;
+use tidings::claims::{ClaimInfo, ClaimPage};
+use tidings::{Pattern, Scope, Topic};
+
+use crate::cli::client::http::HttpArgs;
+use crate::cli::output::{self, first_of, or_dash, table};
+
+/// List the claimed topics, with their holders and standbys
+///
+/// Standbys are in the order in which they follow. The table names the first eight, and --json 16.
+#[derive(Debug, Args)]
+pub(crate) struct ClaimsArgs {
+    /// Only the claims on topics that match this pattern
+    #[arg(value_parser = Pattern::parse)]
+    pattern: Option<Pattern>,
+    /// The scope of the topics
+    #[arg(long, value_name = "SCOPE")]
+    scope: Option<Scope>,
+    #[command(flatten)]
+    http: HttpArgs,
+}
+
+pub(crate) async fn claims(args: &ClaimsArgs) -> anyhow::Result<()> {
+    let mut list = page_after(args, None).await?;
+    while let Some(after) = &list.next {
+        let page = page_after(args, Some(after)).await?;
+        list.claims.extend(page.claims);
+        list.next = page.next;
+    }
+    output::write_stdout(match args.http.json {
+        true => serde_json::to_string(&list)? + "\n",
+        false => table(&HEADING, &list.claims, cells),
+    })
+}
+
+async fn page_after(args: &ClaimsArgs, after: Option<&Topic>) -> anyhow::Result<ClaimPage> {
+    let query = [
+        args.pattern.as_ref().map(|topic| ("topic", topic.as_str())),
+        args.scope.as_ref().map(|scope| ("scope", scope.as_str())),
+        after.map(|after| ("after", after.as_str())),
+    ];
+    let query: Vec<_> = query.into_iter().flatten().collect();
+    let asked = args.http.one(Method::GET, &["v1", "claims"], &query, None);
+    Ok(asked.await?.value)
+}
+
+fn cells(claim: &ClaimInfo) -> Vec<String> {
+    let holder = claim.holder.as_ref();
+    let standbys = claim.standbys.iter().map(ToString::to_string);
+    vec![
+        claim.topic.to_string(),
+        or_dash(holder),
+        or_dash(holder.and_then(|holder| holder.fence)),
+        first_of(claim.standby_count, standbys),
+    ]
+}
+
+const HEADING: [&str; 4] = ["TOPIC", "HOLDER", "FENCE", "STANDBYS"];
