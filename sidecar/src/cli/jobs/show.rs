@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
-use tidings::jobs::JobId;
+use tidings::jobs::{JobId, JobState};
 use tidings_servers::api::{JobBytes, JobDetails, JobRunsAnswer};
 
 use super::requests::{Requests, request};
@@ -54,6 +54,8 @@ fn describe(job: &JobDetails) -> String {
         ("id", Some(job.id.to_string())),
         ("topic", Some(job.topic.to_string())),
         ("state", Some(job.state.to_string())),
+        ("waits for", waits_for(job)),
+        ("serial key", job.serial.clone()),
         ("attempt", Some(job.attempt.to_string())),
         ("sender", Some(sender)),
         ("owner", Some(job.owner.to_string())),
@@ -90,6 +92,15 @@ fn describe(job: &JobDetails) -> String {
         );
     }
     text
+}
+
+fn waits_for(job: &JobDetails) -> Option<String> {
+    (job.state == JobState::Waiting).then(|| match (job.waits_for, job.due_ms) {
+        (Some(other), Some(_)) => format!("job {other}, and its own due time"),
+        (Some(other), None) => format!("job {other}"),
+        (None, Some(_)) => "its due time".into(),
+        (None, None) => "a worker".into(),
+    })
 }
 
 /// Names the worker that has the job, or had it last.

@@ -1,7 +1,5 @@
 //! Submits a job, and waits for its result.
 
-use std::io::{self, IsTerminal};
-
 use anyhow::{Context, bail, ensure};
 use clap::{Args, value_parser};
 use tidings::Message;
@@ -39,6 +37,10 @@ pub(crate) struct SubmitArgs {
     /// the topic, its id is printed and nothing is stored [default: a random one]
     #[arg(long, value_name = "TEXT")]
     key: Option<String>,
+    /// Run the topic's jobs that have this serial key one at a time, in the order of submission. A
+    /// job keeps its place through its delay and its retries
+    #[arg(long, value_name = "KEY", allow_negative_numbers = true, value_parser = parse_serial)]
+    serial: Option<String>,
     /// How many nodes store the job, 1 or 2 [default: 2]
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=2))]
     copies: Option<u16>,
@@ -93,6 +95,7 @@ pub(super) async fn submit(args: SubmitArgs) -> anyhow::Result<()> {
     );
     let options = [
         option(KEY, args.key),
+        option(SERIAL, args.serial),
         option(COPIES, args.copies),
         option("Tidings-Attempts", args.attempts),
         option("Tidings-Backoff", args.backoff),
@@ -111,7 +114,11 @@ pub(super) async fn submit(args: SubmitArgs) -> anyhow::Result<()> {
     }
     let copies = job.headers.get(COPIES).and_then(|text| text.parse().ok());
     let copies = copies.unwrap_or(JobOptions::default().copies.get());
-    let verb = if times.is_timed() {
+    let is_serial = job.headers.get(SERIAL).is_some();
+    // An older node refuses this subject, whereas it would ignore the header.
+    let verb = if is_serial {
+        "serial"
+    } else if times.is_timed() {
         "schedule"
     } else {
         "submit"
@@ -120,6 +127,9 @@ pub(super) async fn submit(args: SubmitArgs) -> anyhow::Result<()> {
     let submission = submission.with_headers(job.headers);
 
     let mut requests = Requests::connect(args.client, args.retry).await?;
+    if is_serial {
+        requests.client.require_claims("serial jobs")?;
+    }
     let receipt = store(&mut requests, &submission, is_key_new).await?;
     if receipt.duplicate && times.is_schedule() {
         output::write_stderr("this replaces the schedule of the same name, if it differs");
@@ -163,6 +173,15 @@ pub(super) async fn wait(args: WaitArgs) -> anyhow::Result<()> {
         job = ended(&mut requests, args.id, args.follow).await?;
     }
     print_outcome(&job, args.json)
+}
+
+/// Refuses a key that a header cannot carry unchanged.
+fn parse_serial(key: &str) -> anyhow::Result<String> {
+    ensure!(
+        !key.is_empty() && key.trim() == key && !key.contains(char::is_control),
+        "a serial key must not be empty, contain control characters, or begin or end with a space"
+    );
+    Ok(key.into())
 }
 
 /// Submits a job, at another node if the connection is lost. A repeated submission never says that its
@@ -235,11 +254,7 @@ fn print_outcome(job: &JobDetails, as_json: bool) -> anyhow::Result<()> {
     if as_json {
         output::write_stdout(serde_json::to_string(job)? + "\n")?;
     } else if let Some(result) = &job.result {
-        let mut result = result.decode().context("cannot parse the node's answer")?;
-        if io::stdout().is_terminal() && result.last().is_some_and(|last| *last != b'\n') {
-            result.push(b'\n');
-        }
-        output::write_stdout(result)?;
+        output::write_payload(result.decode().context("cannot parse the node's answer")?)?;
     }
     let JobAnswer { id, attempt, .. } = &job.job;
     match (job.state, &job.last_error) {
@@ -247,11 +262,15 @@ fn print_outcome(job: &JobDetails, as_json: bool) -> anyhow::Result<()> {
         (JobState::Failed, Some(error)) => {
             bail!("job {id} has failed in attempt {attempt}: {error}")
         }
+        (JobState::Expired, _) if job.serial.is_some() => {
+            bail!("job {id} has expired while it waited for its turn or for a worker")
+        }
         (JobState::Expired, _) => bail!("job {id} has expired: no worker took it in time"),
         (state, _) => bail!("job {id} is {state}"),
     }
 }
 
 const KEY: &str = "Tidings-Key";
+const SERIAL: &str = "Tidings-Serial";
 const COPIES: &str = "Tidings-Copies";
 const DAY_MS: u64 = 86_400_000;

@@ -189,7 +189,10 @@ impl Attempts {
                 let bytes = output.len();
                 (
                     "reject",
-                    format!("the output has {bytes} bytes, the node's limit is {max}"),
+                    format!(
+                        "the output has {bytes} bytes, the limit (payload_bytes_max) is {max}; \
+                         raise that setting, or send the data with `tidings stream write`"
+                    ),
                 )
             }
             Some(Outcome::Failed(error)) => ("fail", error),

@@ -104,6 +104,20 @@ async fn subscriber_keeps_tls_and_the_certified_name_when_it_moves() {
     }
 }
 
+#[tokio::test]
+async fn commands_that_an_older_node_would_misread_ask_for_an_upgrade() {
+    let node = FakeNode::start("127.0.0.1").await;
+    let server = node.0.local_addr().unwrap().to_string();
+    let greeting = info(&json!({ "tidings_job_times": true })) + "PONG\r\n";
+    for command in ["claim t", "get t", "job submit t x --serial=k"] {
+        let arguments: Vec<_> = command.split(' ').chain(["--server", &server]).collect();
+        let command = Running::start(tidings(&arguments));
+        let _connection = node.greet(&greeting).await;
+        command.says("upgrade it");
+        assert_eq!(command.end().0, Some(1));
+    }
+}
+
 #[test]
 fn publisher_passes_over_a_full_node() {
     let directory = tempfile::tempdir().unwrap();

@@ -64,6 +64,7 @@ fn program_gives_the_result_or_the_error_of_its_job() {
         text(&huge.stderr).contains("in attempt 1: the output has"),
         "{huge:?}"
     );
+    assert!(text(&huge.stderr).contains("payload_bytes_max"));
     assert!(complaint(job(&node, &["wait", &"0".repeat(32)])).contains("no job"));
 }
 
@@ -211,4 +212,32 @@ fn following_a_job_without_a_stream_prints_its_result() {
     let _worker = Running::start(job(&node, &["work", "echo", "--run", "cat"]));
     let id = run(&node, &["submit", "echo", "hello"]);
     assert_eq!(run(&node, &["wait", &id, "--follow"]), "hello");
+}
+
+#[test]
+fn serial_jobs_say_what_they_wait_for_and_run_in_order() {
+    let node = Node::start(&[]);
+    let key = "chat: 4.* > \"ü\" $(x)";
+    let header = format!("Tidings-Serial:{key}");
+    let first = run(&node, &["submit", "t", "1", "--serial", key, "--after=1h"]);
+    let second = run(&node, &["submit", "t", "2", "--header", &header]);
+    let other = run(&node, &["submit", "t", "other", "--serial", "-42"]);
+    for (id, expected) in [
+        (&first, format!("its due time\nserial key  {key}\n")),
+        (&second, format!("job {first}\nserial key  {key}\n")),
+        (&other, "a worker\nserial key  -42\n".into()),
+    ] {
+        let expected = format!("waits for   {expected}");
+        until(&expected, || run(&node, &["show", id]).contains(&expected));
+    }
+    assert_eq!(run(&node, &["work", "t", "--count=1"]), "other");
+    run(&node, &["run", &first]);
+    assert_eq!(run(&node, &["work", "t", "--count=2"]), "1\n2");
+    run(&node, &["wait", &second]);
+    assert!(!run(&node, &["show", &second]).contains("waits for"));
+
+    for key in ["", " a", "a\r\nTidings-Copies: 1"] {
+        let refused = job(&node, &["submit", "t", "", "--serial", key]).output();
+        assert!(text(&refused.unwrap().stderr).contains("a serial key must not"));
+    }
 }
