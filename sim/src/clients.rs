@@ -1,6 +1,6 @@
 //! Scripted clients of the nodes: agents that publish and subscribe, servers and their
 //! requesters, writers and followers of streams, readers of kept messages, submitters and workers
-//! of jobs, and replicas of an MCP server.
+//! of jobs, claimants, and replicas of an MCP server.
 //!
 //! They use the public API of the product, and record in the journal what they do and
 //! receive. They never judge it: that is the task of the oracles.
@@ -8,6 +8,7 @@
 /// Agents, which publish, subscribe and read.
 pub mod agent;
 pub(crate) mod churn;
+pub(crate) mod claims;
 pub(crate) mod conversation;
 pub(crate) mod jobs;
 pub(crate) mod kept;

@@ -5,6 +5,8 @@
 
 /// The periods in which nodes took others for down.
 pub mod absences;
+/// The events that concern claims.
+pub mod claim_event;
 /// The events that the journal records.
 mod event;
 /// The ground truth, which oracles compare with what nodes report.
@@ -17,6 +19,8 @@ pub mod reported_violations;
 /// The state that the events of a watch add up to.
 pub mod watch_replay;
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,6 +102,22 @@ pub trait Oracle: Send {
     fn finish(&mut self, _truth: &GroundTruth) -> Result<(), String> {
         Ok(())
     }
+
+    /// Returns how often its rules have applied, if it counts that.
+    fn tally(&self) -> Option<&Tally> {
+        None
+    }
+}
+
+/// An oracle's counts of rare situations. They show whether its exceptions leave anything to check.
+#[derive(Debug, Default)]
+pub struct Tally(RefCell<BTreeMap<&'static str, u64>>);
+
+impl Tally {
+    /// Counts a situation.
+    pub fn add(&self, situation: &'static str) {
+        *self.0.borrow_mut().entry(situation).or_default() += 1;
+    }
 }
 
 struct State {
@@ -174,6 +194,13 @@ impl Journal {
             .iter_mut()
             .find_map(|oracle| check(&mut **oracle, truth).err());
         state.record_violation(at, found);
+    }
+
+    /// Returns the situations that the oracles have counted.
+    pub fn tallies(&self) -> Vec<(&'static str, u64)> {
+        let state = self.state.lock();
+        let tallies = state.oracles.iter().filter_map(|oracle| oracle.tally());
+        tallies.flat_map(|tally| tally.0.borrow().clone()).collect()
     }
 
     /// Returns the first violation.

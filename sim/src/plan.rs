@@ -3,6 +3,7 @@
 
 /// The settings of Byzantine members.
 pub mod byzantine_config;
+pub mod claimant;
 pub mod draw;
 /// The events of a plan.
 pub mod event;
@@ -237,6 +238,11 @@ impl Plan {
                 PlanEvent::Schedule(schedule) if schedule.every_ms < 1_000 => {
                     return wrong(format!("the schedule at {at} s has too short an interval"));
                 }
+                PlanEvent::Claim(claimant)
+                    if claimant.options().is_none() || claimant.topic.parse::<Topic>().is_err() =>
+                {
+                    return wrong(format!("invalid topic or options of a claim at {at} s"));
+                }
                 PlanEvent::Work(worker) => &worker.pattern,
                 PlanEvent::Serve { topic, .. } => topic,
                 PlanEvent::Subscribe { pattern, .. }
@@ -248,6 +254,7 @@ impl Plan {
                 | PlanEvent::Flood { topic, .. }
                 | PlanEvent::Describe { topic, .. }
                 | PlanEvent::Ask { topic, .. }
+                | PlanEvent::AskHolder { topic, .. }
                 | PlanEvent::ExpectReplies { topic, .. }
                 | PlanEvent::ExpectRequests { topic, .. }
                 | PlanEvent::ExpectTold { topic, .. }
@@ -287,6 +294,12 @@ impl Plan {
     pub fn has_jobs(&self) -> bool {
         let mut events = self.event.iter();
         events.any(|timed| matches!(timed.event, PlanEvent::Submit(_) | PlanEvent::Schedule(_)))
+    }
+
+    /// Returns whether it has any claimant.
+    pub fn has_claims(&self) -> bool {
+        let mut events = self.event.iter();
+        events.any(|timed| matches!(timed.event, PlanEvent::Claim(_)))
     }
 
     /// Returns whether it submits any schedule.
@@ -359,7 +372,7 @@ mod tests {
     #[test]
     fn a_drawn_plan_survives_being_written_and_read() {
         for seed in 0..50 {
-            let plan = draw::plan(seed, 7);
+            let plan = draw::with_claims(draw::with_serial_jobs(draw::plan(seed, 7)));
             assert_eq!(Plan::parse(&plan.to_toml()).unwrap(), plan, "seed {seed}");
         }
     }

@@ -7,6 +7,7 @@ mod apply_event;
 mod check_expectation;
 mod check_explanations;
 mod check_paths;
+mod claim_events;
 mod client_events;
 mod count_situations;
 mod drain;
@@ -31,6 +32,7 @@ use tokio_util::task::TaskTracker;
 use self::situation_counts::SituationCounts;
 use crate::byzantine::ByzantineHost;
 use crate::clients::agent::Agent;
+use crate::clients::claims::Claimants;
 use crate::clients::jobs::Workers;
 use crate::host::sim_net::SimNet;
 use crate::host::{Environment, Host};
@@ -64,6 +66,7 @@ pub struct Simulation {
     pub(crate) hosts: Vec<Host>,
     byzantine_hosts: Vec<ByzantineHost>,
     workers: Workers,
+    claimants: Claimants,
     pub(crate) situations: SituationCounts,
     pub(crate) random: ChaCha8Rng,
     /// The time when each host publishes next.
@@ -139,6 +142,7 @@ impl Simulation {
                 .map(|host| Host::new(host, seed, &plan))
                 .collect(),
             workers: Workers::default(),
+            claimants: Claimants::default(),
             byzantine_hosts: Vec::new(),
             random: seed::stream(seed, "world", &[]),
             next_publish: vec![began; nodes],
@@ -263,6 +267,7 @@ impl Simulation {
         self.check_links();
         self.send_requests_everywhere();
         self.follow_everywhere();
+        self.claimants.closing.cancel();
         let until = Instant::now() + Duration::from_secs_f64(self.env.plan.quiet_s);
         if self.env.plan.rate > 0.0 {
             self.advance_until(until).await;
@@ -271,6 +276,7 @@ impl Simulation {
         self.advance_until(Instant::now() + SETTLE).await;
         self.finish_schedules().await;
         self.finish_jobs().await;
+        self.ask_holders_everywhere().await;
         self.read_kept_everywhere().await;
         self.wait_for_silence().await;
         self.check_counters();
@@ -378,6 +384,7 @@ impl Simulation {
         if self.hosts[host].instance().is_none() {
             self.hosts[host].start(&self.env, good_for).await?;
             self.restore_job_clients(host);
+            self.restore_claimants(host);
         }
         self.restore_agents(host);
         Ok(())

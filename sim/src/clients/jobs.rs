@@ -77,6 +77,7 @@ impl JobClients {
                 ..submission.options().expect("a plan's options were checked")
             });
             options.is_key_new = submission.is_key_new;
+            options.serial.clone_from(&submission.serial);
             let delay = Duration::from_millis(submission.after_ms);
             options.due = (!delay.is_zero()).then_some(Due::After(delay));
             let message = Message::new(plan::topic(&submission.topic), payload);

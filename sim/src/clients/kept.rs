@@ -1,13 +1,13 @@
 //! Publishers of kept messages, and readers that subscribe to their topics.
 
-use tidings::{Delivery, Inbox, Message, Node, Session, SessionOptions, Topic};
+use tidings::{Delivery, Message, Node, Topic};
 
+use crate::clients::session::open_unrecorded;
 use crate::journal::{Journal, TraceEvent};
-use crate::name;
 
 /// Publishes a burst of kept messages, numbered from 0, or clears the topic if there are none.
 pub(crate) fn keep(node: &Node, host: usize, topic: u32, messages: u32, journal: &Journal) {
-    let Some((session, _inbox)) = open(node) else {
+    let Some((session, _inbox)) = open_unrecorded(node) else {
         return;
     };
     let name: Topic = format!("kept.{topic}").parse().expect("it is a topic");
@@ -36,7 +36,7 @@ pub(crate) fn read(
     host: usize,
     journal: Journal,
 ) -> Option<impl Future<Output = ()> + use<>> {
-    let (session, mut inbox) = open(node)?;
+    let (session, mut inbox) = open_unrecorded(node)?;
     session
         .subscribe(&"kept.*".parse().expect("it is a pattern"))
         .ok()?;
@@ -68,13 +68,4 @@ fn parse(message: &Message) -> Option<([u64; 3], bool)> {
         .map(|number| number.parse().ok())
         .collect::<Option<_>>()?;
     Some((numbers.try_into().ok()?, message.age().is_some()))
-}
-
-/// Opens a session in the scope that the ground truth leaves out.
-fn open(node: &Node) -> Option<(Session, Inbox)> {
-    let options = SessionOptions {
-        scope: name::replica_scope(),
-        ..SessionOptions::default()
-    };
-    node.session(options).ok()
 }

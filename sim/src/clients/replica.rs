@@ -44,7 +44,7 @@ pub(crate) async fn listen(node: Node, host: usize, journal: Journal) {
 /// Returns whether an event is about the memberships
 /// of replicas, which the ground truth leaves out.
 pub(crate) fn is_of_replicas(event: &Event) -> bool {
-    matches!(event, Event::Joined { scope, .. } | Event::Left { scope, .. } if *scope == name::replica_scope())
+    matches!(event, Event::Joined { scope, .. } | Event::Updated { scope, .. } | Event::Left { scope, .. } if *scope == name::replica_scope())
 }
 
 pub(crate) fn server() -> ServerName {

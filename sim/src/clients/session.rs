@@ -5,6 +5,7 @@ use tidings::errors::OpenError;
 use tidings::{Inbox, Node, Session, SessionOptions};
 
 use crate::journal::{Journal, SessionNumber, TraceEvent};
+use crate::name;
 
 /// Opens a session on the node of this host, for the client with this number.
 pub(super) fn open(
@@ -45,4 +46,13 @@ pub(super) fn record_end(session: SessionNumber, reason: &str, journal: &Journal
         reason: reason.into(),
         cut_off: false,
     });
+}
+
+/// Opens a session in the scope that the ground truth leaves out.
+pub(super) fn open_unrecorded(node: &Node) -> Option<(Session, Inbox)> {
+    let options = SessionOptions {
+        scope: name::replica_scope(),
+        ..SessionOptions::default()
+    };
+    node.session(options).ok()
 }

@@ -50,6 +50,9 @@ pub(crate) struct Additions {
     /// Add jobs and faults of disks, even if the seed would have none.
     #[arg(long)]
     pub(crate) with_jobs: bool,
+    /// Add claimants, and serial jobs if the plan has jobs.
+    #[arg(long)]
+    pub(crate) with_claims: bool,
 }
 
 impl Additions {
@@ -58,6 +61,9 @@ impl Additions {
         let mut plan = draw::plan(seed, nodes);
         if self.with_jobs {
             plan = draw::with_jobs(plan);
+        }
+        if self.with_claims {
+            plan = draw::with_claims(draw::with_serial_jobs(plan));
         }
         if self.liars {
             plan = draw::with_liars(plan);
@@ -69,6 +75,11 @@ impl Additions {
     pub(crate) fn options(self) -> String {
         let liars = if self.liars { " --liars" } else { "" };
         let jobs = if self.with_jobs { " --with-jobs" } else { "" };
-        format!("{liars}{jobs}")
+        let claims = if self.with_claims {
+            " --with-claims"
+        } else {
+            ""
+        };
+        format!("{liars}{jobs}{claims}")
     }
 }

@@ -49,6 +49,7 @@ impl Run {
                 ("nodes", plan.nodes.to_string()),
                 ("liars", self.additions.liars.to_string()),
                 ("with-jobs", self.additions.with_jobs.to_string()),
+                ("with-claims", self.additions.with_claims.to_string()),
                 ("scenario", path(&self.scenario)),
                 ("check-determinism", self.check_determinism.to_string()),
                 ("out", path(&self.out)),

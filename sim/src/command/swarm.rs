@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use tidings_sim::batch::swarm::{self, Batch};
-use tidings_sim::simulation::situation_counts::SituationCounts;
+use tidings_sim::simulation::situation_counts::{CLAIM_SITUATIONS, SITUATIONS, SituationCounts};
 
 use crate::command::one;
 use crate::report;
@@ -29,6 +29,7 @@ pub(crate) struct Swarm {
     #[command(flatten)]
     additions: one::Additions,
     /// Fail if a rare situation never occurred. It takes a few hundred seeds to reach all of them.
+    /// With --with-claims, only the situations of claims and serial jobs are required.
     #[arg(long)]
     require_situations: bool,
 }
@@ -45,6 +46,7 @@ impl Swarm {
                 ("until", self.until.join(",")),
                 ("liars", self.additions.liars.to_string()),
                 ("with-jobs", self.additions.with_jobs.to_string()),
+                ("with-claims", self.additions.with_claims.to_string()),
                 ("require-situations", self.require_situations.to_string()),
             ],
         );
@@ -100,7 +102,11 @@ impl Swarm {
         for (situation, times) in situations.iter() {
             println!("{times:8} {situation}");
         }
-        let never = situations.never();
+        let never = situations.never(if self.additions.with_claims {
+            CLAIM_SITUATIONS
+        } else {
+            SITUATIONS
+        });
         let lacks = self.require_situations && !never.is_empty();
         if lacks {
             println!("VIOLATION never occurred: {}", never.join(", "));

@@ -5,6 +5,7 @@ use tidings::assured::Outcome;
 use tidings::view::Incarnation;
 use tidings::{MemberId, Metadata, Pattern, QueueGroup, Scope, Topic};
 
+use crate::journal::claim_event::ClaimEvent;
 use crate::journal::job_event::JobEvent;
 use crate::plan::byzantine_config::Lie;
 use crate::plan::event::{Finish, Reach, RequestKind, RequestResult};
@@ -391,6 +392,31 @@ pub enum TraceEvent {
     Job {
         /// The event.
         event: JobEvent,
+    },
+    /// Something has happened to a claim.
+    Claim {
+        /// The step at which the claim began.
+        claim: u64,
+        /// The event.
+        event: ClaimEvent,
+    },
+    /// A request on a claimed topic has ended.
+    HolderAsked {
+        /// The requester's host.
+        host: usize,
+        /// The topic.
+        topic: String,
+        /// The claim whose session has replied, if any.
+        claim: Option<u64>,
+        /// The time since the request, in milliseconds.
+        took_ms: u64,
+    },
+    /// A scenario expects a topic to have holders on exactly these hosts.
+    HoldersExpected {
+        /// The topic.
+        topic: String,
+        /// The hosts.
+        on: Vec<usize>,
     },
     /// A node considers another one up.
     NodeUp {

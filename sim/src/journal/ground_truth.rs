@@ -468,6 +468,9 @@ impl GroundTruth {
             }
             TraceEvent::ListeningEnded { .. }
             | TraceEvent::Changed { .. }
+            | TraceEvent::Claim { .. }
+            | TraceEvent::HolderAsked { .. }
+            | TraceEvent::HoldersExpected { .. }
             | TraceEvent::Kept { .. }
             | TraceEvent::ReadingKept { .. }
             | TraceEvent::KeptReceived { .. }

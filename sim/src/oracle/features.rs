@@ -1,10 +1,12 @@
 //! Invariants of the features that build on delivery: assured and kept messages, requests, streams,
-//! jobs and the changes of MCP servers. Like all oracles, they never change what happens.
+//! claims, jobs and the changes of MCP servers. Like all oracles, they never change what happens.
 
 /// The outcomes of assured messages are true.
 pub mod assurance;
 /// Listeners at MCP server replicas are notified of changes.
 pub mod changes;
+/// A claimed topic has one holder.
+pub mod claims;
 /// Jobs end, and run once unless a fault explains more.
 pub mod jobs;
 /// Late subscribers get the last kept message, and all agree on it.

@@ -3,6 +3,7 @@
 //! Each file in this folder adds one kind of event to a plan.
 
 mod byzantine;
+mod claims;
 mod clients;
 mod faults;
 mod jobs;
@@ -19,9 +20,10 @@ use crate::plan::Plan;
 use crate::seed;
 
 pub use byzantine::with_liars;
+pub use claims::with_claims;
 use clients::{with_kept, with_listeners, with_services, with_streams};
 use faults::with_faults;
-pub use jobs::with_jobs;
+pub use jobs::{with_jobs, with_serial_jobs};
 use lasting_faults::with_lasting_faults;
 use memberships::{with_barriers, with_churn, with_conversations, with_updates};
 use outages::with_flooded_outage;

@@ -4,6 +4,7 @@ use tidings::assured::Outcome;
 use tidings::jobs::JobState;
 
 use crate::network::conditions::Conditions;
+use crate::plan::claimant::ClaimantPlan;
 use crate::plan::job_event::{AfterDrain, SchedulePlan, Submission, WorkerPlan};
 
 /// An event that a plan makes happen. One that makes no sense at its moment does nothing,
@@ -306,6 +307,22 @@ pub enum PlanEvent {
         host: usize,
         /// The resource's number.
         resource: u32,
+    },
+    /// Starts a claimant.
+    Claim(ClaimantPlan),
+    /// Sends a request to the holder of a claim.
+    AskHolder {
+        /// The requester's host.
+        host: usize,
+        /// The claimed topic.
+        topic: String,
+    },
+    /// Expects a topic to have holders on exactly these hosts.
+    ExpectHolders {
+        /// The hosts, in ascending order.
+        on: Vec<usize>,
+        /// The claimed topic.
+        topic: String,
     },
     /// Submits jobs.
     Submit(Submission),
@@ -693,6 +710,7 @@ impl PlanEvent {
             self,
             Self::ExpectMembers { .. }
                 | Self::ExpectTold { .. }
+                | Self::ExpectHolders { .. }
                 | Self::ExpectTopics { .. }
                 | Self::ExpectNodes { .. }
                 | Self::ExpectReceived { .. }
@@ -727,6 +745,7 @@ impl PlanEvent {
             Self::Path { from, to, .. } => from.iter().chain(to).copied().collect(),
             Self::ExpectMembers { on, .. }
             | Self::ExpectTold { on, .. }
+            | Self::ExpectHolders { on, .. }
             | Self::ExpectRequests { on, .. }
             | Self::ExpectTopics { on, .. }
             | Self::ExpectNodes { on, .. } => on.clone(),
@@ -762,6 +781,8 @@ impl PlanEvent {
             | Self::Change { host, .. }
             | Self::Keep { host, .. }
             | Self::ReadKept { host }
+            | Self::Claim(ClaimantPlan { host, .. })
+            | Self::AskHolder { host, .. }
             | Self::CrashInCommit { host, .. }
             | Self::Submit(Submission { host, .. })
             | Self::Work(WorkerPlan { host, .. })

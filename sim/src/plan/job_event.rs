@@ -25,6 +25,9 @@ pub struct Submission {
     pub keyed: bool,
     /// Whether the submitter says that it has just made the key up. Only the first submission may.
     pub is_key_new: bool,
+    /// Their serial key, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub serial: Option<String>,
     /// The time until the jobs are due, in milliseconds.
     pub after_ms: u64,
     /// The number of copies. Default 2.
@@ -118,6 +121,7 @@ impl Default for Submission {
             topic: "job.a".into(),
             keyed: false,
             is_key_new: false,
+            serial: None,
             after_ms: 0,
             copies: 2,
             attempts: 5,

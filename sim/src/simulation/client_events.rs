@@ -186,6 +186,14 @@ impl Simulation {
                 }
             }
             PlanEvent::ReadKept { host } => self.read_kept(*host),
+            PlanEvent::Claim(plan) => self.add_claimant(plan),
+            PlanEvent::AskHolder { host, topic } => self.ask_holder(*host, topic),
+            PlanEvent::ExpectHolders { on, topic } => {
+                self.env.journal.record(TraceEvent::HoldersExpected {
+                    topic: topic.clone(),
+                    on: on.clone(),
+                })
+            }
             _ => self.apply_to_jobs(event),
         }
     }

@@ -148,7 +148,7 @@ impl Simulation {
             .env
             .journal
             .truth(|truth| truth.jobs.situations.clone());
-        for (situation, times) in of_jobs {
+        for (situation, times) in of_jobs.into_iter().chain(self.env.journal.tallies()) {
             self.situations.add(situation, times);
         }
         let mut counted = [0; 6];

@@ -9,7 +9,7 @@ pub struct SituationCounts {
     counts: BTreeMap<String, u64>,
 }
 
-/// All situations.
+/// The situations of ordinary plans.
 pub const SITUATIONS: &[&str] = &[
     "assured message received again",
     "assured message refused",
@@ -79,11 +79,36 @@ pub const SITUATIONS: &[&str] = &[
     "wildcard member",
 ];
 
+/// The situations of plans with claims and serial jobs.
+pub const CLAIM_SITUATIONS: &[&str] = &[
+    "claim drained",
+    "claim expired",
+    "claim granted",
+    "claim granted under a time limit",
+    "claim held on two sides",
+    "claim owed a greater fencing number",
+    "claim owed a request",
+    "claim owed its place in the line",
+    "claim protected after the end of its node",
+    "claim protected among connected nodes",
+    "claim protected only by its majority",
+    "claim refused as taken",
+    "claim superseded",
+    "claim without its majority",
+    "serial overlap excused",
+    "serial overtaking excused",
+    "serial turn",
+    "serial turn owed its order",
+    "serial turn owed its order after a fault",
+    "serial turn owed no overlap",
+];
+
 impl Default for SituationCounts {
     fn default() -> Self {
         Self {
             counts: SITUATIONS
                 .iter()
+                .chain(CLAIM_SITUATIONS)
                 .map(|situation| (situation.to_string(), 0))
                 .collect(),
         }
@@ -105,11 +130,11 @@ impl SituationCounts {
             .for_each(|(situation, times)| self.add(situation, *times));
     }
 
-    /// Returns the situations that never occurred.
-    pub fn never(&self) -> Vec<&str> {
+    /// Returns those of the required situations that never occurred.
+    pub fn never(&self, required: &[&str]) -> Vec<&str> {
         self.counts
             .iter()
-            .filter(|(_, times)| **times == 0)
+            .filter(|(name, times)| **times == 0 && required.contains(&name.as_str()))
             .map(|(name, _)| name.as_str())
             .collect()
     }

@@ -2,6 +2,7 @@ mod faults;
 mod hand_overs;
 mod history;
 mod schedules;
+mod serial;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,9 +15,10 @@ use self::faults::{Faults, SETTLE};
 use self::hand_overs::HandOvers;
 use self::history::{History, Receipt, Run, Submit};
 use self::schedules::Schedules;
+use self::serial::Serial;
 use self::worker::Worker;
 use crate::journal::job_event::{Change, JobEvent, Stop};
-use crate::journal::{GroundTruth, Oracle, TraceEvent};
+use crate::journal::{GroundTruth, Oracle, Tally, TraceEvent};
 use crate::plan::job_event::Act;
 use crate::plan::{self, Plan};
 
@@ -28,6 +30,7 @@ pub struct Jobs {
     faults: Faults,
     hand_overs: HandOvers,
     schedules: Schedules,
+    serial: Serial,
     jobs: BTreeMap<u32, History>,
     workers: BTreeMap<u64, Worker>,
     /// The job of each run.
@@ -45,6 +48,7 @@ impl Oracle for Jobs {
     fn check_event(&mut self, event: &TraceEvent, truth: &GroundTruth) -> Result<(), String> {
         let hand_overs = self.hand_overs.check(event, &self.faults, truth);
         self.faults.observe(event, truth);
+        self.serial.observe(&self.faults, truth);
         let schedules = self.schedules.check(event, &self.faults, truth);
         hand_overs
             .and(schedules)
@@ -84,6 +88,11 @@ impl Oracle for Jobs {
         };
         let calm_since = calm_since + self.faults.wait_for_removed();
         let is_overdue = |since: Duration| since.max(calm_since + SETTLE) + SETTLE <= truth.at;
+        let may_wait_alone = |job| {
+            self.workers
+                .values()
+                .any(|worker| worker.may_be_reserved_for(job))
+        };
         for (number, job) in &self.jobs {
             let topic = plan::topic(&job.plan.topic);
             let is_idle = |(_, worker): &(&u64, &Worker)| {
@@ -96,10 +105,15 @@ impl Oracle for Jobs {
             };
             if job.ready_since(&self.faults).is_some_and(is_overdue)
                 && job.has_survived(&self.faults, truth)
-                && !self
-                    .workers
+                && !may_wait_alone(job)
+                && self
+                    .jobs
                     .values()
-                    .any(|worker| worker.may_be_reserved_for(job))
+                    .filter(|other| other.shares_key(job))
+                    .all(|other| {
+                        other.idle_since(&self.faults).is_some_and(is_overdue)
+                            && !may_wait_alone(other)
+                    })
                 && let Some((worker, _)) = self.workers.iter().find(is_idle)
             {
                 return Err(format!(
@@ -123,6 +137,10 @@ impl Oracle for Jobs {
         self.schedules.check_pace(calm_since, &self.faults, truth)
     }
 
+    fn tally(&self) -> Option<&Tally> {
+        Some(&self.serial.tally)
+    }
+
     fn finish(&mut self, truth: &GroundTruth) -> Result<(), String> {
         self.jobs.iter().try_for_each(|(number, job)| {
             let checked = job.check_end(&self.faults, truth);
@@ -138,6 +156,7 @@ impl Jobs {
             faults: Faults::new(plan),
             hand_overs: HandOvers::new(plan),
             schedules: Schedules::default(),
+            serial: Serial::default(),
             jobs: BTreeMap::new(),
             workers: BTreeMap::new(),
             runs: BTreeMap::new(),
@@ -336,6 +355,8 @@ impl Jobs {
         if let Some(repetition) = job.find_repetition(run.attempt, &self.faults, truth) {
             return Err(repetition);
         }
+        self.serial
+            .check_turn(number, &self.jobs, &self.faults, truth)?;
         let keeps_order = self.has_one_slot && !self.faults.has_had_outage();
         let is_first = job.runs.is_empty() && job.submits.len() == 1 && !job.is_retry_requested;
         // The copies of refused jobs may come back to their owner in any order.

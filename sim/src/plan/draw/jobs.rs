@@ -23,6 +23,7 @@ pub fn with_jobs(plan: Plan) -> Plan {
         random,
         plan,
         jobs: 0,
+        serial: None,
     };
     let has_few_faults = draw.random.random();
     if has_few_faults {
@@ -50,6 +51,48 @@ pub fn with_jobs(plan: Plan) -> Plan {
     draw.plan
 }
 
+/// Adds serial jobs and more workers to a plan that has jobs. The jobs come in bursts, mostly around faults.
+pub fn with_serial_jobs(plan: Plan) -> Plan {
+    if !plan.has_jobs() {
+        return plan;
+    }
+    let mut draw = Draw {
+        random: seed::stream(plan.seed, "serial jobs", &[]),
+        busy: (0..plan.nodes).collect(),
+        plan,
+        jobs: 10_000,
+        serial: None,
+    };
+    for worker in 100..103 {
+        let host = draw.host();
+        let plan = WorkerPlan {
+            host,
+            worker,
+            slots: 2,
+            ..WorkerPlan::default()
+        };
+        draw.add(0.0, PlanEvent::Work(plan.clone()));
+        let killed = draw.time();
+        draw.add(killed, PlanEvent::EndWork { host, worker });
+        draw.add(killed + 0.5, PlanEvent::Work(plan));
+    }
+    let faults = draw
+        .plan
+        .event
+        .iter()
+        .filter(|timed| timed.event.is_fault());
+    let mut bursts = faults
+        .map(|timed| (timed.at, timed.event.hosts().first().copied()))
+        .choose_multiple(&mut draw.random, 4);
+    bursts.push((draw.time(), None));
+    for (at, host) in bursts {
+        draw.serial = Some(draw.pick(&["a", "b", "c"]).into());
+        draw.serial_burst(at, host);
+    }
+    draw.plan.event.sort_by(|a, b| a.at.total_cmp(&b.at));
+    draw.plan
+}
+
 struct Draw {
     random: ChaCha8Rng,
     plan: Plan,
@@ -57,6 +100,8 @@ struct Draw {
     busy: Vec<usize>,
     /// The number of jobs so far.
     jobs: u32,
+    /// The serial key of the next jobs.
+    serial: Option<String>,
 }
 
 impl Draw {
@@ -130,6 +175,7 @@ impl Draw {
             topic: self.pick(&["job.a", "job.b"]).into(),
             keyed: self.random.random_bool(0.3),
             is_key_new: false,
+            serial: self.serial.clone(),
             after_ms: self.pick(&[0, 0, 0, 0, 0, 300, 3_000, 12_000]),
             copies: self.pick(&[1, 2, 2, 2]),
             attempts: self.pick(&[1, 2, 5]),
@@ -181,6 +227,31 @@ impl Draw {
                 let pause = self.pause(&[0.0, 0.05, 5.0]);
                 self.add(at + pause, PlanEvent::Submit(repeated));
             }
+        }
+    }
+
+    /// Submits jobs around this time, often on the host that a fault hits then.
+    fn serial_burst(&mut self, around: f64, faulty: Option<usize>) {
+        for _ in 0..self.random.random_range(3..8) {
+            let at = around + self.pause(&[-2.0, -0.3, 0.0, 0.3, 4.0]);
+            let host = faulty
+                .filter(|_| self.random.random_bool(0.4))
+                .unwrap_or_else(|| self.host());
+            // Cancellations, single copies and the like excuse much, so few jobs have them.
+            if self.random.random_bool(0.15) {
+                self.submit(at, host);
+                continue;
+            }
+            let submission = Submission {
+                host,
+                job: self.jobs,
+                serial: self.serial.clone(),
+                work_ms: self.pick(&[5, 100, 400, 1_500]),
+                acts: vec![Act::Fail; self.pick(&[0, 0, 1, 2])],
+                ..Submission::default()
+            };
+            self.jobs += 1;
+            self.add(at, PlanEvent::Submit(submission));
         }
     }
 

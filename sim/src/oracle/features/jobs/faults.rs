@@ -381,13 +381,30 @@ impl Faults {
             })
     }
 
+    /// Returns the hosts whose nodes have ended without a complete hand-over, and when.
+    pub(super) fn abrupt_endings(&self) -> impl Iterator<Item = (usize, Duration)> {
+        let abrupt = self
+            .endings
+            .iter()
+            .filter(|ending| ending.saved != Saved::All);
+        abrupt.map(|ending| (ending.host, ending.at))
+    }
+
+    pub(super) fn has_outage_in(&self, time: &Range<Duration>) -> bool {
+        self.outages.iter().any(|at| time.contains(at))
+    }
+
+    pub(super) fn has_restored_since(&self, since: Duration) -> bool {
+        self.last_restore >= Some(since)
+    }
+
     pub(super) fn has_had_outage(&self) -> bool {
         !self.outages.is_empty()
     }
 
     /// Returns whether a backup may have brought back a job of this time without its later holders.
     pub(super) fn may_restore_moved_job(&self, submitted: Duration) -> bool {
-        self.has_had_hand_over && self.last_restore >= Some(submitted)
+        self.has_had_hand_over && self.has_restored_since(submitted)
     }
 
     pub(super) fn has_had_hand_over(&self) -> bool {

@@ -93,6 +93,26 @@ impl History {
                     || self.has_lost_store(faults, truth))
     }
 
+    /// Returns the time of the first receipt.
+    pub(super) fn confirmed(&self) -> Option<Duration> {
+        self.submits
+            .iter()
+            .filter_map(|submit| Some(submit.receipt?.at))
+            .min()
+    }
+
+    /// Returns whether this job was confirmed before the other was submitted.
+    pub(super) fn precedes(&self, other: &Self) -> bool {
+        self.confirmed().is_some_and(|at| at < other.submits[0].at)
+    }
+
+    /// Returns whether both jobs have the same serial key.
+    pub(super) fn shares_key(&self, other: &Self) -> bool {
+        self.plan.serial.is_some()
+            && self.plan.serial == other.plan.serial
+            && self.plan.topic == other.plan.topic
+    }
+
     /// Returns whether any store was lost since the job was submitted.
     pub(super) fn has_lost_store(&self, faults: &Faults, truth: &GroundTruth) -> bool {
         faults.has_lost_store(self.submits[0].at, truth)
@@ -177,11 +197,17 @@ impl History {
 
     /// Returns the time since which the job has certainly been ready for a worker.
     pub(super) fn ready_since(&self, faults: &Faults) -> Option<Duration> {
+        self.confirmed().filter(|_| !self.may_have_ended())?;
+        self.idle_since(faults)
+    }
+
+    /// Returns the time since which the job has been either ready for a worker or over.
+    pub(super) fn idle_since(&self, faults: &Faults) -> Option<Duration> {
         let at_most = |wait: Duration| wait + faults.clock_error() * u32::from(!wait.is_zero());
         let receipts = self.submits.iter().filter_map(|submit| submit.receipt);
         let confirmed = receipts.map(|receipt| receipt.at).max();
         let backoff = Duration::from_millis(self.plan.backoff_ms << self.runs.len().min(6));
-        let due = confirmed.filter(|_| !self.may_have_ended())? + at_most(self.delay());
+        let due = confirmed.unwrap_or(self.submits[0].at) + at_most(self.delay());
         self.runs.iter().try_fold(due, |due, run| {
             let wait = match run.act {
                 Some(Act::Postpone) => POSTPONEMENT.max(backoff),

@@ -1,0 +1,375 @@
+mod contacts;
+mod history;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use self::contacts::Contacts;
+use self::history::History;
+use crate::journal::absences::Run;
+use crate::journal::claim_event::ClaimEvent;
+use crate::journal::{GroundTruth, LinkEnd, Oracle, Tally, TraceEvent};
+use crate::plan::{Plan, SEEDS};
+
+/// The time in which a calm cluster learns of a change.
+const SPREAD: Duration = Duration::from_millis(500);
+/// The time in which a calm cluster decides about a claim.
+const DECISION: Duration = Duration::from_millis(1_500);
+/// The time after which two nodes that have met again know each other's holders.
+const CATCHING_UP: Duration = Duration::from_secs(2);
+/// With `min_nodes`, nodes remember a holder for so much longer than its TTL.
+const QUORUM_MEMORY: Duration = Duration::from_secs(5);
+/// How long a new node looks for its peers before it grants claims alone.
+const SEARCH: Duration = Duration::from_secs(8);
+
+/// A topic has one holder, which keeps its claim, and standbys follow in order and in time.
+///
+/// `sim/README.md` lists the rules, and the faults that excuse a breach of each.
+#[derive(Debug)]
+pub struct Claims {
+    contacts: Contacts,
+    claims: BTreeMap<u64, History>,
+    tally: Tally,
+}
+
+impl Oracle for Claims {
+    fn check_event(&mut self, event: &TraceEvent, truth: &GroundTruth) -> Result<(), String> {
+        self.contacts.observe(event, truth);
+        match *event {
+            TraceEvent::Claim { claim, ref event } => {
+                let checked = self.claims.get(&claim).map_or(Ok(()), |claim| {
+                    self.check(claim, event, truth)
+                        .map_err(|problem| format!("claims: {claim} {problem}"))
+                });
+                self.apply(claim, event, truth);
+                checked
+            }
+            TraceEvent::Crashed { host } => {
+                let claims = self.claims.values_mut();
+                for claim in claims.filter(|claim| claim.plan.host == host && !claim.plan.is_remote)
+                {
+                    claim.released.get_or_insert(truth.at);
+                }
+                Ok(())
+            }
+            TraceEvent::HolderAsked {
+                host,
+                ref topic,
+                claim,
+                took_ms,
+            } if truth.run(host).is_some() => self.check_reply(
+                topic,
+                claim,
+                truth.at - Duration::from_millis(took_ms),
+                truth,
+            ),
+            TraceEvent::HoldersExpected { ref topic, ref on } => {
+                let holders = self.of(topic).filter(|claim| claim.is_holder(truth));
+                let mut hosts: Vec<_> = holders.map(|claim| claim.plan.host).collect();
+                hosts.sort_unstable();
+                match hosts == *on {
+                    true => Ok(()),
+                    false => Err(format!(
+                        "expectation: {topic} has holders on {hosts:?}, not on {on:?}"
+                    )),
+                }
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Also checks that nothing is overdue, once all nodes have reported their links.
+    fn check_links(
+        &mut self,
+        host: usize,
+        links: &[LinkEnd],
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
+        self.contacts.observe_links(host, links, truth);
+        let calm_from = self.contacts.calm_from();
+        if truth.running().any(|(other, _)| other > host) || truth.at < calm_from + SPREAD {
+            return Ok(());
+        }
+        for claim in self.claims.values_mut() {
+            if claim.is_holder(truth) && claim.held < Some(truth.at - SPREAD) {
+                claim.known_by.extend(truth.running());
+            }
+        }
+        for claim in self.claims.values() {
+            if claim.is_standby(truth)
+                && self
+                    .due(claim, truth)
+                    .is_some_and(|due| due + DECISION < truth.at)
+            {
+                return Err(format!("claims: {claim} waits without a reason"));
+            }
+            if claim.is_holder(truth)
+                && calm_from + DECISION < truth.at
+                && let Some(rival) = self.rivals(claim).find(|rival| rival.is_holder(truth))
+            {
+                return Err(format!(
+                    "claims: both {claim} and {rival} remain after the healing"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn tally(&self) -> Option<&Tally> {
+        Some(&self.tally)
+    }
+}
+
+impl Claims {
+    /// Creates the oracle for the topology of a plan.
+    pub fn new(plan: &Plan) -> Self {
+        Self {
+            contacts: Contacts::new(plan),
+            claims: BTreeMap::new(),
+            tally: Tally::default(),
+        }
+    }
+
+    fn apply(&mut self, number: u64, event: &ClaimEvent, truth: &GroundTruth) {
+        let now = truth.at;
+        if let ClaimEvent::Entered(plan) = event {
+            let mut claim = History::new(number, plan, truth);
+            let is_known = |other: &&History| {
+                other.run == claim.run
+                    || other.entered.max(self.contacts.calm_from()) + SPREAD < now
+            };
+            let standbys = self
+                .of(&plan.topic)
+                .filter(|other| other.plan.waits && other.is_standby(truth));
+            claim.behind = standbys
+                .filter(is_known)
+                .map(|other| other.number)
+                .collect();
+            self.claims.insert(number, claim);
+        }
+        let claim = self.claims.get_mut(&number).expect("a claim enters first");
+        match *event {
+            ClaimEvent::Entered(_) | ClaimEvent::Renewed => claim.renewed = now,
+            ClaimEvent::Held(fence) => {
+                claim.held = Some(now);
+                claim.fence = Some(fence);
+            }
+            ClaimEvent::FellSilent | ClaimEvent::Lost { .. } => claim.has_stopped = true,
+            ClaimEvent::Released => claim.released = Some(now),
+        }
+    }
+
+    fn check(
+        &self,
+        claim: &History,
+        event: &ClaimEvent,
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
+        match *event {
+            ClaimEvent::Renewed if claim.kept_until() < truth.at => {
+                Err("has outlasted its TTL without a renewal".into())
+            }
+            ClaimEvent::Held(fence) => {
+                self.tally.add("claim granted");
+                if self.contacts.calm_from() + SPREAD < truth.at {
+                    self.tally.add("claim granted under a time limit");
+                }
+                self.check_alone(claim, truth)?;
+                self.check_order(claim, truth)?;
+                self.check_fence(claim, fence, truth)
+            }
+            ClaimEvent::Lost { ref code, rival } => {
+                let cause = self.find_cause(claim, code, rival, truth);
+                self.tally
+                    .add(cause.ok_or(format!("ends as {code} without a cause"))?);
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_alone(&self, claim: &History, truth: &GroundTruth) -> Result<(), String> {
+        let has_majority = 2 * claim.plan.min_nodes > truth.hosts.len();
+        for rival in self.rivals(claim).filter(|rival| rival.believes(truth.at)) {
+            if has_majority || self.must_know(claim.run, rival, truth) {
+                return Err(format!("is granted, although {rival} is still held"));
+            }
+            self.tally.add("claim held on two sides");
+        }
+        if let Some(last) = self
+            .rivals(claim)
+            .filter(|rival| rival.held.is_some())
+            .max_by_key(|rival| rival.held)
+        {
+            let is_known = self.must_know(claim.run, last, truth);
+            if has_majority && !is_known {
+                self.tally.add("claim protected only by its majority");
+            } else if is_known && last.released.is_none() && !last.has_node(truth) {
+                self.tally.add("claim protected after the end of its node");
+            } else if is_known {
+                self.tally.add("claim protected among connected nodes");
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether no partition can have hidden a holder's last renewal from this node.
+    fn must_know(&self, run: Run, holder: &History, truth: &GroundTruth) -> bool {
+        let since = holder
+            .renewed
+            .saturating_sub(CATCHING_UP)
+            .max(holder.held.unwrap_or_default());
+        let has_seen = |run| {
+            self.contacts
+                .were_connected(run, holder.run, since..holder.renewed)
+        };
+        has_seen(run)
+            || match holder.has_node(truth) {
+                // A new node has no excuse for overlooking a seed on a network without faults.
+                true => holder.plan.host < SEEDS && self.contacts.sound_from.is_zero(),
+                false => self.connected_to(run, truth).any(has_seen),
+            }
+    }
+
+    fn check_order(&self, claim: &History, truth: &GroundTruth) -> Result<(), String> {
+        for earlier in claim.behind.iter().map(|number| &self.claims[number]) {
+            if self
+                .connected_to(claim.run, truth)
+                .any(|run| run == earlier.run)
+            {
+                self.tally.add("claim owed its place in the line");
+                if earlier.is_standby(truth) {
+                    return Err(format!("overtakes {earlier}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_fence(&self, claim: &History, fence: u64, truth: &GroundTruth) -> Result<(), String> {
+        let connected = self.connected_to(claim.run, truth).collect();
+        let known = self
+            .rivals(claim)
+            .filter(|rival| !rival.known_by.is_disjoint(&connected));
+        if let Some(greatest) = known.filter_map(|rival| rival.fence).max() {
+            self.tally.add("claim owed a greater fencing number");
+            if fence <= greatest {
+                return Err(format!("has the fencing number {fence}, after {greatest}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the situation that justifies the end of a claim.
+    fn find_cause(
+        &self,
+        claim: &History,
+        code: &str,
+        winner: Option<u64>,
+        truth: &GroundTruth,
+    ) -> Option<&'static str> {
+        let now = truth.at;
+        match code {
+            "expired" => (claim.safe_until() <= now).then_some("claim expired"),
+            "draining" | "ended" => (!claim.has_node(truth)).then_some("claim drained"),
+            "superseded" => {
+                let winner = self.rivals(claim).find(|rival| rival.fence == winner)?;
+                let is_older = claim.fence.is_none_or(|fence| winner.fence <= Some(fence));
+                (is_older && claim.held <= Some(winner.kept_until())).then_some("claim superseded")
+            }
+            "taken" if !claim.plan.waits && claim.held.is_none() => {
+                let mut rivals = self.rivals(claim);
+                let is_unsettled = claim.entered < self.contacts.calm_from() + SPREAD;
+                let may_block = |rival: &History| {
+                    is_unsettled
+                        || claim.entered <= rival.kept_until().max(self.remembered_until(rival))
+                };
+                rivals.any(may_block).then_some("claim refused as taken")
+            }
+            "too_few_nodes" if claim.plan.min_nodes > 1 => {
+                let since = now.saturating_sub(CATCHING_UP);
+                let answering = truth
+                    .running()
+                    .filter(|run| self.contacts.were_connected(claim.run, *run, since..now));
+                (since < self.contacts.sound_from || answering.count() < claim.plan.min_nodes)
+                    .then_some("claim without its majority")
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the time from which nothing keeps the cluster from deciding about a standby.
+    fn due(&self, claim: &History, truth: &GroundTruth) -> Option<Duration> {
+        let nodes = truth.running().count();
+        let warm_up = match claim.plan.min_nodes {
+            min if min > nodes => return None,
+            1 => Duration::ZERO,
+            _ => claim.plan.ttl() + QUORUM_MEMORY,
+        };
+        let ready = self.contacts.last_start + warm_up.max(SEARCH * u32::from(nodes == 1));
+        let rivals = self.rivals(claim).filter(|_| claim.plan.waits);
+        let ends = rivals.map(|rival| {
+            self.remembered_until(rival)
+                .max(rival.kept_until() * u32::from(rival.held.is_some()))
+        });
+        ends.chain([ready, claim.entered, self.contacts.calm_from()])
+            .max()
+    }
+
+    /// Returns until when peers may wait for a claimant whose node is down.
+    fn remembered_until(&self, claim: &History) -> Duration {
+        let memory = claim.plan.ttl() + QUORUM_MEMORY * u32::from(claim.plan.min_nodes > 1);
+        self.contacts
+            .last_down
+            .get(&claim.run)
+            .map_or(Duration::ZERO, |down| *down + memory)
+    }
+
+    fn check_reply(
+        &self,
+        topic: &str,
+        replier: Option<u64>,
+        asked: Duration,
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
+        if let Some(standby) = replier
+            .map(|number| &self.claims[&number])
+            .filter(|claim| claim.held.is_none())
+        {
+            return Err(format!("claims: {standby} gets a request, but is not held"));
+        }
+        let is_owed = |claim: &&History| {
+            claim.is_holder(truth) && claim.held.is_some_and(|at| at + SPREAD < asked)
+        };
+        if self.contacts.calm_from() + DECISION < asked
+            && let Some(holder) = self.of(topic).find(is_owed)
+        {
+            self.tally.add("claim owed a request");
+            if replier != Some(holder.number) {
+                return Err(format!(
+                    "claims: a request for {holder} is answered by {replier:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the running nodes that are connected to this one, including itself.
+    fn connected_to(&self, run: Run, truth: &GroundTruth) -> impl Iterator<Item = Run> {
+        truth.running().filter(move |other| {
+            self.contacts
+                .were_connected(run, *other, truth.at..truth.at)
+        })
+    }
+
+    fn of(&self, topic: &str) -> impl Iterator<Item = &History> {
+        self.claims
+            .values()
+            .filter(move |claim| claim.plan.topic == topic)
+    }
+
+    fn rivals(&self, claim: &History) -> impl Iterator<Item = &History> {
+        self.of(&claim.plan.topic)
+            .filter(|other| other.number != claim.number)
+    }
+}

@@ -1,0 +1,169 @@
+//! Jobs with one serial key run one at a time, and in the order of their receipts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+use super::faults::{Faults, SETTLE};
+use super::history::{History, Run};
+use crate::journal::{GroundTruth, Tally};
+
+/// After this time a node confirms a job, even if some peers have not answered.
+const RECEIPT_WAIT: Duration = Duration::from_secs(4);
+/// The time in which the journal learns that a node has lost a peer.
+const REPORT_DELAY: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Default)]
+pub(super) struct Serial {
+    /// The periods in which running nodes may not have heard each other. A crash alone begins none.
+    partitions: Vec<Range<Duration>>,
+    /// Since when some running node has lacked another one.
+    apart_since: Option<Duration>,
+    /// The times of all events at which that was so.
+    apart_at: BTreeSet<Duration>,
+    is_partitioned: bool,
+    pub(super) tally: Tally,
+}
+
+impl Serial {
+    pub(super) fn observe(&mut self, faults: &Faults, truth: &GroundTruth) {
+        let now = truth.at;
+        let hosts = || truth.running().map(|(host, _)| host);
+        let is_apart = hosts().any(|a| hosts().any(|b| a != b && !faults.reaches(a, b)));
+        self.apart_since = is_apart.then(|| self.apart_since.unwrap_or(now));
+        self.apart_at.extend(is_apart.then_some(now));
+        // A new node needs a moment to find its peers. If it takes longer, it lacks a seed or a relay.
+        let is_stranded = self
+            .apart_since
+            .is_some_and(|since| self.is_partitioned || since + SETTLE < now);
+        let is_partitioned = is_stranded
+            || !faults.is_network_calm(truth)
+            || hosts().any(|host| !faults.is_healthy(host, truth));
+        match self.partitions.last_mut() {
+            Some(last) if self.is_partitioned => last.end = now + SETTLE,
+            _ if is_partitioned => self
+                .partitions
+                .push(self.apart_since.unwrap_or(now)..now + SETTLE),
+            _ => {}
+        }
+        self.is_partitioned = is_partitioned;
+    }
+
+    /// Checks that it is the turn of a job whose run begins now.
+    pub(super) fn check_turn(
+        &self,
+        number: u32,
+        jobs: &BTreeMap<u32, History>,
+        faults: &Faults,
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
+        let job = &jobs[&number];
+        let others = jobs
+            .iter()
+            .filter(|(other, history)| **other != number && history.shares_key(job));
+        for (other_number, other) in others.clone() {
+            if let Some(run) = other.runs.iter().find(|run| run.ended.is_none()) {
+                if !self.may_overlap(job, other, run, faults, truth) {
+                    return Err(format!(
+                        "job {other_number} with the same serial key is running"
+                    ));
+                }
+                self.tally.add("serial overlap excused");
+            }
+            if let Some(run) = other.runs.first().filter(|_| job.precedes(other)) {
+                if !self.may_be_overtaken(job, faults, truth) {
+                    return Err(format!(
+                        "the later job {other_number} with its serial key began at {:?}",
+                        run.began
+                    ));
+                }
+                self.tally.add("serial overtaking excused");
+            }
+        }
+        let runs = others.filter_map(|(_, other)| Some((other, other.runs.last()?)));
+        if let Some((last, run)) = runs.max_by_key(|(_, run)| run.number) {
+            self.tally.add("serial turn");
+            if !self.may_overlap(job, last, run, faults, truth) {
+                self.tally.add("serial turn owed no overlap");
+            }
+            if last.precedes(job) && !self.may_be_overtaken(last, faults, truth) {
+                self.tally.add("serial turn owed its order");
+                if !faults.was_calm(last.submits[0].at..truth.at) {
+                    self.tally.add("serial turn owed its order after a fault");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn may_overlap(
+        &self,
+        job: &History,
+        other: &History,
+        run: &Run,
+        faults: &Faults,
+        truth: &GroundTruth,
+    ) -> bool {
+        let is_late = |ms| run.began + Duration::from_millis(ms) <= truth.at;
+        // An heir that does not know of an attempt repeats it, or lets the job expire.
+        let may_be_replaced = other.runs.len() > 1 || other.plan.ttl_ms.is_some();
+        other.plan.deadline_ms.is_some_and(is_late)
+            || may_be_replaced && faults.may_hide(run.began..truth.at)
+            || self.may_lose_key(job, run.began, faults, truth)
+            || self.may_lose_key(other, run.began, faults, truth)
+    }
+
+    fn may_be_overtaken(&self, job: &History, faults: &Faults, truth: &GroundTruth) -> bool {
+        let submission = job.submits[0].at..job.confirmed().unwrap_or(truth.at);
+        let may_miss_peer = submission.start + RECEIPT_WAIT <= submission.end
+            || faults.has_disk_been_full
+            || self
+                .apart_at
+                .range(submission.start..submission.end + REPORT_DELAY)
+                .next()
+                .is_some();
+        job.is_retry_requested
+            || may_miss_peer && self.partitions_in(submission.clone()).next().is_some()
+            || self.may_lose_key(job, submission.start, faults, truth)
+    }
+
+    /// Returns whether the cluster may have gone on without this job since this time.
+    fn may_lose_key(
+        &self,
+        job: &History,
+        since: Duration,
+        faults: &Faults,
+        truth: &GroundTruth,
+    ) -> bool {
+        let mut partitions = self.partitions_in(since..truth.at);
+        let copies = job.submits[0].receipt.map_or(1, |receipt| receipt.copies);
+        let endings = || {
+            faults
+                .abrupt_endings()
+                .filter(|(_, at)| !faults.has_settled(*at..since))
+        };
+        let coincide = |a: Duration, b: Duration| !faults.has_settled(a.min(b)..a.max(b));
+        let may_lack_holder = endings().any(|(host, at)| {
+            copies == 1
+                || endings().any(|(other, then)| other != host && coincide(at, then))
+                || partitions
+                    .clone()
+                    .any(|partition| coincide(at, partition.start))
+        });
+        job.is_cancel_requested
+            || job.is_delete_requested
+            || job.may_have_twin(faults, truth)
+            || faults.has_restored_since(job.submits[0].at)
+            || may_lack_holder
+            || partitions.any(|partition| faults.has_outage_in(partition))
+    }
+
+    fn partitions_in(
+        &self,
+        time: Range<Duration>,
+    ) -> impl Iterator<Item = &Range<Duration>> + Clone {
+        self.partitions
+            .iter()
+            .filter(move |partition| partition.start <= time.end && time.start <= partition.end)
+    }
+}

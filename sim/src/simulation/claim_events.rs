@@ -1,0 +1,64 @@
+//! Applies the events of a plan that concern claims.
+
+use std::collections::BTreeSet;
+
+use tokio::time::Instant;
+
+use crate::clients::claims::{self, Claimant, REPLY_WAIT};
+use crate::plan::claimant::ClaimantPlan;
+use crate::simulation::Simulation;
+
+impl Simulation {
+    pub(super) fn add_claimant(&mut self, plan: &ClaimantPlan) {
+        self.claimants.planned.push(plan.clone());
+        self.start_claimant(plan);
+    }
+
+    /// Starts the claimants of a node that has just started.
+    pub(super) fn restore_claimants(&self, host: usize) {
+        let planned = self.claimants.planned.iter();
+        planned
+            .filter(|plan| plan.host == host)
+            .for_each(|plan| self.start_claimant(plan));
+    }
+
+    fn start_claimant(&self, plan: &ClaimantPlan) {
+        if let Some(instance) = self.hosts[plan.host].instance() {
+            let claimant = Claimant {
+                node: instance.node.clone(),
+                plan: plan.clone(),
+                journal: self.env.journal.clone(),
+                closing: self.claimants.closing.clone(),
+            };
+            instance.tasks.spawn(claimant.run());
+        }
+    }
+
+    pub(super) fn ask_holder(&self, host: usize, topic: &str) {
+        if let Some(instance) = self.hosts[host].active() {
+            let journal = self.env.journal.clone();
+            instance.tasks.spawn(claims::ask_holder(
+                instance.node.clone(),
+                host,
+                topic.into(),
+                journal,
+            ));
+        }
+    }
+
+    /// Sends a request from each host to each claimed topic, and waits for the replies.
+    pub(super) async fn ask_holders_everywhere(&mut self) {
+        let topics: BTreeSet<_> = self
+            .claimants
+            .planned
+            .iter()
+            .map(|plan| &plan.topic)
+            .collect();
+        for topic in &topics {
+            (0..self.hosts.len()).for_each(|host| self.ask_holder(host, topic));
+        }
+        if !topics.is_empty() {
+            self.advance_until(Instant::now() + 2 * REPLY_WAIT).await;
+        }
+    }
+}
