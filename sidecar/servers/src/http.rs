@@ -12,6 +12,7 @@
 mod attempts;
 mod browsers;
 mod caller;
+mod claimants;
 mod config;
 mod drops;
 mod error;
@@ -122,6 +123,7 @@ pub(crate) fn serve_all(
         watchers,
         feeds: Feeds::start(node),
         attempts: Arc::default(),
+        claimants: Arc::default(),
         clients: clients.clone(),
         gateway,
         listens,

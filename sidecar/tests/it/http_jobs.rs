@@ -12,24 +12,24 @@ use crate::DEADLINE;
 use crate::http::HttpServer;
 
 /// A caller of one node.
-struct Script {
+pub(crate) struct Script {
     base: String,
     token: Option<&'static str>,
 }
 
-/// The events of a worker. Dropping it closes its connection.
-struct Worker {
+/// The events of a worker or a claim. Dropping it closes its connection.
+pub(crate) struct Events {
     response: Response,
     unread: String,
 }
 
 impl Script {
-    fn new(addr: std::net::SocketAddr, token: Option<&'static str>) -> Self {
+    pub(crate) fn new(addr: std::net::SocketAddr, token: Option<&'static str>) -> Self {
         let base = format!("http://{addr}");
         Self { base, token }
     }
 
-    fn request(&self, method: &str, path: &str) -> RequestBuilder {
+    pub(crate) fn request(&self, method: &str, path: &str) -> RequestBuilder {
         let client = reqwest::Client::builder().no_proxy().build().unwrap();
         let request = client.request(method.parse().unwrap(), format!("{}{path}", self.base));
         match self.token {
@@ -38,11 +38,11 @@ impl Script {
         }
     }
 
-    async fn get(&self, path: &str) -> (u16, Value) {
+    pub(crate) async fn get(&self, path: &str) -> (u16, Value) {
         send(self.request("GET", path)).await
     }
 
-    async fn post(&self, path: &str, body: &'static str) -> (u16, Value) {
+    pub(crate) async fn post(&self, path: &str, body: &'static str) -> (u16, Value) {
         send(self.request("POST", path).body(body)).await
     }
 
@@ -53,10 +53,14 @@ impl Script {
         format!("/v1/jobs/{}", receipt["id"].as_str().unwrap())
     }
 
-    async fn work(&self, path: &str) -> Worker {
+    pub(crate) async fn follow(&self, path: &str) -> Events {
         let response = self.request("POST", path).send().await.unwrap();
         let unread = String::new();
-        let mut worker = Worker { response, unread };
+        Events { response, unread }
+    }
+
+    async fn work(&self, path: &str) -> Events {
+        let mut worker = self.follow(path).await;
         worker.expect("working").await;
         worker
     }
@@ -72,9 +76,9 @@ impl Script {
     }
 }
 
-impl Worker {
+impl Events {
     /// Returns the data of the next event, which must have this name.
-    async fn expect(&mut self, name: &str) -> Value {
+    pub(crate) async fn expect(&mut self, name: &str) -> Value {
         let reading = async {
             loop {
                 let Some((event, rest)) = self.unread.split_once("\n\n") else {
@@ -95,7 +99,7 @@ impl Worker {
     }
 }
 
-async fn send(request: RequestBuilder) -> (u16, Value) {
+pub(crate) async fn send(request: RequestBuilder) -> (u16, Value) {
     let response = timeout(DEADLINE, request.send()).await.unwrap().unwrap();
     let status = response.status().as_u16();
     (status, response.json().await.unwrap_or_default())
@@ -368,4 +372,43 @@ async fn bulk_change_takes_only_what_its_request_names() {
     assert_eq!(script.get(&matching).await.0, 404);
     assert_eq!(script.post(&format!("{other}/delete"), "").await.0, 200);
     assert_eq!(script.get(&other).await.0, 404);
+}
+
+#[tokio::test]
+async fn serial_job_names_the_job_that_it_waits_for() {
+    let server = HttpServer::start().await;
+    let script = Script::new(server.addr, None);
+    assert_eq!(script.post("/v1/topics/chat/jobs/serial", "").await.0, 400);
+    let first = script.request("POST", "/v1/topics/chat/jobs");
+    let (_, first) = send(first.header("Tidings-Serial", "c")).await;
+    let mut worker = script.work("/v1/topics/chat/workers?slots=2").await;
+    let running = worker.expect("job").await;
+    let second = script
+        .submit("/v1/topics/chat/jobs/serial?serial=c", "second")
+        .await;
+    let (_, waiting) = script.get(&second).await;
+    assert_eq!(waiting["serial"], "c");
+    assert_eq!(waiting["waits_for"], first["id"]);
+    script.report(&running, "done", "").await;
+    assert_eq!(worker.expect("job").await["payload"], "second");
+    script
+        .submit("/v1/topics/chat/jobs/serial?serial=c&after=1h", "")
+        .await;
+}
+
+#[tokio::test]
+async fn refusal_of_a_large_payload_names_the_setting_and_streams() {
+    let server = HttpServer::start().await;
+    let script = Script::new(server.addr, None);
+    let max = server.node.config().limits.payload_bytes_max.get();
+    for path in ["/v1/topics/a", "/v1/topics/a/jobs"] {
+        // With the header, a body of the greatest length is too large as well.
+        for bytes in [max, max + 1] {
+            let request = script.request("POST", path).header("Tidings-Note", "x");
+            let (status, refusal) = send(request.body(vec![0; bytes])).await;
+            let error = refusal["error"].as_str().unwrap();
+            assert_eq!(status, 413);
+            assert!(error.contains("payload_bytes_max") && error.contains("stream"));
+        }
+    }
 }

@@ -11,6 +11,7 @@ mod draining;
 mod gateway;
 mod http;
 mod http_bodies;
+mod http_claims;
 mod http_jobs;
 mod http_long_waits;
 mod http_publish_watch;

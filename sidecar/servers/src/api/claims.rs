@@ -18,6 +18,12 @@ pub enum ClaimNotice {
     Refused(ClaimEnd),
     /// The holder has lost the claim. It should stop its work, and then release the claim.
     Lost(ClaimEnd),
+    /// The node has held a NATS client back, and has renewed all its claims in its place.
+    #[schemars(skip)]
+    Extended {
+        /// The milliseconds to add to the time for which the claims are safe.
+        ms: u64,
+    },
 }
 
 /// Why a claim has ended.
@@ -33,16 +39,22 @@ pub struct ClaimEnd {
     pub holder: Option<Claimant>,
 }
 
+impl ClaimEnd {
+    pub(crate) fn new(error: &ClaimError) -> Self {
+        Self {
+            code: error.code().into(),
+            error: error.to_string(),
+            holder: error.holder().cloned(),
+        }
+    }
+}
+
 impl ClaimNotice {
     /// The subject of a notice in the NATS protocol. No claimed topic has it.
     pub const SUBJECT: &str = "$TIDINGS.claim";
 
     pub(crate) fn of_end(error: &ClaimError, was_held: bool) -> Self {
-        let end = ClaimEnd {
-            code: error.code().into(),
-            error: error.to_string(),
-            holder: error.holder().cloned(),
-        };
+        let end = ClaimEnd::new(error);
         if was_held {
             Self::Lost(end)
         } else {

@@ -51,7 +51,7 @@ pub(crate) struct RouteResponse {
 pub(crate) struct ErrorBody {
     /// The problem, described for people.
     pub(crate) error: String,
-    /// For most refusals that concern jobs: the kind of problem.
+    /// For most refusals that concern jobs or claims: the kind of problem.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("enum" = CODES))]
     pub(crate) code: Option<&'static str>,
@@ -71,6 +71,8 @@ const CODES: &[&str] = &[
     "unreachable",
     "unavailable",
     "ended",
+    "draining",
+    "too_few_nodes",
 ];
 
 impl Route {

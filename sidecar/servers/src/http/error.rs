@@ -20,7 +20,7 @@ pub(super) struct Error {
     status: StatusCode,
     problem: String,
     retry_after: Option<Duration>,
-    /// The kind of a refusal that concerns jobs.
+    /// The kind of a refusal that concerns jobs or claims.
     code: Option<&'static str>,
 }
 
@@ -34,7 +34,7 @@ impl Error {
         }
     }
 
-    /// Adds the word by which programs tell refusals about jobs apart.
+    /// Adds the word by which programs tell refusals apart.
     pub(super) fn with_code(self, code: &'static str) -> Self {
         let code = Some(code);
         Self { code, ..self }

@@ -5,10 +5,12 @@
 //! decides what the caller may do.
 
 mod body;
+mod claims;
 mod drain;
 mod events;
 mod job_submit;
 mod job_work;
+mod kept;
 mod lists;
 mod mcp;
 mod mcp_batch;
@@ -26,9 +28,11 @@ mod web_socket;
 use super::route_table::RouteTable;
 
 pub(super) fn add_routes(table: &mut RouteTable) {
+    claims::add_routes(table);
     drain::add_routes(table);
     job_submit::add_routes(table);
     job_work::add_routes(table);
+    kept::add_routes(table);
     lists::add_routes(table);
     mcp::add_routes(table);
     messages::add_routes(table);

@@ -1,5 +1,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::error::Error as _;
+use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -82,6 +84,7 @@ pub(super) struct Connection {
     is_answering: AtomicBool,
     /// Whether the present answer lasts as long as the caller wants.
     is_long_lived: AtomicBool,
+    is_closed_by_caller: AtomicBool,
     /// Notified when another connection needs the slot.
     end: Notify,
 }
@@ -108,6 +111,11 @@ impl Connection {
     pub(super) fn keep_open(self: Arc<Self>) -> ConnectionGuard {
         self.is_long_lived.store(true, Relaxed);
         ConnectionGuard(self)
+    }
+
+    /// Whether the caller has ended the connection. This is known before an unfinished answer is dropped.
+    pub(super) fn is_closed_by_caller(&self) -> bool {
+        self.is_closed_by_caller.load(Relaxed)
     }
 
     /// Waits for this time, and then for the end of an answer that lives long.
@@ -176,7 +184,7 @@ impl Server {
             () = connection.expired_after(AGE_MAX) => {
                 serving.as_mut().graceful_shutdown();
                 tokio::select! {
-                    served = serving => served,
+                    served = serving.as_mut() => served,
                     // The last request may begin to live long only now, after its body.
                     () = connection.expired_after(ANSWER_MAX) => {
                         return debug!("an HTTP caller did not read its answer");
@@ -185,6 +193,9 @@ impl Server {
             }
         };
         if let Err(error) = served {
+            connection
+                .is_closed_by_caller
+                .store(is_close(&error), Relaxed);
             debug!(%error, "an HTTP connection failed");
         }
     }
@@ -200,6 +211,17 @@ impl Server {
         }
         oldest.is_some()
     }
+}
+
+/// Tells a caller that has closed its connection from one that is stalled or unreachable.
+fn is_close(error: &hyper::Error) -> bool {
+    let cause = error.source().and_then(|cause| cause.downcast_ref());
+    let kind = cause.map(io::Error::kind);
+    error.is_incomplete_message()
+        || matches!(
+            kind,
+            Some(ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
+        )
 }
 
 const FULL_RESPONSE: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\

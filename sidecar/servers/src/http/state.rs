@@ -4,6 +4,7 @@ use std::sync::Arc;
 use tidings::{Node, Scope};
 
 use super::attempts::Attempts;
+use super::claimants::Claimants;
 use super::config::MetricsConfig;
 use super::feeds::Feeds;
 use super::overview::Overviews;
@@ -30,6 +31,7 @@ pub(super) struct HttpState {
     pub(super) watchers: LongRequestSlots,
     pub(super) feeds: Arc<Feeds>,
     pub(super) attempts: Arc<Attempts>,
+    pub(super) claimants: Arc<Claimants>,
     pub(super) overviews: Arc<Overviews>,
     /// The node as an MCP server.
     pub(super) mcp: Mcp,

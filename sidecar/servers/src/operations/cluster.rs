@@ -1,4 +1,4 @@
-//! The operations that list the cluster's nodes, agents, topics and members.
+//! The operations that list the cluster's nodes, agents, topics, members and claims.
 //!
 //! A long list takes `limit` and `after`, and its answer has the items and `next`. The HTTP routes
 //! that answer with a bare array instead are in `http/routes/lists.rs`.
@@ -11,9 +11,10 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
 use tidings::agents::{AgentFilter, AgentId, AgentPage};
+use tidings::claims::ClaimPage;
 use tidings::config::Count;
 use tidings::view::View;
-use tidings::{MemberId, NodeId, Pattern, Scope};
+use tidings::{MemberId, NodeId, Pattern, Scope, Topic};
 
 use super::context::{Context, OperationError};
 use super::definition::{Definition, Effort, Request};
@@ -23,6 +24,7 @@ use crate::common::route::Route;
 
 pub(super) fn definitions() -> Vec<Definition> {
     let agents = Route::new("GET /v1/agents", "cluster", "listAgents", "List the agents");
+    let claims = Route::new("GET /v1/claims", "claims", "listClaims", "List the claims");
     vec![
         Definition::of::<ListNodes>().subject("nodes", payload::ignored),
         Definition::of::<ListAgents>()
@@ -33,6 +35,9 @@ pub(super) fn definitions() -> Vec<Definition> {
         Definition::of::<ListMembers>().subject("members.{topic}", |json| {
             payload::json(json, &["limit", "after", "matching"])
         }),
+        Definition::of::<ListClaims>()
+            .subject("claims", |json| payload::json(json, &[]))
+            .route(claims),
     ]
 }
 
@@ -162,6 +167,39 @@ impl Request for ListTopics {
                 topics: topics.into_iter().map(answer).collect(),
             }
         };
+        Ok(context.long_answers.build(page).await?)
+    }
+}
+
+/// Lists the claimed topics of one scope in the whole cluster, with their holders and standbys.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ListClaims {
+    /// Lists only the claims of this topic or pattern.
+    topic: Option<Pattern>,
+    /// The scope, if it is not your own.
+    scope: Option<Scope>,
+    /// The maximum number of claims to return.
+    #[serde(default = "page_items")]
+    limit: PageItems,
+    /// The `next` of the previous answer, to continue the list.
+    #[schemars(with = "Option<String>")]
+    after: Option<Topic>,
+}
+
+impl Request for ListClaims {
+    type Output = ClaimPage;
+    type Answer = ClaimPage;
+
+    fn effort(&self) -> Effort {
+        Effort::LongAnswer
+    }
+
+    async fn run(self, context: &Context) -> Result<Self::Output, OperationError> {
+        let scope = context.readable_scope(self.scope)?;
+        let node = context.node.clone();
+        let limit = self.limit.get();
+        let page = move || node.claims(&scope, self.topic.as_ref(), self.after.as_ref(), limit);
         Ok(context.long_answers.build(page).await?)
     }
 }

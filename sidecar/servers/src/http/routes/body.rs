@@ -32,8 +32,9 @@ pub(super) async fn read(
         let part = part.map_err(|e| Error::bad_request(format!("the body is incomplete: {e}")))?;
         let bytes = payload.len() + part.len();
         if bytes > bytes_max {
-            let problem =
-                format!("the body has more than {bytes_max} bytes, the limit (payload_bytes_max)");
+            let problem = format!(
+                "the body has more than {bytes_max} bytes, the limit (payload_bytes_max); raise that setting, or send the data as a stream"
+            );
             return Err(Error::new(StatusCode::PAYLOAD_TOO_LARGE, problem));
         }
         admit(&held, part.len(), bytes)?;

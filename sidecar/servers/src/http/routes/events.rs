@@ -8,6 +8,7 @@ use axum::http::header::{CACHE_CONTROL, CONNECTION};
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
 use futures::{Stream, StreamExt};
+use serde_json::Value;
 
 use crate::http::server::LongLivedResponse;
 
@@ -27,6 +28,10 @@ pub(super) fn response(
         Ok::<_, Infallible>(event)
     }));
     (Extension(LongLivedResponse), headers, events).into_response()
+}
+
+pub(super) fn event(name: &str, data: &Value) -> Event {
+    Event::default().event(name).data(data.to_string())
 }
 
 /// The longest silence, after which a route sends [`Event::DEFAULT_KEEP_ALIVE`]. The routes do this

@@ -33,11 +33,12 @@ use crate::operations::jobs::RequestWait;
 type Lifetime = Time<1, { 30 * DAY_MS }>;
 type Parameters = BTreeMap<String, String>;
 
-/// Whether the jobs of a route must have a time.
+/// Whether the jobs of a route must have a time or a serial key.
 #[derive(Debug, Clone, Copy)]
 enum Start {
     Any,
     Timed,
+    Serial,
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -49,6 +50,8 @@ struct SubmitQuery {
     /// Makes a repeated submission harmless: the same key on the same topic from the same identity names
     /// the first job.
     key: Option<String>,
+    /// Jobs with the same topic and serial key run one at a time, in the order of their submission.
+    serial: Option<String>,
     /// The number of nodes that store the job.
     #[schemars(extend("default" = 2))]
     copies: Option<Count<1, 2>>,
@@ -87,6 +90,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
     .query::<SubmitQuery>()
     .parameter::<Topic>("topic", "The topic, percent-encoded.")
     .parameter::<String>("Tidings-Key", "Like `key`, which takes precedence.")
+    .parameter::<String>("Tidings-Serial", "Like `serial`, which takes precedence.")
     .parameter::<Count<1, 2>>("Tidings-Copies", "Like `copies`, which takes precedence.")
     .parameter::<Count<1, 1_000>>(
         "Tidings-Attempts",
@@ -137,6 +141,17 @@ pub(super) fn add_routes(table: &mut RouteTable) {
          can also be a header, such as `Tidings-After`. A schedule takes neither `key` nor \
          `wait`.",
     );
+    let serial = Route {
+        path: "/v1/topics/{topic}/jobs/serial",
+        id: "submitSerialJob",
+        summary: "Submit a serial job",
+        ..timed.clone()
+    };
+    let serial = serial.describe(
+        "Like `submitJob`, but requires a serial key. A node of release 0.4 refuses this route, \
+         whereas it ignores the key on the others. The job may have a delay, but cannot recur.",
+    );
+    table.add(serial, submit.layer(Extension(Start::Serial)));
     table.add(timed, submit.layer(Extension(Start::Timed)));
     table.add(route, submit.layer(Extension(Start::Any)));
 }
@@ -159,6 +174,11 @@ async fn submit(
     let mut headers = message_headers(&headers).map_err(Error::bad_request)?;
     let mut options = job_options::read(&headers).map_err(Error::bad_request)?;
     options.job = query.replacing(options.job);
+    options.serial = query.serial.or(options.serial);
+    if matches!(start, Start::Serial) && options.serial.is_none() {
+        let problem = "a serial job needs `?serial=` or the header Tidings-Serial";
+        return Err(Error::bad_request(problem));
+    }
     let is_timed = matches!(start, Start::Timed) || times.is_timed() || JobTimes::are_in(&headers);
     if is_timed {
         refuse_unknown(&parameters)?;
@@ -212,7 +232,7 @@ async fn submit(
 
 /// A misspelt parameter would let a job run at the wrong time.
 fn refuse_unknown(parameters: &Parameters) -> Result<(), Error> {
-    const KNOWN: &str = "after, at, name, every, cron, zone, scope, wait, key, copies, attempts, backoff, ttl, deadline";
+    const KNOWN: &str = "after, at, name, every, cron, zone, scope, wait, key, serial, copies, attempts, backoff, ttl, deadline";
     match parameters
         .keys()
         .find(|name| KNOWN.split(", ").all(|known| known != *name))

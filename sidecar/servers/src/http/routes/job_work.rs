@@ -15,13 +15,13 @@ use futures::stream::{FuturesUnordered, once, unfold};
 use futures::{FutureExt, StreamExt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 use tidings::jobs::{Job, JobId, RetryDelay, StopReason, Worker};
 use tidings::{AgentName, Pattern, Scope, SessionOptions};
 use tokio::time::sleep;
 
 use super::body;
-use super::events::{self, HEARTBEAT};
+use super::events::{self, HEARTBEAT, event};
 use crate::api::JobErrorAnswer;
 use crate::common::caller::Caller;
 use crate::common::route::{ErrorBody, Route};
@@ -282,10 +282,6 @@ impl WorkerEvents {
         self.stops.push(stop.boxed());
         event("job", &data)
     }
-}
-
-fn event(name: &str, data: &Value) -> Event {
-    Event::default().event(name).data(data.to_string())
 }
 
 fn unknown_attempt() -> Error {

@@ -49,9 +49,9 @@ struct SubscribedEvent {
 
 /// Messages are missing at this position.
 #[derive(Serialize, JsonSchema)]
-struct MissedMessagesEvent {
+pub(super) struct MissedMessagesEvent {
     /// How many messages the node dropped, or null if it cannot tell.
-    messages: Option<u64>,
+    pub(super) messages: Option<u64>,
 }
 
 pub(super) fn add_routes(table: &mut RouteTable) {

@@ -1,0 +1,52 @@
+//! The kept message of a topic.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use tidings::{Scope, Topic};
+
+use crate::common::caller::Caller;
+use crate::common::route::Route;
+use crate::http::error::Error;
+use crate::http::extract::{Path, Query};
+use crate::http::route_table::RouteTable;
+use crate::http::state::HttpState;
+use crate::mcp::MessageResult;
+
+#[derive(Debug, Deserialize, JsonSchema)]
+struct KeptQuery {
+    /// The scope, if it is not your own.
+    scope: Option<Scope>,
+}
+
+pub(super) fn add_routes(table: &mut RouteTable) {
+    let route = Route::new(
+        "GET /v1/topics/{topic}/kept",
+        "messages",
+        "getKeptMessage",
+        "Get the kept message",
+    )
+    .describe("Answers at once from this node's copy, without subscribing.")
+    .query::<KeptQuery>()
+    .parameter::<Topic>("topic", "The topic, percent-encoded.")
+    .answers(200, "The message, with its age.")
+    .json::<MessageResult>()
+    .refuses(404, "The topic has no kept message.");
+    table.add(route, get);
+}
+
+async fn get(
+    State(state): State<HttpState>,
+    caller: Caller,
+    Path(topic): Path<Topic>,
+    Query(query): Query<KeptQuery>,
+) -> Result<Json<MessageResult>, Error> {
+    let scope = caller.publish_scope(query.scope)?;
+    let Some(kept) = state.publishers.session(&caller, &scope)?.kept(&topic)? else {
+        let problem = format!("{topic} has no kept message");
+        return Err(Error::new(StatusCode::NOT_FOUND, problem).with_code("unknown"));
+    };
+    Ok(Json(MessageResult::new(&kept)))
+}
