@@ -1,6 +1,7 @@
 //! The node as an MCP server, as agents use it.
 
 mod agents;
+mod claims;
 mod hosts;
 mod jobs;
 mod limits;

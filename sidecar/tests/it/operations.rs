@@ -183,3 +183,35 @@ async fn answers_match_the_openapi_document() {
     }
     assert!(checked > 15, "{checked}");
 }
+
+#[tokio::test]
+async fn list_of_claims_continues_in_another_interface() {
+    let node = Interfaces::start().await;
+    for topic in ["other", "task.1", "task.2", "task.3"] {
+        node.tool("claim", json!({ "topic": topic })).await;
+    }
+    let (_, first) = node.http("GET", "/v1/claims?topic=task.*&limit=1").await;
+    let second = node
+        .tool("claims", json!({ "limit": 1, "after": first["next"] }))
+        .await;
+    let third = node
+        .nats("claims", json!({ "after": second["next"] }))
+        .await;
+    assert!(third["next"].is_null());
+    let topics = [first, second, third].map(|mut page| page["claims"][0]["topic"].take());
+    assert_eq!(topics, ["task.1", "task.2", "task.3"]);
+}
+
+#[tokio::test]
+async fn kept_message_is_read_without_subscribing() {
+    let node = Interfaces::start().await;
+    let get = || node.tool("get", json!({ "topic": "status" }));
+    assert_eq!(node.http("GET", "/v1/topics/status/kept").await.0, 404);
+    assert_eq!(get().await, json!({ "found": false }));
+    let kept = json!({ "topic": "status", "payload": "green", "keep": true });
+    node.tool("publish", kept).await;
+    let (_, message) = node.http("GET", "/v1/topics/status/kept").await;
+    assert_eq!(message["payload"], "green");
+    assert!(message["age_s"].is_number());
+    assert_eq!(get().await["message"]["payload"], "green");
+}

@@ -14,7 +14,8 @@ pub struct McpConfig {
     /// The maximum number of inboxes for each identity, if
     /// there are identities. Default 100, from 1 to 1 million.
     pub inboxes_per_identity_max: Count<1, 1_000_000>,
-    /// How long an inbox and its jobs are kept after the last `receive`, `take_job` or `report_job`.
+    /// How long an inbox keeps its jobs and claims after the last `receive`, `take_job`, `report_job`,
+    /// `claim` or `release`.
     /// Default 5 min, from 100 ms to a day. It may last up to a quarter longer.
     pub inbox_expiry: Time<100, 86_400_000>,
     /// The bounds of an inbox. Default 8,192 messages and 8 MiB. When

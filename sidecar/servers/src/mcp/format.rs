@@ -5,6 +5,7 @@
 
 pub(crate) mod agents;
 pub(crate) mod arguments;
+pub(crate) mod claims;
 pub(crate) mod job_arguments;
 pub(crate) mod job_results;
 pub(crate) mod json_size;

@@ -1,4 +1,4 @@
-//! The tools. This file defines them as models see them, and [`calls`] and [`job_calls`]
+//! The tools. This file defines them as models see them, and [`calls`], [`job_calls`] and [`claim_calls`]
 //! implement them. [`operation_tools`] has those that only translate an operation.
 //! [`attached_tools`] and [`attached_calls`] derive those of an attached agent.
 //!
@@ -8,6 +8,7 @@
 mod attached_calls;
 pub(super) mod attached_tools;
 pub(super) mod calls;
+mod claim_calls;
 mod job_calls;
 mod mail;
 mod operation_tools;
@@ -21,14 +22,16 @@ use rmcp::model::Tool;
 use self::operation_tools::OperationTool;
 use self::tool_schema::{acts, looks, tool};
 use super::format::arguments::{
-    PublishArguments, ReceiveArguments, RequestArguments, SubscribeArguments, UnsubscribeArguments,
+    GetArguments, PublishArguments, ReceiveArguments, RequestArguments, SubscribeArguments,
+    UnsubscribeArguments,
 };
+use super::format::claims::{ClaimArguments, ClaimResult, ReleaseArguments, ReleaseResult};
 use super::format::job_arguments::{
     GetJobArguments, ReportJobArguments, SubmitJobArguments, TakeJobArguments,
 };
 use super::format::job_results::{JobResult, ReportJobResult, SubmitJobResult, TakeJobResult};
 use super::format::results::{
-    PublishResult, ReceiveResult, RequestResult, SubscribeResult, UnsubscribeResult,
+    GetResult, PublishResult, ReceiveResult, RequestResult, SubscribeResult, UnsubscribeResult,
 };
 
 /// Tells models how to use the tools together.
@@ -36,6 +39,7 @@ pub(super) const INSTRUCTIONS: &str = "Agents in a cluster send each other messa
     To receive messages: call subscribe once, keep the inbox that it returns, and call receive again and again, each time with the cursor of the last result. Nothing notifies you of new messages. \
     To send a message to all subscribers: publish. To ask a question and get an answer: request. To answer a message that has a reply_to: publish on that topic. \
     To see who takes part: agents, topics, members, nodes. \
+    To keep other agents off a file or a task: claim it first, and release it afterwards. \
     Messages are delivered at most once, and are not stored: you get only those published while you are subscribed. \
     A job is stored until one agent has finished it, so use jobs for work or mail that must not get lost, or whose recipient may be offline. \
     To send one: submit_job, and later get_job for its result. To work on jobs or read your mail: take_job, then report_job, and repeat. Jobs do not come through receive.";
@@ -69,7 +73,7 @@ pub(super) static TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
         tool::<UnsubscribeArguments, UnsubscribeResult>(
             "unsubscribe",
             "End an inbox",
-            "Ends an inbox and its subscriptions. Messages that are still in it are lost, and its unfinished jobs go to other workers.",
+            "Ends an inbox and its subscriptions. Messages that are still in it are lost, its claims are released, and its unfinished jobs go to other workers.",
             acts().destructive(true).idempotent(true).open_world(false),
         ),
         tool::<RequestArguments, RequestResult>(
@@ -77,6 +81,28 @@ pub(super) static TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
             "Send a request",
             "Publishes a message and waits for the first answer to it.",
             acts().destructive(false).idempotent(false).open_world(true),
+        ),
+        tool::<GetArguments, GetResult>(
+            "get",
+            "Get a kept message",
+            "Returns the last message that was published on a topic with keep, such as a status.",
+            looks().open_world(true),
+        ),
+    ];
+    let claims = [
+        tool::<ClaimArguments, ClaimResult>(
+            "claim",
+            "Reserve a file or a task",
+            "Makes you the only holder of a file or a topic until you release it, or names the agent that holds it. Go ahead only if held is true. \
+             The path src/main.rs becomes the topic file.src/main.rs, and a folder does not cover its files. \
+             Claim again to check that you still hold it. receive returns the topic's messages.",
+            acts().destructive(false).idempotent(true).open_world(true),
+        ),
+        tool::<ReleaseArguments, ReleaseResult>(
+            "release",
+            "Release a claim",
+            "Releases a file or a topic that you have claimed, so that another agent can claim it.",
+            acts().destructive(false).idempotent(true).open_world(true),
         ),
     ];
     let jobs = [
@@ -113,6 +139,7 @@ pub(super) static TOOLS: LazyLock<Vec<Tool>> = LazyLock::new(|| {
     ];
     let mut tools = messages.to_vec();
     tools.extend(operation_tools::CLUSTER.iter().map(OperationTool::listed));
+    tools.extend(claims);
     tools.extend(jobs);
     tools.extend(operation_tools::JOBS.iter().map(OperationTool::listed));
     tools

@@ -179,6 +179,8 @@ fn every_subject_in_the_gateway_and_the_manual_has_a_row() {
     });
     let mut subjects: BTreeSet<_> = names.map(|name| format!("$TIDINGS.{name}")).collect();
     assert!(subjects.contains("$TIDINGS.job.stops"));
+    // These topics list claimants, and take no requests.
+    subjects.retain(|subject| !subject.starts_with("$TIDINGS.line."));
     subjects.retain(|subject| {
         Operation::of_subject(subject).is_none() && !rows.iter().any(|row| row.starts_with(subject))
     });

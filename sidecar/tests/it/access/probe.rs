@@ -102,7 +102,7 @@ impl Probe {
             .unwrap();
     }
 
-    /// Makes a job, a stream and a responder for the request to act on.
+    /// Makes a job, a kept message, a stream and a responder for the request to act on.
     async fn prepare(
         &self,
         role: &RoleConfig,
@@ -119,6 +119,9 @@ impl Probe {
         };
         let (session, mut inbox) = self.sidecar.node().session(options).unwrap();
         let message = Message::new(attempt.topic.parse().unwrap(), "x");
+        if attempt.operation.mcp.contains(&"get") {
+            session.broadcast(message.clone().kept()).unwrap();
+        }
         let job = session
             .submit(message, &JobOptions::default())
             .await
@@ -153,8 +156,12 @@ impl Probe {
             .await;
         let tokens: Vec<_> = subject.split('.').collect();
         match tokens[1..] {
-            ["gaps" | "senders" | "refusals"] | ["job", "stops" | "work", ..] => {
+            ["gaps" | "senders" | "refusals"] | ["job", "stops" | "work", ..] | ["claim", ..] => {
                 client.ask(&format!("SUB {subject} 1\r\n")).await.concat()
+            }
+            ["get", ..] => {
+                let request = format!("SUB _INBOX.x 9\r\nPUB {subject} _INBOX.x 0\r\n\r\n");
+                client.ask(&request).await.concat()
             }
             ["credit", _] => client
                 .ask(&format!("PUB {subject} 0\r\n\r\n"))
@@ -208,9 +215,10 @@ impl Probe {
 }
 
 async fn request(client: &mut Client, subject: &str, body: &str) -> String {
-    let block = match subject.contains(".schedule.") {
-        true => "NATS/1.0\r\nTidings-After: 1h\r\n\r\n",
-        false => "NATS/1.0\r\n\r\n",
+    let block = match subject.split('.').nth(2) {
+        Some("schedule") => "NATS/1.0\r\nTidings-After: 1h\r\n\r\n",
+        Some("serial") => "NATS/1.0\r\nTidings-Serial: s\r\n\r\n",
+        _ => "NATS/1.0\r\n\r\n",
     };
     let sizes = format!("{} {}", block.len(), block.len() + body.len());
     client.tell("SUB _INBOX.x 9\r\n").await;
@@ -249,7 +257,7 @@ fn body_of(request: &str) -> &'static str {
         "POST /v1/mcp/agents" => r#"{"name":"a"}"#,
         "publish" | "request" | "submit_job" => r#"{"topic":"{topic}","payload":"x"}"#,
         "subscribe" => r#"{"topics":["{topic}"]}"#,
-        "members" | "take_job" | "list_jobs" => r#"{"topic":"{topic}"}"#,
+        "members" | "take_job" | "list_jobs" | "claim" | "get" => r#"{"topic":"{topic}"}"#,
         "get_job" => r#"{"id":"{job}"}"#,
         "change_job" => r#"{"id":"{job}","action":"{action}"}"#,
         _ => "",
@@ -259,6 +267,7 @@ fn body_of(request: &str) -> &'static str {
 fn query_of(route: &str) -> &'static str {
     match route {
         "POST /v1/topics/{topic}/jobs/schedule" => "?after=1h",
+        "POST /v1/topics/{topic}/jobs/serial" => "?serial=s",
         "GET /v1/topics/{topic}/explain" => "?timeout=10ms",
         "GET /v1/jobs" | "POST /v1/jobs/cancel" | "POST /v1/jobs/retry" => "?topic={topic}",
         "POST /v1/jobs/delete" => "?topic={topic}&state=waiting",
@@ -267,13 +276,16 @@ fn query_of(route: &str) -> &'static str {
 }
 
 /// A job that the caller may not see is unknown, and a change of many jobs leaves it out.
-const REFUSALS: [&str; 4] = [
+const REFUSALS: [&str; 5] = [
+    "Tidings-Refused: denied",
     "this identity may not",
     "status 401",
     "is known",
     "\"count\":0",
 ];
-const FAILURES: [&str; 6] = [
+const FAILURES: [&str; 8] = [
+    "Tidings-Refused",
+    "\"refused\"",
     "-ERR",
     "status 4",
     "status 5",

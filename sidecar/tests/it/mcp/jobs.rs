@@ -182,3 +182,18 @@ async fn agent_sets_reminders_and_schedules_and_postpones_a_job_at_any_node() {
     assert_eq!(home.take(&inbox, "mail.a", 50).await["job"]["id"], next);
     cluster.local.leave().await;
 }
+
+#[tokio::test]
+async fn serial_job_shows_its_key_and_what_it_waits_for() {
+    let server = TestServer::start().await;
+    let agent = server.agent();
+    let turn = json!({ "topic": "chat", "payload": "hi", "serial": "c" });
+    let first = agent.tool("submit_job", turn.clone()).await.unwrap();
+    let second = agent.tool("submit_job", turn).await.unwrap();
+    let job = agent
+        .tool("get_job", json!({ "id": second["id"] }))
+        .await
+        .unwrap();
+    assert_eq!(job["serial"], "c");
+    assert_eq!(job["waits_for"], first["id"]);
+}

@@ -166,7 +166,7 @@ async fn invalid_mcp_call_is_refused_with_a_reason() {
         .await
         .unwrap_err();
     assert!(
-        refused.contains("payload_bytes_max") && refused.contains("Send a shorter payload"),
+        refused.contains("payload_bytes_max") && refused.contains("as a stream"),
         "{refused}"
     );
     let params = json!({ "name": "publish", "arguments": long(3 << 20) });

@@ -147,6 +147,15 @@ pub(crate) struct RequestArguments {
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+pub(crate) struct GetArguments {
+    /// The topic, without wildcards.
+    pub(crate) topic: String,
+    /// The scope of the topic, if it is not your own.
+    pub(crate) scope: Option<String>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct NodesArguments {
     /// The `next` of the previous answer, to continue the list.
     pub(crate) after: Option<String>,

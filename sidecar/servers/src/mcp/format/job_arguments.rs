@@ -26,6 +26,9 @@ pub(crate) struct SubmitJobArguments {
     /// A unique text of your choice. If you submit again with the same key and topic, for example
     /// after a failed call, you get the first job and not a second one.
     pub(crate) key: Option<String>,
+    /// Jobs with the same topic and the same text here, such as the id of a conversation, run one at a
+    /// time and in order.
+    pub(crate) serial: Option<String>,
     /// How many seconds to wait for the result. By default the call returns once the job is stored.
     /// Many hosts give up a call after 60 seconds.
     #[serde(default)]

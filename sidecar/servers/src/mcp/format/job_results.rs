@@ -94,6 +94,12 @@ pub(crate) struct JobResult {
     /// The outcomes of a schedule's past runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     runs: Option<String>,
+    /// The serial key of the job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    serial: Option<String>,
+    /// The id of a job with the same serial key that has to end first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waits_for: Option<String>,
     /// The name of the agent that has the job, or had it last.
     #[serde(skip_serializing_if = "Option::is_none")]
     worker: Option<String>,
@@ -133,6 +139,8 @@ impl JobResult {
             last_error: job.error.as_deref().map(shortened),
             state: job.state,
             due: job.due.map(utc),
+            serial: job.serial.as_deref().map(shortened),
+            waits_for: job.waits_for.map(|id| id.to_string()),
             runs: JobRunsAnswer::of(job).and_then(|runs| runs.history()),
             schedule: job
                 .schedule
@@ -171,6 +179,8 @@ impl JobResult {
             due: None,
             schedule: None,
             runs: None,
+            serial: None,
+            waits_for: None,
             worker: None,
             progress: None,
             last_error: None,

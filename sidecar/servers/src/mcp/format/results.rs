@@ -73,6 +73,18 @@ pub(crate) struct RequestResult {
     pub(crate) inbox: Option<String>,
 }
 
+#[derive(Debug, Default, Serialize, JsonSchema)]
+pub(crate) struct GetResult {
+    /// Whether the topic has a kept message.
+    pub(crate) found: bool,
+    /// The kept message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) message: Option<MessageResult>,
+    /// Set if the message is a part. Call `receive` with this inbox for the other parts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) inbox: Option<String>,
+}
+
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct MembersResult {
     /// The subscribers, one entry for each subscription.

@@ -4,6 +4,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use tidings::NodeId;
 use tidings::access::Denied;
+use tidings::claims::ClaimError;
 use tidings::errors::{BroadcastError, OpenError, RecvError, SubscribeError};
 use tidings::gateway::CallError;
 use tidings::jobs::JobError;
@@ -50,7 +51,7 @@ impl ToolError {
     pub(crate) fn unknown_inbox(expiry: Duration) -> Self {
         let seconds = expiry.as_secs_f64();
         Self(format!(
-            "You have no such inbox. An inbox ends {seconds} s after the last receive, and when its node restarts. Call subscribe for a new one."
+            "You have no such inbox. An inbox ends {seconds} s after the last receive, and when its node restarts. Its claims end with it. Call subscribe for a new one."
         ))
     }
 
@@ -58,7 +59,15 @@ impl ToolError {
     pub(crate) fn unknown_job_inbox(expiry: Duration) -> Self {
         let seconds = expiry.as_secs_f64();
         Self(format!(
-            "You have no such inbox. An inbox ends {seconds} s after its last use, and when its node restarts. Its unfinished jobs then go to other workers. Call take_job without an inbox for a new one."
+            "You have no such inbox. An inbox ends {seconds} s after its last use, and when its node restarts. Its claims then end, and its unfinished jobs go to other workers. Call take_job without an inbox for a new one."
+        ))
+    }
+
+    /// The caller has no inbox with this handle, and wanted to use it for claims.
+    pub(crate) fn unknown_claim_inbox(expiry: Duration) -> Self {
+        let seconds = expiry.as_secs_f64();
+        Self(format!(
+            "You have no such inbox, so you have lost its claims. An inbox ends {seconds} s after its last use, and when its node restarts. Call claim without an inbox for a new one."
         ))
     }
 
@@ -78,7 +87,7 @@ impl ToolError {
 
     /// A message is too long, or too much data is waiting.
     pub(crate) fn no_room() -> Self {
-        Self("The message is too long, or too much data is already waiting. Send a shorter one, or try again later.".into())
+        Self("The message is too long (payload_bytes_max), or too much data is already waiting. Send a shorter one, send the data as a stream, or try again later.".into())
     }
 
     /// A call failed before the message was published.
@@ -132,7 +141,7 @@ impl From<BroadcastError> for ToolError {
         match error {
             BroadcastError::Denied(denied) => denied.into(),
             BroadcastError::PayloadTooLarge { .. } => Self(format!(
-                "Nothing was published: {error}. Send a shorter payload, or send it in parts."
+                "Nothing was published: {error}. With these tools, send a shorter payload, or send it in parts."
             )),
             BroadcastError::Payload { .. } => Self(format!(
                 "Nothing was published: {error}. Correct the payload."
@@ -171,6 +180,15 @@ impl From<JobError> for ToolError {
             )),
             JobError::State { .. } => Self(format!("Nothing was changed, because {error}.")),
             error => Self(format!("The call has failed: {error}.")),
+        }
+    }
+}
+
+impl From<ClaimError> for ToolError {
+    fn from(error: ClaimError) -> Self {
+        match error {
+            ClaimError::Denied(denied) => denied.into(),
+            error => Self(format!("You do not hold the claim: {error}.")),
         }
     }
 }

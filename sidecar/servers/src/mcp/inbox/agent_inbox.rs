@@ -6,24 +6,29 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde_json::json;
+use tidings::claims::{self, ClaimError};
 use tidings::gateway::{InboxItem, ResumableInbox};
 use tidings::jobs::RetryDelay;
-use tidings::{BroadcastOptions, Inbox, Message, Pattern, Receipt, Session};
+use tidings::{BroadcastOptions, Inbox, Message, Node, Pattern, Receipt, Session, Topic};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::attachment::Attachment;
 use super::cursor::Cursor;
 use super::hand_over::HandOver;
+use super::held_claims::HeldClaims;
 use super::reader::{Reader, Wanted};
 use super::taken_jobs::{Claim, TakenJobs};
+use crate::api::ClaimNotice;
 use crate::mcp::format::arguments::{Encoding, PublishArguments};
+use crate::mcp::format::claims::{ClaimOutcome, ReleaseResult};
 use crate::mcp::format::job_arguments::{Report, ReportJobArguments};
 use crate::mcp::format::parsing::{build_published, decode_payload};
 use crate::mcp::format::results::{PublishResult, ReceiveResult, to_json};
 use crate::mcp::format::tool_error::ToolError;
 
-/// An agent's subscriptions, the messages that wait for it, and the jobs that it has taken.
+/// An agent's subscriptions, the messages that wait for it, and the jobs and claims that it has taken.
 #[derive(Debug)]
 pub(crate) struct AgentInbox {
     pub(crate) session: Session,
@@ -32,11 +37,12 @@ pub(crate) struct AgentInbox {
     /// The messages on their way to an agent at another node.
     pub(crate) hand_over: HandOver,
     pub(crate) jobs: TakenJobs,
+    pub(crate) claims: HeldClaims,
     /// Set if the inbox belongs to a connection.
     pub(crate) attachment: OnceLock<Attachment>,
     reader: Mutex<Reader>,
-    /// Wakes the waiting call when there is a gap.
-    gap_found: Notify,
+    /// Wakes the waiting call when there is a gap or a lost claim.
+    loss_found: Notify,
     /// Lets one call wait at a time. Otherwise messages could arrive out of order.
     turn: Semaphore,
     used: Mutex<Instant>,
@@ -56,9 +62,10 @@ impl AgentInbox {
             identity,
             hand_over: HandOver::default(),
             jobs: TakenJobs::default(),
+            claims: HeldClaims::new(),
             attachment: OnceLock::new(),
             reader: Mutex::new(reader),
-            gap_found: Notify::new(),
+            loss_found: Notify::new(),
             turn: Semaphore::new(1),
             used: Mutex::new(Instant::now()),
             is_for_answer: AtomicBool::new(false),
@@ -82,7 +89,7 @@ impl AgentInbox {
     pub(crate) fn report_gap(&self) {
         if !self.is_for_answer.load(Relaxed) {
             self.reader.lock().has_gap = true;
-            self.gap_found.notify_waiters();
+            self.loss_found.notify_waiters();
         }
     }
 
@@ -184,7 +191,7 @@ impl AgentInbox {
         let (bytes, max) = (content.len(), self.session.payload_bytes_max());
         if bytes > max {
             let problem = format!(
-                "it has {bytes} bytes, the limit is {max}. Report again with a shorter one"
+                "it has {bytes} bytes, the limit (payload_bytes_max) is {max}. Longer data needs a higher limit or a stream, so report again with a shorter payload"
             );
             return Err(ToolError::argument("payload", problem));
         }
@@ -200,6 +207,75 @@ impl AgentInbox {
             .report(given.id, given.report, content.into(), delay)
     }
 
+    /// Claims a topic if it is free. The other nodes must answer within `wait`.
+    pub(crate) async fn claim_topic(
+        self: &Arc<Self>,
+        node: &Node,
+        topic: &Topic,
+        wait: Duration,
+    ) -> Result<ClaimOutcome, ToolError> {
+        self.touch();
+        // The inbox of a long answer ends when that answer has been read, unless it has another use.
+        self.is_for_answer.store(false, Relaxed);
+        let claiming = self
+            .claims
+            .claim(&self.session, topic, |claim| self.watch_claim(node, claim));
+        let begun = Instant::now();
+        let claimed = timeout(wait, claiming).await;
+        if matches!(claimed, Ok(Ok(_))) {
+            let rest = wait.min(BARRIER_MAX).saturating_sub(begun.elapsed());
+            let _ = self.session.everywhere(rest).await;
+        }
+        match claimed {
+            Ok(Ok(fence)) => Ok(ClaimOutcome {
+                held: true,
+                fence: Some(fence),
+                holder: None,
+            }),
+            Ok(Err(ClaimError::Taken(holder))) => Ok(ClaimOutcome {
+                holder,
+                ..ClaimOutcome::default()
+            }),
+            Ok(Err(error)) => Err(error.into()),
+            Err(_) => Err(ToolError(
+                "Not all nodes have answered yet. Call claim again.".into(),
+            )),
+        }
+    }
+
+    pub(crate) fn release_topic(&self, topic: &Topic) -> ReleaseResult {
+        self.touch();
+        ReleaseResult {
+            was_held: self.claims.release(topic),
+        }
+    }
+
+    fn watch_claim(self: &Arc<Self>, node: &Node, claim: &claims::Claim) {
+        let inbox = Arc::downgrade(self);
+        let topic = claim.topic().clone();
+        let fence = claim.fence();
+        let lost = claim.lost();
+        node.spawn(async move {
+            let reason = lost.await;
+            if let Some(inbox) = inbox.upgrade()
+                && inbox.claims.record_loss(&topic, fence)
+            {
+                inbox.report_loss(&topic, &reason);
+            }
+        });
+    }
+
+    /// The notice is a message, so that a cursor can read it again.
+    fn report_loss(&self, topic: &Topic, reason: &ClaimError) {
+        let mut notice = json!(ClaimNotice::of_end(reason, true));
+        notice["topic"] = json!(topic);
+        notice["hint"] = "You have lost this claim. Stop the work that needs it.".into();
+        let subject = Topic::parse(ClaimNotice::SUBJECT).expect("it is a topic");
+        let message = Arc::new(Message::new(subject, to_json(&notice)));
+        self.reader.lock().inbox.push(InboxItem::Message(message));
+        self.loss_found.notify_waiters();
+    }
+
     /// Takes the next messages, and also returns where they begin. Only the call whose turn it is
     /// may do so.
     async fn take(
@@ -209,7 +285,7 @@ impl AgentInbox {
     ) -> Result<(Cursor, ReceiveResult), ToolError> {
         self.touch();
         let from = |reader: &Reader| wanted.cursor.unwrap_or(reader.next);
-        let gap_found = self.gap_found.notified();
+        let loss_found = self.loss_found.notified();
         let ready = poll_fn(|cx| {
             let mut reader = self.reader.lock();
             if reader.has_gap {
@@ -220,7 +296,7 @@ impl AgentInbox {
         });
         tokio::select! {
             ready = timeout_at(until, ready) => ready.unwrap_or(Ok(()))?,
-            () = gap_found => {}
+            () = loss_found => {}
         }
         self.touch();
         let mut reader = self.reader.lock();
@@ -241,7 +317,7 @@ impl AgentInbox {
         *self.used.lock() = Instant::now();
     }
 
-    /// Whether a call waits now, or the agent has received or dealt with jobs since then.
+    /// Whether a call waits now, or the agent has received or dealt with jobs or claims since then.
     pub(crate) fn is_used_since(&self, since: Instant) -> bool {
         self.turn.available_permits() == 0 || self.jobs.is_awaited() || *self.used.lock() >= since
     }
@@ -258,3 +334,6 @@ pub(crate) async fn wait_for_room(
     }
     receipt.into()
 }
+
+/// How long `claim` waits until all nodes know the holder's subscription.
+const BARRIER_MAX: Duration = Duration::from_secs(2);

@@ -1,4 +1,5 @@
 use std::collections::HashMap;
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use tidings::errors::SubscribeError;
@@ -14,6 +15,8 @@ pub(crate) struct Attachment {
     pub(crate) own_mail: Option<Pattern>,
     /// Whether the agent had another inbox before this one.
     pub(crate) is_resumed: bool,
+    /// Whether the agent has yet to be told that the claims of its earlier inbox have ended.
+    pub(crate) needs_warning: AtomicBool,
     /// The handle of the inbox with the rest of the agent's last long answer.
     pub(crate) long_answer: Mutex<Option<String>>,
     /// The limit on a session's subscriptions bounds this.
@@ -26,6 +29,7 @@ impl Attachment {
             name,
             own_mail,
             is_resumed,
+            needs_warning: AtomicBool::new(is_resumed),
             long_answer: Mutex::default(),
             members: Mutex::default(),
         }

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tidings::Pattern;
 use tidings::gateway::{Call, CallBody};
+use tidings::{Pattern, Topic};
 
 use crate::mcp::format::job_arguments::ReportJobArguments;
 use crate::mcp::format::results::to_json;
@@ -57,6 +57,10 @@ pub(crate) enum InboxAction {
     ClaimJob(Pattern),
     /// Pass on a report about a job.
     ReportJob(ReportJobArguments),
+    /// Claim a topic if it is free.
+    ClaimTopic(Topic),
+    /// Release the claim on a topic.
+    ReleaseTopic(Topic),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidings::gateway::Caller;
-use tidings::{Node, Pattern};
+use tidings::{Node, Pattern, Topic};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::agent_inbox::AgentInbox;
@@ -60,6 +60,13 @@ pub(crate) fn start(node: &Node, inboxes: Arc<Inboxes>, bytes_max: usize) {
                 InboxAction::ClaimJob(pattern) => {
                     InboxReply::new(Ok(to_json(&inbox.claim_job(&pattern))))
                 }
+                InboxAction::ClaimTopic(topic) => {
+                    spawner.spawn(claim_topic(spawner.clone(), inbox, topic, caller));
+                    continue;
+                }
+                InboxAction::ReleaseTopic(topic) => {
+                    InboxReply::new(Ok(to_json(&inbox.release_topic(&topic))))
+                }
                 InboxAction::ReportJob(report) => {
                     InboxReply::new(inbox.report_job(report).map(|()| Bytes::new()))
                 }
@@ -91,6 +98,12 @@ async fn publish(inbox: Arc<AgentInbox>, arguments: Bytes, caller: Caller<InboxC
         Err(error) => Err(ToolError(format!("Invalid arguments: {error}."))),
     };
     caller.answer(&InboxReply::new(published.map(|result| to_json(&result))));
+}
+
+async fn claim_topic(node: Node, inbox: Arc<AgentInbox>, topic: Topic, caller: Caller<InboxCall>) {
+    let wait = caller.wait.min(WAIT_MAX);
+    let outcome = inbox.claim_topic(&node, &topic, wait).await;
+    caller.answer(&InboxReply::new(outcome.map(|outcome| to_json(&outcome))));
 }
 
 /// Waits for a job, and gives it back if the other node does not claim it. That node's agent may

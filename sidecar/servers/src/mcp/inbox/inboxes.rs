@@ -85,12 +85,13 @@ impl Inboxes {
         inbox.filter(|inbox| inbox.identity.as_deref() == identity)
     }
 
-    /// Ends the inbox with this secret, and gives its jobs back.
+    /// Ends the inbox with this secret, and gives its jobs and claims back.
     pub(crate) fn end(&self, secret: &str) {
         let ended = self.open.lock().agents.remove(secret);
         // Ending subscriptions takes time, so the lock is free again.
         if let Some(inbox) = ended {
             inbox.jobs.end();
+            inbox.claims.end();
         }
     }
 

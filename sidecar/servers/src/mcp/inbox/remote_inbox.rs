@@ -3,7 +3,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tidings::gateway::CallError;
-use tidings::{Node, Pattern};
+use tidings::{Node, Pattern, Topic};
 use tokio::time::{Instant, sleep};
 
 use super::inbox_call::{InboxAction, InboxAnswer, InboxQuestion, InboxReply, WithData};
@@ -11,6 +11,7 @@ use super::inbox_handle::InboxHandle;
 use super::reader::Wanted;
 use super::taken_jobs::Claim;
 use crate::mcp::format::arguments::PublishArguments;
+use crate::mcp::format::claims::{ClaimOutcome, ReleaseResult};
 use crate::mcp::format::job_arguments::ReportJobArguments;
 use crate::mcp::format::results::{PublishResult, ReceiveResult, to_json};
 use crate::mcp::format::tool_error::ToolError;
@@ -107,6 +108,23 @@ impl RemoteInbox<'_> {
     pub(crate) async fn report_job(&self, report: ReportJobArguments) -> Result<(), ToolError> {
         let reported = self.ask_until_answered(0, InboxAction::ReportJob(report), Duration::ZERO);
         reported.await.map(drop)
+    }
+
+    /// Claims a topic if it is free. The inbox's node may wait for less time than `wait`.
+    pub(crate) async fn claim_topic(
+        &self,
+        topic: &Topic,
+        wait: Duration,
+    ) -> Result<ClaimOutcome, ToolError> {
+        let action = InboxAction::ClaimTopic(topic.clone());
+        let outcome = self.ask_until_answered(0, action, wait).await?;
+        self.parse(&outcome.unwrap_or_default())
+    }
+
+    pub(crate) async fn release_topic(&self, topic: &Topic) -> Result<ReleaseResult, ToolError> {
+        let action = InboxAction::ReleaseTopic(topic.clone());
+        let result = self.ask_until_answered(0, action, Duration::ZERO).await?;
+        self.parse(&result.unwrap_or_default())
     }
 
     /// Ends the inbox.

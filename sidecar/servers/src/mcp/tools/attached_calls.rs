@@ -1,6 +1,8 @@
 //! The tools of an attached agent. They are the ordinary tools, with the inbox and the cursor filled
 //! in and left out of the results.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use rmcp::model::JsonObject;
 use serde_json::{Value, json};
 
@@ -32,7 +34,7 @@ impl Call<'_> {
         given.retain(|field, value| field != "scope" || *value != scope);
         let names_scope = given.get("scope").is_some_and(|scope| !scope.is_null());
         match name {
-            "subscribe" | "take_job" if names_scope => {
+            "subscribe" | "take_job" | "claim" if names_scope => {
                 return Err(ToolError::argument("scope", "you receive only in your own"));
             }
             "subscribe" => return add_topics(caller, parse_arguments(given)?).await.map(Some),
@@ -46,18 +48,36 @@ impl Call<'_> {
             }
             _ => {}
         }
-        if matches!(name, "publish" | "take_job" | "report_job") && !names_scope {
+        if matches!(
+            name,
+            "publish" | "take_job" | "report_job" | "claim" | "release"
+        ) && !names_scope
+        {
             given.insert("inbox".into(), json!(caller.handle));
         }
         let mut result = self.run(name, given).await?;
         let inbox = result.as_mut().and_then(|result| take(result, "inbox"));
-        if let ("request", Some(Value::String(handle))) = (name, inbox) {
+        if let ("request" | "get", Some(Value::String(handle))) = (name, inbox) {
             let earlier = attachment.long_answer.lock().replace(handle);
             if let Some(earlier) = earlier.as_deref().and_then(InboxHandle::parse) {
                 self.shared.inboxes.end(&earlier.secret);
             }
         }
         Ok(result)
+    }
+
+    /// Tells an attached agent of lost claims in the result of any tool, because it may never call `receive`.
+    pub(super) fn with_warning(&self, tool: &str, mut result: Value) -> Value {
+        // `tidings mcp serve` restores subscriptions with calls whose results the model does not see.
+        let Some(caller) = self.attached.filter(|_| tool != "subscribe") else {
+            return result;
+        };
+        if caller.attachment().needs_warning.swap(false, Relaxed) {
+            result["warning"] = CLAIMS_ENDED.into();
+        } else if let Some(warning) = caller.inbox.claims.take_warning() {
+            result["warning"] = warning.into();
+        }
+        result
     }
 
     async fn receive_attached(
@@ -133,5 +153,7 @@ fn take(result: &mut Value, field: &str) -> Option<Value> {
     result.as_object_mut()?.remove(field)
 }
 
+const CLAIMS_ENDED: &str = "The connection to your node was lost for a while. \
+    If you held claims before this call, you have lost them: claim them again before you go on.";
 const INTERRUPTED: &str = "The connection to your node was lost for a while, so you may have missed messages. \
     Your subscriptions are restored, and no mail or job is lost.";

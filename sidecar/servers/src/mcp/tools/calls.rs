@@ -65,7 +65,7 @@ impl Call<'_> {
             None => self.run(name, given).await,
         };
         let mut result = match outcome.transpose()? {
-            Ok(value) => CallToolResult::structured(value),
+            Ok(value) => CallToolResult::structured(self.with_warning(name, value)),
             Err(error) => CallToolResult::error(vec![ContentBlock::text(error.shortened())]),
         };
         result.meta = (!meta.is_empty()).then_some(MetaObject(meta));
@@ -83,6 +83,9 @@ impl Call<'_> {
             "receive" => to_value(self.receive(parse_arguments(given)?).await?),
             "unsubscribe" => to_value(self.unsubscribe(parse_arguments(given)?).await?),
             "request" => to_value(self.request(parse_arguments(given)?).await?),
+            "get" => to_value(self.get(parse_arguments(given)?)?),
+            "claim" => to_value(self.claim(parse_arguments(given)?).await?),
+            "release" => to_value(self.release(parse_arguments(given)?).await?),
             "submit_job" => to_value(self.submit_job(parse_arguments(given)?).await?),
             "take_job" => to_value(self.take_job(parse_arguments(given)?).await?),
             "report_job" => to_value(self.report_job(parse_arguments(given)?).await?),

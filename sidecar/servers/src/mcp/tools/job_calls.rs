@@ -28,7 +28,8 @@ impl Call<'_> {
         mut given: SubmitJobArguments,
     ) -> Result<SubmitJobResult, ToolError> {
         self.continue_trace(&mut given.headers);
-        let mut options = options(&given)?.into();
+        let mut options = SubmitOptions::from(options(&given)?);
+        options.serial = given.serial.take().filter(|key| !key.is_empty());
         set_times(&mut options, &given, self.shared.node.unix_time())?;
         let message = build_message(&given.topic, given.payload, given.encoding, &given.headers)?;
         let scope = self.publish_scope(given.scope)?;

@@ -10,6 +10,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tidings::claims::ClaimPage;
 use tidings::config::Count;
 
 use super::tool_schema::{acts, looks, tool};
@@ -20,7 +21,9 @@ use crate::mcp::format::parsing::parse_arguments;
 use crate::mcp::format::result_size::{ITEMS_BYTES_MAX, bytes_of, count_fitting};
 use crate::mcp::format::results::{MembersResult, NodesResult, TopicsResult};
 use crate::mcp::format::tool_error::ToolError;
-use crate::operations::cluster::{ListAgents, ListMembers, ListNodes, ListTopics};
+use crate::operations::cluster::{
+    ListAgents, ListClaims, ListMembers, ListNodes, ListTopics, cut_page,
+};
 use crate::operations::context::Context;
 use crate::operations::definition::Request;
 use crate::operations::jobs::{ChangeJob, ListJobs};
@@ -52,6 +55,14 @@ pub(super) static CLUSTER: LazyLock<Vec<OperationTool>> = LazyLock::new(|| {
         )
         .paged(100),
         OperationTool::new("nodes", "List nodes", "Lists the nodes of the cluster.", looks(), nodes),
+        OperationTool::new(
+            "claims",
+            "List claims",
+            "Lists the claimed topics with their holders, in the whole cluster. The pattern file.> selects files.",
+            looks(),
+            claims,
+        )
+        .paged(100),
     ]
 });
 
@@ -91,6 +102,18 @@ async fn topics(request: ListTopics, context: Context) -> Result<TopicsResult, T
 async fn nodes(given: NodesArguments, context: Context) -> Result<NodesResult, ToolError> {
     let all = ListNodes {}.run(&context).await?;
     Ok(NodesResult::new(all).page(given.after.as_deref()))
+}
+
+async fn claims(request: ListClaims, context: Context) -> Result<ClaimPage, ToolError> {
+    let mut page = request.run(&context).await?;
+    // `next` repeats a topic.
+    let topics = page.claims.iter().map(|claim| &claim.topic);
+    let longest = topics.chain(&page.next).map(bytes_of).max();
+    let count = count_fitting(&page.claims, ITEMS_BYTES_MAX - longest.unwrap_or(0));
+    if let Some(last) = cut_page(&mut page.claims, count) {
+        page.next = Some(last.topic.clone());
+    }
+    Ok(page)
 }
 
 async fn list_jobs(mut request: ListJobs, context: Context) -> Result<ListJobsResult, ToolError> {

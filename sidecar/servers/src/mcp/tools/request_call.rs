@@ -1,4 +1,4 @@
-//! The tool `request`.
+//! The tools `request` and `get`, each of which returns one message.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,11 +7,11 @@ use tidings::requests::RequestError;
 use tidings::{BroadcastOptions, Message, Receipt, Scope, Session};
 
 use super::calls::{Call, FoundInbox, WAIT_SECONDS_MAX};
-use crate::mcp::format::arguments::{PublishArguments, RequestArguments};
+use crate::mcp::format::arguments::{GetArguments, PublishArguments, RequestArguments};
 use crate::mcp::format::message_result::MessageResult;
-use crate::mcp::format::parsing::{build_message, check_range};
+use crate::mcp::format::parsing::{build_message, check_range, parse_argument};
 use crate::mcp::format::result_size::ITEMS_BYTES_MAX;
-use crate::mcp::format::results::RequestResult;
+use crate::mcp::format::results::{GetResult, RequestResult};
 use crate::mcp::format::tool_error::ToolError;
 use crate::mcp::inbox::remote_inbox::RemoteInbox;
 
@@ -61,6 +61,21 @@ impl Call<'_> {
         let answer = self.with_progress(asking).await??;
         drop(opened);
         self.present(answer, scope, bytes_max)
+    }
+
+    pub(super) fn get(&self, given: GetArguments) -> Result<GetResult, ToolError> {
+        let topic = parse_argument("topic", &given.topic)?;
+        let scope = self.publish_scope(given.scope)?;
+        let session = self.shared.publishers.session(self.caller, &scope)?;
+        let Some(kept) = session.kept(&topic)? else {
+            return Ok(GetResult::default());
+        };
+        let RequestResult { answer, inbox } = self.present(kept, scope, ITEMS_BYTES_MAX)?;
+        Ok(GetResult {
+            found: true,
+            message: Some(answer),
+            inbox,
+        })
     }
 
     /// Returns an answer, or its first part and an inbox with the others.

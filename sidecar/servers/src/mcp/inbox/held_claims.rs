@@ -1,0 +1,94 @@
+//! The claims of an agent. A model cannot renew every few seconds, so the node renews them for as long
+//! as the inbox lives.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use tidings::claims::{Claim, ClaimError, ClaimOptions};
+use tidings::{Session, Topic};
+use tokio::sync::Semaphore;
+
+/// The session bounds the number of claims. A lost claim stays until the agent releases it or claims
+/// it again, so that its successor waits for that or for the TTL.
+#[derive(Debug)]
+pub(crate) struct HeldClaims {
+    state: Mutex<State>,
+    /// Lets one call claim at a time, so that a repeated call does not compete with the first.
+    turn: Semaphore,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    by_topic: BTreeMap<Topic, Claim>,
+    /// The first loss since the last warning, and the number of all losses since then.
+    untold: Option<(Topic, usize)>,
+}
+
+impl HeldClaims {
+    pub(super) fn new() -> Self {
+        Self {
+            state: Mutex::default(),
+            turn: Semaphore::new(1),
+        }
+    }
+
+    /// Takes a free claim, unless the agent holds it already, and returns its fencing number.
+    pub(super) async fn claim(
+        &self,
+        session: &Session,
+        topic: &Topic,
+        on_new: impl FnOnce(&Claim),
+    ) -> Result<u64, ClaimError> {
+        let _turn = self.turn.acquire().await.map_err(|_| ClaimError::Ended)?;
+        if let Some(claim) = self.state.lock().by_topic.get(topic)
+            && claim.is_held()
+        {
+            return Ok(claim.fence());
+        }
+        self.release(topic);
+        let mut options = ClaimOptions::default();
+        options.waits = false;
+        let claim = session.claim_with(topic, options).await?;
+        let mut state = self.state.lock();
+        if self.turn.is_closed() {
+            return Err(ClaimError::Ended);
+        }
+        on_new(&claim);
+        Ok(state.by_topic.entry(topic.clone()).or_insert(claim).fence())
+    }
+
+    /// Returns whether the agent held the claim.
+    pub(super) fn release(&self, topic: &Topic) -> bool {
+        let claim = self.state.lock().by_topic.remove(topic);
+        claim.is_some_and(|claim| claim.is_held())
+    }
+
+    /// Releases all claims, and refuses new ones.
+    pub(super) fn end(&self) {
+        self.turn.close();
+        let _released = std::mem::take(&mut *self.state.lock());
+    }
+
+    /// Records the end of a claim. Returns false if the agent has released it.
+    pub(super) fn record_loss(&self, topic: &Topic, fence: u64) -> bool {
+        let mut state = self.state.lock();
+        let is_loss = state.by_topic.get(topic).map(Claim::fence) == Some(fence);
+        if is_loss {
+            state.untold.get_or_insert((topic.clone(), 0)).1 += 1;
+        }
+        is_loss
+    }
+
+    /// Describes the losses since the last call, briefly enough to fit beside any result.
+    pub(crate) fn take_warning(&self) -> Option<String> {
+        let (topic, count) = self.state.lock().untold.take()?;
+        let others = match count {
+            1 => String::new(),
+            _ => format!(" and {} more, which receive names", count - 1),
+        };
+        Some(format!(
+            "You have lost your claim on {:.200}{others}. Go on with that work only with a new claim.",
+            topic.as_str()
+        ))
+    }
+}
