@@ -231,6 +231,29 @@ async function agents(page, requests) {
   await shows(page, "#topic-list .row", /^kb\.a1/);
 }
 
+async function claims(page) {
+  const text = "<img/src/onerror>";
+  const holder = await cluster.agent(1, { name: text }, [`$TIDINGS.claim.ttl=1h.${text}`]);
+  await cluster.agent(1, { name: "deputy" }, [`$TIDINGS.claim.ttl=1h.${text}`]);
+  await page.keyboard.press("6");
+  await shows(page, "#claim-list tr", new RegExp(`^${text}${text} on n1\\d+deputy on n1$`));
+  assert.equal(await page.locator("main img").count(), 0);
+  await holder.close();
+  await shows(page, "#claim-list tr", /deputy on n1\d+–$/);
+  await page.getByRole("link", { name: text }).click();
+  await shows(page, "#members", "deputy");
+  await shows(page, "#topic-list", text);
+  assert.doesNotMatch(await page.locator("#topic-list").textContent(), /TIDINGS/);
+
+  const url = cluster.url(1, `/v1/topics/chat/jobs/serial?serial=${encodeURIComponent(text)}`);
+  const submit = async () => (await (await fetch(url, { method: "POST" })).json()).id;
+  const first = await submit();
+  await page.keyboard.press("4");
+  await page.getByRole("link", { name: (await submit()).slice(-8) }).click();
+  await shows(page, "#job-facts", `Serial key${text}Waits for${first}`);
+  assert.equal(await page.locator("main img").count(), 0);
+}
+
 async function identities(page, requests) {
   await shows(page, "#connection", "live");
   cluster.addSettings(IDENTITIES);
@@ -291,7 +314,7 @@ async function large(page) {
   await page.keyboard.press("t");
   assert.notEqual(await background(), light);
   await page.setViewportSize({ width: 360, height: 700 });
-  for (const [key, view] of Object.entries({ 1: "cluster", 2: "topics", 3: "streams", 5: "agents" })) {
+  for (const [key, view] of Object.entries({ 1: "cluster", 2: "topics", 3: "streams", 5: "agents", 6: "claims" })) {
     await page.keyboard.press(key);
     await shows(page, `#${view}`);
     assert.equal(await page.evaluate("document.documentElement.scrollWidth"), 360, view);
@@ -299,7 +322,7 @@ async function large(page) {
 }
 
 try {
-  await withPage(cluster, { partition, markup, jobs, schedules, agents, identities, large }[process.argv[2]]);
+  await withPage(cluster, { partition, markup, jobs, schedules, agents, claims, identities, large }[process.argv[2]]);
 } finally {
   await cluster.close();
 }

@@ -100,6 +100,7 @@ const FILES: &[(&str, &str)] = files![
     "uplot/uPlot.iife.min.js",
     "uplot/uPlot.min.css",
     "views/agents.js",
+    "views/claims.js",
     "views/cluster.js",
     "views/graph.js",
     "views/incident_list.js",

@@ -1,5 +1,9 @@
 // Requests to the node's public API. The credentials stay in this module's memory.
 
+const REFRESH_MS = 2_000;
+/** A long list is loaded less often: the pause is this many times as long as the loading. */
+const REST = 5;
+
 let authorization;
 
 /** The scope in the page's own address, which narrows what the page asks for. */
@@ -38,6 +42,25 @@ async function request(url, signal, headers = {}, method = "GET") {
 
 export async function get(url, signal) {
   return (await request(url, signal)).json();
+}
+
+/** Returns the first pages of a list. If there are more, the last one has a `next`. */
+export async function getPages(list, pagesMax, signal) {
+  const pages = [];
+  do pages.push(await get(address([list], { after: pages.at(-1)?.next }), signal));
+  while (pages.at(-1).next && pages.length < pagesMax);
+  return pages;
+}
+
+/** Calls `load(signal)` and then `onLoaded(value, failure)`, again and again until `signal` aborts. */
+export async function keepLoading(load, signal, onLoaded) {
+  while (!signal.aborted) {
+    const begun = performance.now();
+    const [{ value, reason }] = await Promise.allSettled([load(signal)]);
+    if (signal.aborted) return;
+    onLoaded(value, reason);
+    await new Promise((resolve) => setTimeout(resolve, Math.max(REFRESH_MS, REST * (performance.now() - begun))));
+  }
 }
 
 /** The header tells the node that the change comes from its own page. Other origins cannot send it. */

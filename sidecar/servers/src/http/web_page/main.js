@@ -13,6 +13,7 @@ import { whileLookedAt } from "./presence.js";
 import { askForIdentity, showIdentity, startSignIn } from "./sign_in.js";
 import { startTheme } from "./theme.js";
 import { AgentsView } from "./views/agents.js";
+import { ClaimsView } from "./views/claims.js";
 import { ClusterView } from "./views/cluster.js";
 import { JobsView } from "./views/jobs.js";
 import { StreamsView } from "./views/streams.js";
@@ -24,6 +25,7 @@ const views = new Map([
   ["streams", new StreamsView(render)],
   ["jobs", new JobsView(render)],
   ["agents", new AgentsView(render)],
+  ["claims", new ClaimsView(render)],
 ]);
 const search = byId("search");
 const main = document.querySelector("main");

@@ -2,13 +2,10 @@
 //
 // It asks for agents only while it is open, because each request goes on to other nodes.
 
-import { address, get } from "../api.js";
+import { getPages, keepLoading } from "../api.js";
 import { byId, fillTable, place, setText } from "../dom.js";
 import { byName, count, cut, metadataText, plural } from "../format.js";
 
-const REFRESH_MS = 2_000;
-/** A long list is loaded less often: the pause is this many times as long as the loading. */
-const REST = 5;
 const PAGES_MAX = 50;
 const ROWS_AT_ONCE = 200;
 /** The topics or workers in a row that is not selected. */
@@ -36,7 +33,11 @@ export class AgentsView {
     this.#selected = id;
     if (this.#loading) return;
     this.#loading = new AbortController();
-    this.#refresh(this.#loading.signal);
+    keepLoading(load, this.#loading.signal, (list, failure) => {
+      this.#list = list ?? this.#list;
+      this.#failure = failure;
+      this.#render();
+    });
   }
 
   close() {
@@ -78,25 +79,11 @@ export class AgentsView {
     setText(byId("agent-problem"), problem);
     byId("agent-problem").hidden = !problem;
   }
-
-  async #refresh(signal) {
-    while (!signal.aborted) {
-      const begun = performance.now();
-      const [{ value, reason }] = await Promise.allSettled([load(signal)]);
-      if (signal.aborted) return;
-      this.#list = value ?? this.#list;
-      this.#failure = reason;
-      this.#render();
-      await new Promise((resolve) => setTimeout(resolve, Math.max(REFRESH_MS, REST * (performance.now() - begun))));
-    }
-  }
 }
 
 /** Loads all pages, and gives each agent the `text` in which the search looks. */
 async function load(signal) {
-  const pages = [];
-  do pages.push(await get(address(["agents"], { after: pages.at(-1)?.next }), signal));
-  while (pages.at(-1).next && pages.length < PAGES_MAX);
+  const pages = await getPages("agents", PAGES_MAX, signal);
   const agents = pages.flatMap((page) => page.agents);
   for (const agent of agents) {
     const names = [agent.agent, agent.node, agent.identity, agent.scope];

@@ -78,6 +78,8 @@ function factsOf(job) {
     ["Runs", job.runs && runsText(job.runs)],
     ["Warning", job.runs?.warnings.join("\n")],
     ["Run of", job.run_of],
+    ["Serial key", job.serial],
+    ["Waits for", job.waits_for],
     ["Attempt", job.attempt > 0 && count(job.attempt)],
     ["Worker", job.worker_node && words(job.worker, `on ${job.worker_node}`)],
     ["Progress", job.progress],
