@@ -9,7 +9,9 @@ import sys
 from dataclasses import dataclass
 from typing import Any
 
-ANSWERS = "AgentPage JobChanges JobPage JobReceipt MemberPage NextStream Outcomes Receipt StopEvent WatchEvent"
+ANSWERS = (
+    "AgentPage ClaimPage JobChanges JobPage JobReceipt MemberPage NextStream Outcomes Receipt StopEvent WatchEvent"
+)
 """The components that the SDKs parse. The types to which these refer are printed too."""
 NOTICE = "The JSON that a node answers. sdk/generate writes this file from docs/reference/openapi.json."
 

@@ -4,7 +4,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from nodes import PATIENCE, python
+from nodes import PATIENCE, cluster, python
 from test_workers import current_trace, in_trace
 
 import tidings
@@ -145,3 +145,19 @@ async def test_asynchronous_agent_refuses_a_foreign_or_closed_loop_before_it_sen
         await agent.publish("a", "first")
         assert (await anext(messages)).text() == "first"
         assert await agent.jobs() == []
+
+
+def test_blocking_holder_reads_its_topic_until_it_loses_the_claim(tmp_path):
+    with cluster(tmp_path) as (node,), tidings.blocking.connect(node.client) as agent:
+        overlooked = agent.claim("other", ttl=3600)
+        with agent.claim("desk", ttl=3600) as claim:
+            assert agent.get("desk") is None
+            agent.publish("desk", "hello", keep=True)
+            assert claim.next(PATIENCE).text() == agent.get("desk").text() == "hello"
+            with pytest.raises(tidings.TimeoutError):
+                claim.lost(timeout=0.01)
+            assert claim.held
+            node.kill()
+            assert [*claim] == []
+        with pytest.raises(tidings.ClaimLostError), overlooked:
+            pass

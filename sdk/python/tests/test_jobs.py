@@ -53,3 +53,30 @@ async def test_cancelling_a_job_frees_its_slot_and_closing_gives_jobs_back(serve
 
         assert (await second.result()).text() == "done"
         await finish.stop()
+
+
+async def test_serial_jobs_keep_their_order_across_a_retry_and_a_resubmission(servers):
+    serial = "Zoë's chat: *.>"
+    turns = []
+    async with tidings.connect(servers[0]) as boss, tidings.connect(servers[1]) as agent:
+        first = await boss.submit(
+            "turns",
+            1,
+            serial=serial,
+            key="1",
+        )
+        second, _ = await asyncio.gather(boss.submit("turns", 2, serial=serial, key="2"), boss.nats.force_reconnect())
+        third = await agent.submit("turns", 3, serial=serial, after=0.01)
+        assert (await agent.submit("turns", 1, serial=serial, key="1")).duplicate
+        while (info := await second.info()).waits_for != first.id:
+            await asyncio.sleep(0.01)
+        assert info.serial == serial
+
+        @agent.worker("turns", slots=3)
+        async def work(job):
+            turns.append(job.json())
+            if len(turns) == 1:
+                raise tidings.RetryAfter(0.05)
+
+        await third.result()
+    assert turns == [1, 1, 2, 3]

@@ -156,3 +156,16 @@ async def test_join_need_not_wait_for_all_nodes_to_get_the_answers_to_a_request(
                 assert (await anext(answers)).json() == number
         with pytest.raises(tidings.InvalidError):
             await agent.join("hasty..", wait_for_all=False)
+
+
+async def test_get_returns_the_kept_message(servers):
+    async with tidings.connect(servers[0], name="ann") as agent:
+        assert await agent.get("got") is None
+        await agent.publish("got", keep=True, headers={"A": "b"})
+        kept = await agent.get("got")
+        assert (kept.topic, kept.data, kept.headers["A"], kept.sender.agent) == ("got", b"", "b", "ann")
+        assert kept.age >= 0
+        await agent.publish("got", {"error": "", "code": "unknown"}, keep=True, headers={"Tidings-Refused": "unknown"})
+        assert await agent.get("got")
+        with pytest.raises(tidings.InvalidError):
+            await agent.get("got.*")

@@ -1,11 +1,13 @@
 import ast
 import asyncio
+import itertools
 import json
 import os
 import re
 import signal
 import subprocess
 import sys
+import uuid
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -92,6 +94,32 @@ async def test_code_of_the_guide_runs(servers, tmp_path):
             else:
                 code = compile(block, "python.md", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
                 await eval(code, {"asyncio": asyncio, "tidings": tidings, "alice": alice, "bob": bob})
+
+
+async def test_retried_job_gets_the_whole_file_as_in_the_guide(servers, tmp_path, monkeypatch):
+    content = os.urandom(20_000_000)
+    (tmp_path / "talk.wav").write_bytes(content)
+    monkeypatch.chdir(tmp_path)
+    parts = itertools.count(1)
+
+    async with tidings.connect(servers[0]) as alice, tidings.connect(servers[1]) as bob:
+        with pytest.raises(tidings.TooLargeError, match=r"stream.*payload_bytes_max"):
+            await alice.submit("transcribe", content)
+
+        async def ask_and_fail_midway(*arguments):
+            if next(parts) == 20:
+                raise OSError("the first attempt fails")
+            return await tidings.Agent.ask(bob, *arguments)
+
+        async def transcribe(audio):
+            return audio == content
+
+        monkeypatch.setattr(bob, "ask", ask_and_fail_midway)
+        names = {"asyncio": asyncio, "uuid": uuid, "alice": alice, "bob": bob, "transcribe": transcribe}
+        (block,) = python_blocks(ROOT / "docs/guides/jobs.md")
+        await eval(compile(block, "jobs.md", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names)
+        job = await names["job"].info()
+        assert (job.attempt, job.result.json()) == (2, True)
 
 
 async def test_mcp_adapter_of_the_package_brings_changes_to_other_replicas(servers):

@@ -65,7 +65,7 @@ async def test_each_refusal_is_raised_by_its_call(node):
 
 async def test_limits_of_a_role_are_raised_by_their_calls(node):
     async with tidings.connect(node.client, token="small") as small, tidings.connect(f"slow@{node.client}") as slow:
-        with pytest.raises(tidings.TooLargeError):
+        with pytest.raises(tidings.TooLargeError, match=r"payload_bytes_max.*stream"):
             await small.publish("a", bytes(2000))
         first, second = await asyncio.gather(small.join("a"), small.join("a"), return_exceptions=True)
         assert isinstance(second, tidings.LimitReachedError)

@@ -2,6 +2,8 @@
 
 from ._agent import Agent, Receipt, connect
 from ._assured import Answer, Answers, Outcome, Outcomes
+from ._claimants import Claimant, ClaimInfo
+from ._claims import Claim
 from ._gaps import Gap
 from ._headers import Headers
 from ._job_output import JobChunk, JobReader
@@ -14,6 +16,8 @@ from ._subscriptions import Subscription
 from ._watches import MemberEvent, NodeEvent, Watch, WatchEvent
 from ._workers import Job, Worker
 from .errors import (
+    ClaimLostError,
+    ClaimTakenError,
     DeniedError,
     DisconnectedError,
     InvalidError,
@@ -42,6 +46,11 @@ __all__ = [
     "Answers",
     "ChangedSchedule",
     "Chunk",
+    "Claim",
+    "ClaimInfo",
+    "ClaimLostError",
+    "ClaimTakenError",
+    "Claimant",
     "DeniedError",
     "DisconnectedError",
     "Gap",

@@ -15,6 +15,8 @@ from nats.aio.client import Client
 
 from . import _answers, _assured, _jobs, _sigterm
 from ._assured import Answers, Outcomes
+from ._claimants import ClaimInfo
+from ._claims import Claim, Claims
 from ._connection import Connection, Deadlines
 from ._gaps import GapHandler
 from ._headers import encode_headers
@@ -30,7 +32,7 @@ from ._tracing import with_trace
 from ._watches import Watch, WatchEvent
 from ._wire import checked_name, duration, encode
 from ._workers import JobHandler, Worker, Workers
-from .errors import DisconnectedError, InvalidError, TidingsError
+from .errors import DisconnectedError, InvalidError, TidingsError, UnknownTargetError
 
 GRACE_SECONDS = 5
 """With the time for closing, this stays below the 10 s after which Docker kills a container."""
@@ -70,6 +72,7 @@ class Agent:
         self._connection = connection
         self._on_gap = on_gap
         self._subscriptions = Subscriptions(connection)
+        self._claims = Claims(self._subscriptions, on_gap)
         self._directory = Directory(connection)
         self._streams = Streams(connection, on_gap)
         self._workers = Workers(connection)
@@ -127,6 +130,29 @@ class Agent:
         """Follows the members of a topic or pattern, and the nodes. Returns when the present members are known."""
         return OpeningIterator(Watch(self._subscriptions, pattern)._open(timeout))
 
+    def claim(
+        self,
+        topic: str,
+        *,
+        ttl: float = 5,
+        min_nodes: int = 1,
+        wait: bool = True,
+        wait_for_all: bool = True,
+        timeout: float | None = None,
+    ) -> Opening[Claim]:
+        """Waits until the agent is the only holder of a topic, by default without a time limit.
+
+        With `wait=False`, it raises `ClaimTakenError` instead. The holder loses the claim if it is silent or blocks
+        its event loop for `ttl` seconds, or if fewer than `min_nodes` nodes reach each other.
+
+        Like `join`, it returns when every node knows the subscription. For a mere lock, `wait_for_all=False` is faster.
+        """
+        return Opening(self._claims.take(topic, ttl, min_nodes, wait, wait_for_all, timeout))
+
+    async def claims(self, pattern: str | None = None, *, timeout: float | None = None) -> list[ClaimInfo]:
+        """Lists the claimed topics with their holders and standbys."""
+        return await self._directory.claims(pattern, timeout)
+
     async def publish(
         self,
         topic: str,
@@ -166,6 +192,20 @@ class Agent:
             await connection.ready(connection.deadline(timeout))
         connection.send_unconfirmed(topic, data, block)
         return None
+
+    async def get(self, topic: str, *, timeout: float | None = None) -> Message | None:
+        """Returns the kept message of a topic, or None if it has none."""
+        connection = self._connection
+        subject = f"$TIDINGS.get.{checked_name(topic)}"
+
+        async def attempt(deadline: float) -> Message:
+            await connection.ready_for_feature("get", deadline)
+            return Message(connection, topic, "", *await connection.request(subject, b"", b"", deadline))
+
+        try:
+            return await connection.repeating(attempt, connection.deadline(timeout))
+        except UnknownTargetError:
+            return None
 
     async def clear_kept(self, topic: str, *, timeout: float | None = None) -> None:
         """Removes the kept message of a topic."""
@@ -245,6 +285,7 @@ class Agent:
         *,
         headers: Mapping[str, str] | None = None,
         key: str | None = None,
+        serial: str | None = None,
         copies: int | None = None,
         attempts: int | None = None,
         backoff: float | None = None,
@@ -260,11 +301,14 @@ class Agent:
     ) -> SubmittedJob:
         """Submits a job, and returns when it is stored. With a `key`, an interrupted submission is repeated.
 
+        The jobs of a topic that have the same `serial` key run one at a time. Await each submission to fix their order.
+
         `after` or `at` delays the job. With a `name` and `every` or `cron` it is a schedule, and replaces the one of
         that name. `zone` is the time zone of `cron` and of a text in `at`, by default UTC.
         """
         options = {
             "Tidings-Key": key,
+            "Tidings-Serial": serial,
             "Tidings-Copies": None if copies is None else str(copies),
             "Tidings-Attempts": None if attempts is None else str(attempts),
             "Tidings-Backoff": None if backoff is None else duration(backoff),
@@ -283,6 +327,8 @@ class Agent:
                 "Tidings-Cron": cron,
                 "Tidings-Zone": zone,
             }
+        if serial is not None:
+            verb = "serial"
         # All runs of a schedule would join one endless trace.
         block = encode_headers(headers if name else with_trace(headers), options)
         subject = f"$TIDINGS.job.{verb}.{checked_name(topic)}"

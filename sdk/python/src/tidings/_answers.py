@@ -38,6 +38,27 @@ class AgentPage(TypedDict):
 
 
 @final
+class Claimant(TypedDict):
+    agent: NotRequired[str]
+    fence: NotRequired[int]
+    node: str
+
+
+@final
+class ClaimInfo(TypedDict):
+    holder: NotRequired[Claimant]
+    standby_count: int
+    standbys: list[Claimant]
+    topic: str
+
+
+@final
+class ClaimPage(TypedDict):
+    claims: list[ClaimInfo]
+    next: NotRequired[str]
+
+
+@final
 class ChangedSchedule(TypedDict):
     id: str
     name: str
@@ -106,9 +127,11 @@ class Job(TypedDict):
     runs: NotRequired[JobRuns]
     schedule: NotRequired[JobSchedule]
     sender: Sender
+    serial: NotRequired[str]
     state: JobState
     submitted_ms: int
     topic: str
+    waits_for: NotRequired[str]
     worker: NotRequired[str]
     worker_node: NotRequired[str]
 

@@ -80,7 +80,7 @@ class Observer:
     def _on_closed(self, error: TidingsError | None) -> None:
         """The agent has closed, or has given up reconnecting with this error."""
 
-    def _work(self) -> list[asyncio.Task[bytes]]:
+    def _work(self) -> list[asyncio.Task[Any]]:
         """Returns the tasks that the loss of the connection would interrupt."""
         return []
 
@@ -185,6 +185,13 @@ class Connection:
             except TimeoutError:
                 raise DisconnectedError("the agent has lost its node, and has not reached one again yet") from None
 
+    async def ready_for_feature(self, feature: str, deadline: float) -> None:
+        """Like `ready`, for a feature that came together with claims. A node of release 0.4 lacks those."""
+        await self.ready(deadline)
+        info = self.link.session.info
+        if not info.get("tidings_claims"):
+            raise TidingsError(f"the node {info['server_name']} is too old for {feature}: upgrade it", "unsupported")
+
     async def ready_or_lost(self, generation: int, deadline: float) -> None:
         """Like `ready`, for an operation that belongs to one connection. A move to another node does not delay it."""
         while generation == self.generation and self.link.session.unsent_bytes >= UNSENT_BYTES_MAX:
@@ -195,7 +202,10 @@ class Connection:
         session = self.link.session
         size = len(payload) + len(headers)
         if size > session.max_payload:  # The node would close the connection.
-            raise TooLargeError(f"the message has {size} bytes, but the node accepts {session.max_payload}")
+            raise TooLargeError(
+                f"the message has {size} bytes, but the node accepts {session.max_payload}: "
+                "write large data to a stream in smaller parts, or raise limits.payload_bytes_max"
+            )
         session.publish(subject, reply, payload, headers)
 
     def send_unconfirmed(self, subject: str, payload: bytes, headers: bytes) -> None:
@@ -494,7 +504,7 @@ class Connection:
             self._restoring.append(self.spawn(self._move()))
 
     async def _move(self) -> None:
-        """Leaves a draining node once no job runs. In the end, the node closes the connection itself."""
+        """Leaves a draining node once that interrupts no work. In the end, the node closes the connection itself."""
         while work := [task for observer in self.observers for task in observer._work()]:
             await asyncio.wait(work)
         self._set_up(False)

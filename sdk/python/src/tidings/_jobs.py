@@ -102,6 +102,9 @@ class JobInfo:
     run_of: str | None = None
     """The id of the schedule that has created this job."""
     runs: ScheduleRuns | None = None
+    serial: str | None = None
+    waits_for: str | None = None
+    """If the job waits for its turn, the id of the job with the same serial key that is running or goes next."""
 
     @classmethod
     def _of(cls, fields: _answers.Job) -> Self:
@@ -128,6 +131,8 @@ class JobInfo:
             schedule=Schedule._of(fields["schedule"]) if "schedule" in fields else None,
             run_of=fields.get("run_of"),
             runs=ScheduleRuns._of(fields["runs"]) if "runs" in fields else None,
+            serial=fields.get("serial"),
+            waits_for=fields.get("waits_for"),
         )
 
 
@@ -260,6 +265,8 @@ async def submit(
     connection = streams.connection
 
     async def attempt(deadline: float) -> Any:
+        if subject.startswith("$TIDINGS.job.serial."):
+            await connection.ready_for_feature("serial jobs", deadline)
         return await connection.call(subject, data, headers, deadline)
 
     if is_repeatable:

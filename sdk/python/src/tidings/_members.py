@@ -1,4 +1,4 @@
-"""Lists of members and agents."""
+"""Lists of members, agents and claims."""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -6,12 +6,13 @@ from dataclasses import dataclass, field
 from typing import Any, Self, TypeVar
 
 from . import _answers
+from ._claimants import ClaimInfo, claims_in
 from ._connection import Connection
 from ._wire import checked_name, encode, has_wildcard
 from .errors import TooLargeError
 
 T = TypeVar("T")
-Page = _answers.AgentPage | _answers.JobPage | _answers.MemberPage
+Page = _answers.AgentPage | _answers.ClaimPage | _answers.JobPage | _answers.MemberPage
 
 PAGE_ITEMS = 1000
 PAGES_AT_ONCE = 4
@@ -118,6 +119,10 @@ class Directory:
 
         return await self.collect("$TIDINGS.agents", agents_in, {}, timeout)
 
+    async def claims(self, pattern: str | None, timeout: float | None) -> list[ClaimInfo]:
+        await self._connection.ready_for_feature("claims", self._connection.deadline(timeout))
+        return list(await self.collect("$TIDINGS.claims", claims_in, {"topic": pattern}, timeout))
+
     async def collect(
         self,
         subject: str,
@@ -146,7 +151,7 @@ class Directory:
             page: Page = answer
             if "unanswered" in page:
                 items.unanswered = tuple(sorted({*items.unanswered, *page["unanswered"]}))
-            if page["next"] is None:
+            if page.get("next") is None:
                 break
             request["after"] = page["next"]
         return items

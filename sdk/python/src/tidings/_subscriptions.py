@@ -15,6 +15,8 @@ from .errors import DeniedError, DisconnectedError, InvalidError, LimitReachedEr
 
 BARRIER_SECONDS = 10
 """How long to wait for a live node that does not confirm a subscription."""
+BACKLOG_MAX = 500_000
+BACKLOG_BYTES_MAX = 64 << 20
 OVERFLOW_REPORT_SECONDS = 0.5
 """The messages that a slow reader loses within this time are reported as one gap."""
 
@@ -132,6 +134,7 @@ class Subscriptions(Observer):
         self.on_missed: set[Callable[[], None]] = set()
         """Functions to call when the node has dropped messages for this agent."""
         self._by_topic: dict[str, list[Subscription]] = {}
+        self._of_claims: set[Subscription] = set()
         self._barrier_lock = asyncio.Lock()
         self._barriers_begun = 0
         self._last_finished_barrier = 0
@@ -163,7 +166,14 @@ class Subscriptions(Observer):
             raise
         return subscription
 
+    def for_claim(self, topic: str, on_gap: GapHandler | None) -> Subscription:
+        """Returns a subscription that only buffers messages and reports gaps. The claim feeds it and ends it."""
+        subscription = Subscription(self, topic, None, on_gap, BACKLOG_MAX, BACKLOG_BYTES_MAX)
+        self._of_claims.add(subscription)
+        return subscription
+
     def remove(self, subscription: Subscription) -> None:
+        self._of_claims.discard(subscription)
         siblings = self._by_topic.get(subscription.topic, [])
         if subscription in siblings:
             siblings.remove(subscription)
@@ -233,10 +243,10 @@ class Subscriptions(Observer):
         if gap["event"] == "missed":
             for callback in [*self.on_missed]:
                 callback()
-            for subscription in self._all():
+            for subscription in [*self._all(), *self._of_claims]:
                 subscription._report("overflow", gap["messages"])
         elif gap.get("to") == self.connection.link.session.info["server_name"]:
-            for subscription in self._all():
+            for subscription in [*self._all(), *self._of_claims]:
                 subscription._report("between-nodes", gap["frames"])
 
     def _on_lost(self) -> None:

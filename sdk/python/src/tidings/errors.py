@@ -5,6 +5,8 @@ from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any
 
+from ._claimants import Claimant
+
 
 class TidingsError(Exception):
     """The base of all errors. `code` names the kind of problem in one word."""
@@ -118,6 +120,19 @@ class MissingChunksError(TidingsError):
     code = "missing"
 
 
+class ClaimTakenError(TidingsError):
+    """A claim has a holder, and the agent does not wait for it. `holder` is None if its node is unreachable."""
+
+    code = "taken"
+    holder: Claimant | None = None
+
+
+class ClaimLostError(TidingsError):
+    """The agent no longer holds a claim, and `code` says why. With `superseded`, `holder` is the one that stays."""
+
+    holder: Claimant | None = None
+
+
 class Reject(Exception):
     """Raise this in a worker to fail the job without further attempts."""
 
@@ -135,8 +150,8 @@ class RetryAfter(Exception):
 
 
 _CLASSES: dict[str, type[TidingsError]] = {
-    **{error.code: error for error in TidingsError.__subclasses__()},
-    **dict.fromkeys(["busy", "unreachable", "ended"], UnavailableError),
+    **{error.code: error for error in TidingsError.__subclasses__() if "code" in vars(error)},
+    **dict.fromkeys(["busy", "unreachable", "ended", "too_few_nodes"], UnavailableError),
     "no_reader": StreamFailedError,
 }
 

@@ -6,10 +6,11 @@ plain data, such as `tidings.Receipt`, are the same for both.
 
 from ._agent import Agent, connect
 from ._jobs import Job, JobHandle, JobReader, SubmittedJob, Worker
-from ._messages import Message, StreamReader, StreamWriter, Subscription, Watch
+from ._messages import Claim, Message, StreamReader, StreamWriter, Subscription, Watch
 
 __all__ = [
     "Agent",
+    "Claim",
     "Job",
     "JobHandle",
     "JobReader",

@@ -12,7 +12,7 @@ from .. import _sigterm
 from .._agent import GRACE_SECONDS
 from ._jobs import Job, JobHandle, SubmittedJob, Worker, in_thread
 from ._loop import Loop
-from ._messages import Message, StreamReader, StreamWriter, Subscription, Watch
+from ._messages import Claim, Message, StreamReader, StreamWriter, Subscription, Watch
 from ._wrapper import Closing, blocking, checked_handler, returning, with_threaded_handler
 
 P = ParamSpec("P")
@@ -24,7 +24,7 @@ _open_agents: set["Agent"] = set()
 class Agent(Closing):
     """One connection to the cluster, made by `connect`. Any thread may use it.
 
-    In the child of a fork, the first call connects again. Subscriptions and workers stay with the parent.
+    In the child of a fork, the first call connects again. Subscriptions, claims and workers stay with the parent.
     """
 
     name: str | None
@@ -34,7 +34,10 @@ class Agent(Closing):
     members = blocking(tidings.Agent.members)
     agents = blocking(tidings.Agent.agents)
     watch = returning(Watch, tidings.Agent.watch)
+    claim = returning(Claim, tidings.Agent.claim)
+    claims = blocking(tidings.Agent.claims)
     publish = blocking(tidings.Agent.publish)
+    get = returning(lambda kept: None if kept is None else Message(kept), tidings.Agent.get)
     clear_kept = blocking(tidings.Agent.clear_kept)
     publish_assured = blocking(tidings.Agent.publish_assured)
     ask = returning(Message, tidings.Agent.ask)

@@ -1,4 +1,4 @@
-"""Messages, subscriptions, watches and streams."""
+"""Messages, subscriptions, claims, watches and streams."""
 
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
@@ -37,6 +37,20 @@ class Subscription(Reader[Message], Closing):
 
     set_metadata = blocking(tidings.Subscription.set_metadata)
     leave = blocking(tidings.Subscription.leave)
+
+    def _wrap(self, item: tidings.Message) -> Message:
+        return Message(item)
+
+
+class Claim(Reader[Message], Closing):
+    """A claim that the agent has got, and an iterator of the topic's messages, which ends if the claim is lost."""
+
+    topic: str
+    fence: int
+    held: bool
+
+    lost = blocking(tidings.Claim.lost)
+    release = blocking(tidings.Claim.release)
 
     def _wrap(self, item: tidings.Message) -> Message:
         return Message(item)

@@ -1,0 +1,280 @@
+"""Claims: subscriptions that are alone on their topics.
+
+A `Claim` belongs to one connection and is never restored, so a reconnect cannot make a former holder the holder again.
+A standby that loses its place begins a new `Claim`, and the program sees only the one that is granted.
+"""
+
+import asyncio
+import contextlib
+import functools
+import itertools
+import json
+import math
+import time
+from typing import Any, NamedTuple, Self
+
+from . import errors
+from ._claimants import Claimant
+from ._connection import Observer
+from ._gaps import GapHandler
+from ._leases import Leases
+from ._messages import Message
+from ._subscriptions import Subscription, Subscriptions
+from ._wire import checked_name, duration, logger
+from .errors import ClaimLostError, ClaimTakenError, DisconnectedError, InvalidError, TidingsError
+
+NOTICES = "$TIDINGS.claim"
+MOVE_POLL_SECONDS = 0.02
+
+_sids = map("c{}".format, itertools.count(1))
+
+
+class _End(NamedTuple):
+    code: str
+    text: str
+    holder: Claimant | None = None
+
+
+_RELEASED = _End("released", "the program has released the claim")
+_EXPIRED = _End("expired", "the node has not answered within the TTL, or the event loop was blocked for that long")
+_DISCONNECTED = _End("disconnected", "the connection to the node has ended")
+
+
+class Claim:
+    """A claim that the agent has got, and an async iterator of the topic's messages, which ends if the claim is lost.
+
+    After a loss, stop the work and then release the claim, because a successor waits for that for up to the TTL.
+    """
+
+    def __init__(self, registry: "Claims", topic: str, subject: str, ttl: float) -> None:
+        self.topic = topic
+        self.fence: int = 0
+        """The fencing number, which is greater than those of the earlier holders that the nodes know of."""
+        self._registry = registry
+        self._connection = registry.connection
+        self._session = self._connection.link.session
+        self._sid = next(_sids)
+        self._first_notice: asyncio.Future[None] = self._connection.loop.create_future()
+        self._is_handed_over = False
+        """Whether the program has got this claim."""
+        self._end: _End | None = None
+        self._ended_at = math.inf
+        self._is_end_seen = False
+        self._lease = registry.leases.add(self, ttl)
+        registry.subscribed.add(self)
+        self._session.subscribe(self._sid, subject, "", self._receive)
+
+    @property
+    def held(self) -> bool:
+        """Whether the agent holds the claim now, which is right even just after a freeze or a blocked event loop."""
+        if self._lease.remaining > 0 and not self._end and not self._connection.link.is_inherited:
+            return True
+        self._is_end_seen = True
+        return False
+
+    async def lost(self, timeout: float | None = None) -> ClaimLostError:
+        """Waits until the claim has ended, and returns the reason. After a release, its code is `released`."""
+        self._connection.check_caller()
+        self._lease.expire_if_due()
+        try:
+            async with asyncio.timeout(timeout):
+                while not self._end:
+                    await self._ended.wait()
+        except TimeoutError:
+            raise errors.TimeoutError(f"the claim on {self.topic} has not ended within {timeout} s") from None
+        self._is_end_seen = True
+        return self._loss(self._end)
+
+    async def release(self, *, timeout: float | None = None) -> None:
+        """Frees the topic, and raises `ClaimLostError` if the claim was lost without the program having seen that."""
+        deadline = self._connection.deadline(timeout)
+        self._lease.expire_if_due()
+        unseen = None if self._is_end_seen or self._end is _RELEASED else self._end
+        self._is_end_seen = True
+        self._leave()
+        # A claim on a silent node ends by itself, so a longer wait would gain nothing.
+        expiry = self._connection.loop.time() + self._lease.ttl
+        try:
+            await self._connection.wait(self._session.round_trip(), min(deadline, expiry), "the node")
+        except DisconnectedError:
+            pass
+        except errors.TimeoutError:
+            if deadline < expiry and not unseen:
+                raise
+        if unseen:
+            raise self._loss(unseen)
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Message:
+        if self.held and self._lease.remaining < self._lease.ttl / 2:
+            await asyncio.sleep(0.001)  # Reading a backlog never suspends, which would hold up the renewal.
+        message = await anext(self._messages, None) if self.held else None
+        if not self.held or message is None:
+            raise StopAsyncIteration
+        return message
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is None:
+            return await self.release()
+        if not issubclass(kind, Exception):  # Ctrl-C and cancellations must not wait for the node.
+            return self._leave()
+        with contextlib.suppress(TidingsError):  # The log has the loss, which must not hide the exception.
+            await self.release()
+
+    def __repr__(self) -> str:
+        return f"Claim({self.topic!r}, fence={self.fence})"
+
+    # These two take most of a claim's memory, and a claim that serves as a lock needs neither.
+    @functools.cached_property
+    def _messages(self) -> Subscription:
+        return self._registry.subscriptions.for_claim(self.topic, self._registry.on_gap)
+
+    @functools.cached_property
+    def _ended(self) -> asyncio.Event:
+        return asyncio.Event()
+
+    async def _wait_for_turn(self, wait_for_all: bool) -> _End | None:
+        """Returns None if the claim is held. Otherwise it has left the line."""
+        try:
+            await self._first_notice
+            if wait_for_all and not self._end:
+                with contextlib.suppress(TidingsError):
+                    await self._registry.subscriptions.barrier(self._connection.deadline())
+            # After a pause of this process, the notice may be outdated.
+            needed = self._lease.ttl / 2
+            while not self._end and self._lease.remaining <= needed:
+                needed = 0
+                with contextlib.suppress(DisconnectedError):
+                    await self._registry.leases.renew()
+            self._is_handed_over = not self._end
+            return self._end
+        finally:
+            if not self._is_handed_over:
+                self._leave()
+
+    def _receive(self, topic: str, reply: str, data: bytes, headers: bytes) -> None:
+        if topic == NOTICES:
+            self._on_notice(json.loads(data.decode()))
+        elif not self._end:
+            self._messages._receive(topic, reply, data, headers)
+
+    def _on_notice(self, notice: dict[str, Any]) -> None:
+        if notice["event"] == "extended":
+            self._registry.leases.extend(notice["ms"] / 1000)
+        elif notice["event"] in ("lost", "refused"):
+            holder = Claimant._of(notice["holder"]) if "holder" in notice else None
+            self._finish(_End(notice["code"], notice["error"], holder))
+        elif notice["event"] == "held" and not self._first_notice.done():
+            self._lease.is_granted = True
+            self.fence = notice["fence"]
+            self._first_notice.set_result(None)
+
+    def _expire(self) -> None:
+        if self._is_handed_over:  # A standby keeps its place unless the node says otherwise.
+            self._finish(_EXPIRED)
+
+    def _finish(self, end: _End) -> None:
+        """Tells the program of the end. The subscription stays, because it keeps the successor waiting."""
+        if self._end:
+            return
+        self._end = end
+        self._ended_at = time.monotonic()
+        self._registry.leases.remove(self, self._lease)
+        if self._is_handed_over and end is not _RELEASED:
+            logger.warning("%s", self._loss(end))
+        if not self._first_notice.done():
+            self._first_notice.set_result(None)
+        if messages := vars(self).pop("_messages", None):
+            messages._end(None)
+        if "_ended" in vars(self):
+            self._ended.set()
+
+    def _leave(self, end: _End = _RELEASED) -> None:
+        self._finish(end)
+        if self in self._registry.subscribed:
+            self._registry.subscribed.remove(self)
+            self._session.unsubscribe(self._sid)
+            # Under backpressure the node reads that late, and may send the extensions of all claims here until then.
+            self._session.round_trip().add_done_callback(self._forget)
+
+    def _forget(self, pong: asyncio.Future[None]) -> None:
+        if not pong.exception():
+            self._session.forget(self._sid)
+
+    def _loss(self, end: _End) -> ClaimLostError:
+        error = ClaimLostError(f"the claim on {self.topic} is lost: {end.text}", end.code)
+        error.holder = end.holder
+        return error
+
+
+class Claims(Observer):
+    """All claims of an agent."""
+
+    def __init__(self, subscriptions: Subscriptions, on_gap: GapHandler | None) -> None:
+        self.subscriptions = subscriptions
+        self.connection = subscriptions.connection
+        self.on_gap = on_gap
+        self.leases = Leases(self.connection)
+        self.subscribed: set[Claim] = set()
+        """The claims that the node knows, including the lost ones that the program has not released yet."""
+        self.connection.observers[self] = None
+
+    async def take(
+        self, topic: str, ttl: float, min_nodes: int, wait: bool, wait_for_all: bool, timeout: float | None
+    ) -> Claim:
+        subject = _subject(topic, ttl, min_nodes, wait)
+        deadline = self.connection.deadline(timeout)
+        try:
+            async with asyncio.timeout_at(None if wait and timeout is None else deadline):
+                return await self._stand_by(topic, subject, ttl, wait_for_all)
+        except TimeoutError:
+            kind = errors.TimeoutError if self.connection.link.is_up else DisconnectedError
+            raise kind(f"the agent has not got the claim on {topic} in time") from None
+
+    async def _stand_by(self, topic: str, subject: str, ttl: float, wait_for_all: bool) -> Claim:
+        while True:
+            await self.connection.ready_for_feature("claims", math.inf)
+            claim = Claim(self, topic, subject, ttl)
+            end = await claim._wait_for_turn(wait_for_all)
+            if end is None:
+                return claim
+            if end.code in ("draining", "ended"):
+                await asyncio.shield(claim._session.closed)
+            elif not claim.fence and end.code not in ("expired", "disconnected", "released"):
+                raise _refusal(topic, end)
+
+    def _work(self) -> list[asyncio.Task[Any]]:
+        """Closing the connection would start the successors of holders that have not stopped their work yet."""
+        now = time.monotonic()
+        is_busy = any(claim.fence and now < claim._ended_at + claim._lease.ttl for claim in self.subscribed)
+        return [self.connection.spawn(asyncio.sleep(MOVE_POLL_SECONDS))] if is_busy else []
+
+    def _on_lost(self) -> None:
+        for claim in [*self.subscribed]:
+            claim._leave(_DISCONNECTED)
+
+    def _on_closed(self, error: TidingsError | None) -> None:
+        for claim in [*self.subscribed]:
+            claim._lease.expire_if_due()
+            claim._leave(_DISCONNECTED if error else _RELEASED)
+
+
+def _subject(topic: str, ttl: float, min_nodes: int, wait: bool) -> str:
+    if not isinstance(ttl, int | float) or not 1 <= ttl <= 3600:
+        raise InvalidError(f"the TTL of a claim is 1 to 3,600 seconds, not {ttl!r}")
+    if not isinstance(min_nodes, int):
+        raise InvalidError(f"min_nodes must be a whole number, not {min_nodes!r}")
+    options = f"ttl={duration(ttl)},min_nodes={min_nodes},wait={'true' if wait else 'false'}"
+    return f"{NOTICES}.{options}.{checked_name(topic)}"
+
+
+def _refusal(topic: str, end: _End) -> TidingsError:
+    error = errors.from_refusal({"code": end.code, "error": f"cannot claim {topic}: {end.text}"})
+    if isinstance(error, ClaimTakenError):
+        error.holder = end.holder
+    return error

@@ -1,0 +1,169 @@
+import asyncio
+import signal
+import time
+
+import pytest
+from nodes import PATIENCE, cluster, identity, until
+
+import tidings
+
+LONG = 3600
+"""A TTL that never passes during a test."""
+
+
+async def standbys(agent, topic, count):
+    """Waits until the topic has a holder and this many standbys, and returns its description."""
+    async with asyncio.timeout(PATIENCE):
+        while not (found := [it for it in await agent.claims(topic) if it.holder and it.standby_count == count]):
+            await asyncio.sleep(0.01)
+    return found[0]
+
+
+async def test_standby_follows_the_holder_and_gets_the_messages(servers):
+    async with tidings.connect(servers[0], name="ann") as ann, tidings.connect(servers[1], name="bob") as bob:
+        async with ann.claim("desk", ttl=LONG) as first:
+            following = asyncio.create_task(bob.claim("desk", ttl=LONG))
+            holder = tidings.Claimant("n1", "ann", first.fence)
+            standby = tidings.Claimant("n2", "bob", None)
+            assert await standbys(bob, "desk", 1) == tidings.ClaimInfo("desk", holder, [standby], 1)
+            with pytest.raises(tidings.ClaimTakenError, match="ann") as taken:
+                await bob.claim("desk", wait=False)
+            assert taken.value.holder == holder
+        assert not first.held
+        assert (await first.lost()).code == "released"
+        async with await following as second:
+            assert second.held and second.fence > first.fence
+            asking = asyncio.create_task(ann.ask("desk"))
+            await (await anext(second)).reply("here")
+            assert (await asking).text() == "here"
+
+
+async def test_released_claim_is_free_and_its_new_holder_is_known_on_any_node(servers):
+    async with tidings.connect(servers[0]) as ann, tidings.connect(servers[1]) as bob:
+        for agent in 20 * [ann, bob, bob]:
+            async with agent.claim("free", ttl=LONG, wait=False):
+                assert (await (bob if agent is ann else ann).publish("free")).nodes == 1
+
+
+async def test_messages_of_a_block_go_out_before_its_release(servers):
+    async def count():
+        async with tidings.connect(servers[0]) as agent:
+            for _ in range(20):
+                async with agent.claim("counting", ttl=LONG, wait_for_all=False):
+                    kept = await agent.get("count")
+                    number = kept.json() + 1 if kept else 1
+                    await agent.publish("count", number, keep=True, confirm=False)
+            return number
+
+    assert max(await asyncio.gather(count(), count(), count())) == 60
+
+
+async def test_standby_that_gives_up_leaves_the_line(servers):
+    async with tidings.connect(servers[0]) as agent, agent.claim("busy", ttl=LONG):
+        waiting = asyncio.create_task(agent.claim("busy"))
+        await standbys(agent, "busy", 1)
+        waiting.cancel()
+        with pytest.raises(tidings.TimeoutError):
+            await agent.claim("busy", timeout=0.01)
+        await standbys(agent, "busy", 0)
+
+
+async def test_claim_outlasts_its_ttl_while_the_holder_works_through_a_backlog(servers):
+    async def outlasts():
+        async with agent.claim("backlog", ttl=1) as claim:
+            await asyncio.gather(*(agent.publish("backlog") for _ in range(24)))
+            for _ in range(24):
+                await anext(claim, None)
+                time.sleep(0.05)
+            is_held = claim.held
+        return is_held
+
+    async with tidings.connect(servers[0]) as agent, agent.claim("other", ttl=LONG), asyncio.timeout(PATIENCE):
+        while not await outlasts():  # A loaded machine may pause this process for a whole TTL.
+            pass
+
+
+async def test_blocked_loop_loses_its_claims_and_cannot_overlook_that(servers, caplog):
+    async with tidings.connect(servers[0]) as agent:
+        lasting = await agent.claim("lasting", ttl=LONG)
+        standby = asyncio.create_task(agent.claim("lasting", ttl=1))
+        asked, read, overlooked = [await agent.claim(topic, ttl=1) for topic in ("asked", "read", "overlooked")]
+        await agent.publish("read")
+        await agent.flush()
+        with pytest.raises(tidings.ClaimLostError, match="overlooked") as lost:
+            async with asked, read, overlooked:
+                time.sleep(1.2)
+                assert not asked.held
+                assert [message async for message in read] == []
+        assert lost.value.code == "expired"
+        assert "the claim on overlooked is lost" in caplog.text
+        await lasting.release()
+        assert (await standby).fence > lasting.fence
+
+
+async def test_holder_notices_a_frozen_or_dead_node_and_only_the_standby_goes_on(tmp_path):
+    with cluster(tmp_path) as (node,):
+        async with tidings.connect(node.client, ping_interval=LONG) as agent:
+            lasting = await agent.claim("lasting", ttl=LONG)
+            standby = asyncio.create_task(agent.claim("lasting", ttl=LONG))
+            brief = await agent.claim("brief", ttl=1)
+            node.process.send_signal(signal.SIGSTOP)
+            assert [message async for message in brief] == []
+            assert (await brief.lost()).code == "expired"
+            node.kill()
+            assert (await lasting.lost()).code == "disconnected"
+            node.start()
+            successor = await standby
+            await agent.claim("brief", wait=False)
+            await lasting.release()
+            assert successor.held and not lasting.held and not brief.held
+
+
+async def test_drain_starts_the_successor_only_when_the_holder_has_stopped(tmp_path):
+    with cluster(tmp_path, 2, '[gateway]\nlame_duck_grace = "5min"\n') as (n1, n2):
+        addresses = [n1.client, n2.client]
+        async with tidings.connect(addresses) as holder, tidings.connect(addresses) as standby:
+            async with holder.claim("desk", ttl=LONG) as claim:
+                following = asyncio.create_task(standby.claim("desk", ttl=LONG))
+                await standbys(holder, "desk", 1)
+                n1.process.send_signal(signal.SIGUSR2)
+                assert (await claim.lost()).code == "draining"
+                await until(lambda: standby.node == "n2")
+                for _ in range(20):
+                    await standby.flush()
+                assert holder.node == "n1" and not following.done()
+            assert (await following).fence > claim.fence
+            await holder.claim("next", wait=False)
+            assert holder.node == "n2"
+
+
+async def test_refused_claim_raises_its_cause(tmp_path):
+    with cluster(tmp_path, settings=identity("ann", 'subscribe = ["desk"]')) as (node,):
+        async with tidings.connect(node.client, token="ann") as agent:
+            for kind, call in [
+                (tidings.DeniedError, agent.claim("secret")),
+                (tidings.InvalidError, agent.claim("desk.*")),
+                (tidings.InvalidError, agent.claim("desk", ttl=0)),
+                (tidings.UnavailableError, agent.claim("desk", min_nodes=2, wait=False)),
+            ]:
+                with pytest.raises(kind):
+                    await call
+            claim = await agent.claim("desk", ttl=LONG)
+            node.reload(identity("ann", "subscribe = []"))
+            assert (await claim.lost()).code == "denied"
+
+
+async def test_closing_releases_claims_and_ends_the_wait_of_standbys(servers):
+    agent = await tidings.connect(servers[0])
+    async with agent.claim("closing", ttl=LONG):
+        waiting = asyncio.create_task(agent.claim("closing"))
+        await agent.close()
+    with pytest.raises(tidings.DisconnectedError):
+        await waiting
+
+
+async def test_node_of_the_previous_release_must_be_upgraded(mixed_servers):
+    async with tidings.connect(mixed_servers[1]) as agent:
+        for call in [agent.claim("a"), agent.claims(), agent.get("a"), agent.submit("a", serial="b", key="c")]:
+            with pytest.raises(tidings.TidingsError, match="upgrade"):
+                await call
