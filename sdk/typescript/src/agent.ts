@@ -10,10 +10,12 @@ import {
   publishAssured,
 } from "./assured.js";
 import { Barrier } from "./barrier.js";
+import { type Claim, type ClaimOptions, Claims } from "./claims.js";
 import { Connection } from "./connection.js";
 import type { ConnectOptions } from "./dial.js";
 import {
   type AgentInfo,
+  type ClaimInfo,
   type Listing,
   Directory,
   type Member,
@@ -34,6 +36,7 @@ import {
   type SubmitOptions,
   type SubmittedJob,
 } from "./jobs.js";
+import { getKept } from "./kept.js";
 import { Message } from "./message.js";
 import { parseReceipt, type Receipt } from "./receipts.js";
 import { runUntilSignal, type RunOptions } from "./shutdown.js";
@@ -72,6 +75,7 @@ export class Agent implements AsyncDisposable {
   readonly name: string | undefined;
   readonly #connection: Connection;
   readonly #barrier: Barrier;
+  readonly #claims: Claims;
   readonly #directory: Directory;
   readonly #streamReaders: StreamReaders;
   readonly #runningJobs: RunningJobs;
@@ -81,6 +85,7 @@ export class Agent implements AsyncDisposable {
     this.name = name;
     this.#connection = connection;
     this.#barrier = new Barrier(connection.requests);
+    this.#claims = new Claims(connection, this.#barrier);
     this.#directory = new Directory(connection.requests);
     this.#streamReaders = new StreamReaders(connection);
     this.#runningJobs = new RunningJobs(connection);
@@ -121,6 +126,16 @@ export class Agent implements AsyncDisposable {
     return Watch.start(this.#connection, topic, options);
   }
 
+  /** Waits until the agent is the only holder of a topic. Release the claim, for example with `await using`. */
+  claim(topic: string, options: ClaimOptions = {}): Promise<Claim> {
+    return this.#claims.take(topic, options);
+  }
+
+  /** Lists the claimed topics with their holders and standbys. */
+  claims(pattern?: string, options: CallOptions = {}): Promise<ClaimInfo[]> {
+    return this.#directory.claims(pattern, options);
+  }
+
   /** Publishes without waiting for the node. The next `flush` or `close` raises a refusal. */
   publish(topic: string, payload: unknown, options: PublishOptions & { confirm: false }): void;
   /** Returns when the node has accepted the message. A role that may not subscribe to `_INBOX.>` gets no receipt. */
@@ -136,6 +151,11 @@ export class Agent implements AsyncDisposable {
   ): Promise<Receipt | undefined> | void {
     if (options.confirm === false) return this.#connection.post(checked(topic), encode(payload), headersFor(options));
     return this.#publishConfirmed(topic, payload, options);
+  }
+
+  /** Returns the kept message of a topic, or `undefined` if it has none. */
+  get(topic: string, options: CallOptions = {}): Promise<Message | undefined> {
+    return getKept(this.#connection, topic, options);
   }
 
   /** Removes the kept message of a topic. */

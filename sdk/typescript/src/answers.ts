@@ -30,6 +30,24 @@ export interface AgentPage {
   unanswered: Array<string>;
 }
 
+export interface Claimant {
+  agent?: string;
+  fence?: number;
+  node: string;
+}
+
+export interface ClaimInfo {
+  holder?: Claimant;
+  standby_count: number;
+  standbys: Array<Claimant>;
+  topic: string;
+}
+
+export interface ClaimPage {
+  claims: Array<ClaimInfo>;
+  next?: string;
+}
+
 export interface ChangedSchedule {
   id: string;
   name: string;
@@ -91,9 +109,11 @@ export interface Job {
   runs?: JobRuns;
   schedule?: JobSchedule;
   sender: Sender;
+  serial?: string;
   state: JobState;
   submitted_ms: number;
   topic: string;
+  waits_for?: string;
   worker?: string;
   worker_node?: string;
 }

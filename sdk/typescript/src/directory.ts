@@ -1,9 +1,9 @@
-/** Lists of members and agents. */
+/** Lists of members, agents and claims. */
 
 import type * as answers from "./answers.js";
-import { TooLargeError } from "./errors.js";
+import { type Claimant, TooLargeError } from "./errors.js";
 import { verified } from "./message.js";
-import type { Requests } from "./requests.js";
+import type { RequestOptions, Requests } from "./requests.js";
 import { type CallOptions, Turns } from "./waiting.js";
 import { checked, hasWildcard } from "./wire.js";
 
@@ -39,11 +39,20 @@ export interface AgentInfo {
   topics: Member[];
 }
 
+/** A claimed topic. */
+export interface ClaimInfo {
+  topic: string;
+  holder: Claimant | undefined;
+  /** The first 16 standbys, in the order in which they follow. */
+  standbys: Claimant[];
+  standbyCount: number;
+}
+
 /** A list to which every node contributes. `unanswered` names the live nodes whose part is missing. */
 export type Listing<T> = T[] & { unanswered: string[] };
 
 interface Page {
-  next: unknown;
+  next?: unknown;
   unanswered?: string[];
 }
 
@@ -87,11 +96,18 @@ export class Directory {
     );
   }
 
+  async claims(topic: string | undefined, options: CallOptions): Promise<ClaimInfo[]> {
+    const pages = await this.pages<answers.ClaimPage>("$TIDINGS.claims", { topic }, { ...options, feature: "claims" });
+    return pages
+      .flatMap((page) => page.claims)
+      .map(({ topic, holder, standbys, standby_count }) => ({ topic, holder, standbys, standbyCount: standby_count }));
+  }
+
   /** Fetches the pages of a list, until there are no more or `isEnough` says so. The timeout applies to each page. */
   async pages<T extends Page>(
     subject: string,
     query: object,
-    options: CallOptions,
+    options: RequestOptions,
     isEnough?: (page: T) => boolean,
   ): Promise<T[]> {
     const pages: T[] = [];

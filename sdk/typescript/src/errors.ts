@@ -79,6 +79,29 @@ export class RateExceededError extends TidingsError {
   }
 }
 
+/** An agent that holds a claim, or waits for it. */
+export interface Claimant {
+  node: string;
+  agent?: string;
+  /** The fencing number, if the agent holds the claim. */
+  fence?: number;
+}
+
+class ClaimError extends TidingsError {
+  /** The agent that has the claim instead, if that is known. */
+  readonly holder: Claimant | undefined;
+
+  constructor(code: string, message: string, holder?: Claimant) {
+    super(code, message);
+    this.holder = holder;
+  }
+}
+
+/** A claim has a holder, and the agent does not wait for it. */
+export class ClaimTakenError extends ClaimError {}
+/** The agent no longer holds a claim, and `code` says why. */
+export class ClaimLostError extends ClaimError {}
+
 /** A refusal, as the node sends it. */
 export interface Refusal {
   error: string;
@@ -89,6 +112,7 @@ export interface Refusal {
   sid?: string;
   refused_sid?: string;
   retry_after_ms?: number;
+  holder?: Claimant;
 }
 
 const ERRORS_BY_CODE = new Map<string, typeof TidingsError>([
@@ -101,16 +125,18 @@ const ERRORS_BY_CODE = new Map<string, typeof TidingsError>([
   ["unavailable", UnavailableError],
   ["unreachable", UnavailableError],
   ["ended", UnavailableError],
+  ["too_few_nodes", UnavailableError],
   ["unknown", UnknownTargetError],
   ["missing", MissingChunksError],
   ["state", JobStateError],
   ["too_few_members", TooFewMembersError],
 ]);
 
-export function errorOf({ error, code, retry_after_ms }: Refusal): TidingsError {
+export function errorOf({ error, code, retry_after_ms, holder }: Refusal): TidingsError {
   // The node gives no code if its answer does not fit into a message, or if it cannot build the answer now.
   code ??= error.includes("too long") ? "too_large" : "unavailable";
   if (code === "rate") return new RateExceededError(code, error, retry_after_ms ?? 0);
+  if (code === "taken") return new ClaimTakenError(code, error, holder);
   return new (ERRORS_BY_CODE.get(code) ?? TidingsError)(code, error);
 }
 

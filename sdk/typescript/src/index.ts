@@ -2,6 +2,8 @@
 
 export { connect } from "./agent.js";
 export {
+  ClaimLostError,
+  ClaimTakenError,
   DeniedError,
   DisconnectedError,
   InvalidError,
@@ -25,8 +27,10 @@ export { Reject, RetryAfter } from "./worker.js";
 
 export type { Agent, AskOptions, PublishOptions } from "./agent.js";
 export type { Answer, Answers, AskAllOptions, AssuredOptions, Outcome, Outcomes } from "./assured.js";
+export type { Claim, ClaimOptions } from "./claims.js";
 export type { ConnectOptions } from "./dial.js";
-export type { AgentInfo, Listing, Member, MembersOptions, Metadata, Recipient } from "./directory.js";
+export type { AgentInfo, ClaimInfo, Listing, Member, MembersOptions, Metadata, Recipient } from "./directory.js";
+export type { Claimant } from "./errors.js";
 export type { Gap, GapHandler } from "./gaps.js";
 export type { JobChunk, JobFollowOptions } from "./job-output.js";
 export type {

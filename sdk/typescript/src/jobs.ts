@@ -19,6 +19,8 @@ export interface SubmitOptions extends CallOptions {
   headers?: Headers | undefined;
   /** Makes it safe to submit the job again. With a key, the call itself does so after a reconnect. */
   key?: string | undefined;
+  /** The jobs of a topic with the same serial key run one at a time. Await each submission to fix their order. */
+  serial?: string | undefined;
   /** The number of nodes that store the job. The default is 2. */
   copies?: 1 | 2 | undefined;
   /** The number of failures after which the job stays failed. The default is 5. */
@@ -104,6 +106,9 @@ export interface JobInfo {
   runs?: ScheduleRuns | undefined;
   /** The id of the schedule that has created this job. */
   runOf?: string | undefined;
+  serial?: string | undefined;
+  /** If the job waits for its turn, the id of the job with the same serial key that is running or goes next. */
+  waitsFor?: string | undefined;
   worker: string | undefined;
   workerNode: string | undefined;
   progress: string | undefined;
@@ -225,6 +230,7 @@ export async function submit(
   // The runs of a schedule would extend one trace for ever.
   const headers = encodeHeaders(options.name === undefined ? traced(options.headers) : options.headers, {
     "Tidings-Key": options.key,
+    "Tidings-Serial": options.serial,
     "Tidings-Copies": options.copies,
     "Tidings-Attempts": options.attempts,
     "Tidings-Backoff": duration(options.backoff),
@@ -232,8 +238,10 @@ export async function submit(
     "Tidings-Deadline": duration(options.deadline),
     ...(isTimed && timing),
   });
-  const subject = `$TIDINGS.job.${isTimed ? "schedule" : "submit"}.${checked(topic)}`;
-  const request = { timeout: options.timeout, signal: options.signal, headers };
+  const isSerial = options.serial !== undefined;
+  const subject = `$TIDINGS.job.${isSerial ? "serial" : isTimed ? "schedule" : "submit"}.${checked(topic)}`;
+  const feature = isSerial ? "serial jobs" : undefined;
+  const request = { timeout: options.timeout, signal: options.signal, headers, feature };
   const send = options.key === undefined && options.name === undefined ? "call" : "query";
   const { requests } = readers.connection;
   return new SubmittedJob(readers, await requests[send]<answers.JobReceipt>(subject, encode(payload), request));
@@ -296,6 +304,8 @@ function infoOf(job: answers.Job): JobInfo {
     schedule: schedule && { name: schedule.name, every: schedule.every_ms, cron: schedule.cron, zone: schedule.zone },
     runs: job.runs && runsOf(job.runs),
     runOf: job.run_of,
+    serial: job.serial,
+    waitsFor: job.waits_for,
     workerNode: job.worker_node,
     lastError: job.last_error,
     headers: Object.fromEntries(job.headers?.toReversed() ?? []),

@@ -8,7 +8,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import * as nats from "@nats-io/transport-node";
 import type { Encoded } from "./encoding.js";
-import { DeniedError, describe, disconnected, type TidingsError, TooLargeError, warn } from "./errors.js";
+import { DeniedError, describe, disconnected, TidingsError, TooLargeError, warn } from "./errors.js";
 import type { Gap } from "./gaps.js";
 
 /** A part of the agent that has state on the node. None of its methods may throw. */
@@ -87,6 +87,13 @@ export class Link {
     if (this.client.isClosed()) throw this.closedError();
   }
 
+  /** Throws if the node lacks a feature that came together with claims, as a node of release 0.4 does. */
+  checkFeature(feature: string): void {
+    this.checkOpen();
+    if (this.client.info && !("tidings_claims" in this.client.info))
+      throw new TidingsError("unsupported", `the node ${this.#node} is too old for ${feature}; upgrade it`);
+  }
+
   /** Runs an operation, which must not throw, now or when the link is ready. */
   whenReady(operation: () => void): void {
     if (this.#isReady) operation();
@@ -103,8 +110,9 @@ export class Link {
       this.client.publish(subject, data, options);
     } catch (cause) {
       if (!(cause instanceof nats.InvalidArgumentError)) throw this.closedError();
-      const limit = this.client.info?.max_payload;
-      throw new TooLargeError("too_large", `payload and headers exceed the limit of ${limit} bytes`, { cause });
+      const problem = `payload and headers exceed the limit of ${this.client.info?.max_payload} bytes`;
+      const advice = "write large data to a stream in smaller parts, or raise limits.payload_bytes_max";
+      throw new TooLargeError("too_large", `${problem}; ${advice}`, { cause });
     }
   }
 

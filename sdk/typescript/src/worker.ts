@@ -5,7 +5,7 @@ import type { Msg, MsgHdrs } from "@nats-io/transport-node";
 import type { StopEvent } from "./answers.js";
 import type { Connection, Listener } from "./connection.js";
 import { encode, type Encoded } from "./encoding.js";
-import { describe, disconnected, invalid, TidingsError, TooLargeError, warn } from "./errors.js";
+import { describe, disconnected, invalid, TidingsError, warn } from "./errors.js";
 import type { Link, Observer } from "./link.js";
 import { Envelope } from "./message.js";
 import type { Requests } from "./requests.js";
@@ -207,8 +207,7 @@ function answerResult(job: Job, result: unknown): void {
   try {
     job.answer("", encode(result));
   } catch (error) {
-    const advice = "; write large output to a stream or a file and return its id, or raise limits.payload_bytes_max";
-    const problem = `the result cannot be sent: ${describe(error)}${error instanceof TooLargeError ? advice : ""}`;
+    const problem = `the result cannot be sent: ${describe(error)}`;
     if (!job.signal.aborted) warn(`the job ${job.id} on ${job.topic} has failed: ${problem}`);
     answerFailure(job, new Reject(problem));
   }

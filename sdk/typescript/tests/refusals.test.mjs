@@ -63,7 +63,7 @@ test("each refusal is raised by its call", async (t) => {
   const questions = await narrow.join("kb.questions");
   free.nats.publish("kb.questions", "", { reply: "_INBOX.a.b" });
   await assert.rejects((await questions.receive(PATIENCE)).reply("no"), tidings.DeniedError);
-  await assert.rejects(free.publish("a", "x".repeat(2 << 20)), tidings.TooLargeError);
+  await assert.rejects(free.publish("a", "x".repeat(2 << 20)), /^TooLargeError.*stream.*payload_bytes_max/);
   await assert.rejects(free.publish("a", "", { to: "n9" }), tidings.UnknownTargetError);
   await assert.rejects(free.job("0".repeat(32)).info(), tidings.UnknownTargetError);
   await assert.rejects(free.join("a", { metadata: { long: "x".repeat(2_000) } }), tidings.InvalidError);

@@ -1,0 +1,357 @@
+/**
+ * Claims: subscriptions that are alone on their topics.
+ *
+ * A `Claim` belongs to one connection and is never restored, so a reconnect cannot make a former holder the holder
+ * again. A standby that loses its place begins a new `Claim`, and the program sees only the one that is granted.
+ */
+
+import { setTimeout as sleep } from "node:timers/promises";
+import type * as nats from "@nats-io/transport-node";
+import type { Barrier } from "./barrier.js";
+import type { Connection } from "./connection.js";
+import * as errors from "./errors.js";
+import type { Claimant, ClaimLostError } from "./errors.js";
+import type { Gap } from "./gaps.js";
+import { type Lease, Leases } from "./leases.js";
+import type { Observer } from "./link.js";
+import { Mailbox } from "./mailbox.js";
+import { Message } from "./message.js";
+import { abortable, type CallOptions, limited, supervise } from "./waiting.js";
+import { checked, duration } from "./wire.js";
+
+/** A standby waits without a time limit unless you give one. `timeout` and `signal` apply only to the wait. */
+export interface ClaimOptions extends CallOptions {
+  /** How long the holder may be silent or block its event loop, by default 5,000 ms. */
+  ttl?: number | undefined;
+  /** How many nodes must reach each other while the claim is held. A majority rules out two holders in a partition. */
+  minNodes?: number | undefined;
+  /** With `false`, a claim that has a holder raises `ClaimTakenError`. */
+  wait?: boolean | undefined;
+  /** With `false`, the call does not wait until every node knows the subscription, which a mere lock does not need. */
+  waitForAll?: boolean | undefined;
+}
+
+interface End {
+  code: string;
+  error: string;
+  holder?: Claimant;
+}
+
+type Notice =
+  | { event: "held"; fence: number }
+  | { event: "extended"; ms: number }
+  | ({ event: "lost" | "refused" } & End);
+
+const NOTICES = "$TIDINGS.claim";
+/** Draining a subscription takes a system call, so further releases at the same time only unsubscribe. */
+const DRAINS_MAX = 256;
+const RELEASED: End = { code: "released", error: "the program has released the claim" };
+const DISCONNECTED: End = { code: "disconnected", error: "the connection to the node has ended" };
+const EXPIRED: End = {
+  code: "expired",
+  error: "the node has not answered within the TTL, or the event loop was blocked for that long",
+};
+
+/**
+ * A claim that the agent has got, and an async iterator of the topic's messages, which ends if the claim is lost.
+ *
+ * After a loss, stop the work and then release the claim, because a successor waits for that for up to the TTL.
+ */
+export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
+  readonly topic: string;
+  readonly #registry: Claims;
+  readonly #epoch: number;
+  readonly #lease: Lease;
+  readonly #subscription: nats.Subscription;
+  /** These three are made on demand, because a claim that serves as a lock needs none of them. */
+  #mailbox: Mailbox<Message> | undefined;
+  #controller: AbortController | undefined;
+  #ended: Promise<void> | undefined;
+  #fence = 0;
+  /** Resumes the call that waits for this claim, and later the calls that wait for its end. */
+  #wake: (() => void) | undefined;
+  /** Whether the program has got this claim. */
+  #isHandedOver = false;
+  #end: End | undefined;
+  #endedAt = Infinity;
+  #isEndSeen = false;
+
+  /** @internal */
+  constructor(registry: Claims, topic: string, subject: string, ttl: number) {
+    const { link } = registry.connection;
+    this.topic = topic;
+    this.#registry = registry;
+    this.#epoch = link.epoch;
+    this.#lease = registry.leases.add(this, ttl);
+    this.#subscription = link.client.subscribe(subject, {
+      callback: (error, received) => void (error ?? this.#receive(received)),
+    });
+    registry.subscribed.add(this);
+  }
+
+  /** The fencing number, which is greater than those of the earlier holders that the nodes know of. */
+  get fence(): number {
+    return this.#fence;
+  }
+
+  /** Whether the agent holds the claim now, which is right even just after a freeze or a blocked event loop. */
+  get held(): boolean {
+    if (this.#lease.remaining <= 0) this.expire();
+    if (this.#end) this.#isEndSeen = true;
+    return !this.#end;
+  }
+
+  /** Aborts with a `ClaimLostError` when the claim ends. After a release, its code is `released`. */
+  get signal(): AbortSignal {
+    this.#controller ??= new AbortController();
+    if (!this.held) this.#controller.abort(this.#loss());
+    return this.#controller.signal;
+  }
+
+  /** Waits until the claim has ended, and returns the reason. It waits without a limit unless you give one. */
+  async lost(options: CallOptions = {}): Promise<ClaimLostError> {
+    if (this.held) {
+      this.#ended ??= new Promise((resolve) => (this.#wake = resolve));
+      await limited(this.#ended, options, `the claim on ${this.topic}`);
+    }
+    this.#isEndSeen = true;
+    return this.#loss();
+  }
+
+  /** Returns the next message, or raises `ClaimLostError`. It waits without a limit unless you give one. */
+  async receive(options?: CallOptions): Promise<Message> {
+    const { value } = await this.#next(options);
+    if (!value) throw this.#loss();
+    return value;
+  }
+
+  /** Frees the topic, and raises `ClaimLostError` if the claim was lost without the program having seen that. */
+  async release({ timeout, signal }: CallOptions = {}): Promise<void> {
+    const { link, requests } = this.#registry.connection;
+    // A signal that aborts only now comes too late to stop the work.
+    const wasSeen = this.#isEndSeen || this.#controller?.signal.aborted;
+    const isOverlooked = !this.held && !wasSeen && this.#end !== RELEASED;
+    this.leave(RELEASED);
+    if (link.isUp && link.epoch === this.#epoch) {
+      const what = `the claim on ${this.topic}`;
+      // A claim on a silent node ends by itself, so a longer wait would gain nothing.
+      const confirmed = limited(this.#registry.confirmReleases(), { timeout: this.#lease.ttl }, what).catch(() => {});
+      await limited(confirmed, { timeout: timeout ?? requests.timeout, signal }, what);
+    }
+    if (isOverlooked) throw this.#loss();
+  }
+
+  next(): Promise<IteratorResult<Message, undefined>> {
+    return this.#next();
+  }
+
+  [Symbol.asyncIterator](): this {
+    return this;
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.release();
+  }
+
+  /** @internal Returns nothing if the claim is held. Otherwise it has left the line. */
+  async waitForTurn(waitForAll: boolean, signal: AbortSignal): Promise<End | undefined> {
+    const woken = () => abortable(new Promise<void>((resolve) => (this.#wake = resolve)), signal);
+    try {
+      await woken();
+      if (waitForAll && !this.#end) await this.#registry.barrier.pass(signal).catch(() => signal.throwIfAborted());
+      // After a pause of this process, the notice may be outdated.
+      for (let needed = this.#lease.ttl / 2; !this.#end && this.#lease.remaining <= needed; needed = 0) {
+        void this.#registry.leases.renew().then((isRenewed) => isRenewed && this.#wake?.());
+        await woken();
+      }
+      this.#isHandedOver = !this.#end;
+      return this.#end;
+    } finally {
+      if (!this.#isHandedOver) this.leave(RELEASED);
+    }
+  }
+
+  /** @internal */
+  get keepsSuccessorWaiting(): boolean {
+    return this.#fence > 0 && performance.now() < this.#endedAt + this.#lease.ttl;
+  }
+
+  /** @internal A standby keeps its place unless the node says otherwise. */
+  expire(): void {
+    if (this.#isHandedOver) this.#finish(EXPIRED);
+  }
+
+  /** @internal */
+  leave(end: End): void {
+    this.#lease.expireIfDue();
+    this.#finish(end);
+    if (this.#registry.subscribed.delete(this)) this.#registry.unsubscribe(this.#subscription);
+  }
+
+  /** @internal */
+  reportGap(reason: Gap["reason"], count: number | undefined): void {
+    if (this.#mailbox) this.#registry.connection.reportGap(undefined, { topic: this.topic, reason, count });
+  }
+
+  get #messages(): Mailbox<Message> {
+    return (this.#mailbox ??= new Mailbox((dropped) => this.reportGap("overflow", dropped)));
+  }
+
+  async #next(options?: CallOptions): Promise<IteratorResult<Message, undefined>> {
+    // Reading a backlog never returns to the event loop, which would hold up the renewal.
+    if (this.held && this.#lease.remaining < this.#lease.ttl / 2) await sleep(1);
+    const next = this.held && (await this.#messages.next(options));
+    return next && this.held ? next : { value: undefined, done: true };
+  }
+
+  #receive(received: nats.Msg): void {
+    const { connection } = this.#registry;
+    if (received.subject === NOTICES) this.#onNotice(received.json());
+    else if (!this.#end) this.#messages.push(new Message(received, connection), connection.sizeOf(received));
+  }
+
+  #onNotice(notice: Notice): void {
+    if (notice.event === "extended") this.#registry.leases.extend(notice.ms);
+    if (notice.event === "lost" || notice.event === "refused") this.#finish(notice);
+    if (notice.event === "held" && this.#fence === 0) {
+      this.#lease.isGranted = true;
+      this.#fence = notice.fence;
+      this.#wake?.();
+    }
+  }
+
+  /** Tells the program of the end. The subscription stays, because it keeps the successor waiting. */
+  #finish(end: End): void {
+    if (this.#end) return;
+    this.#end = end;
+    this.#endedAt = performance.now();
+    this.#registry.leases.remove(this, this.#lease);
+    if (this.#isHandedOver && end !== RELEASED) errors.warn(this.#loss().message);
+    this.#wake?.();
+    this.#mailbox?.end();
+    this.#mailbox = undefined;
+    this.#controller?.abort(this.#loss());
+  }
+
+  #loss(): ClaimLostError {
+    const { code, error, holder } = this.#end ?? RELEASED;
+    return new errors.ClaimLostError(code, `the claim on ${this.topic} is lost: ${error}`, holder);
+  }
+}
+
+/** All claims of an agent. */
+export class Claims implements Observer {
+  readonly connection: Connection;
+  readonly barrier: Barrier;
+  readonly leases: Leases;
+  /** The claims that the node knows, including the lost ones that the program has not released yet. */
+  readonly subscribed = new Set<Claim>();
+  /** The number of the connection whose node takes no more claims. */
+  #drainedEpoch = -1;
+  /** Resumes the calls that wait for the next connection. */
+  readonly #waiting = new Set<() => void>();
+  #isClosed = false;
+  #drainCount = 0;
+  #nextPing: Promise<void> | undefined;
+
+  constructor(connection: Connection, barrier: Barrier) {
+    this.connection = connection;
+    this.barrier = barrier;
+    this.leases = new Leases(connection.link);
+    connection.link.observers.add(this);
+  }
+
+  async take(topic: string, options: ClaimOptions): Promise<Claim> {
+    const { ttl = 5_000, minNodes = 1, wait = true, waitForAll = true, signal } = options;
+    if (typeof ttl !== "number" || !(ttl >= 1_000 && ttl <= 3_600_000))
+      throw errors.invalid(`the TTL of a claim is 1,000 to 3,600,000 milliseconds, not ${ttl}`);
+    if (!Number.isSafeInteger(minNodes)) throw errors.invalid(`minNodes must be a whole number, not ${minNodes}`);
+    const subject = `${NOTICES}.ttl=${duration(ttl)},min_nodes=${minNodes},wait=${Boolean(wait)}.${checked(topic)}`;
+    const { link, requests } = this.connection;
+    const problem = `the agent has not got the claim on ${topic} in time`;
+    const timedOut = () => (link.isUp ? new errors.TimeoutError("timeout", problem) : errors.disconnected(problem));
+    const call = new AbortController();
+    const timeout = options.timeout ?? (wait ? undefined : requests.timeout);
+    const endSupervision = supervise({ timeout, signal }, timedOut, (reason) => call.abort(reason));
+    return this.#standBy(topic, subject, ttl, waitForAll, call.signal).finally(endSupervision);
+  }
+
+  /** Under backpressure the node reads a release late, and may extend the other claims on its subscription. */
+  unsubscribe(subscription: nats.Subscription): void {
+    const hasOthers = this.subscribed.size > 0 && this.connection.link.isUp && !this.#isClosed;
+    if (!hasOthers || this.#drainCount >= DRAINS_MAX) return subscription.unsubscribe();
+    const drained = () => void this.#drainCount--;
+    this.#drainCount++;
+    subscription.drain().then(drained, drained);
+  }
+
+  /** Waits until the node has read the releases so far. Releases at the same moment share a ping. */
+  confirmReleases(): Promise<void> {
+    const ping = () => {
+      this.#nextPing = undefined;
+      const { link, requests } = this.connection;
+      return link.isUp ? requests.ping({ timeout: Infinity, isImmediate: true }).catch(() => {}) : undefined;
+    };
+    return (this.#nextPing ??= Promise.resolve().then(ping));
+  }
+
+  /** Closing the connection would start the successors of holders that have not stopped their work yet. */
+  isBusy(): boolean {
+    for (const claim of this.subscribed) if (claim.keepsSuccessorWaiting) return true;
+    return false;
+  }
+
+  lost(reason: Gap["reason"], count: number | undefined): void {
+    for (const claim of this.subscribed) claim.reportGap(reason, count);
+  }
+
+  /** The NATS client would otherwise restore the subscriptions by itself. */
+  disconnected(): void {
+    for (const claim of this.subscribed) claim.leave(DISCONNECTED);
+  }
+
+  reconnected(): void {
+    this.connection.link.whenReady(this.#wakeAll);
+  }
+
+  async closing(): Promise<void> {
+    this.#close(RELEASED);
+  }
+
+  closed(): void {
+    this.#close(DISCONNECTED);
+  }
+
+  #close(end: End): void {
+    this.#isClosed = true;
+    for (const claim of this.subscribed) claim.leave(end);
+    this.#wakeAll();
+  }
+
+  readonly #wakeAll = () => this.#waiting.forEach((wake) => wake());
+
+  async #standBy(topic: string, subject: string, ttl: number, waitForAll: boolean, signal: AbortSignal) {
+    const { link } = this.connection;
+    for (;;) {
+      const { epoch } = link;
+      if (this.#isClosed) throw link.closedError();
+      if (!link.isReady || epoch === this.#drainedEpoch) {
+        await this.#nextConnection(signal);
+        continue;
+      }
+      link.checkFeature("claims");
+      const claim = new Claim(this, topic, subject, ttl);
+      const end = await claim.waitForTurn(waitForAll, signal);
+      if (!end) return claim;
+      if (end.code === "draining" || end.code === "ended") this.#drainedEpoch = epoch;
+      else if (!claim.fence && !["expired", "disconnected", "released"].includes(end.code))
+        throw errors.errorOf({ ...end, error: `cannot claim ${topic}: ${end.error}` });
+    }
+  }
+
+  #nextConnection(signal: AbortSignal): Promise<void> {
+    let wake: () => void;
+    const woken = new Promise<void>((resolve) => this.#waiting.add((wake = resolve)));
+    return abortable(woken, signal).finally(() => this.#waiting.delete(wake));
+  }
+}

@@ -1,0 +1,163 @@
+// Claims and serial jobs, and reading kept messages.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { ClaimLostError, DisconnectedError, InvalidError, RetryAfter, TimeoutError, UnavailableError } from "tidings";
+import { agentFor, devCluster, eventually, NodeProcess, PATIENCE, readAll } from "./support.mjs";
+
+const LONG = { ttl: 3_600_000 };
+const BRIEF = { ttl: 1_000 };
+const [n1, n2] = (await devCluster(2)).map((node) => node.client);
+
+const block = (milliseconds) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, milliseconds);
+const standbys = (agent, topic, count) =>
+  eventually(async () => (await agent.claims(topic)).some((claim) => claim.holder && claim.standbyCount === count));
+
+test("a standby follows the holder and gets the messages", async (t) => {
+  const ann = await agentFor(t, n1, { name: "ann" });
+  const bob = await agentFor(t, n2, { name: "bob" });
+  const first = await ann.claim("desk", LONG);
+  const following = bob.claim("desk", LONG);
+  await standbys(bob, "desk", 1);
+  const holder = { node: "n1", agent: "ann", fence: first.fence };
+  const listed = { topic: "desk", holder, standbys: [{ node: "n2", agent: "bob" }], standbyCount: 1 };
+  assert.deepEqual(await bob.claims(), [listed]);
+  await assert.rejects(bob.claim("desk", { wait: false }), { name: "ClaimTakenError", message: /ann/, holder });
+  await first.release();
+  assert.equal(first.signal.reason.code, "released");
+  const second = await following;
+  assert.ok(second.held && !first.held && second.fence > first.fence);
+  const asking = ann.ask("desk");
+  await (await second.receive(PATIENCE)).reply("here");
+  assert.equal((await asking).text(), "here");
+});
+
+test("a released claim is free, and its new holder is known, on any node", async (t) => {
+  const ann = await agentFor(t, n1);
+  const bob = await agentFor(t, n2);
+  for (const agent of Array(20).fill([ann, bob, bob]).flat()) {
+    const claim = await agent.claim("free", { ...LONG, wait: false });
+    assert.equal((await (agent === ann ? bob : ann).publish("free")).nodes, 1);
+    await claim.release();
+  }
+});
+
+test("the messages of a holder go out before its release", async (t) => {
+  const agents = [await agentFor(t, n1), await agentFor(t, n1)];
+  const count = async (agent) => {
+    for (let round = 0; round < 20; round++) {
+      const claim = await agent.claim("counting", { ...LONG, waitForAll: false });
+      agent.publish("count", ((await agent.get("count"))?.json() ?? 0) + 1, { keep: true, confirm: false });
+      await claim.release();
+    }
+  };
+  await Promise.all(agents.map(count));
+  const kept = await agents[0].get("count");
+  assert.deepEqual([kept.topic, kept.json(), kept.age >= 0], ["count", 40, true]);
+});
+
+test("a standby that gives up or is refused leaves the line", async (t) => {
+  const agent = await agentFor(t, n1);
+  const claim = await agent.claim("busy", LONG);
+  await assert.rejects(agent.claim("busy", { timeout: 10 }), TimeoutError);
+  await assert.rejects(agent.claim("busy", { signal: AbortSignal.timeout(10) }), DOMException);
+  await assert.rejects(agent.claim("busy", { ttl: 5 }), InvalidError);
+  await assert.rejects(agent.claim("busy.*"), InvalidError);
+  await assert.rejects(agent.claim("few", { minNodes: 3, wait: false }), UnavailableError);
+  await standbys(agent, "busy", 0);
+  await Promise.all([assert.rejects(agent.claim("busy"), DisconnectedError), agent.close()]);
+  await claim.release();
+});
+
+test("a claim outlasts its TTL while the holder works through a backlog", async (t) => {
+  const agent = await agentFor(t, n1);
+  await agent.claim("other", LONG);
+  // A loaded machine may pause this process for a whole TTL.
+  await eventually(async () => {
+    const claim = await agent.claim("backlog", BRIEF);
+    await Promise.all(Array.from({ length: 24 }, () => agent.publish("backlog")));
+    for (let count = 0; count < 24 && !(await claim.next()).done; count++) block(50);
+    const { held } = claim;
+    await claim.release();
+    return held;
+  });
+});
+
+test("a blocked loop loses its claims and cannot overlook that", async (t) => {
+  const warnings = t.mock.method(process, "emitWarning", () => {}).mock;
+  const agent = await agentFor(t, n1);
+  const lasting = await agent.claim("lasting", LONG);
+  const standby = agent.claim("lasting", BRIEF);
+  const asked = await agent.claim("asked", BRIEF);
+  const read = await agent.claim("read", BRIEF);
+  await agent.publish("read", "too late");
+  const overlooked = await agent.claim("overlooked", BRIEF);
+  block(1_200);
+  assert.equal(asked.held, false);
+  assert.equal(await readAll(read), "");
+  await assert.rejects(overlooked[Symbol.asyncDispose](), { name: "ClaimLostError", code: "expired" });
+  assert.ok(warnings.calls.some((call) => call.arguments[0].includes("the claim on overlooked is lost")));
+  await Promise.all([asked.release(), read.release(), lasting.release()]);
+  assert.ok((await standby).fence > lasting.fence);
+});
+
+test("a holder notices a frozen or dead node, and only the standby goes on", async (t) => {
+  const node = await NodeProcess.alone();
+  const agent = await agentFor(t, node.address, { pingInterval: LONG.ttl });
+  const lasting = await agent.claim("lasting", LONG);
+  const { signal } = lasting;
+  const standby = agent.claim("lasting", { ...LONG, timeout: 120_000 });
+  const brief = await agent.claim("brief", BRIEF);
+  await node.pause();
+  await assert.rejects(brief.receive(PATIENCE), ClaimLostError);
+  await node.kill();
+  await eventually(() => signal.reason?.code === "disconnected");
+  await node.start();
+  const successor = await standby;
+  await agent.claim("brief", { wait: false });
+  await lasting.release();
+  assert.ok(successor.held && !lasting.held && !brief.held);
+});
+
+test("a drain starts the successor only when the holder has stopped", async (t) => {
+  const nodes = await NodeProcess.cluster(2);
+  const addresses = nodes.map((node) => node.address);
+  const holder = await agentFor(t, addresses);
+  const standby = await agentFor(t, addresses);
+  const claim = await holder.claim("desk", LONG);
+  const following = standby.claim("desk", LONG);
+  await standbys(holder, "desk", 1);
+  nodes[0].signal("SIGUSR2");
+  assert.equal((await claim.lost(PATIENCE)).code, "draining");
+  await eventually(() => standby.node === "n2");
+  for (let count = 0; count < 20; count++) await standby.flush();
+  assert.deepEqual([holder.node, await Promise.race([following, "waiting"])], ["n1", "waiting"]);
+  await claim.release();
+  await holder.claim("next", { wait: false });
+  assert.equal(holder.node, "n2");
+  assert.ok((await following).fence > claim.fence);
+});
+
+test("serial jobs keep their order across a retry and a resubmission", async (t) => {
+  const boss = await agentFor(t, n1);
+  const agent = await agentFor(t, n2);
+  const serial = "Zoë's chat: *.>";
+  const first = await boss.submit("turns", 1, { serial, key: "1" });
+  const [second] = await Promise.all([boss.submit("turns", 2, { serial, key: "2" }), boss.nats.reconnect()]);
+  const third = await agent.submit("turns", 3, { serial, after: 10 });
+  await eventually(async () => (await second.info()).waitsFor === first.id);
+  assert.equal((await second.info()).serial, serial);
+  const turns = [];
+  await agent.worker("turns", { slots: 3 }, (job) => {
+    if (turns.push(job.json()) === 1) throw new RetryAfter(50);
+  });
+  await third.result(PATIENCE);
+  assert.deepEqual(turns, [1, 1, 2, 3]);
+});
+
+test("a node of the previous release must be upgraded", async (t) => {
+  const [node] = await devCluster(1, process.env.PREVIOUS_PROGRAM);
+  const agent = await agentFor(t, node.client);
+  const calls = [agent.claim("a"), agent.claims(), agent.get("a"), agent.submit("a", "", { serial: "b", key: "c" })];
+  await Promise.all(calls.map((call) => assert.rejects(call, { code: "unsupported", message: /upgrade/ })));
+});
