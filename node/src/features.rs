@@ -56,7 +56,7 @@ pub(crate) struct Features {
     pub(crate) feeds: Arc<InboundFeeds>,
     #[cfg(feature = "jobs")]
     pub(crate) jobs: Arc<Router>,
-    pub(crate) kept: KeptMessages,
+    pub(crate) kept: Arc<KeptMessages>,
     pub(crate) last_values: Arc<LastValues>,
     pub(crate) rates: Rates,
     pub(crate) schemas: Schemas,
@@ -84,7 +84,7 @@ impl Features {
             feeds,
             #[cfg(feature = "jobs")]
             jobs,
-            kept: KeptMessages::new(broker, &last_values),
+            kept: Arc::new(KeptMessages::new(broker, &last_values)),
             last_values,
             rates: Rates::default(),
             schemas: Schemas::default(),

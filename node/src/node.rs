@@ -455,6 +455,32 @@ impl Node {
         &self.inner.sessions
     }
 
+    /// Returns a check of whether the node has found its cluster, or has given up its first search. The first
+    /// peer may have just started too, so the other seeds get a moment to answer. Call this at the start.
+    fn has_searched(&self) -> impl Fn() -> bool + use<> {
+        let membership = self.sessions().membership.clone();
+        let search = Arc::clone(&self.inner.search);
+        let first_seeds = search.addrs().borrow().clone();
+        let until = Instant::now() + SEEDS_WAIT;
+        move || {
+            let view = membership.view();
+            let have_all_answered = || {
+                let nodes = view.nodes();
+                let is_live = |seed: &SocketAddr| {
+                    nodes.iter().any(|node| node.live && node.run.addr == *seed)
+                };
+                first_seeds
+                    .iter()
+                    .chain(&*search.addrs().borrow())
+                    .all(is_live)
+            };
+            match view.has_live_peer() {
+                true => Instant::now() >= until || have_all_answered(),
+                false => search.is_over(false),
+            }
+        }
+    }
+
     /// The links to other nodes; none for a node on its own.
     fn transport(&self) -> Option<&Transport> {
         self.inner.sessions.transport.as_ref()
@@ -509,3 +535,5 @@ impl Drop for Inner {
 const TASKS_END: Duration = Duration::from_secs(1);
 /// The longest time that a leaving node waits for its disk.
 const FLUSH_MAX: Duration = Duration::from_secs(5);
+/// How long claims and serial jobs wait for silent seeds, once the node has a peer.
+const SEEDS_WAIT: Duration = Duration::from_secs(3);

@@ -228,6 +228,8 @@ struct Subscriptions {
 #[derive(Debug, Default)]
 struct ClaimUsage {
     count: usize,
+    /// The bytes that their subscriptions will count.
+    bytes: usize,
     share: MembershipQuota,
 }
 

@@ -7,16 +7,18 @@
 //! copy, and never both.
 
 pub(crate) mod file;
+pub(crate) mod recent;
 pub(crate) mod request;
 
 use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use parking_lot::RwLockWriteGuard;
+use parking_lot::{Mutex, RwLockWriteGuard};
 use tidings_membership::{Pattern, Scope, Topic};
 use tracing::warn;
 
+use self::recent::{KeptWrite, RecentWrites};
 use self::request::{Keep, KeepError};
 use crate::core::broker::incoming::Incoming;
 use crate::core::broker::mailboxes::{Arrival, ignore};
@@ -38,6 +40,7 @@ use crate::features::last_values::value::Value;
 pub(crate) struct KeptMessages {
     broker: Arc<Broker>,
     values: Arc<LastValues>,
+    recent: Mutex<RecentWrites>,
 }
 
 /// Holds the lock of the map while a peer's kept message goes to its subscribers.
@@ -53,6 +56,7 @@ impl KeptMessages {
         Self {
             broker: Arc::clone(broker),
             values: Arc::clone(values),
+            recent: Mutex::default(),
         }
     }
 
@@ -76,6 +80,9 @@ impl KeptMessages {
             // version is unknown for frames that wait for the first link.
             _ => message.set_frame_headers(life.add_to(&message.headers)),
         }
+        self.recent
+            .lock()
+            .add(routes.scope.clone(), message.topic.clone(), life.set);
         let reader = routes.read();
         let matching = match keep {
             Keep::Clear => Matching::default(),
@@ -140,6 +147,18 @@ impl KeptMessages {
             .get(scope, topic)
             .filter(|value| !value.life.is_over(now))?;
         Some(value.to_message(now))
+    }
+
+    /// Returns this node's recent writes after a number, the newest first.
+    pub(crate) fn writes_after(&self, number: u64, bytes_max: usize) -> Vec<KeptWrite> {
+        self.recent.lock().after(number, bytes_max)
+    }
+
+    /// Whether this node has a peer's write, or a later one.
+    pub(crate) fn has(&self, write: &KeptWrite) -> bool {
+        let map = self.values.kept.read();
+        map.get(&write.scope, &write.topic)
+            .is_some_and(|value| value.life.set >= write.set_us)
     }
 
     /// Removes the kept messages and tombstones that are no longer needed.

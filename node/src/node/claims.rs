@@ -36,15 +36,15 @@ impl Node {
 
     pub(super) fn spawn_claims(&self) {
         let sessions = Arc::clone(self.sessions());
-        let search = Arc::clone(&self.inner.search);
+        let has_searched = self.has_searched();
         let task = ClaimTask::new(
             Arc::clone(&sessions.claims),
+            Arc::clone(&sessions.features.kept),
             self.name().clone(),
             self.transport().cloned(),
         );
         self.spawn(task.run(async move {
-            // One peer is enough, because its verdicts name the other nodes that have tickets.
-            while !sessions.membership.view().has_live_peer() && !search.is_over(false) {
+            while !has_searched() {
                 sleep(PEER_CHECK).await;
             }
             sessions.joined().await;

@@ -111,6 +111,7 @@ impl Node {
             sessions.membership.clone(),
             self.transport().cloned(),
             Arc::clone(sessions).joined(),
+            self.has_searched(),
         ));
     }
 }

@@ -21,6 +21,7 @@ use crate::core::broker::Broker;
 use crate::core::routing::peer_handle::PeerHandle;
 use crate::core::routing::route::RouteChange;
 use crate::features::assured::tracker::AssuredTracker;
+use crate::features::claims::ticket::Ticket;
 use crate::session::Sessions;
 
 /// The credentials with which a node signs its records and checks those of others.
@@ -183,6 +184,9 @@ pub(crate) fn events(
                         transport.forget_run(&run);
                     }
                 }
+                // Tickets receive no messages.
+                Event::Joined { member, .. } | Event::Left { member, .. }
+                    if Ticket::has_id(member) => {}
                 Event::Joined {
                     scope,
                     pattern,

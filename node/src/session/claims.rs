@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidings_membership::{MemberId, Profile, Topic};
+use tidings_membership::{MemberId, MembershipQuota, Profile, Topic};
 
 use super::errors::SubscribeError;
 use super::{Session, SessionState, SubscribeOptions};
@@ -86,7 +86,9 @@ impl Session {
         // Ending the session and reviewing its rights take this lock too, so neither misses the claim.
         let mut usage = state.claims.lock();
         let member = state
-            .admit_subscription(&pattern, &Profile::default(), &mut { usage.count }, &mut 0)
+            .admit_subscription(&pattern, &Profile::default(), &mut { usage.count }, &mut {
+                usage.bytes
+            })
             .map_err(refusal)?;
         self.may_work(&pattern)?;
         let key = (state.id.number(), Ticket::id_from(member));
@@ -100,6 +102,7 @@ impl Session {
                 .claims
                 .enter(key, &name, state.agent.clone(), &options, &mut usage.share)?;
         usage.count += 1;
+        usage.bytes += state.bytes_of_claim(topic);
         Ok(Claim {
             session: Arc::clone(state),
             key,
@@ -226,6 +229,7 @@ impl Drop for Claim {
         }
         let mut usage = session.claims.lock();
         usage.count -= 1;
+        usage.bytes -= session.bytes_of_claim(&self.topic);
         usage.share.give_back(
             &session.routes.scope,
             &self.entered.line,
@@ -248,6 +252,10 @@ impl SessionState {
                 .or(grant.work(&topic).err())
                 .map(ClaimError::Denied)
         });
+    }
+
+    fn bytes_of_claim(&self, topic: &Topic) -> usize {
+        MembershipQuota::bytes_of(&self.routes.scope, &topic.into(), &Profile::default())
     }
 
     fn revoke_claims(&self, reason: impl Fn(&Name) -> Option<ClaimError>) {

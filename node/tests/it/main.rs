@@ -8,6 +8,7 @@ mod assured;
 mod batches;
 mod bursts;
 mod changes;
+mod claims;
 mod clock;
 mod cluster;
 mod everywhere;

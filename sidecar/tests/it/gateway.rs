@@ -2,6 +2,7 @@
 
 pub(crate) mod agent;
 mod answers;
+mod claims;
 mod first_requests;
 mod jobs;
 mod limits;

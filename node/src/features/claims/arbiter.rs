@@ -20,7 +20,7 @@ use super::lines::{LINE_MAX, Lines, Origin};
 use super::options::ClaimOptions;
 use super::polls::{Outcome, Polls, may_vote, memory_for};
 use super::ticket::{Name, Terms, Ticket};
-use super::wire::{ClaimReply, REPLY_BYTES_MAX, Run, Verdict};
+use super::wire::{ClaimReply, Run, VERDICTS_BYTES_MAX, Verdict};
 
 #[derive(Debug)]
 pub(super) struct Arbiter {
@@ -242,7 +242,7 @@ impl Arbiter {
             .lines
             .remove_orphans(&(run.node.clone(), run.incarnation));
         self.review_soon(names);
-        // A node follows tickets only once it has had a claim or a question.
+        // A question makes the peer follow tickets, so that it remembers this node's tickets after a crash.
         self.polls.add_peer(run, !self.claims.is_empty());
         self.restart_polls();
     }
@@ -289,12 +289,13 @@ impl Arbiter {
         let verdicts = verdicts.take_while(|verdict| {
             let is_first = bytes == 0;
             bytes += verdict.bytes_max();
-            is_first || bytes <= REPLY_BYTES_MAX
+            is_first || bytes <= VERDICTS_BYTES_MAX
         });
         ClaimReply {
             last_number: self.last_number,
             uptime_ms: (self.now - self.started).as_millis() as u64,
             verdicts: verdicts.collect(),
+            writes: Vec::new(),
         }
     }
 
@@ -510,9 +511,9 @@ enum Step {
 
 /// How often a node confirms its quorum, or looks for one.
 const HEARTBEAT: Duration = Duration::from_millis(500);
-/// The change usually ends this wait, but a ticket that comes and goes quickly may never show.
+/// The pause before a poll is repeated because a peer's ticket has not arrived. A short-lived ticket may never show.
 const CHANGE_WAIT: Duration = Duration::from_millis(20);
 /// JavaScript represents the integers below this one exactly.
 const NUMBER_MAX: u64 = 1 << 53;
-/// A wrong clock must leave numbers to count on with.
+/// A clock that is far ahead must not exhaust the numbers.
 const CLOCK_NUMBER_MAX: u64 = NUMBER_MAX / 4 * 3;

@@ -39,12 +39,19 @@ pub(crate) struct Claims {
 pub(super) struct State {
     pub(super) arbiter: Arbiter,
     listeners: BTreeMap<ClaimKey, Listener>,
-    /// At most three for each ticket, which takes its room among the memberships until the last is done.
+    /// Each ticket has at most three chores, so the limit on memberships bounds this queue.
     pub(super) chores: VecDeque<Chore>,
     /// The questions of peers whose changes have not arrived. Each link allows only a few open questions.
-    pub(super) questions: Vec<(Run, ClaimQuery, Answering)>,
+    pub(super) questions: Vec<Question>,
     /// Set once the node takes no more claims.
     refusal: Option<ClaimError>,
+}
+
+pub(super) struct Question {
+    pub(super) asker: Run,
+    pub(super) query: ClaimQuery,
+    pub(super) answering: Answering,
+    pub(super) until: Instant,
 }
 
 struct Listener {
@@ -179,7 +186,14 @@ impl Claims {
 
     pub(crate) fn receive(&self, asker: Run, query: ClaimQuery, answering: Answering) {
         let _ = self.is_used.set(());
-        self.change(|state| state.questions.push((asker, query, answering)));
+        self.change(|state| {
+            state.questions.push(Question {
+                asker,
+                query,
+                answering,
+                until: Instant::now() + QUESTION_WAIT,
+            })
+        });
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
@@ -269,4 +283,6 @@ fn check(name: &Name, options: &ClaimOptions) -> Result<Pattern, ClaimError> {
     ))
 }
 
+/// A node that has no room for the asker's memberships never gets its changes, and must not block its claims.
+const QUESTION_WAIT: Duration = Duration::from_secs(10);
 const RELEASE_CHECK: Duration = Duration::from_millis(10);

@@ -1,38 +1,51 @@
 //! The task that shows the arbiter the tickets of peers, and carries its questions and answers. It does
 //! nothing until claims are used.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidings_identity::{NodeId, NodeRun};
 use tidings_membership::{Event, Joins, View, Watch, WatchFilter};
 use tidings_transport::Transport;
 use tokio::task::{consume_budget, yield_now};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::error::ClaimError;
-use super::service::Claims;
+use super::service::{Claims, Question};
 use super::ticket::{LINE_PREFIX, Name, Ticket};
-use super::wire::{ClaimQuery, ClaimReply};
+use super::wire::{ClaimQuery, ClaimReply, WRITES_BYTES_MAX};
 use crate::core::questions::Body;
 use crate::core::questions::node_questions::NodeQuestions;
 use crate::features::everywhere::rounds::live_peers;
+use crate::features::kept::KeptMessages;
 
 /// Ends all claims when it is dropped with its node.
 pub(crate) struct ClaimTask {
     claims: Arc<Claims>,
+    kept: Arc<KeptMessages>,
     node: NodeId,
     transport: Option<Transport>,
     questions: NodeQuestions<Option<ClaimReply>>,
+    /// The last kept message of each live peer that this node has waited for.
+    last_writes: BTreeMap<NodeRun, u64>,
 }
 
 impl ClaimTask {
-    pub(crate) fn new(claims: Arc<Claims>, node: NodeId, transport: Option<Transport>) -> Self {
+    pub(crate) fn new(
+        claims: Arc<Claims>,
+        kept: Arc<KeptMessages>,
+        node: NodeId,
+        transport: Option<Transport>,
+    ) -> Self {
         Self {
             claims,
+            kept,
             node,
             transport,
             questions: NodeQuestions::default(),
+            last_writes: BTreeMap::new(),
         }
     }
 
@@ -56,7 +69,7 @@ impl ClaimTask {
             tokio::select! {
                 biased;
                 () = &mut joined, if !has_joined => has_joined = true,
-                Some((run, reply)) = self.questions.next() => self.claims.step(|state| state.arbiter.receive(&run.node, reply)),
+                Some((run, reply)) = self.questions.next() => self.receive(run, reply),
                 () = yield_now(), if is_busy => {}
                 () = self.claims.changed.notified(), if !is_busy => {}
                 true = watch.changed(), if !is_busy => {}
@@ -85,6 +98,7 @@ impl ClaimTask {
         for event in &events {
             if let Event::NodeDown { run, .. } = event {
                 self.questions.retain(|asked| asked != run);
+                self.last_writes.remove(run);
                 self.claims.step(|state| {
                     state
                         .arbiter
@@ -149,19 +163,33 @@ impl ClaimTask {
 
     /// Answers the peers whose changes the arbiter has seen, which are those in `view`.
     fn answer(&self, view: &View) {
+        let is_ready = |question: &mut Question| {
+            view.last_change(&question.asker.0, question.asker.1) >= Some(question.query.change)
+        };
         self.claims.step(|state| {
-            state
-                .questions
-                .retain(|(.., answering)| answering.is_wanted());
-            let ready = state
-                .questions
-                .extract_if(.., |((node, incarnation), query, _)| {
-                    view.last_change(node, *incarnation) >= Some(query.change)
-                });
-            for (asker, query, answering) in ready {
-                answering.answer(state.arbiter.answer(&asker, &query.tickets).encode());
+            for question in state.questions.extract_if(.., is_ready) {
+                let mut reply = state
+                    .arbiter
+                    .answer(&question.asker, &question.query.tickets);
+                if !reply.verdicts.is_empty() {
+                    reply.writes = self
+                        .kept
+                        .writes_after(question.query.last_write, WRITES_BYTES_MAX);
+                }
+                question.answering.answer(reply.encode());
             }
+            state.questions.retain(|question| {
+                question.answering.is_wanted() && Instant::now() < question.until
+            });
         });
+    }
+
+    fn receive(&mut self, run: NodeRun, reply: Option<ClaimReply>) {
+        let newest = reply.as_ref().and_then(|reply| reply.writes.first());
+        self.last_writes
+            .extend(newest.map(|write| (run.clone(), write.number)));
+        self.claims
+            .step(|state| state.arbiter.receive(&run.node, reply));
     }
 
     fn do_chores(&self) {
@@ -182,18 +210,25 @@ impl ClaimTask {
         let (questions, deadline) = self.claims.step(|state| {
             let questions = state.arbiter.polls.questions(now);
             let has_chores = !state.chores.is_empty() || !state.arbiter.effects.is_empty();
-            (
-                questions,
-                has_chores
-                    .then_some(now)
-                    .or(state.arbiter.next_deadline(has_joined)),
-            )
+            let deadlines = [
+                has_chores.then_some(now),
+                state.arbiter.next_deadline(has_joined),
+                state.questions.first().map(|question| question.until),
+            ];
+            (questions, deadlines.into_iter().flatten().min())
         });
         let change = self.claims.membership.last_change();
         for (run, tickets) in questions {
-            let query = ClaimQuery { change, tickets };
-            self.questions
-                .add(run.clone(), ask(self.transport.clone(), run, query));
+            let last_write = self.last_writes.get(&run).copied().unwrap_or(0);
+            let query = ClaimQuery {
+                change,
+                tickets,
+                last_write,
+            };
+            self.questions.add(
+                run.clone(),
+                ask(self.transport.clone(), Arc::clone(&self.kept), run, query),
+            );
         }
         deadline
     }
@@ -205,13 +240,27 @@ impl Drop for ClaimTask {
     }
 }
 
-async fn ask(transport: Option<Transport>, run: NodeRun, query: ClaimQuery) -> Option<ClaimReply> {
+/// Returns the reply once this node has the kept messages that it names. So a new holder reads the state
+/// that the last holder has written.
+async fn ask(
+    transport: Option<Transport>,
+    kept: Arc<KeptMessages>,
+    run: NodeRun,
+    query: ClaimQuery,
+) -> Option<ClaimReply> {
     let reply = transport?
         .ask(&run.node, run.incarnation, query.encode())
         .await;
-    ClaimReply::decode(&reply.ok()?)
-        .filter(|reply| reply.verdicts.is_empty() == query.tickets.is_empty())
+    let reply = ClaimReply::decode(&reply.ok()?)?;
+    let until = Instant::now() + WRITES_WAIT;
+    while !reply.writes.iter().all(|write| kept.has(write)) && Instant::now() < until {
+        sleep(WRITES_CHECK).await;
+    }
+    (reply.verdicts.is_empty() == query.tickets.is_empty()).then_some(reply)
 }
 
+/// A kept message may have been lost or refused, and a longer wait would end the quorums of held claims.
+const WRITES_WAIT: Duration = Duration::from_secs(1);
+const WRITES_CHECK: Duration = Duration::from_millis(1);
 /// So many events, reviews or chores take about a millisecond.
 const PORTION: usize = 256;

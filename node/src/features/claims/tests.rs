@@ -1,1 +1,245 @@
+//! Random walks of five arbiters, whose changes, questions and answers are delayed at will.
 
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tidings_identity::NodeRun;
+use tidings_membership::MemberId;
+use tokio::time::Instant;
+
+use super::arbiter::{Arbiter, Effect};
+use super::options::ClaimOptions;
+use super::ticket::{Name, Ticket};
+use super::wire::{ClaimReply, Run};
+
+const NODES: usize = 5;
+const TTL: Duration = Duration::from_secs(5);
+
+enum Packet {
+    Ticket(Ticket),
+    Withdrawal(MemberId),
+    Question(Vec<(Name, MemberId)>),
+    Reply(ClaimReply),
+}
+
+struct Host {
+    run: NodeRun,
+    arbiter: Arbiter,
+    /// The ticket of its only claimant, and whether that claimant holds the claim.
+    ticket: Option<(Ticket, bool)>,
+}
+
+struct World {
+    hosts: Vec<Host>,
+    /// The packets under way from one node to another, while the two see each other.
+    links: BTreeMap<(usize, usize), VecDeque<Packet>>,
+    /// Until when each holder believes in its claim. Only releases end that early, because nobody is told of a loss.
+    beliefs: BTreeMap<MemberId, Instant>,
+    fences: Vec<u64>,
+    now: Instant,
+    rng: StdRng,
+}
+
+fn name() -> Name {
+    Name {
+        scope: Default::default(),
+        topic: "planner".parse().unwrap(),
+    }
+}
+
+impl Host {
+    fn start(index: usize, incarnation: u64, now: Instant) -> Self {
+        let run = NodeRun::new(
+            format!("n{index}").parse().unwrap(),
+            incarnation.into(),
+            ([127, 0, 0, 1], 1).into(),
+        );
+        Self {
+            arbiter: Arbiter::new(run.node.clone(), now),
+            run,
+            ticket: None,
+        }
+    }
+
+    fn key(&self) -> Run {
+        (self.run.node.clone(), self.run.incarnation)
+    }
+}
+
+impl World {
+    fn new(seed: u64) -> Self {
+        let now = Instant::now();
+        let hosts = (0..NODES).map(|index| Host::start(index, 1, now)).collect();
+        let mut world = Self {
+            hosts,
+            links: BTreeMap::new(),
+            beliefs: BTreeMap::new(),
+            fences: Vec::new(),
+            now,
+            rng: StdRng::seed_from_u64(seed),
+        };
+        (0..NODES * NODES).for_each(|pair| world.set_link(pair / NODES, pair % NODES, true));
+        world
+    }
+
+    fn set_link(&mut self, one: usize, other: usize, is_up: bool) {
+        for (from, to) in [(one, other), (other, one)] {
+            let Ok([sender, receiver]) = self.hosts.get_disjoint_mut([from, to]) else {
+                return;
+            };
+            if !is_up && self.links.remove(&(from, to)).is_some() {
+                receiver.arbiter.peer_down(&sender.key());
+            } else if is_up && !self.links.contains_key(&(from, to)) {
+                self.links.insert((from, to), VecDeque::new());
+                receiver.arbiter.peer_up(sender.run.clone());
+                if let Some((ticket, _)) = &sender.ticket {
+                    receiver.arbiter.add_ticket(name(), ticket.clone());
+                }
+            }
+        }
+    }
+
+    fn fail(&mut self) {
+        let [one, other] = [(); 2].map(|()| self.rng.random_range(0..NODES));
+        if self.rng.random_ratio(1, 30) {
+            (0..NODES).for_each(|peer| self.set_link(one, peer, false));
+            self.hosts[one] = Host::start(one, self.hosts[one].run.incarnation.get() + 1, self.now);
+        }
+        let is_up = self.rng.random_ratio(3, 5);
+        self.set_link(one, other, is_up);
+    }
+
+    fn broadcast(&mut self, from: usize, packet: impl Fn() -> Packet) {
+        self.links
+            .range_mut((from, 0)..(from, NODES))
+            .for_each(|(_, link)| link.push_back(packet()));
+    }
+
+    fn step(&mut self, min_nodes: usize, release_odds: u32) {
+        self.now += Duration::from_millis(10);
+        for (index, host) in self.hosts.iter_mut().enumerate() {
+            host.arbiter
+                .advance(self.now, Duration::from_hours(index as u64));
+        }
+        let [from, to] = [(); 2].map(|()| self.rng.random_range(0..NODES));
+        match self.hosts[to].ticket.clone() {
+            None => {
+                let options = ClaimOptions {
+                    min_nodes: min_nodes.try_into().unwrap(),
+                    waits: self.rng.random(),
+                    ..ClaimOptions::default()
+                };
+                let key = (1, MemberId::from_bytes(self.rng.random()));
+                let ticket = self.hosts[to]
+                    .arbiter
+                    .enter(key, &name(), None, &options)
+                    .unwrap();
+                self.broadcast(to, || Packet::Ticket(ticket.clone()));
+                self.hosts[to].ticket = Some((ticket, false));
+            }
+            Some((ticket, true)) if self.rng.random_ratio(1, release_odds) => {
+                self.beliefs.remove(&ticket.id);
+                self.hosts[to].arbiter.release((1, ticket.id));
+            }
+            Some(_) => {}
+        }
+        while self.rng.random_ratio(9, 10)
+            && let Some(packet) = self
+                .links
+                .get_mut(&(from, to))
+                .and_then(VecDeque::pop_front)
+        {
+            self.deliver(from, to, packet);
+        }
+        (0..NODES).for_each(|index| self.settle(index));
+        self.beliefs.retain(|_, until| self.now < *until);
+    }
+
+    fn deliver(&mut self, from: usize, to: usize, packet: Packet) {
+        let sender = self.hosts[from].key();
+        let arbiter = &mut self.hosts[to].arbiter;
+        match packet {
+            Packet::Ticket(ticket) => arbiter.add_ticket(name(), ticket),
+            Packet::Withdrawal(id) => arbiter.remove_ticket(name(), &sender.0, id),
+            Packet::Reply(reply) => arbiter.receive(&sender.0, Some(reply)),
+            Packet::Question(tickets) => self
+                .links
+                .get_mut(&(to, from))
+                .unwrap()
+                .push_back(Packet::Reply(arbiter.answer(&sender, &tickets))),
+        }
+    }
+
+    fn settle(&mut self, index: usize) {
+        self.hosts[index].arbiter.review_due(usize::MAX);
+        for effect in std::mem::take(&mut self.hosts[index].arbiter.effects) {
+            let (ticket, _) = self.hosts[index].ticket.take().unwrap();
+            match effect {
+                Effect::Grant(.., terms) => {
+                    let ticket = Ticket { terms, ..ticket };
+                    self.fences.extend(terms.fence);
+                    self.broadcast(index, || Packet::Ticket(ticket.clone()));
+                    self.hosts[index].ticket = Some((ticket, true));
+                }
+                Effect::End(..) => self.hosts[index].ticket = Some((ticket, false)),
+                Effect::Withdraw(_, id) => self.broadcast(index, || Packet::Withdrawal(id)),
+            }
+        }
+        if let Some((ticket, true)) = &self.hosts[index].ticket {
+            self.beliefs.insert(ticket.id, self.now + TTL);
+        }
+        for (run, tickets) in self.hosts[index].arbiter.polls.questions(self.now) {
+            let to = self.hosts.iter().position(|host| host.run == run).unwrap();
+            self.links
+                .get_mut(&(index, to))
+                .unwrap()
+                .push_back(Packet::Question(tickets));
+        }
+    }
+}
+
+#[test]
+fn racing_claimants_hold_one_after_another_with_growing_fences() {
+    for seed in 0..10 {
+        let mut world = World::new(seed);
+        for _ in 0..10_000 {
+            world.step(1, 3);
+            assert!(world.beliefs.len() <= 1, "two holders with seed {seed}");
+        }
+        assert!(
+            world.fences.len() > 20,
+            "seed {seed} has {} grants",
+            world.fences.len()
+        );
+        assert!(world.fences.is_sorted_by(|earlier, later| earlier < later));
+    }
+}
+
+/// Returns the number of grants, or none if two holders have believed in the claim at once.
+fn walk_with_faults(seed: u64, min_nodes: usize) -> Option<usize> {
+    let mut world = World::new(seed);
+    for _ in 0..20_000 {
+        world.step(min_nodes, 500);
+        if world.rng.random_ratio(1, 100) {
+            world.fail();
+        }
+        if world.beliefs.len() > 1 {
+            return None;
+        }
+    }
+    Some(world.fences.len())
+}
+
+#[test]
+fn majority_has_one_holder_whichever_links_and_nodes_fail() {
+    let grants = (0..10).map(|seed| {
+        walk_with_faults(seed, 3).unwrap_or_else(|| panic!("two holders with seed {seed}"))
+    });
+    assert!(grants.sum::<usize>() > 20);
+    assert!(
+        (0..10).any(|seed| walk_with_faults(seed, 1).is_none()),
+        "the faults are too mild to need a majority"
+    );
+}

@@ -73,6 +73,11 @@ impl Ticket {
         MemberId::from_bytes(bytes)
     }
 
+    /// Whether a member is a ticket.
+    pub(crate) fn has_id(member: MemberId) -> bool {
+        member == Self::id_from(member)
+    }
+
     pub(super) fn read(
         id: MemberId,
         node: NodeId,
@@ -80,7 +85,7 @@ impl Ticket {
         metadata: &Metadata,
     ) -> Option<Self> {
         let terms: Terms = serde_json::from_str(metadata.as_json()).ok()?;
-        let is_valid = id == Self::id_from(id) && terms.ttl() <= Duration::from_hours(1);
+        let is_valid = Self::has_id(id) && terms.ttl() <= Duration::from_hours(1);
         is_valid.then_some(Self {
             id,
             node,

@@ -6,6 +6,7 @@ use tidings_membership::MemberId;
 
 use super::ticket::Name;
 use crate::core::questions::Body;
+use crate::features::kept::recent::KeptWrite;
 
 /// An incarnation of a node.
 pub(crate) type Run = (NodeId, Incarnation);
@@ -15,6 +16,8 @@ pub(crate) type Run = (NodeId, Incarnation);
 pub(crate) struct ClaimQuery {
     pub(super) change: u64,
     pub(super) tickets: Vec<(Name, MemberId)>,
+    /// The last of the peer's kept messages that the asker has waited for.
+    pub(super) last_write: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -24,6 +27,8 @@ pub(super) struct ClaimReply {
     pub(super) uptime_ms: u64,
     /// The verdicts on the first tickets, as many as fit into an answer.
     pub(super) verdicts: Vec<Verdict>,
+    /// The later kept messages, the newest first. A release can overtake them, because it takes another stream.
+    pub(super) writes: Vec<KeptWrite>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,4 +65,5 @@ impl Verdict {
 
 /// The transport allows 16 KiB for a question, and 64 KiB for an answer.
 pub(super) const QUERY_BYTES_MAX: usize = 16_000;
-pub(super) const REPLY_BYTES_MAX: usize = 65_000;
+pub(super) const VERDICTS_BYTES_MAX: usize = 49_000;
+pub(super) const WRITES_BYTES_MAX: usize = 16_000;

@@ -75,6 +75,7 @@ pub fn job_frame(frame: &[u8]) {
                 Phase::Closing
             },
             awaits_links: false,
+            peer_count: Some(0),
             guard: Default::default(),
         };
         let outputs = (

@@ -1,7 +1,7 @@
 //! The task that keeps a channel to every live peer that has a link, unless it was built without jobs.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
 
 use tidings_membership::{Event, Membership};
@@ -12,12 +12,13 @@ use super::router::Router;
 use super::service::TICK;
 
 /// Does nothing until jobs are used. `joined` resolves when the node knows the peers that were there
-/// at its start.
+/// at its start, or has waited briefly. Serial jobs also wait until the node `has_searched`.
 pub(crate) async fn follow_peers(
     router: Arc<Router>,
     membership: Membership,
     transport: Option<Transport>,
     joined: impl Future<Output = ()>,
+    has_searched: impl Fn() -> bool,
 ) {
     router.is_used.wait().await;
     joined.await;
@@ -25,18 +26,21 @@ pub(crate) async fn follow_peers(
     let began = Instant::now();
     let mut next_tick = began;
     loop {
+        let has_searched = has_searched();
         let nodes = membership.view().nodes();
         let live = nodes
             .iter()
             .filter(|node| node.live && !node.is_self && !node.lacks("jobs"));
         let live =
             live.filter_map(|node| Some((&node.run, transport.as_ref()?.peer(&node.run.node))));
-        let (linked, unlinked): (Vec<_>, Vec<_>) = live.partition(|(_, peer)| peer.is_linked());
+        let (linked, unlinked): (Vec<_>, Vec<_>) =
+            live.partition(|(_, peer)| peer.is_linked() && peer.version() > 0);
         let reachable = linked
             .into_iter()
             .map(|(run, peer)| (run.node.clone(), (peer, run.incarnation)));
         router.follow_peers(reachable.collect(), &nodes);
         router.awaits_links.store(!unlinked.is_empty(), Relaxed);
+        router.has_searched.fetch_or(has_searched, SeqCst);
         if unlinked.is_empty() || began.elapsed() >= LINKS_WAIT {
             let _ = router.is_ready.set(());
         }

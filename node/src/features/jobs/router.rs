@@ -7,6 +7,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 
 use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId};
@@ -42,6 +43,8 @@ pub(crate) struct Router {
     pub(super) is_ready: SetOnce<()>,
     /// Whether a live peer has no link yet.
     pub(super) awaits_links: AtomicBool,
+    /// Whether the node has found its first peer, or has given up.
+    pub(super) has_searched: AtomicBool,
     /// Asks the task that follows the peers to look at them now.
     pub(super) peers_changed: Notify,
     /// Asks the scheduler for a step, for example because a channel has room again.
@@ -84,6 +87,7 @@ impl Router {
             is_used: SetOnce::new(),
             is_ready: SetOnce::new(),
             awaits_links: AtomicBool::new(false),
+            has_searched: AtomicBool::new(false),
             peers_changed: Notify::new(),
             step_wanted: Notify::new(),
         };
@@ -180,6 +184,19 @@ impl Router {
         connected.map(|(node, _)| node.clone()).collect()
     }
 
+    /// Returns the number of channels to peers, or none while the node searches for its first peer.
+    pub(super) fn count_peers(&self) -> Option<usize> {
+        let count = || {
+            self.state
+                .lock()
+                .ends
+                .values()
+                .filter(|end| end.start.is_some() && end.peer.is_some())
+                .count()
+        };
+        self.has_searched.load(SeqCst).then(count)
+    }
+
     /// Returns the nodes whose channels wait for room in their lanes.
     pub(super) fn congested(&self) -> BTreeSet<NodeId> {
         self.state.lock().unsent.clone()
@@ -228,14 +245,9 @@ impl Router {
             }
             for (node, (peer, incarnation)) in reachable {
                 let end = state.ends.entry(node.clone()).or_default();
-                let knows_serial = peer.version() >= CHANGES_VERSION;
-                let has_other_version =
-                    std::mem::replace(&mut end.knows_serial, knows_serial) != knows_serial;
+                end.knows_serial = peer.version() >= CHANGES_VERSION;
                 let former = end.peer.replace((peer, incarnation));
-                if end.start.is_none()
-                    || has_other_version
-                    || former.is_none_or(|former| former.1 != incarnation)
-                {
+                if end.start.is_none() || former.is_none_or(|former| former.1 != incarnation) {
                     state.restart(&node);
                 }
             }

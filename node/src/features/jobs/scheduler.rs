@@ -207,6 +207,7 @@ impl Parts {
             Input::Resumed(pause) => {
                 self.intake.resume(ledger, pause);
                 self.retention.resume();
+                self.dispatch.serial.resume();
                 // Others may have taken over this node's jobs.
                 if pause > ledger.peers.hold {
                     self.replicator.resume(ledger);
@@ -272,7 +273,7 @@ impl Parts {
 
     /// Lets each part do what has become due.
     fn advance(&mut self, ledger: &mut Ledger<'_>, limits: &Limits) -> Result<()> {
-        self.intake.follow_rounds(ledger, &self.dispatch);
+        self.intake.follow_rounds(&self.dispatch);
         self.intake.confirm_committed(ledger)?;
         let mut admitted = BTreeSet::new();
         for session in self.intake.sessions() {
@@ -320,7 +321,7 @@ impl Parts {
             self.spread(ledger)?;
         }
         self.dispatch.end_offers(ledger);
-        self.intake.follow_rounds(ledger, &self.dispatch);
+        self.intake.follow_rounds(&self.dispatch);
         self.intake.confirm(ledger)?;
         self.spread(ledger)?;
         self.dispatch.serial.announce(ledger);

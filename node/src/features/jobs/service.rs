@@ -256,6 +256,7 @@ impl Service {
                 (false, false) => Phase::Staying,
             },
             awaits_links: self.router.awaits_links.load(Relaxed),
+            peer_count: self.router.count_peers(),
             guard: self.guard.get().cloned(),
             congested: self.router.congested(),
         }

@@ -87,7 +87,12 @@ impl Store {
         let (mut summary, format) = match transaction.open_table(SUMMARY)?.get(())? {
             None => (Summary::new(node), FORMAT),
             Some(stored) => match stored.value() {
-                [format @ (FORMAT | SERIAL_FORMAT), summary @ ..] => (read(summary)?, *format),
+                [FORMAT, summary @ ..] => (read(summary)?, FORMAT),
+                [SERIAL_FORMAT, rest @ ..] => {
+                    let (serial_jobs, mut summary): (u64, Summary) = read(rest)?;
+                    summary.serial_jobs = serial_jobs;
+                    (summary, SERIAL_FORMAT)
+                }
                 [1, summary @ ..] => (migration::read_summary(summary)?, 1),
                 [format, ..] => return Err(StoreError::Format(*format)),
                 [] => return Err(StoreError::Damaged),
@@ -97,7 +102,6 @@ impl Store {
         if summary.node != *node {
             summary.become_another(node);
         }
-        summary.has_serial_jobs = format == SERIAL_FORMAT;
         summary.record_opening();
         let mut store = Self {
             transaction: Some(transaction),
@@ -225,12 +229,10 @@ impl Store {
     fn commit_and(&mut self, between: impl FnOnce(&mut Database) -> Result<()>) -> Result<()> {
         let transaction = self.transaction.take().ok_or(StoreError::Damaged)?;
         self.summary.commits += 1;
-        let format = if self.summary.has_serial_jobs {
-            SERIAL_FORMAT
-        } else {
-            FORMAT
+        let summary = match self.summary.serial_jobs {
+            0 => encode(&(FORMAT, &self.summary)),
+            count => encode(&(SERIAL_FORMAT, count, &self.summary)),
         };
-        let summary = encode(&(format, &self.summary));
         transaction.open_table(SUMMARY)?.insert((), &*summary)?;
         transaction.commit()?;
         self.space.lock().record_commit(self.summary.all.bytes);
@@ -254,7 +256,7 @@ const SETTLED_AT_ONCE: usize = 64;
 /// One row: the format, followed by the [`Summary`].
 const SUMMARY: TableDefinition<'_, (), &[u8]> = TableDefinition::new("summary");
 const FORMAT: u8 = 2;
-/// The same format, with rows that release 0.4 cannot read. That release refuses the store by this number.
+/// The format while the store has serial jobs. Release 0.4 cannot read their rows, and refuses this number.
 const SERIAL_FORMAT: u8 = 3;
 const TIDY_PAUSE: Duration = Duration::from_secs(2);
 const SMALL_FILE_BYTES: u64 = 8 << 20;

@@ -52,7 +52,7 @@ pub(super) async fn run(
     // A node that stops waits for its sessions. So the client gets all messages that the node
     // accepted for it before the session ends.
     let is_stopping = reason == CloseReason::NodeStopped;
-    // Otherwise the client may not know that its connection has ended.
+    // Unless the client has closed the connection, it may still believe that it holds its claims.
     let is_closed_by_client = matches!(
         reason,
         CloseReason::Disconnected(
@@ -228,6 +228,9 @@ impl Connection {
         self.registration.update(subscriptions, out_bytes, now);
         let jobs = &self.client.jobs;
         self.registration.record.set_has_jobs(jobs.has_attempts());
+        if self.client.must_wait() && self.may_take_deliveries() {
+            self.client.claims.hold_back();
+        }
         let may_read = self.may_read();
         let is_starved = self.may_take_operations() && !may_read;
         // A handler may block its client while the result of another job is half written.
@@ -415,10 +418,12 @@ impl Connection {
             Ok(bytes) => {
                 self.has_received = true;
                 self.client.jobs.hear();
-                self.client.claims.renew(&self.client.session);
+                self.client.claims.hear(&self.client.session);
                 self.paused_since = None;
                 if bytes >= self.read_bytes {
                     self.read_bytes *= 2;
+                    // A PING may wait behind much more input.
+                    self.client.claims.hold_back();
                 }
                 self.read_bytes = self.read_bytes.clamp(READ_BYTES.0, READ_BYTES.1);
             }

@@ -96,8 +96,8 @@ impl Intake {
         let first = self.lines.get(&session).and_then(VecDeque::front);
         first.is_some_and(|first| {
             // A peer's serial jobs are known once it has greeted.
-            let is_order_known =
-                first.job.spec.serial().is_none() || !ledger.peers.awaits_greeting(now);
+            let is_order_known = first.job.spec.serial().is_none()
+                || ledger.knows_peers() && !ledger.peers.awaits_greeting(now);
             is_order_known
                 && first
                     .keyed_id
@@ -155,8 +155,8 @@ impl Intake {
         Ok(admitted)
     }
 
-    pub(super) fn follow_rounds(&mut self, ledger: &Ledger<'_>, dispatch: &Dispatch) {
-        let confirmed = dispatch.serial.rounds.confirmed(ledger);
+    pub(super) fn follow_rounds(&mut self, dispatch: &Dispatch) {
+        let confirmed = dispatch.serial.rounds.confirmed();
         let announced = self
             .unannounced
             .extract_if(.., |_, round| *round <= confirmed);

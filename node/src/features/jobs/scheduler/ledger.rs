@@ -122,6 +122,13 @@ impl Ledger<'_> {
         }
     }
 
+    /// Whether the scheduler has heard of all peers that the node has found.
+    pub(super) fn knows_peers(&self) -> bool {
+        self.moment
+            .peer_count
+            .is_some_and(|count| count <= self.peers.connected().count())
+    }
+
     fn plan(&self, old: Option<&Row>, record: &Record, event: Event<'_>) -> Plan {
         placement::reconcile(
             old.map(Row::held),

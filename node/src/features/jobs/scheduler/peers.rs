@@ -251,14 +251,17 @@ impl Peers {
         !self.is_closing && departures.any(|since| now < since + GREETING_WAIT)
     }
 
+    /// After a takeover, a node of release 0.4 would run a serial job out of turn.
+    pub(super) fn may_hold(&self, node: &NodeId, spec: &Spec) -> bool {
+        spec.serial().is_none() || self.by_name.get(node).is_some_and(|peer| peer.knows_serial)
+    }
+
     /// Returns the best store for a further copy. One in memory is chosen only if no disk is in sight.
     pub(super) fn choose(&self, spec: &Spec, holders: &[Holder], now: Instant) -> Option<Holder> {
         let candidates = self.by_name.iter().filter_map(|(node, peer)| {
             let greeting = peer.store.ok().filter(|greeting| greeting.takes_copies)?;
             let is_new = holders.iter().all(|holder| holder.store != greeting.store);
-            // After a takeover, a node of release 0.4 would run a serial job out of turn.
-            let is_able = peer.knows_serial || spec.serial().is_none();
-            (is_new && is_able && peer.stays()).then_some((
+            (is_new && self.may_hold(node, spec) && peer.stays()).then_some((
                 greeting.is_on_disk,
                 peer.preference,
                 node,

@@ -48,7 +48,7 @@ pub(super) struct Serial {
 impl Serial {
     pub(super) fn load(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
         let mut sweep = Sweep::open();
-        while ledger.tables.summary.has_serial_jobs && !sweep.is_complete() {
+        while ledger.tables.summary.serial_jobs > 0 && !sweep.is_complete() {
             for row in sweep.next(&mut ledger.tables, BATCH_MAX)? {
                 self.follow(&Change {
                     old: None,
@@ -99,11 +99,31 @@ impl Serial {
 
     pub(super) fn disconnect(&mut self, node: &NodeId) {
         self.rounds.disconnect(node);
+        self.end_turns();
         for (id, line) in &mut self.lines {
             if line.outdate(node) {
                 self.outdated.insert(node.clone());
                 self.unreviewed.insert(*id);
             }
+        }
+    }
+
+    pub(super) fn resume(&mut self) {
+        self.rounds.resume();
+        self.end_turns();
+    }
+
+    /// Lets all jobs wait for a new round, because this node may have missed jobs or their moves between peers.
+    fn end_turns(&mut self) {
+        self.rounds.invalidate();
+        let with_turn: Vec<_> = self
+            .lines
+            .iter()
+            .filter_map(|(id, line)| line.turn.as_ref().map(|_| *id))
+            .collect();
+        for id in with_turn {
+            self.set_turn(id, None);
+            self.unreviewed.insert(id);
         }
     }
 
@@ -128,7 +148,7 @@ impl Serial {
 
     fn forget_outdated(&mut self, node: &NodeId) {
         if self.outdated.remove(node) {
-            self.rounds.invalidate();
+            self.end_turns();
             let lines = self.lines.iter_mut();
             self.unreviewed
                 .extend(lines.filter_map(|(id, line)| line.forget_outdated(node).then_some(*id)));
@@ -148,10 +168,15 @@ impl Serial {
         {
             self.forget_outdated(&gone);
         }
+        for node in self.rounds.find_hung(ledger) {
+            let lines = self.lines.iter_mut();
+            self.unreviewed
+                .extend(lines.filter_map(|(id, line)| line.ignore_copies_of(&node).then_some(*id)));
+        }
         let confirmed = if rounds::may_be_cut_off(ledger) {
             0
         } else {
-            self.rounds.confirmed(ledger)
+            self.rounds.confirmed()
         };
         let awaiting = self
             .awaiting_round
@@ -255,7 +280,7 @@ impl Serial {
         }
     }
 
-    /// Returns the job that has the key of this one.
+    /// Returns the running or earlier job that this job waits for.
     pub(super) fn blocker(&self, record: &Record) -> Option<JobId> {
         self.lines
             .get(&record.spec.line()?)?

@@ -64,6 +64,8 @@ pub(crate) struct Moment {
     pub(crate) congested: BTreeSet<NodeId>,
     /// Whether a live peer has no channel yet.
     pub(crate) awaits_links: bool,
+    /// The number of peers with channels, whose inputs may still be queued. None during the first search for a peer.
+    pub(crate) peer_count: Option<usize>,
     /// None if schedules run without a check.
     pub(crate) guard: Option<Arc<ScheduleGuard>>,
 }

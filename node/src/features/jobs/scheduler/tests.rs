@@ -6,6 +6,7 @@ mod intake;
 mod replication;
 mod retention;
 mod schedules;
+mod serial;
 
 use std::sync::Arc;
 
@@ -183,6 +184,7 @@ impl Cluster {
             phase: *phase,
             congested: BTreeSet::new(),
             awaits_links: false,
+            peer_count: Some(0),
             guard: Default::default(),
         };
         let mut effects = Effects::default();

@@ -46,9 +46,9 @@ pub(crate) struct Summary {
     pub(super) chains: BTreeMap<u128, u64>,
     /// The number of jobs with each placement.
     pub(crate) placements: BTreeMap<Placement, u64>,
-    /// Whether the store has had a serial job since it was last empty. Its format says so.
+    /// The number of serial jobs. It is stored before the summary, unless it is zero.
     #[serde(skip)]
-    pub(crate) has_serial_jobs: bool,
+    pub(crate) serial_jobs: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -113,7 +113,7 @@ impl Summary {
             holders: BTreeMap::new(),
             chains: BTreeMap::new(),
             placements: BTreeMap::new(),
-            has_serial_jobs: false,
+            serial_jobs: 0,
         }
     }
 
@@ -179,8 +179,9 @@ impl Summary {
         let is_open = !status.state.has_ended();
         self.count_placement(&row.record, sign);
         self.all.count(row, sign);
-        self.has_serial_jobs =
-            self.all.jobs > 0 && (self.has_serial_jobs || row.record.spec.serial().is_some());
+        if row.record.spec.serial().is_some() {
+            add(&mut self.serial_jobs, sign);
+        }
         if is_open {
             self.open.count(row, sign);
         }

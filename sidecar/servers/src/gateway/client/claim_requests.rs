@@ -1,8 +1,10 @@
 //! Translates a subscription into a claim, and the changes of a claim into notices on that subscription.
 
+use std::time::Duration;
+
 use anyhow::{Context, anyhow, bail, ensure};
 use futures::FutureExt;
-use tidings::claims::ClaimOptions;
+use tidings::claims::{ClaimError, ClaimOptions};
 use tidings::errors::TopicError;
 use tidings::{Message, Topic};
 
@@ -29,11 +31,25 @@ impl Client {
         }
     }
 
-    /// Sends all notices that are due, because the PONG that follows confirms the claims that have none.
-    pub(super) fn confirm_claims(&mut self) {
+    /// Releases a claim. With a maximum, the client would not know when it has stopped being the holder.
+    pub(super) fn unclaim(&mut self, sid: &str, max: Option<u64>) {
+        if let Some(claim) = self.claims.remove(sid)
+            && max.is_some()
+        {
+            let error = ClaimError::Invalid("a claim cannot end after a number of messages");
+            self.notify(sid, &ClaimNotice::of_end(&error, claim.member().is_some()));
+            claim.abandon();
+        }
+    }
+
+    /// Renews the claims and reports their losses, because a PONG or an extension confirms all others.
+    /// Returns the time since the last confirmation.
+    pub(super) fn confirm_claims(&mut self) -> Option<Duration> {
+        let elapsed = self.claims.confirm(&self.session)?;
         while let Some(event) = self.claims.next().now_or_never() {
             self.write_claim_event(event);
         }
+        Some(elapsed)
     }
 
     pub(in crate::gateway) fn handle_claim_event(&mut self, event: ClaimEvent) {
@@ -48,9 +64,23 @@ impl Client {
     }
 
     fn write_claim_event(&mut self, event: ClaimEvent) {
-        let ClaimEvent::Changed(sid, tag) = event else {
-            return self.out.extend_from_slice(b"PING\r\n");
-        };
+        match event {
+            ClaimEvent::Changed(sid, tag) => self.report_claim(sid, tag),
+            ClaimEvent::PingDue => self.out.extend_from_slice(b"PING\r\n"),
+            ClaimEvent::RenewalDue => {
+                if let Some((elapsed, sid)) = self.confirm_claims().zip(self.claims.any_sid()) {
+                    self.notify(
+                        &sid,
+                        &ClaimNotice::Extended {
+                            ms: elapsed.as_millis() as u64,
+                        },
+                    );
+                }
+            }
+        }
+    }
+
+    fn report_claim(&mut self, sid: Box<str>, tag: u64) {
         let Some(claim) = self.claims.get(&sid, tag) else {
             return;
         };

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -25,15 +25,18 @@ struct Open {
     by_sid: HashMap<Box<str>, (Claim, u64)>,
     changes: FuturesUnordered<BoxFuture<'static, ClaimEvent>>,
     /// A part of the shortest TTL.
-    ping_after: Duration,
-    ping_timer: Pin<Box<Sleep>>,
+    interval: Duration,
+    timer: Pin<Box<Sleep>>,
     is_pinged: bool,
+    is_held_back: bool,
+    confirmed_at: Instant,
 }
 
 pub(crate) enum ClaimEvent {
     /// The claim with this `sid` and tag is held now, or has ended.
     Changed(Box<str>, u64),
     PingDue,
+    RenewalDue,
 }
 
 impl ClientClaims {
@@ -49,19 +52,46 @@ impl ClientClaims {
         if let Poll::Ready(Some(event)) = open.changes.poll_next_unpin(cx) {
             return Poll::Ready(event);
         }
-        if open.is_pinged {
-            return Poll::Pending;
+        while open.timer.as_mut().poll(cx).is_ready() {
+            open.timer.as_mut().reset(Instant::now() + open.interval);
+            if std::mem::take(&mut open.is_held_back) {
+                return Poll::Ready(ClaimEvent::RenewalDue);
+            } else if !std::mem::replace(&mut open.is_pinged, true) {
+                return Poll::Ready(ClaimEvent::PingDue);
+            }
         }
-        ready!(open.ping_timer.as_mut().poll(cx));
-        open.is_pinged = true;
-        Poll::Ready(ClaimEvent::PingDue)
+        Poll::Pending
     }
 
-    pub(crate) fn renew(&mut self, session: &Session) {
+    /// Notes input from the client.
+    pub(crate) fn hear(&mut self, session: &Session) {
         if let Some(open) = &mut self.0 {
             session.renew_claims();
-            open.restart_timer();
+            open.is_pinged = false;
         }
+    }
+
+    /// Notes that the node does not read the client for now. A slow subscriber must not depose it that way.
+    pub(crate) fn hold_back(&mut self) {
+        if let Some(open) = &mut self.0 {
+            open.is_held_back = true;
+        }
+    }
+
+    /// Renews the claims for a confirmation to the client. Returns the time since the last confirmation.
+    pub(super) fn confirm(&mut self, session: &Session) -> Option<Duration> {
+        let open = self.0.as_mut()?;
+        let now = Instant::now();
+        session.renew_claims();
+        open.timer.as_mut().reset(now + open.interval);
+        Some(now - std::mem::replace(&mut open.confirmed_at, now))
+    }
+
+    /// Returns the `sid` of a claim, preferably a held one, whose subscription the client certainly reads.
+    pub(super) fn any_sid(&self) -> Option<Box<str>> {
+        let claims = &self.0.as_ref()?.by_sid;
+        let held = claims.iter().find(|(_, (claim, _))| claim.is_held());
+        Some(held.or(claims.iter().next())?.0.clone())
     }
 
     pub(crate) fn abandon_all(&mut self) {
@@ -78,14 +108,17 @@ impl ClientClaims {
             Box::new(Open {
                 by_sid: HashMap::new(),
                 changes: FuturesUnordered::new(),
-                ping_after: ttl,
-                ping_timer: Box::pin(sleep(ttl)),
+                interval: ttl,
+                timer: Box::pin(sleep(ttl)),
                 is_pinged: false,
+                is_held_back: false,
+                confirmed_at: Instant::now(),
             })
         });
         open.by_sid.insert(sid.into(), (claim, tag));
-        open.ping_after = open.ping_after.min(ttl / 4);
-        open.restart_timer();
+        open.interval = open.interval.min(ttl / 4);
+        open.confirmed_at = Instant::now();
+        open.timer.as_mut().reset(open.confirmed_at + open.interval);
         self.watch(sid.into());
     }
 
@@ -114,17 +147,10 @@ impl ClientClaims {
             .is_some_and(|open| open.by_sid.contains_key(sid))
     }
 
-    pub(super) fn release(&mut self, sid: &str) {
-        self.0
-            .take_if(|open| open.by_sid.remove(sid).is_some() && open.by_sid.is_empty());
-    }
-}
-
-impl Open {
-    fn restart_timer(&mut self) {
-        self.is_pinged = false;
-        self.ping_timer
-            .as_mut()
-            .reset(Instant::now() + self.ping_after);
+    /// Takes a claim out. Dropping it releases it.
+    pub(super) fn remove(&mut self, sid: &str) -> Option<Claim> {
+        let (claim, _) = self.0.as_mut()?.by_sid.remove(sid)?;
+        self.0.take_if(|open| open.by_sid.is_empty());
+        Some(claim)
     }
 }

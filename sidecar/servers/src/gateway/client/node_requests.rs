@@ -14,6 +14,7 @@ use super::pending_requests::AnswerTarget;
 use super::presence::{self, set_presence};
 use super::streams::follows::CREDIT_PREFIX;
 use super::{Client, PUBLISH_PREFIX, not_published, refusals, reply_to};
+use crate::common::job_options;
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::{NO_SERVICE, Publication};
 use crate::gateway::protocol::refusal::{self, Refusal};
@@ -259,7 +260,9 @@ impl Client {
         };
         let (code, reason) = match Topic::parse(topic).map(|topic| self.session.kept(&topic)) {
             Ok(Ok(Some(kept))) => {
-                let headers = kept.headers.with_sender(kept.sender());
+                // A publisher must not make its message pass for a refusal.
+                let headers = job_options::without(&kept.headers, &["Tidings-Refused"])
+                    .with_sender(kept.sender());
                 self.answer_directly(
                     &Message::new(reply_to, kept.payload.clone()).with_headers(headers),
                 );

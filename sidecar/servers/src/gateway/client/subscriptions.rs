@@ -122,9 +122,7 @@ impl Client {
         self.senders = senders.filter(|used| **used != *sid).collect();
         self.refusals.take_if(|used| **used == *sid);
         self.jobs.unsubscribe(sid, max);
-        if max.is_none() {
-            self.claims.release(sid);
-        }
+        self.unclaim(sid, max);
         if let Some(&tag) = self.tags.get(sid)
             && let Some(subscription) = self.subscriptions.get_mut(&tag)
         {
@@ -189,7 +187,6 @@ impl Client {
     pub(super) fn end_subscription(&mut self, tag: u64) {
         if let Some(subscription) = self.subscriptions.remove(&tag) {
             self.tags.remove(&subscription.sid);
-            self.claims.release(&subscription.sid);
             self.requests.end_watches(&subscription.pattern);
             self.end_follows(tag);
             // If the session was cut off, the subscription is already gone.

@@ -12,7 +12,7 @@ use crate::features::jobs::store::tables::{Place, Queue};
 
 #[derive(Default)]
 pub(super) struct Line {
-    /// Each job with the round that shows it to the peers as a job of this node.
+    /// This node's jobs, each with the round that the peers must confirm before it starts.
     owned: BTreeMap<Place, u64>,
     copies: BTreeSet<Place>,
     /// More than one job runs only after a partition.
@@ -80,14 +80,21 @@ impl Line {
         }));
     }
 
-    /// Lets only the jobs that an absent peer owns hold up the key. The owners of its copies speak for those.
-    /// Returns whether the peer had a head.
+    /// Marks the head of a peer whose channel has ended. Returns whether it had one.
     pub(super) fn outdate(&mut self, node: &NodeId) -> bool {
+        self.heads
+            .iter_mut()
+            .for_each(|peer| peer.is_outdated |= peer.node == *node);
+        self.ignore_copies_of(node)
+    }
+
+    /// Ignores the copies of a peer that cannot report their ends, because their owners announce those jobs too.
+    /// Returns whether the peer had a head.
+    pub(super) fn ignore_copies_of(&mut self, node: &NodeId) -> bool {
         let Some(index) = self.heads.iter().position(|peer| peer.node == *node) else {
             return false;
         };
         let peer = &mut self.heads[index];
-        peer.is_outdated = true;
         match peer.head.first_owned {
             Some(first) => {
                 peer.head

@@ -4,6 +4,7 @@
 //! jobs of a step. A node without serial jobs of its own begins none.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use tidings_identity::NodeId;
 use tokio::time::Instant;
@@ -16,6 +17,7 @@ pub(crate) struct Rounds {
     peers: BTreeMap<NodeId, Peer>,
     /// The last round that has begun.
     last: u64,
+    began: Option<Instant>,
     is_requested: bool,
     /// Earlier rounds no longer count, because jobs may have moved when a peer came or went.
     first_valid: u64,
@@ -26,6 +28,7 @@ struct Peer {
     confirmed: u64,
     /// Since when it has owed an answer, and has given none.
     silent_since: Option<Instant>,
+    is_hung: bool,
     /// Its last question, until that is answered.
     question: Option<u64>,
 }
@@ -47,18 +50,33 @@ impl Rounds {
         self.first_valid = self.last + 1;
     }
 
-    /// Returns the last round that all peers have confirmed. A peer that hangs for a whole hold is left out.
-    pub(crate) fn confirmed(&self, ledger: &Ledger<'_>) -> u64 {
-        let is_awaited = |peer: &&Peer| {
-            peer.silent_since
-                .is_none_or(|since| ledger.moment.now < since + ledger.peers.hold)
-        };
+    /// Returns the last round that all peers have confirmed, apart from those that hang.
+    pub(crate) fn confirmed(&self) -> u64 {
+        let awaited = self.peers.values().filter(|peer| !peer.is_hung);
+        awaited.map(|peer| peer.confirmed).min().unwrap_or(u64::MAX)
+    }
+
+    /// Returns the peers that have now owed an answer for a whole hold, for example because their disks hang.
+    pub(super) fn find_hung(&mut self, ledger: &Ledger<'_>) -> Vec<NodeId> {
+        let now = ledger.moment.now;
+        let hold = ledger.peers.hold.max(SILENCE_MIN);
+        // A peer that hangs with a copy holds up its key, and only a round shows that.
+        self.is_requested |= ledger.tables.summary.serial_jobs > 0
+            && self.began.is_some_and(|began| now >= began + hold);
+        let peers = self.peers.iter_mut();
+        peers
+            .filter_map(|(node, peer)| {
+                let is_overdue = now >= peer.silent_since? + hold;
+                (is_overdue && !std::mem::replace(&mut peer.is_hung, true)).then(|| node.clone())
+            })
+            .collect()
+    }
+
+    /// A pause of this node does not count as silence of its peers.
+    pub(super) fn resume(&mut self) {
         self.peers
-            .values()
-            .filter(is_awaited)
-            .map(|peer| peer.confirmed)
-            .min()
-            .unwrap_or(u64::MAX)
+            .values_mut()
+            .for_each(|peer| peer.silent_since = None);
     }
 
     pub(super) fn connect(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) {
@@ -70,7 +88,6 @@ impl Rounds {
 
     pub(super) fn disconnect(&mut self, node: &NodeId) {
         self.peers.remove(node);
-        self.invalidate();
     }
 
     pub(super) fn peers(&self) -> impl Iterator<Item = &NodeId> {
@@ -91,12 +108,16 @@ impl Rounds {
         {
             peer.confirmed = round.min(self.last);
             peer.silent_since = None;
+            peer.is_hung = false;
         }
     }
 
     pub(super) fn send(&mut self, ledger: &mut Ledger<'_>) {
         let begins = std::mem::take(&mut self.is_requested);
-        self.last += u64::from(begins);
+        if begins {
+            self.last += 1;
+            self.began = Some(ledger.moment.now);
+        }
         for (node, peer) in &mut self.peers {
             if begins {
                 ledger.send(node, Replication::Round(self.last));
@@ -116,16 +137,23 @@ impl Rounds {
 pub(super) fn may_be_cut_off(ledger: &Ledger<'_>) -> bool {
     let now = ledger.moment.now;
     let peers = &ledger.peers;
-    let holders = ledger
-        .tables
-        .summary
-        .holders
-        .keys()
-        .map(|holder| &holder.node);
+    let summary = &ledger.tables.summary;
+    // After a restart, only the holders of unfinished jobs show which peers to expect.
+    let holders = summary.holders.keys().filter(|holder| {
+        peers.is_awaited(&holder.node, now)
+            && summary
+                .count_placed(|placed| placed.is_open && placed.holders.contains(&holder.store))
+                > 0
+    });
+    let holders = holders.map(|holder| &holder.node);
     let absent: BTreeSet<_> = holders
         .chain(peers.known())
         .filter(|node| peers.is_awaited(node, now))
         .collect();
-    absent.len() > peers.connected().count()
+    !ledger.knows_peers()
+        || absent.len() > peers.connected().count()
         || ledger.moment.awaits_links && peers.is_within_first_hold(now)
 }
+
+/// The hold may be zero, but a peer needs time to answer.
+const SILENCE_MIN: Duration = Duration::from_secs(10);

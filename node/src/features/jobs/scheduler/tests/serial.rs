@@ -1,0 +1,132 @@
+use super::*;
+
+fn turn(key: &str) -> NewJob {
+    let job = job();
+    NewJob {
+        spec: Spec::clone(&job.spec).with_serial(Some(key.into())).into(),
+        ..job
+    }
+}
+
+/// Returns a cluster in which each node has a worker with free slots.
+fn with_workers(size: usize) -> Cluster {
+    let mut cluster = Cluster::new(size);
+    (0..size).for_each(|node| cluster.add_worker(node, 8));
+    cluster
+}
+
+fn offered(cluster: &Cluster) -> Vec<JobId> {
+    cluster.offers.iter().map(|(offer, _)| offer.id).collect()
+}
+
+#[test]
+fn serial_jobs_of_all_nodes_run_in_their_order_although_clocks_differ() {
+    let mut cluster = with_workers(4);
+    let jobs = [0, 3, 1, 2, 0].map(|node| {
+        cluster.unix -= Duration::from_millis(100);
+        (node, cluster.receipt(node, turn("a"), None).id)
+    });
+    for (node, id) in jobs {
+        assert_eq!(offered(&cluster), [id]);
+        cluster.answer(node, done());
+    }
+    assert!(
+        cluster
+            .nodes
+            .iter()
+            .all(|node| !node.scheduler.parts.dispatch.serial.has_jobs())
+    );
+}
+
+#[test]
+fn retry_keeps_its_place_and_any_end_frees_the_key() {
+    let mut cluster = with_workers(2);
+    let [first, second, third] = [0, 1, 0].map(|node| cluster.receipt(node, turn("a"), None).id);
+    cluster.answer(0, Outcome::Failed("busy".into()));
+    assert_eq!(offered(&cluster), []);
+    cluster.pass(Duration::from_secs(2));
+    assert_eq!(cluster.answer(0, Outcome::Rejected("no".into())).id, first);
+    cluster.change(0, first, JobAction::Retry);
+    assert_eq!(
+        offered(&cluster),
+        [second],
+        "a retry by a user waits for the running job"
+    );
+    cluster.offers.clear();
+    cluster.change(1, second, JobAction::Delete);
+    assert_eq!(cluster.answer(0, done()).id, first);
+    assert_eq!(offered(&cluster), [third]);
+}
+
+#[test]
+fn backlog_of_one_serial_key_delays_no_other_job() {
+    let mut cluster = Cluster::new(1);
+    let [a1, a2, _, b, plain] = [turn("a"), turn("a"), turn("a"), turn("b"), job()].map(|job| {
+        cluster.unix += Duration::from_millis(1);
+        cluster.submit(job)
+    });
+    cluster.pass(Duration::from_secs(1));
+    cluster.add_worker(0, 1);
+    assert_eq!(
+        [(); 4].map(|()| cluster.answer(0, done()).id),
+        [a1, b, plain, a2]
+    );
+}
+
+#[test]
+fn serial_job_of_a_crashed_owner_keeps_its_place() {
+    let mut cluster = Cluster::new(3);
+    let [first, _] = [0, 1].map(|node| cluster.receipt(node, turn("a"), None).id);
+    cluster.suspend(0);
+    let other = cluster.receipt(1, turn("b"), None).id;
+    (1..3).for_each(|node| cluster.add_worker(node, 8));
+    assert_eq!(offered(&cluster), [other]);
+    cluster.pass(2 * HOLD);
+    assert_eq!(offered(&cluster), [other, first]);
+}
+
+#[test]
+fn smaller_side_begins_no_turn_within_the_hold() {
+    let mut cluster = with_workers(3);
+    cluster.isolate(0);
+    let [lonely, other] = [0, 1].map(|node| cluster.receipt(node, turn("a"), None).id);
+    assert_eq!(offered(&cluster), [other]);
+    cluster.pass(2 * HOLD);
+    assert_eq!(offered(&cluster), [other, lonely]);
+}
+
+#[test]
+fn node_of_release_0_4_holds_no_serial_job() {
+    let mut cluster = Cluster::unlinked(2);
+    cluster.older.push(1);
+    cluster.link(0..2);
+    assert_eq!(cluster.receipt(0, turn("a"), None).copies, 1);
+    assert_eq!(cluster.receipt(0, job(), None).copies, 2);
+    assert_eq!(
+        cluster
+            .count_sent(|message| matches!(message, Replication::Heads(_) | Replication::Round(_))),
+        0
+    );
+}
+
+#[test]
+fn copy_on_a_hung_store_does_not_wedge_its_key() {
+    let mut cluster = with_workers(2);
+    let [_, second] = [(); 2].map(|()| cluster.submit(turn("a")));
+    cluster.nodes[1].is_suspended = true;
+    cluster.answer(0, done());
+    assert_eq!(offered(&cluster), []);
+    cluster.pass(HOLD);
+    cluster.pass(HOLD);
+    assert_eq!(offered(&cluster), [second]);
+}
+
+#[test]
+fn turn_ends_when_a_peer_with_unknown_jobs_appears() {
+    let mut cluster = Cluster::unlinked(2);
+    cluster.link([0]);
+    cluster.submit(turn("a"));
+    cluster.connect(0, 1);
+    cluster.add_worker(0, 1);
+    assert_eq!(offered(&cluster), []);
+}

@@ -1,0 +1,171 @@
+//! Claims through the library. The simulator has the faults.
+
+use tidings::access::{Access, Denied, Rights, Rules};
+use tidings::claims::{ClaimError, ClaimOptions};
+use tidings::{Config, Message, Node, Scope, SessionOptions, SubscribeOptions, Topic};
+
+use crate::support::{cluster, next, open_session, until};
+
+fn planner() -> Topic {
+    "planner".parse().unwrap()
+}
+
+/// Options whose TTL outlasts any test, so that only a release lets a successor start.
+fn lasting(waits: bool) -> ClaimOptions {
+    let mut options = ClaimOptions::default();
+    options.ttl = "1h".parse().unwrap();
+    options.waits = waits;
+    options
+}
+
+#[tokio::test]
+async fn standby_follows_a_drained_holder_and_gets_its_messages() {
+    let cluster = cluster(2).await;
+    let [one, other] = cluster.nodes() else {
+        unreachable!()
+    };
+    let (holder, _inbox) = open_session(one);
+    let (standby, mut inbox) = open_session(other);
+    let first = holder.claim_with(&planner(), lasting(true)).await.unwrap();
+    let refusal = standby
+        .claim_with(&planner(), lasting(false))
+        .await
+        .unwrap_err();
+    assert_eq!(refusal.holder().unwrap().node, *one.name());
+    let mut second = standby.stand_by(&planner(), lasting(true)).unwrap();
+    standby
+        .broadcast(Message::new(planner(), "for the first"))
+        .unwrap();
+
+    let drained = one.drain_claims();
+    assert_eq!(first.lost().await, ClaimError::Draining);
+    until("the holder is unsubscribed", || {
+        other
+            .members(&Scope::default(), &planner().into())
+            .is_empty()
+    })
+    .await;
+    assert_eq!(second.check(), Ok(None), "the holder has yet to stop");
+    let fence = first.fence();
+    drop(first);
+    drained.await;
+    one.leave().await;
+    assert!(second.held().await.unwrap() > fence);
+    standby
+        .broadcast(Message::new(planner(), "for the second"))
+        .unwrap();
+    assert_eq!(next(&mut inbox).await.payload, "for the second");
+}
+
+#[tokio::test]
+async fn released_claim_is_free_on_every_node_at_once() {
+    let cluster = cluster(3).await;
+    let sessions: Vec<_> = cluster.nodes().iter().map(open_session).collect();
+    for (session, _) in sessions.iter().cycle().take(100) {
+        drop(
+            session
+                .claim_with(&planner(), lasting(false))
+                .await
+                .unwrap(),
+        );
+    }
+}
+
+#[tokio::test]
+async fn successor_reads_the_kept_message_that_the_holder_has_written() {
+    let cluster = cluster(2).await;
+    let (holder, _inbox) = open_session(&cluster.nodes()[0]);
+    let (successor, _inbox) = open_session(&cluster.nodes()[1]);
+    let [bulk, state]: [Topic; 2] = ["bulk", "state"].map(|topic| topic.parse().unwrap());
+    let claim = holder.claim_with(&planner(), lasting(true)).await.unwrap();
+    let mut standby = successor.stand_by(&planner(), lasting(true)).unwrap();
+    // The state waits behind these messages, and the release does not.
+    for _ in 0..10 {
+        holder
+            .broadcast(Message::new(bulk.clone(), vec![0; 40_000]).kept())
+            .unwrap();
+    }
+    holder
+        .broadcast(Message::new(state.clone(), "7").kept())
+        .unwrap();
+    drop(claim);
+    standby.held().await.unwrap();
+    assert_eq!(successor.kept(&state).unwrap().unwrap().payload, "7");
+}
+
+#[tokio::test]
+async fn subscription_neither_forges_a_claim_nor_is_silenced_by_one() {
+    let cluster = cluster(2).await;
+    let (listener, mut inbox) = open_session(&cluster.nodes()[0]);
+    let metadata = r#"{"number":1,"fence":1,"ttl_ms":5000,"min_nodes":1}"#
+        .parse()
+        .unwrap();
+    let forged = SubscribeOptions {
+        metadata,
+        ..SubscribeOptions::default()
+    };
+    listener
+        .subscribe_with(&"$TIDINGS.line.planner".parse().unwrap(), forged)
+        .unwrap();
+    listener.subscribe(&planner().into()).unwrap();
+    until("both subscriptions have spread", || {
+        cluster.nodes()[1].topics().len() == 2
+    })
+    .await;
+    let (holder, _inbox) = open_session(&cluster.nodes()[1]);
+    let _claim = holder.claim_with(&planner(), lasting(false)).await.unwrap();
+    holder.broadcast(Message::new(planner(), "heard")).unwrap();
+    assert_eq!(next(&mut inbox).await.payload, "heard");
+}
+
+#[tokio::test]
+async fn claim_ends_with_the_right_to_work() {
+    let node = Node::start(Config::default(), None).await.unwrap();
+    let mut rights = Rights::default();
+    let access = Access::with_rights("auditor", rights.clone());
+    let (session, _inbox) = node
+        .session(SessionOptions {
+            access: access.clone(),
+            ..SessionOptions::default()
+        })
+        .unwrap();
+    let claim = session.claim_with(&planner(), lasting(true)).await.unwrap();
+    rights.work = Some(Rules::only([]));
+    access.change_rights(rights);
+    assert!(!claim.is_held());
+    assert_eq!(
+        session.claim(&planner()).await.unwrap_err(),
+        Denied::Work.into()
+    );
+}
+
+#[tokio::test]
+async fn claims_are_listed_in_pages() {
+    let node = Node::start(Config::default(), None).await.unwrap();
+    let (session, _inbox) = open_session(&node);
+    let _claims = ["a", "b.1", "b.2", "b.2.x", "b.3", "c"].map(|topic| {
+        session
+            .stand_by(&topic.parse().unwrap(), lasting(true))
+            .unwrap()
+    });
+    let list = |pattern: &str, after: Option<Topic>| {
+        let page = node.claims(
+            &Scope::default(),
+            Some(&pattern.parse().unwrap()),
+            after.as_ref(),
+            2,
+        );
+        (
+            page.claims
+                .iter()
+                .map(|claim| claim.topic.as_str())
+                .collect::<Vec<_>>()
+                .join(" "),
+            page.next,
+        )
+    };
+    let (first, after) = list("b.*", None);
+    assert_eq!(first, "b.1 b.2");
+    assert_eq!(list("b.*", after), ("b.3".into(), None));
+    assert_eq!(list("b.2", None), ("b.2".into(), None));
+}
