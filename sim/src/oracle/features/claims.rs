@@ -19,6 +19,8 @@ const DECISION: Duration = Duration::from_millis(1_500);
 const CATCHING_UP: Duration = Duration::from_secs(2);
 /// With `min_nodes`, nodes remember a holder for so much longer than its TTL.
 const QUORUM_MEMORY: Duration = Duration::from_secs(5);
+/// How long a new node waits for a silent seed.
+const SEED_WAIT: Duration = Duration::from_secs(3);
 /// How long a new node looks for its peers before it grants claims alone.
 const SEARCH: Duration = Duration::from_secs(8);
 
@@ -306,7 +308,14 @@ impl Claims {
             1 => Duration::ZERO,
             _ => claim.plan.ttl() + QUORUM_MEMORY,
         };
-        let ready = self.contacts.last_start + warm_up.max(SEARCH * u32::from(nodes == 1));
+        let mut seeds = truth.hosts.iter().take(SEEDS);
+        // A seed behind a NAT does not answer at its configured address.
+        let may_miss_seed = self.contacts.has_relays || seeds.any(|seed| seed.running.is_none());
+        let search = match nodes {
+            1 => SEARCH,
+            _ => SEED_WAIT * u32::from(may_miss_seed),
+        };
+        let ready = self.contacts.last_start + warm_up.max(search);
         let rivals = self.rivals(claim).filter(|_| claim.plan.waits);
         let ends = rivals.map(|rival| {
             self.remembered_until(rival)

@@ -410,8 +410,15 @@ impl Jobs {
             Stop::Ended => self.workers[&worker].has_ended,
             Stop::Superseded => {
                 let mut runs = job.runs.iter();
+                // A result that seemed lost with its node may turn up, and end the repetition.
+                let is_repeated = |run: &Run| {
+                    run.act.is_some()
+                        && run.ended.is_some_and(|at| {
+                            at <= began && self.faults.may_lose_answer(run.host, at)
+                        })
+                };
                 let is_hidden = |run: &Run| self.faults.may_hide(run.began.min(began)..truth.at);
-                runs.any(is_hidden)
+                runs.any(|run| is_hidden(run) || is_repeated(run))
                     || job.may_have_restarted()
                     || job.may_have_twin(&self.faults, truth)
             }

@@ -24,7 +24,7 @@ pub(super) struct Contacts {
     last_runs: BTreeMap<usize, Run>,
     usual_paths: Option<Paths>,
     is_impaired: bool,
-    has_relays: bool,
+    pub(super) has_relays: bool,
     has_expiries: bool,
     /// The time from which packets and processes have had their usual speed. It may be in the future.
     pub(super) sound_from: Duration,
