@@ -106,12 +106,14 @@ impl Node {
     pub(super) fn spawn_jobs(&self, inputs: Inputs) {
         let sessions = self.sessions();
         self.spawn(Arc::clone(&self.inner.jobs).run(inputs));
+        let search = Arc::clone(&self.inner.search);
         self.spawn(follow_peers(
             Arc::clone(&self.inner.jobs.router),
             sessions.membership.clone(),
             self.transport().cloned(),
             Arc::clone(sessions).joined(),
             self.has_searched(),
+            move || search.expects_peers(),
         ));
     }
 }

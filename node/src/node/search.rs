@@ -134,10 +134,15 @@ impl Search {
         }
     }
 
+    /// Whether the node has seeds or remembered peers, apart from itself.
+    pub(crate) fn expects_peers(&self) -> bool {
+        !self.sought.lock().is_empty()
+    }
+
     /// Returns whether the search has [finished](Self::finish), or has found no peer for long
     /// enough. Once it is over, it stays over: a node that loses its peers goes on serving.
     pub(crate) fn is_over(&self, has_peer: bool) -> bool {
-        if self.sought.lock().is_empty() || (!has_peer && self.began.elapsed() >= SEARCH_MAX) {
+        if !self.expects_peers() || (!has_peer && self.began.elapsed() >= SEARCH_MAX) {
             self.is_over.store(true, Relaxed);
         }
         self.is_over.load(Relaxed)

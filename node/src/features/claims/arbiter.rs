@@ -406,7 +406,7 @@ impl Arbiter {
         match self.poll(key, name, ticket) {
             None => Step::AwaitPoll,
             Some(Outcome::Agreed { votes }) if min > 1 && votes + own_vote < min => {
-                Step::Retry(HEARTBEAT)
+                unless_waiting(Step::Retry(HEARTBEAT), ClaimError::TooFewNodes { min })
             }
             Some(Outcome::Agreed { .. }) if blocker.is_none() => Step::Grant,
             Some(Outcome::Behind(..)) if blocker.is_some() => {

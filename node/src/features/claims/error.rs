@@ -16,7 +16,9 @@ pub enum ClaimError {
     #[error("the claim was not renewed within its TTL")]
     Expired,
     /// Fewer than `min_nodes` nodes answer.
-    #[error("the claim needs {min} nodes that reach each other, and fewer answer")]
+    #[error(
+        "the claim needs {min} nodes that reach each other, and fewer answer; a node counts once it has run for the TTL and 5 s"
+    )]
     TooFewNodes {
         /// The required number.
         min: usize,

@@ -1,6 +1,6 @@
 //! All tickets that this node knows, by name and in their order.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 
 use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::MemberId;
@@ -8,10 +8,17 @@ use tokio::time::Instant;
 
 use super::ticket::{Name, Terms, Ticket};
 use super::wire::Run;
+use crate::core::routing::routes::hasher;
 
 /// The limits on memberships bound the number of tickets.
-#[derive(Debug, Default)]
-pub(super) struct Lines(BTreeMap<Name, Vec<Entry>>);
+#[derive(Debug)]
+pub(super) struct Lines(HashMap<Name, Vec<Entry>, ahash::RandomState>);
+
+impl Default for Lines {
+    fn default() -> Self {
+        Self(HashMap::with_hasher(hasher()))
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct Entry {

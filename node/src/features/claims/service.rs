@@ -224,27 +224,35 @@ impl Claims {
         result
     }
 
-    pub(super) fn perform(&self, chore: Chore) {
-        match chore {
-            Chore::Unsubscribe(unsubscribe) => unsubscribe(),
-            Chore::Withdraw(name, id) => self
-                .membership
-                .leave_many(name.line().map(|line| (name.scope, line, id))),
-            Chore::Update(key, name, terms) => {
-                // The few bytes of the fencing number count only towards the node's limit.
-                let share = &mut self.membership.share();
-                if let Some(line) = name.line()
-                    && let Err(error) = self.membership.update_within(
-                        share,
-                        &name.scope,
-                        &line,
-                        &[key.1],
-                        &terms.metadata(),
-                    )
-                {
-                    self.revoke(key, ClaimError::Full(error.to_string()));
+    pub(super) fn perform(&self, chores: Vec<Chore>) {
+        let mut withdrawn = Vec::new();
+        for chore in chores {
+            match chore {
+                Chore::Update(key, name, terms) => self.update_ticket(key, &name, terms),
+                Chore::Unsubscribe(unsubscribe) => unsubscribe(),
+                Chore::Withdraw(name, id) => {
+                    withdrawn.extend(name.line().map(|line| (name.scope, line, id)))
                 }
             }
+        }
+        if !withdrawn.is_empty() {
+            self.membership.leave_many(withdrawn);
+        }
+    }
+
+    fn update_ticket(&self, key: ClaimKey, name: &Name, terms: Terms) {
+        // The few bytes of the fencing number count only towards the node's limit.
+        let share = &mut self.membership.share();
+        if let Some(line) = name.line()
+            && let Err(error) = self.membership.update_within(
+                share,
+                &name.scope,
+                &line,
+                &[key.1],
+                &terms.metadata(),
+            )
+        {
+            self.revoke(key, ClaimError::Full(error.to_string()));
         }
     }
 }

@@ -199,9 +199,7 @@ impl ClaimTask {
                 .drain(..PORTION.min(state.chores.len()))
                 .collect()
         });
-        chores
-            .into_iter()
-            .for_each(|chore| self.claims.perform(chore));
+        self.claims.perform(chores);
     }
 
     /// Sends the questions that are due, and returns the next deadline.

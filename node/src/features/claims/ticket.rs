@@ -11,7 +11,7 @@ use tidings_identity::NodeId;
 use tidings_membership::{AgentName, MemberId, Metadata, Pattern, Profile, Scope, Topic};
 
 /// A claimed topic.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Name {
     pub(crate) scope: Scope,
     pub(crate) topic: Topic,

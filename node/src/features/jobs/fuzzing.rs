@@ -76,6 +76,7 @@ pub fn job_frame(frame: &[u8]) {
             },
             awaits_links: false,
             peer_count: Some(0),
+            is_in_minority: false,
             guard: Default::default(),
         };
         let outputs = (

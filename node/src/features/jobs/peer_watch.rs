@@ -19,6 +19,7 @@ pub(crate) async fn follow_peers(
     transport: Option<Transport>,
     joined: impl Future<Output = ()>,
     has_searched: impl Fn() -> bool,
+    expects_peers: impl Fn() -> bool,
 ) {
     router.is_used.wait().await;
     joined.await;
@@ -40,6 +41,14 @@ pub(crate) async fn follow_peers(
             .map(|(run, peer)| (run.node.clone(), (peer, run.incarnation)));
         router.follow_peers(reachable.collect(), &nodes);
         router.awaits_links.store(!unlinked.is_empty(), Relaxed);
+        let staying = || {
+            nodes
+                .iter()
+                .filter(|node| !node.left && !node.lacks("jobs"))
+        };
+        let is_in_minority = 2 * staying().filter(|node| node.live).count() <= staying().count()
+            || nodes.len() == 1 && expects_peers();
+        router.is_in_minority.store(is_in_minority, Relaxed);
         router.has_searched.fetch_or(has_searched, SeqCst);
         if unlinked.is_empty() || began.elapsed() >= LINKS_WAIT {
             let _ = router.is_ready.set(());

@@ -50,12 +50,13 @@ pub(super) enum Extras {
     DeadlineMs(u64),
     Serial {
         key: String,
+        line: LineId,
         deadline_ms: Option<u64>,
     },
 }
 
 /// The fingerprint of a scope, a topic and a serial key.
-pub(crate) type LineId = u128;
+pub(crate) type LineId = [u8; 16];
 
 /// A [`Sender`] in the form that is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -178,7 +179,11 @@ impl Spec {
     pub(super) fn with_serial(mut self, key: Option<String>) -> Self {
         let deadline_ms = self.deadline_ms();
         self.extras = match key {
-            Some(key) => Extras::Serial { key, deadline_ms },
+            Some(key) => Extras::Serial {
+                line: fingerprint(&encode(&(&key, &self.scope, &self.topic))).to_be_bytes(),
+                key,
+                deadline_ms,
+            },
             None => deadline_ms.map_or(Extras::None, Extras::DeadlineMs),
         };
         self
@@ -193,11 +198,10 @@ impl Spec {
     }
 
     pub(super) fn line(&self) -> Option<LineId> {
-        Some(fingerprint(&encode(&(
-            self.serial()?,
-            &self.scope,
-            &self.topic,
-        ))))
+        match self.extras {
+            Extras::Serial { line, .. } => Some(line),
+            _ => None,
+        }
     }
 
     /// Whether two specs are equal apart from their submitters.

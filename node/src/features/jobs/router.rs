@@ -45,6 +45,8 @@ pub(crate) struct Router {
     pub(super) awaits_links: AtomicBool,
     /// Whether the node has found its first peer, or has given up.
     pub(super) has_searched: AtomicBool,
+    /// Whether at most half of the known nodes are live, or the node has seeds and knows no peer.
+    pub(super) is_in_minority: AtomicBool,
     /// Asks the task that follows the peers to look at them now.
     pub(super) peers_changed: Notify,
     /// Asks the scheduler for a step, for example because a channel has room again.
@@ -88,6 +90,7 @@ impl Router {
             is_ready: SetOnce::new(),
             awaits_links: AtomicBool::new(false),
             has_searched: AtomicBool::new(false),
+            is_in_minority: AtomicBool::new(false),
             peers_changed: Notify::new(),
             step_wanted: Notify::new(),
         };

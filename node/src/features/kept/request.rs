@@ -37,7 +37,7 @@ pub enum KeepError {
     Audience,
     /// Payload and headers have this many bytes, which are too many.
     #[error(
-        "payload and headers have {0} bytes, the limit for a kept message is {CONTENT_BYTES_MAX}"
+        "payload and headers have {0} bytes, the limit for a kept message is {CONTENT_BYTES_MAX}; no setting raises it, so send the data as a stream"
     )]
     TooLarge(usize),
     /// The kept message of the topic is from the far future. The node drops it within seconds.

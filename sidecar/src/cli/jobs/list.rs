@@ -151,6 +151,9 @@ fn note(job: &JobDetails) -> Option<String> {
             .map(|schedule| in_one_cell(&schedule.to_string())),
         job.due_ms.map(|due| format!("due {}", show::time(due))),
         job.runs.as_ref().and_then(JobRunsAnswer::history),
+        job.serial
+            .as_deref()
+            .map(|key| format!("serial {}", in_one_cell(key))),
         report.map(in_one_cell),
     ];
     parts

@@ -99,6 +99,9 @@ fn waits_for(job: &JobDetails) -> Option<String> {
         (Some(other), Some(_)) => format!("job {other}, and its own due time"),
         (Some(other), None) => format!("job {other}"),
         (None, Some(_)) => "its due time".into(),
+        (None, None) if job.serial.is_some() => {
+            "a worker, or a node that has just gone down".into()
+        }
         (None, None) => "a worker".into(),
     })
 }

@@ -293,7 +293,12 @@ impl Claims {
                 let answering = truth
                     .running()
                     .filter(|run| self.contacts.were_connected(claim.run, *run, since..now));
-                (since < self.contacts.sound_from || answering.count() < claim.plan.min_nodes)
+                let warm_up_end = self.contacts.last_start + claim.plan.ttl() + QUORUM_MEMORY;
+                let lacks_voters =
+                    !claim.plan.waits && claim.held.is_none() && claim.entered < warm_up_end;
+                (lacks_voters
+                    || since < self.contacts.sound_from
+                    || answering.count() < claim.plan.min_nodes)
                     .then_some("claim without its majority")
             }
             _ => None,

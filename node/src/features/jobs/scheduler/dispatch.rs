@@ -344,7 +344,7 @@ impl Dispatch {
     }
 
     pub(super) fn has_queued_jobs(&self) -> bool {
-        self.matcher.topics() > 0 || self.serial.has_jobs()
+        self.matcher.topics() > 0 || self.serial.has_backlog()
     }
 
     pub(super) fn progress(&self, record: &Record) -> Option<String> {

@@ -74,7 +74,7 @@ impl Repair {
     }
 }
 
-/// Whether a store was replaced, and a node that may have inherited its jobs is absent, but not gone.
+/// Whether a store was replaced, and a node that may have inherited its jobs is absent or may be restarting.
 /// A takeover could then run finished jobs again.
 pub(super) fn awaits_heir(ledger: &Ledger<'_>) -> bool {
     let holders = || ledger.tables.summary.holders.keys();
@@ -83,7 +83,8 @@ pub(super) fn awaits_heir(ledger: &Ledger<'_>) -> bool {
         .chain(ledger.peers.known());
     holders().any(|holder| {
         holder.node != ledger.me.node && ledger.presence(holder) == Presence::Replaced
-    }) && nodes.any(|node| ledger.peers.is_awaited(node, ledger.moment.now))
+    }) && (nodes.any(|node| ledger.peers.is_awaited(node, ledger.moment.now))
+        || ledger.peers.awaits_restart(ledger.moment.now))
 }
 
 /// Notices the missing copies of a sweep that a restart has interrupted.

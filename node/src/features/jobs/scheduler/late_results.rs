@@ -50,7 +50,12 @@ pub(super) fn may_overtake(message: &JobMessage) -> bool {
     matches!(
         message,
         JobMessage::Replication(
-            Replication::Copied(..) | Replication::Seek(_) | Replication::Sought(..)
+            Replication::Copied(..)
+                | Replication::Seek(_)
+                | Replication::Sought(..)
+                | Replication::Heads(_)
+                | Replication::Round(_)
+                | Replication::RoundConfirmed(_)
         )
     )
 }

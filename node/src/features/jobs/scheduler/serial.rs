@@ -10,14 +10,14 @@
 mod line;
 mod rounds;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 
 use tidings_identity::NodeId;
 
 use self::line::Line;
 use self::rounds::Rounds;
 use super::ledger::{Change, Ledger};
-use super::step::BATCH_MAX;
+use super::step::{BATCH_MAX, Output};
 use crate::features::jobs::id::JobId;
 use crate::features::jobs::protocol::{Head, Replication};
 use crate::features::jobs::record::{LineId, Record, Spec};
@@ -29,10 +29,13 @@ use crate::features::jobs::store::tables::{Place, Queue};
 #[derive(Default)]
 pub(super) struct Serial {
     /// The keys with unfinished jobs in the cluster. Beyond [`KEYS_MAX`], jobs with further keys are refused.
-    lines: BTreeMap<LineId, Box<Line>>,
+    lines: HashMap<LineId, Box<Line>>,
+    /// The number of lines with more than one job.
+    backlogs: usize,
     pub(super) rounds: Rounds,
-    unannounced: BTreeSet<LineId>,
-    unreviewed: BTreeSet<LineId>,
+    /// The lines that have changed in this step. Some may repeat.
+    unannounced: Vec<LineId>,
+    unreviewed: Vec<LineId>,
     /// The lines whose first jobs wait only for a round, with its number.
     awaiting_round: BTreeSet<(u64, LineId)>,
     /// The jobs whose turn it is. Each is placed by the start of its turn, so that a key with an old backlog
@@ -82,8 +85,8 @@ impl Serial {
         {
             self.set_turn(id, None);
         }
-        self.unannounced.insert(id);
-        self.unreviewed.insert(id);
+        self.unannounced.push(id);
+        self.unreviewed.push(id);
     }
 
     /// Sends a peer all heads. They come before the greeting, which tells the peer that they are complete.
@@ -93,7 +96,11 @@ impl Serial {
             .lines
             .iter()
             .filter_map(|(id, line)| Some((*id, Some(line.announced?))));
-        send_heads(ledger, node, &heads.collect::<Vec<_>>());
+        send_heads(
+            &mut ledger.effects.before_commit,
+            node,
+            &heads.collect::<Vec<_>>(),
+        );
         self.rounds.connect(ledger, node);
     }
 
@@ -103,7 +110,7 @@ impl Serial {
         for (id, line) in &mut self.lines {
             if line.outdate(node) {
                 self.outdated.insert(node.clone());
-                self.unreviewed.insert(*id);
+                self.unreviewed.push(*id);
             }
         }
     }
@@ -123,7 +130,7 @@ impl Serial {
             .collect();
         for id in with_turn {
             self.set_turn(id, None);
-            self.unreviewed.insert(id);
+            self.unreviewed.push(id);
         }
     }
 
@@ -134,7 +141,7 @@ impl Serial {
                     // Only a faulty peer, or the healing of many partitions, exceeds the limit so far.
                     if self.lines.len() < 4 * KEYS_MAX || self.lines.contains_key(id) {
                         self.lines.entry(*id).or_default().set_head(node, *head);
-                        self.unreviewed.insert(*id);
+                        self.unreviewed.push(*id);
                     }
                 }
             }
@@ -158,6 +165,7 @@ impl Serial {
     /// Begins and ends turns. Call it after the inputs of a step, and before its offers.
     pub(super) fn review(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
         if self.lines.is_empty() {
+            self.unreviewed.clear();
             return Ok(());
         }
         while let Some(gone) = self
@@ -180,7 +188,7 @@ impl Serial {
         };
         let awaiting = self
             .awaiting_round
-            .extract_if(..=(confirmed, LineId::MAX), |_| true);
+            .extract_if(..=(confirmed, [u8::MAX; 16]), |_| true);
         self.unreviewed.extend(awaiting.map(|(_, id)| id));
         for id in std::mem::take(&mut self.unreviewed) {
             self.review_line(ledger, id, confirmed)?;
@@ -189,9 +197,12 @@ impl Serial {
     }
 
     fn review_line(&mut self, ledger: &Ledger<'_>, id: LineId, confirmed: u64) -> Result<()> {
-        let Some(line) = self.lines.get(&id) else {
+        let Some(line) = self.lines.get_mut(&id) else {
             return Ok(());
         };
+        self.backlogs -= usize::from(line.has_backlog);
+        line.has_backlog = line.has_several_jobs();
+        self.backlogs += usize::from(line.has_backlog);
         let next = line.next_job();
         let is_unused = line.is_unused();
         let current = line.turn.as_ref().map(|(_, place)| place.1);
@@ -202,7 +213,7 @@ impl Serial {
             self.set_turn(id, None);
         }
         if is_unused {
-            self.lines.remove(&id);
+            self.remove(id);
         }
         let Some((job, round)) = next else {
             return Ok(());
@@ -236,24 +247,34 @@ impl Serial {
 
     /// Sends the heads that have changed. Call it after the offers of a step, so that a peer hears of a
     /// running job before it gets the confirmation of its round.
+    ///
+    /// Only changes that free a key wait for the commit. So a round takes no longer than the copy of its job.
     pub(super) fn announce(&mut self, ledger: &mut Ledger<'_>) {
-        let mut heads = Vec::new();
+        let mut early = Vec::new();
+        let mut late = Vec::new();
         for id in std::mem::take(&mut self.unannounced) {
             let Some(line) = self.lines.get_mut(&id) else {
                 continue;
             };
             let head = line.head();
-            if std::mem::replace(&mut line.announced, head) != head {
-                heads.push((id, head));
-            }
+            let before = std::mem::replace(&mut line.announced, head);
+            let both = head.into_iter().chain(before).reduce(line::combine);
+            early.extend((both != before).then_some((id, both)));
+            late.extend((head != both).then_some((id, head)));
             if line.is_unused() {
-                self.lines.remove(&id);
+                self.remove(id);
             }
         }
         for node in self.rounds.peers() {
-            send_heads(ledger, node, &heads);
+            send_heads(&mut ledger.effects.before_commit, node, &early);
+            send_heads(&mut ledger.effects.after_commit, node, &late);
         }
         self.rounds.send(ledger);
+    }
+
+    fn remove(&mut self, id: LineId) {
+        let line = self.lines.remove(&id);
+        self.backlogs -= usize::from(line.is_some_and(|line| line.has_backlog));
     }
 
     pub(super) fn first_turn(&self, queue: &Queue) -> Option<Place> {
@@ -266,8 +287,9 @@ impl Serial {
         self.turns.len()
     }
 
-    pub(super) fn has_jobs(&self) -> bool {
-        !self.lines.is_empty()
+    /// Whether some job, on any node, waits for the end of another.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.backlogs > 0
     }
 
     /// Returns the least order for a new job, which goes behind all known jobs with its key whatever the
@@ -288,9 +310,9 @@ impl Serial {
     }
 }
 
-fn send_heads(ledger: &mut Ledger<'_>, node: &NodeId, heads: &[(LineId, Option<Head>)]) {
+fn send_heads(output: &mut Output, node: &NodeId, heads: &[(LineId, Option<Head>)]) {
     for some in heads.chunks(BATCH_MAX) {
-        ledger.send(node, Replication::Heads(some.to_vec()));
+        output.send(node, Replication::Heads(some.to_vec()));
     }
 }
 

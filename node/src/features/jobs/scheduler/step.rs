@@ -66,6 +66,8 @@ pub(crate) struct Moment {
     pub(crate) awaits_links: bool,
     /// The number of peers with channels, whose inputs may still be queued. None during the first search for a peer.
     pub(crate) peer_count: Option<usize>,
+    /// Whether membership misses half of the cluster or more. A new scheduler has never met those peers.
+    pub(crate) is_in_minority: bool,
     /// None if schedules run without a check.
     pub(crate) guard: Option<Arc<ScheduleGuard>>,
 }
@@ -82,7 +84,7 @@ pub(crate) enum Phase {
 /// Everything that leaves the scheduler in a step.
 #[derive(Default)]
 pub(crate) struct Effects {
-    /// The receipts for the jobs of earlier commits, and the early copies of new jobs.
+    /// The receipts for the jobs of earlier commits, the early copies of new jobs, and the rounds of serial jobs.
     pub(crate) before_commit: Output,
     pub(crate) commits: bool,
     /// All other output waits for the commit, so nobody hears of a change that a crash could undo.

@@ -185,6 +185,7 @@ impl Cluster {
             congested: BTreeSet::new(),
             awaits_links: false,
             peer_count: Some(0),
+            is_in_minority: false,
             guard: Default::default(),
         };
         let mut effects = Effects::default();

@@ -225,7 +225,10 @@ fn serial_jobs_say_what_they_wait_for_and_run_in_order() {
     for (id, expected) in [
         (&first, format!("its due time\nserial key  {key}\n")),
         (&second, format!("job {first}\nserial key  {key}\n")),
-        (&other, "a worker\nserial key  -42\n".into()),
+        (
+            &other,
+            "a worker, or a node that has just gone down\nserial key  -42\n".into(),
+        ),
     ] {
         let expected = format!("waits for   {expected}");
         until(&expected, || run(&node, &["show", id]).contains(&expected));

@@ -21,6 +21,8 @@ pub(super) struct Line {
     /// The head of this store, as the peers know it.
     pub(super) announced: Option<Head>,
     pub(super) turn: Option<(Queue, Place)>,
+    /// Whether it had several jobs at its last review.
+    pub(super) has_backlog: bool,
 }
 
 struct PeerHead {
@@ -141,6 +143,12 @@ impl Line {
             .unwrap_or(0)
     }
 
+    pub(super) fn has_several_jobs(&self) -> bool {
+        self.all_heads()
+            .reduce(combine)
+            .is_some_and(|all| all.first.0 < all.last_order)
+    }
+
     pub(super) fn is_unused(&self) -> bool {
         self.announced.is_none() && self.all_heads().next().is_none()
     }
@@ -149,5 +157,15 @@ impl Line {
         self.head()
             .into_iter()
             .chain(self.heads.iter().map(|peer| peer.head))
+    }
+}
+
+/// Returns a head that holds up all jobs that either head does.
+pub(super) fn combine(one: Head, other: Head) -> Head {
+    Head {
+        first: one.first.min(other.first),
+        first_owned: one.first_owned.into_iter().chain(other.first_owned).min(),
+        running: one.running.or(other.running),
+        last_order: one.last_order.max(other.last_order),
     }
 }

@@ -82,7 +82,10 @@ impl Rounds {
     pub(super) fn connect(&mut self, ledger: &mut Ledger<'_>, node: &NodeId) {
         self.peers.insert(node.clone(), Peer::default());
         if self.last > 0 {
-            ledger.send(node, Replication::Round(self.last));
+            ledger
+                .effects
+                .before_commit
+                .send(node, Replication::Round(self.last));
         }
     }
 
@@ -120,13 +123,19 @@ impl Rounds {
         }
         for (node, peer) in &mut self.peers {
             if begins {
-                ledger.send(node, Replication::Round(self.last));
+                ledger
+                    .effects
+                    .before_commit
+                    .send(node, Replication::Round(self.last));
             }
             if peer.confirmed < self.last {
                 peer.silent_since.get_or_insert(ledger.moment.now);
             }
             if let Some(round) = peer.question.take() {
-                ledger.send(node, Replication::RoundConfirmed(round));
+                ledger
+                    .effects
+                    .before_commit
+                    .send(node, Replication::RoundConfirmed(round));
             }
         }
     }
@@ -152,7 +161,8 @@ pub(super) fn may_be_cut_off(ledger: &Ledger<'_>) -> bool {
         .collect();
     !ledger.knows_peers()
         || absent.len() > peers.connected().count()
-        || ledger.moment.awaits_links && peers.is_within_first_hold(now)
+        || (ledger.moment.awaits_links || ledger.moment.is_in_minority)
+            && peers.is_within_first_hold(now)
 }
 
 /// The hold may be zero, but a peer needs time to answer.

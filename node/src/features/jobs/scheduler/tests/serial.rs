@@ -34,7 +34,7 @@ fn serial_jobs_of_all_nodes_run_in_their_order_although_clocks_differ() {
         cluster
             .nodes
             .iter()
-            .all(|node| !node.scheduler.parts.dispatch.serial.has_jobs())
+            .all(|node| !node.scheduler.parts.dispatch.serial.has_backlog())
     );
 }
 
