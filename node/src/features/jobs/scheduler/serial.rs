@@ -46,10 +46,18 @@ pub(super) struct Serial {
     pub(super) changed_queues: Vec<Queue>,
     /// The peers whose last heads are from an earlier channel.
     outdated: BTreeSet<NodeId>,
+    /// The peers to expect after a restart. Jobs that arrive later may name holders that have left in good order.
+    holders_at_start: Vec<NodeId>,
 }
 
 impl Serial {
     pub(super) fn load(&mut self, ledger: &mut Ledger<'_>) -> Result<()> {
+        let summary = &ledger.tables.summary;
+        let holders = summary.holders.keys().filter(|holder| {
+            summary.count_placed(|placed| placed.is_open && placed.holders.contains(&holder.store))
+                > 0
+        });
+        self.holders_at_start = holders.map(|holder| holder.node.clone()).collect();
         let mut sweep = Sweep::open();
         while ledger.tables.summary.serial_jobs > 0 && !sweep.is_complete() {
             for row in sweep.next(&mut ledger.tables, BATCH_MAX)? {
@@ -181,7 +189,7 @@ impl Serial {
             self.unreviewed
                 .extend(lines.filter_map(|(id, line)| line.ignore_copies_of(&node).then_some(*id)));
         }
-        let confirmed = if rounds::may_be_cut_off(ledger) {
+        let confirmed = if rounds::may_be_cut_off(ledger, &self.holders_at_start) {
             0
         } else {
             self.rounds.confirmed()

@@ -143,19 +143,11 @@ impl Rounds {
 
 /// Whether this node may be on the smaller side of an outage that has not lasted for the hold yet. The
 /// other side goes on with its turns, so this side must wait.
-pub(super) fn may_be_cut_off(ledger: &Ledger<'_>) -> bool {
+pub(super) fn may_be_cut_off(ledger: &Ledger<'_>, holders_at_start: &[NodeId]) -> bool {
     let now = ledger.moment.now;
     let peers = &ledger.peers;
-    let summary = &ledger.tables.summary;
-    // After a restart, only the holders of unfinished jobs show which peers to expect.
-    let holders = summary.holders.keys().filter(|holder| {
-        peers.is_awaited(&holder.node, now)
-            && summary
-                .count_placed(|placed| placed.is_open && placed.holders.contains(&holder.store))
-                > 0
-    });
-    let holders = holders.map(|holder| &holder.node);
-    let absent: BTreeSet<_> = holders
+    let absent: BTreeSet<_> = holders_at_start
+        .iter()
         .chain(peers.known())
         .filter(|node| peers.is_awaited(node, now))
         .collect();
