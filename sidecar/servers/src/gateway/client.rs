@@ -72,7 +72,7 @@ pub(super) struct Client {
     /// Before that, clients do not expect another INFO.
     is_first_ping_answered: bool,
     /// The sum of the receipts that the client has asked for, and has not been sent yet.
-    receipts: Option<ReceiptAnswer>,
+    receipts: Option<Box<ReceiptAnswer>>,
     /// Requests to the node that are not answered yet.
     pub(super) requests: PendingRequests,
     /// The jobs that the client submits, works on and asks about.
@@ -305,7 +305,7 @@ impl Client {
                 *repeated = count;
                 self.has_backpressure |= receipt.must_wait();
                 if self.options.tidings_receipts || self.receipts.is_some() {
-                    let none = || Receipt::default().into();
+                    let none = || Box::new(Receipt::default().into());
                     let sum = self.receipts.get_or_insert_with(none);
                     sum.local += receipt.local;
                     sum.nodes += receipt.nodes;

@@ -241,7 +241,7 @@ impl Client {
             reply: None,
             ..*request
         };
-        let sum_until_ping = self.receipts.replace(Receipt::default().into());
+        let sum_until_ping = self.receipts.replace(Box::new(Receipt::default().into()));
         let published = self.publish(&publication, Repeats::default(), &mut 0);
         let receipt = std::mem::replace(&mut self.receipts, sum_until_ping);
         let recipients = published?;
