@@ -68,7 +68,7 @@ fn output_beyond_the_limit_is_an_error_answer_and_the_worker_goes_on() {
         ])
     };
     assert!(request("2000000").contains("(payload_bytes_max) is 1048576"));
-    assert!(request("9000000000").contains("too long"));
+    assert!(request("9000000000").contains("exceeds 64 MiB"));
     assert!(request("1").contains(r#""payload":"y""#));
 }
 
