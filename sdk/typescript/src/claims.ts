@@ -89,7 +89,7 @@ export class Claim implements AsyncIterableIterator<Message>, AsyncDisposable {
     registry.subscribed.add(this);
   }
 
-  /** The fencing number, which is greater than those of the earlier holders that the nodes know of. */
+  /** The fencing number. It exceeds the number of every earlier holder that the nodes know of. */
   get fence(): number {
     return this.#fence;
   }

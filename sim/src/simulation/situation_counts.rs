@@ -130,7 +130,7 @@ impl SituationCounts {
             .for_each(|(situation, times)| self.add(situation, *times));
     }
 
-    /// Returns those of the required situations that never occurred.
+    /// Returns the required situations that never occurred.
     pub fn never(&self, required: &[&str]) -> Vec<&str> {
         self.counts
             .iter()

@@ -49,7 +49,7 @@ class Claim:
     def __init__(self, registry: "Claims", topic: str, subject: str, ttl: float) -> None:
         self.topic = topic
         self.fence: int = 0
-        """The fencing number, which is greater than those of the earlier holders that the nodes know of."""
+        """The fencing number. It exceeds the number of every earlier holder that the nodes know of."""
         self._registry = registry
         self._connection = registry.connection
         self._session = self._connection.link.session

@@ -242,7 +242,7 @@ impl Worker {
     }
 }
 
-/// What all workers have done in each conversation, in the order in which it happened.
+/// The events of all workers in each conversation, in the order in which they happened.
 struct Transcript(Mutex<Vec<Vec<Event>>>);
 
 #[derive(Debug, Clone, Copy, PartialEq)]
