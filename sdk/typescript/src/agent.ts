@@ -40,7 +40,9 @@ import { getKept } from "./kept.js";
 import { Message } from "./message.js";
 import { parseReceipt, type Receipt } from "./receipts.js";
 import { runUntilSignal, type RunOptions } from "./shutdown.js";
-import { type Chunk, type FollowOptions, type StreamOptions, StreamReaders, StreamWriter } from "./streams.js";
+import { findStream, type FindStreamOptions, type FoundStream, ignoreUnknown, stopStream } from "./stream-names.js";
+import { type StreamOptions, StreamWriter } from "./stream-writer.js";
+import { type Chunk, type FollowNamedOptions, type FollowOptions, StreamReaders } from "./streams.js";
 import { type JoinOptions, Subscription } from "./subscription.js";
 import { traced, untraced } from "./tracing.js";
 import type { CallOptions } from "./waiting.js";
@@ -200,6 +202,21 @@ export class Agent implements AsyncDisposable {
    */
   follow(id: string, options: FollowOptions = {}): AsyncGenerator<Chunk, void, undefined> {
     return this.#streamReaders.follow(id, options);
+  }
+
+  /** Returns the newest stream with this name, or `undefined` if there is none. */
+  findStream(name: string, options: FindStreamOptions = {}): Promise<FoundStream | undefined> {
+    return findStream(this.#connection.requests, name, options).catch(ignoreUnknown);
+  }
+
+  /** Follows the newest stream with this name. Raises `UnknownTargetError` if there is none. */
+  followNamed(name: string, options: FollowNamedOptions = {}): AsyncGenerator<Chunk, void, undefined> {
+    return this.#streamReaders.followNamed(name, options);
+  }
+
+  /** Stops the stream with this name, and returns whether one was open. Writer and readers get `StreamStoppedError`. */
+  stopStream(name: string, options: CallOptions = {}): Promise<boolean> {
+    return stopStream(this.#connection.requests, name, options);
   }
 
   /** Submits a job, and returns when it is stored. */

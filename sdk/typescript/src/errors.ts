@@ -39,6 +39,8 @@ export class DisconnectedError extends TidingsError {}
 export class JobStateError extends TidingsError {}
 /** Chunks of a stream or of a job's output are no longer stored, and the reader has no `onGap`. */
 export class MissingChunksError extends TidingsError {}
+/** A stream with this name has already ended, and the writer has passed `once`. */
+export class StreamWrittenError extends TidingsError {}
 
 /** A job has ended without a result. */
 export class JobFailedError extends TidingsError {
@@ -65,6 +67,16 @@ export class StreamFailedError extends TidingsError {
     super("stream_failed", `the stream ${id} ${ending}`);
     this.state = state;
     this.reason = reason;
+  }
+}
+
+/** A reader has stopped a named stream. */
+export class StreamStoppedError extends StreamFailedError {
+  override readonly code: string = "stopped";
+
+  constructor(id: string) {
+    super(id, "failed", "stopped");
+    this.message = `the stream ${id} was stopped`;
   }
 }
 
@@ -128,6 +140,7 @@ const ERRORS_BY_CODE = new Map<string, typeof TidingsError>([
   ["too_few_nodes", UnavailableError],
   ["unknown", UnknownTargetError],
   ["missing", MissingChunksError],
+  ["written", StreamWrittenError],
   ["state", JobStateError],
   ["too_few_members", TooFewMembersError],
 ]);

@@ -15,6 +15,8 @@ export {
   RateExceededError,
   SchemaMismatchError,
   StreamFailedError,
+  StreamStoppedError,
+  StreamWrittenError,
   TidingsError,
   TimeoutError,
   TooFewMembersError,
@@ -48,7 +50,9 @@ export type {
 export type { Message, Payload, ReplyOptions, Sender } from "./message.js";
 export type { Receipt } from "./receipts.js";
 export type { RunOptions } from "./shutdown.js";
-export type { Chunk, FollowOptions, StreamOptions, StreamWriter } from "./streams.js";
+export type { FindStreamOptions, FoundStream } from "./stream-names.js";
+export type { StreamOptions, StreamWriter } from "./stream-writer.js";
+export type { Chunk, FollowNamedOptions, FollowOptions } from "./streams.js";
 export type { JoinOptions, Subscription } from "./subscription.js";
 export type { CallOptions } from "./waiting.js";
 export type { Watch, WatchEvent, WatchOptions } from "./watch.js";

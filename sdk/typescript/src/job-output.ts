@@ -2,11 +2,16 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Job, JobStream, NextStream } from "./answers.js";
+import type { Connection } from "./connection.js";
 import { JobFailedError, MissingChunksError, StreamFailedError, UnknownTargetError } from "./errors.js";
 import type { Requests } from "./requests.js";
 import { Chunk, type FollowOptions, type StreamReaders } from "./streams.js";
+import { decodeBytes } from "./wire.js";
 
-export type JobFollowOptions = Omit<FollowOptions, "offset">;
+export interface JobFollowOptions extends FollowOptions {
+  /** The attempt to which `offset` refers, by default 1. The output of any other attempt is read from its start. */
+  attempt?: number | undefined;
+}
 
 type EndedJob = Job & { state: Exclude<Job["state"], "waiting" | "running"> };
 
@@ -19,12 +24,15 @@ export class JobChunk extends Chunk {
   readonly attempt: number;
   /** Whether another attempt begins with this chunk, so that all earlier chunks are void. */
   readonly restarts: boolean;
+  /** Whether this is the job's result, which takes the place of output that has expired. */
+  readonly isResult: boolean;
 
   /** @internal */
-  constructor(data: Uint8Array, offset: number, attempt: number, restarts: boolean) {
-    super(data, offset);
+  constructor(chunk: Chunk, attempt: number, restarts: boolean, isResult = false) {
+    super(chunk.data, chunk.offset, chunk.before);
     this.attempt = attempt;
     this.restarts = restarts;
+    this.isResult = isResult;
   }
 }
 
@@ -33,44 +41,59 @@ export async function* followJob(
   id: string,
   options: JobFollowOptions,
 ): AsyncGenerator<JobChunk, void, undefined> {
+  const { connection } = readers;
   let current: JobStream | undefined;
-  let offset = 0;
+  let offset = options.offset ?? 0;
   /** Why the current stream has nothing more to read. */
   let end: "complete" | "failed" | "removed" | undefined;
-  /** The stream of the last chunk that was returned. */
-  let source: string | undefined;
-  try {
-    for (;;) {
-      const next = await nextStream(readers.connection.requests, id, end && current, options.signal);
-      if ("state" in next) {
-        if (next.state !== "done") throw new JobFailedError(id, next.state, next.last_error);
-        if (end === "removed")
-          throw new MissingChunksError("missing", `the output of the job ${id} is no longer stored`);
-        // An attempt without output has replaced the one that was read.
-        if (source && end !== "complete") yield new JobChunk(new Uint8Array(), 0, next.attempt, true);
-        return;
-      }
-      if (next.stream === current?.stream) await sleep(RESUME_PAUSE_MS);
-      else offset = 0;
-      current = next;
-      try {
-        for await (const chunk of readers.follow(next.stream, { ...options, offset })) {
-          yield new JobChunk(chunk.data, chunk.offset, next.attempt, source !== undefined && source !== next.stream);
-          source = next.stream;
-          offset = chunk.offset + 1;
-        }
-        end = "complete";
-      } catch (error) {
-        // An attempt may outlive an outage of its node, and a stream that seemed aborted then continues.
-        if (error instanceof StreamFailedError) end = error.state === "aborted" ? undefined : "failed";
-        else if (error instanceof UnknownTargetError) end = "removed";
-        else throw error;
-      }
+  /** The stream of the last chunk that the reader has. */
+  let source = offset > 0 ? "an earlier call" : undefined;
+  for (;;) {
+    const next = await nextStream(connection.requests, id, end && current, options.signal).catch((error) => {
+      if (!(error instanceof MissingChunksError)) throw error;
+    });
+    if (!next || ("state" in next && end === "removed"))
+      return yield* replaceExpired(connection, id, source !== undefined, options);
+    if ("state" in next) {
+      if (next.state !== "done") throw new JobFailedError(id, next.state, next.last_error);
+      // An attempt without output has replaced the one that was read.
+      if (source && end !== "complete") yield new JobChunk(new Chunk(new Uint8Array(), 0, []), next.attempt, true);
+      return;
     }
-  } catch (error) {
-    if (!(error instanceof MissingChunksError && readers.connection.handlesGaps(options.onGap))) throw error;
-    readers.connection.reportGap(options.onGap, { topic: `job.${id}`, reason: "overflow", count: undefined });
+    if (next.stream === current?.stream) await sleep(RESUME_PAUSE_MS);
+    else if (!current && next.attempt === (options.attempt ?? 1)) source &&= next.stream;
+    else offset = 0;
+    current = next;
+    try {
+      for await (const chunk of readers.follow(next.stream, { ...options, offset })) {
+        yield new JobChunk(chunk, next.attempt, source !== undefined && source !== next.stream);
+        source = next.stream;
+        offset = chunk.offset + 1;
+      }
+      end = "complete";
+    } catch (error) {
+      // An attempt may outlive an outage of its node, and a stream that seemed aborted then continues.
+      if (error instanceof StreamFailedError) end = error.state === "aborted" ? undefined : "failed";
+      else if (error instanceof UnknownTargetError) end = "removed";
+      else throw error;
+    }
   }
+}
+
+async function* replaceExpired(
+  connection: Connection,
+  id: string,
+  restarts: boolean,
+  { signal, onGap }: JobFollowOptions,
+): AsyncGenerator<JobChunk, void, undefined> {
+  const job = await connection.requests.query<Job>(`$TIDINGS.job.get.${id}`, "", { signal });
+  if (job.state === "failed" || job.state === "cancelled" || job.state === "expired")
+    throw new JobFailedError(id, job.state, job.last_error);
+  if (connection.handlesGaps(onGap))
+    return connection.reportGap(onGap, { topic: `job.${id}`, reason: "overflow", count: undefined });
+  // An empty result would hide the loss.
+  if (!job.result) throw new MissingChunksError("missing", `the output of the job ${id} is no longer stored`);
+  yield new JobChunk(new Chunk(decodeBytes(job.result), 0, []), job.attempt, restarts, true);
 }
 
 function nextStream(

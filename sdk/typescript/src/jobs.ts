@@ -144,6 +144,7 @@ export class JobHandle {
   /**
    * Reads what the worker writes, until the job has ended. If a chunk `restarts`, it begins the output of another
    * attempt. Raises `JobFailedError` unless the job is done, and `MissingChunksError` as `Agent.follow` does.
+   * If the whole output has expired, the last chunk `isResult`.
    */
   follow(options: JobFollowOptions = {}): AsyncGenerator<JobChunk, void, undefined> {
     return followJob(this.#readers, this.id, options);

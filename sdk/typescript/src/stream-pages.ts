@@ -10,6 +10,8 @@ interface Head {
   from: number;
   end?: "complete" | "failed" | "aborted";
   reason?: string;
+  /** After a gap, whether the stream waits for its reader. */
+  writer_waits?: boolean;
 }
 
 export interface Page extends Head {

@@ -1,15 +1,14 @@
-/** Streams: output that others can read while it is still being written. */
+/** Reads streams: output that can be read while it is still being written. */
 
 import { setTimeout as sleep } from "node:timers/promises";
+import { textOf, type Unfinished, UNFINISHED_BYTES_MAX, unfinishedAfter } from "./characters.js";
 import type { Connection } from "./connection.js";
-import { encode, type Encoded } from "./encoding.js";
-import { describe, invalid, MissingChunksError, StreamFailedError, TidingsError } from "./errors.js";
+import { invalid, MissingChunksError, StreamFailedError, StreamStoppedError } from "./errors.js";
 import type { GapOptions } from "./gaps.js";
-import type { Observer } from "./link.js";
 import { Payload } from "./message.js";
+import { findStream, type FindStreamOptions, isNamed } from "./stream-names.js";
 import { Pages } from "./stream-pages.js";
-import { abortable, type CallOptions, Turns } from "./waiting.js";
-import { checked, duration } from "./wire.js";
+import { checked } from "./wire.js";
 
 export interface FollowOptions extends GapOptions {
   /** The number of chunks to skip. */
@@ -17,13 +16,7 @@ export interface FollowOptions extends GapOptions {
   signal?: AbortSignal | undefined;
 }
 
-export interface StreamOptions extends CallOptions {
-  /**
-   * Makes `write` wait instead of displacing unread chunks, so that the stream can have any size. The stream fails if
-   * no reader advances for five minutes, or for this many milliseconds.
-   */
-  waitForReader?: boolean | number | undefined;
-}
+export interface FollowNamedOptions extends FollowOptions, Pick<FindStreamOptions, "wait" | "after"> {}
 
 const SETTLING_PAUSE_MS = 100;
 
@@ -34,110 +27,25 @@ export class Chunk extends Payload {
   readonly data: Uint8Array;
   /** The position in the stream. To resume after this chunk, follow from `offset + 1`. */
   readonly offset: number;
+  readonly #before: Unfinished;
 
   /** @internal */
-  constructor(data: Uint8Array, offset: number) {
+  constructor(data: Uint8Array, offset: number, before: Unfinished) {
     super();
     this.data = data;
     this.offset = offset;
+    this.#before = before;
   }
-}
-
-/** Writes one stream. The node aborts the stream if the writer's connection breaks. */
-export class StreamWriter implements AsyncDisposable {
-  /** Readers on any node pass this to `follow`. */
-  readonly id: string;
-  readonly #connection: Connection;
-  readonly #observer: Observer = { isBusy: () => true };
-  readonly #epoch: number;
-  /** The writes that wait for a reader take turns, because the node holds back only a few of them. */
-  readonly #turns: Turns | undefined;
-  #hasEnded = false;
 
   /** @internal */
-  static async open(connection: Connection, { timeout, signal, waitForReader }: StreamOptions): Promise<StreamWriter> {
-    signal?.throwIfAborted();
-    const request = waitForReader ? { wait_for_reader: waitForReader === true || duration(waitForReader) } : "";
-    const writer = connection.requests
-      .query<{ stream: string; wait_for_reader?: true }>("$TIDINGS.stream.open", encode(request), { timeout })
-      .then((answer) => new StreamWriter(connection, answer.stream, answer.wait_for_reader ?? false));
-    try {
-      return await (signal ? abortable(writer, signal) : writer);
-    } catch (error) {
-      // A stream that nobody ends would count towards the connection's limit for ever.
-      writer.then((unwanted) => unwanted.fail(error)).catch(() => {});
-      throw error;
-    }
+  get before(): Unfinished {
+    return this.#before;
   }
 
-  private constructor(connection: Connection, id: string, waitsForReader: boolean) {
-    this.id = id;
-    this.#turns = waitsForReader ? new Turns(1) : undefined;
-    this.#connection = connection;
-    this.#epoch = connection.link.epoch;
-    this.#observer.disconnected = () => void connection.link.observers.delete(this.#observer);
-    connection.link.observers.add(this.#observer);
-  }
-
-  /** Adds a chunk, and returns when the node has it. */
-  async write(chunk: unknown, options: CallOptions = {}): Promise<void> {
-    const data = encode(chunk);
-    await this.#inTurn(options, (options) => this.#request("push", data, options));
-  }
-
-  /**
-   * Writes every chunk of the source and finishes the stream.
-   * If the source throws, the stream fails. A timeout applies to each chunk.
-   */
-  async writeAll(source: AsyncIterable<unknown> | Iterable<unknown>, options: CallOptions = {}): Promise<void> {
-    try {
-      for await (const chunk of source) await this.write(chunk, options);
-    } catch (error) {
-      await this.fail(error, { timeout: options.timeout }).catch(() => {});
-      throw error;
-    }
-    await this.finish(options);
-  }
-
-  finish(options: CallOptions = {}): Promise<void> {
-    return this.#inTurn(options, (options) => this.#end("finish", "", options));
-  }
-
-  /** Ends the stream so that its readers get a `StreamFailedError` with this reason. */
-  fail(reason: unknown, options: CallOptions = {}): Promise<void> {
-    return this.#end("fail", describe(reason).slice(0, 2_000), options);
-  }
-
-  /** Fails the stream unless it has ended. JavaScript does not tell this method whether the block has thrown. */
-  async [Symbol.asyncDispose](): Promise<void> {
-    if (!this.#hasEnded) await this.fail("the writer has not finished the stream").catch(() => {});
-  }
-
-  async #inTurn(options: CallOptions, send: (options: CallOptions) => Promise<void>): Promise<void> {
-    if (!this.#turns) return send(options);
-    // The node limits the wait.
-    const { timeout = Infinity, signal } = options;
-    try {
-      await this.#turns.call({ timeout, signal }, send);
-    } catch (error) {
-      const hasNoReader = error instanceof TidingsError && error.code === "no_reader";
-      throw hasNoReader ? new StreamFailedError(this.id, "failed", error.message) : error;
-    }
-  }
-
-  async #end(verb: string, data: Encoded, options: CallOptions): Promise<void> {
-    options.signal?.throwIfAborted();
-    const ended = this.#request(verb, data, options);
-    this.#hasEnded = true;
-    this.#connection.link.observers.delete(this.#observer);
-    await ended;
-  }
-
-  async #request(verb: string, data: Encoded, options: CallOptions): Promise<void> {
-    const { link, requests } = this.#connection;
-    if (this.#hasEnded) throw invalid(`the stream ${this.id} has already ended`);
-    if (link.epoch !== this.#epoch) throw new StreamFailedError(this.id, "aborted");
-    await requests.call(`$TIDINGS.stream.${verb}.${this.id}`, data, { ...options, isImmediate: true });
+  /** Returns the characters that end in this chunk, so the text is intact however the writer has cut its bytes. */
+  override text(): string {
+    const text = textOf(this.#before, this.data);
+    return this.offset === 0 ? text.replace(/^\uFEFF/, "") : text;
   }
 }
 
@@ -156,21 +64,35 @@ export class StreamReaders {
     return chunks;
   }
 
+  async *followNamed(name: string, options: FollowNamedOptions): AsyncGenerator<Chunk, void, undefined> {
+    const { id } = await findStream(this.connection.requests, name, options);
+    yield* this.follow(id, options);
+  }
+
   async *#read(pages: Pages, id: string, options: FollowOptions): AsyncGenerator<Chunk, void, undefined> {
-    if (!/-\d+-\d+$/.test(checked(id, "stream id"))) throw invalid(`${id} is not a valid stream id`);
-    let offset = options.offset ?? 0;
+    if (!/-\d+-\d+$/.test(checked(id, "stream id")) && !isNamed(id)) throw invalid(`${id} is not a valid stream id`);
+    const first = options.offset ?? 0;
+    if (!Number.isInteger(first) || first < 0) throw invalid(`the offset must be a number of chunks, not ${first}`);
+    // The first character may begin in the chunks before the offset.
+    let offset = Math.max(first - UNFINISHED_BYTES_MAX, 0);
+    let unfinished: Unfinished = offset === 0 ? [] : undefined;
     try {
       for (;;) {
-        const { from, chunks, end, reason } = await pages.next(offset);
-        if (from > offset) this.#skip(id, from - offset, options);
+        const { from, chunks, end, reason, writer_waits = false } = await pages.next(offset);
+        const missed = from - Math.max(offset, first);
+        if (missed > 0) this.#skip(id, missed, writer_waits, options);
+        if (from > offset) unfinished = undefined;
         offset = from;
         for (const data of chunks) {
           options.signal?.throwIfAborted();
-          yield new Chunk(data, offset++);
+          if (offset >= first) yield new Chunk(data, offset, unfinished);
+          unfinished = unfinishedAfter(unfinished, data);
+          offset++;
         }
         pages.confirm();
         if (!end) continue;
         if (end === "complete") return;
+        if (reason === "stopped" && isNamed(id)) throw new StreamStoppedError(id);
         if (end === "failed" || !this.connection.requests.isSettling) throw new StreamFailedError(id, end, reason);
         // The agent's new node may only believe that the writer's node is down.
         pages.close();
@@ -181,9 +103,11 @@ export class StreamReaders {
     }
   }
 
-  #skip(id: string, count: number, { onGap }: GapOptions): void {
+  #skip(id: string, count: number, writerWaits: boolean, { onGap }: GapOptions): void {
     if (!this.connection.handlesGaps(onGap)) {
-      const advice = "write it with waitForReader, or pass onGap to read the rest";
+      const advice = writerWaits
+        ? "its writer waits only for the fastest reader, so give each reader a stream, or pass onGap to read the rest"
+        : "write it with waitForReader, or pass onGap to read the rest";
       throw new MissingChunksError("missing", `the stream ${id} no longer has the next ${count} chunks: ${advice}`);
     }
     this.connection.reportGap(onGap, { topic: `stream.${id}`, reason: "overflow", count });

@@ -5,7 +5,7 @@ import type { Msg, MsgHdrs } from "@nats-io/transport-node";
 import type { StopEvent } from "./answers.js";
 import type { Connection, Listener } from "./connection.js";
 import { encode, type Encoded } from "./encoding.js";
-import { describe, disconnected, invalid, TidingsError, warn } from "./errors.js";
+import { describe, disconnected, invalid, StreamStoppedError, TidingsError, warn } from "./errors.js";
 import type { Link, Observer } from "./link.js";
 import { Envelope } from "./message.js";
 import type { Requests } from "./requests.js";
@@ -214,7 +214,9 @@ function answerResult(job: Job, result: unknown): void {
 }
 
 function answerFailure(job: Job, error: unknown, retry: ".fail" | ".release" = ".fail"): void {
-  const isRejected = error instanceof Reject;
+  // A retry would write the answer that a reader has just stopped. An `AbortError` has the signal's reason as its cause.
+  const isStopped = [error, (error as Error | undefined)?.cause].some((cause) => cause instanceof StreamStoppedError);
+  const isRejected = error instanceof Reject || isStopped;
   if (!isRejected && !job.signal.aborted) {
     const cause = (error instanceof Error && error.stack) || describe(error);
     warn(`attempt ${job.attempt} at the job ${job.id} on ${job.topic} has failed: ${cause}`);
