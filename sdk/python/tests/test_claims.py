@@ -1,6 +1,8 @@
 import asyncio
+import json
 import signal
 import time
+from types import SimpleNamespace
 
 import pytest
 from nodes import PATIENCE, cluster, identity, until
@@ -81,6 +83,24 @@ async def test_claim_outlasts_its_ttl_while_the_holder_works_through_a_backlog(s
     async with tidings.connect(servers[0]) as agent, agent.claim("other", ttl=LONG), asyncio.timeout(PATIENCE):
         while not await outlasts():  # A loaded machine may pause this process for a whole TTL.
             pass
+
+
+async def test_extensions_keep_a_claim_while_the_node_answers_no_ping(servers, monkeypatch):
+    clock = SimpleNamespace(monotonic=lambda: now)
+    now = 0
+    monkeypatch.setattr("tidings._leases.time", clock)
+    async with tidings.connect(servers[0]) as agent:
+        notified, other = [await agent.claim(topic, ttl=LONG) for topic in ("extended.a", "extended.b")]
+        # Real backpressure would have to last for seconds, so the test adds the node's notices to the input.
+        notice = json.dumps({"event": "extended", "ms": LONG * 1000 // 2})
+        message = f"MSG $TIDINGS.claim {notified._sid} {len(notice)}\r\n{notice}\r\n".encode()
+        for _ in range(4):
+            now += LONG / 2
+            notified._session.data_received(message)
+            assert notified.held and other.held
+        now += LONG
+        notified._session.data_received(message)
+        assert not notified.held and not other.held
 
 
 async def test_blocked_loop_loses_its_claims_and_cannot_overlook_that(servers, caplog):
