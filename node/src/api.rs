@@ -14,6 +14,7 @@ pub mod access {
         Denied, Permissions, Responses, RuleError, Rules, SubscribeRule, Visibility,
     };
     pub use crate::core::access::rights::{Right, Rights};
+    pub use crate::core::access::user::User;
     pub use crate::features::operations::Operation;
 }
 
@@ -212,8 +213,11 @@ pub mod requests {
 pub mod streams {
     pub use crate::features::streams::StreamOptions;
     pub use crate::features::streams::chunk_log::StreamEnd;
+    pub use crate::features::streams::directory::FoundStream;
     pub use crate::features::streams::following::{Followed, Following};
-    pub use crate::features::streams::stream_error::{FollowError, StreamError};
+    pub use crate::features::streams::local_streams::StreamStats;
+    pub use crate::features::streams::naming::NamedStreamOptions;
+    pub use crate::features::streams::stream_error::{FollowError, STOPPED_REASON, StreamError};
     pub use crate::features::streams::stream_id::{StreamId, StreamIdError};
     pub use crate::features::streams::stream_writer::{
         STREAM_END_HEADER, STREAM_OFFSET_HEADER, StreamWriter,

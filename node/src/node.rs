@@ -59,6 +59,7 @@ use crate::features::explanation::Explanation;
 #[cfg(feature = "jobs")]
 use crate::features::jobs::service::Service;
 use crate::features::kept::file::KeptFile;
+use crate::features::streams::local_streams::StreamStats;
 use crate::features::{explanation, schemas};
 use crate::session::inbox::Inbox;
 use crate::session::{Session, SessionOptions, Sessions};
@@ -394,6 +395,18 @@ impl Node {
     /// to allow more time.
     pub async fn hand_over(&self, limit: Duration) {
         succession::hand_over(&self.inner.sessions, limit).await;
+    }
+
+    /// Counts the streams and readers that would be cut off if the node left now.
+    pub fn stream_stats(&self) -> StreamStats {
+        self.inner.sessions.streams.stats()
+    }
+
+    /// Resolves when the node's streams have ended and their readers have everything. A reader that has
+    /// gone away early gets 4 s to return. [`leave`](Self::leave) does not wait for streams, so call this
+    /// before it, with a timeout.
+    pub fn drain_streams(&self) -> impl Future<Output = ()> + Send + use<> {
+        Arc::clone(&self.inner.sessions.streams).idle()
     }
 
     /// Resolves when the node cannot go on because something in it has broken.

@@ -66,6 +66,7 @@ use crate::features::Features;
 use crate::features::calls::CallReceivers;
 use crate::features::claims::service::Claims;
 use crate::features::streams::local_streams::LocalStreams;
+use crate::features::streams::naming::Naming;
 
 /// How a session is opened.
 #[derive(Debug, Clone, Default)]
@@ -167,6 +168,7 @@ pub(crate) struct Sessions {
     pub(crate) usage: UsageSwitch,
     pub(crate) member_ids: Mutex<MemberIds>,
     pub(crate) streams: Arc<LocalStreams>,
+    pub(crate) naming: Naming,
     pub(crate) polls: LongPolls,
     pub(crate) calls: CallReceivers,
     pub(crate) claims: Arc<Claims>,
@@ -243,8 +245,11 @@ pub(crate) struct Subscription {
 impl Sessions {
     pub(crate) fn open(
         self: &Arc<Self>,
-        options: SessionOptions,
+        mut options: SessionOptions,
     ) -> Result<(Session, Inbox), OpenError> {
+        if let Some(user) = options.access.user() {
+            options.agent = Some(user.agent().clone());
+        }
         let slot = options.access.reserve_slot()?;
         let grant = Grant::new(&options.access, &self.broker.counters);
         let mailbox = Arc::new(Mailbox::new(options.mailbox, &self.budget));

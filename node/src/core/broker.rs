@@ -21,7 +21,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
 use parking_lot::Mutex;
-use tidings_identity::NodeId;
+use tidings_identity::{Incarnation, NodeId};
 use tidings_membership::Scope;
 use tidings_transport::Peer;
 use tokio::sync::mpsc;
@@ -131,6 +131,11 @@ impl Broker {
     /// Returns the peer of this name if it is live or held.
     pub(crate) fn routed_peer(&self, node: &NodeId) -> Option<Arc<PeerHandle>> {
         self.remotes.pin().get(node).map(Arc::clone)
+    }
+
+    pub(crate) fn is_live_or_held(&self, node: &NodeId, incarnation: Incarnation) -> bool {
+        self.routed_peer(node)
+            .is_some_and(|peer| peer.incarnation == incarnation)
     }
 
     pub(crate) fn forget_peer(&self, node: &NodeId) {

@@ -55,7 +55,7 @@ pub struct Limits {
     /// its oldest chunks.
     pub streams_bytes_max: Count<{ 1 << 20 }, { 1 << 40 }>,
     /// The number of streams to keep on the node, including those that have ended. Default
-    /// 4,096. For one more, the node forgets the stream that ended first. If none has ended, it
+    /// 16,384. For one more, the node forgets the stream that ended first. If none has ended, it
     /// refuses the new one.
     pub streams_max: Count<1, 1_000_000>,
     /// How long a stream can be read after its end. Default 5 min, up to a day.
@@ -86,7 +86,7 @@ impl Default for Limits {
             waiting_bytes_max: Count::of::<{ 256 << 20 }>(),
             stream_bytes_max: Count::of::<{ 8 << 20 }>(),
             streams_bytes_max: Count::of::<{ 64 << 20 }>(),
-            streams_max: Count::of::<4_096>(),
+            streams_max: Count::of::<16_384>(),
             stream_kept: Time::of_ms::<300_000>(),
         }
     }

@@ -4,15 +4,21 @@
 //! opens a *feed*, over which the writer's node pushes the chunks as far as the reader gives credit.
 //! If anything is lost, the reader opens another feed from its offset. So a reader gets every stored
 //! chunk once and in order. A writer waits for its reader only if it has asked to.
+//!
+//! A stream may have a name, which is a claim while the stream is written, and a [label] while it is stored.
 
 pub(crate) mod chunk_log;
+pub(crate) mod directory;
 #[cfg(test)]
 mod feed_tests;
 pub(crate) mod following;
 mod inbound_feed;
 pub(crate) mod inbound_feeds;
+mod label;
 pub(crate) mod local_streams;
+pub(crate) mod naming;
 mod outbound_feeds;
+mod readers;
 pub(crate) mod remote_stream;
 pub(crate) mod serving;
 mod store;

@@ -24,7 +24,7 @@ use crate::features::everywhere::rounds::ChangeQuery;
 use crate::features::explanation::TopicQuery;
 use crate::features::last_values::repair::{HandOver, Offer, PeerOffer, Pull};
 use crate::features::streams::serving::StreamQuestion;
-use crate::features::streams::wire::FeedUpdates;
+use crate::features::streams::wire::{FeedUpdates, StopQuery};
 use crate::session::Sessions;
 
 /// A question from another node.
@@ -157,7 +157,13 @@ impl OpenQuestions {
             let question = StreamQuestion((node, incarnation), updates, answering);
             // Fails only when the node has stopped.
             return drop(self.streams.send(question));
+        } else if let Some(query) = StopQuery::decode(&question) {
+            sessions.naming.answer(&query).encode()
         } else if let Some(query) = ClaimQuery::decode(&question) {
+            // The directory has to see the peer's labels before an outage, to remember them during it.
+            if query.has_claim_of_node() {
+                sessions.naming.directory.activate();
+            }
             return sessions
                 .claims
                 .receive((node, incarnation), query, answering);

@@ -37,6 +37,7 @@ use crate::features::jobs::service::{Service, ServiceSetup};
 use crate::features::kept::file::KeptFile;
 use crate::features::streams::inbound_feeds::InboundFeeds;
 use crate::features::streams::local_streams::LocalStreams;
+use crate::features::streams::naming::Naming;
 use crate::session::joining::JOIN_MAX;
 use crate::session::{LoggedLoops, Sessions};
 
@@ -107,7 +108,7 @@ impl Node {
         let features = Arc::new(Features::new(
             &broker,
             changes,
-            InboundFeeds::new(incarnation, &broker.counters),
+            InboundFeeds::new(incarnation, &broker, config.links.hold.get()),
             #[cfg(feature = "jobs")]
             Arc::clone(&jobs.router),
             &budget,
@@ -146,8 +147,17 @@ impl Node {
         let (polls, long_polls) = LongPolls::new();
         let (ended, ended_sessions) = mpsc::unbounded_channel();
         let token = unfinished.disarm();
+        let claims = Arc::new(Claims::new(name.clone(), membership.clone(), clock.clone()));
+        let streams = Arc::new(LocalStreams::new(name, incarnation, &limits));
         let sessions = Arc::new(Sessions {
-            claims: Arc::new(Claims::new(name.clone(), membership.clone(), clock.clone())),
+            naming: Naming::new(
+                &streams,
+                &claims,
+                &membership,
+                &broker,
+                config.links.hold.get(),
+            ),
+            claims,
             broker,
             features,
             membership,
@@ -160,7 +170,7 @@ impl Node {
             logged_loops: LoggedLoops::default(),
             usage: UsageSwitch::off(),
             member_ids: Mutex::default(),
-            streams: Arc::new(LocalStreams::new(name, incarnation, &limits)),
+            streams,
             calls: CallReceivers::new(&budget),
             polls,
             limits,

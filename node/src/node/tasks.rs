@@ -63,6 +63,7 @@ impl Node {
         #[cfg(feature = "jobs")]
         self.spawn_jobs(queues.job_inputs);
         self.spawn(Arc::clone(&sessions.streams).expire());
+        self.spawn(Arc::clone(&sessions.naming.directory).run(Arc::clone(&sessions.streams)));
         self.spawn_claims();
         sessions.apply_policy();
 

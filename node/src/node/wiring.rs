@@ -184,7 +184,7 @@ pub(crate) fn events(
                         transport.forget_run(&run);
                     }
                 }
-                // Tickets receive no messages.
+                // Tickets and the labels of streams receive no messages.
                 Event::Joined { member, .. } | Event::Left { member, .. }
                     if Ticket::has_id(member) => {}
                 Event::Joined {

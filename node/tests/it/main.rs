@@ -20,6 +20,7 @@ mod kept;
 mod long_streams;
 mod many;
 mod membership_share;
+mod named_streams;
 mod newcomers;
 mod policy;
 mod presence;

@@ -150,7 +150,10 @@ async fn followers_learn_of_each_end_at_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_has_aborted_when_its_node_is_gone_and_a_later_run_does_not_have_it() {
-    let cluster = cluster(3).await;
+    let mut config = Config::default();
+    config.links.hold = "500ms".parse().unwrap();
+    let cluster = LocalCluster::start_with(vec![config; 3]).await.unwrap();
+    cluster.joined(DEADLINE).await.unwrap();
     let [writes, follows] = [2, 0].map(|n| session(&cluster.nodes()[n]));
     let mut writer = writes.stream(StreamOptions::default()).unwrap();
     writer.push("so far").unwrap();

@@ -15,7 +15,7 @@ use tidings_membership::{AgentName, MemberId};
 use tokio::time::Instant;
 
 use super::error::ClaimError;
-use super::leases::{ClaimKey, Leases, Renewer};
+use super::leases::{ClaimKey, Leases, NO_SESSION, Renewer};
 use super::lines::{LINE_MAX, Lines, Origin};
 use super::options::ClaimOptions;
 use super::polls::{Outcome, Polls, may_vote, memory_for};
@@ -232,15 +232,18 @@ impl Arbiter {
         }
     }
 
-    pub(super) fn count_claims(&self) -> usize {
-        self.claims.len()
+    pub(super) fn has_claims_of_sessions(&self) -> bool {
+        self.claims
+            .keys()
+            .next()
+            .is_some_and(|(session, _)| *session != NO_SESSION)
     }
 
     /// Adds a live peer. The caller adds all its tickets before the next review or answer.
     pub(super) fn peer_up(&mut self, run: NodeRun) {
-        let names = self
-            .lines
-            .remove_orphans(&(run.node.clone(), run.incarnation));
+        let names = self.lines.remove_orphans(&run.node, |name, incarnation| {
+            incarnation == run.incarnation || name.is_for_nodes()
+        });
         self.review_soon(names);
         // A question makes the peer follow tickets, so that it remembers this node's tickets after a crash.
         self.polls.add_peer(run, !self.claims.is_empty());
@@ -257,6 +260,14 @@ impl Arbiter {
         self.reviews.extend(self.lines.orphan(run, now, end_of));
         self.polls.remove_peer(&run.0);
         self.restart_polls();
+    }
+
+    /// Records that a peer which is down has announced its departure.
+    pub(super) fn peer_left(&mut self, node: &NodeId) {
+        let names = self
+            .lines
+            .remove_orphans(node, |name, _| name.is_for_nodes());
+        self.review_soon(names);
     }
 
     /// Adds or updates the ticket of a live peer.

@@ -11,6 +11,9 @@ use tokio::time::Instant;
 /// A claim of this node: its session, and the id of its ticket.
 pub(crate) type ClaimKey = (u64, MemberId);
 
+/// Stands for the session in the key of a claim that the node itself makes.
+pub(crate) const NO_SESSION: u64 = u64::MAX;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Renewer {
     Node,
@@ -70,8 +73,10 @@ impl Leases {
     /// Returns when a claim expires, or the node should renew its own.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let of_node = self.by_renewer.get(&Renewer::Node);
-        let renewal =
-            of_node.and_then(|lease| Some(lease.renewed_at + lease.claims.first()?.0 / 5));
+        let renewal = of_node.and_then(|lease| {
+            let (ttl, _) = lease.claims.first()?;
+            Some(lease.renewed_at + RENEWAL_INTERVAL_MAX.min(*ttl / 5))
+        });
         self.expiries
             .first()
             .map(|(at, _)| *at)
@@ -94,3 +99,6 @@ impl Leases {
         Some(result)
     }
 }
+
+/// Lets the claims that the node renews survive a pause of nearly their whole TTL.
+const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(1);

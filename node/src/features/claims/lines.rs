@@ -126,11 +126,21 @@ impl Lines {
         ends
     }
 
-    /// Removes the orphans of a peer that has returned, and returns their names.
-    pub(super) fn remove_orphans(&mut self, run: &Run) -> Vec<Name> {
+    /// Removes some orphans of a peer, by their names and incarnations. Returns their names.
+    pub(super) fn remove_orphans(
+        &mut self,
+        node: &NodeId,
+        is_removed: impl Fn(&Name, Incarnation) -> bool,
+    ) -> Vec<Name> {
         let mut names = Vec::new();
         self.0.retain(|name, line| {
-            let removed = line.extract_if(.., |entry| entry.is_from(run)).count();
+            let is_removed = |entry: &mut Entry| match entry.origin {
+                Origin::Orphan(incarnation, _) => {
+                    entry.ticket.node == *node && is_removed(name, incarnation)
+                }
+                _ => false,
+            };
+            let removed = line.extract_if(.., is_removed).count();
             names.extend((removed > 0).then(|| name.clone()));
             !line.is_empty()
         });

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::arbiter::{Arbiter, Effect};
 use super::error::ClaimError;
-pub(crate) use super::leases::ClaimKey;
+pub(crate) use super::leases::{ClaimKey, NO_SESSION};
 use super::options::ClaimOptions;
 use super::ticket::{Name, Terms};
 use super::wire::{ClaimQuery, Run};
@@ -24,7 +24,7 @@ use crate::core::routing::inbox_locations::is_inbox;
 /// The fencing number of a holder, none for a standby, or why the claim has ended.
 pub(crate) type Status = Result<Option<u64>, ClaimError>;
 
-type Unsubscribe = Box<dyn FnOnce() + Send>;
+type Cleanup = Box<dyn FnOnce() + Send>;
 
 pub(crate) struct Claims {
     pub(super) membership: Membership,
@@ -56,13 +56,13 @@ pub(super) struct Question {
 
 struct Listener {
     status: watch::Sender<Status>,
-    unsubscribe: Option<Unsubscribe>,
+    cleanup: Option<Cleanup>,
 }
 
 /// A change of a membership.
 pub(super) enum Chore {
     Update(ClaimKey, Name, Terms),
-    Unsubscribe(Unsubscribe),
+    Cleanup(Cleanup),
     Withdraw(Name, MemberId),
 }
 
@@ -100,10 +100,14 @@ impl Claims {
         options: &ClaimOptions,
         share: &mut MembershipQuota,
     ) -> Result<Entered, ClaimError> {
-        let line = check(name, options)?;
+        let line = check(key, name, options)?;
         let _ = self.is_used.set(());
         self.change(|state| {
-            state.refusal.clone().map_or(Ok(()), Err)?;
+            state
+                .refusal
+                .as_ref()
+                .and_then(|reason| refusal_for(name, reason))
+                .map_or(Ok(()), Err)?;
             let profile = state.arbiter.enter(key, name, agent, options)?.profile();
             if let Err(error) =
                 self.membership
@@ -117,7 +121,7 @@ impl Claims {
                 key,
                 Listener {
                     status: sender,
-                    unsubscribe: None,
+                    cleanup: None,
                 },
             );
             Ok(Entered {
@@ -128,11 +132,11 @@ impl Claims {
         })
     }
 
-    /// Arranges for the holder's subscription to end with its claim.
-    pub(crate) fn attach(&self, key: ClaimKey, unsubscribe: Unsubscribe) {
+    /// Arranges for the holder's subscription or stream to end with its claim.
+    pub(crate) fn attach(&self, key: ClaimKey, cleanup: Cleanup) {
         self.change(|state| match state.listeners.get_mut(&key) {
-            Some(listener) => listener.unsubscribe = Some(unsubscribe),
-            None => state.chores.push_back(Chore::Unsubscribe(unsubscribe)),
+            Some(listener) => listener.cleanup = Some(cleanup),
+            None => state.chores.push_back(Chore::Cleanup(cleanup)),
         });
     }
 
@@ -164,7 +168,9 @@ impl Claims {
     /// Revokes all claims, and refuses new ones.
     pub(crate) fn close(&self, reason: ClaimError) {
         self.change(|state| {
-            state.arbiter.revoke_all(None, |_| Some(reason.clone()));
+            state
+                .arbiter
+                .revoke_all(None, |name| refusal_for(name, &reason));
             state.refusal = Some(reason);
         });
     }
@@ -175,7 +181,8 @@ impl Claims {
         if !self.is_used.initialized() {
             return;
         }
-        while self.step(|state| state.arbiter.count_claims() + state.chores.len()) > 0 {
+        while self.step(|state| state.arbiter.has_claims_of_sessions() || !state.chores.is_empty())
+        {
             sleep(RELEASE_CHECK).await;
         }
         self.change(|state| state.arbiter.polls.ask_all());
@@ -229,7 +236,7 @@ impl Claims {
         for chore in chores {
             match chore {
                 Chore::Update(key, name, terms) => self.update_ticket(key, &name, terms),
-                Chore::Unsubscribe(unsubscribe) => unsubscribe(),
+                Chore::Cleanup(cleanup) => cleanup(),
                 Chore::Withdraw(name, id) => {
                     withdrawn.extend(name.line().map(|line| (name.scope, line, id)))
                 }
@@ -261,8 +268,7 @@ impl State {
     fn end(&mut self, key: ClaimKey, reason: ClaimError) {
         if let Some(listener) = self.listeners.remove(&key) {
             listener.status.send_modify(|status| *status = Err(reason));
-            self.chores
-                .extend(listener.unsubscribe.map(Chore::Unsubscribe));
+            self.chores.extend(listener.cleanup.map(Chore::Cleanup));
         }
     }
 }
@@ -273,9 +279,18 @@ impl fmt::Debug for Claims {
     }
 }
 
+/// A draining node keeps its own claims, because it waits for its streams.
+fn refusal_for(name: &Name, reason: &ClaimError) -> Option<ClaimError> {
+    (*reason != ClaimError::Draining || !name.is_for_nodes()).then(|| reason.clone())
+}
+
 /// Returns the topic of the claim's ticket, unless the claim is invalid.
-fn check(name: &Name, options: &ClaimOptions) -> Result<Pattern, ClaimError> {
-    if is_inbox(&name.topic) || name.topic.as_str().starts_with("$TIDINGS.") {
+fn check(
+    (session, _): ClaimKey,
+    name: &Name,
+    options: &ClaimOptions,
+) -> Result<Pattern, ClaimError> {
+    if is_inbox(&name.topic) || (name.is_for_nodes() && session != NO_SESSION) {
         return Err(ClaimError::Invalid(
             "a topic that begins with _INBOX. or $TIDINGS. cannot be claimed",
         ));

@@ -96,13 +96,16 @@ impl ClaimTask {
     async fn follow(&mut self, events: Vec<Event>, view: &View) {
         // The members of a node leave before it goes down, and that must not count as releases.
         for event in &events {
-            if let Event::NodeDown { run, .. } = event {
+            if let Event::NodeDown { run, left } = event {
                 self.questions.retain(|asked| asked != run);
                 self.last_writes.remove(run);
                 self.claims.step(|state| {
                     state
                         .arbiter
-                        .peer_down(&(run.node.clone(), run.incarnation))
+                        .peer_down(&(run.node.clone(), run.incarnation));
+                    if *left {
+                        state.arbiter.peer_left(&run.node);
+                    }
                 });
             }
         }

@@ -59,8 +59,14 @@ impl Name {
         Some(Self { scope, topic })
     }
 
+    /// Whether only nodes claim this name, for their streams. Such a claim outlasts a drain, and no holder
+    /// can believe in it once its node has left or restarted.
+    pub(super) fn is_for_nodes(&self) -> bool {
+        self.topic.as_str().starts_with("$TIDINGS.")
+    }
+
     /// Returns the topic of the tickets, unless it would be too long.
-    pub(super) fn line(&self) -> Option<Pattern> {
+    pub(crate) fn line(&self) -> Option<Pattern> {
         Pattern::parse(&[LINE_PREFIX, self.topic.as_str()].concat()).ok()
     }
 }

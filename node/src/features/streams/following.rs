@@ -3,10 +3,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidings_membership::Scope;
 
 use super::StreamSession;
 use super::chunk_log::{StreamEnd, StreamSlice};
 use super::local_streams::Read;
+use super::readers::Reading;
 use super::remote_stream::RemoteStream;
 use super::stream_error::FollowError;
 use super::stream_id::StreamId;
@@ -38,6 +40,11 @@ pub enum Followed {
 pub struct Following {
     session: Arc<dyn StreamSession>,
     id: StreamId,
+    /// The scope under which the stream is stored.
+    scope: Scope,
+    needs_permission: bool,
+    /// None once the reader has reached the end.
+    reading: Option<Reading>,
     next: u64,
     /// The number of chunks that the reader no longer needs.
     confirmed: u64,
@@ -53,14 +60,21 @@ impl Following {
         session: Arc<dyn StreamSession>,
         id: &StreamId,
         from: u64,
+        needs_permission: bool,
         remote: impl FnOnce() -> Result<RemoteStream, FollowError>,
     ) -> Result<Self, FollowError> {
-        check_permission(&*session, id)?;
+        if needs_permission {
+            check_permission(&*session, id)?;
+        }
         let local = session.streams();
         let is_here = id.node == local.node;
         // An earlier run of this node has lost its streams.
         let is_gone = is_here && id.incarnation != local.incarnation;
+        let reading = local.store.lock().readers.add(is_here);
         Ok(Self {
+            scope: id.storage_scope(&session.routes().scope),
+            needs_permission,
+            reading: Some(reading),
             session,
             id: id.clone(),
             next: from,
@@ -102,13 +116,12 @@ impl Following {
             return;
         }
         self.confirmed = offset;
-        let scope = &self.session.routes().scope;
         match &self.remote {
             Some(remote) => remote.confirm(offset),
             None => self
                 .session
                 .streams()
-                .confirm(scope, self.id.number, offset),
+                .confirm(&self.scope, self.id.number, offset),
         }
     }
 
@@ -137,14 +150,18 @@ impl Following {
         if !self.confirms_manually {
             self.confirm(self.next);
         }
-        self.end.clone().map(Followed::End)
+        let end = self.end.clone()?;
+        if let Some(reading) = self.reading.take() {
+            reading.finish();
+        }
+        Some(Followed::End(end))
     }
 
     /// Waits for the next chunk or the end of the stream. After the end, every call
     /// returns the end again. Cancelling the call loses nothing.
     ///
-    /// The reader sees the stream as [aborted](StreamEnd::Aborted) when this node
-    /// considers the stream's node dead, even if that node has more.
+    /// The call waits through an outage of the stream's node. The reader sees the stream as
+    /// [aborted](StreamEnd::Aborted) once that node has left, restarted, or been down for `links.hold`.
     ///
     /// # Errors
     /// See [`FollowError`]. The call can be repeated and continues at the same place.
@@ -161,7 +178,8 @@ impl Following {
     /// to answer. Cancelling the call loses nothing.
     ///
     /// # Errors
-    /// As [`next`](Self::next).
+    /// As [`next`](Self::next). During an outage, the stream's node is
+    /// [unreachable](FollowError::Unreachable) after 3 s.
     pub async fn so_far(&mut self) -> Result<Option<Followed>, FollowError> {
         self.read(Duration::ZERO).await
     }
@@ -174,9 +192,11 @@ impl Following {
         if self.session.has_ended() {
             return Err(FollowError::Ended);
         }
-        check_permission(&*self.session, &self.id)?;
+        if self.needs_permission {
+            check_permission(&*self.session, &self.id)?;
+        }
         let read = Read {
-            scope: &self.session.routes().scope,
+            scope: &self.scope,
             id: &self.id,
             from: self.next,
             confirmed: self.confirmed,

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -19,15 +20,17 @@ use super::stream_id::StreamId;
 use super::wire::{
     FeedStatuses, FeedUpdate, FeedUpdates, FrameHeader, READERS_MAX, RENEWAL_INTERVAL, Run,
 };
+use crate::core::broker::Broker;
 use crate::core::questions::Body;
 use crate::core::questions::node_questions::ASK_AGAIN;
-use crate::core::stats::Counters;
 
 /// One feed for each reader that has a place.
 #[derive(Debug)]
 pub(crate) struct InboundFeeds {
     incarnation: Incarnation,
-    counters: Arc<Counters>,
+    pub(super) broker: Arc<Broker>,
+    pub(super) hold: Duration,
+    pub(super) started_at: Instant,
     pub(super) places: Arc<Semaphore>,
     state: Mutex<State>,
     has_updates: Notify,
@@ -78,10 +81,12 @@ pub(super) struct FeedHandle {
 type Batch = Vec<(FeedUpdate, u64)>;
 
 impl InboundFeeds {
-    pub(crate) fn new(incarnation: Incarnation, counters: &Arc<Counters>) -> Arc<Self> {
+    pub(crate) fn new(incarnation: Incarnation, broker: &Arc<Broker>, hold: Duration) -> Arc<Self> {
         Arc::new(Self {
             incarnation,
-            counters: Arc::clone(counters),
+            broker: Arc::clone(broker),
+            hold,
+            started_at: Instant::now(),
             places: Arc::new(Semaphore::new(READERS_MAX)),
             state: Mutex::new(State {
                 sources: BTreeMap::new(),
@@ -130,7 +135,7 @@ impl InboundFeeds {
         incarnation: Incarnation,
         frame: &[u8],
     ) -> Result<(), Violation> {
-        self.counters.traffic().received.add(1);
+        self.broker.counters.traffic().received.add(1);
         let malformed = || Violation::new("malformed frame of a stream");
         let (header, records) = FrameHeader::decode(frame).ok_or_else(malformed)?;
         let mut state = self.state.lock();
@@ -312,10 +317,12 @@ impl Drop for FeedHandle {
     fn drop(&mut self) {
         let state = &mut *self.feeds.state.lock();
         if let Some(source) = state.sources.get_mut(&self.run)
-            && let Some(Entry { feed, .. }) = source.entries.remove(&self.number)
+            && let Some(Entry { feed, is_due, .. }) = source.entries.remove(&self.number)
         {
             state.pool_bytes += feed.borrowed_bytes;
-            source.due.retain(|number| *number != self.number);
+            if is_due {
+                source.due.retain(|number| *number != self.number);
+            }
             source.closed.extend(feed.close());
             if !source.is_used() {
                 state.sources.remove(&self.run);

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidings_identity::{Incarnation, NodeId};
-use tidings_membership::Scope;
+use tidings_membership::{Scope, Topic};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::chunk_log::StreamSlice;
@@ -19,6 +19,18 @@ pub(crate) struct LocalStreams {
     pub(crate) incarnation: Incarnation,
     pub(super) streams_max: usize,
     pub(super) store: Mutex<Store>,
+}
+
+/// The streams and readers that would be cut off if a node left now.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StreamStats {
+    /// The streams that are being written, including the output of jobs.
+    pub writing: usize,
+    /// The complete streams that wait for their readers.
+    pub unread: usize,
+    /// The readers on this node, or of its streams, that have not reached the end.
+    pub readers: usize,
 }
 
 /// A reader's request for what follows the first `from` chunks of a stream.
@@ -63,11 +75,29 @@ impl LocalStreams {
         }
     }
 
-    pub(super) fn id(&self, number: u64) -> StreamId {
+    pub(crate) fn stats(&self) -> StreamStats {
+        let store = self.store.lock();
+        StreamStats {
+            writing: store.count_open(),
+            unread: store.count_unread(),
+            readers: store.readers.count(),
+        }
+    }
+
+    /// Waits until nobody writes or reads, and no reader is expected.
+    pub(crate) async fn idle(self: Arc<Self>) {
+        let readers = self.store.lock().readers.clone();
+        while self.stats() != StreamStats::default() || readers.are_expected(Instant::now()) {
+            sleep(IDLE_CHECK).await;
+        }
+    }
+
+    pub(super) fn id(&self, number: u64, name: Option<Topic>) -> StreamId {
         StreamId {
             node: self.node.clone(),
             incarnation: self.incarnation,
             number,
+            name,
         }
     }
 
@@ -95,5 +125,6 @@ impl LocalStreams {
     }
 }
 
+const IDLE_CHECK: Duration = Duration::from_millis(50);
 /// The interval between two searches for expired streams or feeds.
 pub(super) const EXPIRY_PACE: Duration = Duration::from_secs(5);

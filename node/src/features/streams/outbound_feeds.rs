@@ -8,6 +8,7 @@ use tidings_identity::NodeId;
 use tokio::time::Instant;
 
 use super::chunk_log::ChunkLog;
+use super::readers::Reading;
 use super::store::Store;
 use super::wire::{
     Action, FRAME_RECORD_BYTES, FeedStatus, FeedUpdate, FrameHeader, LEASE, READERS_MAX, Run,
@@ -45,6 +46,8 @@ struct Feed<L> {
     /// Whether to send a frame even if it is empty, so that the reader notices lost ones.
     must_probe: bool,
     renewed_at: Instant,
+    /// None once the reader's node has the end of the stream.
+    reading: Option<Reading>,
 }
 
 /// The outcome of an attempt to send a frame.
@@ -84,7 +87,14 @@ impl<L: Lanes> OutboundFeeds<L> {
                 return FeedStatus::TooMany;
             }
             *count += 1;
-            let feed = Feed::new(lanes, &reader, *from, store.writer_waits(stream), now);
+            let feed = Feed::new(
+                lanes,
+                &reader,
+                *from,
+                store.writer_waits(stream),
+                store.readers.add(true),
+                now,
+            );
             let feeds = self.by_stream.entry(stream).or_default();
             feeds.insert(reader.clone(), feed);
         }
@@ -175,7 +185,14 @@ impl<L: Lanes> OutboundFeeds<L> {
 }
 
 impl<L: Lanes> Feed<L> {
-    fn new(lanes: L, (run, feed): &Reader, from: u64, writer_waits: bool, now: Instant) -> Self {
+    fn new(
+        lanes: L,
+        (run, feed): &Reader,
+        from: u64,
+        writer_waits: bool,
+        reading: Reading,
+        now: Instant,
+    ) -> Self {
         Self {
             lanes,
             header: FrameHeader {
@@ -192,6 +209,7 @@ impl<L: Lanes> Feed<L> {
             frames_received: 0,
             must_probe: false,
             renewed_at: now,
+            reading: Some(reading),
         }
     }
 
@@ -201,6 +219,11 @@ impl<L: Lanes> Feed<L> {
         self.frames_received = update.frames_received;
         self.credit = self.credit.max(update.credit);
         self.renewed_at = now;
+        let has_everything =
+            self.header.end.is_some() && self.frames_received == self.header.sequence;
+        if let Some(reading) = self.reading.take_if(|_| has_everything) {
+            reading.finish();
+        }
     }
 
     /// Returns the position of the next byte to send; none if the log has dropped it.

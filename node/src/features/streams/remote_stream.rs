@@ -13,7 +13,7 @@ use super::inbound_feed::Stop;
 use super::inbound_feeds::{FeedHandle, InboundFeeds};
 use super::local_streams::Read;
 use super::stream_error::FollowError;
-use super::wire::READERS_MAX;
+use super::wire::{READERS_MAX, SILENCE_MAX};
 
 #[derive(Debug)]
 pub(crate) struct RemoteStream {
@@ -30,8 +30,8 @@ struct Liveness {
     views: watch::Receiver<Arc<View>>,
     /// Since when the reader has waited without news.
     silent_since: Option<Instant>,
-    /// Whether the node has been live since the reader began.
-    was_live: bool,
+    /// Whether the node has been live or held since the reader began.
+    was_present: bool,
 }
 
 impl RemoteStream {
@@ -46,7 +46,7 @@ impl RemoteStream {
             liveness: Liveness {
                 views,
                 silent_since: None,
-                was_live: false,
+                was_present: false,
             },
             _place: place.map_err(|_| FollowError::TooMany { max: READERS_MAX })?,
         })
@@ -89,7 +89,7 @@ impl RemoteStream {
                 self.liveness.silent_since = None;
                 return Ok(slice);
             }
-            let Some(deadline) = self.liveness.deadline(read, feed.heard_at())? else {
+            let Some(deadline) = self.liveness.deadline(&self.feeds, read, feed.heard_at())? else {
                 return Ok(aborted(read));
             };
             if wait_until.is_some_and(|until| until <= Instant::now()) {
@@ -124,27 +124,41 @@ impl Liveness {
     /// silence that has lasted too long.
     fn deadline(
         &mut self,
+        feeds: &InboundFeeds,
         read: &Read<'_>,
         heard_at: Option<Instant>,
     ) -> Result<Option<Instant>, FollowError> {
         let id = read.id;
         let known = self.views.borrow_and_update().run(&id.node);
         let is_live = known == Some((id.incarnation, true));
-        let is_over = known.is_some_and(|(run, _)| run >= id.incarnation);
-        if !is_live && (is_over || self.was_live) {
+        let is_present = is_live || feeds.broker.is_live_or_held(&id.node, id.incarnation);
+        let now = Instant::now();
+        // A node that has just started hears of its peers before it considers them live.
+        let may_come =
+            known == Some((id.incarnation, false)) && now < feeds.started_at + UNKNOWN_MAX;
+        let is_over = known.is_some_and(|(run, _)| run >= id.incarnation) && !may_come;
+        if !is_present && (is_over || self.was_present) {
             return Ok(None);
         }
-        self.was_live = is_live;
-        let now = Instant::now();
+        self.was_present = is_present;
+        let waits_through_outages = is_present && !read.wait.is_zero();
+        if waits_through_outages && !is_live {
+            // The end of the hold limits this wait.
+            self.silent_since = None;
+        }
         let since = self.silent_since.get_or_insert(now);
         *since = heard_at.map_or(*since, |heard_at| heard_at.max(*since));
-        let silence = if is_live { SILENCE_MAX } else { UNKNOWN_MAX };
+        let silence = match (waits_through_outages, is_present) {
+            (true, _) => feeds.hold + SILENCE_MAX,
+            (false, true) => SILENCE_MAX,
+            (false, false) => UNKNOWN_MAX,
+        };
         if now < *since + silence {
             return Ok(Some(*since + silence));
         }
         self.silent_since = None;
         let node = id.node.clone();
-        Err(match is_live {
+        Err(match is_present {
             true => FollowError::Unreachable { node, silence },
             false => read.no_such_stream(),
         })
@@ -159,7 +173,5 @@ fn aborted(read: &Read<'_>) -> StreamSlice {
     }
 }
 
-/// The longest silence of a live node before the reader gets an error: three renewals.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// How long an unknown node is waited for. A node that has just started knows no other yet.
 const UNKNOWN_MAX: Duration = Duration::from_secs(2);

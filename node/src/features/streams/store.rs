@@ -6,11 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_membership::Scope;
-use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
+use tokio::sync::{Notify, SetOnce};
 use tokio::time::Instant;
 
 use super::chunk_log::{ChunkLog, StreamEnd, StreamSlice};
+use super::label::{Label, NameClaim};
+use super::readers::Readers;
+use super::stream_error::{STOPPED_REASON, StreamError};
 
 /// The bounds of the storage.
 #[derive(Debug, Clone, Copy)]
@@ -41,7 +44,11 @@ pub(crate) struct Store {
     /// The streams that have something new for their feeds.
     changes: BTreeSet<u64>,
     pub(super) has_changes: Arc<Notify>,
+    pub(super) readers: Readers,
 }
+
+/// Set when a stream ends: to the cause, unless the writer has ended it.
+pub(super) type Interruption = Arc<SetOnce<Option<StreamError>>>;
 
 #[derive(Debug)]
 struct StoredStream {
@@ -54,6 +61,9 @@ struct StoredStream {
     reports_changes: bool,
     /// Notified when there is more to read, the reader has advanced, or the stream is removed.
     changed: Arc<Notify>,
+    interruption: Interruption,
+    claim: Option<NameClaim>,
+    label: Option<Box<Label>>,
 }
 
 impl StoredStream {
@@ -78,6 +88,7 @@ impl Store {
             unread_bytes: 0,
             changes: BTreeSet::new(),
             has_changes: Arc::default(),
+            readers: Readers::default(),
         }
     }
 
@@ -120,9 +131,57 @@ impl Store {
             unread_from: reader_timeout.map_or(u64::MAX, |_| 0),
             reports_changes: false,
             changed: Arc::default(),
+            interruption: Arc::default(),
+            claim: None,
+            label: None,
         };
+        self.readers.record_new_stream(now);
         self.streams.insert(number, stored);
         Some(number)
+    }
+
+    /// Keeps the claim until the stream ends, and the label until it is removed.
+    pub(super) fn set_name(&mut self, number: u64, claim: NameClaim, label: Label) {
+        if let Some(stored) = self.open_stream(number) {
+            stored.claim = Some(claim);
+            stored.label = Some(Box::new(label));
+        }
+    }
+
+    pub(super) fn remove_label_if_ended(&mut self, number: u64) {
+        if self.open_stream(number).is_none() {
+            self.change(number, |stored| stored.label = None);
+        }
+    }
+
+    pub(super) fn interruption(&self, number: u64) -> Option<Interruption> {
+        Some(Arc::clone(&self.streams.get(&number)?.interruption))
+    }
+
+    /// Ends a stream as failed, and tells its writer. Returns false if it has ended already.
+    pub(super) fn interrupt(&mut self, number: u64, cause: StreamError, now: Instant) -> bool {
+        let Some(stored) = self.open_stream(number) else {
+            return false;
+        };
+        let reason = match cause {
+            StreamError::Stopped => STOPPED_REASON.into(),
+            _ => cause.to_string(),
+        };
+        if matches!(cause, StreamError::Name(_)) {
+            stored.label = None;
+        }
+        let _ = stored.interruption.set(Some(cause));
+        self.end(number, StreamEnd::failed(&reason), now);
+        true
+    }
+
+    pub(super) fn count_open(&self) -> usize {
+        self.streams.len() - self.ended.len() - self.count_unread()
+    }
+
+    /// Counts the complete streams that wait for their readers.
+    pub(super) fn count_unread(&self) -> usize {
+        self.unread_until.len()
     }
 
     /// Adds a chunk to a stream. Returns the number of chunks written so far.
@@ -176,9 +235,9 @@ impl Store {
 
     /// Ends a stream. Returns the number of its chunks.
     pub(crate) fn end(&mut self, number: u64, end: StreamEnd, now: Instant) -> u64 {
-        if let Some(stored) = self.streams.get_mut(&number)
-            && stored.log.ending().is_none()
-        {
+        if let Some(stored) = self.open_stream(number) {
+            stored.claim = None;
+            let _ = stored.interruption.set(None);
             let awaits_reader = end == StreamEnd::Complete && stored.unread_bytes() > 0;
             stored.log.end(end);
             if let Some(timeout) = stored.reader_timeout.filter(|_| awaits_reader) {
@@ -239,6 +298,11 @@ impl Store {
     fn stored(&self, scope: &Scope, number: u64) -> Option<&StoredStream> {
         let stored = self.streams.get(&number);
         stored.filter(|stored| stored.scope == *scope)
+    }
+
+    fn open_stream(&mut self, number: u64) -> Option<&mut StoredStream> {
+        let stored = self.streams.get_mut(&number);
+        stored.filter(|stored| stored.log.ending().is_none())
     }
 
     /// Changes a stream, and the totals with it.
@@ -309,7 +373,9 @@ impl Store {
             let Some((&number, largest)) = largest else {
                 return;
             };
-            let kept_bytes = largest.log.bytes().saturating_sub(self.bytes - bytes_max);
+            // The search has visited every stream, so free enough that the next chunks need no other search.
+            let excess = (self.bytes - bytes_max).max(self.streams.len() / 4);
+            let kept_bytes = largest.log.bytes().saturating_sub(excess);
             self.change(number, |stored| stored.trim(kept_bytes));
         }
     }

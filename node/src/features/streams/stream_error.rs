@@ -1,9 +1,11 @@
 use std::time::Duration;
 
 use tidings_identity::NodeId;
+use tidings_membership::Topic;
 
-use super::stream_id::StreamId;
+use super::stream_id::{INVALID_NAME, StreamId};
 use crate::core::access::permissions::Denied;
+use crate::features::claims::error::ClaimError;
 
 /// Why a stream was not begun, or cannot be continued.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -32,6 +34,15 @@ pub enum StreamError {
         /// How long the writer has waited.
         timeout: Duration,
     },
+    /// The writer does not get the stream's name, or has lost it.
+    #[error("cannot write under this name: {0}")]
+    Name(ClaimError),
+    /// An ended stream has the name, and the writer has asked to write it only once.
+    #[error("a stream with this name has been written already")]
+    Written,
+    /// A reader has [stopped](crate::Session::stop_stream) the stream.
+    #[error("a reader has stopped the stream")]
+    Stopped,
 }
 
 impl StreamError {
@@ -42,6 +53,9 @@ impl StreamError {
             Self::Denied(_) => "denied",
             Self::Ended => "ended",
             Self::NoReader { .. } => "no_reader",
+            Self::Name(error) => error.code(),
+            Self::Written => "written",
+            Self::Stopped => "stopped",
         }
     }
 }
@@ -57,7 +71,7 @@ pub enum FollowError {
         /// The stream.
         id: StreamId,
     },
-    /// The stream's node has not answered for this long, and is not considered dead.
+    /// The stream's node has not answered for this long, but may still return.
     /// The reader may ask again.
     #[error("{node}, the node of the stream, has not answered for {} s", silence.as_secs())]
     Unreachable {
@@ -84,13 +98,28 @@ pub enum FollowError {
     /// The session has ended, or the node is leaving.
     #[error("the session has ended")]
     Ended,
+    /// No stream has this name, apart from one that the reader has excluded.
+    #[error("no stream has the name {name}")]
+    NoSuchName {
+        /// The name.
+        name: Topic,
+    },
+    /// The topic cannot be the name of a stream.
+    #[error("{INVALID_NAME}")]
+    InvalidName,
+    /// The stream cannot be stopped, because it has no name.
+    #[error("only a stream with a name can be stopped")]
+    Unnamed,
 }
 
 impl FollowError {
     /// Returns the kind of error as one word that programs can rely on, for gateways.
     pub fn code(&self) -> &'static str {
         match self {
-            Self::NoSuchStream { .. } | Self::NotUnderstood { .. } => "unknown",
+            Self::NoSuchStream { .. } | Self::NoSuchName { .. } | Self::NotUnderstood { .. } => {
+                "unknown"
+            }
+            Self::InvalidName | Self::Unnamed => "invalid",
             Self::Unreachable { .. } => "unreachable",
             Self::TooMany { .. } => "busy",
             Self::Denied(_) => "denied",
@@ -98,3 +127,6 @@ impl FollowError {
         }
     }
 }
+
+/// The reason with which a stream fails when a reader [stops](crate::Session::stop_stream) it.
+pub const STOPPED_REASON: &str = "stopped";

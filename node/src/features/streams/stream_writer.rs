@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::StreamSession;
 use super::chunk_log::{CHUNK_BYTES_MAX, StreamEnd};
-use super::store::Store;
+use super::store::{Interruption, Store};
 use super::stream_error::StreamError;
 use super::stream_id::StreamId;
 use crate::core::message::Message;
@@ -30,21 +30,14 @@ pub struct StreamWriter {
     is_job_output: bool,
     reader_timeout: Option<Duration>,
     has_ended: bool,
-    /// The error that has ended the stream. Later writes get it too.
-    failure: Option<StreamError>,
+    interruption: Interruption,
 }
 
 impl StreamWriter {
+    /// With a timeout, the writer waits for its reader.
     pub(crate) fn open(
         session: Arc<dyn StreamSession>,
-        is_live: bool,
-    ) -> Result<Self, StreamError> {
-        Self::open_with(session, is_live, None)
-    }
-
-    /// With a timeout, the writer waits for its reader.
-    pub(crate) fn open_with(
-        session: Arc<dyn StreamSession>,
+        name: Option<Topic>,
         is_live: bool,
         reader_timeout: Option<Duration>,
     ) -> Result<Self, StreamError> {
@@ -53,15 +46,16 @@ impl StreamWriter {
         }
         let streams = session.streams();
         let mut store = streams.store.lock();
+        let id = streams.id(store.next_number(), name);
         // Checked first, because a new stream may push out one that has ended.
         if let Some(grant) = session.grant() {
-            grant.publish(&streams.id(store.next_number()).topic())?;
+            grant.publish(&id.topic())?;
         }
         let reader_timeout = reader_timeout.map(|timeout| timeout.min(READER_TIMEOUT_MAX));
-        let scope = session.routes().scope.clone();
+        let scope = id.storage_scope(&session.routes().scope);
         let number = store.open(scope, reader_timeout, Instant::now());
         drop(store);
-        let mut writer = Self::of(session, number)?;
+        let mut writer = Self::of(session, number, id.name)?;
         writer.is_live = is_live;
         writer.reader_timeout = reader_timeout;
         Ok(writer)
@@ -76,16 +70,25 @@ impl StreamWriter {
             .store
             .lock()
             .open_secretly(scope, Instant::now());
-        let mut writer = Self::of(session, number)?;
+        let mut writer = Self::of(session, number, None)?;
         writer.is_job_output = true;
         Ok(writer)
     }
 
     /// Creates the writer of the stream that the store has opened, if it had room for one.
-    fn of(session: Arc<dyn StreamSession>, number: Option<u64>) -> Result<Self, StreamError> {
+    fn of(
+        session: Arc<dyn StreamSession>,
+        number: Option<u64>,
+        name: Option<Topic>,
+    ) -> Result<Self, StreamError> {
         let streams = session.streams();
         let max = streams.streams_max;
-        let id = streams.id(number.ok_or(StreamError::TooMany { max })?);
+        let id = streams.id(number.ok_or(StreamError::TooMany { max })?, name);
+        let interruption = streams
+            .store
+            .lock()
+            .interruption(id.number)
+            .ok_or(StreamError::Stopped)?;
         Ok(Self {
             session,
             topic: id.topic(),
@@ -94,7 +97,7 @@ impl StreamWriter {
             is_job_output: false,
             reader_timeout: None,
             has_ended: false,
-            failure: None,
+            interruption,
         })
     }
 
@@ -139,8 +142,10 @@ impl StreamWriter {
                 return Ok(written);
             }
             if let Err(error) = self.room().await {
-                self.end(StreamEnd::failed(&error.to_string()));
-                self.failure = Some(error);
+                let end = StreamEnd::failed(&error.to_string());
+                self.store()
+                    .interrupt(self.id.number, error, Instant::now());
+                self.end(end);
             }
         }
     }
@@ -185,6 +190,13 @@ impl StreamWriter {
         }
     }
 
+    /// Resolves when the stream has ended, with the cause unless this writer has ended it. For example, a
+    /// reader may [stop](crate::Session::stop_stream) a named stream. Later writes fail with the same error.
+    pub fn interrupted(&self) -> impl Future<Output = Option<StreamError>> + Send + use<> {
+        let interruption = Arc::clone(&self.interruption);
+        async move { interruption.wait().await.clone() }
+    }
+
     /// Ends the stream as complete. Returns the number of its chunks.
     pub fn finish(mut self) -> u64 {
         self.end(StreamEnd::Complete)
@@ -207,7 +219,11 @@ impl StreamWriter {
         {
             grant.publish(&self.topic)?;
         }
-        self.failure.clone().map_or(Ok(()), Err)
+        self.interruption
+            .get()
+            .cloned()
+            .flatten()
+            .map_or(Ok(()), Err)
     }
 
     fn has_room(&self) -> bool {

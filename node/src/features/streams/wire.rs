@@ -1,4 +1,4 @@
-//! The messages of feeds. A *feed* pushes one stream to one reader on another node.
+//! The messages about streams between nodes. A *feed* pushes one stream to one reader on another node.
 //!
 //! The reader's node controls its feeds with a question, and the chunks come in frames on a lane.
 
@@ -77,6 +77,26 @@ pub(super) struct FrameHeader {
     pub(super) end: Option<StreamEnd>,
 }
 
+/// The question that ends a named stream at a reader's request.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct StopQuery {
+    pub(super) scope: Scope,
+    pub(super) stream: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct StopReply {
+    pub(super) was_open: bool,
+}
+
+impl Body for StopQuery {
+    const KIND: u8 = 16;
+}
+
+impl Body for StopReply {
+    const KIND: u8 = 14;
+}
+
 impl Body for FeedUpdates {
     const KIND: u8 = 13;
 }
@@ -99,8 +119,10 @@ impl FrameHeader {
 /// With its header, a frame stays within the 12 KiB that every node accepts.
 pub(super) const FRAME_RECORD_BYTES: usize = 10 << 10;
 /// The number of readers on a node that may follow streams of other nodes.
-pub(super) const READERS_MAX: usize = 4_096;
+pub(super) const READERS_MAX: usize = 16_384;
 /// How often a node renews all its feeds. The replies show that the streams' nodes are reachable.
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+/// A node that has been silent for this long is unreachable for a caller that does not wait: three renewals.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// A feed that is not renewed for this long is closed.
 pub(super) const LEASE: Duration = Duration::from_secs(10);
