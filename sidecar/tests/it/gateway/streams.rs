@@ -220,3 +220,36 @@ async fn a_waiting_stream_fails_without_a_reader_or_if_its_writer_floods() {
         assert_eq!(agent.ask(&id, "").await["end"], "failed");
     }
 }
+
+#[tokio::test]
+async fn a_plain_client_writes_finds_and_stops_a_named_stream() {
+    let (_gateway, agent) = start_small().await;
+    assert_eq!(agent.ask("find.chat.1", "").await["code"], "unknown");
+    assert_eq!(agent.ask("stop.chat.1", "").await["stopped"], false);
+    let mut search = agent.send("find.chat.1", r#"{"wait":"60s"}"#).await;
+    let mut opening = agent.send("open.chat.1", "").await;
+    let opened = next(&mut opening).await.0;
+    let id = opened["stream"].as_str().unwrap();
+    assert_eq!(next(&mut search).await.0["stream"], id);
+    assert_eq!(agent.ask("open.chat.1", "").await["code"], "taken");
+    assert_eq!(
+        agent.ask(&format!("push.{id}"), "so far").await["chunks"],
+        1
+    );
+
+    assert_eq!(agent.ask("stop.chat.1", "").await["stopped"], true);
+    assert_eq!(next(&mut opening).await.0["code"], "stopped");
+    for verb in ["push", "finish"] {
+        assert_eq!(
+            agent.ask(&format!("{verb}.{id}"), "more").await["code"],
+            "stopped"
+        );
+    }
+    let (content, head) = agent.rest(&mut agent.follow(id).await).await;
+    assert_eq!(content, b"so far");
+    assert_eq!(head["reason"], "stopped");
+    assert_eq!(
+        agent.ask("open.chat.1", r#"{"once":true}"#).await["code"],
+        "written"
+    );
+}

@@ -12,6 +12,7 @@ use tracing::debug;
 
 use super::pending_requests::TooManyRequests;
 use super::streams::follows::TooManyFollows;
+use super::streams::names::TooManyNames;
 use super::{Client, REFUSALS};
 use crate::gateway::protocol::client_error::ClientError;
 use crate::gateway::protocol::op::Op;
@@ -98,7 +99,12 @@ pub(super) fn of_request(subject: &str, error: &anyhow::Error) -> Refusal {
         (Some::<&StreamError>(error), _) => error.code(),
         (_, Some::<&FollowError>(error)) => error.code(),
         _ if error.is::<Denied>() => "denied",
-        _ if error.is::<TooManyRequests>() || error.is::<TooManyFollows>() => "busy",
+        _ if error.is::<TooManyRequests>()
+            || error.is::<TooManyFollows>()
+            || error.is::<TooManyNames>() =>
+        {
+            "busy"
+        }
         _ => "invalid",
     };
     Refusal::new(Operation::Publish, subject, code, error)

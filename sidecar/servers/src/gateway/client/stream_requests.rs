@@ -6,10 +6,10 @@ use tidings::Topic;
 use tidings::streams::StreamId;
 
 use super::Client;
-use super::streams::StreamEvents;
 use super::streams::follows::Pushed;
 use super::streams::polls::{self, Read};
 use super::streams::writers::LateAnswer;
+use super::streams::{Parts, StreamEvents};
 use crate::gateway::protocol::refusal::{Operation, Refusal};
 
 impl Client {
@@ -21,9 +21,17 @@ impl Client {
         payload: &[u8],
         reply: Option<&Topic>,
     ) -> anyhow::Result<Option<Value>> {
-        let writers = &mut self.streams.parts(&self.session).writers;
+        let Parts { writers, names, .. } = self.streams.parts(&self.session);
         let served = match name.split_once('.') {
             None if name == "open" => writers.open(&self.session, payload).map(Some),
+            Some((verb @ ("open" | "find" | "stop"), name)) => {
+                if verb == "open" {
+                    writers.check_room()?;
+                }
+                names
+                    .start(&self.session, verb, name, payload, reply)
+                    .map(|()| None)
+            }
             Some(("push", id)) => writers.write(&id.parse()?, Some(payload), reply),
             Some(("finish", id)) => writers.write(&id.parse()?, None, reply),
             Some(("fail", id)) => writers.fail(&id.parse()?, payload).map(Some),
@@ -41,7 +49,13 @@ impl Client {
         events: StreamEvents,
         count: impl Fn(usize),
     ) {
-        for Pushed { tag, message } in events.0 {
+        for (reply, outcome) in events.outcomes {
+            let Parts { writers, names, .. } = self.streams.parts(&self.session);
+            if let Some(answer) = names.proceed(&self.session, writers, &reply, outcome) {
+                self.answer_in_full(reply, answer.to_string().into());
+            }
+        }
+        for Pushed { tag, message } in events.messages {
             if self.write_to_subscription(tag, &message) {
                 count(message.size_bytes());
             }
@@ -62,7 +76,7 @@ impl Client {
         payload: &[u8],
         reply: Option<&Topic>,
     ) -> anyhow::Result<()> {
-        let read = Read::parse(payload)?;
+        let read: Read = polls::parse(payload)?;
         let reply = reply.context("the request needs a reply subject for the answer")?;
         if read.cancel {
             self.streams.parts(&self.session).follows.cancel(reply);

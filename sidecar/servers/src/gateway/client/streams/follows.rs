@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -11,6 +12,7 @@ use serde::Serialize;
 use tidings::streams::{FollowError, Followed, Following, StreamEnd};
 use tidings::{Message, Topic};
 use tokio::sync::watch;
+use tokio::time::sleep;
 
 use super::polls::{Page, error_answer};
 
@@ -75,6 +77,9 @@ struct Head<'a> {
     end: Option<&'a str>,
     #[serde(skip_serializing_if = "str::is_empty")]
     reason: &'a str,
+    /// Set only after a gap, whose cause is then a faster reader.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    writer_waits: bool,
 }
 
 impl Follows {
@@ -119,6 +124,10 @@ impl Follows {
             },
         );
         Ok(())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
     }
 
     pub(crate) fn cancel(&mut self, reply: &Topic) {
@@ -182,10 +191,11 @@ impl Reader {
         loop {
             let consumed = *self.consumed.borrow_and_update();
             self.following.confirm(consumed.offset);
-            // The stream of a waiting writer keeps its last chunks until they are confirmed.
-            if self.has_ended && (consumed >= self.asked || !self.following.writer_waits()) {
+            if self.has_ended && consumed >= self.asked {
                 return None;
             }
+            // The stream of a waiting writer keeps its last chunks until they are confirmed.
+            let may_give_up = self.has_ended && !self.following.writer_waits();
             let has_room = self.sent_bytes.saturating_sub(consumed.bytes) < WINDOW_BYTES;
             let read = async {
                 match self.sent_bytes {
@@ -197,12 +207,14 @@ impl Reader {
             tokio::select! {
                 biased;
                 changed = self.consumed.changed() => changed.ok()?,
+                () = async { sleep(LAST_CREDIT_WAIT).await }, if may_give_up => return None,
                 first = read, if has_room && !self.has_ended => return Some(self.message(first)),
             }
         }
     }
 
     fn message(&mut self, first: Result<Option<Followed>, FollowError>) -> Part {
+        let follows_gap = matches!(first, Ok(Some(Followed::Missed { .. })));
         let Page { from, chunks, end } = match first {
             Ok(first) => Page::collect(first, &mut self.following),
             Err(error) => {
@@ -216,6 +228,7 @@ impl Reader {
             sizes: chunks.iter().map(Bytes::len).collect(),
             end: end.as_ref().map(StreamEnd::name),
             reason: end.as_ref().map_or("", StreamEnd::reason),
+            writer_waits: follows_gap && self.following.writer_waits(),
         };
         let mut payload = serde_json::to_vec(&head).expect("texts and numbers always serialise");
         payload.push(b'\n');
@@ -246,3 +259,6 @@ const FOLLOWS_MAX: usize = 2_048;
 /// A follow pauses while its messages without credit cost this much.
 const WINDOW_BYTES: u64 = 512 << 10;
 const BATCH_BYTES: u64 = 64 << 10;
+/// A drain keeps a connection until its follows are over, because credit that is sent to a closed socket
+/// discards the client's unread input. A careless client never sends its last credit.
+const LAST_CREDIT_WAIT: Duration = Duration::from_secs(10);

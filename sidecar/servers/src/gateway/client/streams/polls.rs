@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tidings::config::Time;
 use tidings::streams::{FollowError, Followed, Following, StreamEnd};
@@ -31,12 +32,11 @@ pub(super) struct Page {
     pub(super) end: Option<StreamEnd>,
 }
 
-impl Read {
-    pub(crate) fn parse(payload: &[u8]) -> serde_json::Result<Self> {
-        match payload {
-            [] => Ok(Self::default()),
-            json => serde_json::from_slice(json),
-        }
+/// Parses the options of a request, whose payload may be empty.
+pub(crate) fn parse<T: Default + DeserializeOwned>(payload: &[u8]) -> serde_json::Result<T> {
+    match payload {
+        [] => Ok(T::default()),
+        json => serde_json::from_slice(json),
     }
 }
 

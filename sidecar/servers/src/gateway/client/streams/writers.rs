@@ -61,14 +61,30 @@ impl Writers {
         }
     }
 
-    pub(crate) fn open(&mut self, session: &Session, payload: &[u8]) -> anyhow::Result<Value> {
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    pub(crate) fn check_room(&self) -> anyhow::Result<()> {
         // The wait of a failed stream stays until it is polled.
         ensure!(
             self.open.len() < WRITTEN_MAX && self.waits.len() < 2 * WRITTEN_MAX,
             "this client already has {WRITTEN_MAX} open streams: finish one first"
         );
-        let timeout = reader_timeout(payload)?;
-        let stream = stream_options::open(session, timeout)?;
+        Ok(())
+    }
+
+    /// Opens a stream without a name. Programs for earlier releases may send any payload, so everything but
+    /// its one option is ignored.
+    pub(crate) fn open(&mut self, session: &Session, payload: &[u8]) -> anyhow::Result<Value> {
+        self.check_room()?;
+        let options: Value = serde_json::from_slice(payload).unwrap_or_default();
+        let timeout = reader_timeout(&options[WAIT_FOR_READER])?;
+        Ok(self.add(stream_options::open(session, timeout)?, timeout.is_some()))
+    }
+
+    /// Returns the answer to the request that has opened the stream.
+    pub(super) fn add(&mut self, stream: StreamWriter, waits_for_reader: bool) -> Value {
         let id = stream.id().clone();
         let mut answer = json!({
             "stream": id.to_string(),
@@ -76,7 +92,7 @@ impl Writers {
             "finish": subject("finish", &id),
             "fail": subject("fail", &id),
         });
-        if timeout.is_some() {
+        if waits_for_reader {
             answer[WAIT_FOR_READER] = json!(true);
         }
         let writer = Writer {
@@ -85,7 +101,7 @@ impl Writers {
             waiting_bytes: 0,
         };
         self.open.insert(id, writer);
-        Ok(answer)
+        answer
     }
 
     /// Adds a payload to a stream, or finishes the stream if there is none. Returns the answer, unless
@@ -107,6 +123,11 @@ impl Writers {
         if writer.requests.is_empty()
             && let Some(outcome) = self.attempt(id, &mut request)
         {
+            // Only a late answer tells a plain client the error's code.
+            if matches!(outcome, Err(StreamError::Stopped | StreamError::Name(_))) {
+                self.answer(id, Request { cost: 0, ..request }, outcome);
+                return Ok(None);
+            }
             return Ok(Some(outcome?));
         }
         let writer = self.open.get_mut(id).with_context(|| unknown(id))?;
@@ -171,8 +192,10 @@ impl Writers {
         request: &mut Request,
     ) -> Option<Result<Value, StreamError>> {
         let Some(rest) = &mut request.rest else {
-            let chunks = self.open.remove(id)?.stream.finish();
-            return Some(Ok(json!({ "chunks": chunks, "state": "complete" })));
+            let stream = self.open.remove(id)?.stream;
+            let interrupted = stream.interrupted();
+            let answer = json!({ "chunks": stream.finish(), "state": "complete" });
+            return Some(interrupted.now_or_never().flatten().map_or(Ok(answer), Err));
         };
         let stream = &mut self.open.get_mut(id)?.stream;
         let pushed = stream.push_some(rest);
@@ -213,11 +236,8 @@ impl Writers {
     }
 }
 
-/// Reads the option of a request to open a stream. Anything else in the payload is ignored, because
-/// programs for earlier releases may send any.
-fn reader_timeout(payload: &[u8]) -> anyhow::Result<Option<Duration>> {
-    let options: Value = serde_json::from_slice(payload).unwrap_or_default();
-    match &options[WAIT_FOR_READER] {
+pub(super) fn reader_timeout(option: &Value) -> anyhow::Result<Option<Duration>> {
+    match option {
         Value::Null => Ok(None),
         Value::String(text) => stream_options::reader_timeout(text),
         other => stream_options::reader_timeout(&other.to_string()),
