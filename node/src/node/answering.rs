@@ -160,10 +160,6 @@ impl OpenQuestions {
         } else if let Some(query) = StopQuery::decode(&question) {
             sessions.naming.answer(&query).encode()
         } else if let Some(query) = ClaimQuery::decode(&question) {
-            // The directory has to see the peer's labels before an outage, to remember them during it.
-            if query.has_claim_of_node() {
-                sessions.naming.directory.activate();
-            }
             return sessions
                 .claims
                 .receive((node, incarnation), query, answering);

@@ -63,7 +63,8 @@ impl Node {
         #[cfg(feature = "jobs")]
         self.spawn_jobs(queues.job_inputs);
         self.spawn(Arc::clone(&sessions.streams).expire());
-        self.spawn(Arc::clone(&sessions.naming.directory).run(Arc::clone(&sessions.streams)));
+        let directory = Arc::clone(&sessions.naming.directory);
+        self.spawn(directory.run(Arc::clone(&sessions.streams), Arc::clone(&sessions.claims)));
         self.spawn_claims();
         sessions.apply_policy();
 
@@ -76,7 +77,7 @@ impl Node {
             about_streams,
             Arc::clone(&sessions.streams),
             transport.clone(),
-            Arc::clone(&sessions.broker.counters),
+            Arc::clone(&sessions.broker),
         ));
         self.spawn(Arc::clone(&features.feeds).run(transport.clone(), membership.node_views()));
         self.spawn(long_polls::send(queues.long_polls, transport.clone()));

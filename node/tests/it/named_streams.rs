@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::DEADLINE;
 use crate::streams::{rest, session};
-use crate::support::{cluster, until};
+use crate::support::{cluster, open_session, until};
 
 async fn open(session: &Session, name: &str) -> Result<StreamWriter, StreamError> {
     let opening = session.stream_named(&name.parse().unwrap(), NamedStreamOptions::default());
@@ -147,7 +147,7 @@ async fn a_name_goes_with_its_stream_and_no_subscription_imitates_it() {
     let mut config = Config::default();
     config.limits.streams_max = Count::of::<1>();
     let node = Node::start(config, None).await.unwrap();
-    let session = session(&node);
+    let (session, _inbox) = open_session(&node);
     let _same_topic = session.claim(&"first".parse().unwrap()).await.unwrap();
     open(&session, "first").await.unwrap().finish();
     find(&session, "first").await.unwrap();

@@ -32,6 +32,8 @@ pub(crate) struct Claims {
     state: Mutex<State>,
     /// Set when this node or a peer first uses claims.
     pub(super) is_used: SetOnce<()>,
+    /// Set when a peer first claims the name of a stream.
+    pub(crate) is_used_for_streams: SetOnce<()>,
     /// Wakes the task.
     pub(super) changed: Notify,
 }
@@ -88,6 +90,7 @@ impl Claims {
                 refusal: None,
             }),
             is_used: SetOnce::new(),
+            is_used_for_streams: SetOnce::new(),
             changed: Notify::new(),
         }
     }

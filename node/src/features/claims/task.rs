@@ -144,6 +144,9 @@ impl ClaimTask {
                 if let Some((name, ticket)) =
                     Name::of_line(scope, &pattern).zip(Ticket::read(member, node, agent, &metadata))
                 {
+                    if name.is_for_nodes() {
+                        let _ = self.claims.is_used_for_streams.set(());
+                    }
                     self.claims
                         .step(|state| state.arbiter.add_ticket(name, ticket));
                 }

@@ -20,12 +20,6 @@ pub(crate) struct ClaimQuery {
     pub(super) last_write: u64,
 }
 
-impl ClaimQuery {
-    pub(crate) fn has_claim_of_node(&self) -> bool {
-        self.tickets.iter().any(|(name, _)| name.is_for_nodes())
-    }
-}
-
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ClaimReply {
     /// The greatest ticket number or fencing number that the peer knows.

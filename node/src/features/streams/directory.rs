@@ -18,6 +18,7 @@ use super::label::{LABEL_PREFIX, labelled_streams};
 use super::local_streams::{EXPIRY_PACE, LocalStreams};
 use super::stream_id::{StreamId, is_valid_name};
 use crate::core::broker::Broker;
+use crate::features::claims::service::Claims;
 use crate::features::claims::ticket::{Name, Ticket};
 
 /// The stream that has a name.
@@ -52,7 +53,7 @@ impl Directory {
         }
     }
 
-    pub(crate) fn activate(&self) {
+    pub(super) fn activate(&self) {
         let _ = self.is_used.set(());
     }
 
@@ -94,8 +95,12 @@ impl Directory {
         })
     }
 
-    pub(crate) async fn run(self: Arc<Self>, local: Arc<LocalStreams>) {
-        self.is_used.wait().await;
+    pub(crate) async fn run(self: Arc<Self>, local: Arc<LocalStreams>, claims: Arc<Claims>) {
+        tokio::select! {
+            _ = self.is_used.wait() => {}
+            // The task has to see a peer's labels before an outage, to remember them during it.
+            _ = claims.is_used_for_streams.wait() => {}
+        }
         let (_, mut watch) = self
             .membership
             .watch_only(WatchFilter::Prefix(LABEL_PREFIX));

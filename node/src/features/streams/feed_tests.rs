@@ -128,7 +128,7 @@ impl World {
                     .receive_status(self.inbound.updates, status, self.now);
             }
             Event::LoseUpdate => drop(self.inbound.next_update()),
-            Event::Expire => self.outbound.expire(self.now + LEASE),
+            Event::Expire => self.outbound.expire(self.now + LEASE, |_| false),
             Event::Read => self.read(),
         }
     }

@@ -153,13 +153,13 @@ impl<L: Lanes> OutboundFeeds<L> {
         queue.insert((stream, reader));
     }
 
-    /// Closes the feeds whose readers have vanished.
-    pub(super) fn expire(&mut self, now: Instant) {
+    /// Closes the feeds whose readers have vanished. A reader on a held node still waits, so a drain must too.
+    pub(super) fn expire(&mut self, now: Instant, is_held: impl Fn(&Run) -> bool) {
         let mut expired = Vec::new();
         for (stream, feeds) in &self.by_stream {
             let old = feeds
                 .iter()
-                .filter(|(_, feed)| feed.renewed_at + LEASE <= now);
+                .filter(|((run, _), feed)| feed.renewed_at + LEASE <= now && !is_held(run));
             expired.extend(old.map(|(reader, _)| (*stream, reader.clone())));
         }
         for (stream, reader) in expired {

@@ -12,6 +12,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::local_streams::{EXPIRY_PACE, LocalStreams};
 use super::outbound_feeds::{Lanes, OutboundFeeds};
 use super::wire::{FeedStatuses, FeedUpdates, Run};
+use crate::core::broker::Broker;
 use crate::core::questions::Body;
 use crate::core::stats::Counters;
 
@@ -29,10 +30,13 @@ pub(crate) async fn serve(
     mut questions: mpsc::UnboundedReceiver<StreamQuestion>,
     streams: Arc<LocalStreams>,
     transport: Transport,
-    counters: Arc<Counters>,
+    broker: Arc<Broker>,
 ) {
     let store = &streams.store;
     let has_changes = Arc::clone(&store.lock().has_changes);
+    let is_held = |(node, incarnation): &Run| {
+        broker.is_live_or_held(node, *incarnation) && broker.remote(node).is_none()
+    };
     let mut feeds = OutboundFeeds::new();
     let [mut expiry, mut retry] = [EXPIRY_PACE, RETRY_PACE].map(interval);
     expiry.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -41,7 +45,7 @@ pub(crate) async fn serve(
         tokio::select! {
             question = questions.recv() => match question {
                 Some(StreamQuestion(run, FeedUpdates(updates), answering)) => {
-                    let lanes = PeerLanes { peer: transport.peer(&run.0), counters: &counters };
+                    let lanes = PeerLanes { peer: transport.peer(&run.0), counters: &broker.counters };
                     let now = Instant::now();
                     let statuses = updates.iter().map(|update| {
                         feeds.update((&run, lanes.clone()), update, &mut store.lock(), now)
@@ -56,7 +60,7 @@ pub(crate) async fn serve(
             }
             () = yield_now(), if feeds.has_due() => {}
             _ = retry.tick(), if feeds.has_blocked() => feeds.retry_blocked(),
-            _ = expiry.tick() => feeds.expire(Instant::now()),
+            _ = expiry.tick() => feeds.expire(Instant::now(), is_held),
         }
         for feed in feeds.take_due() {
             feeds.take_turn(feed, &store.lock());
