@@ -53,8 +53,8 @@ pub enum TopicError {
     /// The text has two dots in a row, or one at an end.
     #[error("a topic must not have an empty token: look for a '{0}' at an end or two in a row")]
     EmptyToken(char),
-    /// A topic to publish on has a wildcard.
-    #[error("cannot publish to a pattern: remove the wildcard token '{0}' from the topic")]
+    /// A topic has a wildcard.
+    #[error("a pattern is not allowed here: remove the wildcard token '{0}' from the topic")]
     Wildcard(String),
     /// A `>` is not the last token.
     #[error("the wildcard '>' must be the last token of a pattern")]
