@@ -40,7 +40,14 @@ import { getKept } from "./kept.js";
 import { Message } from "./message.js";
 import { parseReceipt, type Receipt } from "./receipts.js";
 import { runUntilSignal, type RunOptions } from "./shutdown.js";
-import { findStream, type FindStreamOptions, type FoundStream, ignoreUnknown, stopStream } from "./stream-names.js";
+import {
+  findStream,
+  type FindStreamOptions,
+  type FoundStream,
+  ignoreUnknown,
+  stopStream,
+  type StopStreamOptions,
+} from "./stream-names.js";
 import { type StreamOptions, StreamWriter } from "./stream-writer.js";
 import { type Chunk, type FollowNamedOptions, type FollowOptions, StreamReaders } from "./streams.js";
 import { type JoinOptions, Subscription } from "./subscription.js";
@@ -214,8 +221,11 @@ export class Agent implements AsyncDisposable {
     return this.#streamReaders.followNamed(name, options);
   }
 
-  /** Stops the stream with this name, and returns whether one was open. Writer and readers get `StreamStoppedError`. */
-  stopStream(name: string, options: CallOptions = {}): Promise<boolean> {
+  /**
+   * Stops the stream with this name, so that its writer and readers get `StreamStoppedError`. Returns whether it was
+   * still open. After an outage that may be false, because an earlier request of the same call has stopped it.
+   */
+  stopStream(name: string, options: StopStreamOptions = {}): Promise<boolean> {
     return stopStream(this.#connection.requests, name, options);
   }
 

@@ -1,6 +1,5 @@
 /** What all features share: subscriptions that learn of their refusal, messages without a confirmation, and closing. */
 
-import { randomUUID } from "node:crypto";
 import * as nats from "@nats-io/transport-node";
 import type { GapEvent } from "./answers.js";
 import { type ConnectOptions, dial } from "./dial.js";
@@ -9,6 +8,8 @@ import { disconnected, errorOf, type Refusal, TidingsError, warn } from "./error
 import { type Gap, type GapHandler, reportGap } from "./gaps.js";
 import { Link, type Observer } from "./link.js";
 import { headersOf, type RequestOptions, Requests } from "./requests.js";
+import { bytesOf, randomNumber } from "./runtime.js";
+import { Tokens } from "./tokens.js";
 import { type CallOptions, limited, Turns } from "./waiting.js";
 import { encodeHeaders, hasWildcard } from "./wire.js";
 
@@ -54,7 +55,12 @@ export class Connection implements Observer {
   #closing: Promise<void> | undefined;
 
   static async open(options: ConnectOptions): Promise<Connection> {
-    const connection = new Connection(await dial(options), options);
+    const { token } = options;
+    const tokens = typeof token === "function" ? new Tokens(token) : undefined;
+    // An empty token overrides the one in the environment.
+    const login = typeof token === "function" ? { ...(await tokens?.prepare(options.timeout)), token: "" } : { token };
+    const connection = new Connection(await dial({ ...options, ...login }), options);
+    void tokens?.maintain(connection.link, connection.requests);
     try {
       await connection.requests.ping({});
     } catch (error) {
@@ -83,7 +89,7 @@ export class Connection implements Observer {
 
   /** Returns a reply subject that the subscription for requests does not cover. */
   newInbox(): string {
-    return `${this.requests.inbox}events.${randomUUID()}`;
+    return `${this.requests.inbox}events.${randomNumber()}`;
   }
 
   /** Subscribes. A refusal arrives before the answer to the next ping. */
@@ -264,7 +270,7 @@ export class Connection implements Observer {
     if (this.#unsentBytes >= UNSENT_BYTES_MAX)
       throw disconnected("there is no connection to a node, and no more messages can wait for one");
     // The caller may reuse its buffer.
-    const copy = Buffer.from(data);
+    const copy = bytesOf(data);
     const bytes = copy.length + subject.length + String(headers ?? "").length + MESSAGE_OVERHEAD_BYTES;
     this.#unsentCount++;
     this.#unsentBytes += bytes;

@@ -1,22 +1,26 @@
-/** Makes the first connection to a node, and starts a local node if that is wanted. */
+/** Makes the first connection to a node. */
 
-import { unescape } from "node:querystring";
-import * as tls from "node:tls";
 import * as nats from "@nats-io/transport-node";
-import { restartAfterCrashes, startNode, warnOfOtherOwner } from "./background.js";
-import { DeniedError, describe, disconnected, invalid, type TidingsError, UnavailableError } from "./errors.js";
+import { DeniedError, describe, disconnected, invalid, TidingsError, UnavailableError } from "./errors.js";
 import type { GapOptions } from "./gaps.js";
+import { environment } from "./runtime.js";
+import { connectByTcp } from "./tcp.js";
+
+/** Returns a token, for example from your backend. The agent calls it for each connection, and before an expiry. */
+export type TokenSupplier = () => string | Promise<string>;
 
 /** Further options go to the NATS client. */
 export interface ConnectOptions
-  extends GapOptions, Omit<nats.NodeConnectionOptions, "servers" | "port" | "pass" | "timeout"> {
+  extends GapOptions, Omit<nats.NodeConnectionOptions, "servers" | "port" | "pass" | "timeout" | "token"> {
   /**
-   * The nodes to try, such as `4222`, `n1,n2:4223` or `tls://token@n1`. The default is the environment variable
-   * `TIDINGS_SERVER`, or else `127.0.0.1:4222`.
+   * The nodes to try, such as `4222`, `n1,n2:4223`, `tls://token@n1` or `ws://n1:8222/nats`. The default is the
+   * environment variable `TIDINGS_SERVER`, or else `127.0.0.1:4222`.
    */
   servers?: string | number | string[] | undefined;
   /** The namespace of topics. On a node with identities, the role decides it instead. */
   scope?: string | undefined;
+  /** A token, or a function that supplies tokens, with which the agent stays connected beyond their expiry. */
+  token?: string | TokenSupplier | undefined;
   /** The password of `user`. The default is `TIDINGS_PASSWORD`. Without a user, `token` defaults to `TIDINGS_TOKEN`. */
   password?: string | undefined;
   /** Starts a node if none answers at a local address, and again if it crashes. That node outlives this program. */
@@ -29,6 +33,8 @@ export interface ConnectOptions
   answerOn?: string[] | undefined;
 }
 
+type DialOptions = ConnectOptions & { token?: string | undefined };
+
 const DEFAULT_PORT = "4222";
 /** The longest time for one attempt to connect. */
 const ATTEMPT_MS = 10_000;
@@ -40,39 +46,38 @@ const DEFAULTS = {
   pingInterval: 10_000,
 } satisfies nats.NodeConnectionOptions;
 
-export async function dial(options: ConnectOptions): Promise<nats.NatsConnection> {
-  const addresses = parseAddresses(options.servers ?? (process.env.TIDINGS_SERVER || DEFAULT_PORT));
+export async function dial(options: DialOptions): Promise<nats.NatsConnection> {
+  const addresses = parseAddresses(options.servers ?? (environment("TIDINGS_SERVER") || DEFAULT_PORT));
   const given = Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
   const settings: nats.NodeConnectionOptions = {
     ...DEFAULTS,
     ...given,
     ...credentials(options, addresses),
     timeout: Math.min(options.timeout ?? ATTEMPT_MS, ATTEMPT_MS),
-    servers: addresses.map((address) => address.host),
   };
-  if (addresses.some((address) => address.protocol === "tls:")) settings.tls ??= {};
-  if (settings.tls) settings.tls = Object.assign({ checkServerIdentity }, settings.tls);
-  const local = options.start ? addresses.find(({ hostname }) => isLocal(hostname)) : undefined;
-  const client = await open(settings)
-    .catch(async (error) => {
-      if (!local || !isRefused(error)) throw error;
-      await startNode(local.host);
-      return open(settings);
-    })
-    .catch((error) => Promise.reject(explain(error, addresses)));
-  if (local) void restartAfterCrashes(client, local.host);
-  warnOfOtherOwner(client);
-  return client;
-}
-
-async function open(settings: nats.NodeConnectionOptions): Promise<nats.NatsConnection> {
-  const client = await nats.connect(settings);
+  const connecting = addresses.some(isWebSocket)
+    ? connectByWebSocket(addresses, settings)
+    : connectByTcp(addresses, settings, options.start);
+  const client = await connecting.catch((error) => Promise.reject(explain(error, addresses)));
   if (!(client.info && "tidings_stream_push" in client.info)) {
     await client.close();
     const problem = `the server at ${client.getServer()} is not a Tidings node, or is too old for this SDK`;
     throw new UnavailableError("unavailable", `${problem}; upgrade it, or connect to another address`);
   }
   return client;
+}
+
+function connectByWebSocket(addresses: URL[], settings: nats.NodeConnectionOptions): Promise<nats.NatsConnection> {
+  if (!addresses.every(isWebSocket)) throw invalid("either all servers or none must be WebSocket addresses");
+  if (settings.tls)
+    throw invalid("WebSocket takes no option tls; use wss://, and name your own authority in NODE_EXTRA_CA_CERTS");
+  const servers = addresses.map(({ origin, pathname, search }) => origin + pathname + search);
+  // The addresses that nodes announce are for TCP.
+  return nats.wsconnect({ ...settings, servers, ignoreClusterUpdates: true });
+}
+
+function isWebSocket({ protocol }: URL): boolean {
+  return protocol === "ws:" || protocol === "wss:";
 }
 
 function parseAddresses(servers: string | number | string[]): URL[] {
@@ -89,15 +94,15 @@ function parseAddress(text: string): URL {
   const withHost = text.replace(/^:?(\d+)$/, "127.0.0.1:$1");
   const url = withHost.includes("://") ? withHost : `nats://${withHost}`;
   const address = URL.canParse(url) ? new URL(url) : undefined;
-  if (!address?.hostname || !["nats:", "tls:"].includes(address.protocol)) {
+  if (!address?.hostname || !["nats:", "tls:", "ws:", "wss:"].includes(address.protocol)) {
     const shown = text.replace(/[^/]*@/, "");
-    throw invalid(`${shown} is not the client address of a node, such as 4222, n1, n1:4222 or tls://n1`);
+    throw invalid(`${shown} is not the client address of a node, such as 4222, n1, tls://n1 or ws://n1:8222/nats`);
   }
-  address.port ||= DEFAULT_PORT;
+  if (!isWebSocket(address)) address.port ||= DEFAULT_PORT;
   return address;
 }
 
-function credentials({ user, password, token, scope }: ConnectOptions, addresses: URL[]): nats.NodeConnectionOptions {
+function credentials({ user, password, token, scope }: DialOptions, addresses: URL[]): nats.NodeConnectionOptions {
   const address = addresses.find(({ username }) => username);
   if (address && !user && !token) {
     const name = unescape(address.username);
@@ -106,35 +111,28 @@ function credentials({ user, password, token, scope }: ConnectOptions, addresses
     password ??= unescape(address.password);
   }
   if (user && scope) throw invalid("a user's role decides its scope, so leave out the option scope");
-  if (user) return { user, pass: password ?? process.env.TIDINGS_PASSWORD ?? "" };
-  token ??= process.env.TIDINGS_TOKEN;
+  if (user) return { user, pass: password ?? environment("TIDINGS_PASSWORD") ?? "" };
+  token ??= environment("TIDINGS_TOKEN");
   return { ...(token && { token }), ...(scope && { user: `scope=${scope}`, pass: "" }) };
 }
 
-/** A certificate for `localhost` is also valid for the loopback addresses. */
-function checkServerIdentity(host: string, certificate: tls.PeerCertificate): Error | undefined {
-  if (isLocal(host) && !tls.checkServerIdentity("localhost", certificate)) return undefined;
-  return tls.checkServerIdentity(host, certificate);
-}
-
-function isLocal(hostname: string): boolean {
-  return /^(localhost|127(\.\d+){3}|\[?::1\]?)$/.test(hostname);
-}
-
-function isRefused(error: unknown): boolean {
-  return error instanceof nats.ConnectionError && error.message.startsWith("connection refused");
+/** Unlike `decodeURIComponent`, this accepts a password with a percent sign that escapes nothing. */
+function unescape(text: string): string {
+  return new URLSearchParams(`text=${text.replace(/[+&]/g, encodeURIComponent)}`).get("text") ?? "";
 }
 
 function explain(cause: unknown, addresses: URL[]): TidingsError {
-  if (cause instanceof UnavailableError) return cause;
+  if (cause instanceof TidingsError) return cause;
   const where = addresses.map((address) => address.host).join(", ");
   if (cause instanceof nats.AuthorizationError) {
-    const advice = "pass a valid token, or a user and a password";
+    // The node says what is wrong with a signed token.
+    const advice = cause.message.match(/: (.+)/)?.[1] ?? "pass a valid token, or a user and a password";
     return new DeniedError("denied", `the node at ${where} does not admit this agent; ${advice}`, { cause });
   }
-  if (isRefused(cause)) {
-    const advice = "run `tidings start` there, connect with `start: true`, or name another node in TIDINGS_SERVER";
-    return disconnected(`no node listens at ${where}; ${advice}`, { cause });
+  if (addresses.some(isWebSocket)) {
+    // Browsers hide the cause from scripts.
+    const advice = "check the port, the path /nats, the certificate, and that gateway.origins lists the page's origin";
+    return disconnected(`cannot open a WebSocket to ${where}; ${advice}`, { cause });
   }
   if (cause instanceof nats.TimeoutError) {
     return disconnected(`no node answers at ${where}; check that this is a client port, not an HTTP port`, { cause });

@@ -1,10 +1,11 @@
 /** Turns values into payloads, and refuses those whose content JSON would silently drop. */
 
-// Unlike `instanceof`, these checks also recognise the values of other realms, such as a test under Jest.
-import { isAnyArrayBuffer, isBoxedPrimitive, isMap, isNativeError, isRegExp, isSet } from "node:util/types";
 import { describe, invalid } from "./errors.js";
+import { types } from "./runtime.js";
 
 export type Encoded = Uint8Array | string;
+
+const { isAnyArrayBuffer, isBoxedPrimitive, isMap, isNativeError, isRegExp, isSet } = types;
 
 /** Deeper values take the slow path, which also finds cycles. */
 const PLAIN_DEPTH_MAX = 32;

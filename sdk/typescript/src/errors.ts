@@ -1,6 +1,9 @@
 /** The errors that calls raise, and the warnings for problems that belong to no call. */
 
-import { inspect, types } from "node:util";
+import { inspect, types } from "./runtime.js";
+
+/** @internal */
+export { warn } from "./runtime.js";
 
 /** The base of all errors. `code` names the problem in one word that programs can rely on. */
 export class TidingsError extends Error {
@@ -165,8 +168,4 @@ export function disconnected(message: string, options?: ErrorOptions): Disconnec
 export function describe(thrown: unknown): string {
   if (thrown instanceof Error || types.isNativeError(thrown)) return thrown.message || thrown.name;
   return typeof thrown === "string" ? thrown : inspect(thrown);
-}
-
-export function warn(message: string): void {
-  process.emitWarning(message, "TidingsWarning");
 }

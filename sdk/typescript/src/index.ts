@@ -30,7 +30,7 @@ export { Reject, RetryAfter } from "./worker.js";
 export type { Agent, AskOptions, PublishOptions } from "./agent.js";
 export type { Answer, Answers, AskAllOptions, AssuredOptions, Outcome, Outcomes } from "./assured.js";
 export type { Claim, ClaimOptions } from "./claims.js";
-export type { ConnectOptions } from "./dial.js";
+export type { ConnectOptions, TokenSupplier } from "./dial.js";
 export type { AgentInfo, ClaimInfo, Listing, Member, MembersOptions, Metadata, Recipient } from "./directory.js";
 export type { Claimant } from "./errors.js";
 export type { Gap, GapHandler } from "./gaps.js";
@@ -50,7 +50,7 @@ export type {
 export type { Message, Payload, ReplyOptions, Sender } from "./message.js";
 export type { Receipt } from "./receipts.js";
 export type { RunOptions } from "./shutdown.js";
-export type { FindStreamOptions, FoundStream } from "./stream-names.js";
+export type { FindStreamOptions, FoundStream, StopStreamOptions } from "./stream-names.js";
 export type { StreamOptions, StreamWriter } from "./stream-writer.js";
 export type { Chunk, FollowNamedOptions, FollowOptions } from "./streams.js";
 export type { JoinOptions, Subscription } from "./subscription.js";

@@ -1,10 +1,10 @@
 /** Reads the output of a job, by following the stream of one attempt after the other. */
 
-import { setTimeout as sleep } from "node:timers/promises";
 import type { Job, JobStream, NextStream } from "./answers.js";
 import type { Connection } from "./connection.js";
 import { JobFailedError, MissingChunksError, StreamFailedError, UnknownTargetError } from "./errors.js";
 import type { Requests } from "./requests.js";
+import { sleep } from "./runtime.js";
 import { Chunk, type FollowOptions, type StreamReaders } from "./streams.js";
 import { decodeBytes } from "./wire.js";
 

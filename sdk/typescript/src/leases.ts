@@ -6,6 +6,7 @@
  */
 
 import type { Link } from "./link.js";
+import { startTimer, stopTimer, type Timer } from "./runtime.js";
 
 const RENEWALS_PER_TTL = 5;
 /** The node's clock may run a little faster than this machine's. */
@@ -47,7 +48,7 @@ export class Lease {
 export class Leases {
   readonly #link: Link;
   readonly #byTtl = new Map<number, Lease>();
-  #timer: NodeJS.Timeout | undefined;
+  #timer: Timer | undefined;
   #tickAt = Infinity;
 
   constructor(link: Link) {
@@ -86,8 +87,8 @@ export class Leases {
     const tickAt = performance.now() + milliseconds;
     if (this.#tickAt <= tickAt) return;
     this.#tickAt = tickAt;
-    clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => this.#tick(), Math.max(Math.ceil(milliseconds), 1)).unref();
+    stopTimer(this.#timer);
+    this.#timer = startTimer(() => this.#tick(), Math.max(Math.ceil(milliseconds), 1));
   }
 
   #tick(): void {

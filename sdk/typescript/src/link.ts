@@ -5,11 +5,11 @@
  * connection. So operations wait here until the link is ready.
  */
 
-import { setTimeout as sleep } from "node:timers/promises";
 import * as nats from "@nats-io/transport-node";
 import type { Encoded } from "./encoding.js";
 import { DeniedError, describe, disconnected, TidingsError, TooLargeError, warn } from "./errors.js";
 import type { Gap } from "./gaps.js";
+import { startTimer } from "./runtime.js";
 
 /** A part of the agent that has state on the node. None of its methods may throw. */
 export interface Observer {
@@ -40,6 +40,8 @@ export class Link {
   #node: string;
   #isUp = true;
   #isReady = true;
+  #wakeMove: (() => void) | undefined;
+  #closeCause: Error | undefined;
   #failure: TidingsError | undefined;
   /** Counts the posted messages, and those of them that were flushed or belong to an earlier connection. */
   #postedCount = 0;
@@ -104,6 +106,12 @@ export class Link {
     this.#waiting.delete(operation);
   }
 
+  /** Removes a busy observer. A move that has waited for it begins before the program can start its next work. */
+  endWork(observer: Observer): void {
+    this.observers.delete(observer);
+    this.#wakeMove?.();
+  }
+
   /** Hands a message to the client. The link must be up. */
   send(subject: string, data: Encoded, options?: nats.PublishOptions): void {
     try {
@@ -135,7 +143,9 @@ export class Link {
     return this.#epoch === epoch && this.#isUp;
   }
 
-  async close(): Promise<void> {
+  /** There is a cause if the SDK gives up, rather than the program. */
+  async close(cause?: Error): Promise<void> {
+    this.#closeCause ??= cause;
     await this.client.close();
     await this.ended;
   }
@@ -146,9 +156,10 @@ export class Link {
       else if (type === "reconnect" && !this.#isUp) void this.#restore();
       else if (type === "ldm" && this.#isReady) void this.#move();
     }
-    const cause = await this.client.closed();
-    if (cause instanceof nats.AuthorizationError) {
-      this.#failure = new DeniedError("denied", "the node no longer accepts the agent's credentials", { cause });
+    const cause = (await this.client.closed()) ?? this.#closeCause;
+    if (cause instanceof nats.AuthorizationError || cause instanceof nats.UserAuthenticationExpiredError) {
+      const problem = `the node no longer accepts the agent's credentials (${cause.message})`;
+      this.#failure = new DeniedError("denied", problem, { cause });
     } else if (cause) {
       this.#failure = disconnected(`the connection has ended: ${describe(cause)}`, { cause });
     }
@@ -174,6 +185,10 @@ export class Link {
     for (const observer of [...this.observers]) observer.reconnected?.();
     // Learn first which subscriptions the node refuses, because requests need the one for their answers.
     if (!(await this.flush())) return;
+    this.#resume();
+  }
+
+  #resume(): void {
     this.#isReady = true;
     for (const operation of this.#waiting) operation();
     this.#waiting.clear();
@@ -183,8 +198,9 @@ export class Link {
   /** Leaves a draining node as soon as that interrupts nothing. In the end, the node closes the connection itself. */
   async #move(): Promise<void> {
     const epoch = this.#epoch;
+    const pause = () => new Promise<void>((resolve) => startTimer((this.#wakeMove = resolve), MOVE_POLL_MS));
     const waitWhile = async (condition: () => boolean) => {
-      while (this.#isUp && this.#epoch === epoch && condition()) await sleep(MOVE_POLL_MS);
+      while (this.#isUp && this.#epoch === epoch && condition()) await pause();
       return this.#isUp && this.#epoch === epoch;
     };
     const isBusy = () => [...this.observers].some((observer) => observer.isBusy?.());
@@ -192,7 +208,10 @@ export class Link {
     if (!(await waitWhile(isBusy)) || !this.#isReady) return;
     this.#isReady = false;
     const deadline = performance.now() + MOVE_GRACE_MS;
-    const isSettled = await waitWhile(() => isBusy() || (this.#hasOpenRequests() && performance.now() < deadline));
-    if (isSettled && (await this.flush())) await this.client.reconnect().catch(() => {});
+    if (!(await waitWhile(() => !isBusy() && this.#hasOpenRequests() && performance.now() < deadline))) return;
+    if (!(await this.flush())) return;
+    // A request that was under way may have opened a stream, and other calls must not wait for its end.
+    if (isBusy()) this.#resume();
+    else await this.client.reconnect().catch(() => {});
   }
 }

@@ -1,6 +1,7 @@
 /** The queue between the connection and a reader. */
 
 import { TimeoutError } from "./errors.js";
+import { startTimer, stopTimer, type Timer } from "./runtime.js";
 import { type CallOptions, supervise } from "./waiting.js";
 
 export const ITEMS_MAX = 500_000;
@@ -31,7 +32,7 @@ export class Mailbox<T> {
   #items = 0;
   #bytes = 0;
   #dropped = 0;
-  #reportTimer: NodeJS.Timeout | undefined;
+  #reportTimer: Timer | undefined;
   #end: { error: Error | undefined } | undefined;
   readonly #readers: Reader<T>[] = [];
   readonly #onOverflow: (dropped: number) => void;
@@ -62,7 +63,7 @@ export class Mailbox<T> {
     this.#bytes += bytes;
     while (this.#oldest && this.#oldest !== entry && (this.#items > this.itemsMax || this.#bytes > this.#bytesMax)) {
       this.#remove(this.#oldest);
-      if (this.#dropped++ === 0) this.#reportTimer = setTimeout(() => this.#reportDropped(), REPORT_DELAY_MS).unref();
+      if (this.#dropped++ === 0) this.#reportTimer = startTimer(() => this.#reportDropped(), REPORT_DELAY_MS);
     }
   }
 
@@ -118,7 +119,7 @@ export class Mailbox<T> {
   #reportDropped(): void {
     const dropped = this.#dropped;
     this.#dropped = 0;
-    clearTimeout(this.#reportTimer);
+    stopTimer(this.#reportTimer);
     this.#onOverflow(dropped);
   }
 }

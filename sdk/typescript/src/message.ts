@@ -1,6 +1,5 @@
 /** Received messages. Their parts are decoded only when they are used. */
 
-import { inspect } from "node:util";
 import type { Msg } from "@nats-io/transport-node";
 import type { Connection } from "./connection.js";
 import { encode } from "./encoding.js";
@@ -100,7 +99,7 @@ export class Envelope extends Payload {
   }
 
   /** @internal */
-  [inspect.custom](): object {
+  [Symbol.for("nodejs.util.inspect.custom")](): object {
     return { topic: this.topic, text: this.text(), sender: this.sender };
   }
 }

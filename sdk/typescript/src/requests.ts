@@ -1,16 +1,14 @@
 /** Requests and their answers. Each request ends with its answer, its refusal, its timeout or its connection. */
 
-import { randomInt } from "node:crypto";
-import { setTimeout as sleep } from "node:timers/promises";
 import type { Msg, MsgHdrs } from "@nats-io/transport-node";
 import type { Encoded } from "./encoding.js";
 import * as errors from "./errors.js";
 import type { Link, Observer } from "./link.js";
+import { randomNumber, sleep } from "./runtime.js";
 import { abortable, type CallOptions, supervise } from "./waiting.js";
 
 const TIMEOUT_MS = 30_000;
 const RETRY_PAUSE_MS = 100;
-const NUMBERS = 2 ** 48 - 1;
 /** A node that has just restarted needs a moment to meet the nodes that have a job or a stream. */
 const SETTLING_MS = 5_000;
 
@@ -200,7 +198,7 @@ export class Requests implements Observer {
     return new Promise((resolve, reject) => {
       this.#link.checkOpen();
       // A responder that has seen one reply subject must not be able to guess the next.
-      const number = randomInt(NUMBERS);
+      const number = randomNumber();
       const end = () => {
         endSupervision();
         this.#open.delete(number);

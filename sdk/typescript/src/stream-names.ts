@@ -12,6 +12,11 @@ export interface FindStreamOptions extends CallOptions {
   after?: string | undefined;
 }
 
+export interface StopStreamOptions extends CallOptions {
+  /** Stops only this stream, and not a newer one with the same name. */
+  id?: string | undefined;
+}
+
 export interface FoundStream {
   id: string;
   ended: boolean;
@@ -58,10 +63,14 @@ export async function findStream(requests: Requests, name: string, options: Find
   });
 }
 
-export async function stopStream(requests: Requests, name: string, { timeout, signal }: CallOptions): Promise<boolean> {
+export async function stopStream(requests: Requests, name: string, options: StopStreamOptions): Promise<boolean> {
+  const { timeout, signal } = options;
   const subject = `$TIDINGS.stream.stop.${checked(name, "stream name")}`;
-  // It is sent only once, because a repetition could stop the name's next stream.
-  const answer = requests.call<{ stopped: boolean }>(subject, "{}", { timeout, signal, feature: FEATURE });
+  // With the id, the request can be repeated during an outage without stopping the name's next stream.
+  const stream = options.id ?? (await findStream(requests, name, { timeout, signal }).catch(ignoreUnknown))?.id;
+  if (stream === undefined) return false;
+  const request = { timeout, signal, feature: FEATURE };
+  const answer = requests.query<{ stopped: boolean }>(subject, JSON.stringify({ stream }), request);
   return (await answer.catch(ignoreUnknown))?.stopped ?? false;
 }
 

@@ -4,7 +4,11 @@ import type { Msg } from "@nats-io/transport-node";
 import type { Connection } from "./connection.js";
 import { DisconnectedError, errorOf, invalid, type Refusal, UnavailableError } from "./errors.js";
 import { Mailbox } from "./mailbox.js";
+import { bytesOf } from "./runtime.js";
 import type { CallOptions } from "./waiting.js";
+
+const LINE_FEED = 0x0a;
+const decoder = new TextDecoder();
 
 interface Head {
   from: number;
@@ -80,12 +84,11 @@ class Push {
 
 /** A pushed message has a line of JSON, and then the bytes of its chunks. */
 function parsePage(data: Uint8Array): Page {
-  const bytes = Buffer.from(data.buffer, data.byteOffset, data.byteLength);
-  let position = bytes.indexOf("\n") + 1 || bytes.length;
-  const head = JSON.parse(bytes.toString("utf8", 0, position)) as Refusal | (Head & { sizes: number[] });
+  let position = data.indexOf(LINE_FEED) + 1 || data.length;
+  const head = JSON.parse(decoder.decode(data.subarray(0, position))) as Refusal | (Head & { sizes: number[] });
   if ("error" in head) throw errorOf(head);
   // Copied, so that a chunk does not keep the socket's whole buffer alive.
-  return { ...head, chunks: head.sizes.map((size) => Buffer.from(bytes.subarray(position, (position += size)))) };
+  return { ...head, chunks: head.sizes.map((size) => bytesOf(data.subarray(position, (position += size)))) };
 }
 
 /** The pages of one stream, across reconnects. */

@@ -153,7 +153,7 @@ export class StreamWriter implements AsyncDisposable {
     options.signal?.throwIfAborted();
     const ended = this.#request(verb, data, options);
     this.#hasEnded = true;
-    this.#connection.link.observers.delete(this.#observer);
+    this.#connection.link.endWork(this.#observer);
     this.#listening?.abort();
     await ended;
   }

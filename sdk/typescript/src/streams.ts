@@ -1,11 +1,11 @@
 /** Reads streams: output that can be read while it is still being written. */
 
-import { setTimeout as sleep } from "node:timers/promises";
 import { textOf, type Unfinished, UNFINISHED_BYTES_MAX, unfinishedAfter } from "./characters.js";
 import type { Connection } from "./connection.js";
 import { invalid, MissingChunksError, StreamFailedError, StreamStoppedError } from "./errors.js";
 import type { GapOptions } from "./gaps.js";
 import { Payload } from "./message.js";
+import { sleep } from "./runtime.js";
 import { findStream, type FindStreamOptions, isNamed } from "./stream-names.js";
 import { Pages } from "./stream-pages.js";
 import { checked } from "./wire.js";

@@ -8,7 +8,9 @@ const api = load();
 function load(): typeof OpenTelemetry | undefined {
   try {
     // eslint-disable-next-line @typescript-eslint/no-require-imports -- bundlers treat this form as optional
-    return require("@opentelemetry/api");
+    const loaded = require("@opentelemetry/api");
+    // A bundle for browsers has an empty module in its place.
+    return loaded.context && loaded;
   } catch {
     return undefined;
   }

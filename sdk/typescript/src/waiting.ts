@@ -1,6 +1,7 @@
 /** Timeouts, abort signals and turns. */
 
 import { invalid, TimeoutError } from "./errors.js";
+import { startTimer, stopTimer, type Timer } from "./runtime.js";
 
 export interface CallOptions {
   /** The longest time to wait, in milliseconds. */
@@ -9,7 +10,7 @@ export interface CallOptions {
   signal?: AbortSignal | undefined;
 }
 
-/** Node.js fires a longer timer at once. */
+/** A longer timer fires at once. */
 export const TIMER_MAX_MS = 2 ** 31 - 1;
 /** A timer that is this late shows that the event loop was blocked. The call then gets as long again for its answer. */
 const BLOCKED_MS = 1_000;
@@ -36,21 +37,20 @@ export function supervise(
   giveUp: (reason: unknown) => void,
 ): () => void {
   signal?.throwIfAborted();
-  let timer: NodeJS.Timeout | undefined;
+  let timer: Timer | undefined;
   if (timeout !== undefined) {
     if (!(timeout >= 0)) throw invalid(`the timeout must be a number of milliseconds, not ${timeout}`);
     const due = performance.now() + timeout;
     const expire = () => {
       // Timers run before sockets are read, so the answer may already be waiting.
-      if (performance.now() - due > BLOCKED_MS) timer = setTimeout(() => giveUp(timedOut()), BLOCKED_MS).unref();
+      if (performance.now() - due > BLOCKED_MS) timer = startTimer(() => giveUp(timedOut()), BLOCKED_MS);
       else giveUp(timedOut());
     };
-    // The connection keeps the process alive, and Node.js clears an unreferenced timer faster.
-    if (timeout <= TIMER_MAX_MS) timer = setTimeout(expire, timeout).unref();
+    if (timeout <= TIMER_MAX_MS) timer = startTimer(expire, timeout);
   }
   const callbacks = signal && callbacksOf(signal).add(giveUp);
   return () => {
-    clearTimeout(timer);
+    stopTimer(timer);
     callbacks?.delete(giveUp);
   };
 }

@@ -1,6 +1,5 @@
 /** Follows the members of a topic or pattern, and the nodes of the cluster. */
 
-import { isDeepStrictEqual } from "node:util";
 import type { Msg } from "@nats-io/transport-node";
 import type * as answers from "./answers.js";
 import type { Connection, Listener } from "./connection.js";
@@ -10,6 +9,7 @@ import type { Gap, GapOptions } from "./gaps.js";
 import type { Observer } from "./link.js";
 import { ITEMS_MAX, Mailbox } from "./mailbox.js";
 import { parseAnswer } from "./requests.js";
+import { startTimer, stopTimer, type Timer } from "./runtime.js";
 import { abortable, type CallOptions } from "./waiting.js";
 import { checked } from "./wire.js";
 
@@ -41,7 +41,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
   /** Ends the attempt to start, if one is running. */
   #failStart: ((error: unknown) => void) | undefined;
   #isStarting = true;
-  readonly #silence: NodeJS.Timeout;
+  #silence: Timer | undefined;
 
   /** @internal */
   static async start(connection: Connection, topic: string, options: WatchOptions): Promise<Watch> {
@@ -59,12 +59,10 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
     this.#topic = topic;
     this.#connection = connection;
     this.#mailbox = new Mailbox((count) => connection.reportGap(onGap, { topic, reason: "overflow", count }));
-    const timedOut = () => new TimeoutError("timeout", `the node does not answer the watch of ${topic}`);
-    this.#silence = setTimeout(() => this.#restart(timedOut()), SILENCE_MAX_MS).unref();
     this.#observer = {
       disconnected: () => this.#restart(disconnected("the connection broke")),
       // The dropped messages may include events of this watch.
-      lost: (reason) => void (reason === "overflow" && this.#restart(timedOut())),
+      lost: (reason) => void (reason === "overflow" && this.#restart(this.#timedOut())),
       closed: (error) => this.#end(error),
     };
     connection.link.observers.add(this.#observer);
@@ -117,7 +115,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
       const members: answers.Membership[] = [];
       const fail = (error: unknown) => (this.#isStarting ? reject(error) : this.#end(error as Error));
       const receive = (message: Msg) => {
-        this.#silence.refresh();
+        this.#expectAnswer();
         try {
           const answer = parseAnswer<WatchAnswer>(message);
           if (answer.event !== "snapshot") return this.#apply(answer);
@@ -135,8 +133,17 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
       this.#listener = { subject: this.#connection.newInbox(), receive, refused: fail };
       this.#connection.listen(this.#listener);
       this.#connection.link.send(`$TIDINGS.watch.${this.#topic}`, "", { reply: this.#listener.subject });
-      this.#silence.refresh();
+      this.#expectAnswer();
     });
+  }
+
+  #expectAnswer(): void {
+    stopTimer(this.#silence);
+    this.#silence = startTimer(() => this.#restart(this.#timedOut()), SILENCE_MAX_MS);
+  }
+
+  #timedOut(): TimeoutError {
+    return new TimeoutError("timeout", `the node does not answer the watch of ${this.#topic}`);
   }
 
   #restart(cause: Error): void {
@@ -190,7 +197,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
 
   #put(member: Member): void {
     const known = this.#members.get(member.id);
-    if (isDeepStrictEqual(known, member)) return;
+    if (JSON.stringify(known) === JSON.stringify(member)) return;
     this.#members.set(member.id, member);
     this.#mailbox.push({ kind: known ? "updated" : "joined", member });
   }
@@ -208,7 +215,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
 
   #end(error?: Error): void {
     this.#connection.link.observers.delete(this.#observer);
-    clearTimeout(this.#silence);
+    stopTimer(this.#silence);
     this.#dropListener();
     this.#mailbox.end(error);
     this.#closed.abort();

@@ -3,6 +3,7 @@
 import { headers as emptyHeaders, type MsgHdrs } from "@nats-io/transport-node";
 import type { JobBytes } from "./answers.js";
 import { invalid } from "./errors.js";
+import { bytesOf, fromBase64 } from "./runtime.js";
 
 export type Headers = Record<string, string>;
 
@@ -18,7 +19,7 @@ export function checked(name: string, kind = "topic"): string {
   if (typeof name !== "string" || name === "" || /\s/.test(name)) {
     throw invalid(`${JSON.stringify(name)} is not a valid ${kind}: it must be text without white space`);
   }
-  if (name.length * 3 > TOPIC_BYTES_MAX && Buffer.byteLength(name) > TOPIC_BYTES_MAX) {
+  if (name.length * 3 > TOPIC_BYTES_MAX && bytesOf(name).length > TOPIC_BYTES_MAX) {
     throw invalid(`the ${kind} ${name.slice(0, 40)}… is longer than ${TOPIC_BYTES_MAX} bytes`);
   }
   lastChecked = name;
@@ -32,7 +33,7 @@ export function hasWildcard(pattern: string): boolean {
 
 /** Decodes bytes in the node's JSON, which are text if they are UTF-8. */
 export function decodeBytes(bytes: JobBytes): Uint8Array {
-  return typeof bytes === "string" ? Buffer.from(bytes) : Buffer.from(bytes.base64, "base64");
+  return typeof bytes === "string" ? bytesOf(bytes) : fromBase64(bytes.base64);
 }
 
 /** Combines the user's headers with instructions to the node, and leaves out those without a value. */

@@ -1,6 +1,5 @@
 /** Working on jobs. */
 
-import { setImmediate as nextTurn } from "node:timers/promises";
 import type { Msg, MsgHdrs } from "@nats-io/transport-node";
 import type { StopEvent } from "./answers.js";
 import type { Connection, Listener } from "./connection.js";
@@ -9,6 +8,7 @@ import { describe, disconnected, invalid, StreamStoppedError, TidingsError, warn
 import type { Link, Observer } from "./link.js";
 import { Envelope } from "./message.js";
 import type { Requests } from "./requests.js";
+import { nextTurn } from "./runtime.js";
 import { inTraceOf } from "./tracing.js";
 import { type CallOptions, limited, Turns } from "./waiting.js";
 import { checked, duration, encodeHeaders } from "./wire.js";
@@ -214,7 +214,7 @@ function answerResult(job: Job, result: unknown): void {
 }
 
 function answerFailure(job: Job, error: unknown, retry: ".fail" | ".release" = ".fail"): void {
-  // A retry would write the answer that a reader has just stopped. An `AbortError` has the signal's reason as its cause.
+  // A retry would write the answer that a reader has stopped. An `AbortError` has the signal's reason as its cause.
   const isStopped = [error, (error as Error | undefined)?.cause].some((cause) => cause instanceof StreamStoppedError);
   const isRejected = error instanceof Reject || isStopped;
   if (!isRejected && !job.signal.aborted) {

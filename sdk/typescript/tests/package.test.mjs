@@ -181,3 +181,14 @@ test("the adapter of the package tells an MCP client of a change", async () => {
   await run(PROGRAM, ["mcp", "notify", "weather", "weather://sf", "--server", client]);
   await eventually(() => output.includes("told weather://sf"));
 });
+
+test("the files that a browser gets use nothing of Node.js", () => {
+  const read = (file) => readFileSync(`node_modules/tidings/${file}`, "utf8");
+  const { main, browser } = JSON.parse(read("package.json"));
+  const files = new Set([main]);
+  for (const file of files) {
+    const code = read(browser[file] ?? file);
+    assert.equal(code.match(/"node:.*|\b(Buffer|process)\.\w+|\.unref\(/)?.[0], undefined, file);
+    for (const [, name] of code.matchAll(/require\("\.+\/(.+?)"\)/g)) files.add(`./dist/${name}`);
+  }
+});

@@ -4,8 +4,8 @@ import assert from "node:assert/strict";
 import { EventEmitter, once } from "node:events";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { JobFailedError, MissingChunksError, StreamFailedError } from "tidings";
-import { agentFor, devCluster, NodeProcess, readAll, within } from "./support.mjs";
+import { JobFailedError, MissingChunksError, StreamFailedError, StreamStoppedError } from "tidings";
+import { agentFor, devCluster, eventually, NodeProcess, readAll, within } from "./support.mjs";
 
 const [n1, n2] = (await devCluster(2)).map((node) => node.client);
 const pair = (t) => Promise.all([agentFor(t, n1), agentFor(t, n2)]);
@@ -39,6 +39,100 @@ test("streams are followed at a node of the previous release", async (t) => {
   const [node] = await devCluster(1, process.env.PREVIOUS_PROGRAM);
   const agent = await agentFor(t, node.client);
   await writeAndFollow(agent, agent, 40);
+  for (const call of [() => agent.stream({ name: "a" }), () => agent.findStream("a"), () => agent.stopStream("a")])
+    await assert.rejects(call, { code: "unsupported", message: /upgrade/ });
+});
+
+test("text is intact however it was cut, from any offset and across a reconnect", async (t) => {
+  const [alice, bob] = await pair(t);
+  const text = "😀é\r\n\uFEFF€😀a";
+  const bytes = Buffer.from(text);
+  for (const size of [1, 2, 3, 5]) {
+    const parts = range(Math.ceil(bytes.length / size)).map((index) => bytes.subarray(index * size).subarray(0, size));
+    const writer = await alice.stream();
+    await writer.write(parts[0]);
+    const chunks = bob.follow(writer.id);
+    let start = await nextText(chunks);
+    if (size === 1) await bob.nats.reconnect();
+    await writer.writeAll(parts.slice(1));
+    for await (const chunk of chunks) {
+      assert.deepEqual(chunk.data, parts[chunk.offset]);
+      start += chunk.text();
+      assert.equal(start + (await readAll(bob.follow(writer.id, { offset: chunk.offset + 1 }))), text);
+    }
+    assert.equal(start, text);
+  }
+});
+
+test("a name has one writer at a time, and leads readers to its newest stream", async (t) => {
+  const [alice, bob] = await pair(t);
+  const name = "chat.1";
+  assert.equal(await bob.findStream(name), undefined);
+  await assert.rejects(readAll(bob.followNamed(name, { wait: 10 })), { code: "unknown" });
+  const early = readAll(bob.followNamed(name, { wait: Infinity }));
+  const first = await alice.stream({ name });
+  assert.deepEqual(await bob.findStream(name), { id: first.id, ended: false });
+  await assert.rejects(bob.stream({ name }), { name: "ClaimTakenError" });
+  await first.writeAll(["first"]);
+  assert.equal(await within(early), "first");
+  await assert.rejects(bob.stream({ name, once: true, wait: 30_000 }), { name: "StreamWrittenError" });
+  const next = readAll(alice.followNamed(name, { after: first.id, wait: 30_000 }));
+  await (await bob.stream({ name, wait: 30_000 })).writeAll(["second"]);
+  assert.equal(await next, "second");
+  assert.ok(!first.signal.aborted);
+});
+
+test("a writer that has given up waiting does not keep the name", async (t) => {
+  const agent = await agentFor(t, n1);
+  const request = { name: "chat.2", wait: 30_000 };
+  const first = await agent.stream(request);
+  await assert.rejects(agent.stream({ ...request, signal: AbortSignal.timeout(50) }), { name: "TimeoutError" });
+  await first.finish();
+  await agent.stream(request);
+});
+
+test("a stop reaches writer and readers, and the writer's job is not retried", async (t) => {
+  const [alice, bob] = await pair(t);
+  const name = "chat.3";
+  assert.equal(await bob.stopStream(name), false);
+  let writer;
+  await alice.worker("stopped", async () => {
+    writer = await alice.stream({ name });
+    await writer.write("a");
+    await sleep(60_000, null, { signal: writer.signal });
+  });
+  const job = await bob.submit("stopped");
+  const chunks = bob.followNamed(name, { wait: 30_000 });
+  assert.equal(await nextText(chunks), "a");
+  assert.equal(await bob.stopStream(name), true);
+  await assert.rejects(nextText(chunks), StreamStoppedError);
+  await assert.rejects(within(job.result()), JobFailedError);
+  assert.equal((await job.info()).attempt, 1);
+  await assert.rejects(writer.writeAll(["b"]), StreamStoppedError);
+  assert.equal(await bob.stopStream(name), false);
+});
+
+test("a stream continues through an outage and a drain of its writer's node", async (t) => {
+  const nodes = await NodeProcess.cluster(2);
+  const [alice, bob] = await Promise.all(nodes.map((node) => agentFor(t, node.address)));
+  const writer = await alice.stream({ name: "chat" });
+  await writer.write("a");
+  const chunks = bob.followNamed("chat");
+  assert.equal(await nextText(chunks), "a");
+  const rest = readAll(chunks);
+  const watch = await bob.watch("nobody");
+  await nodes[0].pause();
+  for await (const { kind } of watch) if (kind === "node-down") break;
+  const late = bob.follow(writer.id);
+  const lateStart = nextText(late);
+  nodes[0].signal("SIGCONT");
+  assert.equal(await lateStart, "a");
+  nodes[0].signal("SIGUSR2");
+  await eventually(() => alice.nats.info?.ldm);
+  await writer.writeAll(["b", "c"]);
+  await alice.stream();
+  assert.equal(alice.node, "n2");
+  assert.deepEqual(await within(Promise.all([rest, readAll(late)])), ["bc", "bc"]);
 });
 
 test("a reader learns why a stream has failed", async (t) => {
@@ -69,6 +163,7 @@ test("a writer waits for a reader that pauses and reconnects, but not for ever",
   await bob.nats.reconnect();
   assert.ok(first + (await within(readAll(chunks))) === BLOCKS.join(""));
   await written;
+  await assert.rejects(readAll(bob.follow(writer.id)), { code: "missing", message: /only for the fastest reader/ });
 
   await assert.rejects((await alice.stream({ waitForReader: 50 })).writeAll(BLOCKS), StreamFailedError);
 });
@@ -103,6 +198,8 @@ for (const output of ["again", ""]) {
     events.emit("read");
     assert.deepEqual(await within(attemptsIn(chunks)), [[2, true, output]]);
     assert.deepEqual(await within(attemptsIn(job.follow())), output ? [[2, false, output]] : []);
+    assert.deepEqual(await within(attemptsIn(job.follow({ offset: 1, attempt: 1 }))), [[2, true, output]]);
+    if (output) assert.deepEqual(await within(attemptsIn(job.follow({ offset: 1, attempt: 2 }))), []);
   });
 }
 
@@ -123,15 +220,20 @@ test("the output of a job continues after an outage of the worker's node, until 
   assert.equal(await second, "b");
   await job.cancel();
   await assert.rejects(nextText(chunks), JobFailedError);
+  await assert.rejects(readAll(job.follow()), { state: "cancelled" });
   await assert.rejects(attempt.write("c"), { code: "stopped" });
 });
 
-test("output that is no longer stored raises an error unless the reader handles gaps", async (t) => {
+test("output that is no longer stored gives the result, an error or a gap", async (t) => {
   const agent = await agentFor(t, (await NodeProcess.alone("[limits]\nstreams_max = 1")).address);
-  await agent.worker("work", (job) => job.write("a"));
+  await agent.worker("work", (job) => job.write("a").then(() => job.text()));
+  const answered = await agent.submit("work", "result");
+  await answered.result();
   const job = await agent.submit("work");
   await job.result();
   await agent.stream();
+  const [last] = await Array.fromAsync(answered.follow({ offset: 1 }));
+  assert.deepEqual([last.text(), last.isResult, last.restarts], ["result", true, true]);
   await assert.rejects(readAll(job.follow()), MissingChunksError);
   const gaps = [];
   assert.equal(await readAll(job.follow({ onGap: (gap) => gaps.push(gap.topic) })), "");

@@ -1,7 +1,7 @@
 // Nodes and agents for the tests. Everything ends with the test or the file that has started it.
 
 import { execFile, spawn } from "node:child_process";
-import { randomInt } from "node:crypto";
+import { createHmac, randomInt } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
@@ -87,34 +87,34 @@ export class NodeProcess {
 
   static async alone(settings) {
     const node = new NodeProcess();
-    node.address = await freeAddress();
+    await node.#chooseAddresses();
     node.configure(settings);
     await node.start();
     return node;
   }
 
-  static async cluster(size) {
+  static async cluster(size, settings = '[gateway]\nlame_duck_grace = "5min"') {
     const cwd = newDirectory();
     await run(PROGRAM, ["tls", "ca", "create"], { cwd });
     const nodes = Array.from({ length: size }, () => new NodeProcess());
-    for (const node of nodes) node.address = await freeAddress();
+    for (const node of nodes) await node.#chooseAddresses();
     // Nodes reach each other on the UDP port that has the number of the client port.
     const seeds = nodes.map((node) => `--seed=${node.address}`);
     for (const [index, node] of nodes.entries()) {
       const name = `n${index + 1}`;
       await run(PROGRAM, ["tls", "cert", "create", "--node", name], { cwd });
       node.#args = [`--tls-dir=${join(cwd, name)}`, `--listen=${node.address}`, ...seeds];
-      node.configure('[gateway]\nlame_duck_grace = "5min"');
+      node.configure(settings);
     }
     await Promise.all(nodes.map((node) => node.start()));
-    for (const node of nodes) {
-      const probe = await connect({ servers: node.address });
-      const liveNodes = async () =>
-        (await probe.nats.request("$TIDINGS.nodes", "", PATIENCE)).json().nodes.filter(({ live }) => live);
-      await eventually(async () => (await liveNodes()).length === size);
-      await probe.close();
-    }
+    for (const node of nodes) await node.meets(size);
     return nodes;
+  }
+
+  async #chooseAddresses() {
+    this.address = await freeAddress();
+    this.http = await freeAddress();
+    this.webSocket = `ws://${this.http}/nats`;
   }
 
   configure(settings = "") {
@@ -128,13 +128,22 @@ export class NodeProcess {
       "--config=config.toml",
       "--data-dir=data",
       `--client=${this.address}`,
-      "--http=none",
+      `--http=${this.http}`,
       ...this.#args,
     ];
     this.#child = start(PROGRAM, args, { cwd: this.#directory });
     const answers = (probe) => probe.close().then(() => true);
     const refuses = (error) => error.code === "denied" || error.message.includes("certificate");
     await eventually(() => connect({ servers: this.address }).then(answers, refuses));
+  }
+
+  /** Waits until the node sees this many live nodes, including itself. */
+  async meets(count) {
+    const probe = await connect({ servers: this.address });
+    const liveNodes = async () =>
+      (await probe.nats.request("$TIDINGS.nodes", "", PATIENCE)).json().nodes.filter(({ live }) => live);
+    await eventually(async () => (await liveNodes()).length === count);
+    await probe.close();
   }
 
   signal(name) {
@@ -150,8 +159,8 @@ export class NodeProcess {
     );
   }
 
-  async kill() {
-    this.signal("SIGKILL");
+  async kill(signal = "SIGKILL") {
+    this.signal(signal);
     await within(once(this.#child, "exit"));
   }
 }
@@ -161,6 +170,15 @@ export async function agentFor(test, servers, options) {
   const agent = await connect({ servers, ...options });
   test.after(() => agent.close().catch(() => {}));
   return agent;
+}
+
+export const SECRET = "a secret that only these tests use";
+
+/** Signs a token with the role `chat`. */
+export function tokenFor(user, seconds = 600, secret = SECRET) {
+  const parts = [{ alg: "HS256" }, { sub: user, role: "chat", exp: Math.ceil(Date.now() / 1000) + seconds }];
+  const content = parts.map((part) => Buffer.from(JSON.stringify(part)).toString("base64url")).join(".");
+  return `${content}.${createHmac("sha256", secret).update(content).digest("base64url")}`;
 }
 
 /** Answers every message of a subscription in the background. */
