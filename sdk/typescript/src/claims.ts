@@ -5,7 +5,6 @@
  * again. A standby that loses its place begins a new `Claim`, and the program sees only the one that is granted.
  */
 
-import { setTimeout as sleep } from "node:timers/promises";
 import type * as nats from "@nats-io/transport-node";
 import type { Barrier } from "./barrier.js";
 import type { Connection } from "./connection.js";
@@ -16,6 +15,7 @@ import { type Lease, Leases } from "./leases.js";
 import type { Observer } from "./link.js";
 import { Mailbox } from "./mailbox.js";
 import { Message } from "./message.js";
+import { sleep } from "./runtime.js";
 import { abortable, type CallOptions, limited, supervise } from "./waiting.js";
 import { checked, duration } from "./wire.js";
 
@@ -43,7 +43,7 @@ type Notice =
   | ({ event: "lost" | "refused" } & End);
 
 const NOTICES = "$TIDINGS.claim";
-/** Draining a subscription takes a system call, so further releases at the same time only unsubscribe. */
+/** Further releases wait in the agent, so that the renewal of its other claims does not queue behind them all. */
 const DRAINS_MAX = 256;
 const RELEASED: End = { code: "released", error: "the program has released the claim" };
 const DISCONNECTED: End = { code: "disconnected", error: "the connection to the node has ended" };
@@ -252,6 +252,8 @@ export class Claims implements Observer {
   readonly #waiting = new Set<() => void>();
   #isClosed = false;
   #drainCount = 0;
+  /** The subscriptions of released claims that wait for their drain. The node bounds their number. */
+  readonly #unsent = new Set<nats.Subscription>();
   #nextPing: Promise<void> | undefined;
 
   constructor(connection: Connection, barrier: Barrier) {
@@ -278,21 +280,36 @@ export class Claims implements Observer {
 
   /** Under backpressure the node reads a release late, and may extend the other claims on its subscription. */
   unsubscribe(subscription: nats.Subscription): void {
+    this.#unsent.add(subscription);
+    this.#sendReleases();
+  }
+
+  #sendReleases(): void {
     const hasOthers = this.subscribed.size > 0 && this.connection.link.isUp && !this.#isClosed;
-    if (!hasOthers || this.#drainCount >= DRAINS_MAX) return subscription.unsubscribe();
-    const drained = () => void this.#drainCount--;
-    this.#drainCount++;
-    subscription.drain().then(drained, drained);
+    const drained = () => {
+      this.#drainCount--;
+      this.#sendReleases();
+    };
+    for (const subscription of this.#unsent) {
+      if (hasOthers && this.#drainCount >= DRAINS_MAX) return;
+      this.#unsent.delete(subscription);
+      if (hasOthers) {
+        this.#drainCount++;
+        subscription.drain().then(drained, drained);
+      } else subscription.unsubscribe();
+    }
   }
 
   /** Waits until the node has read the releases so far. Releases at the same moment share a ping. */
   confirmReleases(): Promise<void> {
-    const ping = () => {
+    const { link, requests } = this.connection;
+    const ping = () => requests.ping({ timeout: Infinity, isImmediate: true }).catch(() => {});
+    const confirm = async () => {
+      while (this.#unsent.size > 0 && !link.client.isClosed()) await ping();
       this.#nextPing = undefined;
-      const { link, requests } = this.connection;
-      return link.isUp ? requests.ping({ timeout: Infinity, isImmediate: true }).catch(() => {}) : undefined;
+      if (link.isUp) await ping();
     };
-    return (this.#nextPing ??= Promise.resolve().then(ping));
+    return (this.#nextPing ??= Promise.resolve().then(confirm));
   }
 
   /** Closing the connection would start the successors of holders that have not stopped their work yet. */
@@ -332,6 +349,8 @@ export class Claims implements Observer {
 
   async #standBy(topic: string, subject: string, ttl: number, waitForAll: boolean, signal: AbortSignal) {
     const { link } = this.connection;
+    // The claim must not overtake an earlier release of its topic.
+    if (this.#unsent.size > 0) await abortable(this.confirmReleases(), signal);
     for (;;) {
       const { epoch } = link;
       if (this.#isClosed) throw link.closedError();

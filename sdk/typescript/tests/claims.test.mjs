@@ -161,3 +161,15 @@ test("a node of the previous release must be upgraded", async (t) => {
   const calls = [agent.claim("a"), agent.claims(), agent.get("a"), agent.submit("a", "", { serial: "b", key: "c" })];
   await Promise.all(calls.map((call) => assert.rejects(call, { code: "unsupported", message: /upgrade/ })));
 });
+
+test("many releases at once do not all queue before the renewal of another claim", async (t) => {
+  const agent = await agentFor(t, n1);
+  const topics = Array.from({ length: 600 }, (_, number) => `many.${number}`);
+  const [kept, ...others] = await Promise.all(topics.map((topic) => agent.claim(topic, LONG)));
+  const released = Promise.all(others.map((claim) => claim.release()));
+  // This request takes the same place in the connection as a renewal would.
+  assert.equal((await agent.publish(topics.at(-1))).local, 1);
+  await released;
+  assert.equal((await agent.publish(topics.at(-1))).local, 0);
+  assert.ok(kept.held);
+});
