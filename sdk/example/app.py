@@ -1,44 +1,42 @@
-"""A web backend that turns each prompt into a job, and passes the job's output on to the page."""
+"""A web backend that signs tokens for its users, and turns their prompts into jobs."""
 
-import json
+import os
+import re
+import time
 import uuid
-from collections.abc import Iterator
+from pathlib import Path
 
-from flask import Flask, Response, request, send_file
+import jwt
+from flask import Flask, abort, render_template, request
 
 import tidings.blocking
 
-app = Flask(__name__)
+NODES = os.environ.get("PAGE_NODES", "ws://127.0.0.1:8222/nats")
+SECRET = Path("web.secret").read_text().strip()
+
+app = Flask(__name__, template_folder=".")
 agent = tidings.blocking.connect(name="web")  # all threads of a process share it
 
 
+def current_user() -> str:
+    """Believes the URL. A real backend takes the user from its session."""
+    user = request.args.get("user", "ann")
+    return user if re.fullmatch("[a-z0-9]{1,32}", user) else abort(400)
+
+
 @app.get("/")
-def page() -> Response:
-    return send_file("index.html")
+def page() -> str:
+    return render_template("index.html", user=current_user(), nodes=NODES)
 
 
-@app.post("/answers")
-def ask() -> dict[str, str]:
+@app.post("/token")
+def token() -> str:
+    claims = {"sub": current_user(), "role": "chat", "exp": time.time() + 600}
+    return jwt.encode(claims, SECRET, "HS256")
+
+
+@app.post("/prompts")
+def ask() -> str:
+    task = {"conversation": f"chat.{current_user()}", "prompt": request.get_data(as_text=True)}
     # With a key, the SDK can safely submit the job again if its node restarts during the call.
-    job = agent.submit("chat", request.get_json()["prompt"], key=str(uuid.uuid4()))
-    return {"id": job.id}
-
-
-@app.get("/answers/<job_id>")
-def answer(job_id: str) -> Response:
-    return Response(events_of(job_id), mimetype="text/event-stream")
-
-
-def events_of(job_id: str) -> Iterator[str]:
-    try:
-        for chunk in agent.job(job_id).follow():
-            if chunk.restarts:
-                yield event("restart", "")
-            yield event("token", chunk.text())
-        yield event("end", "done")
-    except tidings.TidingsError as error:
-        yield event("end", str(error))
-
-
-def event(name: str, text: str) -> str:
-    return f"event: {name}\ndata: {json.dumps(text)}\n\n"
+    return agent.submit("prompts", task, key=str(uuid.uuid4())).id
