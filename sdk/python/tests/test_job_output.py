@@ -31,6 +31,28 @@ async def test_reader_sees_that_another_attempt_replaces_the_output(servers, sec
         was_read.set()
         assert await read(chunks) == [(2, True, second_output)]
         assert await read(job.follow()) == ([(2, False, "again")] if second_output else [])
+        assert await read(job.follow(1, attempt=1)) == [(2, True, second_output)]
+
+
+async def test_output_resumes_within_a_character_and_ends_with_the_cancellation(servers):
+    async with tidings.connect(servers[0]) as boss, tidings.connect(servers[1]) as agent:
+
+        @agent.worker("output.cancelled")
+        async def work(job):
+            await job.write(b"a\xc3")
+            await job.write(b"\xa9")
+            await asyncio.Event().wait()
+
+        job = await boss.submit("output.cancelled")
+        resumed = job.follow(1)
+        chunk = await anext(resumed)
+        assert (chunk.offset, chunk.restarts, chunk.text()) == (1, False, "é")
+        await job.cancel()
+        late = job.follow()
+        assert (await anext(late)).text() == "a"
+        for chunks in (resumed, late):
+            with pytest.raises(tidings.JobFailedError, match="cancelled"):
+                await read(chunks)
 
 
 async def test_reader_gets_the_output_and_then_the_failure(servers):
@@ -77,14 +99,24 @@ async def test_output_continues_or_restarts_after_a_fault(tmp_path, fault):
             assert await rest == ([(2, True, "a"), (2, False, "b")] if "worker" in fault else [(1, False, "b")])
 
 
-async def test_output_that_is_no_longer_stored_raises_unless_the_reader_handles_gaps(tmp_path):
+async def test_output_that_is_no_longer_stored_gives_the_result_an_error_or_a_gap(tmp_path):
     gaps = asyncio.Queue()
     with cluster(tmp_path, settings="[limits]\nstreams_max = 1\n") as (node,):
         async with tidings.connect(node.client) as agent:
-            agent.worker("work")(lambda job: job.write("a"))
+
+            @agent.worker("work")
+            async def work(job):
+                await job.write("a")
+                return job.data
+
+            with_result = await agent.submit("work", "result")
+            await with_result.result()
             job = await agent.submit("work")
             await job.result()
             await agent.stream()
+            for offset in (0, 1):
+                [chunk] = [chunk async for chunk in with_result.follow(offset)]
+                assert (chunk.is_result, chunk.restarts, chunk.text()) == (True, offset > 0, "result")
             with pytest.raises(tidings.MissingChunksError):
                 await read(job.follow())
             assert await read(job.follow(on_gap=gaps.put)) == []

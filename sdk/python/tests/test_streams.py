@@ -1,7 +1,8 @@
 import asyncio
+import signal
 
 import pytest
-from nodes import cluster, identity, until
+from nodes import PATIENCE, cluster, identity, until
 
 import tidings
 
@@ -110,3 +111,63 @@ async def test_waiting_reader_learns_that_it_has_lost_a_permission(tmp_path, den
             node.reload(identity("guest", f'subscribe.deny = ["{denied}"]'))
             with pytest.raises(tidings.DeniedError):
                 await anext(reader)
+
+
+@pytest.mark.parametrize("size", [1, 2, 3, 5])
+async def test_text_is_whole_wherever_it_was_cut_and_resumed(servers, size):
+    text = "a\r\n😀é\ufeff日本😀"
+    data = text.encode()
+    parts = [data[start : start + size] for start in range(0, len(data), size)]
+    async with tidings.connect(servers[0]) as agent:
+        async with agent.stream() as stream:
+            for part in parts:
+                await stream.write(part)
+        texts = [chunk.text() async for chunk in agent.follow(stream.id)]
+        assert "".join(texts) == text
+        expected = [*zip(range(len(parts)), parts, texts, strict=True)]
+        for offset in range(len(parts) + 5):
+            rest = [(chunk.offset, chunk.data, chunk.text()) async for chunk in agent.follow(stream.id, offset)]
+            assert rest == expected[offset:]
+
+
+async def test_late_second_reader_gets_fitting_advice_and_text_after_the_gap(servers):
+    block = ("é" * (BLOCK // 2)).encode()[::-1]  # It begins and ends within a character.
+    async with tidings.connect(servers[0]) as agent:
+        stream = await agent.stream(wait_for_reader=True)
+        await asyncio.gather(*map(stream.write, BLOCKS * [block]), stream.finish(), read(agent, stream.id))
+        first = await anext(agent.follow(stream.id, on_gap=lambda _: None))
+        assert {*first.text()} == {"é"}
+        assert (await anext(agent.follow(stream.id, first.offset))).text() == first.text()
+        with pytest.raises(tidings.MissingChunksError, match="fastest reader"):
+            await read(agent, stream.id)
+
+
+async def test_stream_outlasts_an_outage_and_a_drain_of_its_node(tmp_path):
+    is_draining = asyncio.Event()
+
+    async def on_draining():
+        is_draining.set()
+
+    with cluster(tmp_path, 2, '[links]\nhold = "5min"\n[gateway]\nlame_duck_grace = "5min"\n') as (n1, n2):
+        async with (
+            tidings.connect([n1.client, n2.client], lame_duck_mode_cb=on_draining) as writer,
+            tidings.connect(n2.client) as reader,
+        ):
+            async with writer.stream() as stream:
+                await stream.write(b"a\xc3")
+                chunks = reader.follow(stream.id)
+                assert (await anext(chunks)).text() == "a"
+                n1.process.send_signal(signal.SIGSTOP)
+                following = asyncio.gather(anext(chunks), anext(reader.follow(stream.id, 1)))
+                probe = await reader.nats.request(f"$TIDINGS.stream.{stream.id}", b'{"push": true}', PATIENCE)
+                assert b"unreachable" in probe.data
+                n1.process.send_signal(signal.SIGCONT)
+                await stream.write(b"\xa9")
+                assert [chunk.text() for chunk in await following] == ["é", "é"]
+
+                n1.process.send_signal(signal.SIGUSR2)
+                await is_draining.wait()
+                for _ in range(20):
+                    await stream.write("b")
+            assert (await writer.stream()).id.startswith("n2-")
+            assert [chunk.text() async for chunk in chunks] == 20 * ["b"]

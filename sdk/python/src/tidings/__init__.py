@@ -2,6 +2,7 @@
 
 from ._agent import Agent, Receipt, connect
 from ._assured import Answer, Answers, Outcome, Outcomes
+from ._chunks import Chunk
 from ._claimants import Claimant, ClaimInfo
 from ._claims import Claim
 from ._gaps import Gap
@@ -11,7 +12,9 @@ from ._jobs import ChangedSchedule, JobChanges, JobHandle, JobInfo, JobState, Sc
 from ._members import AgentInfo, Listing, Member, Recipient, WorkerInfo
 from ._messages import Message, Payload, Sender
 from ._program import find_program
-from ._streams import Chunk, StreamReader, StreamWriter
+from ._stream_names import FoundStream
+from ._stream_writers import StreamWriter
+from ._streams import StreamReader
 from ._subscriptions import Subscription
 from ._watches import MemberEvent, NodeEvent, Watch, WatchEvent
 from ._workers import Job, Worker
@@ -31,6 +34,8 @@ from .errors import (
     RetryAfter,
     SchemaMismatchError,
     StreamFailedError,
+    StreamStoppedError,
+    StreamWrittenError,
     TidingsError,
     TimeoutError,
     TooFewMembersError,
@@ -53,6 +58,7 @@ __all__ = [
     "Claimant",
     "DeniedError",
     "DisconnectedError",
+    "FoundStream",
     "Gap",
     "Headers",
     "InvalidError",
@@ -87,7 +93,9 @@ __all__ = [
     "Sender",
     "StreamFailedError",
     "StreamReader",
+    "StreamStoppedError",
     "StreamWriter",
+    "StreamWrittenError",
     "SubmittedJob",
     "Subscription",
     "TidingsError",

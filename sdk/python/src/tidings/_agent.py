@@ -5,7 +5,7 @@ import contextlib
 import functools
 import json
 import ssl
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta, tzinfo
 from types import TracebackType
@@ -13,8 +13,9 @@ from typing import Any, Literal, Self
 
 from nats.aio.client import Client
 
-from . import _answers, _assured, _jobs, _sigterm
+from . import _answers, _assured, _jobs, _sigterm, _stream_names
 from ._assured import Answers, Outcomes
+from ._chunks import Chunk
 from ._claimants import ClaimInfo
 from ._claims import Claim, Claims
 from ._connection import Connection, Deadlines
@@ -26,8 +27,11 @@ from ._link.nats_client import NatsClient
 from ._members import AgentInfo, Directory, Listing, Member, Recipient
 from ._messages import Message
 from ._opening import Opening, OpeningIterator
-from ._streams import StreamReader, Streams, StreamWriter
+from ._stream_names import FoundStream
+from ._stream_writers import StreamWriter, open_stream
+from ._streams import StreamReader, Streams
 from ._subscriptions import Subscription, Subscriptions
+from ._tokens import TokenRenewal
 from ._tracing import with_trace
 from ._watches import Watch, WatchEvent
 from ._wire import checked_name, duration, encode
@@ -263,13 +267,24 @@ class Agent:
             self._connection, checked_name(topic), encode(payload), headers, timeout, min_members
         )
 
-    def stream(self, *, wait_for_reader: bool | float = False, timeout: float | None = None) -> Opening[StreamWriter]:
-        """Opens a stream. Give its `id` to the readers.
+    def stream(
+        self,
+        *,
+        name: str | None = None,
+        wait: bool | float = False,
+        once: bool = False,
+        wait_for_reader: bool | float = False,
+        timeout: float | None = None,
+    ) -> Opening[StreamWriter]:
+        """Opens a stream. Give its `id` to the readers, or let them find it by its `name`.
+
+        If an open stream has the name, this raises `ClaimTakenError` after `wait` seconds; `True` has no limit.
+        With `once`, it raises `StreamWrittenError` if a stream that has ended still has the name.
 
         With `wait_for_reader`, `write` waits instead of displacing unread chunks, so the stream can have any size.
         It fails the stream if no reader advances for five minutes, or for this many seconds.
         """
-        return Opening(self._streams.open(wait_for_reader, timeout))
+        return Opening(open_stream(self._connection, name, wait, once, wait_for_reader, timeout))
 
     def follow(self, id: str, offset: int = 0, *, on_gap: GapHandler | None = None) -> StreamReader:
         """Reads a stream from any node, beginning after `offset` chunks.
@@ -277,6 +292,40 @@ class Agent:
         Missing chunks raise `MissingChunksError`, unless this call or the agent has an `on_gap`.
         """
         return StreamReader(self._streams, id, offset, on_gap or self._on_gap)
+
+    async def find_stream(
+        self, name: str, *, wait: bool | float = False, after: str | None = None, timeout: float | None = None
+    ) -> FoundStream | None:
+        """Returns the newest stream with a name, or None if there is none after `wait` seconds.
+
+        `wait=True` waits without a limit. `after` is the id of a stream to ignore, such as the previous answer.
+        """
+        try:
+            return await _stream_names.find(self._connection, name, wait, after, timeout)
+        except UnknownTargetError:
+            return None
+
+    def follow_named(
+        self,
+        name: str,
+        offset: int = 0,
+        *,
+        wait: bool | float = False,
+        after: str | None = None,
+        on_gap: GapHandler | None = None,
+        timeout: float | None = None,
+    ) -> OpeningIterator[StreamReader, Chunk]:
+        """Reads the stream that `find_stream` finds, or raises `UnknownTargetError`. Await it to learn the `id`."""
+
+        async def find() -> StreamReader:
+            found = await _stream_names.find(self._connection, name, wait, after, timeout)
+            return self.follow(found.id, offset, on_gap=on_gap)
+
+        return OpeningIterator(find())
+
+    async def stop_stream(self, name: str, *, id: str | None = None, timeout: float | None = None) -> bool:
+        """Stops the stream with a name, and returns whether it was open. With an `id`, it stops no other stream."""
+        return await _stream_names.stop(self._connection, name, id, timeout)
 
     async def submit(
         self,
@@ -454,7 +503,7 @@ def connect(
     *,
     name: str | None = None,
     scope: str | None = None,
-    token: str | None = None,
+    token: str | Callable[[], str | Awaitable[str]] | None = None,
     user: str | None = None,
     password: str | None = None,
     tls: ssl.SSLContext | None = None,
@@ -469,6 +518,7 @@ def connect(
 
     servers: addresses as on the command line. The default is TIDINGS_SERVER, or else 127.0.0.1:4222.
     name: the agent's name in lists of members.
+    token: a function is called for each connection, and again before a signed token expires.
     start: starts a node in the background if none answers at a local address, and again if that node crashes.
     timeout: how long a call waits for an answer, or for a reconnect, unless it has a timeout of its own.
     on_gap: is called when a subscription or a stream reader may have missed messages. Without it, a subscription
@@ -491,6 +541,8 @@ def connect(
         except BaseException:
             await connection.close()
             raise
+        if callable(token):
+            TokenRenewal(connection, token)
         return agent
 
     async def open_at_any_node() -> Agent:

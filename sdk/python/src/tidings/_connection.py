@@ -9,7 +9,7 @@ import itertools
 import json
 import os
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
@@ -80,8 +80,8 @@ class Observer:
     def _on_closed(self, error: TidingsError | None) -> None:
         """The agent has closed, or has given up reconnecting with this error."""
 
-    def _work(self) -> list[asyncio.Task[Any]]:
-        """Returns the tasks that the loss of the connection would interrupt."""
+    def _work(self) -> Sequence[asyncio.Future[Any]]:
+        """Returns the work that the loss of the connection would interrupt."""
         return []
 
 

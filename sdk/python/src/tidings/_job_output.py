@@ -4,9 +4,10 @@ import asyncio
 from typing import Self
 
 from . import _answers, errors
+from ._chunks import Chunk
 from ._gaps import Gap, GapHandler, report
-from ._streams import Chunk, StreamReader, Streams
-from ._wire import duration, encode
+from ._streams import StreamReader, Streams
+from ._wire import bytes_from_json, duration, encode
 
 WAIT_SECONDS = 20
 """The length of one wait on the node. A wait whose caller was cancelled lasts this long at most."""
@@ -17,29 +18,34 @@ PASSING_ERRORS = (errors.DisconnectedError, errors.UnavailableError, errors.Time
 class JobChunk(Chunk):
     """A part of a job's output. `offset` counts the chunks of the same attempt before it."""
 
-    __slots__ = ("attempt", "restarts")
+    __slots__ = ("attempt", "is_result", "restarts")
 
-    def __init__(self, data: bytes, offset: int, attempt: int, restarts: bool) -> None:
+    def __init__(self, data: bytes, offset: int, attempt: int, restarts: bool, is_result: bool = False) -> None:
         super().__init__(data, offset)
         self.attempt = attempt
         self.restarts = restarts
         """Whether another attempt begins with this chunk, so that all earlier chunks are void."""
+        self.is_result = is_result
+        """Whether this last chunk is the job's result, in place of output that is no longer stored."""
 
 
 class JobReader:
     """An async iterator of the output of a job. Cancelling a call loses nothing."""
 
-    def __init__(self, streams: Streams, id: str, on_gap: GapHandler | None) -> None:
+    def __init__(self, streams: Streams, id: str, offset: int, attempt: int, on_gap: GapHandler | None) -> None:
+        if not all(isinstance(number, int) and number >= 0 for number in (offset, attempt)):
+            raise errors.InvalidError(f"offset and attempt must be whole numbers, not {offset!r} and {attempt!r}")
         self.id = id
         self._streams = streams
         self._on_gap = on_gap
         self._current: _answers.JobStream | None = None
         """The node's description of the stream that was begun last."""
         self._reader: StreamReader | None = None
-        self._offset = 0
+        self._offset = offset
+        self._resumed_attempt = attempt if offset else None
         self._end: str | None = None
         """Why the current stream has nothing more to read: it is `complete`, `failed` or `removed`."""
-        self._source: str | None = None
+        self._source = "the stream of an earlier reader" if offset else None
         """The stream of the last chunk that was returned."""
         self._has_ended = False
 
@@ -57,10 +63,13 @@ class JobReader:
                 elif "state" in answer and (chunk := self._finish(answer)):
                     return chunk
             except errors.MissingChunksError:
-                if self._on_gap is None:
+                if self._on_gap:
+                    report(self._streams.connection, Gap(f"job.{self.id}", "overflow"), self._on_gap)
+                    self._has_ended = True
+                elif chunk := await self._result():
+                    return chunk
+                else:
                     raise
-                report(self._streams.connection, Gap(f"job.{self.id}", "overflow"), self._on_gap)
-                self._has_ended = True
         raise StopAsyncIteration
 
     async def _read(self, reader: StreamReader) -> JobChunk | None:
@@ -80,7 +89,9 @@ class JobReader:
             assert self._current
             restarts = self._source not in (None, reader.id)
             self._source = reader.id
-            return JobChunk(chunk.data, chunk.offset, self._current["attempt"], restarts)
+            output = JobChunk(chunk.data, chunk.offset, self._current["attempt"], restarts)
+            output._preceding = chunk._preceding
+            return output
         self._offset = reader.offset
         self._reader = None
         return None
@@ -108,11 +119,23 @@ class JobReader:
     async def _follow(self, stream: _answers.JobStream) -> None:
         if stream == self._current:
             await asyncio.sleep(RETRY_SECONDS)
+        elif not self._current and stream["attempt"] == self._resumed_attempt:
+            self._current = stream
+            self._source = stream["stream"]
         else:
             self._current = stream
             self._offset = 0
             self._end = None
         self._reader = StreamReader(self._streams, stream["stream"], self._offset, self._on_gap)
+
+    async def _result(self) -> JobChunk | None:
+        """Returns None if the result is empty, because such a chunk would hide the loss of the output."""
+        connection = self._streams.connection
+        job: _answers.Job = await connection.query(f"$TIDINGS.job.get.{self.id}", b"", connection.deadline())
+        if not (result := bytes_from_json(job.get("result", ""))):
+            return None
+        self._has_ended = True
+        return JobChunk(result, 0, job["attempt"], restarts=self._source is not None, is_result=True)
 
     def _finish(self, job: _answers.Job) -> JobChunk | None:
         """Returns an empty chunk if an attempt without output has replaced the one that was read."""

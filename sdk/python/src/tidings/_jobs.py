@@ -152,13 +152,15 @@ class JobHandle:
         self._streams = streams
         self._connection = streams.connection
 
-    def follow(self, *, on_gap: GapHandler | None = None) -> JobReader:
+    def follow(self, offset: int = 0, *, attempt: int = 1, on_gap: GapHandler | None = None) -> JobReader:
         """Reads what the worker writes, until the job has ended. Raises `JobFailedError` unless the job is done.
 
-        If a chunk `restarts`, it begins the output of another attempt. Missing chunks raise `MissingChunksError`,
-        unless this call or the agent has an `on_gap`.
+        If a chunk `restarts`, it begins the output of another attempt. `offset` skips chunks only of `attempt`.
+
+        If the job is done and its output has expired, the last chunk `is_result`. Other missing chunks raise
+        `MissingChunksError`. If this call or the agent has an `on_gap`, both cases are reported to that instead.
         """
-        return JobReader(self._streams, self.id, on_gap or self._streams.on_gap)
+        return JobReader(self._streams, self.id, offset, attempt, on_gap or self._streams.on_gap)
 
     async def result(self, timeout: float | None = None) -> Payload:
         """Waits until the job has ended, by default without a time limit. Raises `JobFailedError` unless it is done."""

@@ -1,6 +1,7 @@
 """Gets the chunks of a stream from the node, a page at a time, as the node pushes them."""
 
 import asyncio
+import functools
 import itertools
 import json
 from dataclasses import dataclass
@@ -11,6 +12,10 @@ from ._connection import Connection, Observer
 from ._wire import encode
 from .errors import DisconnectedError, TidingsError, UnavailableError, from_refusal
 
+SEARCH_SECONDS = 3
+"""How long a node tries to reach the stream's node before it answers `unreachable`."""
+RETRY_SECONDS = 0.1
+
 
 @dataclass(slots=True)
 class Page:
@@ -18,6 +23,8 @@ class Page:
     chunks: list[bytes]
     end: str | None
     reason: str | None
+    writer_waits: bool = False
+    """The node says this only after a gap."""
 
 
 class _Push(Observer):
@@ -42,7 +49,8 @@ class _Push(Observer):
         if "error" in head:
             raise from_refusal(head)
         bounds = itertools.pairwise(itertools.accumulate(head["sizes"], initial=len(line) + 1))
-        return Page(head["from"], [data[start:end] for start, end in bounds], head.get("end"), head.get("reason"))
+        chunks = [data[start:end] for start, end in bounds]
+        return Page(head["from"], chunks, head.get("end"), head.get("reason"), head.get("writer_waits", False))
 
     def confirm(self) -> None:
         if self._credit and self._generation == self._connection.generation:
@@ -72,7 +80,7 @@ class _Push(Observer):
 
 
 class Pages:
-    """The pages of one stream, across reconnects."""
+    """The pages of one stream, across reconnects and outages of the stream's node."""
 
     def __init__(self, connection: Connection, id: str) -> None:
         self._connection = connection
@@ -89,7 +97,11 @@ class Pages:
                 if not isinstance(error, DisconnectedError | UnavailableError):
                     raise
         connection = self._connection
-        return await connection.looking_up(lambda deadline: self._request(offset, deadline), connection.deadline())
+        request = functools.partial(self._request, offset)
+        # The node limits this wait: it reports the stream as aborted when it gives the stream's node up.
+        while not (page := await connection.looking_up(request, connection.deadline())):
+            await asyncio.sleep(RETRY_SECONDS)
+        return page
 
     def confirm(self) -> None:
         """Returns the credit for the last page, once the application has consumed it."""
@@ -102,15 +114,18 @@ class Pages:
             self._push.close()
             self._push = None
 
-    async def _request(self, offset: int, deadline: float) -> Page:
+    async def _request(self, offset: int, deadline: float) -> Page | None:
+        """Returns None while the stream's node is unreachable."""
         connection = self._connection
         await connection.ready_for_request(deadline)
         self._push = _Push(connection, self._subject, offset)
         try:
-            async with asyncio.timeout(connection.timeout):
+            async with asyncio.timeout(connection.timeout + SEARCH_SECONDS):
                 return await self._push.next()
-        except TidingsError:
+        except TidingsError as error:
             self.close()
+            if error.code == "unreachable":
+                return None
             raise
         except TimeoutError:
             self.close()

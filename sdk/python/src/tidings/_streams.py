@@ -1,150 +1,35 @@
-"""Streams: output that others can read while it is still being written."""
+"""Reads streams, also while they are still being written."""
 
 import asyncio
 import contextlib
-import math
 import weakref
 from collections import deque
-from collections.abc import AsyncIterator
-from types import TracebackType
 from typing import Self
 
-from . import errors
+from ._chunks import SPLIT_BYTES_MAX, Chunk
 from ._connection import Connection
 from ._gaps import Gap, GapHandler, report
-from ._messages import Payload
 from ._stream_pages import Page, Pages
-from ._wire import checked_name, duration, encode
-from .errors import DisconnectedError, InvalidError, MissingChunksError, StreamFailedError, TidingsError
+from ._wire import checked_name
+from .errors import InvalidError, MissingChunksError, StreamFailedError, StreamStoppedError
 
-REASON_CHARACTERS_MAX = 512
-
-_WRITER_REQUESTS = ("open", "push", "finish", "fail")
+_OTHER_REQUESTS = ("open", "push", "finish", "fail", "find", "stop")
 """These share their prefix with the request to read a stream, so they must not pass for an id."""
 
 
-class Chunk(Payload):
-    """A part of a stream. `offset` counts the chunks before it."""
-
-    __slots__ = ("offset",)
-
-    def __init__(self, data: bytes, offset: int) -> None:
-        self.data = data
-        self.offset = offset
-
-
-class StreamWriter:
-    """Writes a stream. As a context manager it finishes the stream, or fails it after an exception."""
-
-    def __init__(self, connection: Connection, generation: int, id: str) -> None:
-        self.id = id
-        self._connection = connection
-        self._generation = generation
-        self._has_ended = False
-
-    async def write(self, chunk: object, *, timeout: float | None = None) -> None:
-        await self._send("push", encode(chunk), timeout)
-
-    async def finish(self, *, timeout: float | None = None) -> None:
-        await self._send("finish", b"", timeout)
-
-    async def fail(self, reason: str, *, timeout: float | None = None) -> None:
-        await self._send("fail", reason[:REASON_CHARACTERS_MAX].encode(errors="replace"), timeout)
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        if self._has_ended:
-            return
-        if error is None:
-            return await self.finish()
-        with contextlib.suppress(TidingsError):
-            await self.fail(str(error) or type(error).__name__)
-
-    async def _send(self, verb: str, data: bytes, timeout: float | None) -> None:
-        connection = self._connection
-        deadline = connection.deadline(timeout)
-        await connection.ready_or_lost(self._generation, deadline)
-        if self._has_ended:
-            raise InvalidError(f"the stream {self.id} has ended")
-        if self._generation != connection.generation:
-            raise DisconnectedError(f"the stream {self.id} was aborted, because its writer's connection has ended")
-        self._has_ended = verb != "push"
-        await self._transmit(f"$TIDINGS.stream.{verb}.{self.id}", data, deadline)
-
-    async def _transmit(self, subject: str, data: bytes, deadline: float) -> None:
-        await self._connection.send_confirmed(subject, data, b"", deadline)
-
-
-class _WaitingWriter(StreamWriter):
-    """Waits for its reader. Concurrent writes take turns, because the node holds back only a few of them."""
-
-    def __init__(self, connection: Connection, generation: int, id: str) -> None:
-        super().__init__(connection, generation, id)
-        self._lock = asyncio.Lock()
-
-    async def write(self, chunk: object, *, timeout: float | None = None) -> None:
-        async with self._turn(timeout):
-            await super().write(chunk, timeout=timeout)
-
-    async def finish(self, *, timeout: float | None = None) -> None:
-        async with self._turn(timeout):
-            await super().finish(timeout=timeout)
-
-    @contextlib.asynccontextmanager
-    async def _turn(self, timeout: float | None) -> AsyncIterator[None]:
-        """Only a call's own timeout limits the wait for the reader."""
-        try:
-            async with asyncio.timeout(timeout), self._lock:
-                yield
-        except TimeoutError:
-            raise errors.TimeoutError(f"the stream {self.id} has not taken the chunk in time, but still may") from None
-
-    async def _transmit(self, subject: str, data: bytes, deadline: float) -> None:
-        await self._connection.ready(deadline)
-        await self._connection.call(subject, data, b"", math.inf)  # The node limits the wait.
-
-
 class Streams:
-    """Opens the streams of an agent, and has the state that its readers share."""
+    """The state that the stream readers of an agent share."""
 
     def __init__(self, connection: Connection, on_gap: GapHandler | None) -> None:
         self.connection = connection
         self.on_gap = on_gap
-
-    async def open(self, wait_for_reader: bool | float, timeout: float | None) -> StreamWriter:
-        connection = self.connection
-        deadline = connection.deadline(timeout)
-        request = b""
-        if wait_for_reader:
-            request = encode({"wait_for_reader": wait_for_reader is True or duration(wait_for_reader)})
-
-        async def attempt(deadline: float) -> StreamWriter:
-            await connection.ready(deadline)
-            generation = connection.generation  # The connection may be lost right after the answer.
-            answer = await connection.call("$TIDINGS.stream.open", request, b"", deadline)
-            return (_WaitingWriter if wait_for_reader else StreamWriter)(connection, generation, answer["stream"])
-
-        async def discard() -> None:
-            with contextlib.suppress(TidingsError):
-                await (await opening).fail("the writer was cancelled")
-
-        opening = asyncio.create_task(connection.repeating(attempt, deadline))
-        try:
-            return await asyncio.shield(opening)
-        except asyncio.CancelledError:
-            connection.spawn(discard())  # The stream would count towards the connection's limit for ever.
-            raise
 
 
 class StreamReader:
     """An async iterator of the chunks of a stream. The node stops sending when you drop the iterator."""
 
     def __init__(self, streams: Streams, id: str, offset: int, on_gap: GapHandler | None) -> None:
-        if checked_name(id, "stream id").partition(".")[0] in _WRITER_REQUESTS:
+        if checked_name(id, "stream id").partition(".")[0] in _OTHER_REQUESTS:
             raise InvalidError(f"{id!r} is not a valid stream id")
         self.id = id
         self.offset = offset
@@ -154,6 +39,9 @@ class StreamReader:
         self._pages = Pages(streams.connection, id)
         self._page = Page(offset, [], None, None)
         self._chunks: deque[bytes] = deque()
+        self._lead_in = min(offset, SPLIT_BYTES_MAX) if isinstance(offset, int) and offset > 0 else 0
+        """The chunks before `offset` that are still to be read, because a character may begin in them."""
+        self._preceding = b""
         # A `break` does not tell an iterator that its loop has ended.
         weakref.finalize(self, _close_soon, streams.connection.loop, self._pages)
 
@@ -166,20 +54,44 @@ class StreamReader:
             self._pages.confirm()
             if self._page.end:
                 await self._end(self._page.end, self._page.reason)
-            page = await self._pages.next(self.offset)
-            if page.offset > self.offset:
-                self._skip(page.offset - self.offset)
-            self._page = page
-            self._chunks.extend(page.chunks)
+            self._accept(await self._pages.next(self.offset - self._lead_in))
+        chunk = Chunk(self._chunks.popleft(), self.offset)
+        chunk._preceding = self._preceding
+        self._remember(chunk.data)
         self.offset += 1
-        return Chunk(self._chunks.popleft(), self.offset - 1)
+        return chunk
 
-    def _skip(self, count: int) -> None:
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._pages.close()
+
+    def _accept(self, page: Page) -> None:
+        if page.offset > self.offset - self._lead_in:
+            if page.offset > self.offset:
+                self._skip_to(page)
+            self._lead_in = self.offset - page.offset
+            self._preceding = b""
+        self._page = page
+        self._chunks.extend(page.chunks)
+        while self._lead_in and self._chunks:
+            self._remember(self._chunks.popleft())
+            self._lead_in -= 1
+
+    def _remember(self, data: bytes) -> None:
+        self._preceding = (self._preceding + data[-SPLIT_BYTES_MAX:])[-SPLIT_BYTES_MAX:]
+
+    def _skip_to(self, page: Page) -> None:
+        count = page.offset - self.offset
         if self._on_gap is None:
             self._pages.close()
+            advice = "write it with wait_for_reader"
+            if page.writer_waits:
+                advice = "its writer waits only for the fastest reader, so write one stream for each reader"
             raise MissingChunksError(
                 f"the stream {self.id} no longer has {count} chunks from offset {self.offset}: "
-                "write it with wait_for_reader, or pass on_gap to read the rest"
+                f"{advice}, or pass on_gap to read the rest"
             )
         report(self._connection, Gap(f"stream.{self.id}", "overflow", count), self._on_gap)
         self.offset += count
@@ -192,6 +104,9 @@ class StreamReader:
         if state == "aborted" and self._connection.is_settling:
             self._page.end = None  # The agent's new node may only believe that the writer's node is down.
             return await asyncio.sleep(0.1)
+        # A stream without a name cannot be stopped, but its writer may give the same reason.
+        if reason == StreamStoppedError.reason and self.id.startswith("named."):
+            raise StreamStoppedError(f"the stream {self.id} was stopped")
         cause = reason or ("its writer is gone" if state == "aborted" else "no reason was given")
         error = StreamFailedError(f"the stream {self.id} has ended as {state}: {cause}")
         error.state = state

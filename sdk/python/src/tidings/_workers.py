@@ -186,6 +186,8 @@ class Worker(Observer):
         except Reject as reject:
             job._answer(".reject", _shortened(str(reject)))
         except BaseException as error:
+            if stop := _stop_behind(error):  # Another attempt would write the answer that somebody has just stopped.
+                return job._answer(".reject", _shortened(f"{type(stop).__name__}: {stop}"))
             if was_interrupted:
                 return job._answer(".release", b"")
             logger.warning("attempt %d at the job %s has failed", job.attempt, job.id, exc_info=error)
@@ -278,6 +280,21 @@ def _redefines(new: JobHandler, old: JobHandler) -> bool:
     if is_in_same_file and code.co_firstlineno != old_code.co_firstlineno:
         return False
     return (new.__module__, code.co_qualname) == (old.__module__, old_code.co_qualname)
+
+
+def _stop_behind(failure: BaseException) -> errors.StreamStoppedError | None:
+    """Finds the stop of a stream that has caused a failure, even if a task group or a library has wrapped it."""
+    pending = [failure]
+    seen = set()
+    while pending:
+        error = pending.pop()
+        if isinstance(error, errors.StreamStoppedError):
+            return error
+        if id(error) not in seen:
+            seen.add(id(error))
+            pending += filter(None, [error.__cause__, error.__context__])
+            pending += error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+    return None
 
 
 def _shortened(text: str) -> bytes:

@@ -114,6 +114,19 @@ class StreamFailedError(TidingsError):
     reason: str | None = None
 
 
+class StreamStoppedError(StreamFailedError):
+    """Somebody has stopped a named stream. If a worker raises this, its job fails without further attempts."""
+
+    code = "stopped"
+    reason: str | None = "stopped"
+
+
+class StreamWrittenError(TidingsError):
+    """A stream was opened with `once`, but a stream that has ended still has the name."""
+
+    code = "written"
+
+
 class MissingChunksError(TidingsError):
     """Chunks of a stream or of a job's output are no longer stored, and the reader has no `on_gap`."""
 
@@ -153,6 +166,7 @@ _CLASSES: dict[str, type[TidingsError]] = {
     **{error.code: error for error in TidingsError.__subclasses__() if "code" in vars(error)},
     **dict.fromkeys(["busy", "unreachable", "ended", "too_few_nodes"], UnavailableError),
     "no_reader": StreamFailedError,
+    "stopped": StreamStoppedError,
 }
 
 

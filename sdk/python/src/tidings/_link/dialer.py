@@ -80,8 +80,8 @@ class Dialer:
             except Exception as error:  # The application's function for a secret may raise anything.
                 on_error(error)
                 refusals += "Authorization Violation" in str(error)
-            if refusals > 2 * len(self.servers):
-                raise DeniedError("the node no longer accepts the agent's credentials")
+                if refusals > 2 * len(self.servers):
+                    raise DeniedError(f"the node no longer accepts the agent's credentials: {_cause(error)}") from None
             server.failures += 1
             if 0 < self.options.max_reconnect_attempts < server.failures and server in self.servers:
                 self.servers.remove(server)
@@ -167,7 +167,8 @@ class Dialer:
             if session.error:
                 raise session.error
 
-        session.write(f"CONNECT {json.dumps(self.options.connect_fields(session.info.get('nonce')))}\r\n".encode())
+        fields = await self.options.connect_fields(session.info.get("nonce"))
+        session.write(f"CONNECT {json.dumps(fields)}\r\n".encode())
         await round_trip()
         session.ask_for_refusals()
         if self.has_senders:
@@ -183,12 +184,17 @@ class _NotANodeError(errors.Error):
         return "the server is not a Tidings node, or is too old for this SDK"
 
 
+def _cause(refusal: Exception) -> str:
+    """A node says why it refuses a signed token, but not why it refuses other credentials."""
+    return str(refusal).partition("Authorization Violation: ")[2] or "check the token, or the user and password"
+
+
 def _explain(failure: Exception, urls: str, is_local: bool) -> TidingsError:
     text = str(failure).removeprefix("nats: ") or "no greeting arrived in time"
     if isinstance(failure, _NotANodeError):
         return UnavailableError(f"cannot use {urls}: {text}; upgrade it, or connect to another address")
     if "Authorization Violation" in text:
-        return DeniedError(f"the node at {urls} refuses the credentials: check the token, or the user and password")
+        return DeniedError(f"the node at {urls} refuses the credentials: {_cause(failure)}")
     if "Invalid Scope" in text:
         return InvalidError(f"the node at {urls} refuses the scope: {text}")
     if "maximum connections" in text:

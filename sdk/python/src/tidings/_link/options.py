@@ -6,7 +6,7 @@ import importlib
 import inspect
 import os
 import ssl
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
@@ -18,7 +18,7 @@ from .addresses import Address
 from .websocket import RequestHeaders
 
 Callback = Callable[..., Coroutine[Any, Any, None]]
-Secret = str | Callable[[], str]
+Secret = str | Callable[[], str | Awaitable[str]]
 """A function is called for each connection, so that the secret can change."""
 
 _CREDENTIALS = ("token", "user", "password", "nkeys_seed", "nkeys_seed_str", "signature_cb", "user_credentials")
@@ -63,7 +63,7 @@ class Options:
     flush_timeout: float | None = None
     drain_timeout: float = 30
 
-    # These have no effect: nodes do not read JWTs, and the others concern the inner workings of nats-py.
+    # These have no effect: nodes do not read the JWTs of NATS, and the others concern the inner workings of nats-py.
     user_credentials: object = None
     user_jwt_cb: object = None
     signature_cb: object = None
@@ -88,7 +88,7 @@ class Options:
         """Is equal for agents that have the same name and credentials."""
         return [getattr(self, name) for name in ("name", *_CREDENTIALS)]
 
-    def connect_fields(self, nonce: str | None) -> dict[str, object]:
+    async def connect_fields(self, nonce: str | None) -> dict[str, object]:
         """Returns the content of `CONNECT`. `nonce` is the text that the node offers for a signature."""
         has_user = self.user is not None and self.password is not None
         secrets = {"user": self.user, "pass": self.password} if has_user else {"auth_token": self.token}
@@ -101,7 +101,7 @@ class Options:
             "name": self.name,
             "echo": not self.no_echo,
             "pedantic": self.pedantic,
-            **{name: secret() if callable(secret) else secret for name, secret in secrets.items()},
+            **{name: await reveal(secret) for name, secret in secrets.items()},
             **(self._signature(nonce) if nonce else {}),
         }
         return {name: value for name, value in fields.items() if value is not None}
@@ -116,6 +116,11 @@ class Options:
             raise InvalidError("to log in with a key, install the package nkeys") from error
         key = nkeys.from_seed(bytearray(seed.strip().encode()))
         return {"nkey": key.public_key.decode(), "sig": base64.b64encode(key.sign(nonce.encode())).decode()}
+
+
+async def reveal(secret: Secret | None) -> str | None:
+    value = secret() if callable(secret) else secret
+    return await value if inspect.isawaitable(value) else value
 
 
 def _credentials(addresses: list[Address], scope: str | None, options: Mapping[str, Any]) -> dict[str, str]:

@@ -1,15 +1,21 @@
 """The blocking agent, across forks and until the process exits."""
 
+import asyncio
 import atexit
 import contextlib
+import contextvars
 import functools
+import threading
 from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from dataclasses import dataclass
 from typing import Any, ParamSpec, TypeVar
 
 import tidings
 
 from .. import _sigterm
 from .._agent import GRACE_SECONDS
+from .._threads import run_into
 from ._jobs import Job, JobHandle, SubmittedJob, Worker, in_thread
 from ._loop import Loop
 from ._messages import Claim, Message, StreamReader, StreamWriter, Subscription, Watch
@@ -44,6 +50,9 @@ class Agent(Closing):
     ask_all = blocking(tidings.Agent.ask_all)
     stream = returning(StreamWriter, tidings.Agent.stream)
     follow = returning(StreamReader, tidings.Agent.follow)
+    find_stream = blocking(tidings.Agent.find_stream)
+    follow_named = returning(StreamReader, tidings.Agent.follow_named)
+    stop_stream = blocking(tidings.Agent.stop_stream)
     submit = returning(SubmittedJob, tidings.Agent.submit)
     job = returning(JobHandle, tidings.Agent.job)
     jobs = blocking(tidings.Agent.jobs)
@@ -119,10 +128,26 @@ class Agent(Closing):
                     self._loop = loop
 
 
+@dataclass(frozen=True)
+class _TokenInThread:
+    """Calls the function for tokens off the event loop. It is comparable, because workers compare their logins."""
+
+    function: Callable[[], object]
+
+    def __call__(self) -> Awaitable[object]:
+        # Executors refuse calls once the main thread has ended, although other threads may still use the agent.
+        call: Future[object] = Future()
+        arguments = (call, contextvars.copy_context().run, self.function)
+        threading.Thread(target=run_into, args=arguments, name="tidings token", daemon=True).start()
+        return asyncio.wrap_future(call)
+
+
 def _blocking_connect(open_agent: Callable[P, Awaitable[tidings.Agent]]) -> Callable[P, Agent]:
     @functools.wraps(open_agent, assigned=())
     def connect(*arguments: P.args, **options: P.kwargs) -> Agent:
         """Connects to a node, with the arguments of `tidings.connect`. Use it with `with`, or keep the agent."""
+        if callable(token := options.get("token")):
+            options["token"] = _TokenInThread(checked_handler(token))
         return Agent(functools.partial(open_agent, *arguments, **with_threaded_handler(options)))
 
     return connect

@@ -73,9 +73,10 @@ class StreamWriter(Closing):
     write = blocking(tidings.StreamWriter.write)
     finish = blocking(tidings.StreamWriter.finish)
     fail = blocking(tidings.StreamWriter.fail)
+    interrupted = blocking(tidings.StreamWriter.interrupted)
 
 
-class StreamReader(Reader[tidings.Chunk]):
+class StreamReader(Reader[tidings.Chunk], Closing):
     """An iterator of the chunks of a stream. The node stops sending when you drop the iterator."""
 
     id: str
